@@ -55,7 +55,8 @@ async fn websocket(node: &Node, origin: &str) -> WsClient {
 #[tokio::test(flavor = "multi_thread")]
 async fn unlisted_origins_get_the_safe_methods() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::of_chain("dev", dir.path(), &["--rpc-cors=https://films.example"]));
+    let node =
+        Node::start(&Setup::of_chain("dev", dir.path(), &["--rpc-cors=https://films.example"]));
 
     for origin in [WALLET, WALLET, "https://stranger.example"] {
         let client = websocket(&node, origin).await;
