@@ -3,10 +3,11 @@
 
 A text in backticks is a message if it has three plain words or more. Numbers and "..." stand for values,
 and the text after a colon may be a message of its own. Each part must be in the Rust sources of this
-repository, or in those of the SDK and libp2p as Cargo has downloaded them. Exit status 1 if one is missing.
+repository, or in those of the SDK and libp2p. Exit status 1 if one is missing.
 """
 
 import glob
+import json
 import os
 import re
 import subprocess
@@ -31,6 +32,14 @@ def files(pattern):
     return [path for path in listed.stdout.split("\n") if os.path.exists(path)]
 
 
+def library_sources():
+    """The Rust files of the SDK and libp2p in their locked versions. Cargo downloads those that are missing."""
+    command = "cargo metadata --locked --format-version 1 --filter-platform host-tuple".split()
+    packages = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)["packages"]
+    manifests = [each["manifest_path"] for each in packages if re.match("(sc|sp|pallet|libp2p)-", each["name"])]
+    return [path for each in manifests for path in glob.glob(f"{os.path.dirname(each)}/src/**/*.rs", recursive=True)]
+
+
 def quotes():
     """The parts of the quoted messages, each with a page and the message."""
     parts = {}
@@ -48,11 +57,7 @@ def main():
     os.chdir(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
     parts = quotes()
     count = len(set(parts.values()))
-    cargo = os.environ.get("CARGO_HOME", os.path.expanduser("~/.cargo"))
-    sources = files("*.rs")
-    for kind in ("sc", "sp", "pallet", "libp2p"):
-        sources += glob.glob(f"{cargo}/registry/src/*/{kind}-*/src/**/*.rs", recursive=True)
-    for source in sources:
+    for source in files("*.rs") + library_sources():
         # Long strings continue in the next line.
         text = re.sub(r"\\\n\s*", "", read(source))
         parts = {part: quote for part, quote in parts.items() if part not in text}
