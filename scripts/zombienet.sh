@@ -103,7 +103,7 @@ set_variables() {
     names=$(grep -oE 'NSN_[A-Z0-9_]+_(OVERLAY|SHARDS)' "$network" | sort -u) || true
     # shellcheck disable=SC2086 # a list of words
     set -- $names
-    read -r -a ports < <(node zombienet/js/free-ports.js $#)
+    read -r -a ports < <(scripts/ports.py $#)
     for name in "$@"; do
         export "$name=${ports[0]}"
         ports=("${ports[@]:1}")

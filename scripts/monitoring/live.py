@@ -15,7 +15,6 @@ import math
 import os
 import pathlib
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -30,18 +29,7 @@ TIMEOUT = 120  # seconds until a machine that is busy with other tests shows wha
 
 
 def free_port():
-    """A port that is free for TCP and UDP, below those that the system assigns by itself."""
-    for port in range(20_000 + os.getpid() % 10_000, 32_000):
-        with contextlib.suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-            if port not in free_port.taken:
-                tcp.bind(("127.0.0.1", port))
-                udp.bind(("127.0.0.1", port))
-                free_port.taken.add(port)
-                return port
-    sys.exit("no free port")
-
-
-free_port.taken = set()
+    return int(subprocess.check_output([REPOSITORY / "scripts/ports.py", "1"]))
 
 
 def wait(what, check):

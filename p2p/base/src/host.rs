@@ -1,10 +1,10 @@
 //! What this machine offers.
 
 use std::{
-    fs,
+    env, fs,
+    hash::{BuildHasher as _, RandomState},
+    io::{self, Seek as _, Write as _},
     net::{Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket},
-    process,
-    sync::atomic::{AtomicU32, Ordering},
 };
 
 /// Whether sockets for IPv6 can be opened on this machine. It does not tell whether the machine has
@@ -25,19 +25,26 @@ pub fn user_name(id: u32) -> String {
     format!("user {}", name.unwrap_or(&id))
 }
 
-/// For tests: a port of loopback that is free for UDP and TCP, and that this process has not
-/// returned before. It is below the system's ephemeral ports, which could be assigned to another
-/// process before the caller binds it.
+/// For tests: a port of loopback that is free for UDP and TCP, and that no other test gets.
+///
+/// It is below the system's ephemeral ports, which could be assigned to another process before the
+/// caller binds it. All tests take the ports in turn, also `scripts/ports.py`.
 pub fn free_port() -> u16 {
-    static TRIED: AtomicU32 = AtomicU32::new(0);
-    // Concurrent tests run in processes with neighbouring ids, so each begins elsewhere.
-    let first = process::id().wrapping_mul(97);
     loop {
-        let offset = first.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed)) % 22_000;
-        let port = 10_000 + u16::try_from(offset).unwrap_or_default();
+        // Chance is the next best if the counter belongs to another user.
+        let turn = next_turn().unwrap_or_else(|_| RandomState::new().hash_one(()));
+        let port = 10_000 + u16::try_from(turn % 20_000).unwrap_or_default();
         let address = (Ipv4Addr::LOCALHOST, port);
         if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
             return port;
         }
     }
+}
+
+/// Advances a counter that all processes share: the length of a file, since appending is atomic.
+fn next_turn() -> io::Result<u64> {
+    let path = env::temp_dir().join("nsn-test-ports");
+    let mut file = fs::OpenOptions::new().create(true).append(true).open(path)?;
+    file.write_all(b".")?;
+    file.stream_position()
 }

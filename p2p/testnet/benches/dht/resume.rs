@@ -16,7 +16,6 @@ use serde_json::json;
 use std::{
     env,
     io::{BufRead as _, BufReader, Lines, Write as _, stderr, stdin, stdout},
-    net::TcpListener,
     path::PathBuf,
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
     sync::Arc,
@@ -90,7 +89,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     net.reputation.set(numbered(NUMBER)?.key(), Some(Standing::NEUTRAL));
     let folder = tempfile::tempdir()?;
     // A port that was free a moment ago.
-    let port = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();
+    let port = nsn_base::host::free_port();
     let listen = format!("/ip4/127.0.0.1/tcp/{port}").parse()?;
     let setup = Setup { folder: folder.path().to_owned(), listen, bootnodes, keys };
 

@@ -9,9 +9,10 @@ use crate::{
     process::{Load, NODE_CORE, start_on, text},
     stats::real,
 };
+use nsn_base::host::free_port;
 use serde_json::json;
 use std::{env, process::Command};
-use validator::{Validator, free_port};
+use validator::Validator;
 
 /// The flood: honest messages at maximum rate, invalid messages, short connections, and all other
 /// kinds of misbehaviour.
@@ -27,7 +28,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     })?;
     let seconds = if quick { 12 } else { 300 };
     let dir = tempfile::tempdir()?;
-    let overlay = format!("/ip4/127.0.0.1/tcp/{}", free_port()?);
+    let overlay = format!("/ip4/127.0.0.1/tcp/{}", free_port());
     let mut command = Command::new(program);
     command.args(["--overlay-listen-addr", &overlay]);
     let node = Validator::start(command, dir.path(), |command| start_on(NODE_CORE, command))?;

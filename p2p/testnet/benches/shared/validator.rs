@@ -1,10 +1,11 @@
 //! A real validator, alone on a development chain, and the slots that it misses under load.
 
 use crate::Failure;
+use nsn_base::host::free_port;
 use serde_json::{Value, json};
 use std::{
     io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     path::Path,
     process::{Child, Command, Stdio},
     sync::mpsc,
@@ -49,7 +50,7 @@ impl Validator {
         command.args(["--chain", "dev", "--alice", "--validator", "--force-authoring"]);
         command.args(["--no-mdns", "--no-telemetry", "--no-prometheus", "--rpc-port=0"]);
         command.args(["--port=0", "--unsafe-force-node-key-generation"]);
-        command.args(["--shard-listen-addr", &format!("127.0.0.1:{}", free_port()?)]);
+        command.args(["--shard-listen-addr", &format!("127.0.0.1:{}", free_port())]);
         command.arg("--base-path").arg(dir);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let process = spawn(&mut command)?;
@@ -156,9 +157,4 @@ fn decoded(text: &str) -> Option<Vec<u8>> {
     let pairs = text.strip_prefix("0x")?.as_bytes().chunks(2);
     let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     pairs.map(byte).collect()
-}
-
-/// A port of loopback that is free at this moment.
-pub(crate) fn free_port() -> Result<u16, Failure> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }

@@ -4,8 +4,9 @@
 use crate::{
     Failure, Outcome, Outcomes,
     stats::{real, rounded},
-    validator::{Validator, free_port},
+    validator::Validator,
 };
+use nsn_base::host::free_port;
 use serde_json::{Value, json};
 use std::{
     env, fs,
@@ -118,7 +119,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     let key = dir.path().join("alice.key");
     fs::write(&key, "//Alice")?;
     let mut command = on_core("0", &program);
-    let overlay = format!("/ip4/127.0.0.1/udp/{}/quic-v1", free_port()?);
+    let overlay = format!("/ip4/127.0.0.1/udp/{}/quic-v1", free_port());
     command.args(["--super-node", "--overlay-listen-addr", &overlay]);
     let node = Validator::start(command, &dir.path().join("data"), |command| Ok(command.spawn()?))?;
     let client = Client { program: &program, node: &node, key: &key };

@@ -2,9 +2,10 @@
 
 use crate::Failure;
 use http::Uri;
+use nsn_base::host::free_port;
 use std::{
     fs,
-    net::{Ipv4Addr, TcpListener, TcpStream},
+    net::{Ipv4Addr, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
     thread::sleep,
@@ -21,8 +22,7 @@ pub(crate) struct Nginx {
 impl Nginx {
     /// Serves the files in `folder`, which has `chain.pem` and `key.pem` too.
     pub(crate) fn start(folder: &Path, film: &str) -> Result<Self, Failure> {
-        let free = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr();
-        let (port, plain_port) = (free()?.port(), free()?.port());
+        let (port, plain_port) = (free_port(), free_port());
         let config = folder.join("nginx.conf");
         let root = folder.display();
         let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -50,7 +50,7 @@ impl Nginx {
             .stdout(Stdio::null())
             .spawn()
             .map_err(|error| {
-                format!("nginx does not run: {error}; on Debian: apt-get install nginx")
+                format!("nginx does not run: {error}; scripts/setup.sh --web installs it")
             })?;
         let url = format!("https://localhost:{port}/{film}").parse()?;
         let plain_url = format!("http://127.0.0.1:{plain_port}/{film}").parse()?;
@@ -64,9 +64,7 @@ impl Nginx {
         }
         Ok(nginx)
     }
-}
 
-impl Nginx {
     /// Id of its only process.
     pub(crate) fn id(&self) -> u32 {
         self.process.id()

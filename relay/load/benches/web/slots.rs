@@ -6,8 +6,9 @@ use crate::{
     load::{Load, TOOL},
     node::noise,
     stats::{real, rounded},
-    validator::{Validator, free_port},
+    validator::Validator,
 };
+use nsn_base::host::free_port;
 use serde_json::json;
 use std::{
     env, fs,
@@ -40,7 +41,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     fs::write(&ca, made.cert.pem())?;
     fs::write(dir.path().join("key.pem"), made.key_pair.serialize_pem())?;
-    let (port, root) = (free_port()?, dir.path().display());
+    let (port, root) = (free_port(), dir.path().display());
     let text = format!(
         "[http]\nlisten_addr = \"127.0.0.1:0\"\nhttps_listen_addr = \"127.0.0.1:{port}\"\n\
          certificate = \"{root}/chain.pem\"\nkey = \"{root}/key.pem\"\n"

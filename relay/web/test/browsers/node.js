@@ -2,20 +2,14 @@
 import { execFile, spawn } from 'node:child_process';
 import { openSync } from 'node:fs';
 import { readFile } from 'node:fs/promises';
-import { createServer } from 'node:net';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 
 const run = promisify(execFile);
 
-async function freePort() {
-    const server = createServer();
-    await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve));
-    const { port } = server.address();
-    await new Promise((resolve) => server.close(resolve));
-    return String(port);
-}
+const PORTS = fileURLToPath(new URL('../../../../scripts/ports.py', import.meta.url));
 
 async function call(rpc, method) {
     const headers = { 'content-type': 'application/json' };
@@ -28,7 +22,7 @@ async function call(rpc, method) {
  * `content publish` with these arguments, and returns the id of the film.
  */
 export async function startNode(program, folder) {
-    const [rpcPort, port] = [await freePort(), await freePort()];
+    const [rpcPort, port] = (await run(PORTS, ['2'])).stdout.trim().split(' ');
     const any = '127.0.0.1:0';
     const log = join(folder, 'node.log');
     const options = ['--dev', '--super-node', '--no-mdns', '--no-telemetry', '--no-prometheus'];
