@@ -8,6 +8,17 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 
+# Prints the manifest of a package that depends on all of today's dependencies. In the workspace of a released
+# version, it gives them today's features, so that Cargo does not compile the whole SDK again.
+features_manifest() {
+    printf '[package]\nname = "features"\nversion = "0.0.0"\nedition = "2024"\n[dependencies]\n'
+    cargo metadata --locked --no-deps --format-version 1 | jq -r '
+        [.packages[].dependencies[] | select(.source and .kind != "build" and (.optional | not))]
+        | group_by(.name)[]
+        | "\(.[0].name) = { version = \"\(.[0].req)\", default-features = \(any(.uses_default_features)),"
+            + " features = \(map(.features[]) | unique) }"'
+}
+
 # Builds the program of commit $1 in the folder $2. Today's build shares its dependencies.
 build() {
     local commit=$1 to=$2 wasm="$CARGO_TARGET_DIR/debug/wbuild/nsn-runtime/nsn_runtime.wasm"
@@ -20,15 +31,21 @@ build() {
     chmod +x "$to/rustc"
     # Today's profiles and patches, since dependencies would be compiled again for others.
     cp .cargo/config.toml "$to/source/.cargo/"
-    sed -n '/^\[patch/,$p' Cargo.toml >>"$to/source/.cargo/config.toml"
+    sed -n 's/"line-tables-only"/false/; /^\[patch/,$p' Cargo.toml >>"$to/source/.cargo/config.toml"
     cp -r scripts/wasm-opt "$to/source/scripts/"
+    mkdir -p "$to/source/features/src"
+    features_manifest >"$to/source/features/Cargo.toml"
+    : >"$to/source/features/src/lib.rs"
+    sed -i.old 's/^members = \[/&"features", /' "$to/source/Cargo.toml"
     # Today's runtime, which would be compiled again too.
     [ ! -e "$wasm" ] || cp -p "$wasm" "$to/"
     (
         cd "$to/source"
-        export CARGO_BUILD_BUILD_DIR="$CARGO_TARGET_DIR" CARGO_TARGET_DIR="$to/target"
+        # An option, not a variable: the Cargo that builds the runtime would inherit that, and wait for this
+        # one's lock.
         SUBSTRATE_CLI_GIT_COMMIT_HASH="$commit" RUSTC_WORKSPACE_WRAPPER="$to/rustc" \
-            cargo build --workspace --bins >&2
+            cargo build --workspace --bin nsn-node --target-dir "$to/target" \
+            --config "build.build-dir='$CARGO_TARGET_DIR'" >&2
     )
     [ ! -e "$to/nsn_runtime.wasm" ] || mv "$to/nsn_runtime.wasm" "$wasm"
     mv "$to/target/debug/nsn-node" "$to/"
