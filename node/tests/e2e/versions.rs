@@ -66,8 +66,8 @@ impl Peer {
     }
 
     /// Fetches a published file from `relay`. Returns the JSON output.
-    async fn get(&self, (file, id): &(PathBuf, String), relay: &Self) -> Value {
-        let (from, copy) = (relay.node.shard_addr().await, file.with_extension("copy"));
+    async fn get(&self, (file, id): &(PathBuf, String), relay: &Node) -> Value {
+        let (from, copy) = (relay.shard_addr().await, file.with_extension("copy"));
         let args = ["content", "get", id, "--from", &from, "-o", copy.to_str().unwrap()];
         let got = self.run(&args).await;
         assert!(same(file, &copy));
@@ -152,13 +152,26 @@ async fn exchange_films(peers: &[Peer]) {
             };
             let params = rpc_params![&film.1];
             relay.node.call_until("content_v1_findProviders", params, is_found).await;
-            peer.get(&film, relay).await;
+            peer.get(&film, &relay.node).await;
         }
     }
 }
 
-/// Peers that are storage nodes keep what each of them registers.
-async fn keep_films(peers: &[Peer], storage_nodes: &[Peer]) {
+/// The storage nodes keep what each of them registers. The version of `first` knows no storage nodes.
+async fn keep_films(first: &Peer, storage_nodes: &[Peer]) {
+    // Storage nodes announce no shards, so a relay of that version needs their addresses.
+    let mut sources = Vec::new();
+    for peer in storage_nodes {
+        sources.push(peer.node.shard_addr().await);
+    }
+    let base = first.node.base.with_file_name("relay");
+    let (chain, settings) = (base.with_file_name("chain.json"), base.with_extension("toml"));
+    fs::write(&settings, format!("shards.upstream.super_nodes = {sources:?}")).unwrap();
+    let args = ["--relay", "--nsn-config", settings.to_str().unwrap()];
+    let mut setup = Setup::of_chain(chain.to_str().unwrap(), &base, &args);
+    setup.program.clone_from(&first.program);
+    let relay = Node::start(&joining(setup, &first.node).await);
+
     let key_file = |peer: &Peer| {
         let file = peer.node.base.join("key");
         fs::write(&file, format!("//{}", <&str>::from(peer.account))).unwrap();
@@ -172,11 +185,13 @@ async fn keep_films(peers: &[Peer], storage_nodes: &[Peer]) {
     for peer in storage_nodes {
         // Returns when all copies exist.
         let film = peer.publish("kept.mp4", &["--account", &key_file(peer), &copies]).await;
-        for other in peers {
-            let got = peer.get(&film, other).await;
-            let is_kept = storage_nodes.iter().any(|node| node.id == other.id);
-            assert!(!is_kept || got["from_upstream"] == 0, "{}: {got}", other.program);
+        for other in storage_nodes {
+            for viewer in [first, peer] {
+                let got = viewer.get(&film, &other.node).await;
+                assert_eq!(got["from_upstream"], 0, "{}: {got}", other.program);
+            }
         }
+        peer.get(&film, &relay).await;
     }
 }
 
@@ -219,8 +234,7 @@ async fn share_chain(creator: &str, has_catalogue: bool) {
     exchange_messages(&peers).await;
     exchange_films(&peers).await;
     if has_catalogue {
-        // The first version knows no storage nodes.
-        keep_films(&peers, &peers[1..]).await;
+        keep_films(&peers[0], &peers[1..]).await;
     }
     audit(&peers).await;
     check_blocks(&peers).await;
