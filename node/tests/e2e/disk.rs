@@ -9,7 +9,10 @@ use std::{
 
 use jsonrpsee::rpc_params;
 
-use crate::harness::{Node, Setup};
+use crate::{
+    faults::has_root,
+    harness::{Node, Setup},
+};
 
 /// A file system in memory, mounted for the processes that are started by [`enter`](Self::enter)
 /// only. It ends with the last of them.
@@ -22,9 +25,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// Mounts a disk of `size` MiB, at most 255, at `at`. `None` without root, which mounting needs.
     pub(crate) fn mount(at: &Path, size: u32) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            // Set in CI, which runs as root.
-            assert!(std::env::var_os("NSN_REQUIRE_NATLAB").is_none(), "a small disk needs root");
+        if !has_root() {
             return None;
         }
         fs::create_dir_all(at).unwrap();
@@ -73,10 +74,7 @@ impl Drop for Disk {
 async fn node_names_its_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let mut setup = Setup::dev(&dir.path().join("node"), &["--no-overlay", "--alice"]);
-    let Some(disk) = Disk::mount(&setup.base, 200) else {
-        eprintln!("skipped: a small disk needs root");
-        return;
-    };
+    let Some(disk) = Disk::mount(&setup.base, 200) else { return };
     setup.runner = disk.enter();
     let node = Node::start(&setup);
     node.wait_height(1).await;

@@ -13,16 +13,19 @@ use std::{path::Path, process::Command};
 use crate::harness::Setup;
 
 /// Whether a test has what it needs. Where nothing may be skipped, as in CI, a lack fails it.
-fn is_there(found: bool, what: &str) -> bool {
+pub(crate) fn is_there(found: bool, what: &str) -> bool {
     let required = std::env::var("NSN_REQUIRE_NATLAB").is_ok_and(|value| value == "1");
-    assert!(found || !required, "{what} is missing; `scripts/setup.sh --natlab` installs programs");
+    assert!(
+        found || !required,
+        "{what} is missing; `scripts/setup.sh --natlab --web` installs programs"
+    );
     if !found {
         eprintln!("SKIPPED, nothing was tested: {what} is missing");
     }
     found
 }
 
-fn has_root() -> bool {
+pub(crate) fn has_root() -> bool {
     is_there(rustix::process::geteuid().is_root(), "root")
 }
 

@@ -23,6 +23,7 @@ mod killed;
 mod main_job;
 mod operations;
 mod own_chain;
+mod players;
 mod publisher;
 mod region;
 mod relay_commands;

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::{has_root, origin};
+use super::{has_root, is_there, origin};
 use crate::harness::{NODE, Node, make_file, run_program, same};
 
 const ROOT: u32 = 0;
@@ -21,11 +21,21 @@ const COPY_CACHE: &str = r#"mkdir -p "$0/nsn-node"
 cp -r "${XDG_CACHE_HOME:-$HOME/.cache}/nsn-node/wasm" "$0/nsn-node"
 chown -R "$1:$1" "$0""#;
 
-/// The command that runs another one as this user.
-fn as_user(user: u32, umask: &str, locale: &str) -> Vec<String> {
+/// Compiles a Turkish and a German locale into `folder`. Returns whether that succeeded.
+fn make_locales(folder: &Path) -> bool {
+    ["tr_TR", "de_DE"].into_iter().all(|name| {
+        let mut command = Command::new("localedef");
+        command.args(["-f", "UTF-8", "-i", name]).arg(folder.join(format!("{name}.UTF-8")));
+        command.status().is_ok_and(|status| status.success())
+    })
+}
+
+/// The command that runs another one as this user, with a locale from the folder `locales`.
+fn as_user(user: u32, umask: &str, locales: &Path, locale: &str) -> Vec<String> {
     let ids = [format!("--reuid={user}"), format!("--regid={user}")];
-    let script = format!("umask {umask}; export LC_ALL={locale}; exec \"$@\"");
-    let shell = ["--clear-groups", "sh", "-c", &script, "sh"].map(str::to_owned);
+    let script = format!("umask {umask}; export LOCPATH=\"$0\" LC_ALL={locale}; exec \"$@\"");
+    let shell = ["--clear-groups", "sh", "-c", &script, locales.to_str().unwrap()];
+    let shell = shell.map(str::to_owned);
     ["setpriv".to_owned()].into_iter().chain(ids).chain(shell).collect()
 }
 
@@ -40,10 +50,11 @@ async fn run(user: &[String], program: &str, node: &Node, args: &[&str]) -> Resu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_and_publishers_are_different_users() {
-    if !has_root() {
+    let dir = tempfile::tempdir().unwrap();
+    if !has_root() || !is_there(make_locales(dir.path()), "the package locales") {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
+    let as_user = |user, umask, locale| as_user(user, umask, dir.path(), locale);
     let allow = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
     allow(dir.path(), 0o755).unwrap();
     // Other users may not enter the folder of the build.

@@ -1,0 +1,100 @@
+//! VLC, mpv and ffmpeg play a film through a relay, many at a time.
+
+use std::{
+    path::Path,
+    process::{Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use jsonrpsee::rpc_params;
+
+use crate::{
+    faults::is_there,
+    harness::{Node, publish},
+    main_job::{origin, relay_setup},
+};
+
+const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/media/sample.mp4");
+
+/// Time between the starts of two players.
+const RAMP: Duration = Duration::from_millis(250);
+
+/// Time that a player may take beyond what it plays, to start and to wait for data.
+const SLACK: Duration = Duration::from_secs(20);
+
+/// Shell commands that play `$2` seconds of the film `$0` from second `$1` on, in real time and with
+/// small buffers. They fail if the film does not play.
+const PLAYERS: [(&str, &str); 3] = [
+    // VLC refuses to run as root, and its status is 0 after an error too.
+    (
+        "vlc",
+        r#"[ "$(id -u)" != 0 ] || user="setpriv --reuid=65534 --regid=65534 --clear-groups"
+        log=$(HOME=/nonexistent $user vlc -I dummy -V dummy -A dummy -vv --no-dbus --play-and-exit \
+            --start-time="$1" --run-time="$2" "$0" 2>&1)
+        printf %s "$log" | grep -E '(access|http|demux|input|stream) error' >&2 && exit 1
+        printf %s "$log" | grep -q 'Received first picture'"#,
+    ),
+    (
+        "mpv",
+        r#"exec mpv --no-config --no-ytdl --load-scripts=no --vo=null --ao=null --msg-level=all=error \
+            --demuxer-max-bytes=2MiB --start="$1" --length="$2" "$0" >&2"#,
+    ),
+    ("ffmpeg", r#"exec ffmpeg -v error -xerror -re -ss "$1" -t "$2" -i "$0" -c copy -f null -"#),
+];
+
+/// Writes a film of ten minutes and 60 MB, which is more than the buffers of a connection hold.
+fn make_film(file: &Path) {
+    let mut ffmpeg = Command::new("ffmpeg");
+    ffmpeg.args(["-v", "error", "-stream_loop", "49", "-i", SAMPLE, "-c", "copy"]);
+    assert!(ffmpeg.args(["-movflags", "+faststart"]).arg(file).status().unwrap().success());
+}
+
+/// Lets `each` players of each kind play for `seconds`, from different places of a film that the
+/// relay has to fetch. They share an address, as behind a carrier's NAT.
+async fn play_together(each: u32, seconds: u64) {
+    let is_installed = |name| Command::new(name).arg("--help").output().is_ok();
+    if !PLAYERS.iter().all(|(name, _)| is_there(is_installed(name), name)) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let origin = origin(dir.path());
+    let relay = Node::start(&relay_setup(dir.path(), &origin, &[]).await);
+    relay.wait_overlay_peers(1).await;
+    let film = dir.path().join("film.mp4");
+    make_film(&film);
+    let id = publish(&origin, &film).await["content_id"].as_str().unwrap().to_owned();
+    let is_listed = |found: &serde_json::Value| found[0].is_object();
+    relay.call_until("content_v1_findProviders", rpc_params![&id], is_listed).await;
+    let status = relay.call("relay_v1_status", rpc_params![]).await;
+    let url = format!("http://{}/v1/content/{id}.mp4", status["http"]["http"].as_str().unwrap());
+
+    let play = async |(number, (name, script)): (u32, &(&str, &str))| {
+        tokio::time::sleep(RAMP * number).await;
+        let from = number * 37 % 480;
+        let mut player = tokio::process::Command::new("sh");
+        player.args(["-c", script, &url, &from.to_string(), &seconds.to_string()]);
+        let (began, length) = (Instant::now(), Duration::from_secs(seconds));
+        let out = player.stdin(Stdio::null()).kill_on_drop(true).output();
+        let out = tokio::time::timeout(length + SLACK, out).await;
+        let out = out.unwrap_or_else(|_| panic!("{name} from {from} s on has stalled")).unwrap();
+        let (took, errors) = (began.elapsed(), String::from_utf8_lossy(&out.stderr));
+        // A player that ends early has lost its connection.
+        let has_played = out.status.success() && errors.is_empty() && took > length.mul_f32(0.8);
+        assert!(has_played, "{name} from {from} s on: {} after {took:?}\n{errors}", out.status);
+    };
+    join_all((0..3 * each).zip(PLAYERS.iter().cycle()).map(play)).await;
+    assert_eq!(relay.metric("nsn_http_connections_refused_total"), 0.0);
+    assert!(relay.metric("nsn_http_requests_total") >= f64::from(3 * each));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ordinary_players_play_through_a_relay() {
+    play_together(1, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes all cores for two minutes; scripts/test.sh --long runs it"]
+async fn sixty_ordinary_players_play_at_once() {
+    play_together(20, 90).await;
+}
