@@ -213,6 +213,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn unspecified_addresses_accept_ipv4() {
+        let ipv6 = nsn_base::host::has_ipv6().then_some("[::]:0");
+        for addr in ipv6.into_iter().chain(["0.0.0.0:0"]) {
+            let socket = listen_plain(Some(addr.parse().unwrap())).unwrap();
+            std::net::TcpStream::connect(("127.0.0.1", socket.local_addr().unwrap().port()))
+                .unwrap();
+        }
+    }
+
+    #[tokio::test]
     async fn taken_port_is_an_error_if_it_was_named() {
         let first = listen_plain(Some(SocketAddr::from(([127, 0, 0, 1], 0)))).unwrap();
         let taken = first.local_addr().unwrap();

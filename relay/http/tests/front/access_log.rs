@@ -43,3 +43,15 @@ async fn each_http_request_has_one_line() {
         assert!(line.ends_with(&format!(" priority={end}")), "{line}");
     }
 }
+
+#[tokio::test]
+async fn node_log_names_the_viewer_behind_a_proxy() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+    let _guard = tracing::subscriber::set_default(subscriber);
+    let http = nsn_http::Config { access_log: true, ..nsn_http::Config::default() };
+    let node = Node::with(nsn_relay::Config::default(), http).await;
+    body(node.get("/health", &[("x-forwarded-for", "203.0.113.7")]).await).await;
+    let log = fs::read_to_string(log.path()).unwrap();
+    assert!(log.contains("203.0.113.0"), "{log}");
+}

@@ -1,4 +1,4 @@
-//! A super-node with an HTTP front.
+//! A super-node or relay with an HTTP front.
 
 use bytes::Bytes;
 use futures::{
@@ -29,12 +29,12 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-/// A directory without other nodes.
-struct NoNodes;
+/// A directory that names the same sources for each blob.
+struct Sources(Vec<Source>);
 
-impl Directory for NoNodes {
+impl Directory for Sources {
     fn sources(&self, _: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {
-        future::ready(Ok(Vec::new())).boxed()
+        future::ready(Ok(self.0.clone())).boxed()
     }
 
     fn super_nodes(
@@ -112,7 +112,7 @@ impl Catalogue for Published {
     }
 }
 
-/// A running super-node, stopped when dropped.
+/// A running node, stopped when dropped.
 pub(crate) struct Node {
     /// Where it listened when it had started.
     pub(crate) status: Status,
@@ -131,20 +131,38 @@ impl Node {
         Self::with(nsn_relay::Config::default(), nsn_http::Config::default()).await
     }
 
-    pub(crate) async fn with(mut shards: nsn_relay::Config, mut http: nsn_http::Config) -> Self {
+    pub(crate) async fn with(shards: nsn_relay::Config, http: nsn_http::Config) -> Self {
+        Self::run(shards, http, None).await
+    }
+
+    /// Starts a relay that fetches from this node, and prefetches nothing.
+    pub(crate) async fn start_relay(&self) -> Self {
+        let (peer, addrs) = (self.relay.peer_id(), vec![self.relay.local_addr().unwrap()]);
+        let source = Source { peer, addrs, seeder_score: None, load: None };
+        let mut shards = nsn_relay::Config::default();
+        shards.warm.cache_percent = 0;
+        Self::run(shards, nsn_http::Config::default(), Some(source)).await
+    }
+
+    /// Starts a relay if there is a source, otherwise a super-node.
+    async fn run(
+        mut shards: nsn_relay::Config,
+        mut http: nsn_http::Config,
+        source: Option<Source>,
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let loopback = (Ipv4Addr::LOCALHOST, 0).into();
         shards.server.listen_addr = loopback;
         http.listen_addr = Some(loopback);
         let deps = Deps {
             identity: Keypair::generate_ed25519(),
-            directory: Arc::new(NoNodes),
             standing: Arc::new(NoReputation),
             overlay: None,
             metrics: nsn_relay::Metrics::unregistered(),
             problems: Problems::default(),
-            origin_dir: Some(dir.path().join("shards")),
-            cache_dir: None,
+            origin_dir: source.is_none().then(|| dir.path().join("shards")),
+            cache_dir: source.is_some().then(|| dir.path().join("relay")),
+            directory: Arc::new(Sources(source.into_iter().collect())),
             region: None,
             catalogue: None,
             withhold: false,
@@ -179,7 +197,12 @@ impl Node {
 
     /// Waits until the front has counted `expected` events of a metric for a reason.
     pub(crate) async fn counted(&self, metric: &str, reason: &str, expected: u32) {
-        let line = format!("nsn_http_{metric}{{reason=\"{reason}\"}} {expected}\n");
+        self.has_metric(&format!("{metric}{{reason=\"{reason}\"}}"), expected).await;
+    }
+
+    /// Waits until a metric of the front has a value.
+    pub(crate) async fn has_metric(&self, metric: &str, expected: u32) {
+        let line = format!("nsn_http_{metric} {expected}\n");
         let counted = async {
             while !self.metrics().contains(&line) {
                 sleep(Duration::from_millis(10)).await;

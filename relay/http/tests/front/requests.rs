@@ -1,7 +1,10 @@
 use crate::node::{Node, body, noise};
 use http::StatusCode;
 use http_body_util::BodyExt;
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -142,6 +145,7 @@ async fn damaged_content_never_ends_cleanly() {
 async fn relays_and_health_are_answered() {
     let node = Node::start().await;
     assert_eq!(node.get("/health", &[]).await.status(), StatusCode::OK);
+    assert_eq!(node.get("/health", &[]).await.headers()["content-length"], "8");
     let relays = body(node.get("/v1/relays?region=eu", &[]).await).await;
     assert!(String::from_utf8_lossy(&relays).contains("https://eu.example"));
     let contents = body(node.get("/v1/contents", &[]).await).await;
@@ -205,6 +209,37 @@ async fn denied_film_is_refused_after_it_was_watched() {
     let path = format!("/v1/content/{id}");
     assert_eq!(node.get(&path, &[]).await.status(), StatusCode::OK);
     node.deny(id).await;
-    let refused = node.get(&path, &[]).await;
-    assert_eq!(refused.status(), StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS);
+    for method in ["GET", "HEAD"] {
+        let refused = node.send(method, &path, &[]).await;
+        assert_eq!(refused.status(), StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS, "{method}");
+    }
+}
+
+#[tokio::test]
+async fn relay_fetches_unless_only_if_cached() {
+    let origin = Node::start().await;
+    let film = noise(2 * MIB);
+    let id = origin.publish("film.mp4", &film).await;
+    let relay = origin.start_relay().await;
+    let stored = [("cache-control", "only-if-cached")];
+    let status = async |path: &str| relay.get(path, &stored).await.status();
+    let (content, manifest) = (format!("/v1/content/{id}"), format!("/v1/manifest/{id}"));
+    let shard = format!("/v1/shard/{}", blake3::hash(&film[..MIB]));
+    assert_eq!(status(&content).await, StatusCode::GATEWAY_TIMEOUT);
+    for path in [&manifest, &shard] {
+        assert_eq!(status(path).await, StatusCode::NOT_FOUND, "{path}");
+        let fetched = relay.get(path, &[]).await;
+        assert_eq!(fetched.headers()["x-cache"], "MISS", "{path}");
+        assert!(!body(fetched).await.is_empty());
+    }
+    // The relay has the first shard now, but not the second.
+    assert_eq!(status(&content).await, StatusCode::GATEWAY_TIMEOUT);
+    let began = Instant::now();
+    let fetched = relay.get(&content, &[]).await;
+    let timing = fetched.headers()["server-timing"].to_str().unwrap();
+    let ms: f64 = timing.strip_prefix("relay;dur=").unwrap().parse().unwrap();
+    assert!(ms > 0.0 && ms < began.elapsed().as_secs_f64() * 1000.0 + 0.1, "{timing}");
+    assert!(body(fetched).await == film);
+    let hit = origin.get(&content, &stored).await;
+    assert!(hit.headers()["x-cache"].to_str().unwrap().starts_with("HIT "), "{hit:?}");
 }
