@@ -7,10 +7,11 @@
 #   scripts/setup.sh --zombienet
 #                               also install zombienet, for scripts/zombienet.sh
 #   scripts/setup.sh --natlab   also install the programs of the NAT lab, for scripts/natlab.sh, and of
-#                               other tests: Caddy as an ACME server, strace and faketime for faults.
+#                               other tests: Caddy as an ACME server, strace, faketime and locales for faults.
 #                               The servers are not started on this machine, neither now nor at boot
-#   scripts/setup.sh --web      also install Node.js, Chromium, ffmpeg, mpv, nginx and Caddy, for
+#   scripts/setup.sh --web      also install Node.js, Chromium, ffmpeg, mpv, VLC, nginx and Caddy, for
 #                               scripts/web.sh, scripts/clients.sh and tests with players and proxies
+#   scripts/setup.sh --browsers also install Firefox and WebKitGTK, for scripts/web.sh --long
 #   scripts/setup.sh --monitoring
 #                               also install Prometheus, for scripts/monitoring/test.sh; it is not started
 #   scripts/setup.sh --package  also install debhelper, for scripts/release.sh, and what
@@ -37,7 +38,7 @@ debian_rust="rustc-web cargo-web rust-web-src rust-web-llvm rust-web-clippy rust
 rustup_limit=600
 
 usage() {
-    sed -n '2,23s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
+    sed -n '2,/^set /s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
 }
 
 # ---- installing ---------------------------------------------------------------------------------
@@ -420,6 +421,8 @@ web() {
     for name in npm chromium ffmpeg mpv nginx caddy; do
         have $name || packages="$packages$name "
     done
+    # Without its windows and skins.
+    have cvlc || packages="${packages}vlc-bin vlc-plugin-base "
     if [ "$check" = yes ]; then
         [ -z "$packages" ] || missing "programs for the web player from the packages: $packages"
         return 0
@@ -434,6 +437,23 @@ web() {
     version=${version#v}
     [ "${version%%.*}" -ge 20 ] ||
         die "the web player needs Node.js 20 or later, and this is $version" "Install it from nodejs.org, then run this again."
+}
+
+# Installs Firefox and WebKitGTK, with the display and the decoders that the latter needs.
+browsers() {
+    local name packages=""
+    for name in firefox-esr webkit2gtk-driver gstreamer1.0-libav gstreamer1.0-plugins-bad xvfb xauth; do
+        dpkg-query -Wf '${Status}' $name 2>/dev/null | grep -q 'ok installed' || packages="$packages$name "
+    done
+    [ -n "$packages" ] || return 0
+    if [ "$check" = yes ]; then
+        missing "browsers from the packages: $packages"
+        return 0
+    fi
+    have apt-get || die "the tests with Firefox and WebKitGTK run on Debian only"
+    step "installing packages: $packages(about a minute)"
+    # shellcheck disable=SC2086 # a list of words
+    install_idle $packages
 }
 
 # ---- Prometheus ---------------------------------------------------------------------------------
@@ -478,7 +498,7 @@ natlab_packages() {
     local pair PATH="$PATH:/usr/sbin:/sbin"
     for pair in ip:iproute2 tc:iproute2 nft:nftables conntrack:conntrack turnserver:coturn \
         turnutils_uclient:coturn miniupnpd:miniupnpd upnpc:miniupnpc python3:python3 caddy:caddy \
-        strace:strace faketime:faketime; do
+        strace:strace faketime:faketime locale-gen:locales; do
         have "${pair%%:*}" || echo "${pair#*:}"
     done | sort -u | tr '\n' ' '
 }
@@ -535,6 +555,7 @@ deny=no
 with_zombienet=no
 with_natlab=no
 with_web=no
+with_browsers=no
 with_monitoring=no
 with_package=no
 lacks=0
@@ -551,6 +572,7 @@ while [ $# -gt 0 ]; do
         --zombienet) with_zombienet=yes ;;
         --natlab) with_natlab=yes ;;
         --web) with_web=yes ;;
+        --browsers) with_browsers=yes ;;
         --monitoring) with_monitoring=yes ;;
         --package) with_package=yes ;;
         --wasm-libs)
@@ -579,6 +601,7 @@ fi
 [ $with_zombienet = no ] || zombienet
 [ $with_natlab = no ] || natlab
 [ $with_web = no ] || web
+[ $with_browsers = no ] || browsers
 [ $with_monitoring = no ] || monitoring
 [ $with_package = no ] || package
 if [ "$lacks" -gt 0 ]; then

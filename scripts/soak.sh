@@ -7,9 +7,9 @@
 # is killed and restarted in each round. Players read films over HTTP and HTTPS, pause, seek and leave, and
 # new content is published every few minutes. A fourth node runs only the chain; its memory growth is subtracted
 # from that of the others. Prints one JSON object per line on standard output, in the format of
-# scripts/bench.sh, and progress on standard error. Missed targets are not errors. The test fails if
-# a node exits unexpectedly, or if publishing or fetching fails. Use `--hours 0.2` for a quick
-# check, and at least one hour for valid results.
+# scripts/bench.sh, and progress on standard error. The test fails if a node exits unexpectedly or logs
+# an error, if publishing or fetching fails, or if a player stalls. Growth beyond its target is no error.
+# Use `--hours 0.2` for a quick check, and at least one hour for valid results.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -23,7 +23,7 @@ while [ $# -gt 0 ]; do
             shift
             ;;
         -h | --help)
-            sed -n '2,12s/^# \{0,1\}//p' "$0"
+            sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
             exit
             ;;
         *) die "unknown argument $1" "Usage: scripts/soak.sh [--hours H]" ;;
@@ -87,18 +87,8 @@ cleanup() {
 trap 'cleanup $?' EXIT
 trap 'cleanup 130' INT TERM
 
-in_use() {
-    local hex
-    hex=$(printf ':%04X' "$1")
-    awk -v port="$hex" 'substr($2, length($2) - 4) == port { found = 1 } END { exit !found }' \
-        /proc/net/tcp /proc/net/tcp6 /proc/net/udp /proc/net/udp6 2>/dev/null
-}
-
-next_port=21000
 take_port() {
-    while in_use "$next_port"; do next_port=$((next_port + 1)); done
-    printf -v "$1" %s "$next_port"
-    next_port=$((next_port + 1))
+    printf -v "$1" %s "$(scripts/ports.py 1)"
 }
 
 declare -A rpc=() p2p=() overlay=() shards=() peer=()
@@ -310,8 +300,9 @@ done
 detail=$(jq -cn --argjson p50 "$(slope "$dir/rounds" 2 "$warm")" --argjson most "$(largest "$dir/rounds" 3 0)" \
     '{p50_slope_ms_per_h: $p50, largest_p99_ms: $most}')
 result soak.latency "$(slope "$dir/rounds" 3 "$warm")" "ms/h of the rounds' time to first byte, p99" null "$detail"
-result soak.stalls "$(awk '{ sum += $4 } END { print sum + 0 }' "$dir/rounds")" "stalls" 0 \
-    "$(awk '{ failed += $5 } END { printf "{\"failed\": %d}", failed }' "$dir/rounds")"
+read -r stalls failed < <(awk '{ stalls += $4; failed += $5 } END { print stalls + 0, failed + 0 }' "$dir/rounds")
+result soak.stalls "$stalls" "stalls" 0 "{\"failed\": $failed}"
 result soak.errors "$errors" "errors in the logs" 0 \
     "$(jq -cn --argjson warnings "$warnings" --argjson kills "$kills" --argjson errors "$failures" \
         '{restarts_of_the_second_relay: $kills, errors: $errors, warnings: $warnings}')"
+[ $((stalls + failed + errors)) = 0 ] || die "$stalls stalls, $failed failed players, $errors errors in the logs"

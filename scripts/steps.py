@@ -5,20 +5,23 @@ A step whose inputs are the same as when it last passed is not repeated. The inp
 checkout, the program nsn-node, and variables such as NSN_FUZZ_CASES. For the Rust tests this is decided
 for each test program. What passed is remembered in the folder `passed` of the build cache.
 
-At the end, the durations of all steps and of the slowest tests are printed. All tests are in
-`nextest/{default,e2e}/junit.xml` of the build cache.
+At the end, the durations of the slowest tests, of each test program and of all steps are printed, and the
+tests that failed or were flaky. All tests are in `target/nextest/*/junit.xml` of the checkout.
 """
 
 import argparse
 import hashlib
 import json
 import os
+import shlex
 import subprocess
 import sys
 import time
 import xml.etree.ElementTree as ET
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import cache
+from itertools import accumulate
 from pathlib import Path
 
 TARGET = Path(os.environ["CARGO_TARGET_DIR"])
@@ -26,25 +29,35 @@ NODE = Path(os.environ["NSN_NODE"])
 STARTED = int(os.environ["NSN_STARTED"])
 PASSED = TARGET / "passed"
 LOGS = TARGET / "logs"
+# Seconds that each Rust test took when it last ran, by program.
+DURATIONS = TARGET / "nextest" / "durations.json"
+# What nextest would ask Cargo for in each run. With these files, tests run while Cargo builds something else.
+LISTED = {name: TARGET / "nextest" / f"{name}.json" for name in ("binaries-metadata", "cargo-metadata")}
+NEXTEST = "cargo nextest run --no-fail-fast " + shlex.join(f"--{name}={file}" for name, file in LISTED.items())
 # Variables that change what the tests do.
 VARIABLES = ("NSN_FUZZ_CASES", "NSN_REQUIRE_NATLAB", "NSN_REQUIRE_WEB", "NSN_TEST_PROGRAM")
 # Days after which a passed step runs again, since browsers and other installed programs change.
 MAX_AGE = 7
 # Steps that run at the same time. Most of them wait for nodes most of the time.
-PARALLEL = 2
+PARALLEL = 3
 # End-to-end tests that run at the same time, for each core. They wait for blocks half of the time.
 E2E_PER_CORE = 2
 # Tests that took at least this many seconds are listed.
 SLOW = 5
+# Seconds of tests that `--changed` gives each core.
+QUICK_SECONDS = 35
+# Exit status of nextest if it has run all tests, and some have failed.
+TESTS_FAILED = 100
 # Kinds of NATs, which are rows of the lab's matrix.
 NATS = ("open", "full_cone", "port_restricted", "symmetric", "double", "udp_blocked")
 
 # Files that Rust tests read while they run, by package. Those of `include_str!` are in the program.
 DATA = {
+    "nsn-client": ["scripts/media"],
     "nsn-http": ["scripts/media"],
-    "nsn-node": ["docs", "node/js"],
+    "nsn-node": ["docs/settings.md", "docs/json-rpc.md", "node/js"],
     "nsn-relay": ["relay/corpus"],
-    "nsn-e2e": ["docs", "node", "relay/web/package.json", "relay/web/src", "scripts/media"],
+    "nsn-e2e": ["node/js", "node/tests/released", "relay/web/package.json", "relay/web/src", "scripts/media"],
 }
 
 
@@ -54,57 +67,62 @@ class Step:
 
     name: str
     command: str
-    inputs: str
+    inputs: str = ""
     program: bool = True
-    # Whether nothing else may run at the same time.
-    alone: bool = False
+    # Whether `--fast` runs it.
+    fast: bool = False
     # Whether it needs root.
     root: bool = False
 
 
-# The steps of each run, with `--fast` the first ones up to FAST.
+# The steps of each run after the Rust tests. The longest ones come first, so that all end at about the same time.
 STEPS = [
-    Step("one film through two nodes", "scripts/run.sh --once", "scripts/run.sh scripts/media"),
-    Step("player for web pages", "scripts/web.sh", "relay/web scripts/web.sh"),
-    Step("examples for dApps", "scripts/clients.sh", "node/js docs/examples scripts/clients.sh"),
     Step(
         "upgrade of released chains",
-        "scripts/runtime.sh --rehearse",
+        # It compiles the runtime, and must leave the cores to the nodes of other steps.
+        "nice -n 19 scripts/runtime.sh --rehearse",
         "runtime pallets Cargo.lock node/tests/released scripts/runtime.sh scripts/rehearse.py",
         program=False,
-        alone=True,
     ),
-    Step("package, service and container", "scripts/package/test.sh $NSN_NODE", "scripts docs/install.md", root=True),
-    Step("alerts and dashboards", "scripts/monitoring/test.sh", "scripts/monitoring"),
-    Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
     Step(
-        "nodes behind NATs",
+        "NAT lab",
         "scripts/natlab.sh matrix --must best {nat} && scripts/natlab.sh matrix --must arrive --no-stun {nat}.{nat} &&"
         " scripts/natlab.sh matrix --must arrive --turn symmetric.symmetric &&"
         " scripts/natlab.sh times --must arrive --brief --kinds full_cone && scripts/natlab.sh doctor",
         "scripts/natlab scripts/natlab.sh",
     ),
-    Step("network of zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh"),
-]
-FAST = 3
-
-# The release test: these steps instead of those above with the same name, and more.
-LONG = [
     Step(
-        "kills at ten times as many moments",
-        "cargo nextest run --workspace --locked --stress-count 10 -E 'test(killed_node_keeps)'",
-        "",
-        alone=True,
+        "package",
+        "scripts/package/test.sh $NSN_NODE",
+        "scripts/package scripts/release.sh scripts/monitoring docs/install.md",
+        root=True,
     ),
-    Step("player for web pages", "scripts/web.sh --long", ""),
-    Step("examples for dApps, and subxt", "scripts/clients.sh --long", ""),
-    Step("runtime for a release", "scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", "", alone=True),
-    Step("nodes behind NATs", "scripts/natlab.sh matrix --must best", "", alone=True),
-    Step("nodes behind NATs without STUN", "scripts/natlab.sh matrix --must arrive --no-stun", "", alone=True),
-    Step("nodes that change their address", "scripts/natlab.sh times --must arrive", "", alone=True),
-    Step("network of zombienet", "scripts/zombienet.sh main-job audits relays", "", alone=True),
-    Step("benchmarks with a tolerance", "scripts/bench.sh --check", "", alone=True),
-    Step("soak test", "scripts/soak.sh --hours {hours}", "", alone=True),
+    Step("alerts and dashboards", "scripts/monitoring/test.sh", "scripts/monitoring docs/monitoring.md"),
+    Step("clients of dApps", "scripts/clients.sh", "node/js docs/examples scripts/clients.sh", fast=True),
+    Step("browsers", "scripts/web.sh", "relay/web scripts/web.sh scripts/media", fast=True),
+    Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
+    Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
+    Step("first steps of the README", "scripts/run.sh --once", "scripts/run.sh scripts/media", fast=True),
+]
+
+# End-to-end tests that are parts of their own in the release test.
+VERSIONS, PLAYERS = "test(/^versions::/)", "test(/^players::/)"
+
+# The release test: these steps instead of those above with the same name, and more. They run one at a time.
+LONG = [
+    Step("earlier versions", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{VERSIONS}' -j 1"),
+    Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1"),
+    Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
+    Step("browsers", "scripts/web.sh --long"),
+    Step("clients of dApps", "scripts/clients.sh --long"),
+    Step("runtime for a release", "scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm"),
+    Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
+    Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),
+    Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),
+    Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
+    Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
+    Step("benchmarks", "scripts/bench.sh --check"),
+    Step("soak test", "NSN_LOAD=$CARGO_TARGET_DIR/debug/nsn-load scripts/soak.sh --hours {hours}"),
 ]
 
 
@@ -113,6 +131,7 @@ def say(text):
     print(f"[{passed // 60:02}:{passed % 60:02}] {text}", file=sys.stderr, flush=True)
 
 
+@cache
 def file_hash(path):
     with open(path, "rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
@@ -142,11 +161,23 @@ class Inputs:
         self.record.touch()
 
 
+@dataclass
+class Test:
+    """The result of a Rust test."""
+
+    program: str
+    name: str
+    seconds: float
+    # "FLAKY" if only a second attempt passed, "FAILED", or empty.
+    fault: str
+
+
 class Report:
-    """Durations and results of the steps."""
+    """Durations and results of the steps and of the Rust tests."""
 
     def __init__(self):
         self.lines = []
+        self.tests = []
         self.failed = []
 
     def add(self, name, began, passed, note=""):
@@ -154,14 +185,20 @@ class Report:
         if not passed:
             self.failed.append(name)
 
-    def print(self, tests):
-        rows = [f"  {seconds:4.0f} s  {program} {name}" for seconds, program, name in sorted(tests, reverse=True)]
-        slow = sum(seconds >= SLOW for seconds, *_ in tests)
-        for line in [f"\n{len(rows)} Rust tests ran, {slow} of them for at least {SLOW} s:", *rows[:slow]]:
-            print(line, file=sys.stderr)
-        print("\nThe steps:", file=sys.stderr)
-        for name, seconds, result in self.lines:
-            print(f"  {seconds // 60:3}:{seconds % 60:02}  {name}: {result}", file=sys.stderr)
+    def text(self):
+        slow = sorted((test for test in self.tests if test.seconds >= SLOW), key=lambda test: -test.seconds)
+        lines = ["", f"Rust tests of at least {SLOW} s:"] if slow else []
+        lines += [f"  {test.seconds:4.0f} s  {test.program} {test.name}" for test in slow]
+        lines += ["", "All Rust tests, added up by program:"] if self.tests else []
+        for program in sorted({test.program for test in self.tests}):
+            seconds = [test.seconds for test in self.tests if test.program == program]
+            lines.append(f"  {sum(seconds):4.0f} s  {program}: {len(seconds)} tests")
+        lines += ["", "Steps:"]
+        lines += [f"  {seconds // 60:3}:{seconds % 60:02}  {name}: {result}" for name, seconds, result in self.lines]
+        total = int(time.time()) - STARTED
+        lines.append(f"  {total // 60:3}:{total % 60:02}  in all")
+        lines += [f"{test.fault}: {test.program} {test.name}" for test in self.tests if test.fault]
+        return "\n".join(lines)
 
 
 def run_step(step, report, again):
@@ -170,7 +207,7 @@ def run_step(step, report, again):
     if step.root and os.geteuid() != 0:
         report.add(step.name, began, not os.environ.get("NSN_REQUIRE_NATLAB"), ", not run: needs root")
         return
-    inputs = Inputs(step.command, tree_hash([*step.inputs.split(), "scripts/lib.sh"]), step.program and node_hash())
+    inputs = Inputs(step.command, tree_hash([*step.inputs.split(), "scripts/lib.sh", "scripts/ports.py"]), step.program and file_hash(NODE))
     if not again and inputs.have_passed():
         report.add(step.name, began, True, " before, unchanged")
         return
@@ -187,86 +224,135 @@ def run_step(step, report, again):
     report.add(step.name, began, passed)
 
 
-def node_hash(known={}):
-    """A hash of nsn-node, which is read once."""
-    if NODE not in known:
-        known[NODE] = file_hash(NODE)
-    return known[NODE]
-
-
 def test_programs():
-    """The inputs of each program with Rust tests, by its id."""
-    command = "cargo nextest list --workspace --locked --list-type binaries-only --message-format json"
-    listed = subprocess.run(command.split(), stdout=subprocess.PIPE, check=True).stdout
-    programs = json.loads(listed)["rust-binaries"]
+    """What the results of each program with Rust tests depend on, by its id. Writes the files of `LISTED`."""
+    commands = [
+        "cargo nextest list --workspace --locked --list-type binaries-only --message-format json",
+        "cargo metadata --locked --format-version 1 --filter-platform host-tuple",
+    ]
+    for file, command in zip(LISTED.values(), commands):
+        file.parent.mkdir(exist_ok=True)
+        file.write_bytes(subprocess.run(command.split(), stdout=subprocess.PIPE, check=True).stdout)
+    listed = json.loads(LISTED["binaries-metadata"].read_text())
     settings = tree_hash([".config/nextest.toml"])
+
+    def inputs(program):
+        files = [program["binary-path"]]
+        if program["kind"] == "test":
+            # Integration tests run the programs of their package.
+            others = listed["rust-build-meta"]["non-test-binaries"].get(program["package-id"], [])
+            files += [TARGET / other["path"] for other in others]
+        package = program["binary-id"].split("::")[0]
+        files += [NODE] if package == "nsn-e2e" else []
+        return [settings, package in DATA and tree_hash(DATA[package]), *map(file_hash, files)]
+
     with ThreadPoolExecutor() as pool:
-        hashes = dict(zip(programs, pool.map(lambda each: file_hash(each["binary-path"]), programs.values())))
-    found = {}
-    for name, program in hashes.items():
-        package = name.split("::")[0]
-        data = package in DATA and tree_hash(DATA[package])
-        found[name] = Inputs(settings, name, program, data, package == "nsn-e2e" and node_hash())
-    return found
+        return dict(zip(listed["rust-binaries"], pool.map(inputs, listed["rust-binaries"].values())))
 
 
-def run_tests(report, again, profile, programs):
-    """Runs those of the programs with Rust tests that have changed. Returns the durations of their tests."""
+def read_junit(file):
+    """The tests in a report of nextest."""
+    suites = ET.parse(file).getroot() if file.exists() else []
+    for suite in suites:
+        for test in suite.iter("testcase"):
+            tags = {child.tag for child in test}
+            is_flaky, has_failed = tags & {"flakyFailure", "flakyError"}, tags & {"failure", "error"}
+            fault = "FLAKY" if is_flaky else "FAILED" if has_failed else ""
+            yield Test(suite.get("name"), test.get("name"), float(test.get("time")), fault)
+
+
+def read_durations():
+    return json.loads(DURATIONS.read_text()) if DURATIONS.exists() else {}
+
+
+def record_durations(tests):
+    durations = read_durations()
+    for test in tests:
+        durations.setdefault(test.program, {})[test.name] = 0 if test.fault else test.seconds
+    DURATIONS.write_text(json.dumps(durations))
+
+
+def slowest_tests(programs):
+    """Names of the tests that `--changed` has no time for. Tests that are new or have failed count as quick."""
+    durations = read_durations()
+    tests = sorted((seconds, name) for program in programs for name, seconds in durations.get(program, {}).items())
+    ends = accumulate(seconds for seconds, _ in tests)
+    return [name for end, (_, name) in zip(ends, tests) if end > QUICK_SECONDS * os.cpu_count()]
+
+
+def run_tests(name, profile, programs, report, again, is_long):
+    """Runs the Rust tests of a profile, in those of the programs that have changed."""
     began = time.time()
-    name = "end-to-end tests" if profile == "e2e" else "Rust tests"
-    changed = {name: inputs for name, inputs in programs.items() if again or not inputs.have_passed()}
+    # The profile "changed" leaves tests out, so its success must not count for the others.
+    changed = {
+        program: Inputs(profile, *parts)
+        for program, parts in programs.items()
+        if again or not any(Inputs(each, *parts).have_passed() for each in (profile, "default"))
+    }
     note = f", {len(programs) - len(changed)} of {len(programs)} programs before, unchanged"
     if not changed:
         report.add(name, began, True, note)
-        return []
+        return
     say(f"running the tests of {', '.join(sorted(changed))}")
-    junit = TARGET / "nextest" / profile / "junit.xml"
+    junit = Path("target/nextest", profile, "junit.xml")
     junit.unlink(missing_ok=True)
-    command = f"cargo nextest run --workspace --locked --no-fail-fast --no-tests pass --profile {profile}".split()
-    command += ["-E", " | ".join(f"binary_id(={name})" for name in changed)]
-    if profile == "e2e":
-        command += ["--test-threads", str(E2E_PER_CORE * os.cpu_count())]
-    done = subprocess.run(command + again * ["--run-ignored", "all"], stdin=subprocess.DEVNULL)
-    report.add(name, began, done.returncode == 0, note)
-    suites = list(ET.parse(junit).getroot()) if junit.exists() else []
-    failed = {suite.get("name") for suite in suites if any(test.find("failure") is not None for test in suite)}
-    if suites and (done.returncode == 0 or failed):
-        for name in set(changed) - failed:
-            changed[name].pass_now()
-    return [(float(test.get("time")), suite.get("name"), test.get("name")) for suite in suites for test in suite]
+    selected = " | ".join(f"binary_id(={program})" for program in changed)
+    command = [*shlex.split(NEXTEST), "--no-tests=pass", f"--profile={profile}"]
+    if is_long and profile == "e2e":
+        selected = f"({selected}) - {VERSIONS} - {PLAYERS}"
+    if profile == "changed" and (slowest := slowest_tests(changed)):
+        selected = f"({selected}) - test(/^({'|'.join(slowest)})$/)"
+    command += ["-E", selected]
+    command += ["--run-ignored=all"] if is_long else []
+    command += [f"--test-threads={E2E_PER_CORE * os.cpu_count()}"] if profile == "e2e" else []
+    status = subprocess.run(command, stdin=subprocess.DEVNULL).returncode
+    report.add(name, began, status == 0, note if len(changed) < len(programs) else "")
+    tests = list(read_junit(junit))
+    report.tests += tests
+    record_durations(tests)
+    failed = {test.program for test in tests if test.fault}
+    if not is_long and (status == 0 or status == TESTS_FAILED and failed):
+        for program in changed.keys() - failed:
+            changed[program].pass_now()
 
 
 def main():
-    parser = argparse.ArgumentParser()
+    parser = argparse.ArgumentParser(prog="scripts/test.sh")
     parser.add_argument("--fast", action="store_true")
     parser.add_argument("--changed", action="store_true")
     parser.add_argument("--long", type=float, metavar="HOURS", nargs="?", const=1)
+    parser.add_argument("--only", action="append", metavar="STEP")
     args = parser.parse_args()
-    again = args.long is not None
+    is_long = args.long is not None
+    again = is_long or bool(args.only)
     os.chdir(Path(__file__).resolve().parent.parent)
 
-    report = Report()
-    report.add("programs installed and built", STARTED, True)
-    programs = test_programs()
-    e2e = {name: programs.pop(name) for name in list(programs) if name.startswith("nsn-e2e")}
-    if args.changed:
-        run_tests(report, again, "changed", programs)
-        sys.exit(len(report.failed))
-    tests = run_tests(report, again, "default", programs) + run_tests(report, again, "e2e", e2e)
-    steps = STEPS[:FAST] if args.fast else STEPS
-    if again:
+    steps = [step for step in STEPS if not args.changed and (step.fast or not args.fast)]
+    if is_long:
         steps = [step for step in STEPS if step.name not in {step.name for step in LONG}] + LONG
-    # The NAT lab takes one row of its matrix after the other.
-    words = {"nat": NATS[int(node_hash(), 16) % len(NATS)], "hours": args.long}
+    profiles = {"Rust tests": "changed"} if args.changed else {"Rust tests": "default", "end-to-end tests": "e2e"}
+    names = [*profiles, *(step.name for step in steps)]
+    for name in args.only or []:
+        if name not in names:
+            sys.exit(f"error: there is no step {name!r}\nThe steps: {', '.join(map(repr, names))}")
+    wanted = args.only or names
+
+    report = Report()
+    report.add("setup, checks and build", STARTED, True)
+    programs = test_programs()
+    for name, profile in profiles.items():
+        some = {id: parts for id, parts in programs.items() if id.startswith("nsn-e2e") == (profile == "e2e")}
+        if name in wanted:
+            run_tests(name, profile, some, report, again, is_long)
+    steps = [step for step in steps if step.name in wanted]
+    # Each program gets one row of the NAT lab's matrix.
+    nat = NATS[int(file_hash(NODE), 16) % len(NATS)]
     for step in steps:
-        step.command = step.command.format(**words)
-    with ThreadPoolExecutor(1 if again else PARALLEL) as pool:
-        for step in steps:
-            if step.alone:
-                run_step(step, report, again)
-        for result in [pool.submit(run_step, step, report, again) for step in steps if not step.alone]:
+        step.command = step.command.format(nat=nat, hours=args.long, ignored=f"{NEXTEST} --run-ignored=all")
+    with ThreadPoolExecutor(1 if is_long else PARALLEL) as pool:
+        for result in [pool.submit(run_step, step, report, again) for step in steps]:
             result.result()
-    report.print(tests)
+    print(report.text(), file=sys.stderr)
     if report.failed:
         sys.exit(f"error: these steps failed: {', '.join(report.failed)}")
 

@@ -8,20 +8,31 @@
 #   scripts/test.sh --changed    the quick Rust tests of what has changed, in less than a minute
 #   scripts/test.sh --long [H]   the release test: everything again, also the tests marked as ignored, and a
 #                                soak test of H hours [1]
+#   ... --only STEP              only this step, even if it has passed before; can be repeated
 #   scripts/test.sh -E 'EXPR'    the Rust tests that match a nextest expression, such as test(100_mb)
 #
-# scripts/steps.py has the list of steps.
+# NSN_TEST_PROGRAM names another nsn-node to test, such as that of a release. docs/testing.md has the steps.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 
-usage="Usage: scripts/test.sh [--fast | --changed | --long [HOURS] | -E EXPRESSION]"
+usage="Usage: scripts/test.sh [--fast | --changed | --long [HOURS]] [--only STEP]..., or -E EXPRESSION"
 programs=()
 case "${1:-}" in
     --fast | --changed | -E) ;;
-    "" | --long) [ "$(id -u)" != 0 ] || programs=(--natlab --web --monitoring --package --zombienet) ;;
+    "" | --only | --long) [ "$(id -u)" != 0 ] || programs=(--natlab --web --monitoring --package --zombienet) ;;
+    -h | --help)
+        sed -n '2,/^set /s/^# \{0,1\}//p' scripts/test.sh
+        exit
+        ;;
     *) die "unknown argument $1" "$usage" ;;
 esac
+if [ "${1:-}" = --long ]; then
+    [ "$(id -u)" = 0 ] || die "the release test needs root" "It runs the NAT lab and installs the package."
+    programs+=(--browsers)
+    # Nothing may be skipped.
+    export NSN_REQUIRE_NATLAB=1 NSN_REQUIRE_WEB=1
+fi
 # Some tests run real STUN and TURN servers, players and proxies. Without these programs, they are skipped.
 scripts/setup.sh ${programs[@]+"${programs[@]}"}
 nsn_env
@@ -34,11 +45,7 @@ else
     cargo nextest run --workspace --locked --no-run
 fi
 # The other scripts use this program instead of building one.
-export NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
-
-# The release test also runs the programs of earlier versions.
-[ "${1:-}" != --long ] || NSN_RELEASED=$(scripts/released.sh)
-export NSN_RELEASED="${NSN_RELEASED:-}"
+export NSN_NODE="${NSN_TEST_PROGRAM:-$CARGO_TARGET_DIR/debug/nsn-node}"
 
 if [ "${1:-}" = -E ]; then
     exec cargo nextest run --workspace --locked --no-fail-fast -E "${2:?"-E wants an expression"}"

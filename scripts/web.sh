@@ -2,7 +2,7 @@
 # Checks, tests and builds the player for web pages, relay/web.
 #
 #   scripts/web.sh          types, lints, unit tests, the bundle, and a film in Chromium (a minute)
-#   scripts/web.sh --long   also in Firefox and WebKitGTK, if they are installed
+#   scripts/web.sh --long   also in Firefox and WebKitGTK
 #
 # The films are published with the binary in NSN_NODE, or else come from relays of the tests.
 set -euo pipefail
@@ -10,12 +10,13 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 
 browsers=chromium
+programs=(--web)
 case "${1:-}" in
     "") ;;
-    --long) browsers=installed ;;
+    --long) browsers=chromium,firefox,webkit programs+=(--browsers) ;;
     *) die "unknown argument $1" "Usage: scripts/web.sh [--long]" ;;
 esac
-scripts/setup.sh --web
+scripts/setup.sh "${programs[@]}"
 cd relay/web
 npm_packages
 npm run --silent check
