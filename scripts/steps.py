@@ -57,7 +57,7 @@ DATA = {
     "nsn-http": ["scripts/media"],
     "nsn-node": ["docs/settings.md", "docs/json-rpc.md", "node/js"],
     "nsn-relay": ["relay/corpus"],
-    "nsn-e2e": ["node/js", "node/tests/released", "relay/web/package.json", "relay/web/src", "scripts/media"],
+    "nsn-e2e": ["node/js", "node/tests/released", "relay/web/package.json", "relay/web/src"],
 }
 
 

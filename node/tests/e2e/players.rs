@@ -1,7 +1,6 @@
 //! VLC, mpv and ffmpeg play a film through a relay, many at a time.
 
 use std::{
-    path::Path,
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
@@ -15,10 +14,13 @@ use crate::{
     main_job::{origin, relay_setup},
 };
 
-const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/media/sample.mp4");
+/// Arguments of ffmpeg for a film of ten minutes and 60 MB, which is more than the buffers of a connection
+/// hold. Its pictures are tiny, since players and nodes share the cores.
+const FILM: &str = "-v error -f lavfi -i color=s=160x90:r=10 -t 600 -c:v libx264 -preset ultrafast -g 10 \
+    -b:v 800k -minrate 800k -maxrate 800k -bufsize 200k -x264-params nal-hrd=cbr -movflags +faststart";
 
 /// Time between the starts of two players.
-const RAMP: Duration = Duration::from_millis(250);
+const RAMP: Duration = Duration::from_millis(500);
 
 /// Time that a player may take beyond what it plays, to start and to wait for data.
 const SLACK: Duration = Duration::from_secs(20);
@@ -43,13 +45,6 @@ const PLAYERS: [(&str, &str); 3] = [
     ("ffmpeg", r#"exec ffmpeg -v error -xerror -re -ss "$1" -t "$2" -i "$0" -c copy -f null -"#),
 ];
 
-/// Writes a film of ten minutes and 60 MB, which is more than the buffers of a connection hold.
-fn make_film(file: &Path) {
-    let mut ffmpeg = Command::new("ffmpeg");
-    ffmpeg.args(["-v", "error", "-stream_loop", "49", "-i", SAMPLE, "-c", "copy"]);
-    assert!(ffmpeg.args(["-movflags", "+faststart"]).arg(file).status().unwrap().success());
-}
-
 /// Lets `each` players of each kind play for `seconds`, from different places of a film that the
 /// relay has to fetch. They share an address, as behind a carrier's NAT.
 async fn play_together(each: u32, seconds: u64) {
@@ -62,7 +57,9 @@ async fn play_together(each: u32, seconds: u64) {
     let relay = Node::start(&relay_setup(dir.path(), &origin, &[]).await);
     relay.wait_overlay_peers(1).await;
     let film = dir.path().join("film.mp4");
-    make_film(&film);
+    assert!(
+        Command::new("ffmpeg").args(FILM.split_whitespace()).arg(&film).status().unwrap().success()
+    );
     let id = publish(&origin, &film).await["content_id"].as_str().unwrap().to_owned();
     let is_listed = |found: &serde_json::Value| found[0].is_object();
     relay.call_until("content_v1_findProviders", rpc_params![&id], is_listed).await;
@@ -72,8 +69,8 @@ async fn play_together(each: u32, seconds: u64) {
     let play = async |(number, (name, script)): (u32, &(&str, &str))| {
         tokio::time::sleep(RAMP * number).await;
         let from = number * 37 % 480;
-        let mut player = tokio::process::Command::new("sh");
-        player.args(["-c", script, &url, &from.to_string(), &seconds.to_string()]);
+        let mut player = tokio::process::Command::new("nice");
+        player.args(["sh", "-c", script, &url, &from.to_string(), &seconds.to_string()]);
         let (began, length) = (Instant::now(), Duration::from_secs(seconds));
         let out = player.stdin(Stdio::null()).kill_on_drop(true).output();
         let out = tokio::time::timeout(length + SLACK, out).await;

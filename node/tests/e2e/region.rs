@@ -41,7 +41,7 @@ async fn only_bound_relay_is_found_by_its_region() {
     let args = ["--region", "eu", "--node-key", &node_key];
     let relay = Node::start(&relay_setup_at(&dir.path().join("bound"), &node, &args).await);
     let settings = dir.path().join("nsn.toml");
-    fs::write(&settings, "shards.server.max_connections = 1\n").unwrap();
+    fs::write(&settings, "[shards.server]\nmax_connections = 1\nidle_timeout = \"5m\"\n").unwrap();
     let args = ["--region", "eu", "--nsn-config", settings.to_str().unwrap()];
     let unbound = relay_setup_at(&dir.path().join("unbound"), &node, &args).await;
     let unbound = Node::start(&unbound);
