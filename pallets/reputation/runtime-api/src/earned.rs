@@ -17,6 +17,7 @@ pub const DAYS_PER_WEEK: u16 = 7;
 pub fn decayed(score: u16, weeks: u16) -> u16 {
     match score.checked_sub(NEUTRAL_SCORE) {
         None | Some(0) => score,
+        // Only for speed: most scores have changed within a week.
         Some(_) if weeks == 0 => score,
         Some(above) => {
             let factor = Perquintill::from_percent(95).saturating_pow(usize::from(weeks));
@@ -191,8 +192,15 @@ mod tests {
         let mut earned = Earned::new(scores, 0);
         earned.apply(Component::Seeder, 10, 8);
         assert_eq!(earned.scores, Scores { seeder: 890, ..scores });
-        assert_eq!(earned.days, [0, 0, 8]);
+        assert_eq!(Component::ALL.map(|each| earned.get(each)), [(900, 0), (900, 0), (890, 8)]);
         assert_eq!(earned.scores_on(14), Scores { director: 861, validator: 861, seeder: 890 });
+    }
+
+    #[test]
+    fn lowering_to_an_equal_score_keeps_its_week() {
+        let mut earned = Earned::new(seeder(900), 0);
+        earned.lower_to(&seeder(900), 6);
+        assert_eq!(earned.scores_on(7).seeder, 880);
     }
 
     #[test]

@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn component_below_200_graylists() {
-        assert!(!scores(200, 200, 200).graylisted());
+        assert!(!scores(200, 200, 200).graylisted() && !Scores::default().graylisted());
         assert!(scores(199, 1_000, 1_000).graylisted());
         assert!(scores(1_000, 199, 1_000).graylisted());
         assert!(scores(1_000, 1_000, 199).graylisted());
