@@ -10,7 +10,7 @@
 #   --quick         run smaller benchmarks, under two minutes per group
 #   --compare FILE  compare the results with the output of an earlier run, on standard error
 #   --check         measure the ratios in docs/benchmarks.md that have a tolerance, with the development build
-#                   that the tests use, and fail if one is worse by more than that (ten minutes)
+#                   that the tests use, and fail if one is worse by more than that (six minutes)
 #
 # overlay.slots_missed, web.slots_missed and half of keep run a complete node: the binary in NSN_NODE, or
 # one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
@@ -255,6 +255,10 @@ fi
 if [ ! -s "$results" ]; then
     say "no benchmark in the group $group matches ${names[*]}"
     exit 2
+fi
+if [ -n "$check" ]; then
+    missing=$(jq -nr --slurpfile kept "$compare" '[$kept[].bench] - [inputs.bench] | join(", ")' "$results")
+    [ -z "$missing" ] || die "no benchmark has measured $missing" "Correct the names in $page."
 fi
 [ "$check$worse" != yesyes ] ||
     die "a result is worse than in $page by more than its tolerance" "The table above marks it."
