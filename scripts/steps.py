@@ -207,7 +207,8 @@ def run_step(step, report, again):
     if step.root and os.geteuid() != 0:
         report.add(step.name, began, not os.environ.get("NSN_REQUIRE_NATLAB"), ", not run: needs root")
         return
-    inputs = Inputs(step.command, tree_hash([*step.inputs.split(), "scripts/lib.sh", "scripts/ports.py"]), step.program and file_hash(NODE))
+    files = tree_hash([*step.inputs.split(), "scripts/lib.sh", "scripts/ports.py"])
+    inputs = Inputs(step.command, files, step.program and file_hash(NODE))
     if not again and inputs.have_passed():
         report.add(step.name, began, True, " before, unchanged")
         return
