@@ -172,6 +172,10 @@ impl RunningOverlay {
                 self.nat.on_identified(peer_id, connection_id, &info, now);
                 self.on_identified(&peer_id, &info, now);
             }
+            BehaviourEvent::Identify(identify::Event::Error { peer_id: peer, error, .. }) => {
+                // Such a peer is neither checked for its chain nor added to the routing table.
+                tracing::debug!(target: "nsn::overlay", %peer, %error, "identify request failed");
+            }
             BehaviourEvent::Identify(_) => {}
             BehaviourEvent::Ping(event) => {
                 if let Ok(rtt) = event.result {
