@@ -30,7 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::{interval, timeout},
@@ -263,7 +263,7 @@ async fn accept_tls(
     Ok(Some((start.into_stream_with(config, tune).await?, client)))
 }
 
-/// Answers a connection beyond the limits without reading its request.
+/// Answers a connection beyond the limits without parsing its request.
 async fn refuse(mut stream: Socket, refused: Option<&Refused>) {
     let (status, message) = match refused {
         Some(refused) => refusal_status(refused.refusal),
@@ -277,6 +277,8 @@ async fn refuse(mut stream: Socket, refused: Option<&Refused>) {
         message.len() + 1
     );
     let written = async {
+        // Clients such as hyper take an answer that comes before their request for an error.
+        stream.read_u8().await?;
         stream.write_all(response.as_bytes()).await?;
         stream.shutdown().await?;
         // Closing with unread bytes would reset the connection before the client reads this.

@@ -22,6 +22,19 @@ fn get_as(priority: Priority, id: BlobId, range: Option<(u64, u64)>) -> Request 
     Request::GetAs { priority, id, range, encoding: Encoding::Raw, fill: true }
 }
 
+/// As by default on a machine with many cores.
+#[tokio::test(flavor = "multi_thread")]
+async fn sixteen_sockets_serve_all_viewers() {
+    let mut settings = config();
+    settings.server.sockets = 16;
+    let origin = Node::start(Role::Origin, settings).await;
+    let bytes = noise(60_000, 95);
+    let id = origin.publish(&bytes).await.shards()[0].id.into();
+    for _ in 0..64 {
+        assert!(origin.viewer().await.fetch(id).await.unwrap().0 == bytes);
+    }
+}
+
 /// Sends a request and returns the code and the `Busy` of a refusal.
 async fn refused(connection: &Connection, request: &Request) -> Option<(Code, Option<Busy>)> {
     match send_request(connection, request, TIMEOUTS).await {

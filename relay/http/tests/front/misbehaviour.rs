@@ -1,7 +1,7 @@
 //! Clients that break rules or waste the server's time.
 
 use crate::{
-    node::{Node, noise},
+    node::{Node, body, noise},
     tls,
 };
 use bytes::Bytes;
@@ -81,7 +81,8 @@ async fn absurd_headers_get_the_right_status() {
     let response = requests.send_request(request("a", &"b".repeat(20_000))).await.unwrap();
     assert_eq!(response.status(), StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
     // The connection stays usable.
-    assert_eq!(requests.send_request(request("a", "b")).await.unwrap().status(), StatusCode::OK);
+    let response = requests.send_request(request("a", &"b".repeat(15_000))).await.unwrap();
+    assert_eq!(response.status(), StatusCode::OK);
 }
 
 #[tokio::test]
@@ -191,9 +192,10 @@ async fn connections_without_a_request_are_closed() {
     // The first bytes of a TLS handshake and of a request.
     let handshake = wait(node.status.https.unwrap(), &[22, 3, 1, 2, 0, 1]);
     let headers = wait(node.status.http.unwrap(), b"GET / HTTP/1.1\r\nhost: ");
-    // A client that answers pings, but requests nothing.
+    // A client that answers pings, but requests nothing more.
     let idle = async {
-        let requests = connect_http2(&node).await;
+        let mut requests = connect_http2(&node).await;
+        body(requests.send_request(request("a", "b")).await.unwrap()).await;
         while !requests.is_closed() {
             sleep(Duration::from_millis(10)).await;
         }
@@ -216,5 +218,21 @@ async fn handshakes_beyond_the_limit_are_refused() {
     let silent = future::join_all((0..1025).map(|_| connect())).await;
     node.counted(REFUSED, "handshakes", 1).await;
     assert!(silent.iter().all(Result::is_ok));
+    assert_eq!(node.get("/health", &[]).await.status(), StatusCode::OK);
+}
+
+#[tokio::test]
+async fn connection_beyond_the_limit_gets_an_answer() {
+    let mut shards = nsn_relay::Config::default();
+    shards.server.max_connections = 1;
+    let node = Node::with(shards, nsn_http::Config::default()).await;
+    let first = connect(&node).await;
+    node.has_metric("connections", 1).await;
+    let refused = node.get("/health", &[]).await;
+    assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
+    assert!(refused.headers().contains_key("retry-after"));
+    assert_eq!(body(refused).await, "too many requests from this address\n");
+    drop(first);
+    node.has_metric("connections", 0).await;
     assert_eq!(node.get("/health", &[]).await.status(), StatusCode::OK);
 }
