@@ -30,8 +30,8 @@ esac
 if [ "${1:-}" = --long ]; then
     [ "$(id -u)" = 0 ] || die "the release test needs root" "It runs the NAT lab and installs the package."
     programs+=(--browsers)
-    # Nothing may be skipped.
-    export NSN_REQUIRE_NATLAB=1 NSN_REQUIRE_WEB=1
+    # Nothing may be skipped, and the benchmarks and their load generator are needed too.
+    export NSN_REQUIRE_NATLAB=1 NSN_REQUIRE_WEB=1 NSN_BUILD_ALL=1
 fi
 # Some tests run real STUN and TURN servers, players and proxies. Without these programs, they are skipped.
 scripts/setup.sh ${programs[@]+"${programs[@]}"}
