@@ -40,8 +40,8 @@ VARIABLES = ("NSN_FUZZ_CASES", "NSN_REQUIRE_NATLAB", "NSN_REQUIRE_WEB", "NSN_TES
 MAX_AGE = 7
 # Steps that run at the same time. Most of them wait for nodes most of the time.
 PARALLEL = 3
-# End-to-end tests that run at the same time, for each core. They wait for blocks half of the time.
-E2E_PER_CORE = 2
+# Rust tests that run at the same time, for each core. They wait for blocks or timers half of the time.
+TESTS_PER_CORE = 2
 # Tests that took at least this many seconds are listed.
 SLOW = 5
 # Seconds of tests that `--changed` gives each core.
@@ -305,7 +305,7 @@ def run_tests(name, profile, programs, report, again, is_long):
         selected = f"({selected}) - test(/^({'|'.join(slowest)})$/)"
     command += ["-E", selected]
     command += ["--run-ignored=all"] if is_long else []
-    command += [f"--test-threads={E2E_PER_CORE * os.cpu_count()}"] if profile == "e2e" else []
+    command += [f"--test-threads={TESTS_PER_CORE * os.cpu_count()}"]
     status = subprocess.run(command, stdin=subprocess.DEVNULL).returncode
     report.add(name, began, status == 0, note if len(changed) < len(programs) else "")
     tests = list(read_junit(junit))
