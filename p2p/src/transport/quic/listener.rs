@@ -13,12 +13,18 @@ use std::{
     collections::HashSet,
     io,
     net::{IpAddr, SocketAddr, UdpSocket},
+    pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
+    time::Duration,
 };
+use tokio::time::{Sleep, sleep};
 
 /// Maximum number of refusals in one poll. Each takes some tens of microseconds.
 const MAX_REFUSALS_PER_POLL: usize = 64;
+
+/// Pause of the address watcher after an error. A broken netlink socket fails at each poll.
+const WATCHER_PAUSE: Duration = Duration::from_secs(10);
 
 type Event = TransportEvent<Upgrade, Error>;
 
@@ -38,8 +44,8 @@ pub(super) struct Listener {
     socket: Option<Arc<UdpSocket>>,
     local_addr: SocketAddr,
     accept: BoxFuture<'static, Option<Incoming>>,
-    /// Reports the machine's addresses, if the socket listens on all of them.
-    watcher: Option<IfWatcher>,
+    /// Reports the machine's addresses, if the socket listens on all of them, and its pause.
+    watcher: Option<(IfWatcher, Option<Pin<Box<Sleep>>>)>,
     /// Reported addresses, at most as many as the machine has.
     reported: HashSet<IpAddr>,
     state: State,
@@ -54,6 +60,7 @@ impl Listener {
     pub(super) fn new(id: ListenerId, endpoint: Endpoint, socket: UdpSocket) -> io::Result<Self> {
         let local_addr = endpoint.local_addr()?;
         let watcher = local_addr.ip().is_unspecified().then(IfWatcher::new).transpose()?;
+        let watcher = watcher.map(|watcher| (watcher, None));
         let (accept, reported) = (accept_next(&endpoint), HashSet::new());
         let socket = Some(Arc::new(socket));
         Ok(Self { id, endpoint, socket, local_addr, accept, watcher, reported, state: State::Open })
@@ -153,7 +160,7 @@ impl Listener {
 
     fn poll_addresses(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         let listener_id = self.id;
-        let Some(watcher) = &mut self.watcher else {
+        let Some((watcher, pause)) = &mut self.watcher else {
             return if self.socket.is_some() && self.reported.insert(self.local_addr.ip()) {
                 let listen_addr = quic_addr(self.local_addr);
                 Poll::Ready(TransportEvent::NewAddress { listener_id, listen_addr })
@@ -161,11 +168,15 @@ impl Listener {
                 Poll::Pending
             };
         };
+        if let Some(pause) = pause {
+            ready!(pause.poll_unpin(cx));
+        }
         while let Poll::Ready(event) = watcher.poll_if_event(cx) {
             let (ip, up) = match event {
                 Ok(IfEvent::Up(net)) => (net.addr(), true),
                 Ok(IfEvent::Down(net)) => (net.addr(), false),
                 Err(error) => {
+                    *pause = Some(Box::pin(sleep(WATCHER_PAUSE)));
                     return Poll::Ready(TransportEvent::ListenerError {
                         listener_id,
                         error: error.into(),
