@@ -7,7 +7,8 @@ use pallet_catalogue_runtime_api::{COPIES, ContentId, MAX_BYTES, MAX_WEEKS, Stat
 use sp_runtime::ArithmeticError;
 
 use crate::{
-    Config, Contents, Error, Event, Ledger, NumberOf, Pallet, Settings, types::Registration,
+    Config, Contents, Error, Event, Ledger, NumberOf, Pallet, Settings, retention::KEPT_WEEKS,
+    types::Registration,
 };
 
 /// Key of the content `number` in [`Contents`].
@@ -93,7 +94,7 @@ impl<T: Config> Pallet<T> {
     /// Pays for more weeks, see [`Call::renew`](crate::Call::renew).
     pub(crate) fn renew_content(payer: T::AccountId, number: u32, weeks: u32) -> DispatchResult {
         let terms = Settings::<T>::get();
-        let mut content = Self::active_content(number)?;
+        let mut content = Self::renewable_content(number)?;
         let ahead = Self::weeks_ahead(&content);
         let total = ahead.saturating_add(weeks);
         ensure!(weeks > 0 && total <= MAX_WEEKS, Error::<T>::BadTime);
@@ -101,7 +102,17 @@ impl<T: Config> Pallet<T> {
         let mut totals = Ledger::<T>::get();
         let (bytes, copies) = (content.bytes, content.copies);
         let weekly = rent(terms.price, bytes, copies, 1);
+        // The weeks since its end, with this one. Storage nodes get their rent with that of this week.
+        let missed = Self::week().saturating_add(1).saturating_sub(content.until);
+        if missed > 0 {
+            ensure!(totals.has_room_for(content.stored_bytes()), Error::<T>::NoRoom);
+            totals.add_bytes(content.stored_bytes(), 0);
+            totals.carry = totals.carry.saturating_add(rent(terms.price, bytes, copies, missed));
+            // Storage nodes that have deleted it get the grace period before audits.
+            content.registered = Self::now();
+        }
         totals.schedule_lease(ahead, weeks, weekly, content.stored_bytes());
+        let weeks = weeks.saturating_add(missed);
         let paid = rent(terms.price, bytes, copies, weeks);
         Self::charge(&mut totals, &payer, paid)?;
         Ledger::<T>::put(totals);
@@ -115,7 +126,7 @@ impl<T: Config> Pallet<T> {
 
     /// Withdraws a content, see [`Call::retire`](crate::Call::retire).
     pub(crate) fn retire_content(publisher: T::AccountId, number: u32) -> DispatchResult {
-        let content = Self::active_content(number)?;
+        let content = Self::renewable_content(number)?;
         ensure!(content.publisher == publisher, Error::<T>::NotPublisher);
         Self::close_content(number, content, State::Retired);
         Self::deposit_event(Event::ContentRetired { number });
@@ -144,13 +155,22 @@ impl<T: Config> Pallet<T> {
         Contents::<T>::insert(content_key(number), content);
     }
 
-    fn active_content(number: u32) -> Result<Registration<T::AccountId>, Error<T>> {
+    /// A content that is active, or that ended less than [`KEPT_WEEKS`] ago and was not registered again.
+    fn renewable_content(number: u32) -> Result<Registration<T::AccountId>, Error<T>> {
         let content = Contents::<T>::get(content_key(number)).ok_or(Error::<T>::Unknown)?;
-        ensure!(content.state_in(Self::week()) == State::Active, Error::<T>::NotActive);
+        let is_renewable = match content.state_in(Self::week()) {
+            State::Active => true,
+            State::Ended => {
+                Self::week() < content.until.saturating_add(KEPT_WEEKS)
+                    && NumberOf::<T>::get(content.id) == Some(number)
+            }
+            State::Retired | State::TakenDown => false,
+        };
+        ensure!(is_renewable, Error::<T>::NotActive);
         Ok(content)
     }
 
-    /// Number of paid weeks of an active `content` that have not begun yet.
+    /// Number of paid weeks of a `content` that have not begun yet.
     pub(crate) fn weeks_ahead(content: &Registration<T::AccountId>) -> u32 {
         content.until.saturating_sub(Self::week()).saturating_sub(1)
     }

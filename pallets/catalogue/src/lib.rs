@@ -304,7 +304,7 @@ pub mod pallet {
         NoRoom,
         /// No such content is registered.
         Unknown,
-        /// The content has ended, was retired, or was taken down.
+        /// The content was retired, taken down or registered again, or ended four weeks ago.
         NotActive,
         /// The content was registered by another account.
         NotPublisher,
@@ -354,9 +354,11 @@ pub mod pallet {
         }
 
         /// Pays rent for `weeks` more weeks of a content, at the present price. Any account may.
+        /// For four weeks after its end this makes it active again, and costs the missed weeks too.
         ///
         /// # Errors
-        /// If the content is not active, `weeks` is out of range, or the account cannot pay.
+        /// If the content cannot be renewed any more, `weeks` is out of range, or the account cannot
+        /// pay. After its end, also if the storage nodes have no room.
         #[pallet::call_index(1)]
         #[pallet::weight(T::WeightInfo::renew())]
         pub fn renew(origin: OriginFor<T>, number: u32, weeks: u32) -> DispatchResult {
@@ -365,10 +367,11 @@ pub mod pallet {
         }
 
         /// Withdraws a content: storage nodes and relays delete it. Other copies may remain. Rent is
-        /// not refunded, not even to other accounts that have renewed it.
+        /// not refunded, not even to other accounts that have renewed it. After its end, this prevents
+        /// a renewal.
         ///
         /// # Errors
-        /// If the content is not active or has another publisher.
+        /// If the content cannot be renewed any more, or has another publisher.
         #[pallet::call_index(2)]
         #[pallet::weight(T::WeightInfo::retire())]
         pub fn retire(origin: OriginFor<T>, number: u32) -> DispatchResult {

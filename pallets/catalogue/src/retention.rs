@@ -15,7 +15,7 @@ use crate::{
     types::Sweep,
 };
 
-/// Number of weeks for which a content stays listed after its end.
+/// Number of weeks for which a content stays listed after its end, and can be renewed.
 pub(crate) const KEPT_WEEKS: u32 = 4;
 
 /// Maximum number of contents checked per block. Ten million take 78,000 blocks, less than three days

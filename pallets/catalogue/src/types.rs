@@ -49,7 +49,7 @@ pub struct Registration<AccountId> {
     pub bytes: u64,
     /// Number of storage nodes that keep it.
     pub copies: u8,
-    /// Block of the registration.
+    /// Block of the registration, or of the latest renewal after an end.
     pub registered: u32,
     /// First week in which storage nodes need not keep it any more.
     pub until: u32,

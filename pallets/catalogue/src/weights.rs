@@ -64,14 +64,14 @@ impl<T: frame_system::Config> WeightInfo for SubstrateWeight<T> {
         Self::cost(150, 3, 3)
     }
 
-    /// Reads and writes the registration and the account.
+    /// Reads the number; reads and writes the registration and the account.
     fn renew() -> Weight {
-        Self::cost(120, 2, 2)
+        Self::cost(120, 3, 2)
     }
 
-    /// Reads and writes the registration.
+    /// Reads the number; reads and writes the registration.
     fn retire() -> Weight {
-        Self::cost(60, 1, 1)
+        Self::cost(60, 2, 1)
     }
 
     /// Reads the number; reads and writes the registration.

@@ -63,7 +63,7 @@ pub fn rent(price: u128, bytes: u64, copies: u8, weeks: u32) -> u128 {
 pub enum State {
     /// Its storage nodes keep it.
     Active,
-    /// Its rent was not renewed in time.
+    /// Its rent was not renewed in time. That is still possible for four weeks.
     Ended,
     /// Its publisher has withdrawn it.
     Retired,
@@ -84,7 +84,7 @@ pub struct Content<AccountId> {
     pub bytes: u64,
     /// Number of storage nodes that keep it.
     pub copies: u8,
-    /// Block of the registration.
+    /// Block of the registration, or of the latest renewal after an end.
     pub registered: u32,
     /// Block from which storage nodes may delete it, unless the rent is renewed.
     pub ends: u32,

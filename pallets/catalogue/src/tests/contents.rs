@@ -204,8 +204,31 @@ fn any_account_can_renew() {
         assert_eq!(state(1), State::Active);
         pass_weeks(1);
         assert_eq!(state(1), State::Ended);
-        assert_noop!(renew(5, 0, 1), Error::<Test>::NotActive);
         assert_noop!(renew(5, 1, 1), Error::<Test>::Unknown);
+        check();
+    });
+}
+
+#[test]
+fn late_renewal_pays_the_missed_weeks() {
+    chain_with_nodes(1).execute_with(|| {
+        // All end with week 1.
+        (1..=4).for_each(|n| publish(n, 1).unwrap());
+        pass_weeks(5);
+        assert_ok!(renew(5, 0, 2));
+        let (ends, rent) = (8 * WEEK as u32, (4 + 2) * 2 * PRICE);
+        assert_eq!(events().pop(), Some(Event::ContentRenewed { number: 0, payer: 5, ends, rent }));
+        assert_eq!((state(1), Catalogue::summary().promised_bytes), (State::Active, 2 * GIB));
+        assert_eq!(Catalogue::content(id(1)).unwrap().registered, 5 * WEEK as u32);
+        // Retired after its end, and registered again.
+        assert_ok!(retire(PUBLISHER, 1));
+        assert_ok!(publish(3, 1));
+        assert_noop!(renew(5, 1, 1), Error::<Test>::NotActive);
+        assert_noop!(renew(5, 2, 1), Error::<Test>::NotActive);
+        assert_ok!(submit(by(0), Call::retire_node { key: key(0) }));
+        assert_noop!(renew(5, 3, 1), Error::<Test>::NoRoom);
+        pass_weeks(1);
+        assert_noop!(renew(5, 3, 1), Error::<Test>::NotActive);
         check();
     });
 }

@@ -213,10 +213,8 @@ proptest! {
                 let totals = Ledger::<Test>::get();
                 prop_assert_eq!(Balances::total_issuance() + totals.reserve, issuance);
                 let before = std::mem::replace(&mut bytes, totals.bytes);
-                if matches!(action, Action::Call { call: Call::publish { .. }, .. }) {
-                    let has_room = totals.bytes <= totals.units * UNIT_BYTES / 2;
-                    prop_assert!(totals.bytes == before || has_room);
-                }
+                let has_room = totals.bytes <= totals.units * UNIT_BYTES / 2;
+                prop_assert!(totals.bytes <= before || has_room);
             }
             wind_up();
             let totals = Ledger::<Test>::get();
