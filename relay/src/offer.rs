@@ -10,7 +10,7 @@
 //!      │ ── Kept(content) ───────────────────▶ │ 255 once it is stored
 //! ```
 
-pub use crate::content::publish::LocalContent;
+pub use crate::content::publish::{LocalContent, ReadAt};
 
 use crate::{
     client::{Address, Config, ViewError},

@@ -4,8 +4,8 @@ use jsonrpsee::rpc_params;
 use nsn_base::clock::unix_ms;
 use nsn_relay::ContentId;
 use nsn_runtime::{
-    AccountId, BlockNumber, Header,
-    catalogue::{Content, Summary},
+    AccountId, Balance, BlockNumber, Header, RuntimeCall,
+    catalogue::{Content, Summary, rent},
 };
 
 use super::{
@@ -50,6 +50,61 @@ fn check_runtime(chain: &Chain) -> Result<(), Error> {
         "the runtime of the chain {:?} is too old to register contents: its root replaces it with `nsn-node chain upgrade`",
         chain.name()
     )))
+}
+
+/// The price, and the weeks of the chain. They are counted from its first block.
+pub(super) struct Terms {
+    pub(super) summary: Summary,
+    pub(super) calendar: Calendar,
+}
+
+impl Terms {
+    pub(super) async fn read(chain: &Chain) -> Result<Self, Error> {
+        let newest: Header = chain.rpc().call("chain_getHeader", rpc_params![]).await?;
+        Ok(Self {
+            summary: summary(chain).await?,
+            calendar: Calendar::new(&newest, chain.slot_ms()),
+        })
+    }
+
+    pub(super) fn week_of(&self, block: BlockNumber) -> u32 {
+        block / self.summary.week.max(1)
+    }
+
+    /// The first week that a new registration pays for.
+    pub(super) fn next_week(&self) -> u32 {
+        self.week_of(self.calendar.block) + 1
+    }
+
+    /// The first week that a renewal adds.
+    pub(super) fn first_unpaid(&self, content: &Content<AccountId>) -> u32 {
+        self.week_of(content.ends).max(self.next_week())
+    }
+
+    /// The day on which a week begins.
+    pub(super) fn day(&self, week: u32) -> String {
+        self.calendar.day(week.saturating_mul(self.summary.week))
+    }
+
+    /// The call that keeps a content until the week `until` begins, and its rent with that of missed weeks.
+    /// `None` if it is paid for that long.
+    pub(super) fn renewal(
+        &self,
+        content: &Content<AccountId>,
+        until: u32,
+    ) -> Option<(RuntimeCall, Balance)> {
+        let weeks = until.checked_sub(self.first_unpaid(content)).filter(|weeks| *weeks > 0)?;
+        let rent = rent(
+            self.summary.price,
+            content.bytes,
+            content.copies,
+            until - self.week_of(content.ends),
+        );
+        Some((
+            RuntimeCall::Catalogue(pallet_catalogue::Call::renew { number: content.number, weeks }),
+            rent,
+        ))
+    }
 }
 
 /// Dates of blocks, estimated from the time between two blocks.

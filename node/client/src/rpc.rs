@@ -42,6 +42,11 @@ impl Rpc {
         Ok(Self { client, url })
     }
 
+    /// Address of the node.
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
     /// Calls a method. The error is meant for the user.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,

@@ -90,6 +90,13 @@ impl OwnerArgs {
 }
 
 impl Session {
+    /// Prints a line for people, unless JSON is wanted.
+    pub(super) fn remark(&self, line: &str) {
+        if !self.json {
+            print_remark(line);
+        }
+    }
+
     /// Signs and submits the call, or prints it for a wallet.
     pub(super) async fn submit(&self, submission: Submission) -> Result<(), Error> {
         let Submission { call, amount, done, mut fields } = submission;
@@ -101,12 +108,10 @@ impl Session {
             fields.push(("call", call.into()));
             return Ok(print_line(Value::from_iter(fields))?);
         };
-        if !self.json {
-            print_remark(format_args!(
+        self.remark(&format!(
                 "signing for the chain {:?}, and waiting until the call is finalised, which usually takes 10 seconds; it may take effect even if you stop this command",
                 self.chain.name()
             ));
-        }
         let included = self.chain.submit(signer, call, amount).await?;
         let Included { block, number, is_finalized } = included;
         if !is_finalized {

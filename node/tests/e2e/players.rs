@@ -10,7 +10,7 @@ use jsonrpsee::rpc_params;
 
 use crate::{
     faults::is_there,
-    harness::{Node, publish},
+    harness::{Node, run},
     main_job::{origin, relay_setup},
 };
 
@@ -45,7 +45,7 @@ const PLAYERS: [(&str, &str); 3] = [
     ("ffmpeg", r#"exec ffmpeg -v error -xerror -re -ss "$1" -t "$2" -i "$0" -c copy -f null -"#),
 ];
 
-/// Lets `each` players of each kind play for `seconds`, from different places of a film that the
+/// Lets `each` players of each kind play for `seconds`, from different places of a film file that the
 /// relay has to fetch. They share an address, as behind a carrier's NAT.
 async fn play_together(each: u32, seconds: u64) {
     let is_installed = |name| Command::new(name).arg("--help").output().is_ok();
@@ -60,15 +60,20 @@ async fn play_together(each: u32, seconds: u64) {
     assert!(
         Command::new("ffmpeg").args(FILM.split_whitespace()).arg(&film).status().unwrap().success()
     );
-    let id = publish(&origin, &film).await["content_id"].as_str().unwrap().to_owned();
+    let film = film.to_str().unwrap();
+    let out =
+        run(&["content", "publish", film, "--quality", film, "--rpc-url", &origin.rpc_url]).await;
+    let id = String::from_utf8(out.stdout).unwrap().lines().last().unwrap().to_owned();
     let is_listed = |found: &serde_json::Value| found[0].is_object();
     relay.call_until("content_v1_findProviders", rpc_params![&id], is_listed).await;
     let status = relay.call("relay_v1_status", rpc_params![]).await;
-    let url = format!("http://{}/v1/content/{id}.mp4", status["http"]["http"].as_str().unwrap());
+    let url = format!("http://{}/v1/content/{id}", status["http"]["http"].as_str().unwrap());
 
     let play = async |(number, (name, script)): (u32, &(&str, &str))| {
         tokio::time::sleep(RAMP * number).await;
         let from = number * 37 % 480;
+        // ffmpeg 5.1, whose library mpv uses, cannot seek in playlists of MP4 fragments.
+        let url = format!("{url}.{}", if *name == "vlc" { "m3u8" } else { "mp4" });
         let mut player = tokio::process::Command::new("nice");
         player.args(["sh", "-c", script, &url, &from.to_string(), &seconds.to_string()]);
         let (began, length) = (Instant::now(), Duration::from_secs(seconds));

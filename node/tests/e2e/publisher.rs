@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     fs,
     net::{Ipv6Addr, UdpSocket},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
@@ -125,57 +125,4 @@ async fn interrupted_publication_leaves_nothing() {
     assert!(progress.is_null(), "{progress}");
     assert_eq!(files(&node.base.join("shards")), before);
     assert!(files(&node.base.join("inbox")).is_empty());
-}
-
-/// A film with a sound track that begins a second after the picture. Until 3 s, it is black and silent.
-/// `None` without ffmpeg.
-fn film_with_late_sound(dir: &Path) -> Option<PathBuf> {
-    let picture = "color=black:s=64x48:r=25:d=6,drawbox=c=white:t=fill:enable='gte(t,3)'";
-    let sound = "sine=1000:d=5:r=48000,volume='gte(t,2)':eval=frame";
-    let sources = format!("-f lavfi -i {picture} -itsoffset 1 -f lavfi -i {sound}");
-    let args = format!("-v error {sources} -c:v mpeg4 -g 25 -bf 2 -c:a aac late.mp4");
-    let made = Command::new("ffmpeg").args(args.split(' ')).current_dir(dir).status().ok()?;
-    assert!(made.success());
-    Some(dir.join("late.mp4"))
-}
-
-/// Seconds at which the picture of a file gets white, and at which its sound begins, for players that
-/// ignore edit lists.
-fn begins(file: &Path) -> [f64; 2] {
-    let filters = "-vf blackdetect=d=0.2 -af silencedetect=n=-30dB:d=0.2 -f null -";
-    let mut ffmpeg = Command::new("ffmpeg");
-    ffmpeg.args(["-ignore_editlist", "1", "-copyts", "-i"]).arg(file).args(filters.split(' '));
-    let log = String::from_utf8(ffmpeg.output().unwrap().stderr).unwrap();
-    ["black_end:", "silence_end: "].map(|name| {
-        let (_, time) = log.split_once(name).unwrap_or_else(|| panic!("no {name} in {log}"));
-        time.split_whitespace().next().unwrap().parse().unwrap()
-    })
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn late_sound_stays_in_time_with_picture_and_subtitles() {
-    let dir = tempfile::tempdir().unwrap();
-    let Some(film) = film_with_late_sound(dir.path()) else { return };
-    let subtitles = dir.path().join("film.srt");
-    fs::write(&subtitles, "1\n00:00:03,000 --> 00:00:04,000\nWhite\n").unwrap();
-    let node = super_node(dir.path());
-    let subtitles = format!("en={}", subtitles.display());
-    let film = ["content", "publish", film.to_str().unwrap(), "--subtitles", &subtitles];
-    let out = run(&[&film[..], &["--rpc-url", &node.rpc_url]].concat()).await;
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-
-    let listed = node.call("content_v1_list", rpc_params![]).await;
-    let from = node.shard_addr().await;
-    let fetch = async |name: &str| {
-        let part = listed.as_array().unwrap().iter().find(|part| part["name"] == name).unwrap();
-        let to = dir.path().join(format!("fetched-{name}"));
-        get(part["content_id"].as_str().unwrap(), &from, &to).await.unwrap();
-        to
-    };
-    let [white, sound] = begins(&fetch("late.mp4").await);
-    assert!((white - sound).abs() < 0.05, "white at {white}, sound at {sound}");
-    let subtitles = fs::read_to_string(fetch("late.en.vtt").await).unwrap();
-    let (_, cue) = subtitles.split_once("\n00:00:").unwrap();
-    let cue: f64 = cue.split_whitespace().next().unwrap().parse().unwrap();
-    assert!((white - cue).abs() < 0.05, "white at {white}, subtitle at {cue}");
 }

@@ -1,6 +1,7 @@
 //! A content as one sequence of bytes: maps offsets to shards, and reads a range of them.
 
 use bytes::Bytes;
+use nsn_media::Table;
 use nsn_relay::{
     BlobId, Manifest,
     content::manifest::ManifestError,
@@ -10,9 +11,10 @@ use nsn_relay::{
 use std::{
     collections::VecDeque,
     ops::Range,
+    sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
+use tokio::{sync::OnceCell, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Where each shard of a content begins.
@@ -21,6 +23,8 @@ pub(crate) struct ContentIndex {
     media_type: String,
     /// Ids with the offset of the byte after each shard, in order; never empty.
     shards: Vec<(BlobId, u64)>,
+    /// Once it was read: the table of a film file, if it is valid.
+    table: OnceCell<Option<Table>>,
 }
 
 /// A part of a shard.
@@ -38,7 +42,7 @@ impl ContentIndex {
             .spans()
             .map(|span| (span.part.id.into(), span.offset.saturating_add(span.part.len.into())))
             .collect();
-        Ok(Self { media_type: manifest.media_type().to_owned(), shards })
+        Ok(Self { media_type: manifest.media_type().to_owned(), shards, table: OnceCell::new() })
     }
 
     /// Media type that the publisher chose.
@@ -53,7 +57,34 @@ impl ContentIndex {
 
     /// Approximate memory in bytes.
     pub(crate) fn size(&self) -> usize {
-        self.shards.len().saturating_mul(size_of::<(BlobId, u64)>()).saturating_add(200)
+        // A parsed table takes up to ten times its length.
+        let table = Table::position(&self.media_type, self.total())
+            .map_or(0, |it| 10 * (it.end - it.start));
+        self.shards.len() * size_of::<(BlobId, u64)>() + usize::try_from(table).unwrap_or(0) + 200
+    }
+
+    /// The names of the parts, if this is a film file.
+    pub(crate) async fn table(
+        self: &Arc<Self>,
+        client: &GatewayClient,
+        fill: bool,
+    ) -> Result<Option<&Table>, ReadError> {
+        let Some(range) = Table::position(&self.media_type, self.total()) else { return Ok(None) };
+        let read = async || {
+            let mut reader = ContentReader::new(
+                Arc::clone(self),
+                client.clone(),
+                vec![range],
+                Priority::Play,
+                fill,
+            );
+            let mut json = Vec::new();
+            while let Some(piece) = reader.next_piece().await? {
+                json.extend(piece);
+            }
+            Ok::<_, ReadError>(Table::decode(&json, self.total()))
+        };
+        Ok(self.table.get_or_try_init(read).await?.as_ref())
     }
 
     /// The part of a shard that holds the beginning of `range`; `None` if it is empty or beyond the
@@ -81,13 +112,13 @@ const LOOK_AHEAD: u64 = 128 * 1024;
 /// Time for which a shard in the middle of a film is asked for while the service is busy.
 const MAX_BUSY: Duration = Duration::from_secs(10);
 
-/// Reads a range of a content, one shard after the other. Near the end of one, the next is looked up.
+/// Reads ranges of a content, one shard after the other. Near the end of one, the next is looked up.
 pub(crate) struct ContentReader {
-    index: std::sync::Arc<ContentIndex>,
+    index: Arc<ContentIndex>,
     client: GatewayClient,
     fill: bool,
     /// Bytes that no request covers yet.
-    rest: Range<u64>,
+    rest: Vec<Range<u64>>,
     current: Option<BlobBody>,
     /// Bytes of the current shard that were not read yet.
     rest_of_current: u64,
@@ -128,12 +159,12 @@ pub(crate) enum ReadError {
 }
 
 impl ContentReader {
-    /// Starts to read `range`, which must be within the content. `priority` is that of the first
+    /// Starts to read `ranges`, which must be within the content. `priority` is that of the first
     /// shard; the following ones are played.
     pub(crate) fn new(
-        index: std::sync::Arc<ContentIndex>,
+        index: Arc<ContentIndex>,
         client: GatewayClient,
-        range: Range<u64>,
+        ranges: Vec<Range<u64>>,
         priority: Priority,
         fill: bool,
     ) -> Self {
@@ -141,7 +172,7 @@ impl ContentReader {
             index,
             client,
             fill,
-            rest: range,
+            rest: ranges,
             current: None,
             rest_of_current: 0,
             next: None,
@@ -152,8 +183,9 @@ impl ContentReader {
     }
 
     fn look_up_next(&mut self, priority: Priority) {
-        let Some(part) = self.index.first_part(&self.rest) else { return };
-        self.rest.start += part.range.end - part.range.start;
+        let Some(rest) = self.rest.iter_mut().find(|range| !range.is_empty()) else { return };
+        let Some(part) = self.index.first_part(rest) else { return };
+        rest.start += part.range.end - part.range.start;
         let (client, fill) = (self.client.clone(), self.fill);
         let range = Some((part.range.start, part.range.end));
         let request =
@@ -219,6 +251,7 @@ impl ContentReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use nsn_media::Table;
     use nsn_relay::{ShardId, content::manifest::ShardEntry};
     use proptest::prelude::*;
 

@@ -30,6 +30,8 @@ pub(crate) enum Failure {
     Refused(Refused),
     /// The blob is not the manifest of a content.
     NotContent,
+    /// The content has no part of this name.
+    NoPart,
     /// No range is within the content, whose length this is.
     Range(u64),
     /// Something that should not happen.
@@ -60,6 +62,7 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
         Failure::NotContent => {
             (StatusCode::NOT_FOUND, "this is the id of a shard, not of a content")
         }
+        Failure::NoPart => (StatusCode::NOT_FOUND, "the content has no such part"),
         Failure::Range(_) => {
             (StatusCode::RANGE_NOT_SATISFIABLE, "the range is not within the content")
         }
@@ -68,7 +71,7 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
     };
     let code = match failure {
         Failure::Route(_) | Failure::Method => Code::BadRequest,
-        Failure::NotCached | Failure::NotContent => Code::NotFound,
+        Failure::NotCached | Failure::NotContent | Failure::NoPart => Code::NotFound,
         Failure::Range(_) => Code::Range,
         Failure::Internal => Code::Internal,
         Failure::Refused(refused) => refused.refusal.code(),

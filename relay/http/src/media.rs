@@ -22,8 +22,8 @@ pub(crate) fn policy(media_type: &str) -> MediaPolicy {
     };
     let is_playlist =
         ["application/vnd.apple.mpegurl", "application/x-mpegurl"].contains(&essence.as_str());
-    let is_poster =
-        ["image/jpeg", "image/png", "image/webp", "image/avif"].contains(&essence.as_str());
+    let is_poster = ["image/jpeg", "image/png", "image/webp", "image/avif", "image/gif"]
+        .contains(&essence.as_str());
     let is_inline = is_token(subtype)
         && (matches!(kind, "video" | "audio") || essence == "text/vtt" || is_playlist || is_poster);
     match is_inline {

@@ -9,16 +9,19 @@ use http::{
     HeaderValue, Response,
     header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE},
 };
+use nsn_media::{Table, language};
 use nsn_relay::ContentId;
 use std::collections::HashSet;
 
 /// Files of the pages: name, media type and content.
-const ASSETS: &[(&str, &str, &str)] =
-    &[("style.css", "text/css; charset=utf-8", include_str!("../pages/style.css"))];
+const ASSETS: &[(&str, &str, &str)] = &[
+    ("style.css", "text/css; charset=utf-8", include_str!("../pages/style.css")),
+    ("player.js", "text/javascript; charset=utf-8", include_str!("../pages/player.js")),
+];
 
-/// Pages may load nothing but this node's own files, and run no script.
+/// Pages may load nothing but this node's own files. These have no script of a publisher: see `media`.
 const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; media-src 'self'; \
-                      base-uri 'none'; form-action 'none'";
+                      script-src 'self'; base-uri 'none'; form-action 'none'";
 
 /// The lists of contents: a page of those registered on the chain, and those published here.
 pub(crate) fn index(
@@ -67,12 +70,37 @@ fn item(id: &str, name: &str, len: u64) -> String {
     )
 }
 
-/// A page with nothing but a player, for an `iframe` on any site.
-pub(crate) fn embed(id: ContentId) -> Response<ResponseBody> {
-    let body = format!(
-        "<video src=\"/v1/content/{id}\" controls autoplay playsinline>\
-         <a href=\"/v1/content/{id}\">Download</a></video>\n"
-    );
+/// A page with nothing but a player, for an `iframe` on any site. `table` has the parts of a film file,
+/// and `audio` is the language to play. The names of parts need no escaping.
+pub(crate) fn embed(id: ContentId, table: &Table, audio: Option<&str>) -> Response<ResponseBody> {
+    let (film, names) = (format!("/v1/content/{id}"), table.names());
+    let labels = |kind: &'static str, extension: &'static str| {
+        let labels =
+            names.iter().filter_map(move |name| name.strip_prefix(kind)?.strip_suffix(extension));
+        labels.filter(|label| language::is_tag(label)).map(|label| (label, language::name(label)))
+    };
+    let poster = names.iter().find(|name| name.starts_with("poster."));
+    let poster = poster.map(|name| format!(" poster=\"{film}/{name}\"")).unwrap_or_default();
+    let chosen =
+        labels("audio.", ".mp4").map(|(label, _)| label).find(|label| Some(*label) == audio);
+    let source = chosen.map_or_else(|| film.clone(), |label| format!("{film}/audio.{label}.mp4"));
+    let mut body = format!("<video src=\"{source}\"{poster} controls autoplay playsinline>\n");
+    for (tag, name) in labels("subtitles.", ".vtt") {
+        body += &format!(
+            "<track src=\"{film}/subtitles.{tag}.vtt\" srclang=\"{tag}\" label=\"{name}\">\n"
+        );
+    }
+    body += &format!("<a href=\"{film}\">Download</a></video>\n");
+    let link = |(at, (label, name)): (usize, (&str, String))| {
+        let is_playing = chosen.map_or(at == 0, |chosen| chosen == label);
+        format!("<a href=\"?audio={label}\" aria-current=\"{is_playing}\">{name}</a>\n")
+    };
+    let links: String = labels("audio.", ".mp4").enumerate().map(link).collect();
+    if !links.is_empty() {
+        body += &format!(
+            "<nav aria-label=\"Language\">\n{links}</nav>\n<script src=\"/web/player.js\"></script>\n"
+        );
+    }
     page("Player", " class=\"player\"", &body, "*")
 }
 
@@ -201,7 +229,7 @@ mod tests {
 
     #[test]
     fn embedded_player_may_be_framed() {
-        let response = embed("ab".repeat(32).parse().unwrap());
+        let response = embed("ab".repeat(32).parse().unwrap(), &Table::default(), None);
         let policy = response.headers()[CONTENT_SECURITY_POLICY].to_str().unwrap();
         assert!(policy.contains("frame-ancestors *") && policy.contains("default-src 'none'"));
         assert!(asset("style.css").is_some() && asset("other").is_none());

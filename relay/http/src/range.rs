@@ -39,6 +39,19 @@ pub(crate) fn requested(header: Option<&str>, total: u64) -> Requested {
     first.map_or(Requested::Unsatisfiable, Requested::Part)
 }
 
+/// The bytes `wanted` of what these ranges make up, as ranges.
+pub(crate) fn select(ranges: &[Range<u64>], wanted: &Range<u64>) -> Vec<Range<u64>> {
+    let mut before = 0;
+    let mut within = |range: &Range<u64>| {
+        let len = range.end - range.start;
+        let [start, end] =
+            [wanted.start, wanted.end].map(|at| range.start + at.saturating_sub(before).min(len));
+        before += len;
+        (start < end).then_some(start..end)
+    };
+    ranges.iter().filter_map(&mut within).collect()
+}
+
 /// The text is not a byte range.
 struct Invalid;
 

@@ -6,8 +6,8 @@ use nsn_relay::{BlobId, ContentId, gateway::Target};
 /// What a path names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// `/v1/content/ID[.EXTENSION]`: the bytes of a content.
-    Content(ContentId),
+    /// `/v1/content/ID[.EXTENSION]`: the bytes of a content. `/v1/content/ID/NAME`: a part of a film file.
+    Content(ContentId, Option<String>),
     /// `/v1/manifest/ID[?to=GROUP]`: the list of a content's shards, and the groups of the first shard up
     /// to this one, exclusive.
     Manifest { id: ContentId, to: Option<u32> },
@@ -34,7 +34,7 @@ impl Route {
     /// The content or blob whose data it serves.
     pub(crate) fn target(&self) -> Option<Target> {
         match self {
-            Self::Content(id) | Self::Manifest { id, .. } => Some(Target::Content(*id)),
+            Self::Content(id, _) | Self::Manifest { id, .. } => Some(Target::Content(*id)),
             Self::Shard { id, .. } => Some(Target::Blob(*id)),
             _ => None,
         }
@@ -64,7 +64,12 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
         ("embed", id) => Ok(Route::Embed(content_id(id)?)),
         ("web", name) if !name.is_empty() => Ok(Route::Asset(name.to_owned())),
         ("v1", rest) => match rest.split_once('/').unwrap_or((rest, "")) {
-            ("content", id) => Ok(Route::Content(content_id(id)?)),
+            ("content", rest) => {
+                Ok(match rest.split_once('/').filter(|(id, _)| !id.contains('.')) {
+                    Some((id, part)) => Route::Content(content_id(id)?, Some(part.to_owned())),
+                    None => Route::Content(content_id(rest)?, None),
+                })
+            }
             ("manifest", id) => Ok(Route::Manifest { id: content_id(id)?, to: number("to")? }),
             ("shard", id) => Ok(Route::Shard {
                 id: id.parse().map_err(|_| RouteError::Id)?,
@@ -107,8 +112,8 @@ mod tests {
         let id = "ab".repeat(32);
         let blob: BlobId = id.parse().unwrap();
         let content = ContentId(blob);
-        assert_eq!(parse(&format!("/v1/content/{id}")), Ok(Route::Content(content)));
-        assert_eq!(parse(&format!("/v1/content/{id}.mp4?x=1")), Ok(Route::Content(content)));
+        assert_eq!(parse(&format!("/v1/content/{id}")), Ok(Route::Content(content, None)));
+        assert_eq!(parse(&format!("/v1/content/{id}.mp4?x=1")), Ok(Route::Content(content, None)));
         let manifest = |to| Ok(Route::Manifest { id: content, to });
         assert_eq!(parse(&format!("/v1/manifest/{id}")), manifest(None));
         assert_eq!(parse(&format!("/v1/manifest/{id}?to=128")), manifest(Some(128)));

@@ -11,7 +11,7 @@ use crate::{
     media::{self, MediaPolicy},
     metrics::Metrics,
     pages,
-    range::{Requested, requested},
+    range::{Requested, requested, select},
     route::{Route, RouteError, query, route},
     server::ConnectionGauge,
     socket::SendBuffer,
@@ -23,12 +23,15 @@ use http::{
         ACCEPT_RANGES, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
         ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
         CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY,
-        CONTENT_TYPE, ETAG, HeaderName, IF_NONE_MATCH, IF_RANGE, RANGE, X_CONTENT_TYPE_OPTIONS,
+        CONTENT_TYPE, ETAG, HeaderName, IF_NONE_MATCH, IF_RANGE, LOCATION, RANGE,
+        X_CONTENT_TYPE_OPTIONS,
     },
 };
 use hyper::body::Body;
+use nsn_media::table::{PLAYLIST, WHOLE};
 use nsn_relay::{
     BlobId, ContentId,
+    content::media_type_of,
     gateway::{BlobBody, Gateway, GatewayClient, GatewayRequest},
     wire::{Code, Encoding, GROUP_LEN, Priority, ServedFrom},
 };
@@ -43,6 +46,9 @@ use tokio::{sync::watch, time::timeout};
 /// Time that a response waits for its first shard before the headers are sent without it. A refusal
 /// within that time gets its proper status.
 const HEADER_WAIT: Duration = Duration::from_millis(100);
+
+/// Time that the page of a player waits for the parts of its film.
+const TABLE_WAIT: Duration = Duration::from_secs(5);
 
 /// A year in seconds: the bytes of an id never change.
 const IMMUTABLE: HeaderValue =
@@ -127,7 +133,9 @@ impl Front {
         let route = route(request.uri()).map_err(Failure::Route)?;
         entry.set_target(route.target());
         match route {
-            Route::Content(id) => self.content(client, request, id, entry).await,
+            Route::Content(id, part) => {
+                self.content(client, request, id, part.as_deref(), entry).await
+            }
             Route::Manifest { id, to } => {
                 let fill = !is_only_if_cached(request.headers());
                 let mut wanted = vec![whole(id.into(), fill)];
@@ -168,7 +176,20 @@ impl Front {
                     if before.is_none() { self.catalogue.contents(now) } else { Arc::default() };
                 Ok(pages::index(&registered, &own))
             }
-            Route::Embed(id) => Ok(pages::embed(id)),
+            Route::Embed(id) => {
+                // Without the table, the page still plays the film once that is found.
+                let table = async {
+                    self.index(client, id, true)
+                        .await
+                        .ok()?
+                        .table(&client.gateway, true)
+                        .await
+                        .ok()?
+                        .cloned()
+                };
+                let table = timeout(TABLE_WAIT, table).await.ok().flatten().unwrap_or_default();
+                Ok(pages::embed(id, &table, query(request.uri(), "audio")))
+            }
             Route::Asset(name) => pages::asset(&name).ok_or(Failure::Route(RouteError::Unknown)),
         }
     }
@@ -187,12 +208,33 @@ impl Front {
         client: &Client,
         request: &Request<B>,
         id: ContentId,
+        part: Option<&str>,
         entry: &LogEntry,
     ) -> Result<Response<ResponseBody>, Failure> {
         let headers = request.headers();
-        let etag = HeaderValue::from_str(&format!("\"{id}\"")).map_err(|_| Failure::Internal)?;
         let only_if_cached = is_only_if_cached(headers);
         let index = self.index(client, id, !only_if_cached).await?;
+        let (mut ranges, mut media_type) =
+            (Vec::from_iter(Some(0..index.total())), index.media_type());
+        let mut etag = format!("\"{id}\"");
+        let wants_playlist = part.is_none() && request.uri().path().ends_with(".m3u8");
+        let part = part.filter(|name| *name != WHOLE);
+        if let Some(name) = part.or(wants_playlist.then_some(PLAYLIST)) {
+            let table = index.table(&client.gateway, !only_if_cached).await;
+            let table = table
+                .map_err(|error| if only_if_cached { Failure::NotCached } else { error.into() })?;
+            match (table.and_then(|table| table.part(name)), wants_playlist) {
+                // Its addresses are relative to its own.
+                (Some(_), true) => return redirect(&format!("{id}/{name}")),
+                (Some(found), false) => {
+                    (ranges, media_type, etag) =
+                        (found, media_type_of(name), format!("\"{id}/{name}\""))
+                }
+                (None, true) => {}
+                (None, false) => return Err(Failure::NoPart),
+            }
+        }
+        let etag = header(&etag)?;
         if names_etag(headers.get(IF_NONE_MATCH), &etag) {
             let mut response = Response::new(empty());
             *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -200,7 +242,7 @@ impl Front {
             response.headers_mut().insert(CACHE_CONTROL, IMMUTABLE);
             return Ok(response);
         }
-        let total = index.total();
+        let total = ranges.iter().map(|range| range.end - range.start).sum();
         // With another `If-Range` the client has a part of something else, so it needs all of this.
         let is_current = headers.get(IF_RANGE).is_none_or(|tag| *tag == etag);
         let range = headers.get(RANGE).filter(|_| is_current).and_then(|range| range.to_str().ok());
@@ -209,7 +251,8 @@ impl Front {
             Requested::Part(range) => (StatusCode::PARTIAL_CONTENT, range),
             Requested::Unsatisfiable => return Err(Failure::Range(total)),
         };
-        if only_if_cached && !self.is_stored(&index, &range) {
+        let ranges = select(&ranges, &range);
+        if only_if_cached && !ranges.iter().all(|range| self.is_stored(&index, range)) {
             return Err(Failure::NotCached);
         }
 
@@ -221,7 +264,7 @@ impl Front {
             let mut reader = ContentReader::new(
                 Arc::clone(&index),
                 client.gateway.clone(),
-                range.clone(),
+                ranges,
                 priority,
                 !only_if_cached,
             );
@@ -234,10 +277,11 @@ impl Front {
             *response.body_mut() = streamed(reader, length, client, entry.clone());
         }
         let headers = response.headers_mut();
-        let MediaPolicy { content_type, is_inline } = media::policy(index.media_type());
+        let MediaPolicy { content_type, is_inline } = media::policy(media_type);
         headers.insert(CONTENT_TYPE, header(&content_type)?);
         if !is_inline || query(request.uri(), "download").is_some() {
-            let name = self.catalogue.name_of(id).unwrap_or_else(|| id.to_string());
+            let name = part.map(str::to_owned).or_else(|| self.catalogue.name_of(id));
+            let name = name.unwrap_or_else(|| id.to_string());
             headers.insert(CONTENT_DISPOSITION, header(&media::attachment(&name))?);
             headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
         }
@@ -331,6 +375,14 @@ fn groups(id: BlobId, from: u32, to: u32, fill: bool) -> GatewayRequest {
     let byte = |group: u32| u64::from(group).saturating_mul(GROUP_LEN.into());
     let range = Some((byte(from), byte(to)));
     GatewayRequest { range, encoding: Encoding::Verified, ..whole(id, fill) }
+}
+
+/// A permanent redirect to a relative address.
+fn redirect(address: &str) -> Result<Response<ResponseBody>, Failure> {
+    let mut response = Response::new(empty());
+    *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
+    response.headers_mut().insert(LOCATION, header(address)?);
+    Ok(response)
 }
 
 /// The answer to a browser that asks whether a page may send `Range`.

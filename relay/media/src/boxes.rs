@@ -117,11 +117,6 @@ pub(crate) fn find<'a>(payload: &'a [u8], path: &[&BoxType]) -> Option<&'a [u8]>
     })
 }
 
-/// Position of a part within a payload.
-pub(crate) fn position(payload: &[u8], part: &[u8]) -> u64 {
-    part.as_ptr().addr().saturating_sub(payload.as_ptr().addr()) as u64
-}
-
 /// Writes a box with these parts as its payload.
 pub(crate) fn boxed(kind: &BoxType, parts: &[&[u8]]) -> Result<Vec<u8>, Error> {
     let len = parts.iter().map(|part| part.len()).sum::<usize>() + HEADER;

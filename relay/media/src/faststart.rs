@@ -2,25 +2,13 @@
 //! before they start. The pictures and the sound stay as they are.
 
 use crate::{
-    Error,
+    Error, Piece,
     boxes::{BoxType, Boxes, FileBoxes, MemoryBox, find},
 };
-use std::{
-    io::{Read, Seek},
-    ops::Range,
-};
+use std::io::{Read, Seek};
 
 /// Boxes that lead from `moov` to the positions of a track's chunks.
 const PATH: [&BoxType; 4] = [b"trak", b"mdia", b"minf", b"stbl"];
-
-/// A part of a rearranged file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
-    /// New bytes.
-    Bytes(Vec<u8>),
-    /// Bytes of the original file.
-    Range(Range<u64>),
-}
 
 /// The pieces of the same MP4 file with its index before the film. `None` if it is there already, or
 /// if the film is in fragments, which have indexes of their own.
@@ -60,9 +48,9 @@ pub fn index_to_front<F: Read + Seek>(file: &mut F) -> Result<Option<Vec<Piece>>
     let mut moved = Mover { is_wide, shift: &shift, out: Vec::new() };
     moved.boxed(*b"moov", |moved| moved.add(&moov, &PATH))?;
 
-    let mut pieces = vec![Piece::Range(0..front), Piece::Bytes(moved.out)];
-    pieces.extend([Piece::Range(front..index.start), Piece::Range(index.end..boxes.len)]);
-    pieces.retain(|piece| !matches!(piece, Piece::Range(range) if range.is_empty()));
+    let mut pieces = vec![Piece::Range(0, 0..front), Piece::Bytes(moved.out)];
+    pieces.extend([Piece::Range(0, front..index.start), Piece::Range(0, index.end..boxes.len)]);
+    pieces.retain(|piece| piece.byte_len() > 0);
     Ok(Some(pieces))
 }
 
@@ -145,20 +133,13 @@ impl Mover<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples::{Film, HugeFile, boxed};
+    use crate::samples::{Film, HugeFile, boxed, joined};
     use proptest::prelude::*;
     use std::io::{Cursor, SeekFrom};
 
     /// The rearranged file.
     fn assembled(file: &[u8]) -> Option<Vec<u8>> {
-        let pieces = index_to_front(&mut Cursor::new(file)).unwrap()?;
-        let bytes = pieces.into_iter().map(|piece| match piece {
-            Piece::Bytes(bytes) => bytes,
-            Piece::Range(range) => {
-                file[range.start.try_into().unwrap()..range.end.try_into().unwrap()].to_vec()
-            }
-        });
-        Some(bytes.collect::<Vec<_>>().concat())
+        Some(joined(&[file], &index_to_front(&mut Cursor::new(file)).unwrap()?))
     }
 
     /// Positions of the chunks of each track, and whether they have 64 bits.
@@ -215,7 +196,9 @@ mod tests {
         file.put(chunks, &film.data());
         file.put(chunks + 1000, &index);
         let pieces = index_to_front(&mut file).unwrap().unwrap();
-        let [Piece::Bytes(moved), Piece::Range(rest)] = &pieces[..] else { panic!("{pieces:?}") };
+        let [Piece::Bytes(moved), Piece::Range(0, rest)] = &pieces[..] else {
+            panic!("{pieces:?}")
+        };
         assert_eq!(*rest, 0..chunks + 1000);
         let tracks = positions(find(moved, &[b"moov"]).unwrap());
         let old = positions(find(&index, &[b"moov"]).unwrap());

@@ -3,9 +3,7 @@
 //!
 //! - [`check`] finds what keeps browsers from playing a file, or from starting it soon.
 //! - [`index_to_front`] rearranges an MP4 file so that it starts without reading its end.
-//! - [`into_fragments`] splits an MP4 file into fragments, which HLS players need.
-//! - [`minimum_delay`] and [`delayed`] place the tracks of a film, which edit lists cannot do there.
-//! - [`Quality`] and [`playlist`] describe fragmented MP4 files to HLS players.
+//! - [`Film`] joins [`Input`]s, subtitles and a poster in one film file, whose [`Table`] names its parts.
 //! - [`subtitles`] converts SubRip to WebVTT.
 
 mod boxes;
@@ -13,20 +11,42 @@ mod check;
 mod codec;
 mod edits;
 mod faststart;
+mod film;
 mod fragment;
+mod index;
+mod input;
+pub mod language;
 mod movie;
-pub mod playlist;
-mod quality;
+mod playlist;
 #[cfg(test)]
 mod samples;
 pub mod subtitles;
-mod timing;
+pub mod table;
 
 pub use check::{Finding, check};
-pub use faststart::{Piece, index_to_front};
-pub use fragment::into_fragments;
-pub use quality::{Quality, Segment};
-pub use timing::{delayed, minimum_delay};
+pub use faststart::index_to_front;
+pub use film::{Film, FilmFile, Loss};
+pub use input::Input;
+pub use table::Table;
+
+/// A part of a rearranged file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Piece {
+    /// New bytes.
+    Bytes(Vec<u8>),
+    /// Bytes of the original file with this number.
+    Range(usize, std::ops::Range<u64>),
+}
+
+impl Piece {
+    /// Length in bytes.
+    pub fn byte_len(&self) -> u64 {
+        match self {
+            Self::Bytes(bytes) => bytes.len() as u64,
+            Self::Range(_, range) => range.end - range.start,
+        }
+    }
+}
 
 /// Why an MP4 file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -40,13 +60,13 @@ pub enum Error {
     /// The index, or the number of parts, exceeds what films need.
     #[error("the index of the file is too large")]
     TooLarge,
-    /// The index refers to encryption data by position.
+    /// A track is encrypted.
     #[error("the file is encrypted")]
     Encrypted,
     /// An edit list joins several parts of a track, or changes its speed. Fragments cannot say so.
     #[error("its edit list joins several parts or changes the speed")]
     Edited,
-    /// The file has no fragments that can be played on their own.
-    #[error("the file is not a fragmented MP4 file")]
-    NotFragmented,
+    /// The [`Table`] of a film file cannot name them all.
+    #[error("the film has too many qualities, languages and subtitles")]
+    TooManyParts,
 }

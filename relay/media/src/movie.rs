@@ -3,8 +3,8 @@
 use crate::{
     boxes::{Boxes, Fields, find},
     codec::{Codec, sample_entry},
+    language,
 };
-use std::time::Duration;
 
 /// What a track contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,16 +23,17 @@ pub(crate) struct Track {
     pub(crate) codec: Codec,
     /// Width and height of pictures in pixels.
     pub(crate) size: (u16, u16),
-    /// Duration and flags of samples whose fragment does not state them.
-    pub(crate) defaults: (u32, u32),
+    /// Tag of BCP 47.
+    pub(crate) language: String,
+    pub(crate) is_encrypted: bool,
 }
 
 impl Track {
-    /// Reads the payload of `trak`; `extends` is that of `mvex`. `None` unless it is a readable track
-    /// with video or audio.
-    pub(crate) fn parse(trak: &[u8], extends: &[u8]) -> Option<Self> {
+    /// Reads the payload of `trak`. `None` unless it is a readable track with video or audio.
+    pub(crate) fn parse(trak: &[u8]) -> Option<Self> {
         let id = after_times(find(trak, &[b"tkhd"])?)?;
-        let timescale = after_times(find(trak, &[b"mdia", b"mdhd"])?)?;
+        let times = find(trak, &[b"mdia", b"mdhd"])?;
+        let timescale = after_times(times)?;
         let mut handler = Fields(find(trak, &[b"mdia", b"hdlr"])?);
         handler.skip(8)?;
         let kind = match &handler.array()? {
@@ -53,21 +54,10 @@ impl Track {
             }
             TrackKind::Audio => Codec::of_audio(&entry),
         };
-        let defaults = Boxes(extends)
-            .filter(|child| child.kind == *b"trex")
-            .filter_map(|child| {
-                let mut fields = Fields(child.payload);
-                let [_, track, _, duration, _, flags] = std::array::from_fn(|_| fields.u32());
-                (track? == id).then_some((duration?, flags?))
-            })
-            .next();
-        Some(Self { id, kind, timescale, codec, size, defaults: defaults.unwrap_or_default() })
-    }
-
-    /// The time of `units` of this track; a track without units has none.
-    pub(crate) fn time(&self, units: u64) -> Duration {
-        let micros = u128::from(units) * 1_000_000 / u128::from(self.timescale.max(1));
-        Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
+        let [high, low, ..] = *times.last_chunk::<4>()?;
+        let language = language::unpack(u16::from_be_bytes([high, low]));
+        let is_encrypted = matches!(&entry.kind, b"encv" | b"enca");
+        Some(Self { id, kind, timescale, codec, size, language, is_encrypted })
     }
 }
 
@@ -83,12 +73,11 @@ impl Movie {
     /// Reads the payload of `moov`. Tracks that are neither video nor audio, or that cannot be read,
     /// are left out.
     pub(crate) fn parse(moov: &[u8]) -> Self {
-        let extends = find(moov, &[b"mvex"]);
         let tracks = Boxes(moov)
             .filter(|child| child.kind == *b"trak")
-            .filter_map(|child| Track::parse(child.payload, extends.unwrap_or_default()))
+            .filter_map(|child| Track::parse(child.payload))
             .collect();
-        Self { tracks, is_fragmented: extends.is_some() }
+        Self { tracks, is_fragmented: find(moov, &[b"mvex"]).is_some() }
     }
 
     /// The tracks of a kind.

@@ -1,11 +1,23 @@
 //! Small files for tests.
 
+use crate::Piece;
 pub(crate) use crate::boxes::fields;
 use std::io::{self, Read, Seek, SeekFrom};
 
 /// A box.
 pub(crate) fn boxed(kind: &[u8; 4], payload: &[u8]) -> Vec<u8> {
     crate::boxes::boxed(kind, &[payload]).unwrap()
+}
+
+/// The bytes of pieces of these files.
+pub(crate) fn joined(files: &[&[u8]], pieces: &[Piece]) -> Vec<u8> {
+    let bytes = pieces.iter().flat_map(|piece| match piece {
+        Piece::Bytes(bytes) => bytes,
+        Piece::Range(file, range) => {
+            &files[*file][range.start.try_into().unwrap()..range.end.try_into().unwrap()]
+        }
+    });
+    bytes.copied().collect()
 }
 
 /// The description of a track in `stsd`: `fields` bytes, then boxes.
@@ -21,7 +33,7 @@ pub(crate) fn track(id: u32, handler: &[u8; 4], entry: &[u8], table: &[u8]) -> V
         boxed(b"hdlr", &[&fields(&[0, 0]), &handler[..], &[0; 13]].concat()),
         boxed(b"minf", &boxed(b"stbl", &[&stsd, table].concat())),
     ];
-    let header = boxed(b"tkhd", &fields(&[0, 0, 0, id, 0, 0]));
+    let header = boxed(b"tkhd", &[fields(&[0, 0, 0, id]), vec![0; 68]].concat());
     boxed(b"trak", &[header, boxed(b"mdia", &media.concat())].concat())
 }
 

@@ -1,162 +1,100 @@
-//! Compares with ffmpeg: films that this crate rearranges or lists are decoded to the same pictures
-//! and sound. Without ffmpeg on this machine, there is nothing to compare with.
+//! Compares with ffmpeg: films that this crate rearranges are decoded to the same pictures and sound.
+//! Without ffmpeg on this machine, there is nothing to compare with.
 
 #![allow(
+    clippy::indexing_slicing,
     clippy::panic,
     clippy::unwrap_used,
     reason = "clippy.toml allows them only in functions marked as tests, not in their helpers"
 )]
 
-use nsn_media::{
-    Error, Piece, Quality, check, delayed, index_to_front, into_fragments, minimum_delay, playlist,
-};
+use nsn_media::{Film, Input, Loss, Piece, Table, check, index_to_front};
 use std::{
     fs::{self, File},
-    io::{Read, Seek, SeekFrom, Write},
+    ops::Range,
     path::Path,
     process::Command,
-    time::Duration,
 };
 
-/// Pictures and a tone for six seconds, with a complete picture every second.
-const SOURCE: &str =
-    "-f lavfi -i testsrc2=s=64x48:r=10 -f lavfi -i sine -t 6 -c:v mpeg4 -g 10 -bf 2";
+/// A picture that is black and a sound that is silent until 3 s, with a complete picture every second.
+const SOURCE: &str = "-f lavfi -i testsrc2=s=64x48:r=25:d=6,drawbox=c=black:t=fill:enable='lt(t,3)' \
+    -f lavfi -i sine=1000:d=6:r=48000,volume='gte(t,3)':eval=frame -c:v mpeg4 -g 25 -bf 2 -c:a aac";
 
-/// Runs ffmpeg in a folder. `None` if it is not installed.
-fn ffmpeg(dir: &Path, args: &str) -> Option<Vec<u8>> {
-    let args = args.split(' ');
-    let output = Command::new("ffmpeg").args(["-v", "error"]).args(args).current_dir(dir).output();
-    let output = output.ok()?;
+/// Runs ffmpeg in a folder, and returns its output and its log. `None` if it is not installed.
+fn ffmpeg(dir: &Path, args: &str) -> Option<[String; 2]> {
+    let output = Command::new("ffmpeg").args(args.split(' ')).current_dir(dir).output().ok()?;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Some(output.stdout)
+    Some([output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap()))
 }
 
 /// Times and hashes of all decoded pictures and sound.
 fn decoded(dir: &Path, file: &str) -> String {
-    let hashes = ffmpeg(dir, &format!("-i {file} -map 0:v -map 0:a -f framemd5 -")).unwrap();
-    let hashes = String::from_utf8(hashes).unwrap();
+    let [hashes, _] = ffmpeg(dir, &format!("-i {file} -map 0:v -map 0:a -f framemd5 -")).unwrap();
     assert!(hashes.lines().count() > 60, "{hashes}");
     hashes
 }
 
-/// Writes the pieces of a film to a new file.
-fn write(film: &mut File, pieces: Vec<Piece>, to: &Path) {
-    let mut to = File::create(to).unwrap();
-    for piece in pieces {
-        match piece {
-            Piece::Bytes(bytes) => to.write_all(&bytes).unwrap(),
-            Piece::Range(range) => {
-                film.seek(SeekFrom::Start(range.start)).unwrap();
-                let mut part = Read::by_ref(film).take(range.end - range.start);
-                std::io::copy(&mut part, &mut to).unwrap();
-            }
-        }
+fn slice(bytes: &[u8], range: Range<u64>) -> Vec<u8> {
+    bytes[range.start.try_into().unwrap()..range.end.try_into().unwrap()].to_vec()
+}
+
+fn joined(file: &Path, pieces: Vec<Piece>) -> Vec<u8> {
+    let file = fs::read(file).unwrap();
+    let bytes = pieces.into_iter().flat_map(|piece| match piece {
+        Piece::Bytes(bytes) => bytes,
+        Piece::Range(_, range) => slice(&file, range),
+    });
+    bytes.collect()
+}
+
+/// Writes `film.mp4` and its parts, as a relay serves them, for a file with a subtitle at 3 s.
+fn write_film(dir: &Path, name: &str) -> Vec<(usize, Loss)> {
+    let qualities = vec![Input::read(&mut File::open(dir.join(name)).unwrap(), 0).unwrap()];
+    let subtitles = vec![("en".into(), "WEBVTT\n\n00:03.000 --> 00:04.000\nWhite\n".into())];
+    let film = Film { qualities, subtitles, ..Film::default() }.assemble().unwrap();
+    let file = joined(&dir.join(name), film.pieces);
+    let total = file.len() as u64;
+    let table = slice(&file, Table::position(&film.media_type, total).unwrap());
+    let table = Table::decode(&table, total).unwrap();
+    for name in table.names() {
+        let part = table.part(name).unwrap().into_iter().flat_map(|range| slice(&file, range));
+        let part: Vec<u8> = part.collect();
+        // Names of files have no query.
+        let part = match String::from_utf8(part.clone()) {
+            Ok(text) => text
+                .split("mp4?")
+                .map(|it| it.trim_start_matches(char::is_numeric))
+                .collect::<Vec<_>>()
+                .join("mp4")
+                .into(),
+            Err(_) => part,
+        };
+        fs::write(dir.join(name), part).unwrap();
     }
+    fs::write(dir.join("film.mp4"), file).unwrap();
+    film.losses
 }
 
 #[test]
 fn moved_index_plays_the_same_film() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    if ffmpeg(dir, &format!("{SOURCE} film.mp4")).is_none() {
-        return;
-    }
+    let Some(_) = ffmpeg(dir, &format!("{SOURCE} film.mp4")) else { return };
     ffmpeg(dir, "-i film.mp4 -c copy -movflags +faststart expected.mp4");
     let mut film = File::open(dir.join("film.mp4")).unwrap();
     assert_eq!(check(&mut film).unwrap().len(), 2, "index and codec");
 
     let pieces = index_to_front(&mut film).unwrap().unwrap();
-    write(&mut film, pieces, &dir.join("moved.mp4"));
+    fs::write(dir.join("moved.mp4"), joined(&dir.join("film.mp4"), pieces)).unwrap();
     assert_eq!(decoded(dir, "moved.mp4"), decoded(dir, "expected.mp4"));
     let mut moved = File::open(dir.join("moved.mp4")).unwrap();
     assert_eq!(index_to_front(&mut moved).unwrap(), None);
 }
 
-/// Writes the playlists of a file in a folder.
-fn write_playlists(dir: &Path, file: &str, quality: Quality) {
-    assert_eq!(quality.segments.len(), 2);
-    let list = quality.playlist(file, quality.target_duration());
-    fs::write(dir.join("quality.m3u8"), list).unwrap();
-    let qualities = [(quality, "quality.m3u8".to_owned())];
-    let film = playlist::Film {
-        qualities: &qualities,
-        subtitles: &[],
-        poster: None,
-        delay: Duration::ZERO,
-    };
-    fs::write(dir.join("film.m3u8"), film.playlist()).unwrap();
-}
-
-#[test]
-fn playlist_plays_the_same_film() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    if ffmpeg(dir, &format!("{SOURCE} -movflags cmaf film.mp4")).is_none() {
-        return;
-    }
-    let quality = Quality::read(&mut File::open(dir.join("film.mp4")).unwrap()).unwrap();
-    write_playlists(dir, "film.mp4", quality);
-    assert_eq!(decoded(dir, "film.m3u8"), decoded(dir, "film.mp4"));
-}
-
-#[test]
-fn fragments_play_the_same_film() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    if ffmpeg(dir, &format!("{SOURCE} film.mp4")).is_none() {
-        return;
-    }
-    let mut film = File::open(dir.join("film.mp4")).unwrap();
-    let delay = minimum_delay(&mut film).unwrap();
-    assert_eq!(delay, Duration::from_millis(100), "a picture is decoded before the first one");
-    let (pieces, quality) = into_fragments(&mut film, delay).unwrap();
-    write(&mut film, pieces, &dir.join("fragments.mp4"));
-    let mut fragments = File::open(dir.join("fragments.mp4")).unwrap();
-    assert_eq!(Quality::read(&mut fragments).unwrap(), quality);
-    write_playlists(dir, "fragments.mp4", quality);
-    let film = decoded(dir, "film.mp4");
-    for file in ["fragments.mp4", "film.m3u8"] {
-        let fragments = decoded(dir, file);
-        let pictures = |text: &str| {
-            text.lines()
-                .filter(|line| line.starts_with("0,"))
-                .map(str::to_owned)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(pictures(&fragments), pictures(&film));
-        // The hashes only: in fragments, ffmpeg also plays the first frame, which the index tells players
-        // to skip, since it is made by the encoder.
-        let sound = |text: &str| {
-            let frames = text.lines().filter(|line| line.starts_with("1,"));
-            frames.filter_map(|line| Some(line.rsplit_once(' ')?.1.to_owned())).collect::<Vec<_>>()
-        };
-        assert_eq!(sound(&fragments)[1..], sound(&film));
-    }
-}
-
-/// Writes a film whose picture is black and whose sound is silent until 3 s, and the forms in which it
-/// reaches publishers: with sound that begins later than the pictures, and cut without encoding.
-/// `None` without ffmpeg.
-fn make_films(dir: &Path) -> Option<()> {
-    let picture = "color=black:s=64x48:r=25:d=6,drawbox=c=white:t=fill:enable='gte(t,3)'";
-    let sound = "sine=1000:d=6:r=48000,volume='gte(t,3)':eval=frame";
-    let codecs = "-c:v mpeg4 -g 25 -bf 2 -c:a aac";
-    ffmpeg(dir, &format!("-f lavfi -i {picture} -f lavfi -i {sound} {codecs} film.mp4"))?;
-    ffmpeg(dir, "-ss 1 -i film.mp4 -vn -c:a aac sound.mp4");
-    ffmpeg(dir, "-i film.mp4 -itsoffset 1 -i sound.mp4 -map 0:v -map 1:a -c copy late.mp4");
-    ffmpeg(dir, "-ss 1.5 -i film.mp4 -c copy cut.mp4");
-    let fragments = "-c copy -movflags frag_keyframe+delay_moov+default_base_moof";
-    ffmpeg(dir, &format!("-i late.mp4 {fragments} fragmented.mp4"));
-    Some(())
-}
-
-/// Seconds at which the picture gets white, and at which the sound begins, for players that ignore edit
-/// lists.
-fn begins(dir: &Path, file: &str) -> [f64; 2] {
+/// Seconds at which the picture appears, and at which the sound begins.
+fn begins(dir: &Path, input: &str) -> [f64; 2] {
     let filters = "-vf blackdetect=d=0.2 -af silencedetect=n=-30dB:d=0.2 -f null -";
-    let args = format!("-ignore_editlist 1 -copyts -i {file} {filters}");
-    let output = Command::new("ffmpeg").args(args.split(' ')).current_dir(dir).output().unwrap();
-    let log = String::from_utf8_lossy(&output.stderr).into_owned();
+    let [_, log] = ffmpeg(dir, &format!("-copyts -i {input} {filters}")).unwrap();
     ["black_end:", "silence_end: "].map(|name| {
         let (_, time) = log.split_once(name).unwrap_or_else(|| panic!("no {name} in {log}"));
         time.split_whitespace().next().unwrap().parse().unwrap()
@@ -164,28 +102,60 @@ fn begins(dir: &Path, file: &str) -> [f64; 2] {
 }
 
 #[test]
-fn picture_and_sound_begin_together_without_edit_lists() {
+fn film_file_keeps_pictures_sound_and_times() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    if make_films(dir).is_none() {
-        return;
-    }
-    for (name, white) in [("film", 3.0), ("late", 3.0), ("cut", 1.5), ("fragmented", 3.0)] {
-        let mut film = File::open(dir.join(format!("{name}.mp4"))).unwrap();
-        // Another quality of the film may need a longer delay.
-        for delay in [minimum_delay(&mut film).unwrap(), Duration::from_secs(2)] {
-            let pieces = match Quality::read(&mut film) {
-                Ok(_) => delayed(&mut film, delay).unwrap().unwrap(),
-                Err(error) => {
-                    assert!(matches!(error, Error::NotFragmented));
-                    into_fragments(&mut film, delay).unwrap().0
-                }
-            };
-            write(&mut film, pieces, &dir.join("moved.mp4"));
-            let expected = white + delay.as_secs_f64();
-            for begin in begins(dir, "moved.mp4") {
-                assert!((begin - expected).abs() < 0.05, "{name}: {begin}, not {expected}");
+    let Some(_) = ffmpeg(dir, &format!("{SOURCE} plain.mp4")) else { return };
+    // The forms in which a film reaches publishers.
+    ffmpeg(dir, "-ss 1 -i plain.mp4 -vn -c:a aac sound.mp4");
+    ffmpeg(dir, "-i plain.mp4 -itsoffset 1 -i sound.mp4 -map 0:v -map 1:a -c copy late.mp4");
+    ffmpeg(dir, "-ss 1.5 -i plain.mp4 -c copy cut.mp4");
+    ffmpeg(
+        dir,
+        "-i late.mp4 -c copy -movflags frag_keyframe+delay_moov+default_base_moof moof.mp4",
+    );
+    ffmpeg(dir, "-i plain.mp4 -c copy -movflags frag_keyframe+delay_moov absolute.mp4");
+    ffmpeg(dir, "-i plain.mp4 -c copy -movflags cmaf+delay_moov cmaf.mp4");
+    for name in ["plain.mp4", "late.mp4", "cut.mp4", "moof.mp4", "absolute.mp4", "cmaf.mp4"] {
+        assert_eq!(write_film(dir, name), []);
+        let cut_off = if name == "cut.mp4" { 1.5 } else { 0.0 };
+        let cues = fs::read_to_string(dir.join("subtitles.en.hls.vtt")).unwrap();
+        let cue: f64 = cues
+            .split_once("00:0")
+            .unwrap()
+            .1
+            .split([':', ' '])
+            .find(|it| it.contains('.'))
+            .unwrap()
+            .parse()
+            .unwrap();
+        for (file, expected) in [("film.mp4", 3.0 - cut_off), ("film.m3u8", cue - cut_off)] {
+            for begin in begins(dir, file) {
+                assert!((begin - expected).abs() < 0.05, "{name}, {file}: {begin}, not {expected}");
             }
         }
+        if ["plain.mp4", "cut.mp4"].contains(&name) {
+            assert_eq!(decoded(dir, "film.mp4"), decoded(dir, name));
+        }
+        let list = fs::read_to_string(dir.join("film.m3u8")).unwrap();
+        assert_eq!(list.contains("#EXT-X-START"), cut_off > 0.0, "{list}");
     }
+}
+
+#[test]
+fn languages_stay_and_losses_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let Some(_) = ffmpeg(dir, &format!("{SOURCE} plain.mp4")) else { return };
+    fs::write(dir.join("a.srt"), "1\n00:00:01,000 --> 00:00:02,000\nHi\n").unwrap();
+    let tracks = "-map 0:v -map 0:a -map 0:a -map 0:a -map 1 -c copy -c:a:0 ac3 -c:s mov_text";
+    let languages = "-metadata:s:a:1 language=ger -metadata:s:a:2 language=eng";
+    ffmpeg(dir, &format!("-i plain.mp4 -i a.srt {tracks} {languages} all.mp4"));
+    let codec = Loss::Codec("AC-3 (Dolby Digital)".into());
+    assert_eq!(write_film(dir, "all.mp4"), [(0, Loss::Tracks), (0, codec)]);
+    for (file, languages) in [("film.m3u8", ["(de)", "(en)"]), ("film.mp4", ["(deu)", "(eng)"])] {
+        let [_, log] = ffmpeg(dir, &format!("-i {file} -f null -")).unwrap();
+        assert!(languages.iter().all(|it| log.contains(&format!("{it}: Audio: aac"))), "{log}");
+    }
+    assert_eq!(decoded(dir, "audio.en.mp4"), decoded(dir, "plain.mp4"));
 }

@@ -12,7 +12,7 @@ use crate::{
     wire::{Code, ExchangeError},
 };
 use libp2p::{PeerId, identity::Keypair};
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{fs, io::Write as _, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::sleep};
 
 /// Length of a film: five shards of 1 MiB, and a shorter one.
@@ -34,12 +34,19 @@ async fn network(size: usize) -> (Chain, Vec<Node>) {
     (chain, nodes)
 }
 
-/// A film in a file that is on no super-node.
-async fn film(folder: &Path, seed: u64) -> (Arc<LocalContent>, Vec<u8>) {
-    let (path, bytes) = (folder.join("film.mp4"), noise(LEN, seed));
-    fs::write(&path, &bytes).unwrap();
-    let film = LocalContent::open(path, None, watch::Sender::new(Progress::START)).await;
-    (Arc::new(film.unwrap()), bytes)
+/// A film that is on no super-node.
+async fn film(seed: u64) -> (Arc<LocalContent>, Vec<u8>) {
+    let bytes = noise(LEN, seed);
+    let all = bytes.clone();
+    let read =
+        move |at, mut to: &mut [u8]| to.write(&all[usize::try_from(at).unwrap()..]).map(drop);
+    let film = LocalContent::open(
+        Arc::new(read),
+        LEN as u64,
+        "video/mp4",
+        watch::Sender::new(Progress::START),
+    );
+    (Arc::new(film.await.unwrap()), bytes)
 }
 
 async fn connect(node: &Node) -> Offerer {
@@ -100,13 +107,12 @@ fn refusal(result: Result<(), ExchangeError>) -> Code {
 #[tokio::test(flavor = "multi_thread")]
 async fn film_outlives_publisher_and_storage_nodes() {
     let (chain, mut nodes) = network(5).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, bytes) = film(folder.path(), 70).await;
+    let (film, bytes) = film(70).await;
     let id = film.id();
     let number = publish(&chain, &nodes, &film).await;
     // The other two copies come from the first storage node, not from the publisher.
     assert_eq!(film.sent(), film.len());
-    drop((film, folder));
+    drop(film);
     wait_for_copies(&chain, &nodes, number, id).await;
     assert!(download(&chain, id).await == bytes);
     for _ in 0..3 {
@@ -127,8 +133,7 @@ async fn film_outlives_publisher_and_storage_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_offer_names_its_reason() {
     let (chain, nodes) = network(6).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, _) = film(folder.path(), 71).await;
+    let (film, _) = film(71).await;
     let offerer = connect(&nodes[0]).await;
     assert_eq!(refusal(offerer.offer(&film).await), Code::NotFound, "not registered yet");
 
@@ -157,13 +162,12 @@ async fn full_node_refuses_and_reports_it() {
     let mut settings = config();
     settings.store.origin_blobs = 3;
     let node = storage_node(&chain, settings).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, _) = film(folder.path(), 72).await;
+    let (film, _) = film(72).await;
     chain.publish(film.id(), film.len(), 2);
     assert_eq!(refusal(connect(&node).await.offer(&film).await), Code::TooLarge);
     assert_eq!(node.refusals("no_room"), 1);
     // More than the unit of 64 GiB that it has registered.
-    let (film, _) = self::film(folder.path(), 73).await;
+    let (film, _) = self::film(73).await;
     chain.publish(film.id(), 65 << 30, 2);
     assert_eq!(refusal(connect(&node).await.offer(&film).await), Code::TooLarge);
     assert_eq!(node.refusals("wrong_length"), 1);
@@ -176,15 +180,14 @@ async fn interrupted_publisher_continues() {
     let mut settings = config();
     settings.keep.bytes_per_second = 2 * 1024 * 1024;
     let node = storage_node(&chain, settings).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, bytes) = film(folder.path(), 74).await;
+    let (film, bytes) = film(74).await;
     chain.publish(film.id(), film.len(), 2);
     let offerer = connect(&node).await;
     offerer.offer(&film).await.unwrap();
     wait_for_share(&offerer, film.id(), |share| share > 100).await;
     drop(offerer);
     // Another process, which hashes the file again.
-    let (film, _) = self::film(folder.path(), 74).await;
+    let (film, _) = self::film(74).await;
     let offerer = connect(&node).await;
     assert!(offerer.kept(&[film.id()]).await.unwrap()[0] > 100);
     offerer.offer(&film).await.unwrap();
@@ -196,8 +199,7 @@ async fn interrupted_publisher_continues() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_node_continues_its_fetch() {
     let (chain, nodes) = network(1).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, _) = film(folder.path(), 75).await;
+    let (film, _) = film(75).await;
     publish(&chain, &nodes, &film).await;
     let (home, identity) = (tempfile::tempdir().unwrap(), Keypair::generate_ed25519());
     let mut settings = config();
@@ -224,8 +226,7 @@ async fn restarted_node_continues_its_fetch() {
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_stays_until_its_successor_delivers() {
     let (chain, nodes) = network(3).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, _) = film(folder.path(), 76).await;
+    let (film, _) = film(76).await;
     let id = film.id();
     let number = publish(&chain, &nodes, &film).await;
     wait_for_copies(&chain, &nodes, number, id).await;
@@ -281,8 +282,7 @@ async fn retired_content_stays_only_with_its_publisher() {
 #[tokio::test(flavor = "multi_thread")]
 async fn film_registered_again_stays() {
     let (chain, nodes) = network(3).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, _) = film(folder.path(), 80).await;
+    let (film, _) = film(80).await;
     let id = film.id();
     let number = publish(&chain, &nodes, &film).await;
     wait_for_copies(&chain, &nodes, number, id).await;
@@ -307,8 +307,7 @@ async fn film_registered_again_stays() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unreadable_chain_deletes_nothing() {
     let (chain, nodes) = network(2).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, _) = film(folder.path(), 81).await;
+    let (film, _) = film(81).await;
     let number = publish(&chain, &nodes, &film).await;
     chain.set_unreadable(true);
     chain.retire(number);
@@ -322,8 +321,7 @@ async fn unreadable_chain_deletes_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn viewer_moves_to_another_relay_within_a_film() {
     let (chain, nodes) = network(2).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, bytes) = film(folder.path(), 78).await;
+    let (film, bytes) = film(78).await;
     publish(&chain, &nodes, &film).await;
     let relay = async || {
         let options = Options { chain: Some(&chain), ..Options::default() };
@@ -345,8 +343,7 @@ async fn viewer_moves_to_another_relay_within_a_film() {
 #[tokio::test(flavor = "multi_thread")]
 async fn relay_drops_a_retired_film() {
     let (chain, nodes) = network(2).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (film, _) = film(folder.path(), 79).await;
+    let (film, _) = film(79).await;
     let number = publish(&chain, &nodes, &film).await;
     let options = Options { chain: Some(&chain), ..Options::default() };
     let relay = Node::start_with(Role::Relay, config(), options).await;

@@ -7,7 +7,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-pub use local::LocalContent;
+pub use local::{LocalContent, ReadAt};
 pub use source::split_file;
 
 use crate::{

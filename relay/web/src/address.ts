@@ -19,6 +19,8 @@ export function contentId(text: string): string {
 /** What a path of the worker names. */
 export interface WorkerPath {
     readonly id: string;
+    /** Name of a part of a film file. */
+    readonly part: string | undefined;
     readonly options: Options;
     /** The element that is to get events; empty if there is none. */
     readonly player: string;
@@ -36,13 +38,13 @@ export function workerPath(id: string, { relays = [], rpc, region }: Options, pl
     return `${PREFIX}${query.toString()}/${id}`;
 }
 
-/** Reads a path that `workerPath` made; `undefined` if it is another one. */
+/** Reads a path that `workerPath` made, or one of a part below it; `undefined` if it is another one. */
 export function parseWorkerPath(path: string): WorkerPath | undefined {
-    const [query, name, ...more] = path.startsWith(PREFIX) ? path.slice(PREFIX.length).split('/') : [];
+    const [query, name, part, ...more] = path.startsWith(PREFIX) ? path.slice(PREFIX.length).split('/') : [];
     const id = parseId(name ?? '');
     if (id === undefined || more.length > 0) return undefined;
     const parameters = new URLSearchParams(query);
     const [rpc, region] = [parameters.get('rpc') ?? undefined, parameters.get('region') ?? undefined];
     const options = { relays: parameters.getAll('relay'), rpc, region };
-    return { id, options, player: parameters.get('player') ?? '' };
+    return { id, part, options, player: parameters.get('player') ?? '' };
 }

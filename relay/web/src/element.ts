@@ -8,7 +8,7 @@
 import { parseId } from './address.js';
 import { WORKER } from './control.js';
 import { NsnError } from './error.js';
-import { playHls } from './hls.js';
+import { playHls, type Player } from './hls.js';
 import type { ErrorDetail, Message, RelayDetail } from './messages.js';
 import { RelayPool, type Options } from './relays.js';
 import { findSource, type Source } from './source.js';
@@ -64,7 +64,7 @@ export interface NsnVideo extends Omit<HTMLVideoElement, keyof HTMLElement> {
 
 export class NsnVideo extends Base {
     static get observedAttributes(): string[] {
-        return [...VIDEO, ...SOURCE, 'poster', 'width', 'height'];
+        return [...VIDEO, ...SOURCE, 'audio', 'poster', 'width', 'height'];
     }
 
     /** The player inside. */
@@ -79,7 +79,7 @@ export class NsnVideo extends Base {
     verified: boolean | undefined;
     /** The relay that delivers. */
     private relay: string | undefined;
-    private endHls: (() => void) | undefined;
+    private hls: Player | undefined;
 
     constructor() {
         super();
@@ -108,6 +108,8 @@ export class NsnVideo extends Base {
             if (value === null) this.video.removeAttribute(name);
             else this.video.setAttribute(name, value);
             if (name === 'muted') this.video.muted = value !== null;
+        } else if (name === 'audio') {
+            if (value !== null) this.hls?.setAudioOption({ lang: value });
         } else if (name === 'poster') {
             this.setPoster();
         } else if (!SOURCE.includes(name)) {
@@ -121,6 +123,11 @@ export class NsnVideo extends Base {
         }
     }
 
+    /** The languages from which the attribute `audio` chooses; known with `loadedmetadata`. */
+    get languages(): string[] {
+        return this.hls?.audioTracks.flatMap(({ lang }) => lang ?? []) ?? [];
+    }
+
     private options(): Options {
         const text = (name: string): string | undefined => this.getAttribute(name) ?? undefined;
         const relays = text('relays')?.split(/\s+/).filter(Boolean);
@@ -129,8 +136,8 @@ export class NsnVideo extends Base {
 
     /** Plays the content that the attributes name, from `time` in seconds. */
     private async open(turn: number, time = 0): Promise<void> {
-        this.endHls?.();
-        this.source = this.endHls = this.verified = this.relay = undefined;
+        this.hls?.destroy();
+        this.source = this.hls = this.verified = this.relay = undefined;
         const id = parseId(this.src);
         try {
             if (id === undefined) {
@@ -164,13 +171,18 @@ export class NsnVideo extends Base {
 
     private async start(url: string, turn: number): Promise<void> {
         const hls = this.getAttribute('hls');
-        if (hls === null) {
+        const playlist = `${url}.m3u8`;
+        // Older relays answer with the film file, of which the first quality plays as it is.
+        const head = hls !== null && this.source?.plain ? fetch(playlist, { method: 'HEAD' }) : undefined;
+        const type = (await head?.catch(() => undefined))?.headers.get('content-type');
+        if (turn !== this.turn) return;
+        if (hls === null || type?.endsWith('/mp4')) {
             this.video.src = url;
             return;
         }
-        const end = await playHls(hls, this.video, url);
-        if (turn === this.turn) this.endHls = end;
-        else end();
+        const player = await playHls(hls, this.video, playlist, this.getAttribute('audio'));
+        if (turn === this.turn) this.hls = player;
+        else player?.destroy();
     }
 
     /** Goes on at another relay after an error, if no worker does that. */

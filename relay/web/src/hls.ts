@@ -4,37 +4,47 @@ interface Hls {
     loadSource(url: string): void;
     attachMedia(video: HTMLVideoElement): void;
     once(event: 'hlsManifestLoaded', listener: (event: string, playlist: Playlist) => void): void;
+    readonly audioTracks: readonly { readonly lang?: string }[];
+    setAudioOption(option: { lang: string }): void;
     destroy(): void;
 }
 
+/** What the element uses of a running player. */
+export type Player = Pick<Hls, 'audioTracks' | 'setAudioOption' | 'destroy'>;
+
 interface Playlist {
+    /** Its address after redirects. */
+    readonly url: string;
     readonly sessionData: Readonly<Record<string, { readonly VALUE?: string } | undefined>> | null;
 }
 
 interface Module {
-    readonly default: { new (): Hls; isSupported(): boolean };
+    readonly default: { new (config: object): Hls; isSupported(): boolean };
 }
 
 /**
- * Plays the playlist at `url` with the module at `address`. Returns what ends that. Browsers that
- * play HLS themselves are trusted with it only if hls.js does not run there: Chromium, for one, says
- * that it can, and then fails.
+ * Plays the playlist at `url` with the module at `address`. `lang` is the language of the sound. Browsers
+ * that play HLS themselves are trusted with it only if hls.js does not run there: Chromium, for one,
+ * says that it can, and then fails.
  */
-export async function playHls(address: string, video: HTMLVideoElement, url: string): Promise<() => void> {
+export async function playHls(
+    address: string,
+    video: HTMLVideoElement,
+    url: string,
+    lang: string | null,
+): Promise<Player | undefined> {
     const { default: Hls } = (await import(new URL(address, location.href).href)) as Module;
     if (!Hls.isSupported()) {
         video.src = url;
-        return () => undefined;
+        return undefined;
     }
-    const hls = new Hls();
+    const hls = new Hls(lang === null ? {} : { audioPreference: { lang } });
     const { href } = new URL(url, location.href);
-    hls.once('hlsManifestLoaded', (_, { sessionData }) => {
+    hls.once('hlsManifestLoaded', (_, { sessionData, url: base }) => {
         const poster = sessionData?.['com.apple.hls.poster']?.VALUE;
-        if (poster !== undefined && !video.getAttribute('poster')) video.poster = new URL(poster, href).href;
+        if (poster !== undefined && !video.getAttribute('poster')) video.poster = new URL(poster, base).href;
     });
     hls.loadSource(href);
     hls.attachMedia(video);
-    return () => {
-        hls.destroy();
-    };
+    return hls;
 }

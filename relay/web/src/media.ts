@@ -8,6 +8,7 @@ const ALLOWED = new Set([
     'image/png',
     'image/webp',
     'image/avif',
+    'image/gif',
 ]);
 
 /** Whether browsers only play or show this type, and never run it. */

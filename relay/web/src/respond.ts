@@ -1,6 +1,7 @@
 /** Answers a request for a content with verified bytes, as a web server would. */
 
 import type { Manifest } from './manifest.js';
+import { readPart, whole, type Part } from './parts.js';
 import type { Reader } from './reader.js';
 
 /** The bytes that a `Range` header asks for; all of them if there is none. */
@@ -28,14 +29,15 @@ export function respond(
     range: string | null,
     outer: AbortSignal,
     onError: (error: unknown) => void = () => undefined,
+    part: Part = whole(manifest),
 ): Response {
-    const { total, type } = manifest;
-    const part = parseRange(range, total);
-    if (!part) {
+    const total = part.spans.reduce((sum, [start, end]) => sum + end - start, 0);
+    const wanted = parseRange(range, total);
+    if (!wanted) {
         const headers = { 'content-range': `bytes */${String(total)}` };
         return new Response(null, { status: 416, headers });
     }
-    const [start, end] = part;
+    const [start, end] = wanted;
     const controller = new AbortController();
     let isOver = false;
     const cancel = (reason: unknown): void => {
@@ -51,7 +53,7 @@ export function respond(
     };
     if (outer.aborted) onAbort();
     outer.addEventListener('abort', onAbort, { once: true });
-    const bytes = reader.read(manifest, start, end, controller.signal);
+    const bytes = readPart(reader, manifest, part, wanted, controller.signal);
     const body = new ReadableStream<Uint8Array>(
         {
             async pull(stream) {
@@ -74,7 +76,7 @@ export function respond(
     const headers = new Headers({
         'accept-ranges': 'bytes',
         'content-length': String(end - start),
-        'content-type': type,
+        'content-type': part.type,
         // A type that the publisher chose wrongly must not turn into one with scripts.
         'x-content-type-options': 'nosniff',
     });

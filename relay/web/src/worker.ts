@@ -1,5 +1,5 @@
 /**
- * Service worker that answers the requests of players for `/nsn/OPTIONS/ID` with verified bytes.
+ * Service worker that answers the requests of players for `/nsn/OPTIONS/ID[/PART]` with verified bytes.
  *
  * Copy the built `sw.js` to the root of the site, since a worker serves pages below its own folder
  * only. A site with a worker of its own imports it there: `importScripts('/sw.js')`.
@@ -9,12 +9,13 @@ import { parseWorkerPath, type WorkerPath } from './address.js';
 import { NsnError, type Code } from './error.js';
 import { isMedia } from './media.js';
 import { CLAIM, type Message } from './messages.js';
+import { findPart, PLAYLIST, whole } from './parts.js';
 import { Reader } from './reader.js';
 import { isFromStart, respond } from './respond.js';
 
 declare const self: ServiceWorkerGlobalScope;
 
-async function answer(event: FetchEvent, { id, options, player }: WorkerPath): Promise<Response> {
+async function answer(event: FetchEvent, { id, part: name, options, player }: WorkerPath): Promise<Response> {
     // To all pages: sent to `event.clientId` alone, messages got lost in Firefox 153. Others ignore them.
     const notify = (message: Message): void => {
         void self.clients.matchAll().then((clients) => {
@@ -30,13 +31,21 @@ async function answer(event: FetchEvent, { id, options, player }: WorkerPath): P
         const detail = { id, relay, code: error?.code, reason: error?.message };
         notify({ player, type: 'nsn-relay', detail });
     });
-    const { headers, signal } = event.request;
+    const { headers, signal, url } = event.request;
     const range = headers.get('range');
     try {
-        const manifest = await reader.manifest(id, isFromStart(range), signal);
+        const wantsPlaylist = name === undefined && new URL(url).pathname.endsWith('.m3u8');
+        const isWhole = name === undefined && !wantsPlaylist;
+        const manifest = await reader.manifest(id, isWhole && isFromStart(range), signal);
+        // Its addresses are relative to its own.
+        if (wantsPlaylist && (await findPart(reader, manifest, PLAYLIST, signal))) {
+            return Response.redirect(new URL(`${id}/${PLAYLIST}`, url));
+        }
+        const part = name === undefined ? whole(manifest) : await findPart(reader, manifest, name, signal);
+        if (!part) throw new NsnError('not_found', 'the content has no such part');
         // Anybody can publish a page with scripts, which would run with the rights of this site.
-        if (!isMedia(manifest.type)) throw new NsnError('bad_request', 'this content is no film');
-        return respond(reader, manifest, range, signal, fail);
+        if (!isMedia(part.type)) throw new NsnError('bad_request', 'this content is no film');
+        return respond(reader, manifest, range, signal, fail, part);
     } catch (error) {
         if (signal.aborted) return Response.error();
         const code = fail(error);

@@ -108,11 +108,12 @@ test('the path of the worker keeps its options', () => {
     const id = 'ab'.repeat(32);
     const options = { relays: ['https://a.example', 'http://[::1]:9080'], rpc: undefined, region: 'eu' };
     const path = workerPath(id, options, '3');
-    assert.deepEqual(parseWorkerPath(path), { id, options, player: '3' });
+    assert.deepEqual(parseWorkerPath(path), { id, part: undefined, options, player: '3' });
+    assert.equal(parseWorkerPath(`${path}/film.m3u8`)?.part, 'film.m3u8');
     // A relative address in a playlist.
     const { pathname } = new URL(`${'cd'.repeat(32)}.mp4`, new URL(path, 'https://films.example'));
     assert.deepEqual(parseWorkerPath(pathname)?.options, options);
-    for (const other of ['/', '/film.mp4', '/nsn/', `/nsn/${id}`, `/nsn//${id}/x`, '/nsn//film.mp4']) {
+    for (const other of ['/', '/film.mp4', '/nsn/', `/nsn/${id}`, `/nsn//${id}/x/y`, '/nsn//film.mp4']) {
         assert.equal(parseWorkerPath(other), undefined, other);
     }
 });

@@ -1,6 +1,8 @@
 //! `nsn-node content get`.
 
 use std::{
+    collections::BTreeSet,
+    fs,
     io::{self, Write},
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -18,6 +20,7 @@ use super::{
     interrupt::Interrupt,
     known::{GivenId, name_of},
     output::{Download, Output, Place, is_complete, place},
+    parts::{MAX_PARTS, MAX_PLAYLIST, PartsArgs, is_playlist, named, too_many},
     source::{FetchSource, Route},
     stage,
 };
@@ -50,6 +53,8 @@ pub struct Get {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    parts: PartsArgs,
+    #[command(flatten)]
     source: FetchSource,
 }
 
@@ -73,23 +78,62 @@ impl Get {
             Output::File(_) | Output::Stream(_) => None,
         };
         let mut interrupt = Interrupt::new()?;
+        let (from, fetched) = self.save(id, name.as_deref(), &mut output, &mut interrupt).await?;
+        if matches!(output, Output::File(_) | Output::Folder(_)) && !self.parts.only {
+            Box::pin(self.save_parts(&fetched, &mut interrupt)).await?;
+        }
+        if matches!(&output, Output::Stream(stream) if stream.is_stdout) {
+            self.report(id, from, &fetched, io::stderr())
+        } else {
+            self.report(id, from, &fetched, io::stdout())
+        }
+    }
+
+    async fn save(
+        &self,
+        id: ContentId,
+        name: Option<&str>,
+        output: &mut Output,
+        interrupt: &mut Interrupt,
+    ) -> Result<(Address, Fetched), Error> {
         let mut bar = Bar::new("connecting", self.json);
-        let fetch = async |route: &Route, bar: &mut Bar| {
-            self.fetch(route, id, name.as_deref(), &mut output, bar).await
-        };
+        let fetch =
+            async |route: &Route, bar: &mut Bar| self.fetch(route, id, name, output, bar).await;
         let fetched = tokio::select! {
             fetched = self.source.try_each(&mut bar, fetch) => fetched,
             () = interrupt.received() => {
                 Err(Error::Interrupted("the download is incomplete".into()))
             }
         };
-        let (from, fetched) = fetched.map_err(|error| output.explain(error))?;
+        let fetched = fetched.map_err(|error| output.explain(error))?;
         bar.finish();
-        if matches!(&output, Output::Stream(stream) if stream.is_stdout) {
-            self.report(id, from, &fetched, io::stderr())
-        } else {
-            self.report(id, from, &fetched, io::stdout())
+        Ok(fetched)
+    }
+
+    /// If a playlist was saved, saves the contents that it names beside it, where players look for them.
+    async fn save_parts(&self, film: &Fetched, interrupt: &mut Interrupt) -> Result<(), Error> {
+        let read = |Fetched { path, summary, .. }: &Fetched| {
+            let is_wanted = is_playlist(&summary.media_type) && summary.total_len <= MAX_PLAYLIST;
+            is_wanted.then(|| fs::read_to_string(path).ok()).flatten()
+        };
+        let (mut playlists, mut saved) = (Vec::from_iter(read(film)), BTreeSet::new());
+        while let Some(playlist) = playlists.pop() {
+            for (id, name) in named(&playlist)
+                .filter(|(_, name)| saved.insert((*name).to_owned()))
+                .collect::<Vec<_>>()
+            {
+                if saved.len() >= MAX_PARTS {
+                    return Err(too_many());
+                }
+                let mut output = Output::open(Some(&film.path.with_file_name(name)), id)?;
+                let (from, part) = self.save(id, None, &mut output, interrupt).await?;
+                if !self.json {
+                    self.report(id, from, &part, io::stdout())?;
+                }
+                playlists.extend(read(&part));
+            }
         }
+        Ok(())
     }
 
     async fn fetch(

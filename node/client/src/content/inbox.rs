@@ -59,10 +59,7 @@ impl Staged {
                 )));
             }
         };
-        let original = match material {
-            Material::Text(_) => file.to_owned(),
-            _ => file.canonicalize().map_err(|error| unreadable(file, error))?,
-        };
+        let original = file.canonicalize().map_err(|error| unreadable(file, error))?;
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         // The node does not publish hidden files.
         let name = match name.trim_start_matches('.') {
@@ -120,7 +117,7 @@ impl Hidden {
         copying: &Copying,
     ) -> Result<Self, Error> {
         let hidden = Self(inbox.join(incomplete_name()));
-        if matches!(material, Material::File) {
+        if material.is_file() {
             let metadata = file.metadata().map_err(|error| unreadable(file, error))?;
             let is_readable = may_read(node.uid(), node.gid(), &metadata);
             if is_readable && fs::hard_link(file, &hidden.0).is_ok() {
@@ -129,7 +126,8 @@ impl Hidden {
         }
         let to = fs::OpenOptions::new().write(true).create_new(true).open(&hidden.0);
         let to = to.map_err(|error| unwritable(inbox, node, error))?;
-        material.write(file, to, inbox, copying)?;
+        let path = format!("copying {} into {}", file.display(), inbox.display());
+        material.write(to, copying).map_err(|source| Error::File { path, source })?;
         Ok(hidden)
     }
 
@@ -206,7 +204,8 @@ mod tests {
         }
 
         fn put(&self, file: &Path) -> Staged {
-            Staged::put(file, &Material::File, &self.inbox, &Copying::default()).unwrap()
+            Staged::put(file, &Material::of(&[file]).unwrap(), &self.inbox, &Copying::default())
+                .unwrap()
         }
 
         /// Names in the inbox, sorted.
@@ -280,19 +279,6 @@ mod tests {
         assert!(may_read(stranger, group, &with_mode(0o640)));
         assert!(!may_read(stranger, other_group, &with_mode(0o640)));
         assert!(may_read(stranger, other_group, &with_mode(0o604)));
-    }
-
-    #[test]
-    fn text_is_placed_under_a_name() {
-        let world = World::new();
-        let text = Material::Text("#EXTM3U".into());
-        let staged =
-            Staged::put(Path::new("no/film.m3u8"), &text, &world.inbox, &Copying::default());
-        let staged = staged.unwrap();
-        assert_eq!(staged.name, "film.m3u8");
-        assert_eq!(fs::read(&staged.path).unwrap(), b"#EXTM3U");
-        drop(staged);
-        assert_eq!(world.names(), Vec::<String>::new());
     }
 
     #[test]

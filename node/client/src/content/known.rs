@@ -138,19 +138,30 @@ fn describe(id: &str, title: &str) -> String {
 pub(crate) async fn describe_known(rpc: &Rpc, id: ContentId) -> String {
     let title = match name_of(rpc, id).await {
         Some(name) => name,
-        None => {
-            let registered: Result<Option<RegisteredContent>, Error> =
-                rpc.call("content_v1_registration", rpc_params![id.to_string()]).await;
-            registered.ok().flatten().map(|content| content.title).unwrap_or_default()
-        }
+        None => registration(rpc, id).await.map(|content| content.title).unwrap_or_default(),
     };
     describe(&id.to_string(), &title)
 }
 
 /// The name under which the node has published a content.
 pub(super) async fn name_of(rpc: &Rpc, id: ContentId) -> Option<String> {
-    let given = GivenId { digits: id.to_string() };
-    given.published(rpc).await.ok()?.pop().map(|content| content.name)
+    stored(rpc, id).await.map(|content| content.name)
+}
+
+/// The media type of a content, if the node has published it or the chain lists it.
+pub(super) async fn media_type(rpc: &Rpc, id: ContentId) -> Option<String> {
+    match stored(rpc, id).await {
+        Some(content) => Some(content.media_type),
+        None => registration(rpc, id).await.map(|content| content.media_type),
+    }
+}
+
+async fn stored(rpc: &Rpc, id: ContentId) -> Option<StoredContent> {
+    GivenId { digits: id.to_string() }.published(rpc).await.ok()?.pop()
+}
+
+async fn registration(rpc: &Rpc, id: ContentId) -> Option<RegisteredContent> {
+    rpc.call("content_v1_registration", rpc_params![id.to_string()]).await.ok()?
 }
 
 /// The greatest id that is smaller than all ids that begin with `digits`; `None` if there is none.

@@ -1,25 +1,39 @@
 //! `nsn-node content retire` and `content renew`: end or prolong the time of a registered content.
 
 use clap::{Args, value_parser};
+use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
     AccountId, RuntimeCall,
-    catalogue::{Content, MAX_WEEKS, State, rent},
+    catalogue::{Content, MAX_PAGE, MAX_WEEKS, State},
 };
 use serde_json::{Value, json};
 use sp_core::crypto::Ss58Codec as _;
 
-use super::known::GivenId;
+use super::{
+    known::GivenId,
+    nodes::has_copy,
+    parts::{PartsArgs, is_playlist},
+};
 use crate::{
-    Error, catalogue,
+    Error,
+    catalogue::{self, Terms},
     submission::{Session, SignArgs, Submission},
     text::{count, escape, units},
 };
+
+/// Version of the first runtime that renews and retires a content after its end.
+const LATE_RENEWAL: u32 = 5;
+
+/// Number of weeks after its end for which the chain lists a content.
+const KEPT_WEEKS: u32 = 4;
 
 /// `content retire`.
 #[derive(Debug, Args)]
 pub struct Retire {
     /// Content id with all digits, as printed by `content publish` and `content list --all`.
     content_id: GivenId,
+    #[command(flatten)]
+    parts: PartsArgs,
     #[command(flatten)]
     sign: SignArgs,
 }
@@ -29,9 +43,12 @@ pub struct Retire {
 pub struct Renew {
     /// Content id with all digits, as printed by `content publish` and `content list --all`.
     content_id: GivenId,
-    /// Number of weeks to add. A content can be paid for 104 weeks ahead.
+    /// Number of weeks to add. A content can be paid for 104 weeks ahead. After its end, the weeks since
+    /// then are paid too.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(MAX_WEEKS)))]
     weeks: u32,
+    #[command(flatten)]
+    parts: PartsArgs,
     #[command(flatten)]
     sign: SignArgs,
 }
@@ -39,7 +56,9 @@ pub struct Renew {
 impl Retire {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let session = self.sign.connect().await?;
-        let content = active(&session, &self.content_id).await?;
+        let rpc = session.chain.rpc();
+        let id = self.content_id.whole(rpc).await?;
+        let content = renewable(&session, id).await?;
         if let Some(signer) = &session.signer
             && *signer.account() != content.publisher
         {
@@ -49,39 +68,88 @@ impl Retire {
                 signer.account().to_ss58check()
             )));
         }
-        let submission = Submission {
-            call: RuntimeCall::Catalogue(pallet_catalogue::Call::retire { number: content.number }),
-            amount: 0,
-            done: format!(
-                "storage nodes delete {}; viewers and other nodes may have copies",
-                name(&content)
-            ),
-            fields: fields(&content),
-        };
-        session.submit(submission).await
+        let mut ids = self.parts.find_some(rpc, id).await;
+        if ids.len() > 1 {
+            let others = playlists_of(&session, &content.publisher).await?;
+            self.parts.keep_shared(rpc, &mut ids, others).await;
+        }
+        let mut calls = Vec::new();
+        for id in ids {
+            // Parts that have gone, or that another account has registered, stay as they are.
+            if let Ok(Content { number, publisher, .. }) = renewable(&session, id).await
+                && publisher == content.publisher
+            {
+                calls.push(RuntimeCall::Catalogue(pallet_catalogue::Call::retire { number }));
+            }
+        }
+        let terms = Terms::read(&session.chain).await?;
+        let done = format!(
+            "storage nodes refuse {} now, and delete it in a day; viewers and other nodes may have copies. The \
+             deposit returns from {}",
+            name(&content),
+            terms.day((terms.next_week() - 1).min(terms.week_of(content.ends)) + KEPT_WEEKS)
+        );
+        session
+            .submit(Submission { call: batch(calls), amount: 0, done, fields: fields(&content) })
+            .await
     }
 }
 
 impl Renew {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let session = self.sign.connect().await?;
-        let content = active(&session, &self.content_id).await?;
-        let summary = catalogue::summary(&session.chain).await?;
-        let rent = rent(summary.price, content.bytes, content.copies, self.weeks);
-        let call = pallet_catalogue::Call::renew { number: content.number, weeks: self.weeks };
-        let submission = Submission {
-            call: RuntimeCall::Catalogue(call),
-            amount: rent,
-            done: format!(
-                "{} {} added to {} for {} UNIT",
-                count(self.weeks.into(), "week"),
-                if self.weeks == 1 { "was" } else { "were" },
-                name(&content),
-                units(rent)
-            ),
-            fields: fields(&content),
-        };
-        session.submit(submission).await
+        let rpc = session.chain.rpc();
+        let id = self.content_id.whole(rpc).await?;
+        let content = renewable(&session, id).await?;
+        let terms = Terms::read(&session.chain).await?;
+        // All parts of a film get one end.
+        let until = terms.first_unpaid(&content) + self.weeks;
+        let (mut calls, mut amount) = (Vec::new(), 0_u128);
+        for id in self.parts.find(rpc, id).await? {
+            let part = renewable(&session, id).await?;
+            if part.state == State::Ended && !has_copy(rpc, id).await? {
+                return Err(Error::Argument(format!(
+                    "the time of {id} has ended, and no storage node that answers has a whole copy; nothing \
+                     was paid. Publish the file again"
+                )));
+            }
+            if let Some((call, rent)) = terms.renewal(&part, until) {
+                calls.push(call);
+                amount = amount.saturating_add(rent);
+            }
+        }
+        let (name, day, price) = (name(&content), terms.day(until), units(amount));
+        session.remark(&format!("renewing {name} until {day} costs {price} UNIT"));
+        let done = format!(
+            "{} {} added to {name} for {price} UNIT: it is paid for until {day}",
+            count(self.weeks.into(), "week"),
+            if self.weeks == 1 { "was" } else { "were" },
+        );
+        let mut fields = fields(&content);
+        fields.push(("ends", json!(until.saturating_mul(terms.summary.week))));
+        session.submit(Submission { call: batch(calls), amount, done, fields }).await
+    }
+}
+
+/// One call that makes all of these, or none.
+fn batch(calls: Vec<RuntimeCall>) -> RuntimeCall {
+    match <[RuntimeCall; 1]>::try_from(calls) {
+        Ok([call]) => call,
+        Err(calls) => RuntimeCall::Utility(pallet_utility::Call::batch_all { calls }),
+    }
+}
+
+/// The active playlists of an account. Reads all contents of the chain.
+async fn playlists_of(session: &Session, account: &AccountId) -> Result<Vec<ContentId>, Error> {
+    let (mut found, mut before) = (Vec::new(), None);
+    loop {
+        let page: Vec<Content<AccountId>> =
+            session.chain.call_runtime("CatalogueApi_newest", &(before, MAX_PAGE)).await?;
+        let Some(last) = page.last() else { return Ok(found) };
+        before = Some(last.number);
+        let own = page.iter().filter(|it| it.publisher == *account && it.state == State::Active);
+        let playlists = own.filter(|it| is_playlist(&String::from_utf8_lossy(&it.media_type)));
+        found.extend(playlists.map(|it| ContentId(BlobId(it.id))));
     }
 }
 
@@ -99,12 +167,12 @@ fn fields(content: &Content<AccountId>) -> Vec<(&'static str, Value)> {
     vec![("content_id", json!(hex::encode(content.id))), ("title", json!(title))]
 }
 
-/// The content that is to be changed.
-async fn active(session: &Session, given: &GivenId) -> Result<Content<AccountId>, Error> {
-    let id = given.whole(session.chain.rpc()).await?;
+/// The registration of a content that can be renewed and retired.
+async fn renewable(session: &Session, id: ContentId) -> Result<Content<AccountId>, Error> {
     let content = catalogue::registered(&session.chain, id).await?;
     let reason = match content.state {
         State::Active => return Ok(content),
+        State::Ended if session.chain.spec_version() >= LATE_RENEWAL => return Ok(content),
         State::Ended => "its time has ended, and publishing it again registers it anew",
         State::Retired => "its publisher has retired it",
         State::TakenDown => "it was taken down on this chain",

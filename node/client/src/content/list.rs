@@ -37,16 +37,7 @@ impl List {
         if self.all {
             return self.run_all(&rpc).await;
         }
-        let mut all: Vec<StoredContent> = Vec::new();
-        loop {
-            let after = all.last().map(|content| &content.content_id);
-            let page: Vec<StoredContent> =
-                rpc.call("content_v1_list", rpc_params![after, PAGE]).await?;
-            if page.is_empty() {
-                break;
-            }
-            all.extend(page);
-        }
+        let all = published(&rpc).await?;
         if self.json {
             for content in &all {
                 print_line(serde_json::json!(content))?;
@@ -83,6 +74,20 @@ impl List {
                 None => return Ok(()),
             }
         }
+    }
+}
+
+/// All contents that the node has published, sorted by id.
+pub(super) async fn published(rpc: &Rpc) -> Result<Vec<StoredContent>, Error> {
+    let mut all: Vec<StoredContent> = Vec::new();
+    loop {
+        let after = all.last().map(|content| &content.content_id);
+        let page: Vec<StoredContent> =
+            rpc.call("content_v1_list", rpc_params![after, PAGE]).await?;
+        if page.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page);
     }
 }
 

@@ -1,11 +1,12 @@
-//! What is published under the name of a file, and how it gets into the inbox.
+//! What is published under the name of a file: its bytes, or pieces of it and of other files.
 
 use std::{
     fs,
-    io::{self, Read, Seek as _, SeekFrom, Write as _},
-    os::unix::fs::PermissionsExt as _,
-    path::Path,
+    io::{self, Write as _},
+    os::unix::fs::{FileExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::SystemTime,
 };
 
 use nsn_media::Piece;
@@ -14,17 +15,22 @@ use super::inbox::unreadable;
 use crate::Error;
 
 /// Bytes copied between two checks for an interruption.
-const COPY_STEP: u64 = 4 * 1024 * 1024;
+const COPY_STEP: usize = 4 * 1024 * 1024;
 
-/// The bytes that are published.
+/// The bytes that are published. They are read from their files each time, so no copy is needed.
 #[derive(Debug)]
-pub(super) enum Material {
-    /// Those of the file.
-    File,
-    /// Parts of the file, and others.
-    Pieces(Vec<Piece>),
-    /// A text. There is no file of this name.
-    Text(String),
+pub(super) struct Material {
+    /// The files, as they were at the beginning.
+    files: Vec<(PathBuf, Version)>,
+    /// The pieces, each with the position of its end.
+    pieces: Vec<(u64, Piece)>,
+}
+
+/// What differs after a change of a file. Not its inode, which some network drives renew.
+type Version = (u64, Option<SystemTime>);
+
+fn version(metadata: &fs::Metadata) -> Version {
+    (metadata.len(), metadata.modified().ok())
 }
 
 /// State of a copy, shared with the thread that makes it.
@@ -37,77 +43,103 @@ pub(super) struct Copying {
 }
 
 impl Material {
-    /// Writes the bytes to a new file in the inbox. Fails if `file` changes meanwhile, since the copy
-    /// would be a mixture.
-    pub(super) fn write(
-        &self,
-        file: &Path,
-        mut to: fs::File,
-        inbox: &Path,
-        copying: &Copying,
-    ) -> Result<(), Error> {
+    /// The bytes of the first of these files.
+    pub(super) fn of(files: &[&Path]) -> Result<Self, Error> {
+        let read = |file: &&Path| match file.metadata() {
+            Ok(metadata) => Ok((file.to_path_buf(), version(&metadata))),
+            Err(error) => Err(unreadable(file, error)),
+        };
+        let files: Vec<_> = files.iter().map(read).collect::<Result<_, _>>()?;
+        let len = files.first().map_or(0, |(_, (len, _))| *len);
+        Ok(Self { files, pieces: vec![(len, Piece::Range(0, 0..len))] })
+    }
+
+    /// These pieces of its files instead.
+    pub(super) fn rearranged(self, pieces: Vec<Piece>) -> Self {
+        let with_end = |end: &mut u64, piece: Piece| {
+            *end += piece.byte_len();
+            Some((*end, piece))
+        };
+        Self { pieces: pieces.into_iter().scan(0, with_end).collect(), ..self }
+    }
+
+    /// Length in bytes.
+    pub(super) fn len(&self) -> u64 {
+        self.pieces.last().map_or(0, |(end, _)| *end)
+    }
+
+    /// Whether these are the bytes of one file as it is.
+    pub(super) fn is_file(&self) -> bool {
+        self.pieces.len() == 1
+    }
+
+    /// Fills a buffer with the bytes at a position. Fails if a file has changed, since the content would
+    /// be a mixture.
+    pub(super) fn read_at(&self, mut at: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+        let open = |(path, _): &(PathBuf, Version)| {
+            fs::File::open(path)
+                .map_err(|error| io::Error::other(unreadable(path, error).to_string()))
+        };
+        let opened = self.files.iter().map(open).collect::<io::Result<Vec<_>>>()?;
+        let mut read = || {
+            let first = self.pieces.partition_point(|(end, _)| *end <= at);
+            for (end, piece) in self.pieces.iter().skip(first) {
+                let len =
+                    usize::try_from(end - at).map_or(buffer.len(), |rest| rest.min(buffer.len()));
+                let Some(part) = buffer.split_off_mut(..len).filter(|part| !part.is_empty()) else {
+                    break;
+                };
+                let skipped = at + piece.byte_len() - end;
+                match piece {
+                    Piece::Bytes(bytes) => {
+                        let rest = usize::try_from(skipped)
+                            .ok()
+                            .and_then(|from| bytes.get(from..from + len));
+                        part.copy_from_slice(rest.ok_or(io::ErrorKind::UnexpectedEof)?);
+                    }
+                    Piece::Range(file, range) => {
+                        let file = opened.get(*file).ok_or(io::ErrorKind::NotFound)?;
+                        file.read_exact_at(part, range.start + skipped)?;
+                    }
+                }
+                at += len as u64;
+            }
+            Ok(())
+        };
+        let result = read();
+        for ((path, before), file) in self.files.iter().zip(&opened) {
+            if version(&file.metadata()?) != *before {
+                let text = format!(
+                    "{} changed while it was read: publish it when it is complete",
+                    path.display()
+                );
+                return Err(io::Error::other(text));
+            }
+        }
+        result
+    }
+
+    /// Writes the bytes to a new file in the inbox.
+    pub(super) fn write(&self, mut to: fs::File, copying: &Copying) -> io::Result<()> {
         // Shows processes in other containers that the copy is in use. Some file systems have no locks.
         let _ = to.try_lock();
         // The node may run as another user. The content becomes public anyway. On FAT, all files have
         // the same permissions.
         let _ = to.set_permissions(fs::Permissions::from_mode(0o644));
-        let failed = |source| {
-            let path = format!("copying {} into {}", file.display(), inbox.display());
-            Error::File { path, source }
-        };
-        if let Self::Text(text) = self {
-            return to.write_all(text.as_bytes()).map_err(failed);
-        }
-        let mut from = fs::File::open(file).map_err(|error| unreadable(file, error))?;
-        let before = version(&from).map_err(failed)?;
-        let copied = match self {
-            Self::Pieces(pieces) => copy_pieces(&mut from, pieces, &mut to, copying),
-            _ => copy(&mut from, &mut to, copying),
-        };
-        copied.map_err(failed)?;
-        if version(&from).map_err(failed)? == before {
-            return Ok(());
-        }
-        Err(Error::Argument(format!(
-            "{} changed while it was copied: publish it when it is complete",
-            file.display()
-        )))
-    }
-}
-
-/// What differs after a change of a file.
-fn version(file: &fs::File) -> io::Result<(u64, Option<std::time::SystemTime>)> {
-    let metadata = file.metadata()?;
-    Ok((metadata.len(), metadata.modified().ok()))
-}
-
-fn copy_pieces(
-    from: &mut fs::File,
-    pieces: &[Piece],
-    to: &mut fs::File,
-    copying: &Copying,
-) -> io::Result<()> {
-    for piece in pieces {
-        match piece {
-            Piece::Bytes(bytes) => to.write_all(bytes)?,
-            Piece::Range(range) => {
-                from.seek(SeekFrom::Start(range.start))?;
-                copy(Read::by_ref(from).take(range.end - range.start), to, copying)?;
+        let mut buffer = Vec::new();
+        for at in (0..self.len()).step_by(COPY_STEP) {
+            buffer.resize(
+                usize::try_from(self.len() - at).map_or(COPY_STEP, |rest| rest.min(COPY_STEP)),
+                0,
+            );
+            self.read_at(at, &mut buffer)?;
+            to.write_all(&buffer)?;
+            copying.done.fetch_add(buffer.len() as u64, Ordering::Relaxed);
+            if copying.cancelled.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::Interrupted.into());
             }
         }
-    }
-    Ok(())
-}
-
-fn copy(mut from: impl Read, to: &mut fs::File, copying: &Copying) -> io::Result<()> {
-    loop {
-        match io::copy(&mut from.by_ref().take(COPY_STEP), to)? {
-            0 => return Ok(()),
-            copied => copying.done.fetch_add(copied, Ordering::Relaxed),
-        };
-        if copying.cancelled.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::Interrupted.into());
-        }
+        Ok(())
     }
 }
 
@@ -115,56 +147,27 @@ fn copy(mut from: impl Read, to: &mut fs::File, copying: &Copying) -> io::Result
 mod tests {
     use super::*;
 
-    /// Writes the material for a file with `before` as its text.
-    fn written(material: &Material, before: &str, copying: &Copying) -> Result<String, Error> {
+    #[test]
+    fn pieces_are_read_until_a_file_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, copy) = (dir.path().join("film.mp4"), dir.path().join("copy"));
-        fs::write(&file, before).unwrap();
-        material.write(&file, fs::File::create_new(&copy).unwrap(), dir.path(), copying)?;
+        let [one, two, copy] = ["one", "two", "copy"].map(|name| dir.path().join(name));
+        fs::write(&one, "123456").unwrap();
+        fs::write(&two, "abc").unwrap();
+        let pieces = vec![Piece::Range(0, 3..6), Piece::Bytes(b"-+".into()), Piece::Range(1, 0..3)];
+        let material = Material::of(&[&one, &two]).unwrap().rearranged(pieces);
+        let write = |copying| material.write(fs::File::create(&copy).unwrap(), &copying);
+        write(Copying::default()).unwrap();
         assert_eq!(copy.metadata().unwrap().permissions().mode() & 0o777, 0o644);
-        Ok(fs::read_to_string(copy).unwrap())
-    }
-
-    #[test]
-    fn all_forms_are_written() {
-        let copying = Copying::default();
-        assert_eq!(written(&Material::File, "film", &copying).unwrap(), "film");
-        assert_eq!(copying.done.load(Ordering::Relaxed), 4);
-        let pieces = vec![Piece::Range(3..6), Piece::Bytes(b"-".into()), Piece::Range(0..3)];
-        assert_eq!(written(&Material::Pieces(pieces), "123456", &copying).unwrap(), "456-123");
-        assert_eq!(written(&Material::Text("list".into()), "", &copying).unwrap(), "list");
-    }
-
-    #[test]
-    fn change_during_a_copy_is_noticed() {
-        let dir = tempfile::tempdir().unwrap();
-        // Unlike a file, a pipe makes the copy wait for the change.
-        let pipe = dir.path().join("pipe");
-        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-        let copying = Copying::default();
-        let error = std::thread::scope(|scope| {
-            scope.spawn(|| {
-                let mut writer = fs::OpenOptions::new().write(true).open(&pipe).unwrap();
-                let first = vec![0; usize::try_from(COPY_STEP).unwrap()];
-                writer.write_all(&first).unwrap();
-                while copying.done.load(Ordering::Relaxed) == 0 {
-                    std::thread::yield_now();
-                }
-                // Longer than the resolution of the time of change.
-                std::thread::sleep(std::time::Duration::from_millis(20));
-                writer.write_all(b"x").unwrap();
-            });
-            let to = fs::File::create_new(dir.path().join("copy")).unwrap();
-            Material::File.write(&pipe, to, dir.path(), &copying).unwrap_err().to_string()
-        });
-        assert!(error.contains("changed"), "{error}");
-    }
-
-    #[test]
-    fn cancelled_copy_fails() {
-        let copying = Copying { cancelled: true.into(), ..Copying::default() };
-        let error = written(&Material::File, "film", &copying).unwrap_err();
-        let Error::File { source, .. } = error else { panic!("{error}") };
-        assert_eq!(source.kind(), io::ErrorKind::Interrupted);
+        assert_eq!(fs::read(&copy).unwrap(), b"456-+abc");
+        for at in 0..6 {
+            let mut buffer = [0; 3];
+            material.read_at(at as u64, &mut buffer).unwrap();
+            assert_eq!(buffer, b"456-+abc"[at..at + 3]);
+        }
+        let cancelled = write(Copying { cancelled: true.into(), ..Copying::default() });
+        assert_eq!(cancelled.unwrap_err().kind(), io::ErrorKind::Interrupted);
+        fs::write(&two, "a").unwrap();
+        let error = write(Copying::default()).unwrap_err().to_string();
+        assert!(error.contains("two changed"), "{error}");
     }
 }

@@ -10,6 +10,7 @@ mod list;
 mod material;
 mod nodes;
 mod output;
+mod parts;
 mod publication;
 mod publish;
 mod remove;
@@ -22,7 +23,6 @@ use std::{io, time::Duration};
 use clap::Subcommand;
 use nsn_relay::{Stage, client::DownloadError};
 
-pub(crate) use self::known::{GivenId, describe_known};
 use self::{
     get::Get,
     lifetime::{Renew, Retire},
@@ -31,6 +31,10 @@ use self::{
     publish::Publish,
     remove::Remove,
     show::Show,
+};
+pub(crate) use self::{
+    known::{GivenId, describe_known},
+    parts::PartsArgs,
 };
 use super::{Error, print_line, print_remark, text::escape};
 
@@ -58,10 +62,10 @@ pub enum Command {
     Remove(Remove),
     /// Show the storage nodes that keep a registered content, and how much of it each one has.
     Nodes(Nodes),
-    /// Take back a registered content, as its publisher: storage nodes delete it. Other nodes may have
-    /// copies.
+    /// Take back a registered content, as its publisher: storage nodes refuse it at once, and delete it
+    /// a day later. Other nodes may have copies.
     Retire(Retire),
-    /// Pay for more weeks of a registered content. Anybody can.
+    /// Pay for more weeks of a registered content, until four weeks after its end. Anybody can.
     Renew(Renew),
 }
 

@@ -11,7 +11,7 @@ use nsn_relay::{
 use serde_json::json;
 use sp_core::crypto::Ss58Codec as _;
 
-use super::{CALL_TIMEOUT, known::GivenId};
+use super::{CALL_TIMEOUT, GivenId, PartsArgs, describe_known, for_each};
 use crate::{
     Error,
     api::StorageNode,
@@ -29,6 +29,8 @@ pub struct Nodes {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    parts: PartsArgs,
+    #[command(flatten)]
     node: RpcArgs,
 }
 
@@ -36,23 +38,41 @@ impl Nodes {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
         let id = self.content_id.complete(&rpc).await?;
-        let nodes = storage_nodes(&rpc, id).await?;
-        if nodes.is_empty() {
-            return Err(Error::Argument(format!(
-                "no storage node keeps {id}: it is not registered on the chain, or its time has ended"
-            )));
-        }
-        let kept = join_all(nodes.iter().map(|node| Box::pin(kept(node, id)))).await;
-        for (node, kept) in nodes.iter().zip(kept) {
-            print_line(if self.json { to_json(node, &kept) } else { describe(node, &kept) })?;
-        }
-        Ok(())
+        let ids = self.parts.find_some(&rpc, id).await;
+        for_each(&ids, "found", async |id: &ContentId| {
+            let nodes = storage_nodes(&rpc, *id, true).await?;
+            if nodes.is_empty() {
+                return Err(Error::Argument(format!(
+                    "no storage node keeps {id}: it is not registered on the chain, or was taken back"
+                )));
+            }
+            if ids.len() > 1 && !self.json {
+                print_line(format_args!("{}:", describe_known(&rpc, *id).await))?;
+            }
+            let kept = join_all(nodes.iter().map(|node| Box::pin(kept(node, *id)))).await;
+            for (node, kept) in nodes.iter().zip(kept) {
+                print_line(if self.json { to_json(*id, node, &kept) } else { describe(node, &kept) })?;
+            }
+            Ok(())
+        })
+        .await
     }
 }
 
-/// The storage nodes of a content in the order of responsibility, and the next two.
-pub(super) async fn storage_nodes(rpc: &Rpc, id: ContentId) -> Result<Vec<StorageNode>, Error> {
-    rpc.call_recent("content_v1_storageNodes", rpc_params![id.to_string()]).await
+/// The storage nodes of a content in the order of responsibility, and the next two. With `ended` also after
+/// the end of its time.
+pub(super) async fn storage_nodes(
+    rpc: &Rpc,
+    id: ContentId,
+    ended: bool,
+) -> Result<Vec<StorageNode>, Error> {
+    rpc.call_recent("content_v1_storageNodes", rpc_params![id.to_string(), ended]).await
+}
+
+/// Whether a storage node has the whole of a content, which may have ended.
+pub(super) async fn has_copy(rpc: &Rpc, id: ContentId) -> Result<bool, Error> {
+    let nodes = storage_nodes(rpc, id, true).await?;
+    Ok(join_all(nodes.iter().map(|node| Box::pin(kept(node, id)))).await.contains(&Ok(u8::MAX)))
 }
 
 /// Asks a storage node how much of a content it has, from 0 to 255. The error is for the user.
@@ -86,10 +106,11 @@ fn describe(node: &StorageNode, kept: &Result<u8, String>) -> String {
     format!("{state:<8}  {}  {}{role}{reason}", node.peer_id, node.account.to_ss58check())
 }
 
-fn to_json(node: &StorageNode, kept: &Result<u8, String>) -> String {
+fn to_json(id: ContentId, node: &StorageNode, kept: &Result<u8, String>) -> String {
     let mut object = json!(node);
     if let Some(fields) = object.as_object_mut() {
         let share = kept.as_ref().ok().map(|kept| f64::from(*kept) / 255.0);
+        fields.insert("content_id".into(), json!(id));
         fields.insert("stored".into(), json!(share));
         fields.insert("error".into(), json!(kept.as_ref().err()));
     }
@@ -121,8 +142,9 @@ mod tests {
         assert_eq!(line, format!("50 %      12D3KooW  {bob}  next in line"));
         let line = describe(&node(true), &Err("timed out\n".into()));
         assert_eq!(line, format!("unknown   12D3KooW  {bob}  (timed out\\n)"));
-        assert!(to_json(&node(true), &Ok(255)).contains("\"stored\":1.0"));
-        assert!(to_json(&node(true), &Err("lost".into())).contains("\"error\":\"lost\""));
+        let id = "ab".repeat(32).parse().unwrap();
+        assert!(to_json(id, &node(true), &Ok(255)).contains("\"stored\":1.0"));
+        assert!(to_json(id, &node(true), &Err("lost".into())).contains("\"error\":\"lost\""));
     }
 
     #[tokio::test]
@@ -133,7 +155,8 @@ mod tests {
         let id = "ab".repeat(32);
         let run = async |node: FakeNode| {
             let content_id = id.parse().unwrap();
-            let command = Nodes { content_id, json: false, node: node.args() };
+            let command =
+                Nodes { content_id, json: false, parts: PartsArgs::default(), node: node.args() };
             command.run().await.unwrap_err().to_string()
         };
         assert!(run(FakeNode::start(module).await).await.contains("not registered"));

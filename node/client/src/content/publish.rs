@@ -7,41 +7,30 @@ mod super_node;
 mod upload;
 
 use std::{
-    io,
+    io::{self, IsTerminal as _},
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
+    sync::Arc,
 };
 
 use clap::Args;
-use tokio::task::spawn_blocking;
+use nsn_relay::content::media_type_of;
 
 use self::{
-    advice::prepare,
-    film::{Film, FilmArgs},
-    registration::RegistrationArgs,
+    advice::{Prepared, prepare},
+    film::FilmArgs,
+    registration::{Registrar, RegistrationArgs},
     super_node::SuperNode,
     upload::Uploader,
 };
 use super::{
-    CALL_TIMEOUT, for_each,
-    inbox::unreadable,
-    interrupt::Interrupt,
-    material::{Copying, Material},
+    CALL_TIMEOUT, for_each, inbox::unreadable, interrupt::Interrupt, material::Material,
     print_result,
 };
 use crate::{
     Error, print_remark,
-    progress::Bar,
     rpc::{Rpc, RpcArgs},
-    text::{count, escape},
+    text::escape,
 };
-
-/// Interval of progress while a file is copied.
-const COPY_REFRESH: Duration = Duration::from_millis(200);
-
-/// Maximum time until an interrupted copy ends; the disk may be stuck.
-const COPY_STOP: Duration = Duration::from_secs(2);
 
 /// `content publish`.
 #[derive(Debug, Args)]
@@ -55,9 +44,17 @@ pub struct Publish {
     #[arg(
         long,
         value_name = "TYPE",
-        conflicts_with_all = ["subtitles", "poster", "qualities"]
+        conflicts_with_all = ["subtitles", "audio", "poster", "qualities"]
     )]
     media_type: Option<String>,
+    /// Give the content another id than that of a registration by another account, by adding `;v=N` to its
+    /// media type.
+    #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
+    own_id: Option<u32>,
+    /// Do not ask before paying for a file that not all viewers can play, or of which something is left
+    /// out. Without a terminal, the command never asks.
+    #[arg(long, short)]
+    yes: bool,
     /// Publish MP4 files with their index at the front, so that players start at once. Your files
     /// are not changed.
     #[arg(long)]
@@ -71,148 +68,101 @@ pub struct Publish {
     node: RpcArgs,
 }
 
-/// Where the files are published, and the signals that end the command.
-struct Session {
-    place: Place,
-    interrupt: Interrupt,
-}
-
+/// Where the files are published.
 #[allow(clippy::large_enum_variant, reason = "created once, at the start of the command")]
 enum Place {
     SuperNode(SuperNode),
     StorageNodes(Uploader),
 }
 
-/// What a content is to viewers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
-    /// Something to watch.
-    Whole,
-    /// Part of a film, such as subtitles.
-    Part,
-}
-
 /// A content to publish under the name of a file.
 struct Item<'a> {
     file: &'a Path,
+    material: Arc<Material>,
     /// `None`: from the file's extension.
-    media_type: Option<&'a str>,
-    title: &'a str,
+    media_type: Option<String>,
+    title: String,
     /// Whether JSON is printed, and nothing else.
     is_quiet: bool,
 }
 
-/// A published content.
-struct Published {
-    /// 64 hexadecimal digits.
-    content_id: String,
-    media_type: String,
-}
-
 impl Publish {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        // Refused before anything is published.
+        // All files are read before anything is published or paid.
         self.files.iter().chain(self.film.files()).try_for_each(|file| check_file(file))?;
         if self.files.len() > 1 && self.registration.title.is_some() {
             return Err(Error::Argument("--title belongs to one content: name one FILE".into()));
         }
-        let film = match &self.files[..] {
-            _ if self.film.is_empty() => None,
-            [file] => Some(Film::read(file, &self.film)?),
-            _ => {
-                let text = "--subtitles, --poster and --quality belong to one film: name one FILE";
+        let prepared = match (&self.files[..], self.film.files().next()) {
+            (files, None) => files.iter().map(|file| prepare(file, self.faststart)).collect(),
+            ([file], Some(_)) => vec![Ok(self.film.prepare(file)?)],
+            (_, Some(_)) => {
+                let text = "--subtitles, --audio, --poster and --quality belong to one film: name one FILE";
                 return Err(Error::Argument(text.into()));
             }
         };
-        let mut session = Session { place: self.connect().await?, interrupt: Interrupt::new()? };
-        let published = match film {
-            Some(film) => self.publish_film(film, &mut session).await,
-            None => {
-                for_each(&self.files, "published", async |file: &PathBuf| {
-                    let whole = self.publish(file, Material::File, Role::Whole, &mut session);
-                    Ok(self.print_id(&whole.await?)?)
-                })
-                .await
-            }
+        let registrar = self.registration.connect(&self.node).await?;
+        if !self.json {
+            self.advise(&prepared.iter().flatten().collect::<Vec<_>>(), registrar.as_ref()).await?;
+        }
+        let mut place = match registrar {
+            Some(registrar) if self.registration.is_upload() => Place::StorageNodes(Uploader {
+                rpc: Rpc::new(&self.node, CALL_TIMEOUT)?,
+                registrar,
+            }),
+            registrar => Place::SuperNode(SuperNode::connect(&self.node, registrar).await?),
         };
+        let (mut interrupt, mut prepared) = (Interrupt::new()?, prepared.into_iter());
+        let published = for_each(&self.files, "published", async |file: &PathBuf| {
+            let Some(prepared) = prepared.next() else { return Ok(()) };
+            let item = self.item(file, prepared?);
+            let id = match &mut place {
+                Place::SuperNode(node) => node.publish(&item, &mut interrupt).await?,
+                Place::StorageNodes(uploader) => uploader.publish(&item, &mut interrupt).await?,
+            };
+            // Scripts read the id from the last line.
+            if self.json { Ok(()) } else { Ok(print_result(id)?) }
+        });
+        let published = published.await;
         if !self.json
-            && let Place::SuperNode(node) = &session.place
+            && let Place::SuperNode(node) = &place
         {
             node.print_notes();
         }
         published
     }
 
-    async fn connect(&self) -> Result<Place, Error> {
-        match self.registration.connect(&self.node).await? {
-            Some(registrar) if self.registration.is_upload() => {
-                let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
-                Ok(Place::StorageNodes(Uploader { rpc, registrar }))
+    /// Says what viewers will notice and what all files cost. If there is something to notice before a
+    /// payment, a person decides whether to go on.
+    async fn advise(&self, all: &[&Prepared], registrar: Option<&Registrar>) -> Result<(), Error> {
+        let advice: Vec<_> = all.iter().flat_map(|prepared| &prepared.advice).collect();
+        advice.iter().for_each(|line| print_remark(escape(line)));
+        let Some(registrar) = registrar else { return Ok(()) };
+        let is_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+        let asks = !advice.is_empty() && !self.yes && is_terminal;
+        if all.len() > 1 || asks {
+            let lens: Vec<u64> = all.iter().map(|prepared| prepared.material.len()).collect();
+            print_remark(registrar.describe_total(&lens).await?);
+        }
+        if asks {
+            print_remark("publish it as it is? [y/N]");
+            let answer = io::stdin().lines().next().transpose()?.unwrap_or_default();
+            if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+                return Err(Error::Interrupted("nothing was published or paid".into()));
             }
-            registrar => Ok(Place::SuperNode(SuperNode::connect(&self.node, registrar).await?)),
         }
+        Ok(())
     }
 
-    async fn publish_film(&self, film: Film, session: &mut Session) -> Result<(), Error> {
-        let mut parts = 0;
-        let published = film.publish(async |file: PathBuf, material, role| {
-            let published = self.publish(&file, material, role, session).await?;
-            parts += 1;
-            Ok(published)
-        });
-        let published = published.await;
-        if published.is_err() && parts > 0 && !self.json {
-            print_remark(format_args!(
-                "note: {} of the film published; the same command completes it",
-                count(parts, "part")
-            ));
+    fn item<'a>(&self, file: &'a Path, prepared: Prepared) -> Item<'a> {
+        let mut media_type = prepared.media_type.or_else(|| self.media_type.clone());
+        if let Some(version) = self.own_id {
+            let usual =
+                media_type.as_deref().unwrap_or_else(|| media_type_of(&file.to_string_lossy()));
+            media_type = Some(format!("{usual};v={version}"));
         }
-        // That of the playlist, which leads to all parts.
-        Ok(self.print_id(&published?)?)
-    }
-
-    /// Publishes a content under the name of `file`, and prints the result.
-    async fn publish(
-        &self,
-        file: &Path,
-        material: Material,
-        role: Role,
-        session: &mut Session,
-    ) -> Result<Published, Error> {
-        let Session { place, interrupt } = session;
-        let material = self.prepare(file, material, interrupt).await?;
-        let title = self.registration.title(file, role);
-        let media_type = self.media_type.as_deref();
-        let item = Item { file, media_type, title: &title, is_quiet: self.json };
-        match place {
-            Place::SuperNode(node) => node.publish(&item, material, interrupt).await,
-            Place::StorageNodes(uploader) => uploader.publish(&item, material, interrupt).await,
-        }
-    }
-
-    /// Chooses the bytes to publish, and says what viewers of the file will notice.
-    async fn prepare(
-        &self,
-        file: &Path,
-        material: Material,
-        interrupt: &mut Interrupt,
-    ) -> Result<Material, Error> {
-        let (path, faststart) = (file.to_owned(), self.faststart);
-        let (material, advice) = tokio::select! {
-            prepared = spawn_blocking(move || prepare(&path, material, faststart)) => {
-                prepared.map_err(io::Error::other)??
-            }
-            () = interrupt.received() => return Err(not_published(file)),
-        };
-        if !self.json {
-            advice.iter().for_each(|line| print_remark(escape(line)));
-        }
-        Ok(material)
-    }
-
-    /// Scripts read the id from the last line.
-    fn print_id(&self, published: &Published) -> io::Result<()> {
-        if self.json { Ok(()) } else { print_result(&published.content_id) }
+        let (material, title) = (Arc::new(prepared.material), self.registration.title(file));
+        Item { file, material, media_type, title, is_quiet: self.json }
     }
 }
 
@@ -229,39 +179,6 @@ fn check_file(file: &Path) -> Result<(), Error> {
         return Err(Error::Argument(format!("{path} is not a regular file")));
     }
     Ok(())
-}
-
-/// Runs `work`, which copies a file, on a thread of its own, and shows the progress.
-async fn copy<T: Send + 'static>(
-    file: &Path,
-    interrupt: &mut Interrupt,
-    bar: &mut Bar,
-    work: impl FnOnce(&Copying) -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    let total = file.metadata().map_or(0, |metadata| metadata.len());
-    let copying = Arc::new(Copying::default());
-    let shared = Arc::clone(&copying);
-    let mut copied = spawn_blocking(move || work(&shared));
-    loop {
-        tokio::select! {
-            copied = &mut copied => return copied.map_err(io::Error::other)?,
-            () = tokio::time::sleep(COPY_REFRESH) => {
-                let done = copying.done.load(Ordering::Relaxed);
-                if done > 0 {
-                    bar.set("copying", done, total);
-                }
-            }
-            () = interrupt.received() => break,
-        }
-    }
-    copying.cancelled.store(true, Ordering::Relaxed);
-    // Removes the copy.
-    drop(tokio::time::timeout(COPY_STOP, copied).await);
-    Err(not_published(file))
-}
-
-fn not_published(file: &Path) -> Error {
-    Error::Interrupted(format!("{} was not published", file.display()))
 }
 
 #[cfg(test)]

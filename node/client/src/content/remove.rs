@@ -2,8 +2,15 @@
 
 use clap::Args;
 use jsonrpsee::rpc_params;
+use nsn_relay::ContentId;
 
-use super::{CALL_TIMEOUT, for_each, known::GivenId, print_result};
+use super::{
+    CALL_TIMEOUT, for_each,
+    known::GivenId,
+    list::published,
+    parts::{PartsArgs, is_playlist},
+    print_result,
+};
 use crate::{
     Error,
     api::RemovedContent,
@@ -21,6 +28,8 @@ pub struct Remove {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    parts: PartsArgs,
+    #[command(flatten)]
     node: RpcArgs,
 }
 
@@ -28,17 +37,32 @@ impl Remove {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
         for_each(&self.content_ids, "removed", async |given: &GivenId| {
-            let removed = remove(&rpc, given).await?;
-            let line =
-                if self.json { serde_json::json!(removed).to_string() } else { describe(&removed) };
-            Ok(print_result(line)?)
+            let id = given.whole(&rpc).await?;
+            let mut ids = self.parts.find_some(&rpc, id).await;
+            if ids.len() > 1 {
+                let all = published(&rpc).await?;
+                ids.retain(|part| {
+                    *part == id || all.iter().any(|it| it.content_id == part.to_string())
+                });
+                let playlists = all.iter().filter(|it| is_playlist(&it.media_type));
+                let others = playlists.filter_map(|it| it.content_id.parse().ok()).collect();
+                self.parts.keep_shared(&rpc, &mut ids, others).await;
+            }
+            for id in ids {
+                let removed = remove(&rpc, id).await?;
+                print_result(if self.json {
+                    serde_json::json!(removed).to_string()
+                } else {
+                    describe(&removed)
+                })?;
+            }
+            Ok(())
         })
         .await
     }
 }
 
-async fn remove(rpc: &Rpc, given: &GivenId) -> Result<RemovedContent, Error> {
-    let id = given.whole(rpc).await?.to_string();
+async fn remove(rpc: &Rpc, id: ContentId) -> Result<RemovedContent, Error> {
     let removed = rpc.request("content_v1_remove", rpc_params![&id]).await;
     let removed: Option<RemovedContent> = removed.map_err(|error| {
         if is_unknown_method(&error) {
@@ -83,10 +107,10 @@ mod tests {
             })
             .unwrap();
         let node = FakeNode::start(module).await;
-        let removed = remove(&node.rpc(), &published.parse().unwrap()).await.unwrap();
+        let removed = remove(&node.rpc(), published.parse().unwrap()).await.unwrap();
         assert_eq!(describe(&removed), "removed film\\n.mp4, freed 3.34 MiB in 1 shard");
         let other = "cd".repeat(32).parse().unwrap();
-        let error = remove(&node.rpc(), &other).await.unwrap_err().to_string();
+        let error = remove(&node.rpc(), other).await.unwrap_err().to_string();
         assert!(error.contains("has not published"), "{error}");
     }
 
@@ -94,7 +118,7 @@ mod tests {
     async fn older_node_is_named_as_the_reason() {
         let node = FakeNode::start(RpcModule::new(())).await;
         let id = "ab".repeat(32).parse().unwrap();
-        let error = remove(&node.rpc(), &id).await.unwrap_err().to_string();
+        let error = remove(&node.rpc(), id).await.unwrap_err().to_string();
         assert!(error.contains("update"), "{error}");
     }
 }

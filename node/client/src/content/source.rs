@@ -128,13 +128,8 @@ impl FetchSource {
             }
             error => error,
         })?;
-        let addresses = status.get("listen_addrs").and_then(|addresses| addresses.as_array());
-        let mut addresses =
-            addresses.into_iter().flatten().filter_map(|address| address.as_str()?.parse().ok());
-        // A loopback address of another host would reach this one.
-        let is_local = is_loopback(&self.node.rpc_url);
-        addresses
-            .find(|address: &Address| is_local || !address.socket.ip().is_loopback())
+        let first = addresses_of(&status, &self.node.rpc_url).next();
+        first
             .ok_or_else(|| {
                 Error::Argument(format!(
                     "the node at {} serves no shards; name a relay with --from, or a region with --region",
@@ -142,6 +137,15 @@ impl FetchSource {
                 ))
             })
     }
+}
+
+/// The addresses of the shard service in a `relay_v1_status` of the node at `url`.
+pub(super) fn addresses_of(status: &serde_json::Value, url: &str) -> impl Iterator<Item = Address> {
+    let addresses = status.get("listen_addrs").and_then(|addresses| addresses.as_array());
+    let addresses = addresses.into_iter().flatten().filter_map(|it| it.as_str()?.parse().ok());
+    // A loopback address of another host would reach this one.
+    let is_local = is_loopback(url);
+    addresses.filter(move |address: &Address| is_local || !address.socket.ip().is_loopback())
 }
 
 /// Whether the host of a URL is `localhost` or a loopback address.

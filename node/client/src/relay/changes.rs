@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::CALL_TIMEOUT;
 use crate::{
     Error,
-    content::{GivenId, describe_known, for_each},
+    content::{GivenId, PartsArgs, describe_known, for_each},
     print_line,
     rpc::{Rpc, RpcArgs},
 };
@@ -37,6 +37,8 @@ pub struct Deny {
     /// Why, for the comment in the deny list.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    #[command(flatten)]
+    parts: PartsArgs,
     #[command(flatten)]
     node: RpcArgs,
 }
@@ -73,28 +75,31 @@ impl Deny {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
         for_each(&self.targets, "denied", async |given: &String| {
-            let (target, file) = self.deny(&rpc, given).await?;
-            Ok(print_line(format_args!(
-                "denied {target}; to undo it, remove its line from {file}"
-            ))?)
+            for (target, file) in self.deny(&rpc, given).await? {
+                print_line(format_args!(
+                    "denied {target}; to undo it, remove its line from {file}"
+                ))?;
+            }
+            Ok(())
         })
         .await
     }
 
-    /// Returns the entry, with the title of a content, and the file that lists it.
-    async fn deny(&self, rpc: &Rpc, given: &str) -> Result<(String, String), Error> {
+    /// Returns the entries, with the titles of contents, each with the file that lists it.
+    async fn deny(&self, rpc: &Rpc, given: &str) -> Result<Vec<(String, String)>, Error> {
         let deny = async |target: String| {
             rpc.call_recent("relay_v1_deny", rpc_params![target, &self.reason]).await
         };
-        match given.parse::<GivenId>() {
-            Ok(id) => {
-                let id = id.whole(rpc).await?;
-                let file = deny(id.to_string()).await?;
-                Ok((describe_known(rpc, id).await, file))
-            }
+        let Ok(id) = given.parse::<GivenId>() else {
             // The node checks it.
-            Err(_) => Ok((given.to_owned(), deny(given.to_owned()).await?)),
+            return Ok(vec![(given.to_owned(), deny(given.to_owned()).await?)]);
+        };
+        let mut entries = Vec::new();
+        for id in self.parts.find_some(rpc, id.whole(rpc).await?).await {
+            let file = deny(id.to_string()).await?;
+            entries.push((describe_known(rpc, id).await, file));
         }
+        Ok(entries)
     }
 }
 
@@ -160,13 +165,14 @@ mod tests {
         module.register_method("content_v1_announced", |_, (), _| json!([])).unwrap();
         let node = FakeNode::start(module).await;
         let reason = Some("spam".to_owned());
-        let command = Deny { targets: Vec::new(), reason, node: node.args() };
+        let command =
+            Deny { targets: Vec::new(), reason, parts: PartsArgs::default(), node: node.args() };
         let (rpc, id) = (node.rpc(), "ab".repeat(32));
         let upper = format!("0x{}", id.to_uppercase());
-        assert_eq!(command.deny(&rpc, &upper).await.unwrap(), (id, "for spam".into()));
+        assert_eq!(command.deny(&rpc, &upper).await.unwrap(), [(id, "for spam".into())]);
         let account = "5FHneW46xGXgs5mUiveU4sbTyGBzmstUspZC92UhjJM694ty";
         let denied = command.deny(&rpc, account).await.unwrap();
-        assert_eq!(denied, (account.into(), "for spam".into()));
+        assert_eq!(denied, [(account.into(), "for spam".into())]);
         let error = command.deny(&rpc, &upper[..14]).await.unwrap_err().to_string();
         assert!(
             error.contains("all 64 digits"),

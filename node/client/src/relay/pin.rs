@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::CALL_TIMEOUT;
 use crate::{
     Error,
-    content::{GivenId, for_each},
+    content::{GivenId, PartsArgs, for_each},
     print_line,
     progress::Bar,
     rpc::{Rpc, RpcArgs},
@@ -44,6 +44,8 @@ pub struct Pin {
     #[arg(long)]
     undo: bool,
     #[command(flatten)]
+    parts: PartsArgs,
+    #[command(flatten)]
     node: RpcArgs,
 }
 
@@ -58,19 +60,22 @@ impl Pin {
         let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
         let done = if self.undo { "unpinned" } else { "pinned" };
         for_each(&self.content_ids, done, async |given: &GivenId| {
-            let id = given.complete(&rpc).await?;
+            let ids = self.parts.find(&rpc, given.complete(&rpc).await?).await?;
             let viewer = connect(&rpc).await?;
-            let manifest = viewer.manifest(id).await;
-            let (manifest, _) = manifest.map_err(|error| manifest_error(id, error))?;
-            if self.undo {
-                for (blob, _) in blobs(id, &manifest) {
-                    rpc.call::<bool>("relay_v1_unpin", rpc_params![blob.to_string()]).await?;
+            for id in ids {
+                let manifest = viewer.manifest(id).await;
+                let (manifest, _) = manifest.map_err(|error| manifest_error(id, error))?;
+                if self.undo {
+                    for (blob, _) in blobs(id, &manifest) {
+                        rpc.call::<bool>("relay_v1_unpin", rpc_params![blob.to_string()]).await?;
+                    }
+                } else {
+                    pin_all(&rpc, &viewer, id, &manifest).await?;
                 }
-            } else {
-                pin_all(&rpc, &viewer, id, &manifest).await?;
+                print_line(format_args!("{done} {id}, {}", size(manifest.total_len())))?;
             }
             viewer.close().await;
-            Ok(print_line(format_args!("{done} {id}, {}", size(manifest.total_len())))?)
+            Ok(())
         })
         .await
     }

@@ -318,6 +318,8 @@ impl Chain {
 fn is_payment(call: &RuntimeCall) -> bool {
     matches!(
         call,
-        RuntimeCall::Balances(_) | RuntimeCall::Catalogue(pallet_catalogue::Call::renew { .. })
+        RuntimeCall::Balances(_)
+            | RuntimeCall::Utility(_)
+            | RuntimeCall::Catalogue(pallet_catalogue::Call::renew { .. })
     )
 }

@@ -232,10 +232,23 @@ impl Node {
 
     /// Publishes bytes under a name, from which the media type follows.
     pub(crate) async fn publish(&self, name: &str, bytes: &[u8]) -> ContentId {
+        self.publish_as(name, bytes, None).await
+    }
+
+    pub(crate) async fn publish_as(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        media_type: Option<String>,
+    ) -> ContentId {
         let path = self.dir.path().join(name);
         fs::write(&path, bytes).unwrap();
         let progress = watch::Sender::new(Progress::START);
-        self.relay.publish(PublishRequest::new(path), progress).await.unwrap().content_id
+        self.relay
+            .publish(PublishRequest { media_type, ..PublishRequest::new(path) }, progress)
+            .await
+            .unwrap()
+            .content_id
     }
 
     /// Drains the shard service.

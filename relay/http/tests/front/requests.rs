@@ -51,6 +51,38 @@ async fn players_get_the_ranges_that_they_ask_for() {
 }
 
 #[tokio::test]
+async fn parts_of_a_film_file_have_names() {
+    let (origin, film) = (Node::start().await, noise(2 * MIB));
+    let publish = async |table: &str| {
+        let media_type = format!("video/mp4;film={}", table.len());
+        origin.publish_as("film.mp4", &[&film, table.as_bytes()].concat(), Some(media_type)).await
+    };
+    let id = publish(r#"{"film.m3u8":[5,3],"audio.de.mp4":[1048570,10,0,10],"subtitles.en.vtt":[9,1],"a.html":[0,1]}"#).await;
+    let node = origin.start_relay().await;
+    let get = async |end: &str, range| {
+        node.get(&format!("/v1/content/{id}{end}"), &[("range", range)]).await
+    };
+    assert_eq!(get(".m3u8", "").await.headers()["location"], format!("{id}/film.m3u8"));
+    let playlist = get("/film.m3u8", "").await;
+    assert_eq!(playlist.headers()["content-type"], "application/vnd.apple.mpegurl");
+    assert!(body(playlist).await == film[5..8]);
+    let joined = get("/audio.de.mp4", "bytes=2-12").await;
+    assert_eq!(joined.headers()["content-range"], "bytes 2-12/20");
+    assert!(body(joined).await == [&film[MIB - 4..MIB + 4], &film[..3]].concat());
+    assert!(body(get("/film.mp4?7", "bytes=7-9").await).await == film[7..10]);
+    assert_eq!(get("/a.html", "").await.headers()["content-type"], "application/octet-stream");
+    assert_eq!(get("/other.vtt", "").await.status(), StatusCode::NOT_FOUND);
+    let page = body(node.get(&format!("/embed/{id}?audio=de"), &[]).await).await;
+    let page = String::from_utf8_lossy(&page);
+    assert!(page.contains("/audio.de.mp4\"") && page.contains("label=\"English\""), "{page}");
+    // With a table that points outside, it is a plain file.
+    let plain = publish(r#"{"film.m3u8":[5,3000000]}"#).await;
+    for (end, status) in [(".m3u8", StatusCode::OK), ("/film.m3u8", StatusCode::NOT_FOUND)] {
+        assert_eq!(node.get(&format!("/v1/content/{plain}{end}"), &[]).await.status(), status);
+    }
+}
+
+#[tokio::test]
 async fn caching_headers_are_complete() {
     let node = Node::start().await;
     let id = node.publish("film.mp4", &noise(1000)).await;

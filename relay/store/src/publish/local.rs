@@ -1,15 +1,12 @@
-//! A local file that is published on other nodes: hashed once, and read again for each request.
+//! Local bytes that are published on other nodes: hashed once, and read again for each request.
 
-use super::{Config, PublishError, check_media_type, source::SourceFile};
-use crate::content::{
-    BlobId, ContentId, Manifest, Progress, Stage, manifest::ShardEntry, media_type_of,
-};
+use super::{Config, PublishError, check_media_type, source::plan};
+use crate::content::{BlobId, ContentId, Manifest, Progress, ShardId, Stage, manifest::ShardEntry};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::{
     collections::HashMap,
-    fmt, io,
-    path::PathBuf,
+    io,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -17,64 +14,56 @@ use std::{
 };
 use tokio::{sync::watch, task::spawn_blocking};
 
-/// A local file as a content whose blobs can be read. Stores nothing.
-pub struct LocalContent {
-    file: Arc<SourceFile>,
-    id: ContentId,
-    manifest: Bytes,
-    media_type: String,
-    /// Position of each shard: 40 bytes for each MiB of the file.
-    shards: HashMap<BlobId, u64>,
-    sent: AtomicU64,
-    failure: OnceLock<PublishError>,
-}
+/// Fills a buffer with the bytes at a position. It may block, and fails if they have changed.
+pub type ReadAt = Arc<dyn Fn(u64, &mut [u8]) -> io::Result<()> + Send + Sync>;
 
-impl fmt::Debug for LocalContent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LocalContent").field("id", &self.id).field("len", &self.len()).finish()
-    }
+/// Local bytes as a content whose blobs can be read. Stores nothing.
+pub struct LocalContent {
+    read: ReadAt,
+    id: ContentId,
+    manifest: Manifest,
+    /// Position and length of each shard: 48 bytes for each MiB.
+    shards: HashMap<BlobId, (u64, u32)>,
+    sent: AtomicU64,
+    failure: OnceLock<io::Error>,
 }
 
 // No content is empty.
 #[allow(clippy::len_without_is_empty)]
 impl LocalContent {
-    /// Reads and hashes a file, which must not be a symbolic link, and reports to `progress`.
-    /// `media_type: None` derives the type from the extension. The content id is the one that the
-    /// file gets on a super-node with default settings.
+    /// Reads and hashes `total` bytes, and reports to `progress`. The content id is the one that a file
+    /// with these bytes gets on a super-node with default settings.
     ///
     /// # Errors
     /// See [`PublishError`].
     pub async fn open(
-        path: PathBuf,
-        media_type: Option<String>,
+        read: ReadAt,
+        total: u64,
+        media_type: &str,
         progress: watch::Sender<Progress>,
     ) -> Result<Self, PublishError> {
         let Config { shard_len, parallel, .. } = Config::default();
-        let file = Arc::new(run(move || SourceFile::open(path, shard_len)).await?);
-        let media_type = media_type.unwrap_or_else(|| media_type_of(&file.name()).to_owned());
-        check_media_type(&media_type)?;
-        progress.send_replace(Progress { stage: Stage::Checking, done: 0, total: file.len() });
+        let (shard_len, count) = plan(total, shard_len)?;
+        check_media_type(media_type)?;
+        progress.send_replace(Progress { stage: Stage::Checking, done: 0, total });
         let hash = |index| {
-            let file = Arc::clone(&file);
-            run(move || file.read_shard(index).map(|(part, _)| part))
+            let offset = index * u64::from(shard_len);
+            let len = u32::try_from(total - offset).map_or(shard_len, |rest| rest.min(shard_len));
+            run(&read, (offset, len), move |bytes| ShardEntry {
+                id: ShardId(BlobId::of(&bytes)),
+                len,
+            })
         };
-        let parts: Vec<ShardEntry> = stream::iter((0..file.count()).map(hash))
-            .buffered(parallel)
-            .inspect_ok(|part| progress.send_modify(|it| it.done += u64::from(part.len)))
-            .try_collect()
-            .await?;
-        let shards = (0..).zip(&parts).map(|(index, part)| (part.id.into(), index)).collect();
-        let manifest = Manifest::new(media_type, parts)?;
+        let parts = stream::iter((0..count).map(hash)).buffered(parallel);
+        let parts =
+            parts.inspect_ok(|part| progress.send_modify(|it| it.done += u64::from(part.len)));
+        let manifest =
+            Manifest::new(media_type, parts.try_collect().await.map_err(PublishError::Read)?)?;
+        let shards =
+            manifest.spans().map(|it| (it.part.id.into(), (it.offset, it.part.len))).collect();
         progress.send_modify(|progress| progress.stage = Stage::Done);
-        Ok(Self {
-            id: manifest.id(),
-            manifest: manifest.encode().into(),
-            media_type: manifest.media_type().to_owned(),
-            file,
-            shards,
-            sent: AtomicU64::new(0),
-            failure: OnceLock::new(),
-        })
+        let (sent, failure) = Default::default();
+        Ok(Self { read, id: manifest.id(), manifest, shards, sent, failure })
     }
 
     /// The content's id.
@@ -84,17 +73,12 @@ impl LocalContent {
 
     /// Length in bytes.
     pub fn len(&self) -> u64 {
-        self.file.len()
+        self.manifest.total_len()
     }
 
     /// Media type.
     pub fn media_type(&self) -> &str {
-        &self.media_type
-    }
-
-    /// Name of the file, without its folder.
-    pub fn name(&self) -> String {
-        self.file.name()
+        self.manifest.media_type()
     }
 
     /// Bytes of shards that were read for other nodes so far.
@@ -102,21 +86,20 @@ impl LocalContent {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Why the file cannot be read any more, for example because it has changed. Other nodes get
+    /// Why the bytes cannot be read any more, for example because a file has changed. Other nodes get
     /// nothing then.
-    pub fn failure(&self) -> Option<&PublishError> {
+    pub fn failure(&self) -> Option<&io::Error> {
         self.failure.get()
     }
 
     /// Reads the manifest or a shard; `None` if the blob is neither, or cannot be read.
     pub async fn read(&self, id: BlobId) -> Option<Bytes> {
         if id == self.id.into() {
-            return Some(self.manifest.clone());
+            return Some(self.manifest.encode().into());
         }
-        let (index, file) = (*self.shards.get(&id)?, Arc::clone(&self.file));
-        match run(move || file.read_shard(index)).await {
-            Ok((part, bytes)) => {
-                self.sent.fetch_add(part.len.into(), Ordering::Relaxed);
+        match run(&self.read, *self.shards.get(&id)?, Bytes::from).await {
+            Ok(bytes) => {
+                self.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 Some(bytes)
             }
             Err(error) => {
@@ -127,8 +110,12 @@ impl LocalContent {
     }
 }
 
+/// Reads a shard and passes it to `then`, on a thread that may block.
 async fn run<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, PublishError> + Send + 'static,
-) -> Result<T, PublishError> {
-    spawn_blocking(work).await.map_err(|error| PublishError::Read(io::Error::other(error)))?
+    read: &ReadAt,
+    (offset, len): (u64, u32),
+    then: impl FnOnce(Vec<u8>) -> T + Send + 'static,
+) -> io::Result<T> {
+    let (read, mut bytes) = (Arc::clone(read), vec![0; len as usize]);
+    spawn_blocking(move || read(offset, &mut bytes).map(|()| then(bytes))).await?
 }

@@ -135,7 +135,7 @@ pub fn split_file(
 }
 
 /// Length and number of a file's shards.
-fn plan(total: u64, shard_len: u32) -> Result<(u32, u64), PublishError> {
+pub(super) fn plan(total: u64, shard_len: u32) -> Result<(u32, u64), PublishError> {
     let shard_len = shard_len.clamp(1, MAX_BLOB_LEN);
     let max_shards = u64::try_from(MAX_SHARDS).unwrap_or(u64::MAX);
     let count = total.div_ceil(u64::from(shard_len));

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    os::unix::fs::FileExt as _,
     path::Path,
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
 };
@@ -208,9 +209,10 @@ async fn local_content_is_the_published_one() {
 
     let progress = watch::Sender::new(Progress::START);
     let watched = progress.subscribe();
-    let local = LocalContent::open(path.clone(), None, progress).await.unwrap();
+    let file = fs::File::open(&path).unwrap();
+    let read = Arc::new(move |at, buffer: &mut [u8]| file.read_exact_at(buffer, at));
+    let local = LocalContent::open(read, 2_500_000, "video/mp4", progress).await.unwrap();
     assert_eq!((local.id(), local.len()), (published.content_id, published.total_len));
-    assert_eq!((local.media_type(), local.name().as_str()), ("video/mp4", "film.mp4"));
     assert_eq!((watched.borrow().stage, watched.borrow().done), (Stage::Done, 2_500_000));
     let manifest = local.read(local.id().into()).await.unwrap();
     assert_eq!(Manifest::decode(&manifest).unwrap().id(), local.id());
@@ -224,7 +226,7 @@ async fn local_content_is_the_published_one() {
     assert!(local.failure().is_none());
     fs::write(&path, b"another film").unwrap();
     assert_eq!(local.read(shards[1].into()).await, None);
-    assert!(matches!(local.failure(), Some(PublishError::Changed(_))));
+    assert_eq!(local.failure().unwrap().kind(), io::ErrorKind::UnexpectedEof);
 }
 
 #[tokio::test]

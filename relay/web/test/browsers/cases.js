@@ -31,6 +31,16 @@ export async function makeCases(bytes, node, relay, playlist) {
     };
     // The farther relay is used only when the nearer one fails.
     const pair = async (faults) => [await relay(faults), await relay({ ...faults, damage: false, far: 200 })];
+    const embedded = {
+        name: 'the page of a node has languages and subtitles',
+        page: `embed/${playlist.id}`,
+        step: 'embed',
+        relays: [node],
+        check({ cue, label, languages, player }) {
+            assert.deepEqual([cue, label, languages], ['Hello', 'English', ['Original', 'Deutsch']]);
+            assert.match(player.currentSrc, /\/audio\.de\.mp4$/);
+        },
+    };
     return [
         {
             name: 'the element plays, seeks and ends',
@@ -80,9 +90,11 @@ export async function makeCases(bytes, node, relay, playlist) {
                 isVerified(report);
                 if (!playlist.hasParts) return;
                 assert.equal(report.cue, 'Hello');
-                assert.match(report.poster, /\/[0-9a-f]{64}\.jpg$/);
+                assert.match(report.poster, /\/[0-9a-f]{64}\/poster\.jpg$/);
+                assert.deepEqual(report.languages, ['und', 'de']);
             },
         },
+        ...(playlist.hasParts ? [embedded] : []),
         {
             name: 'a wrong byte never reaches the player',
             page: 'element',

@@ -83,7 +83,27 @@ const steps = {
         if (!track) return {};
         track.mode = 'showing';
         const cue = await until('a subtitle', () => track.activeCues?.[0]);
-        return { cue: cue.text, poster: player.video.poster };
+        player.setAttribute('audio', 'de');
+        const isLoaded = () => performance.getEntriesByType('resource').some(({ name }) => name.endsWith('.de.m3u8'));
+        await until('the playlist of the other language', isLoaded);
+        const before = player.currentTime;
+        await until('the film in the other language', () => player.currentTime > before + 1);
+        return { cue: cue.text, poster: player.video.poster, languages: player.languages };
+    },
+
+    /** On the page of a node: changes the language while the film plays, and shows the subtitles. */
+    async embed() {
+        await start(player);
+        player.currentTime = 6;
+        document.querySelector('nav a[aria-current=false]').click();
+        await until('the other language', () => player.currentSrc.includes('/audio.'));
+        await until('the same time of the film', () => player.currentTime >= 6, 5);
+        await until('the film in the other language', () => player.currentTime > 7);
+        const [track] = player.textTracks;
+        track.mode = 'showing';
+        const cue = await until('a subtitle', () => track.activeCues?.[0]);
+        const languages = Array.from(document.querySelectorAll('nav a'), (link) => link.textContent);
+        return { cue: cue.text, label: track.label, languages };
     },
 
     /** Reads all that the player would get. */

@@ -41,15 +41,16 @@ export async function makeLadder(folder) {
 }
 
 /**
- * Arguments of `content publish` for a film with two qualities, 160 and 640 pixels wide, subtitles and a poster. The
- * films are ordinary MP4 files with their indexes at the end.
+ * Arguments of `content publish` for a film with two qualities, 160 and 640 pixels wide, a second language, subtitles and
+ * a poster. The films are ordinary MP4 files with their indexes at the end.
  */
 export async function makeParts(folder) {
     const file = (name) => join(folder, name);
     const small = ['-vf', 'scale=160:90', '-c:v', 'libx264', '-preset', 'ultrafast', '-g', '50', '-c:a', 'copy'];
     await ffmpeg(folder, '-i', SAMPLE, ...small, 'small.mp4');
     await ffmpeg(folder, '-i', SAMPLE, '-frames:v', '1', 'poster.jpg');
+    await ffmpeg(folder, '-f', 'lavfi', '-i', 'sine=3000:d=12', 'de.m4a');
     await writeFile(file('film.srt'), '1\n00:00:00,000 --> 00:01:00,000\nHello\n');
-    const subtitles = `en=${file('film.srt')}`;
-    return [file('small.mp4'), '--quality', SAMPLE, '--subtitles', subtitles, '--poster', file('poster.jpg')];
+    const languages = ['--subtitles', `en=${file('film.srt')}`, '--audio', `de=${file('de.m4a')}`];
+    return [file('small.mp4'), '--quality', SAMPLE, ...languages, '--poster', file('poster.jpg')];
 }

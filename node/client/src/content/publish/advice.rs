@@ -12,35 +12,43 @@ use crate::{
 /// Arguments of ffmpeg for MP4 files that all browsers play.
 const VIDEO: &str = "-pix_fmt yuv420p ";
 
-/// Reads the headers of a file of which `material` is to be published. Returns what is published, with
-/// the index of an MP4 file at the front if `faststart`, and lines for the publisher.
-pub(super) fn prepare(
-    file: &Path,
-    mut material: Material,
-    faststart: bool,
-) -> Result<(Material, Vec<String>), Error> {
-    if matches!(material, Material::Text(_)) {
-        return Ok((material, Vec::new()));
-    }
-    let failed = |error| unreadable(file, error);
-    let mut opened = fs::File::open(file).map_err(failed)?;
-    let mut findings = check(&mut opened).map_err(failed)?;
-    if faststart && matches!(material, Material::File) && findings.contains(&Finding::IndexAtEnd) {
+/// What is to be published under the name of a file.
+pub(super) struct Prepared {
+    pub(super) material: Material,
+    /// `None`: from the file's extension.
+    pub(super) media_type: Option<String>,
+    /// Lines for the publisher: what viewers will miss, or cannot play.
+    pub(super) advice: Vec<String>,
+}
+
+/// Reads the headers of a file that is published on its own, with the index of an MP4 file at the front
+/// if `faststart`.
+pub(super) fn prepare(file: &Path, faststart: bool) -> Result<Prepared, Error> {
+    let (mut material, mut findings) = (Material::of(&[file])?, findings(file)?);
+    if faststart && findings.contains(&Finding::IndexAtEnd) {
+        let mut opened = fs::File::open(file).map_err(|error| unreadable(file, error))?;
         let pieces = index_to_front(&mut opened).map_err(|error| {
             let path = file.display();
             Error::Argument(format!(
                 "the index of {path} cannot be moved: {error}; publish it without --faststart"
             ))
         })?;
-        material = pieces.map_or(Material::File, Material::Pieces);
+        if let Some(pieces) = pieces {
+            material = material.rearranged(pieces);
+            findings.retain(|finding| *finding != Finding::IndexAtEnd);
+        }
     }
-    if matches!(material, Material::Pieces(_)) {
-        findings.retain(|finding| *finding != Finding::IndexAtEnd);
-    }
-    Ok((material, findings.iter().map(|finding| line(file, finding)).collect()))
+    let advice = findings.iter().map(|finding| line(file, finding)).collect();
+    Ok(Prepared { material, media_type: None, advice })
 }
 
-fn line(file: &Path, finding: &Finding) -> String {
+pub(super) fn findings(file: &Path) -> Result<Vec<Finding>, Error> {
+    fs::File::open(file)
+        .and_then(|mut opened| check(&mut opened))
+        .map_err(|error| unreadable(file, error))
+}
+
+pub(super) fn line(file: &Path, finding: &Finding) -> String {
     let path = file.display();
     match finding {
         Finding::Damaged => {
@@ -134,14 +142,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let film = dir.path().join("film.mp4");
         fs::write(&film, b"\0\0\0\x09mdatx\0\0\0\x08moov").unwrap();
-        let (material, advice) = prepare(&film, Material::File, false).unwrap();
-        assert!(matches!(material, Material::File));
+        let Prepared { material, advice, .. } = prepare(&film, false).unwrap();
+        assert!(material.is_file());
         assert!(advice[0].contains("--faststart"), "{advice:?}");
-        let (material, advice) = prepare(&film, Material::File, true).unwrap();
-        assert!(matches!(material, Material::Pieces(_)));
+        let Prepared { material, advice, .. } = prepare(&film, true).unwrap();
+        assert!(!material.is_file());
         assert_eq!(advice, Vec::<String>::new());
         fs::write(&film, b"a text").unwrap();
-        let (material, advice) = prepare(&film, Material::File, true).unwrap();
-        assert!(matches!(material, Material::File) && advice.is_empty());
+        let Prepared { material, advice, .. } = prepare(&film, true).unwrap();
+        assert!(material.is_file() && advice.is_empty());
     }
 }

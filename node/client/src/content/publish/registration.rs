@@ -6,17 +6,17 @@ use clap::{Args, value_parser};
 use nsn_relay::ContentId;
 use nsn_runtime::{
     AccountId, Runtime, RuntimeCall,
-    catalogue::{COPIES, Content, MAX_MEDIA_TYPE, MAX_TITLE, MAX_WEEKS, State, rent},
+    catalogue::{COPIES, Content, MAX_MEDIA_TYPE, MAX_TITLE, MAX_WEEKS, State, Summary, rent},
 };
 use sp_core::crypto::Ss58Codec as _;
 use sp_runtime::traits::Get as _;
 
-use super::Role;
 use crate::{
-    Error, catalogue,
+    Error,
+    catalogue::{self, Terms},
     progress::Bar,
     rpc::RpcArgs,
-    text::{count, units},
+    text::{count, units, units_left},
     tx::{CallError, Chain, Signer},
 };
 
@@ -42,6 +42,7 @@ pub(super) struct RegistrationArgs {
     )]
     copies: u8,
     /// Number of weeks that the account pays for, from 1 to 104. Anybody can renew the content later.
+    /// If it is registered already, the missing weeks are paid.
     #[arg(
         long,
         value_name = "N",
@@ -86,43 +87,79 @@ impl RegistrationArgs {
         Ok(Some(Registrar { chain, signer, copies: self.copies, weeks: self.weeks }))
     }
 
-    /// Title of a content. Parts of a film have none, so that lists leave them out.
-    pub(super) fn title(&self, file: &Path, role: Role) -> String {
-        match (role, &self.title) {
-            (Role::Part, _) => String::new(),
-            (Role::Whole, Some(title)) => title.clone(),
-            (Role::Whole, None) => {
-                let name = file.file_name().unwrap_or_default().to_string_lossy();
-                let mut title: String = name.chars().filter(|c| !c.is_control()).collect();
-                while !fits(&title, MAX_TITLE) {
-                    title.pop();
-                }
-                title
+    /// Title of a content.
+    pub(super) fn title(&self, file: &Path) -> String {
+        self.title.clone().unwrap_or_else(|| {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            let mut title: String = name.chars().filter(|c| !c.is_control()).collect();
+            while !fits(&title, MAX_TITLE) {
+                title.pop();
             }
-        }
+            title
+        })
     }
 }
 
 impl Registrar {
-    /// Registers a content and waits until that is final. Does nothing if it is registered already.
+    /// The price of contents with these lengths that are not registered yet, and what the account has.
+    pub(super) async fn describe_total(&self, lens: &[u64]) -> Result<String, Error> {
+        let price = catalogue::summary(&self.chain).await?.price;
+        let rents = lens.iter().map(|len| rent(price, *len, self.copies, self.weeks));
+        let deposits = deposit().saturating_mul(lens.len() as u128);
+        Ok(format!(
+            "the price of {} is at most {} UNIT and fees, of which {} UNIT are a deposit; the account has {} UNIT",
+            count(lens.len() as u64, "file"),
+            units(rents.fold(deposits, u128::saturating_add)),
+            units(deposits),
+            units_left(self.chain.account(self.signer.account()).await?.0)
+        ))
+    }
+
+    /// Registers a content, or pays the weeks that an earlier registration lacks, and waits until that is
+    /// final. Prints the end of the paid time.
     pub(super) async fn register(
         &self,
         file: &Path,
         entry: &Entry<'_>,
         bar: &mut Bar,
     ) -> Result<Content<AccountId>, Error> {
-        let name = file.display();
+        let (name, terms) = (file.display(), Terms::read(&self.chain).await?);
         match catalogue::content(&self.chain, entry.id).await? {
-            None | Some(Content { state: State::Ended | State::Retired, .. }) => {}
+            None | Some(Content { state: State::Ended | State::Retired, .. }) => {
+                if !self.pay(file, entry, &terms.summary, bar).await? {
+                    return Box::pin(self.register(file, entry, bar)).await;
+                }
+            }
             Some(content) => {
-                check(&content, entry.bytes)
+                check(&content, self.signer.account(), entry.bytes)
                     .map_err(|reason| Error::Argument(format!("{name} {reason}")))?;
-                let copies = content.copies;
-                bar.print_line(&format!("{name} is registered already, for {copies} copies"));
-                return Ok(content);
+                let (copies, title) = (content.copies, String::from_utf8_lossy(&content.title));
+                bar.print_line(&format!(
+                    "{name} is registered already, as {title:?} and for {copies} copies, which stays so"
+                ));
+                let until = terms.next_week().saturating_add(self.weeks);
+                if let Some((call, rent)) = terms.renewal(&content, until) {
+                    let day = terms.day(until);
+                    bar.print_line(&format!("renewing it until {day}: {} UNIT", units(rent)));
+                    bar.wait("waiting until the renewal is final");
+                    self.chain.submit(&self.signer, call, rent).await?;
+                }
             }
         }
-        let summary = catalogue::summary(&self.chain).await?;
+        let content = catalogue::registered(&self.chain, entry.id).await?;
+        bar.print_line(&format!("{name} is paid for until {}", terms.calendar.day(content.ends)));
+        Ok(content)
+    }
+
+    /// Pays for a new registration. Returns false if another command was faster.
+    async fn pay(
+        &self,
+        file: &Path,
+        entry: &Entry<'_>,
+        summary: &Summary,
+        bar: &mut Bar,
+    ) -> Result<bool, Error> {
+        let name = file.display();
         if summary.units == 0 {
             return Err(Error::Argument(
                 "the chain has no storage nodes yet; `nsn-node storage register` makes one of a super-node"
@@ -130,7 +167,7 @@ impl Registrar {
             ));
         }
         let rent = rent(summary.price, entry.bytes, self.copies, self.weeks);
-        let deposit = <Runtime as pallet_catalogue::Config>::ContentDeposit::get();
+        let deposit = deposit();
         bar.print_line(&format!(
             "registering {name} for {} and {} copies: {} UNIT, and a deposit of {} UNIT",
             count(self.weeks.into(), "week"),
@@ -149,33 +186,41 @@ impl Registrar {
         };
         let amount = rent.saturating_add(deposit);
         match self.chain.submit(&self.signer, RuntimeCall::Catalogue(call), amount).await {
-            // Another command was faster, so the chain has the content now.
             Err(Error::Call(CallError::Failed { name }))
                 if name == "Catalogue.AlreadyPublished" =>
             {
-                Box::pin(self.register(file, entry, bar)).await
+                Ok(false)
             }
-            outcome => {
-                outcome?;
-                catalogue::registered(&self.chain, entry.id).await
-            }
+            outcome => outcome.map(|_| true),
         }
     }
 }
 
-/// Checks that storage nodes take the file for a registered content, which has `bytes` bytes.
-fn check(content: &Content<AccountId>, bytes: u64) -> Result<(), String> {
+/// Deposit for a registration.
+fn deposit() -> u128 {
+    <Runtime as pallet_catalogue::Config>::ContentDeposit::get()
+}
+
+/// Checks that a registered content is that of `account`, and that storage nodes take a file of `bytes`
+/// bytes for it.
+fn check(content: &Content<AccountId>, account: &AccountId, bytes: u64) -> Result<(), String> {
+    let (publisher, id) = (content.publisher.to_ss58check(), hex::encode(content.id));
+    let other_id = "--own-id publishes it under another id, as do --own-id=3 and so on";
     if content.state == State::TakenDown {
-        return Err("was taken down on this chain, so no storage node keeps it".into());
+        Err("was taken down on this chain, so no storage node keeps it".into())
+    } else if content.bytes != bytes {
+        Err(format!(
+            "has {bytes} bytes, but {publisher} has registered it with {}, so storage nodes refuse it; {other_id}",
+            content.bytes
+        ))
+    } else if content.publisher != *account {
+        Err(format!(
+            "was registered by another account, {publisher}, which can take it back at any time; nothing was \
+             paid. {other_id}; `nsn-node content renew {id}` pays for that account's registration"
+        ))
+    } else {
+        Ok(())
     }
-    if content.bytes == bytes {
-        return Ok(());
-    }
-    Err(format!(
-        "has {bytes} bytes, but {} has registered it with {}, so storage nodes refuse it. Another --media-type, such as \"video/mp4; v=2\", gives it another id",
-        content.publisher.to_ss58check(),
-        content.bytes
-    ))
 }
 
 /// A media type without its parameters, which the chain does not store.
@@ -239,19 +284,21 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_film_have_no_title() {
-        let title = |args: &str, role| parse(args).unwrap().title(Path::new("a/film.mp4"), role);
-        assert_eq!(title("publish", Role::Whole), "film.mp4");
-        assert_eq!(title("publish --account key --title Film", Role::Whole), "Film");
-        assert_eq!(title("publish --account key --title Film", Role::Part), "");
+    fn title_is_the_name_unless_given() {
+        let title = |args: &str| parse(args).unwrap().title(Path::new("a/film.mp4"));
+        assert_eq!(
+            [title("publish"), title("publish --account key --title Film")],
+            ["film.mp4", "Film"]
+        );
     }
 
     #[test]
     fn unusable_registrations_are_explained() {
+        let bob = sp_keyring::Sr25519Keyring::Bob.to_account_id();
         let content = |state| Content {
             number: 0,
             id: [1; 32],
-            publisher: sp_keyring::Sr25519Keyring::Bob.to_account_id(),
+            publisher: bob.clone(),
             bytes: 1000,
             copies: 3,
             registered: 1,
@@ -260,10 +307,15 @@ mod tests {
             media_type: Vec::new(),
             title: Vec::new(),
         };
-        check(&content(State::Active), 1000).unwrap();
-        let error = check(&content(State::Active), 999).unwrap_err();
+        check(&content(State::Active), &bob, 1000).unwrap();
+        let error = check(&content(State::Active), &bob, 999).unwrap_err();
         assert!(error.contains("999") && error.contains("1000") && error.contains("5FHneW46"));
-        assert!(check(&content(State::TakenDown), 1000).unwrap_err().contains("taken down"));
+        assert!(check(&content(State::TakenDown), &bob, 1000).unwrap_err().contains("taken down"));
+        let error = check(&content(State::Active), &[1; 32].into(), 1000).unwrap_err();
+        assert!(
+            error.contains("another account, 5FHneW46") && error.contains("--own-id"),
+            "{error}"
+        );
         assert_eq!(media_type("video/mp4; codecs=\"avc1, mp4a\"").unwrap(), "video/mp4");
         assert!(media_type(&"x".repeat(33)).is_err());
     }
@@ -271,7 +323,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_file_name_becomes_a_title(name in "[^/]{1,100}") {
-            let title = parse("publish").unwrap().title(Path::new(&name), Role::Whole);
+            let title = parse("publish").unwrap().title(Path::new(&name));
             prop_assert!(title.len() <= 64 && !title.chars().any(char::is_control));
         }
     }

@@ -1,23 +1,29 @@
 //! Publishes on a super-node that runs on this machine.
 
 use std::{
+    io,
     path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use jsonrpsee::rpc_params;
 use serde::Serialize;
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 
 use super::{
     super::{
         CALL_TIMEOUT,
         inbox::Staged,
         interrupt::Interrupt,
-        material::Material,
+        material::Copying,
         print_result,
         publication::{self, Cancelled},
     },
-    Item, Published, copy,
+    Item,
     registration::{Entry, Registrar},
 };
 use crate::{
@@ -31,6 +37,12 @@ use crate::{
 
 /// Timeout for publishing a file. Hours of video take minutes.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+/// Interval of progress while a file is copied.
+const COPY_REFRESH: Duration = Duration::from_millis(200);
+
+/// Maximum time until an interrupted copy ends; the disk may be stuck.
+const COPY_STOP: Duration = Duration::from_secs(2);
 
 /// The super-node, and what is to be said about all files at the end.
 pub(super) struct SuperNode {
@@ -79,14 +91,13 @@ impl SuperNode {
         })
     }
 
-    /// Publishes a content, and prints the result.
+    /// Publishes a content, and prints the result. Returns its id.
     pub(super) async fn publish(
         &mut self,
         item: &Item<'_>,
-        material: Material,
         interrupt: &mut Interrupt,
-    ) -> Result<Published, Error> {
-        let published = self.store(item, material, interrupt).await?;
+    ) -> Result<String, Error> {
+        let published = self.store(item, interrupt).await?;
         self.is_temporary |= published.temporary;
         self.is_unannounced |= !published.announced;
         if !item.is_quiet {
@@ -104,25 +115,48 @@ impl SuperNode {
             let file = item.file.display().to_string();
             print_result(serde_json::json!(Report { file, published: &published, ends }))?;
         }
-        let PublishResult { content_id, media_type, .. } = published;
-        Ok(Published { content_id, media_type })
+        Ok(published.content_id)
+    }
+
+    /// Places a content into the inbox, on a thread of its own, and shows the progress of a copy.
+    async fn stage(
+        &self,
+        item: &Item<'_>,
+        interrupt: &mut Interrupt,
+        bar: &mut Bar,
+    ) -> Result<Staged, Error> {
+        let (file, inbox, copying) =
+            (item.file.to_owned(), self.inbox.clone(), Arc::new(Copying::default()));
+        let (material, shared) = (Arc::clone(&item.material), Arc::clone(&copying));
+        let mut staged = spawn_blocking(move || Staged::put(&file, &material, &inbox, &shared));
+        loop {
+            tokio::select! {
+                staged = &mut staged => return staged.map_err(io::Error::other)?,
+                () = sleep(COPY_REFRESH) => {
+                    let done = copying.done.load(Ordering::Relaxed);
+                    if done > 0 {
+                        bar.set("copying", done, item.material.len());
+                    }
+                }
+                () = interrupt.received() => break,
+            }
+        }
+        copying.cancelled.store(true, Ordering::Relaxed);
+        // Removes the copy.
+        drop(timeout(COPY_STOP, staged).await);
+        Err(Error::Interrupted(format!("{} was not published", item.file.display())))
     }
 
     async fn store(
         &self,
         item: &Item<'_>,
-        material: Material,
         interrupt: &mut Interrupt,
     ) -> Result<PublishResult, Error> {
         let file = item.file;
         let mut bar = Bar::new("publishing", item.is_quiet);
-        let (path, inbox) = (file.to_owned(), self.inbox.clone());
-        let staged = copy(file, interrupt, &mut bar, move |copying| {
-            Staged::put(&path, &material, &inbox, copying)
-        });
-        let staged = staged.await?;
+        let staged = self.stage(item, interrupt, &mut bar).await?;
         tokio::select! {
-            published = publication::publish(&self.publisher, &staged.name, item.media_type) => {
+            published = publication::publish(&self.publisher, &staged.name, item.media_type.as_deref()) => {
                 bar.finish();
                 return published;
             }
@@ -147,7 +181,7 @@ impl SuperNode {
         let id = published.content_id.parse();
         let id = id.map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
         let (bytes, media_type) = (published.total_len, &*published.media_type);
-        let entry = Entry { id, bytes, media_type, title: item.title };
+        let entry = Entry { id, bytes, media_type, title: &item.title };
         let mut bar = Bar::new("registering", item.is_quiet);
         let registered = registrar.register(item.file, &entry, &mut bar).await;
         bar.finish();
@@ -226,7 +260,7 @@ fn describe(file: &Path, published: &PublishResult) -> String {
 mod tests {
     use std::fs;
 
-    use super::{super::super::material::Copying, *};
+    use super::{super::super::material::Material, *};
 
     fn published() -> PublishResult {
         PublishResult {
@@ -262,7 +296,9 @@ mod tests {
             (Cancelled::Continues { needs_file: false }, false),
             (Cancelled::Continues { needs_file: true }, true),
         ] {
-            let staged = Staged::put(&film, &Material::File, &inbox, &Copying::default()).unwrap();
+            let staged =
+                Staged::put(&film, &Material::of(&[&film]).unwrap(), &inbox, &Copying::default())
+                    .unwrap();
             let text = after_interrupt(&film, staged, cancelled);
             assert!(text.contains("film.mp4"), "{text}");
             let removed = fs::remove_file(inbox.join("film.mp4"));

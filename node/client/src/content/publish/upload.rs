@@ -4,22 +4,20 @@
 mod board;
 mod offers;
 
-use std::{
-    path::{Path, PathBuf},
-    pin::pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use nsn_relay::{Progress, content::media_type_of, offer::LocalContent};
+use nsn_relay::{
+    Progress,
+    content::{media_type_of, publish::PublishError},
+    offer::LocalContent,
+};
 use nsn_runtime::catalogue::MAX_BYTES;
 use serde::Serialize;
-use tempfile::TempDir;
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    super::{interrupt::Interrupt, material::Material, print_result, stage},
-    Item, Published, copy,
+    super::{interrupt::Interrupt, print_result, stage},
+    Item,
     registration::{Entry, Registrar},
 };
 use crate::{
@@ -52,46 +50,42 @@ struct Report<'a> {
 }
 
 impl Uploader {
-    /// Publishes a content, and prints the result. What an interrupted or failed call has done is not
+    /// Publishes a content, prints the result and returns its id. What an interrupted or failed call has done is not
     /// repeated by the next one.
     pub(super) async fn publish(
         &self,
         item: &Item<'_>,
-        material: Material,
         interrupt: &mut Interrupt,
-    ) -> Result<Published, Error> {
+    ) -> Result<String, Error> {
         let mut bar = Bar::new("checking", item.is_quiet);
-        let source = Source::open(item.file, material, interrupt, &mut bar).await?;
         let sent = tokio::select! {
-            sent = Box::pin(self.send(item, source.path.clone(), &mut bar)) => sent,
+            sent = Box::pin(self.send(item, &mut bar)) => sent,
             () = interrupt.received() => Err(Error::Interrupted(format!(
                 "the same command goes on publishing {}",
                 item.file.display()
             ))),
         };
         bar.finish();
-        let (published, line) = sent?;
+        let (id, line) = sent?;
         print_result(line)?;
-        Ok(published)
+        Ok(id)
     }
 
-    /// Returns the content, and the output for it.
-    async fn send(
-        &self,
-        item: &Item<'_>,
-        path: PathBuf,
-        bar: &mut Bar,
-    ) -> Result<(Published, String), Error> {
-        if path.metadata().is_ok_and(|metadata| metadata.len() > MAX_BYTES) {
+    /// Returns the id, and the output for it.
+    async fn send(&self, item: &Item<'_>, bar: &mut Bar) -> Result<(String, String), Error> {
+        if item.material.len() == 0 {
+            return Err(Error::Argument(PublishError::Empty(item.file.into()).to_string()));
+        }
+        if item.material.len() > MAX_BYTES {
             return Err(Error::Argument(format!(
                 "{} is too large: storage nodes keep contents of up to {}",
                 item.file.display(),
                 size(MAX_BYTES)
             )));
         }
-        let content = Arc::new(hash(path, item, bar).await?);
+        let content = Arc::new(hash(item, bar).await?);
         let (id, total_len, media_type) = (content.id(), content.len(), content.media_type());
-        let entry = Entry { id, bytes: total_len, media_type, title: item.title };
+        let entry = Entry { id, bytes: total_len, media_type, title: &item.title };
         let registered = self.registrar.register(item.file, &entry, bar).await?;
         let copies = registered.copies;
         offers::offer(&self.rpc, &content, copies, bar).await?;
@@ -103,53 +97,19 @@ impl Uploader {
         } else {
             format!("published {} ({}, {copies} copies)", escape(&file), size(total_len))
         };
-        Ok((Published { content_id, media_type: media_type.to_owned() }, line))
+        Ok((content_id, line))
     }
 }
 
-/// The file that is read while storage nodes fetch it.
-struct Source {
-    path: PathBuf,
-    /// Deleted on drop.
-    _folder: Option<TempDir>,
-}
-
-impl Source {
-    /// The file itself, or a temporary one if other bytes are published.
-    async fn open(
-        file: &Path,
-        material: Material,
-        interrupt: &mut Interrupt,
-        bar: &mut Bar,
-    ) -> Result<Self, Error> {
-        if matches!(material, Material::File) {
-            let path = file.canonicalize().map_err(|source| failed(file, source))?;
-            return Ok(Self { path, _folder: None });
-        }
-        let from = file.to_owned();
-        copy(file, interrupt, bar, move |copying| {
-            let folder = TempDir::with_prefix("nsn-publish-");
-            let folder = folder.map_err(|source| failed(&std::env::temp_dir(), source))?;
-            // Errors name the file.
-            let path = folder.path().join(from.file_name().unwrap_or_default());
-            let to = std::fs::File::create_new(&path).map_err(|source| failed(&path, source))?;
-            material.write(&from, to, folder.path(), copying)?;
-            Ok(Self { path, _folder: Some(folder) })
-        })
-        .await
-    }
-}
-
-fn failed(path: &Path, source: std::io::Error) -> Error {
-    Error::File { path: path.display().to_string(), source }
-}
-
-/// Hashes the file at `path` for an item, and shows the progress.
-async fn hash(path: PathBuf, item: &Item<'_>, bar: &mut Bar) -> Result<LocalContent, Error> {
+/// Hashes an item, and shows the progress.
+async fn hash(item: &Item<'_>, bar: &mut Bar) -> Result<LocalContent, Error> {
     // The name that was typed has the extension: the file may be the target of a link.
-    let media_type = item.media_type.unwrap_or_else(|| media_type_of(&item.file.to_string_lossy()));
+    let media_type =
+        item.media_type.as_deref().unwrap_or_else(|| media_type_of(&item.file.to_string_lossy()));
     let (sender, progress) = watch::channel(Progress::START);
-    let mut opening = pin!(LocalContent::open(path, Some(media_type.to_owned()), sender));
+    let material = Arc::clone(&item.material);
+    let read = Arc::new(move |at, buffer: &mut [u8]| material.read_at(at, buffer));
+    let mut opening = pin!(LocalContent::open(read, item.material.len(), media_type, sender));
     loop {
         tokio::select! {
             opened = &mut opening => {
@@ -165,7 +125,7 @@ async fn hash(path: PathBuf, item: &Item<'_>, bar: &mut Bar) -> Result<LocalCont
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::Material, *};
 
     #[tokio::test]
     async fn link_gives_the_media_type() {
@@ -173,10 +133,10 @@ mod tests {
         let (target, link) = (dir.path().join("8f3a77c0"), dir.path().join("film.mp4"));
         std::fs::write(&target, "film").unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
-        let item = Item { file: &link, media_type: None, title: "film", is_quiet: true };
-        let (mut interrupt, mut bar) = (Interrupt::new().unwrap(), Bar::new("checking", true));
-        let source = Source::open(&link, Material::File, &mut interrupt, &mut bar).await.unwrap();
-        let content = hash(source.path.clone(), &item, &mut bar).await.unwrap();
+        let material = Arc::new(Material::of(&[&link]).unwrap());
+        let item =
+            Item { file: &link, material, media_type: None, title: "film".into(), is_quiet: true };
+        let content = hash(&item, &mut Bar::new("checking", true)).await.unwrap();
         assert_eq!(content.media_type(), "video/mp4");
     }
 }

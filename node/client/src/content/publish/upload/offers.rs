@@ -47,7 +47,7 @@ pub(super) async fn offer(
     let mut moved_at = Instant::now();
     let mut has_copy = false;
     loop {
-        let nodes: Vec<StorageNode> = match storage_nodes(rpc, content.id()).await {
+        let nodes: Vec<StorageNode> = match storage_nodes(rpc, content.id(), false).await {
             Ok(nodes) => nodes.into_iter().filter(|node| node.responsible).collect(),
             Err(error @ Error::Argument(_)) => return Err(error),
             // The network of a laptop comes and goes.

@@ -1,0 +1,72 @@
+//! Languages: playlists and names of parts have tags of BCP 47, and MP4 tracks codes of ISO 639-2.
+
+/// Tag of a track whose language is not known.
+pub(crate) const UNKNOWN: &str = "und";
+
+/// Widespread languages: tag, both codes, and the language's own name. Others are called by their tags.
+const KNOWN: &str = "ar ara ara العربية,bg bul bul Български,bn ben ben বাংলা,ca cat cat Català,\
+    cs ces cze Čeština,da dan dan Dansk,de deu ger Deutsch,el ell gre Ελληνικά,en eng eng English,\
+    es spa spa Español,fa fas per فارسی,fi fin fin Suomi,fr fra fre Français,he heb heb עברית,\
+    hi hin hin हिन्दी,hr hrv hrv Hrvatski,hu hun hun Magyar,id ind ind Indonesia,it ita ita Italiano,\
+    ja jpn jpn 日本語,ko kor kor 한국어,nl nld dut Nederlands,no nor nor Norsk,pl pol pol Polski,\
+    pt por por Português,ro ron rum Română,ru rus rus Русский,sk slk slo Slovenčina,\
+    sr srp srp Српски,sv swe swe Svenska,sw swa swa Kiswahili,ta tam tam தமிழ்,th tha tha ไทย,\
+    tr tur tur Türkçe,uk ukr ukr Українська,ur urd urd اردو,vi vie vie Tiếng Việt,zh zho chi 中文,\
+    und und und Original";
+
+/// Tag, code and name of the language with this tag or code.
+fn known(wanted: &str) -> Option<[&'static str; 3]> {
+    KNOWN.split(',').find_map(|line| {
+        let mut words = line.splitn(4, ' ');
+        let [tag, code, other, name] = [(); 4].map(|()| words.next().unwrap_or_default());
+        let is_wanted = [tag, code, other].iter().any(|it| it.eq_ignore_ascii_case(wanted));
+        is_wanted.then_some([tag, code, name])
+    })
+}
+
+/// Whether a text has the form of a tag, such as `en` or `pt-BR`.
+pub fn is_tag(text: &str) -> bool {
+    let is_subtag =
+        |it: &str| (1..=8).contains(&it.len()) && it.bytes().all(|b| b.is_ascii_alphanumeric());
+    text.len() <= 35 && text.split('-').all(is_subtag)
+}
+
+/// The name of a language in menus, such as `Português (BR)`.
+pub fn name(tag: &str) -> String {
+    let (language, rest) = tag.split_once('-').unwrap_or((tag, ""));
+    match known(language) {
+        Some([.., name]) if rest.is_empty() => name.to_owned(),
+        Some([.., name]) => format!("{name} ({})", rest.to_ascii_uppercase()),
+        None => tag.to_owned(),
+    }
+}
+
+/// The code of a tag as `mdhd` has it: three letters of five bits.
+pub(crate) fn pack(tag: &str) -> u16 {
+    let language = tag.split('-').next().unwrap_or(tag);
+    let code = known(language).map_or(language, |[_, code, _]| code);
+    let is_code = code.len() == 3 && code.bytes().all(|byte| byte.is_ascii_alphabetic());
+    let letters = if is_code { code } else { UNKNOWN }.bytes();
+    letters.fold(0, |packed, letter| (packed << 5) | u16::from(letter & 31))
+}
+
+/// The tag for a code in `mdhd`.
+pub(crate) fn unpack(packed: u16) -> String {
+    let letter = |shift: u16| char::from((packed >> shift).to_le_bytes()[0] & 31 | 0x60);
+    let code: String = [10, 5, 0].map(letter).iter().collect();
+    let code = if code.bytes().all(|byte| byte.is_ascii_lowercase()) { &code } else { UNKNOWN };
+    known(code).map_or(code, |[tag, ..]| tag).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn languages_survive_their_codes() {
+        let tags = ["de", "ger", "pt-BR", "haw", "xx"];
+        assert_eq!(tags.map(|tag| unpack(pack(tag))), ["de", "de", "pt", "haw", "und"]);
+        assert_eq!(tags.map(name), ["Deutsch", "Deutsch", "Português (BR)", "haw", "xx"]);
+        assert_eq!((pack("und"), unpack(0).as_str()), (0x55c4, "und"));
+    }
+}
