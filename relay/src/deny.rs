@@ -228,7 +228,7 @@ mod tests {
             id,
             bytes: 1,
             copies: 2,
-            is_active: true,
+            state: crate::ContentState::Active,
             title: String::new(),
             media_type: "video/mp4".into(),
             publisher: [publisher; 32],

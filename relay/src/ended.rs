@@ -2,10 +2,7 @@
 //! ended, or were retired or taken down. Contents that were never registered stay.
 
 use crate::{
-    cache::Cache,
-    catalogue::{Catalogue, RegisteredContent},
-    content::ContentId,
-    handle::Relay,
+    cache::Cache, catalogue::Catalogue, content::ContentId, handle::Relay,
     upstream::cached_manifests,
 };
 use futures::StreamExt;
@@ -39,9 +36,9 @@ pub(crate) async fn remove_ended(
 }
 
 async fn remove_if_ended(relay: &Relay, catalogue: &dyn Catalogue, id: ContentId) {
-    let Ok(Some(RegisteredContent { is_active: false, .. })) = catalogue.content(id).await else {
+    if !matches!(catalogue.content(id).await, Ok(Some(content)) if !content.is_active()) {
         return;
-    };
+    }
     match relay.purge(id.into()).await {
         Ok(_) => tracing::info!(
             target: "nsn::shards", content = %id,

@@ -92,7 +92,9 @@ mod sync;
 mod tests;
 pub mod traffic;
 
-pub use catalogue::{Catalogue, CatalogueError, CatalogueView, LocalNode, RegisteredContent};
+pub use catalogue::{
+    Catalogue, CatalogueError, CatalogueView, ContentState, LocalNode, RegisteredContent,
+};
 pub use config::Config;
 pub use content::{BlobId, ContentId, Manifest, Progress, ProviderRecord, ShardId, Stage};
 pub use deny::{DenyError, DenyStatus};

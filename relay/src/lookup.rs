@@ -202,7 +202,7 @@ impl Lookup {
 
     /// Whether the blob is stored here, according to the index.
     pub(crate) fn holds(&self, id: BlobId) -> bool {
-        let is_stored = self.origin.as_ref().is_some_and(|origin| origin.len_of(id).is_some())
+        let is_stored = self.origin_of(id).is_some_and(|origin| origin.len_of(id).is_some())
             || self.relay.as_ref().is_some_and(|relay| relay.cache.len_of(id).is_some());
         is_stored && !self.deny.contains(id)
     }
@@ -213,9 +213,14 @@ impl Lookup {
         origin.map_or(0, |origin| origin.stored_share(id))
     }
 
+    /// The origin, unless it must not serve this blob.
+    fn origin_of(&self, id: BlobId) -> Option<&Origin> {
+        self.origin.as_deref().filter(|origin| !origin.is_resting(id))
+    }
+
     async fn in_origin(&self, request: LookupRequest) -> Result<Option<LookupHit>, Refusal> {
         let id = request.id;
-        let Some(origin) = &self.origin else { return Ok(None) };
+        let Some(origin) = self.origin_of(id) else { return Ok(None) };
         let len = match origin.len_of(id) {
             Some(len) => len,
             None => {

@@ -18,7 +18,7 @@ use nsn_client::{
 };
 use nsn_p2p::identity::key_of;
 use nsn_relay::{ContentId, Progress, content::publish::PublishError};
-use nsn_runtime::AccountId;
+use nsn_runtime::{AccountId, catalogue::State};
 use sc_rpc_api::check_if_safe;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -134,8 +134,9 @@ documented! {
         /// The storage nodes of the registered content `content_id`, in the order of responsibility:
         /// as many as it has copies, and the next two. Whether they have it already is not known.
         /// The list is empty if the content is not registered, has ended or was taken back.
+        /// With `ended`, those of an ended content are listed too, which may still have it.
         #[method(name = "content_v1_storageNodes")]
-        async fn storage_nodes(&self, content_id: String) -> RpcResult<Vec<StorageNode>>;
+        async fn storage_nodes(&self, content_id: String, ended: Option<bool>) -> RpcResult<Vec<StorageNode>>;
     }
 }
 
@@ -302,13 +303,19 @@ impl ContentApiServer for Content {
         Ok(registration.map(registered_content))
     }
 
-    async fn storage_nodes(&self, content_id: String) -> RpcResult<Vec<StorageNode>> {
+    async fn storage_nodes(
+        &self,
+        content_id: String,
+        ended: Option<bool>,
+    ) -> RpcResult<Vec<StorageNode>> {
         let id = content_id.parse::<ContentId>().map_err(bad_argument)?;
         let _permit = self.start_lookup()?;
         let catalogue = &self.offchain.catalogue;
-        let Some(content) = catalogue.registration(id).await.map_err(failed)? else {
-            return Ok(Vec::new());
-        };
+        let content = catalogue.registration(id).await.map_err(failed)?;
+        let content = content.filter(|it| {
+            it.state == State::Active || it.state == State::Ended && ended == Some(true)
+        });
+        let Some(content) = content else { return Ok(Vec::new()) };
         let nodes = catalogue.nodes_of(&content).await.map_err(failed)?;
         Ok(nodes.into_iter().map(storage_node).collect())
     }

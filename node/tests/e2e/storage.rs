@@ -2,6 +2,7 @@
 //! lose their disks.
 
 mod bad_input;
+mod films;
 
 use std::{
     convert::Infallible,
@@ -76,11 +77,12 @@ struct Film {
     id: String,
 }
 
-/// Writes the specification of the chain into `dir`.
-async fn specification(dir: &Path) -> PathBuf {
+/// Writes the specification of the chain into `dir`. A week has `week` blocks.
+async fn specification(dir: &Path, week: u32) -> PathBuf {
     let exported = run(&["export-chain-spec", "--chain", &fast("dev")]).await;
     let mut spec: Value = serde_json::from_slice(&exported.stdout).unwrap();
     spec["genesis"]["runtimeGenesis"]["patch"]["catalogue"]["grace"] = json!(GRACE);
+    spec["genesis"]["runtimeGenesis"]["patch"]["catalogue"]["weekLength"] = json!(week);
     let file = dir.join("chain.json");
     fs::write(&file, spec.to_string()).unwrap();
     file
@@ -93,8 +95,12 @@ async fn start(setup: Setup) -> Node {
 
 impl Network {
     async fn new() -> Self {
+        Self::with_week(7 * nsn_runtime::DAYS).await
+    }
+
+    async fn with_week(blocks: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let spec = specification(dir.path()).await;
+        let spec = specification(dir.path(), blocks).await;
         let args =
             ["--alice", "--validator", "--force-authoring", "--super-node", "--rpc-methods=unsafe"];
         let setup = Setup::of_chain(spec.to_str().unwrap(), &dir.path().join("validator"), &args);

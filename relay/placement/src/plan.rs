@@ -6,7 +6,7 @@
 //!                                     ▲   fewest copies first │      │ assigned to others
 //!                                     └────── pause ◀─ failed ┘      ▼
 //!   an offer is fetched at once                                   release: delete it if all of
-//!   what has ended is deleted at once                             them have it, else pause
+//!   what has ended rests, and is deleted then                     them have it, else pause
 //! ```
 //!
 //! The caller tells a [`Plan`] what the chain says ([`Plan::assign`], [`Plan::register`]) and what
@@ -98,11 +98,13 @@ pub struct Registration {
     pub copies: u8,
     /// Whether it must be kept. Otherwise it has ended, or was retired or taken down.
     pub is_active: bool,
+    /// How long it stays on the disk if it is not active, counted from when this node learns of that.
+    pub rest: Duration,
 }
 
 impl Registration {
     /// A content that the chain does not list any more.
-    pub const GONE: Self = Self { bytes: 0, copies: 0, is_active: false };
+    pub const GONE: Self = Self { bytes: 0, copies: 0, is_active: false, rest: Duration::ZERO };
 }
 
 /// What is on this node's disk.
@@ -242,7 +244,8 @@ impl Entry {
             Need::Nothing => Step::Rest,
             _ if self.failures > 0 => Step::Due(now + timing.pause(self.failures)),
             Need::Release => Step::Due(now + timing.keep_surplus),
-            Need::Fetch | Need::Delete => Step::Due(now),
+            Need::Delete => Step::Due(now + self.registration.map_or(Duration::ZERO, |it| it.rest)),
+            Need::Fetch => Step::Due(now),
         };
     }
 
@@ -433,9 +436,9 @@ impl Plan {
     fn change(&mut self, content: u32, now: Duration, change: impl FnOnce(&mut Entry)) {
         let timing = self.timing;
         self.update(content, now, |entry| {
-            let before = entry.need();
+            let before = (entry.need(), entry.registration);
             change(entry);
-            if entry.step != Step::Busy && entry.need() != before {
+            if entry.step != Step::Busy && (entry.need(), entry.registration) != before {
                 entry.failures = 0;
                 entry.schedule(now, &timing);
             }

@@ -26,7 +26,9 @@ impl Inventory for LocalInventory {
             return None;
         }
         let is_in_origin = self.origin.as_ref().is_some_and(|origin| match record {
-            ProviderRecord::Content(id) => origin.holds_content(id),
+            ProviderRecord::Content(id) => {
+                origin.holds_content(id) && !origin.is_resting(id.into())
+            }
             ProviderRecord::Shard(id) => origin.holds_shard(id),
         });
         let cached = || match record {

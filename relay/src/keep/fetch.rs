@@ -267,7 +267,7 @@ mod tests {
                 id: ContentId(BlobId([7; 32])),
                 bytes: 1,
                 copies: 3,
-                is_active: true,
+                state: crate::ContentState::Active,
                 title: title.to_owned(),
                 media_type: String::new(),
                 publisher: [1; 32],

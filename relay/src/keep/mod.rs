@@ -42,7 +42,7 @@ use quinn::Connection;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::BTreeSet,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -99,7 +99,7 @@ pub struct StorageStatus {
     /// Length of the other assigned contents, in bytes.
     pub missing_bytes: u64,
     /// Stored contents that are no longer assigned to this node. It keeps each of them until the
-    /// nodes that are responsible now have it.
+    /// nodes that are responsible now have it, or for a while after its end.
     pub leaving: u32,
     /// Ids of the contents that are being fetched, as hexadecimal digits.
     #[schemars(with = "Vec<String>")]
@@ -156,8 +156,6 @@ struct State {
     fetching: BTreeSet<ContentId>,
     /// When an assigned content last found no room.
     full_at: Option<Instant>,
-    /// Denied replicas that are still stored, with the time when they were to be deleted first.
-    denied: HashMap<ContentId, Instant>,
     /// Whether all replicas from before the start were compared with the newest state of the chain.
     knows_others: bool,
 }
@@ -169,7 +167,6 @@ pub(crate) fn build(config: &Config, deps: Deps) -> (StorageNode, Runner) {
         plan: Plan::new(timing()),
         fetching: BTreeSet::new(),
         full_at: None,
-        denied: HashMap::new(),
         knows_others: false,
     };
     let shared = Arc::new(Shared {
@@ -236,7 +233,7 @@ impl StorageNode {
             tracing::warn!(target: "nsn::shards", content = %id, %error, "cannot check an offer");
             Refusal::Offers
         })?;
-        let content = content.filter(|content| content.is_active).ok_or(Refusal::NotRegistered)?;
+        let content = content.filter(RegisteredContent::is_active).ok_or(Refusal::NotRegistered)?;
         let view = shared.view.borrow().clone();
         let local = view.local.ok_or(Refusal::NotAssigned)?;
         let copies = usize::from(content.copies) + NEXT_IN_LINE;

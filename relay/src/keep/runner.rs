@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 const MAX_CHECKS: usize = 16;
 
 /// Interval at which the next [`MAX_NUMBERS`] contents are looked up on the chain again. So a
-/// content that was retired or taken down is deleted within seconds, or minutes on a node with
+/// content that was retired or taken down is refused within seconds, or minutes on a node with
 /// many.
 const REFRESH: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 10_000 });
 
@@ -252,14 +252,12 @@ impl Runner {
         for number in numbers {
             let (mut registration, mut stored) = (Registration::GONE, None);
             if let Some(content) = found.get(&number) {
-                registration = self.shared.registration(content);
-                // What has ended may be stored under another number, with which it was registered
-                // again.
-                stored = registration.is_active.then(|| self.shared.stored(content.id));
+                let followed = self.shared.follow_state(content).await;
+                (registration, stored) = (followed.0, Some(followed.1));
             }
             let now = self.clock.now();
             let mut state = lock(&self.shared.state);
-            // The operator may have published or removed it.
+            // The operator may have published or removed it, or another content has taken its room.
             if let Some(stored) = stored {
                 state.plan.set_stored(number, stored, now);
             }
@@ -286,7 +284,6 @@ impl Runner {
         metrics.storage_bytes.set(summary.bytes);
         metrics.storage_missing_bytes.set(summary.missing_bytes);
         let mut state = lock(&self.shared.state);
-        state.denied.retain(|id, _| self.shared.deny.contains((*id).into()));
         // Otherwise a further attempt has failed meanwhile.
         if state.full_at.is_some_and(|at| at.elapsed() > 2 * timing().retry_max) {
             state.full_at = None;

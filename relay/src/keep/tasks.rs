@@ -6,8 +6,8 @@ use super::{
     peers::Peers,
 };
 use crate::{
-    catalogue::{CatalogueView, RegisteredContent},
-    content::{ContentId, ProviderRecord},
+    catalogue::{CatalogueView, ContentState, RegisteredContent},
+    content::{ContentId, ProviderRecord, extension_of},
     placement::plan::{self, Registration, Stored},
     store::inc_and_should_log,
     sync::lock,
@@ -17,9 +17,8 @@ use std::time::{Duration, Instant};
 /// Kind of the problem that is reported while assigned contents find no room.
 pub(super) const PROBLEM: &str = "storage_full";
 
-/// How long a denied content stays on the disk, so that a wrong entry of the deny list destroys
-/// nothing. Counted from the start of the node, or from the entry if that is later.
-const KEEP_DENIED: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 7 * 24 * 3600 });
+/// A day, which tests do not wait for.
+const DAY: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 24 * 3_600_000 });
 
 /// Result of a task.
 pub(super) enum Checked {
@@ -32,11 +31,43 @@ pub(super) enum Checked {
 }
 
 impl Shared {
-    /// What the plan has to know about a content. A denied one counts as ended, but is
-    /// [kept](KEEP_DENIED) for a while.
+    /// What the plan has to know about a content. A denied one counts as ended.
     pub(super) fn registration(&self, content: &RegisteredContent) -> Registration {
-        let RegisteredContent { bytes, copies, is_active, id, .. } = *content;
-        Registration { bytes, copies, is_active: is_active && !self.deny.contains(id.into()) }
+        let is_denied = self.deny.contains(content.id.into());
+        let days = match content.state {
+            // A wrong entry of the deny list destroys nothing.
+            ContentState::Active if is_denied => 7,
+            // Until the chain forgets it.
+            ContentState::Ended => 365,
+            ContentState::Retired => 1,
+            ContentState::Active | ContentState::TakenDown => 0,
+        };
+        let (bytes, copies, is_active) =
+            (content.bytes, content.copies, content.is_active() && !is_denied);
+        Registration { bytes, copies, is_active, rest: DAY * days }
+    }
+
+    /// Serves the replica of a content or lets it rest, as its state demands. Returns what the plan has to
+    /// know about its number.
+    pub(super) async fn follow_state(&self, content: &RegisteredContent) -> (Registration, Stored) {
+        let (id, record) = (content.id, ProviderRecord::Content(content.id));
+        // `content renew` finds the parts of an older film in its playlists.
+        let is_readable = content.state == ContentState::Ended
+            && extension_of(&content.media_type) == Some("m3u8");
+        if content.is_active() {
+            if self.origin.wake_replica(id) {
+                self.announcer.provide(record);
+            }
+        } else if self.origin.replica_number(id) != Some(content.number) {
+            return (self.registration(content), Stored::Nothing);
+        } else if matches!(self.catalogue.content(id).await, Ok(Some(it)) if it.number > content.number)
+        {
+            // It was registered again, so `delete_unwanted` gives it the new number.
+            return (Registration::GONE, self.stored(id));
+        } else if !is_readable && self.origin.rest_replica(id).await {
+            self.announcer.withdraw(record).await;
+        }
+        (self.registration(content), self.stored(id))
     }
 
     /// What is on the disk. Damage of a complete content is repaired like that of published ones. One
@@ -147,20 +178,17 @@ impl Shared {
         let Ok(content) = self.catalogue.content(id).await else {
             return Checked::Deleted(number, false);
         };
-        match content.filter(|content| content.is_active) {
-            Some(_) if self.deny.contains(id.into()) => {
-                let since = *lock(&self.state).denied.entry(id).or_insert_with(Instant::now);
-                let is_over = since.elapsed() >= KEEP_DENIED;
-                Checked::Deleted(number, is_over && self.delete(id, "ended").await)
-            }
+        match content.filter(RegisteredContent::is_active) {
             Some(RegisteredContent { number: new, .. }) if new != number => {
                 match self.origin.renumber_replica(id, new).await {
                     Ok(()) => Checked::Renumbered { old: number, new, stored: self.stored(id) },
                     Err(_) => Checked::Deleted(number, false),
                 }
             }
-            // It was taken off the deny list a moment ago.
-            Some(_) if self.stored(id) == Stored::Whole => Checked::Deleted(number, false),
+            // It was renewed, or taken off the deny list, a moment ago.
+            Some(_) if self.stored(id) == Stored::Whole && !self.deny.contains(id.into()) => {
+                Checked::Deleted(number, false)
+            }
             _ => Checked::Deleted(number, self.delete(id, "ended").await),
         }
     }

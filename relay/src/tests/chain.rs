@@ -1,7 +1,8 @@
 //! A chain with a catalogue, of which all nodes see every change at once.
 
 use crate::{
-    Catalogue, CatalogueError, CatalogueView, ContentId, LocalNode, RegisteredContent, Source,
+    Catalogue, CatalogueError, CatalogueView, ContentId, ContentState, LocalNode,
+    RegisteredContent, Source,
     placement::{Node, Placement},
     sync::lock,
 };
@@ -107,7 +108,7 @@ impl Chain {
             id,
             bytes,
             copies,
-            is_active: true,
+            state: ContentState::Active,
             title,
             media_type,
             publisher: [1; 32],
@@ -126,7 +127,11 @@ impl Chain {
     }
 
     pub(super) fn retire(&self, number: u32) {
-        lock(&self.0).contents[number as usize].is_active = false;
+        self.set_state(number, ContentState::Retired);
+    }
+
+    pub(super) fn set_state(&self, number: u32, state: ContentState) {
+        lock(&self.0).contents[number as usize].state = state;
     }
 
     /// PeerIds of the storage nodes of a content, in their order.

@@ -5,7 +5,7 @@ use super::{
     world::{Node, Options, Role, config, noise, until},
 };
 use crate::{
-    Config, ContentId,
+    Config, ContentId, ContentState,
     client::{self, PartFile, Viewer},
     content::Progress,
     offer::{LocalContent, Offerer},
@@ -302,6 +302,34 @@ async fn film_registered_again_stays() {
     assert_eq!(nodes.iter().map(deleted).sum::<u64>(), 0);
     chain.retire(again);
     until(|| nodes.iter().all(|node| deleted(node) == 1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ended_film_rests_until_renewal_or_new_films() {
+    let (chain, mut settings) = (Chain::default(), config());
+    // Room for two films.
+    settings.store.origin_blobs = 14;
+    let nodes = [storage_node(&chain, settings).await];
+    let films = [film(82).await.0, film(83).await.0, film(84).await.0];
+    let is_served = |at: usize| {
+        nodes[0].relay.gateway().borrow().as_ref().unwrap().holds(films[at].id().into())
+    };
+    for (at, film) in films.iter().enumerate().take(2) {
+        chain.set_state(publish(&chain, &nodes, film).await, ContentState::Ended);
+        until(|| !is_served(at)).await;
+    }
+    let viewer = nodes[0].viewer().await;
+    assert!(viewer.manifest(films[1].id()).await.is_err());
+    publish(&chain, &nodes, &films[2]).await;
+    let kept = connect(&nodes[0]).await.kept(&films.each_ref().map(|film| film.id())).await;
+    assert_eq!(kept.unwrap(), [0, 255, 255], "the film that ended first gives way");
+    chain.set_state(1, ContentState::Active);
+    until(|| is_served(1)).await;
+    assert!(download(&chain, films[1].id()).await == noise(LEN, 83));
+    chain.set_state(1, ContentState::Ended);
+    until(|| !is_served(1)).await;
+    chain.set_state(1, ContentState::TakenDown);
+    until(|| nodes[0].relay.content_info(films[1].id()).is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -400,6 +400,10 @@ impl Origin {
 
     /// A content with exactly these shards, whatever its media type.
     pub(crate) async fn find_same(&self, shards: &[ShardEntry]) -> Option<PublishedContent> {
+        // The usual case needs no search: a shard is new.
+        if shards.iter().any(|part| lock(&self.state).is_unclaimed(part.id.into())) {
+            return None;
+        }
         let total_len: u64 = shards.iter().map(|part| u64::from(part.len)).sum();
         let is_similar = |content: &PublishedContent| {
             content.total_len == total_len && usize::try_from(content.shards) == Ok(shards.len())
@@ -440,7 +444,9 @@ impl Origin {
         };
         let contents = content.map(|after| state.contents().range((after, Unbounded)));
         let contents = contents.into_iter().flatten().map(|(id, _)| *id);
-        let contents = contents.filter(|id| state.holds_content(*id)).map(ProviderRecord::Content);
+        let contents = contents
+            .filter(|id| state.holds_content(*id) && !state.is_resting(id.0))
+            .map(ProviderRecord::Content);
         let shards = state.shards_after(shard).map(ShardId).map(ProviderRecord::Shard);
         contents.chain(shards).take(limit).collect()
     }

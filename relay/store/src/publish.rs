@@ -234,6 +234,7 @@ impl Publication<'_> {
         let media_type = match &self.media_type {
             Some(media_type) => media_type.clone(),
             // Under another name the same bytes stay the same content.
+            None if self.is_published(&parts, &name) => media_type_of(&name).to_owned(),
             None => match self.origin.find_same(&parts).await {
                 Some(same) if !same.media_type.is_empty() => same.media_type,
                 _ => media_type_of(&name).to_owned(),
@@ -264,6 +265,12 @@ impl Publication<'_> {
         published.known_as = self.origin.list(draft, content, None).await?;
         self.progress.send_modify(|progress| progress.stage = Stage::Done);
         Ok((published, shards))
+    }
+
+    /// Whether these shards are published with the type of this name.
+    fn is_published(&self, parts: &[ShardEntry], name: &str) -> bool {
+        Manifest::new(media_type_of(name), parts.to_vec())
+            .is_ok_and(|it| self.origin.holds_content(it.id()))
     }
 
     /// Reads all shards, a few at a time, and adds them to `draft`. After a failure no other shard

@@ -79,14 +79,34 @@ pub struct RegisteredContent {
     pub bytes: u64,
     /// Number of copies to keep.
     pub copies: u8,
-    /// Whether it must be kept. Otherwise it has ended, or was retired or taken down.
-    pub is_active: bool,
+    /// Whether it must be kept.
+    pub state: ContentState,
     /// Title, as the publisher wrote it; may be empty.
     pub title: String,
     /// Media type, as the publisher wrote it.
     pub media_type: String,
     /// Public key of the account that registered it.
     pub publisher: [u8; 32],
+}
+
+/// State of a registered content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ContentState {
+    /// It is paid for.
+    Active,
+    /// Its paid time is over, but it can still be renewed.
+    Ended,
+    /// Its publisher has taken it back.
+    Retired,
+    /// It is barred.
+    TakenDown,
+}
+
+impl RegisteredContent {
+    /// Whether it must be kept and served.
+    pub fn is_active(&self) -> bool {
+        self.state == ContentState::Active
+    }
 }
 
 /// Why the catalogue cannot be read.

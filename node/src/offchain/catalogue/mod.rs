@@ -25,8 +25,8 @@ use libp2p::PeerId;
 use nsn_chain_view::BlockRef;
 use nsn_p2p::{OverlayKey, identity::peer_id_of};
 use nsn_relay::{
-    BlobId, CatalogueError, CatalogueView, ContentId, DirectoryError, RegisteredContent, Source,
-    placement::plan::NEXT_IN_LINE,
+    BlobId, CatalogueError, CatalogueView, ContentId, ContentState, DirectoryError,
+    RegisteredContent, Source, placement::plan::NEXT_IN_LINE,
 };
 use nsn_runtime::{
     AccountId, Hash,
@@ -163,7 +163,7 @@ impl Catalogue {
         is_recent.then_some(()).ok_or(ReadError::Outdated)
     }
 
-    /// The storage nodes of an active content in the order of responsibility, with their addresses:
+    /// The storage nodes of a content in the order of responsibility, with their addresses:
     /// those that have to keep it, and [`NEXT_IN_LINE`] others.
     ///
     /// # Errors
@@ -172,9 +172,6 @@ impl Catalogue {
         &self,
         content: &Content<AccountId>,
     ) -> Result<Vec<ContentNode>, DirectoryError> {
-        if content.state != State::Active {
-            return Ok(Vec::new());
-        }
         let nodes = self.nodes();
         if nodes.block == BlockRef::NONE {
             return Err(lookup_error(
@@ -235,7 +232,12 @@ fn registered(content: Content<AccountId>) -> RegisteredContent {
         id: ContentId(BlobId(content.id)),
         bytes: content.bytes,
         copies: content.copies,
-        is_active: content.state == State::Active,
+        state: match content.state {
+            State::Active => ContentState::Active,
+            State::Ended => ContentState::Ended,
+            State::Retired => ContentState::Retired,
+            State::TakenDown => ContentState::TakenDown,
+        },
         title: text(&content.title),
         media_type: text(&content.media_type),
         publisher: content.publisher.into(),

@@ -77,7 +77,7 @@ async fn catalogue_follows_the_finalised_chain() {
     assert_eq!(view.placement.nodes_of(0, 5), [local.index]);
     assert_eq!(view.peers.get(&local.index), peer_id_of(&key).as_ref());
     let content = catalogue.content(CONTENT).await.unwrap().unwrap();
-    assert_eq!((content.bytes, content.is_active, content.number), (1_000, true, 0));
+    assert_eq!((content.bytes, content.is_active(), content.number), (1_000, true, 0));
     assert_eq!(content.title, "Caminandes 3");
     assert_eq!(catalogue.contents(vec![0, 9]).await.unwrap(), [content]);
     assert_eq!(catalogue.newest(None, 10).await.unwrap().len(), 1);

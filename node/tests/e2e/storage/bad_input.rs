@@ -162,7 +162,7 @@ async fn undelivered_contents_harm_no_storage_node() {
 /// Interrupted, repeated and wrong publications, and a node that returns with a content that has ended.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes over two minutes; scripts/test.sh --long runs it"]
-async fn unfinished_and_retired_contents_leave_nothing() {
+async fn unfinished_and_barred_contents_leave_nothing() {
     let network = Network::new().await;
     let validator = &network.validator;
     let joining =
@@ -191,11 +191,12 @@ async fn unfinished_and_retired_contents_leave_nothing() {
     client.wait().unwrap();
 
     // The same command goes on, and another account that publishes the film registers nothing.
-    for account in [PUBLISHER, OPERATORS[0]] {
-        let published = network.publish_file(&file, "--account", account, COPIES).await.unwrap();
-        assert_eq!(published["content_id"], id);
-        assert_eq!(copies(&nodes, &id).await, COPIES);
-    }
+    let published = network.publish_file(&file, "--account", PUBLISHER, COPIES).await.unwrap();
+    assert_eq!(
+        (&published["content_id"], copies(&nodes, &id).await),
+        (&id.as_str().into(), COPIES)
+    );
+    network.publish_file(&file, "--account", OPERATORS[0], COPIES).await.unwrap_err();
     let registered = validator.call("content_v1_registered", rpc_params![]).await;
     assert_eq!(registered.as_array().unwrap().len(), 1, "{registered}");
 
@@ -217,14 +218,17 @@ async fn unfinished_and_retired_contents_leave_nothing() {
     tokio::time::sleep(Duration::from_secs(30).saturating_sub(again.elapsed())).await;
     assert!(copies(&nodes, &id).await >= 2);
 
-    // A node is off while the film is retired, and returns with it.
+    // A node is off while the film is taken down, and returns with it.
     let away = nodes.pop().unwrap();
     assert!(away.node.stop().1.success());
-    signed(validator, &retire, &key).await.unwrap();
+    let take_down = pallet_catalogue::Call::take_down { id: id.parse::<ContentId>().unwrap().0.0 };
+    let call = Box::new(RuntimeCall::Catalogue(take_down));
+    submit(validator, Sr25519Keyring::Alice, RuntimeCall::Sudo(pallet_sudo::Call::sudo { call }))
+        .await;
     let node = start(network.setup(&away.operator.to_string(), &["--super-node"])).await;
     nodes.push(StorageNode { node, ..away });
     for node in &nodes {
         let is_empty = async || (files(&shards(node)) == empty).then_some(());
-        until(TIMEOUT, "the end of the retired film", is_empty).await;
+        until(TIMEOUT, "the end of the film", is_empty).await;
     }
 }

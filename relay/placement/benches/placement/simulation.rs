@@ -305,7 +305,12 @@ impl World {
         let Some(mut running) = self.running.remove(&node) else { return };
         let plan = &mut running.plan;
         for content in plan.unread(usize::MAX) {
-            let registration = Registration { bytes: 10_000_000, copies: COPIES, is_active: true };
+            let registration = Registration {
+                bytes: 10_000_000,
+                copies: COPIES,
+                is_active: true,
+                ..Registration::GONE
+            };
             plan.register(content, registration, self.now);
         }
         while let Some(task) = plan.next_task(self.now) {

@@ -5,7 +5,8 @@ use crate::{MAX_COPIES, Node};
 use proptest::prelude::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
-const ACTIVE: Registration = Registration { bytes: 10, copies: 3, is_active: true };
+const ACTIVE: Registration =
+    Registration { bytes: 10, copies: 3, is_active: true, rest: Duration::ZERO };
 
 fn plan() -> Plan {
     Plan::new(Timing::default())
@@ -126,12 +127,16 @@ fn failed_deletion_pauses() {
 }
 
 #[test]
-fn ended_content_is_deleted_at_once() {
+fn ended_content_is_deleted_after_its_rest() {
     let mut plan = assigned(1);
     plan.set_stored(1, Stored::Whole, Duration::ZERO);
     assert_eq!(plan.known_after(None, 9), [1]);
     assert_eq!(plan.next_task(HOUR), None);
-    plan.register(1, Registration { is_active: false, ..ACTIVE }, HOUR);
+    let ended = Registration { is_active: false, ..ACTIVE };
+    plan.register(1, Registration { rest: 5 * HOUR, ..ended }, HOUR);
+    assert_eq!(plan.next_due(), Some(6 * HOUR));
+    // It is taken down.
+    plan.register(1, ended, HOUR);
     assert_eq!(plan.next_task(HOUR), Some(Task::Delete(1)));
     plan.deleted(1, true, HOUR);
     assert_eq!(plan.next_task(9 * HOUR), None);

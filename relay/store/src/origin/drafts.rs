@@ -157,6 +157,7 @@ impl Origin {
                 return Err(error.into());
             }
             let mut state = lock(&self.state);
+            state.wake(id);
             let known = state.contents_mut().remove(&id);
             let is_counted = known.is_some_and(|known| known.is_counted);
             let content = Content { record, is_rebuilt: false, is_counted, damaged, replica };
@@ -316,6 +317,7 @@ impl Origin {
         }
         {
             let mut state = lock(&self.state);
+            state.wake(id);
             let removed = state.contents_mut().remove(&id);
             if removed.is_some_and(|content| content.is_counted) {
                 end_uses(&mut state, id, shards);

@@ -6,6 +6,7 @@ use std::{
     collections::{BTreeMap, btree_map::Entry},
     ops::AddAssign,
     ops::Bound::{Excluded, Unbounded},
+    time::Instant,
 };
 
 /// Disk space and entries that a publication needs.
@@ -60,6 +61,8 @@ struct Blob {
     /// Uses by listed contents and running publications, one for each time that a manifest names
     /// it.
     uses: u32,
+    /// Those of the uses that are by resting replicas.
+    resting: u32,
     /// Whether there is a file that was not found to be damaged.
     is_stored: bool,
     /// Whether it was written by a running publication, and no listed content uses it yet.
@@ -68,6 +71,12 @@ struct Blob {
     is_replica: bool,
     /// Whether it was never stored, and only replicas that are being fetched use it.
     is_awaited: bool,
+}
+
+impl Blob {
+    fn is_resting(&self) -> bool {
+        self.resting > 0 && self.resting >= self.uses
+    }
 }
 
 /// A listed content.
@@ -94,13 +103,15 @@ impl Content {
 /// Blobs and contents of the origin.
 #[derive(Default)]
 pub(super) struct Index {
-    /// Entries of 44 bytes, 100 MB for a million.
+    /// Entries of 48 bytes, 100 MB for a million.
     blobs: BTreeMap<BlobId, Blob>,
     stored: usize,
     awaited: usize,
     bytes: u64,
     /// 50 MB for 100,000 contents.
     contents: BTreeMap<ContentId, Content>,
+    /// Resting replicas: since when they rest, and the blobs that they use.
+    resting: BTreeMap<ContentId, (Instant, Vec<BlobId>)>,
     /// Room reserved for running publications that is not used yet.
     pub(super) promised: Room,
     /// Whether all metadata files could be listed.
@@ -181,6 +192,45 @@ impl Index {
         }
     }
 
+    /// Lets a replica rest, whose uses of these blobs are counted.
+    pub(super) fn rest(&mut self, id: ContentId, blobs: Vec<BlobId>, now: Instant) {
+        self.wake(id);
+        for blob in &blobs {
+            self.blobs.entry(*blob).and_modify(|blob| blob.resting += 1);
+        }
+        self.resting.insert(id, (now, blobs));
+    }
+
+    /// Ends the rest of a replica. Returns whether it was resting.
+    pub(super) fn wake(&mut self, id: ContentId) -> bool {
+        let Some((_, blobs)) = self.resting.remove(&id) else { return false };
+        for blob in blobs {
+            self.blobs.entry(blob).and_modify(|blob| blob.resting = blob.resting.saturating_sub(1));
+        }
+        true
+    }
+
+    /// Whether only resting replicas use a blob.
+    pub(super) fn is_resting(&self, id: BlobId) -> bool {
+        self.blobs.get(&id).is_some_and(Blob::is_resting)
+    }
+
+    /// The resting replicas, those that have rested longest first.
+    pub(super) fn resting(&self) -> Vec<ContentId> {
+        let mut ids: Vec<_> = self.resting.keys().copied().collect();
+        ids.sort_by_key(|id| self.resting.get(id).map(|(since, _)| *since));
+        ids
+    }
+
+    /// The room that unused blobs and resting replicas take.
+    pub(super) fn reclaimable(&self) -> Room {
+        let mut room = Room { contents: self.resting.len(), ..Room::default() };
+        let resting = self.blobs.values().filter(|blob| blob.is_stored && blob.is_resting());
+        let lens = self.unused().map(|(_, len)| len).chain(resting.map(|blob| blob.len));
+        lens.for_each(|len| room += Room::of_blob(len.into()));
+        room
+    }
+
     /// Whether a blob that a publication is about to use belongs to no content: it is to be written
     /// now, or another running publication has written it.
     pub(super) fn is_unclaimed(&self, id: BlobId) -> bool {
@@ -257,7 +307,7 @@ impl Index {
     }
 
     fn is_shard(&self, id: BlobId, blob: &Blob) -> bool {
-        let is_own = blob.is_stored && !blob.is_draft && !blob.is_replica;
+        let is_own = blob.is_stored && !blob.is_draft && !blob.is_replica && !blob.is_resting();
         is_own && !self.contents.contains_key(&ContentId(id))
     }
 

@@ -7,6 +7,9 @@
 //! key lead to them. Older versions ignore the folder, and take a partial replica for a damaged
 //! content.
 //!
+//! A replica whose content has ended *rests*: it stays for a renewal, but is not served, and gives way to
+//! contents that need its room. That is known only in memory, since the chain says it again after a start.
+//!
 //! All chains share the folder, and a mark names the chain for which the replica is kept. On another
 //! chain the node uses its blobs, but never changes or deletes it.
 
@@ -27,6 +30,7 @@ use std::{
     collections::{BTreeMap, HashSet},
     io,
     sync::{Arc, Mutex},
+    time::Instant,
 };
 
 const REPLICAS: &str = "replicas";
@@ -283,8 +287,37 @@ impl Origin {
 
     /// Whether this node keeps a content for this chain, and the operator did not publish it.
     pub fn is_replica(&self, id: ContentId) -> bool {
-        let state = lock(&self.state);
-        state.contents().get(&id).is_some_and(|content| self.keeps(content))
+        self.replica_number(id).is_some()
+    }
+
+    /// The number of a replica on this chain.
+    pub fn replica_number(&self, id: ContentId) -> Option<u32> {
+        let replica = lock(&self.state).contents().get(&id)?.replica?;
+        (replica.chain == Some(self.chain)).then_some(replica.number)
+    }
+
+    /// Lets a replica rest. Returns whether it was served until now.
+    pub async fn rest_replica(&self, id: ContentId) -> bool {
+        if self.is_resting(id.into()) {
+            return false;
+        }
+        let _listing = self.listing.lock().await;
+        let manifest = self.manifest(id).await.filter(|_| self.is_replica(id));
+        let Some(manifest) = manifest else { return false };
+        self.count_missing(id, &manifest);
+        let blobs = manifest.shards().iter().map(|part| part.id.into()).chain([id.into()]);
+        lock(&self.state).rest(id, blobs.collect(), Instant::now());
+        true
+    }
+
+    /// Ends the rest of a replica. Returns whether it was resting.
+    pub fn wake_replica(&self, id: ContentId) -> bool {
+        lock(&self.state).wake(id)
+    }
+
+    /// Whether only resting replicas use a blob, so that it must not be served.
+    pub fn is_resting(&self, id: BlobId) -> bool {
+        lock(&self.state).is_resting(id)
     }
 
     fn keeps(&self, content: &Content) -> bool {

@@ -5,26 +5,22 @@ use crate::{content::Manifest, sync::lock};
 use std::collections::BTreeSet;
 
 impl Origin {
-    /// Reserves room for a publication. If there is too little, blobs that nothing uses are deleted,
-    /// provided that they suffice.
+    /// Reserves room for a publication. If there is too little, blobs that nothing uses are deleted, and
+    /// then resting replicas, provided that they suffice.
     pub(super) async fn reserve(&self, needed: Room) -> Result<(), OriginError> {
-        let Err(error) = self.try_reserve(needed, Room::default()).await else { return Ok(()) };
-        let unused = {
-            let state = lock(&self.state);
-            let mut unused = Room::default();
-            state.unused().for_each(|(_, len)| unused += Room::of_blob(len.into()));
-            unused
-        };
-        // Otherwise nothing would be gained by deleting them.
-        if unused.blobs == 0 || self.check(needed, unused).await.is_err() {
-            return Err(error);
+        if let Err(error) = self.check(needed, Room::default()).await {
+            let reclaimable = lock(&self.state).reclaimable();
+            // Otherwise nothing would be gained by deleting them.
+            self.check(needed, reclaimable).await.map_err(|_| error)?;
+            self.delete_all_unused().await?;
+            let mut resting = lock(&self.state).resting().into_iter();
+            while let Err(error) = self.check(needed, Room::default()).await {
+                let oldest = resting.next().ok_or(error)?;
+                // It may have been renewed meanwhile.
+                let removed = self.remove_if(oldest, |_| self.is_resting(oldest.into())).await;
+                removed.map_err(|error| error.source)?;
+            }
         }
-        self.delete_all_unused().await?;
-        self.try_reserve(needed, Room::default()).await
-    }
-
-    async fn try_reserve(&self, needed: Room, extra: Room) -> Result<(), OriginError> {
-        self.check(needed, extra).await?;
         lock(&self.state).promised += needed;
         Ok(())
     }
@@ -44,7 +40,9 @@ impl Origin {
             return Err(OriginError::TooManyBlobs { needed: needed.blobs, free, limit });
         }
         let used = state.contents().len().saturating_add(state.promised.contents);
-        if used.saturating_add(needed.contents) > self.max_contents && needed.contents > 0 {
+        if used.saturating_add(needed.contents).saturating_sub(extra.contents) > self.max_contents
+            && needed.contents > 0
+        {
             return Err(OriginError::TooManyContents(self.max_contents));
         }
         Ok(())
@@ -55,7 +53,7 @@ impl Origin {
     async fn delete_all_unused(&self) -> Result<(), OriginError> {
         let unused: Vec<_> = {
             let state = lock(&self.state);
-            if !state.knows_all_uses() {
+            if !state.knows_all_uses() || state.unused().next().is_none() {
                 return Ok(());
             }
             state.unused().collect()
