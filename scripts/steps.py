@@ -16,9 +16,11 @@ import os
 import shlex
 import subprocess
 import sys
+import threading
 import time
 import xml.etree.ElementTree as ET
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cache
 from itertools import accumulate
@@ -73,6 +75,10 @@ class Step:
     fast: bool = False
     # Whether it needs root.
     root: bool = False
+    # Whether it may compile, which only one step does at a time.
+    builds: bool = False
+    # Whether it measures speed, so that nothing runs beside it.
+    alone: bool = False
 
 
 # The steps of each run after the Rust tests. The longest ones come first, so that all end at about the same time.
@@ -83,6 +89,7 @@ STEPS = [
         "nice -n 19 scripts/runtime.sh --rehearse",
         "runtime pallets Cargo.lock node/tests/released scripts/runtime.sh scripts/rehearse.py",
         program=False,
+        builds=True,
     ),
     Step(
         "NAT lab",
@@ -108,22 +115,23 @@ STEPS = [
 # End-to-end tests that are parts of their own in the release test.
 VERSIONS, PLAYERS = "test(/^versions::/)", "test(/^players::/)"
 
-# The release test: these steps instead of those above with the same name, and more. They run one at a time.
+# The release test: these steps instead of those above with the same name, and more.
 LONG = [
-    Step("earlier versions", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{VERSIONS}' -j 1"),
-    Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1"),
-    Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
-    Step("browsers", "scripts/web.sh --long"),
-    Step("clients of dApps", "scripts/clients.sh --long"),
-    Step("runtime for a release", "scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm"),
+    Step("earlier versions", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{VERSIONS}' -j 1", builds=True),
+    Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
     Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
     Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),
     Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),
-    Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
+    Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
+    Step("clients of dApps", "scripts/clients.sh --long", builds=True),
     Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
-    Step("benchmarks", "scripts/bench.sh --check"),
-    Step("soak test", "NSN_LOAD=$CARGO_TARGET_DIR/debug/nsn-load scripts/soak.sh --hours {hours}"),
+    Step("runtime for a release", "nice -n 19 scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True),
+    Step("browsers", "scripts/web.sh --long", alone=True),
+    Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
+    Step("benchmarks", "scripts/bench.sh --check", alone=True),
+    Step("soak test", "NSN_LOAD=$CARGO_TARGET_DIR/debug/nsn-load scripts/soak.sh --hours {hours}", alone=True),
 ]
+BUILDING = threading.Lock()
 
 
 def say(text):
@@ -215,7 +223,8 @@ def run_step(step, report, again):
     say(f"{step.name}: {step.command}")
     LOGS.mkdir(exist_ok=True)
     log = LOGS / f"{step.name.replace(' ', '-')}.log"
-    with open(log, "wb") as output:
+    with BUILDING if step.builds else nullcontext(), open(log, "wb") as output:
+        began = time.time()
         done = subprocess.run(["bash", "-c", step.command], stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     passed = done.returncode == 0
     text = "".join(f"    {line}" for line in log.read_text(errors="replace").splitlines(True))
@@ -330,7 +339,7 @@ def main():
 
     steps = [step for step in STEPS if not args.changed and (step.fast or not args.fast)]
     if is_long:
-        steps = [step for step in STEPS if step.name not in {step.name for step in LONG}] + LONG
+        steps = LONG + [step for step in STEPS if step.name not in {step.name for step in LONG}]
     profiles = {"Rust tests": "changed"} if args.changed else {"Rust tests": "default", "end-to-end tests": "e2e"}
     names = [*profiles, *(step.name for step in steps)]
     for name in args.only or []:
@@ -350,9 +359,10 @@ def main():
     nat = NATS[int(file_hash(NODE), 16) % len(NATS)]
     for step in steps:
         step.command = step.command.format(nat=nat, hours=args.long, ignored=f"{NEXTEST} --run-ignored=all")
-    with ThreadPoolExecutor(1 if is_long else PARALLEL) as pool:
-        for result in [pool.submit(run_step, step, report, again) for step in steps]:
-            result.result()
+    for alone, workers in [(False, PARALLEL), (True, 1)]:
+        with ThreadPoolExecutor(workers) as pool:
+            for result in [pool.submit(run_step, step, report, again) for step in steps if step.alone == alone]:
+                result.result()
     print(report.text(), file=sys.stderr)
     if report.failed:
         sys.exit(f"error: these steps failed: {', '.join(report.failed)}")
