@@ -120,7 +120,7 @@ pub(super) fn spawn(params: Params<'_>) -> Result<(), ServiceError> {
                 slot_duration,
                 client,
                 select_chain,
-                block_import,
+                block_import: block_import.clone(),
                 proposer_factory,
                 create_inherent_data_providers: move |_, ()| {
                     // By it the chain sees whether finality moves. Older runtimes ignore it.
@@ -175,7 +175,8 @@ pub(super) fn spawn(params: Params<'_>) -> Result<(), ServiceError> {
         task_manager.spawn_essential_handle().spawn_blocking(
             "grandpa-voter",
             None,
-            sc_consensus_grandpa::run_grandpa_voter(voter)?,
+            // The voter fails when the last block import is dropped, which may come first in a shutdown.
+            sc_consensus_grandpa::run_grandpa_voter(voter)?.map(move |()| drop(block_import)),
         );
     }
     Ok(())

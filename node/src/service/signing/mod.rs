@@ -93,6 +93,7 @@ impl VotingRule<Block, Client> for Gate {
 }
 
 /// Imports the blocks that this node makes, and records the last one in the same transaction.
+#[derive(Clone)]
 pub(super) struct OwnBlockImport {
     import: GrandpaImport,
     folder: FolderId,
