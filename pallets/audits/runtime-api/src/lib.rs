@@ -148,12 +148,6 @@ pub fn report_payload(genesis: &[u8; 32], session: u32, window: u32, entries: &[
     (REPORT_CONTEXT, genesis, session, window, entries).encode()
 }
 
-/// Maximum length in bytes of a report on `entries` subjects.
-pub fn report_len(entries: usize) -> usize {
-    let fixed = 2 * size_of::<u32>() + size_of::<u16>() + Compact::<u32>::max_encoded_len();
-    entries.saturating_mul(Entry::max_encoded_len()).saturating_add(fixed)
-}
-
 sp_api::decl_runtime_apis! {
     /// Audits, in the state of a block.
     pub trait AuditsApi<ReporterId, Signature>
@@ -237,15 +231,5 @@ mod tests {
         expected.extend([5, 0, 0, 0, 6, 0, 0, 0]);
         expected.extend([4, 4, 0x23]);
         assert_eq!(payload, expected);
-    }
-
-    #[test]
-    fn report_len_is_an_upper_bound() {
-        let entries = alloc::vec![
-            Entry { binding: u32::MAX, counts: Counts::new(15, 0).unwrap() };
-            1_000
-        ];
-        let report = Report { session: 1, window: 2, reporter: 3, entries };
-        assert!(report.encode().len() <= report_len(1_000));
     }
 }
