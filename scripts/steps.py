@@ -314,7 +314,8 @@ def run_tests(name, profile, programs, report, again, is_long):
         selected = f"({selected}) - test(/^({'|'.join(slowest)})$/)"
     command += ["-E", selected]
     command += ["--run-ignored=all"] if is_long else []
-    command += [f"--test-threads={TESTS_PER_CORE * os.cpu_count()}"]
+    # Networks of several nodes take two threads each. One more lets a short test run beside them.
+    command += [f"--test-threads={TESTS_PER_CORE * os.cpu_count() + (profile == 'e2e')}"]
     status = subprocess.run(command, stdin=subprocess.DEVNULL).returncode
     report.add(name, began, status == 0, note if len(changed) < len(programs) else "")
     tests = list(read_junit(junit))
