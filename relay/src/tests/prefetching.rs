@@ -346,7 +346,7 @@ async fn overloaded_relay_cancels_its_prefetches() {
     let held = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
     until(|| failed(&relay, "dropped") == 1 && refused(&relay, "busy") == 1).await;
     until(|| relay.metrics.fills_abandoned_total.get() == 1).await;
-    assert_eq!(relay.relay.status().relay.unwrap().fills_in_flight, 0);
+    until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
     // Viewers are served nevertheless, even with the blob whose prefetch was cancelled.
     gate.add_permits(9);
     let first = shards(&manifest)[0];

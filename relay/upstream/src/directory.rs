@@ -99,3 +99,41 @@ pub trait Directory: Send + Sync + 'static {
     /// merged into one item.
     fn starts(&self) -> BoxStream<'static, ()>;
 }
+
+/// A directory that names the same sources for each blob, and ignores announcements: for a service without
+/// an overlay, as in tests and benchmarks.
+pub struct FixedDirectory(pub Vec<Source>);
+
+impl Directory for FixedDirectory {
+    fn sources(&self, _: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {
+        Box::pin(async { Ok(self.0.clone()) })
+    }
+
+    fn super_nodes(
+        &self,
+        _: Vec<PeerId>,
+        _: usize,
+    ) -> BoxFuture<'_, Result<Vec<SuperNode>, DirectoryError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    fn start_providing(
+        &self,
+        _: ProviderRecord,
+        _: ProvideClass,
+    ) -> BoxFuture<'_, Result<(), AnnounceError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn stop_providing(&self, _: ProviderRecord) -> BoxFuture<'_, Result<(), AnnounceError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn max_cached(&self) -> usize {
+        10_000
+    }
+
+    fn starts(&self) -> BoxStream<'static, ()> {
+        Box::pin(futures::stream::pending())
+    }
+}

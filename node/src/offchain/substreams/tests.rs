@@ -3,11 +3,10 @@
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
-use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
-use libp2p::{PeerId, identity::Keypair};
+use libp2p::identity::Keypair;
 use nsn_relay::{
-    AnnounceError, BlobId, Config, Deps, Directory, DirectoryError, Manifest, Metrics,
-    NoReputation, Progress, ProvideClass, ProviderRecord, Relay, RunError, Source, SuperNode,
+    BlobId, Config, Deps, FixedDirectory, Manifest, Metrics, NoReputation, Progress, Relay,
+    RunError, Source,
     client::{self, Address, Viewer},
     content::publish,
 };
@@ -17,43 +16,6 @@ use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-
-/// A directory with one source for every blob. It ignores announcements.
-struct SingleSource(Option<Source>);
-
-impl Directory for SingleSource {
-    fn sources(&self, _: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {
-        std::future::ready(Ok(self.0.clone().into_iter().collect())).boxed()
-    }
-
-    fn super_nodes(
-        &self,
-        _: Vec<PeerId>,
-        _: usize,
-    ) -> BoxFuture<'_, Result<Vec<SuperNode>, DirectoryError>> {
-        std::future::ready(Ok(Vec::new())).boxed()
-    }
-
-    fn start_providing(
-        &self,
-        _: ProviderRecord,
-        _: ProvideClass,
-    ) -> BoxFuture<'_, Result<(), AnnounceError>> {
-        std::future::ready(Ok(())).boxed()
-    }
-
-    fn stop_providing(&self, _: ProviderRecord) -> BoxFuture<'_, Result<(), AnnounceError>> {
-        std::future::ready(Ok(())).boxed()
-    }
-
-    fn max_cached(&self) -> usize {
-        100
-    }
-
-    fn starts(&self) -> BoxStream<'static, ()> {
-        stream::once(async {}).boxed()
-    }
-}
 
 struct Service {
     relay: Relay,
@@ -75,7 +37,7 @@ impl Service {
         config.server.listen_addr = ([127, 0, 0, 1], 0).into();
         let deps = Deps {
             identity: Keypair::ed25519_from_bytes([secret; 32]).unwrap(),
-            directory: Arc::new(SingleSource(source)),
+            directory: Arc::new(FixedDirectory(source.into_iter().collect())),
             standing: Arc::new(NoReputation),
             catalogue: None,
             overlay: Some(Arc::new(Substreams::new(slot))),

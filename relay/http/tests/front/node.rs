@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use futures::{
-    FutureExt, StreamExt,
+    FutureExt,
     future::{self, BoxFuture},
-    stream::{self, BoxStream},
 };
 use http::{Request, Response};
 use http_body_util::{BodyExt, Empty};
@@ -13,12 +12,12 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
-use libp2p::{PeerId, identity::Keypair};
+use libp2p::identity::Keypair;
 use nsn_base::{Problem, Problems};
 use nsn_http::{Catalogue, ListedContent, ListedRegistration, ListedRelay, Metrics, Status};
 use nsn_relay::{
-    AnnounceError, BlobId, ContentId, Deps, Directory, DirectoryError, NoReputation, Progress,
-    ProvideClass, ProviderRecord, Relay, Source, SuperNode, content::publish::PublishRequest,
+    ContentId, Deps, FixedDirectory, NoReputation, Progress, Relay, Source,
+    content::publish::PublishRequest,
 };
 use prometheus_endpoint::{Registry, prometheus::TextEncoder};
 use std::{fs, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
@@ -28,43 +27,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-
-/// A directory that names the same sources for each blob.
-struct Sources(Vec<Source>);
-
-impl Directory for Sources {
-    fn sources(&self, _: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {
-        future::ready(Ok(self.0.clone())).boxed()
-    }
-
-    fn super_nodes(
-        &self,
-        _: Vec<PeerId>,
-        _: usize,
-    ) -> BoxFuture<'_, Result<Vec<SuperNode>, DirectoryError>> {
-        future::ready(Ok(Vec::new())).boxed()
-    }
-
-    fn start_providing(
-        &self,
-        _: ProviderRecord,
-        _: ProvideClass,
-    ) -> BoxFuture<'_, Result<(), AnnounceError>> {
-        future::ready(Ok(())).boxed()
-    }
-
-    fn stop_providing(&self, _: ProviderRecord) -> BoxFuture<'_, Result<(), AnnounceError>> {
-        future::ready(Ok(())).boxed()
-    }
-
-    fn max_cached(&self) -> usize {
-        1000
-    }
-
-    fn starts(&self) -> BoxStream<'static, ()> {
-        stream::pending().boxed()
-    }
-}
 
 struct Published(Relay);
 
@@ -162,7 +124,7 @@ impl Node {
             problems: Problems::default(),
             origin_dir: source.is_none().then(|| dir.path().join("shards")),
             cache_dir: source.is_some().then(|| dir.path().join("relay")),
-            directory: Arc::new(Sources(source.into_iter().collect())),
+            directory: Arc::new(FixedDirectory(source.into_iter().collect())),
             region: None,
             catalogue: None,
             withhold: false,

@@ -1,15 +1,10 @@
 //! Shard services in this process, and their dependencies.
 
 use crate::Failure;
-use futures::{
-    FutureExt, StreamExt,
-    future::{self, BoxFuture},
-    stream::{self, BoxStream},
-};
-use libp2p::{PeerId, identity::Keypair};
+use libp2p::identity::Keypair;
 use nsn_relay::{
-    AnnounceError, BlobId, Config, ContentId, Deps, Directory, DirectoryError, Manifest, Metrics,
-    NoReputation, Progress, ProvideClass, ProviderRecord, Relay, Source, SuperNode,
+    BlobId, Config, ContentId, Deps, FixedDirectory, Manifest, Metrics, NoReputation, Progress,
+    Relay, Source,
     client::{self, Address, Viewer},
     content::publish,
 };
@@ -51,43 +46,6 @@ pub(crate) fn noise(len: usize, seed: u64) -> Vec<u8> {
     hasher.update(&seed.to_le_bytes());
     hasher.finalize_xof().fill(&mut bytes);
     bytes
-}
-
-/// A directory that returns the same sources for every blob and accepts every announcement.
-struct FixedDirectory(Vec<Source>);
-
-impl Directory for FixedDirectory {
-    fn sources(&self, _blob: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {
-        future::ready(Ok(self.0.clone())).boxed()
-    }
-
-    fn super_nodes(
-        &self,
-        _preferred: Vec<PeerId>,
-        _max: usize,
-    ) -> BoxFuture<'_, Result<Vec<SuperNode>, DirectoryError>> {
-        future::ready(Ok(Vec::new())).boxed()
-    }
-
-    fn start_providing(
-        &self,
-        _record: ProviderRecord,
-        _class: ProvideClass,
-    ) -> BoxFuture<'_, Result<(), AnnounceError>> {
-        future::ready(Ok(())).boxed()
-    }
-
-    fn stop_providing(&self, _record: ProviderRecord) -> BoxFuture<'_, Result<(), AnnounceError>> {
-        future::ready(Ok(())).boxed()
-    }
-
-    fn max_cached(&self) -> usize {
-        10_000
-    }
-
-    fn starts(&self) -> BoxStream<'static, ()> {
-        stream::pending().boxed()
-    }
 }
 
 /// The directory's entry for a service at an address.

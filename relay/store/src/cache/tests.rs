@@ -6,10 +6,7 @@ use bytes::Bytes;
 use std::{fs, path::Path};
 
 fn cache(root: &Path, capacity: u64) -> Cache {
-    let metrics = Metrics::unregistered();
-    let disk = DiskExecutor::new(4, metrics.clone());
-    let files = BlobStore::new(root.to_owned(), &crate::Config::default(), disk);
-    Cache::new(files, &Config { capacity, ..config() }, metrics)
+    cache_with_config(root, &Config { capacity, ..config() })
 }
 
 /// LRU policy, no memory tier, and a capacity that is independent of the disk.
@@ -54,11 +51,17 @@ fn on_disk(root: &Path) -> u64 {
         .sum()
 }
 
+/// An open cache in a new folder.
+async fn opened(capacity: u64) -> (tempfile::TempDir, Cache, FolderLock) {
+    let root = tempfile::tempdir().unwrap();
+    let cache = cache(root.path(), capacity);
+    let lock = open_cache(&cache).await;
+    (root, cache, lock)
+}
+
 #[tokio::test]
 async fn disk_usage_stays_within_the_capacity() {
-    let root = tempfile::tempdir().unwrap();
-    let cache = cache(root.path(), 3500);
-    let _lock = open_cache(&cache).await;
+    let (root, cache, _lock) = opened(3500).await;
     for n in 0..20 {
         let (id, bytes) = blob(n);
         let admission = cache.admit(whole(id, bytes.clone())).await;
@@ -99,9 +102,7 @@ async fn restart_with_less_capacity_evicts_the_oldest() {
 
 #[tokio::test]
 async fn damaged_file_is_a_miss() {
-    let root = tempfile::tempdir().unwrap();
-    let cache = cache(root.path(), 10_000);
-    let _lock = open_cache(&cache).await;
+    let (root, cache, _lock) = opened(10_000).await;
     let (id, bytes) = blob(1);
     cache.admit(whole(id, bytes.clone())).await.written.unwrap();
     let name = id.to_string();
@@ -115,9 +116,7 @@ async fn damaged_file_is_a_miss() {
 
 #[tokio::test]
 async fn unreadable_file_is_a_miss_and_kept() {
-    let root = tempfile::tempdir().unwrap();
-    let cache = cache(root.path(), 10_000);
-    let _lock = open_cache(&cache).await;
+    let (root, cache, _lock) = opened(10_000).await;
     let (id, bytes) = blob(1);
     cache.admit(whole(id, bytes.clone())).await.written.unwrap();
     let name = id.to_string();
@@ -134,9 +133,7 @@ async fn unreadable_file_is_a_miss_and_kept() {
 
 #[tokio::test]
 async fn failed_write_releases_its_space() {
-    let root = tempfile::tempdir().unwrap();
-    let cache = cache(root.path(), 1000);
-    let _lock = open_cache(&cache).await;
+    let (root, cache, _lock) = opened(1000).await;
     let (victim, old) = blob(0);
     cache.admit(whole(victim, old)).await.written.unwrap();
     let (id, bytes) = blob(1);
@@ -158,9 +155,7 @@ async fn failed_write_releases_its_space() {
 
 #[tokio::test]
 async fn concurrent_reads_and_writes_keep_the_blob() {
-    let root = tempfile::tempdir().unwrap();
-    let cache = cache(root.path(), 2000);
-    let _lock = open_cache(&cache).await;
+    let (root, cache, _lock) = opened(2000).await;
     let tasks = (0..40u8).map(|n| {
         let cache = &cache;
         async move {
@@ -363,9 +358,7 @@ async fn lost_pinned_blob_is_pinned_again() {
 
 #[tokio::test]
 async fn failing_disk_evicts_only_once() {
-    let root = tempfile::tempdir().unwrap();
-    let cache = cache(root.path(), 3000);
-    let _lock = open_cache(&cache).await;
+    let (_root, cache, _lock) = opened(3000).await;
     let admit = async |n| {
         let (id, bytes) = blob(n);
         cache.admit(whole(id, bytes)).await
@@ -393,9 +386,7 @@ async fn failing_disk_evicts_only_once() {
 
 #[tokio::test]
 async fn disk_that_refuses_data_is_a_problem() {
-    let root = tempfile::tempdir().unwrap();
-    let cache = cache(root.path(), 3000);
-    let _lock = open_cache(&cache).await;
+    let (_root, cache, _lock) = opened(3000).await;
     cache.set_faults(Some(Arc::new(|_| Err(io::ErrorKind::ReadOnlyFilesystem.into()))));
     let admit = async || {
         let (id, bytes) = blob(1);
@@ -638,9 +629,7 @@ async fn runner_scrubs_and_resizes_the_cache() {
 
 #[tokio::test]
 async fn pin_and_purge_report_disk_errors() {
-    let root = tempfile::tempdir().unwrap();
-    let cache = cache(root.path(), 10_000);
-    let _lock = open_cache(&cache).await;
+    let (_root, cache, _lock) = opened(10_000).await;
     let (id, bytes) = blob(1);
     cache.admit(whole(id, bytes)).await.written.unwrap();
     cache.set_faults(Some(Arc::new(|_| Err(io::ErrorKind::ReadOnlyFilesystem.into()))));
