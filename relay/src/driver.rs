@@ -27,7 +27,7 @@ use crate::{
     repair::Repairer,
     reputation::ViewerReputation,
     server::{self, Server, gateway::Gateway},
-    store::{DiskExecutor, FolderLock, Origin, presence},
+    store::{DiskExecutor, FolderLock, Origin, films::Films, presence},
     transport,
     upstream::{Connector, MemoryBudget, Siblings, Upstream},
 };
@@ -68,6 +68,7 @@ pub struct Driver {
     pub(crate) tls: quinn::ServerConfig,
     pub(crate) origin: Option<Arc<Origin>>,
     pub(crate) cache: Option<Arc<Cache>>,
+    pub(crate) films: Arc<Films>,
     pub(crate) fills: fill::Fills,
     pub(crate) fill_runner: fill::Runner,
     pub(crate) announcer: Announcer,
@@ -254,7 +255,7 @@ impl Driver {
             Arc::clone(&self.directory),
             self.siblings.clone(),
             self.catalogue.clone(),
-            self.connector()?,
+            (self.connector()?, Arc::clone(&self.films)),
             self.config.upstream.clone(),
             self.metrics.upstream.clone(),
         );
@@ -404,6 +405,7 @@ impl Driver {
         }
         let memory = MemoryBudget::new(config.server.body_memory);
         let lookup = Lookup {
+            films: Arc::clone(&self.films),
             origin: self.origin,
             relay,
             announcer: self.announcer,
@@ -430,6 +432,7 @@ impl Driver {
         if let Some((cache, fills)) = cache_and_fills {
             let prefetch_runner = prefetch::runner::Runner {
                 inbox: self.inbox,
+                films: self.films,
                 fills,
                 cache,
                 origin: prefetch_origin,

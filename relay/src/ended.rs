@@ -3,7 +3,7 @@
 
 use crate::{
     cache::Cache, catalogue::Catalogue, content::ContentId, handle::Relay,
-    upstream::cached_manifests,
+    store::films::cached_manifests,
 };
 use futures::StreamExt;
 use std::{pin::pin, sync::Arc, time::Duration};

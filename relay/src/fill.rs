@@ -370,7 +370,7 @@ impl Runner {
         let mut running = JoinSet::new();
         let indexing = {
             let deps = Arc::clone(&deps);
-            running.spawn(async move { deps.upstream.index_cached_manifests(&deps.cache).await })
+            running.spawn(async move { deps.upstream.index_cached_manifests().await })
         };
         let mut memory_check = interval(MEMORY_CHECK_INTERVAL);
         memory_check.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -98,7 +98,9 @@ pub use catalogue::{
 pub use config::Config;
 pub use content::{BlobId, ContentId, Manifest, Progress, ProviderRecord, ShardId, Stage};
 pub use deny::{DenyError, DenyStatus};
-pub use directory::{AnnounceError, Directory, DirectoryError, ProvideClass, SuperNode};
+pub use directory::{
+    AnnounceError, Directory, DirectoryError, FixedDirectory, ProvideClass, SuperNode,
+};
 pub use driver::Driver;
 pub use error::{BuildError, Refusal, RunError};
 pub use handle::{NotReady, Phase, PrefetchStatus, Relay, RelayStatus, Status};
@@ -254,6 +256,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
     };
     let relay = Relay { shared: Arc::new(shared) };
     let driver = Driver {
+        films: Arc::new(store::films::Films::new(origin.clone(), cache.clone())),
         relay: relay.clone(),
         config,
         identity,

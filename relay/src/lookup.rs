@@ -14,7 +14,7 @@ use crate::{
     fill::{Fills, JoinResult},
     metrics::Metrics,
     quota::{ClientId, MemoryQuotas, QuotaGuard, SharedReservations},
-    store::Origin,
+    store::{Origin, films::Films},
     upstream::{BlobReader, FetchError, FillError, MemoryBudget, Reservation},
     wire::{GROUP_LEN, GroupSpan, ServedFrom},
 };
@@ -28,6 +28,7 @@ use tokio::time::{timeout, timeout_at};
 
 /// Finds blobs in the stores of this node and upstream.
 pub(crate) struct Lookup {
+    pub(crate) films: Arc<Films>,
     pub(crate) origin: Option<Arc<Origin>>,
     pub(crate) relay: Option<CacheAndFills>,
     pub(crate) announcer: Announcer,

@@ -1,11 +1,10 @@
-//! A content as one sequence of bytes: maps offsets to shards, and reads a range of them.
+//! A content as one sequence of bytes: reads ranges of it from its shards.
 
 use bytes::Bytes;
 use nsn_media::Table;
 use nsn_relay::{
-    BlobId, Manifest,
-    content::manifest::ManifestError,
     gateway::{BlobBody, GatewayClient, GatewayRequest, Refused},
+    store::films::Film,
     wire::{Encoding, Priority, ServedFrom},
 };
 use std::{
@@ -14,95 +13,24 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::{sync::OnceCell, time::sleep};
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Where each shard of a content begins.
-#[derive(Debug)]
-pub(crate) struct ContentIndex {
-    media_type: String,
-    /// Ids with the offset of the byte after each shard, in order; never empty.
-    shards: Vec<(BlobId, u64)>,
-    /// Once it was read: the table of a film file, if it is valid.
-    table: OnceCell<Option<Table>>,
-}
-
-/// A part of a shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ShardPart {
-    id: BlobId,
-    range: Range<u64>,
-}
-
-impl ContentIndex {
-    /// Reads the manifest of a content.
-    pub(crate) fn from_manifest(blob: &[u8]) -> Result<Self, ManifestError> {
-        let manifest = Manifest::decode(blob)?;
-        let shards = manifest
-            .spans()
-            .map(|span| (span.part.id.into(), span.offset.saturating_add(span.part.len.into())))
-            .collect();
-        Ok(Self { media_type: manifest.media_type().to_owned(), shards, table: OnceCell::new() })
+/// Reads the names of a content's parts. There are none unless it is a film file with a valid table.
+pub(crate) async fn read_table(
+    film: &Arc<Film>,
+    client: &GatewayClient,
+    fill: bool,
+) -> Result<Table, ReadError> {
+    let total = film.manifest.total_len();
+    let range = Vec::from_iter(Table::position(film.manifest.media_type(), total));
+    let mut reader =
+        ContentReader::new(Arc::clone(film), client.clone(), range, Priority::Play, fill);
+    let mut json = Vec::new();
+    while let Some(piece) = reader.next_piece().await? {
+        json.extend(piece);
     }
-
-    /// Media type that the publisher chose.
-    pub(crate) fn media_type(&self) -> &str {
-        &self.media_type
-    }
-
-    /// Length of the content in bytes, at least 1.
-    pub(crate) fn total(&self) -> u64 {
-        self.shards.last().map_or(0, |(_, end)| *end)
-    }
-
-    /// Approximate memory in bytes.
-    pub(crate) fn size(&self) -> usize {
-        // A parsed table takes up to ten times its length.
-        let table = Table::position(&self.media_type, self.total())
-            .map_or(0, |it| 10 * (it.end - it.start));
-        self.shards.len() * size_of::<(BlobId, u64)>() + usize::try_from(table).unwrap_or(0) + 200
-    }
-
-    /// The names of the parts, if this is a film file.
-    pub(crate) async fn table(
-        self: &Arc<Self>,
-        client: &GatewayClient,
-        fill: bool,
-    ) -> Result<Option<&Table>, ReadError> {
-        let Some(range) = Table::position(&self.media_type, self.total()) else { return Ok(None) };
-        let read = async || {
-            let mut reader = ContentReader::new(
-                Arc::clone(self),
-                client.clone(),
-                vec![range],
-                Priority::Play,
-                fill,
-            );
-            let mut json = Vec::new();
-            while let Some(piece) = reader.next_piece().await? {
-                json.extend(piece);
-            }
-            Ok::<_, ReadError>(Table::decode(&json, self.total()))
-        };
-        Ok(self.table.get_or_try_init(read).await?.as_ref())
-    }
-
-    /// The part of a shard that holds the beginning of `range`; `None` if it is empty or beyond the
-    /// end.
-    pub(crate) fn first_part(&self, range: &Range<u64>) -> Option<ShardPart> {
-        let index = self.shards.partition_point(|(_, end)| *end <= range.start);
-        let (id, end) = *self.shards.get(index).filter(|_| !range.is_empty())?;
-        let begin = index.checked_sub(1).and_then(|before| self.shards.get(before));
-        let begin = begin.map_or(0, |(_, end)| *end);
-        Some(ShardPart { id, range: range.start - begin..end.min(range.end) - begin })
-    }
-
-    /// The shards that a range touches.
-    pub(crate) fn shards_of(&self, range: &Range<u64>) -> impl Iterator<Item = BlobId> + '_ {
-        let first = self.shards.partition_point(|(_, end)| *end <= range.start);
-        let last = self.shards.partition_point(|(_, end)| *end < range.end);
-        self.shards.iter().skip(first).take((last + 1).saturating_sub(first)).map(|(id, _)| *id)
-    }
+    Ok(Table::decode(&json, total).unwrap_or_default())
 }
 
 /// Bytes before the end of a shard at which the next one is looked up: a second of a film at 1 Mbit/s.
@@ -114,7 +42,7 @@ const MAX_BUSY: Duration = Duration::from_secs(10);
 
 /// Reads ranges of a content, one shard after the other. Near the end of one, the next is looked up.
 pub(crate) struct ContentReader {
-    index: Arc<ContentIndex>,
+    film: Arc<Film>,
     client: GatewayClient,
     fill: bool,
     /// Bytes that no request covers yet.
@@ -162,14 +90,14 @@ impl ContentReader {
     /// Starts to read `ranges`, which must be within the content. `priority` is that of the first
     /// shard; the following ones are played.
     pub(crate) fn new(
-        index: Arc<ContentIndex>,
+        film: Arc<Film>,
         client: GatewayClient,
         ranges: Vec<Range<u64>>,
         priority: Priority,
         fill: bool,
     ) -> Self {
         let mut reader = Self {
-            index,
+            film,
             client,
             fill,
             rest: ranges,
@@ -184,12 +112,11 @@ impl ContentReader {
 
     fn look_up_next(&mut self, priority: Priority) {
         let Some(rest) = self.rest.iter_mut().find(|range| !range.is_empty()) else { return };
-        let Some(part) = self.index.first_part(rest) else { return };
-        rest.start += part.range.end - part.range.start;
+        let Some((id, part)) = self.film.parts(rest.clone()).next() else { return };
+        rest.start += part.end - part.start;
         let (client, fill) = (self.client.clone(), self.fill);
-        let range = Some((part.range.start, part.range.end));
-        let request =
-            GatewayRequest { id: part.id, range, encoding: Encoding::Raw, priority, fill };
+        let range = Some((part.start, part.end));
+        let request = GatewayRequest { id, range, encoding: Encoding::Raw, priority, fill };
         let is_ahead = self.current.is_some();
         self.next = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             if !is_ahead {
@@ -244,55 +171,6 @@ impl ContentReader {
     pub(crate) async fn leave_memory(&mut self) {
         if let Some(body) = &mut self.current {
             body.leave_memory().await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use nsn_media::Table;
-    use nsn_relay::{ShardId, content::manifest::ShardEntry};
-    use proptest::prelude::*;
-
-    fn index(lens: &[u32]) -> ContentIndex {
-        let shard = |(at, len): (usize, &u32)| ShardEntry {
-            id: ShardId(BlobId([u8::try_from(at).unwrap(); 32])),
-            len: *len,
-        };
-        let shards = lens.iter().enumerate().map(shard).collect();
-        let manifest = Manifest::new("video/mp4", shards).unwrap();
-        ContentIndex::from_manifest(&manifest.encode()).unwrap()
-    }
-
-    proptest! {
-        #[test]
-        fn parts_cover_a_range_exactly(
-            lens in prop::collection::vec(1u32..50, 1..20),
-            first: prop::sample::Index,
-            len in 1u64..200,
-        ) {
-            let index = index(&lens);
-            let total: u64 = lens.iter().map(|len| u64::from(*len)).sum();
-            prop_assert_eq!(index.total(), total);
-            let start = u64::try_from(first.index(usize::try_from(total).unwrap())).unwrap();
-            let range = start..(start + len).min(total);
-            // Each byte as its shard and the position in it.
-            let expected: Vec<_> = lens
-                .iter()
-                .enumerate()
-                .flat_map(|(at, len)| (0..u64::from(*len)).map(move |byte| (at, byte)))
-                .skip(usize::try_from(start).unwrap())
-                .take(usize::try_from(range.end - start).unwrap())
-                .collect();
-            let (mut found, mut touched, mut rest) = (Vec::new(), Vec::new(), range.clone());
-            while let Some(part) = index.first_part(&rest) {
-                rest.start += part.range.end - part.range.start;
-                touched.push(part.id);
-                found.extend(part.range.map(|byte| (usize::from(part.id.0[0]), byte)));
-            }
-            prop_assert_eq!(found, expected);
-            prop_assert_eq!(index.shards_of(&range).collect::<Vec<_>>(), touched);
         }
     }
 }

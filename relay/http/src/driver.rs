@@ -5,7 +5,6 @@ use crate::{
     acme,
     catalogue::{CachedCatalogue, Catalogue},
     config::{Config, DEFAULT_LISTEN},
-    manifests::Manifests,
     metrics::Metrics,
     server::{self, Listener, bind},
     service::Front,
@@ -117,7 +116,6 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
 
     let front = Arc::new(Front {
         gateway: gateway.clone(),
-        manifests: Manifests::new(),
         catalogue: CachedCatalogue::new(catalogue),
         metrics,
         proxies: config.trusted_proxies,

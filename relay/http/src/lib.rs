@@ -25,7 +25,6 @@ mod driver;
 mod failure;
 mod forwarded;
 mod joined;
-mod manifests;
 mod media;
 mod metrics;
 mod pages;

@@ -4,10 +4,9 @@ use crate::{
     access_log::{AccessLog, LogEntry},
     body::{BlobReader, ResponseBody, empty, json, streamed, text},
     catalogue::CachedCatalogue,
-    content::{ContentIndex, ContentReader},
+    content::{ContentReader, read_table},
     failure::{Failure, failure_response},
     forwarded::TrustedProxies,
-    manifests::Manifests,
     media::{self, MediaPolicy},
     metrics::Metrics,
     pages,
@@ -30,9 +29,10 @@ use http::{
 use hyper::body::Body;
 use nsn_media::table::{PLAYLIST, WHOLE};
 use nsn_relay::{
-    BlobId, ContentId,
+    BlobId, ContentId, Manifest,
     content::media_type_of,
     gateway::{BlobBody, Gateway, GatewayClient, GatewayRequest},
+    store::films::Film,
     wire::{Code, Encoding, GROUP_LEN, Priority, ServedFrom},
 };
 use std::{
@@ -65,7 +65,6 @@ const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName =
 /// What all connections share.
 pub(crate) struct Front {
     pub(crate) gateway: watch::Receiver<Option<Gateway>>,
-    pub(crate) manifests: Manifests,
     pub(crate) catalogue: CachedCatalogue,
     pub(crate) metrics: Metrics,
     pub(crate) proxies: TrustedProxies,
@@ -140,8 +139,8 @@ impl Front {
                 let fill = !is_only_if_cached(request.headers());
                 let mut wanted = vec![whole(id.into(), fill)];
                 if let Some(to) = to {
-                    let index = self.index(client, id, fill).await?;
-                    let groups = index.shards_of(&(0..1)).map(|id| groups(id, 0, to, fill));
+                    let film = self.film(client, id, fill).await?;
+                    let groups = film.parts(0..1).map(|(id, _)| groups(id, 0, to, fill));
                     wanted.extend(groups);
                 }
                 self.blobs(client, &wanted, entry).await
@@ -179,13 +178,9 @@ impl Front {
             Route::Embed(id) => {
                 // Without the table, the page still plays the film once that is found.
                 let table = async {
-                    self.index(client, id, true)
+                    read_table(&self.film(client, id, true).await.ok()?, &client.gateway, true)
                         .await
-                        .ok()?
-                        .table(&client.gateway, true)
-                        .await
-                        .ok()?
-                        .cloned()
+                        .ok()
                 };
                 let table = timeout(TABLE_WAIT, table).await.ok().flatten().unwrap_or_default();
                 Ok(pages::embed(id, &table, query(request.uri(), "audio")))
@@ -213,17 +208,17 @@ impl Front {
     ) -> Result<Response<ResponseBody>, Failure> {
         let headers = request.headers();
         let only_if_cached = is_only_if_cached(headers);
-        let index = self.index(client, id, !only_if_cached).await?;
+        let film = self.film(client, id, !only_if_cached).await?;
         let (mut ranges, mut media_type) =
-            (Vec::from_iter(Some(0..index.total())), index.media_type());
+            (Vec::from_iter(Some(0..film.manifest.total_len())), film.manifest.media_type());
         let mut etag = format!("\"{id}\"");
         let wants_playlist = part.is_none() && request.uri().path().ends_with(".m3u8");
         let part = part.filter(|name| *name != WHOLE);
         if let Some(name) = part.or(wants_playlist.then_some(PLAYLIST)) {
-            let table = index.table(&client.gateway, !only_if_cached).await;
+            let table = read_table(&film, &client.gateway, !only_if_cached).await;
             let table = table
                 .map_err(|error| if only_if_cached { Failure::NotCached } else { error.into() })?;
-            match (table.and_then(|table| table.part(name)), wants_playlist) {
+            match (table.part(name), wants_playlist) {
                 // Its addresses are relative to its own.
                 (Some(_), true) => return redirect(&format!("{id}/{name}")),
                 (Some(found), false) => {
@@ -252,7 +247,7 @@ impl Front {
             Requested::Unsatisfiable => return Err(Failure::Range(total)),
         };
         let ranges = select(&ranges, &range);
-        if only_if_cached && !ranges.iter().all(|range| self.is_stored(&index, range)) {
+        if only_if_cached && !ranges.iter().all(|range| self.is_stored(&film, range)) {
             return Err(Failure::NotCached);
         }
 
@@ -262,7 +257,7 @@ impl Front {
             let priority = if range.start == 0 { Priority::Play } else { Priority::Seek };
             entry.set_priority(priority);
             let mut reader = ContentReader::new(
-                Arc::clone(&index),
+                Arc::clone(&film),
                 client.gateway.clone(),
                 ranges,
                 priority,
@@ -298,23 +293,20 @@ impl Front {
         Ok(response)
     }
 
-    fn is_stored(&self, index: &ContentIndex, range: &Range<u64>) -> bool {
+    fn is_stored(&self, film: &Film, range: &Range<u64>) -> bool {
         let gateway = self.gateway.borrow();
-        gateway.as_ref().is_some_and(|gateway| index.shards_of(range).all(|id| gateway.holds(id)))
+        gateway
+            .as_ref()
+            .is_some_and(|gateway| film.parts(range.clone()).all(|(id, _)| gateway.holds(id)))
     }
 
-    /// The shards of a content, from its manifest.
-    async fn index(
-        &self,
-        client: &Client,
-        id: ContentId,
-        fill: bool,
-    ) -> Result<Arc<ContentIndex>, Failure> {
+    /// A content from the index, or else from its manifest.
+    async fn film(&self, client: &Client, id: ContentId, fill: bool) -> Result<Arc<Film>, Failure> {
         // For a denied content, the request below is refused.
-        if let Some(index) = self.manifests.get(id)
+        if let Some(film) = client.gateway.films().get(id)
             && !client.gateway.is_denied(id.into())
         {
-            return Ok(index);
+            return Ok(film);
         }
         let found = client.gateway.get(whole(id.into(), fill)).await;
         let mut body = found.map_err(|refused| match refused.refusal.code() {
@@ -325,10 +317,10 @@ impl Front {
         while let Some(pieces) = body.next().await.map_err(Failure::Refused)? {
             pieces.iter().for_each(|piece| manifest.extend_from_slice(piece));
         }
-        let index = ContentIndex::from_manifest(&manifest).map_err(|_| Failure::NotContent)?;
-        let index = Arc::new(index);
-        self.manifests.insert(id, Arc::clone(&index));
-        Ok(index)
+        Ok(client
+            .gateway
+            .films()
+            .learn(&Manifest::decode(&manifest).map_err(|_| Failure::NotContent)?))
     }
 
     /// Sends blobs as the shard service would, one after the other.

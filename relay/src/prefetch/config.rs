@@ -70,8 +70,8 @@ pub struct Config {
     /// Maximum length of a manifest that is decoded, in bytes. Default: 1 MiB, which is 29,000
     /// shards.
     pub manifest_bytes: u32,
-    /// Shards whose successors are known, for the most recently read contents. Default: 100,000 of
-    /// about 150 bytes, 15 MB.
+    /// Maximum number of shards in a content for which those after a read are prefetched.
+    /// Default: 100,000.
     pub shards: usize,
 }
 

@@ -14,14 +14,13 @@
 //! and with prefetch priority at the sources. When viewers' own prefetches are refused
 //! (`server.shed_prefetch_above`), queued and running prefetches are cancelled.
 //!
-//! [`plan`] decides what to fetch, from [`accounts`], [`ledger`], [`uplink`] and [`contents`];
+//! [`plan`] decides what to fetch, from [`accounts`], [`ledger`] and [`uplink`];
 //! [`runner`] does the I/O. Callers never wait: if a queue to the runner is full, the event is
 //! dropped. A dropped announcement counts as refused; a dropped read does not, since the next one
 //! follows soon.
 
 mod accounts;
 mod config;
-mod contents;
 mod ledger;
 mod plan;
 pub(crate) mod runner;

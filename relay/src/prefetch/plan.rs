@@ -14,26 +14,44 @@ pub(super) use types::{
 };
 
 use super::{
-    AnnouncedContent, Config, PrefetchRefusal, Sponsor,
-    accounts::AccountBudgets,
-    contents::{ShardSequences, fitting_prefix},
-    ledger::UnreadPrefetches,
-    uplink::UplinkEstimate,
+    AnnouncedContent, Config, PrefetchRefusal, Sponsor, accounts::AccountBudgets,
+    ledger::UnreadPrefetches, uplink::UplinkEstimate,
 };
-use crate::content::{BlobId, ContentId, Manifest, manifest};
+use crate::{
+    content::{
+        BlobId, ContentId, Manifest,
+        manifest::{self, ShardEntry},
+    },
+    store::films::Films,
+};
 use lru::LruCache;
 use std::{
     collections::{HashMap, VecDeque},
     num::NonZeroUsize,
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+/// Blobs that were read before their manifest was known: 64 of about 100 bytes.
+const MAX_EARLY_READS: NonZeroUsize = NonZeroUsize::new(64).unwrap();
+
+/// The longest prefix of `parts` with at most `bytes` in total.
+fn fitting_prefix(parts: &[ShardEntry], mut bytes: u64) -> impl Iterator<Item = &ShardEntry> {
+    parts.iter().map_while(move |part| {
+        bytes = bytes.checked_sub(part.len.into())?;
+        Some(part)
+    })
+}
 
 /// The prefetch queues and their limits.
 pub(super) struct PrefetchPlanner {
     config: Config,
     accounts: AccountBudgets,
     ledger: UnreadPrefetches,
-    contents: ShardSequences,
+    pub(super) films: Arc<Films>,
+    /// Recently read blobs without a known position. A viewer receives a manifest, and requests its
+    /// shards, a moment before the fill of the manifest completes here.
+    early_reads: LruCache<BlobId, ()>,
     uplink: UplinkEstimate,
     /// Accepted contents; at most `warm.contents` entries of about 100 bytes.
     known_contents: LruCache<ContentId, ()>,
@@ -54,7 +72,8 @@ impl PrefetchPlanner {
         Self {
             accounts: AccountBudgets::new(config.account_bytes, config.accounts, now),
             ledger: UnreadPrefetches::new(config.table),
-            contents: ShardSequences::new(config.shards),
+            films: Arc::new(Films::new(None, None)),
+            early_reads: LruCache::sparse(MAX_EARLY_READS),
             uplink: UplinkEstimate::new(config.line_bytes_per_second),
             known_contents: LruCache::sparse(capacity),
             announced: VecDeque::new(),
@@ -137,7 +156,15 @@ impl PrefetchPlanner {
     ) -> ReadOutcome {
         let used = self.record_use(id);
         let mut refused = None;
-        for part in self.contents.after(id, self.config.ahead, self.config.ahead_bytes) {
+        let found =
+            self.films.find(id).filter(|(film, _)| film.shards_from(0).len() <= self.config.shards);
+        let Some((film, next)) = found else {
+            self.early_reads.put(id, ());
+            return ReadOutcome { used, refused };
+        };
+        for part in
+            fitting_prefix(film.shards_from(next), self.config.ahead_bytes).take(self.config.ahead)
+        {
             let next = BlobId::from(part.id);
             if self.queued.contains_key(&next)
                 || self.running.contains_key(&next)
@@ -167,19 +194,18 @@ impl PrefetchPlanner {
         ReadOutcome { used, refused }
     }
 
-    /// Whether the kind of a blob is known.
-    pub(super) fn knows(&mut self, id: BlobId) -> bool {
-        self.contents.knows(id)
-    }
-
     /// Records the kind of a held blob. Returns the blobs read earlier that are now known to have
     /// successors.
     pub(super) fn learn(&mut self, id: BlobId, manifest: Option<&Manifest>) -> Vec<BlobId> {
         let Some(manifest) = manifest else {
-            self.contents.record_non_manifest(id);
+            self.films.learn_other(id);
             return Vec::new();
         };
-        self.contents.learn(manifest)
+        let learned = self.films.learn(manifest).id;
+        let is_placed =
+            |id: &BlobId| self.films.find(*id).is_some_and(|(film, _)| film.id == learned);
+        let early: Vec<_> = self.early_reads.iter().map(|(id, ())| *id).filter(is_placed).collect();
+        early.into_iter().filter(|id| self.early_reads.pop(id).is_some()).collect()
     }
 
     /// Records the total bytes sent to viewers so far.
@@ -345,10 +371,8 @@ impl PrefetchPlanner {
             self.accounts.charge(account, len.saturating_sub(item.len).into(), now);
             return Err(PrefetchRefusal::ManifestMismatch);
         };
-        // The early reads that `learn` returns are not needed: the first shards are queued here
-        // anyway.
-        self.contents.learn(&manifest);
-        for part in fitting_prefix(manifest.shards().iter(), self.config.content_bytes) {
+        self.films.learn(&manifest);
+        for part in fitting_prefix(manifest.shards(), self.config.content_bytes) {
             if self.announced.len() >= self.config.queue {
                 return Err(PrefetchRefusal::Queue);
             }

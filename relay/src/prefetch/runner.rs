@@ -14,7 +14,7 @@ use crate::{
     fill::{Fills, PrefetchResult},
     metrics::Metrics,
     server::Pressure,
-    store::{Blob, Origin},
+    store::{Blob, Origin, films::Films},
     upstream::{BlobReader, FillError},
 };
 use std::{
@@ -37,6 +37,7 @@ const UPLOAD_RATE_INTERVAL: Duration = Duration::from_secs(1);
 /// manifest from the cache.
 pub(crate) struct Runner {
     pub(crate) inbox: PrefetchInbox,
+    pub(crate) films: Arc<Films>,
     pub(crate) fills: Fills,
     pub(crate) cache: Arc<Cache>,
     pub(crate) origin: Option<Arc<Origin>>,
@@ -110,6 +111,7 @@ impl Runner {
     /// Runs until `stop`.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut plan = PrefetchPlanner::new(self.config.clone(), Instant::now());
+        plan.films = Arc::clone(&self.films);
         let mut running = PrefetchTasks {
             tasks: JoinSet::new(),
             cancel: CancellationToken::new(),
@@ -288,7 +290,7 @@ impl Runner {
 
     fn on_read(&self, id: BlobId, plan: &mut PrefetchPlanner, running: &mut PrefetchTasks) {
         self.on_sequential_read(id, plan);
-        if self.config.ahead > 0 && !running.is_checking && !plan.knows(id) {
+        if self.config.ahead > 0 && !running.is_checking && !self.films.knows(id) {
             running.is_checking = true;
             let (cache, max_len) = (Arc::clone(&self.cache), self.config.manifest_bytes);
             running.tasks.spawn(async move {

@@ -237,6 +237,11 @@ impl GatewayClient {
         self.0.shared.lookup.deny.contains(id)
     }
 
+    /// The index of contents.
+    pub fn films(&self) -> &crate::store::films::Films {
+        &self.0.shared.lookup.films
+    }
+
     /// Whether the access log has a line for each request.
     pub fn logs_requests(&self) -> bool {
         self.0.shared.access_log.has_lines()

@@ -14,6 +14,7 @@ pub mod cache;
 #[cfg(test)]
 mod crash;
 mod disk;
+pub mod films;
 #[cfg(test)]
 mod killing;
 mod metrics;

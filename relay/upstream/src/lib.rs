@@ -69,7 +69,6 @@ mod noise;
 
 pub use breaker::BreakerConfig;
 pub use connect::{ConnectedLink, Connector, Link, OverlayLink};
-pub use contents::cached_manifests;
 pub use error::{FetchError, FillError};
 pub use explain::SourceView;
 pub use health::HealthConfig;
@@ -230,7 +229,7 @@ impl Upstream {
         directory: Arc<dyn Directory>,
         siblings: Siblings,
         catalogue: Option<Arc<dyn Catalogue>>,
-        connector: Connector,
+        (connector, films): (Connector, Arc<nsn_store::films::Films>),
         config: Config,
         metrics: Metrics,
     ) -> Self {
@@ -248,7 +247,7 @@ impl Upstream {
             stats: Mutex::new(SourceStats::new(&config)),
             budget: Mutex::new(HedgeBudget::new(&config.hedge)),
             schedule: Mutex::new(schedule),
-            contents: Contents::new(),
+            contents: Contents::new(films),
             storage_nodes: StorageNodes::new(catalogue),
             memory: MemoryBudget::new(config.memory),
             config,

@@ -251,6 +251,24 @@ fn following_shards_are_prefetched_and_count_as_used() {
 }
 
 #[test]
+fn early_reads_are_returned_once() {
+    let now = Instant::now();
+    let config = Config { ahead_bytes: 2 * u64::from(LEN), ..config() };
+    let (mut plan, cache, film) = (PrefetchPlanner::new(config, now), cache(), film(1, 9));
+    for early in [shard(1, 2), shard(2, 0)] {
+        plan.read(early, &cache, 0, now);
+    }
+    assert_eq!(plan.learn(film.id().into(), Some(&film)), [shard(1, 2)]);
+    assert_eq!(plan.learn(film.id().into(), Some(&film)), []);
+    plan.read(shard(1, 2), &cache, 0, now);
+    assert_eq!(
+        run(&mut plan, &cache, &film, now).0,
+        [shard(1, 3), shard(1, 4)],
+        "limited by bytes"
+    );
+}
+
+#[test]
 fn prefetch_read_while_running_is_not_wasted() {
     let now = Instant::now();
     let (mut plan, cache, film) = (PrefetchPlanner::new(config(), now), cache(), film(1, 2));

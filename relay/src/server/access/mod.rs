@@ -9,7 +9,6 @@
 //! task finds the content of each shard, formats the lines, and writes those of 0.1 s at once.
 
 mod config;
-mod contents;
 mod line;
 mod record;
 mod summary;
@@ -23,7 +22,6 @@ pub(super) use writer::Writer;
 
 use super::{Shared, blob_request::BlobRequest, viewer::ViewerState};
 use crate::{lookup::Lookup, store::Origin, sync::lock, wire::ServedFrom};
-use contents::{Contents, name_of};
 use nsn_base::Problems;
 use record::Record;
 use std::{
@@ -52,6 +50,11 @@ pub(super) struct AccessLog {
     origin: Option<Arc<Origin>>,
 }
 
+/// Name of a content that this node stores permanently.
+fn name_of(origin: Option<&Origin>, id: crate::ContentId) -> Option<String> {
+    Some(origin?.content(id)?.name)
+}
+
 impl AccessLog {
     /// Creates the log and its writer.
     pub(super) fn new(
@@ -62,14 +65,13 @@ impl AccessLog {
         let (queue, records) = mpsc::channel(MAX_QUEUED);
         let lost = Arc::<AtomicU64>::default();
         let last_minute = Arc::new(Mutex::new(LastMinute::new(Instant::now())));
-        let cache = lookup.relay.as_ref().map(|relay| Arc::clone(&relay.cache));
-        let contents = Contents::new(lookup.origin.clone(), cache);
         let has_lines = config.lines() == LogLines::Requests;
         let writer = Writer {
             records,
             lost: Arc::clone(&lost),
             last_minute: Arc::clone(&last_minute),
-            contents,
+            films: Arc::clone(&lookup.films),
+            origin: lookup.origin.clone(),
             config,
             problems,
         };

@@ -2,12 +2,15 @@
 
 use super::{
     AccessLogConfig, LogFormat, LogLines, MAX_QUEUED, Summary, Target, Unit,
-    contents::{Contents, name_of},
     line::{Line, json, time},
+    name_of,
     record::Record,
     summary::{LastMinute, Window},
 };
-use crate::{store::Origin, sync::lock};
+use crate::{
+    store::{Origin, films::Films},
+    sync::lock,
+};
 use nsn_base::Problems;
 use serde::Serialize;
 use std::{
@@ -52,7 +55,8 @@ pub(in crate::server) struct Writer {
     /// Records that were dropped and are not in a summary yet.
     pub(super) lost: Arc<AtomicU64>,
     pub(super) last_minute: Arc<Mutex<LastMinute>>,
-    pub(super) contents: Contents,
+    pub(super) films: Arc<Films>,
+    pub(super) origin: Option<Arc<Origin>>,
     pub(super) config: AccessLogConfig,
     pub(super) problems: Problems,
 }
@@ -88,7 +92,7 @@ impl Writer {
             self.write(String::new()).await;
         }
         tokio::select! {
-            _ = timeout(LEARN_TIMEOUT, self.contents.learn_stored()) => {}
+            _ = timeout(LEARN_TIMEOUT, futures::future::join(self.films.scan_origin(), self.films.scan_cache())) => {}
             () = stop.cancelled() => {}
         }
         let (mut records, mut periods) = (Vec::new(), Periods::new(Instant::now()));
@@ -126,7 +130,9 @@ impl Writer {
             let content = match record.target {
                 Some(Target::Content(id)) => Some(id),
                 // A refused request may name anything.
-                Some(Target::Blob(id)) if record.first_byte.is_some() => self.contents.of(id).await,
+                Some(Target::Blob(id)) if record.first_byte.is_some() => {
+                    self.films.content_of_stored(id).await
+                }
                 _ => None,
             };
             lock(&self.last_minute).current().add(&record, content);
@@ -149,7 +155,7 @@ impl Writer {
             last_minute.current().add_lost(self.lost.swap(0, Relaxed));
             last_minute.turn(now)
         };
-        let origin = self.contents.origin.as_deref();
+        let origin = self.origin.as_deref();
         let Periods { minute, report, halves, half_ends } = periods;
         minute.sums.merge(&half);
         report.sums.merge(&half);
