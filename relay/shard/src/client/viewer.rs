@@ -175,6 +175,10 @@ impl Viewer {
                     );
                     self.stalls.report(error.to_string(), retry::is_draining(&error));
                     sleep(wait).await;
+                    // An alternative that did not answer may return before the configured service does.
+                    if self.may_return(&error) {
+                        asked.clear();
+                    }
                 }
                 None => return Err(error),
             }

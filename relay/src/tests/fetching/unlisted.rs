@@ -1,7 +1,11 @@
 //! Contents of which the directory lists only a part.
 
-use super::{super::world::until, *};
+use super::{
+    super::world::{Options, until},
+    *,
+};
 use crate::client::Address;
+use libp2p::identity::Keypair;
 
 /// A super-node with a film of 100 shards, of which its directory carries 50 records.
 async fn start_origin() -> (Node, Manifest, Vec<u8>) {
@@ -70,23 +74,28 @@ async fn shard_is_not_found_without_its_manifest() {
 #[tokio::test(flavor = "multi_thread")]
 async fn viewer_continues_at_another_relay() {
     let (origin, manifest, bytes) = start_origin().await;
-    let mut relays = Vec::new();
-    for _ in 0..2 {
-        let relay = Node::start(Role::Relay, config()).await;
-        list_50_records(&relay, &origin, &manifest);
-        relays.push(relay);
-    }
-    let [first, second] = relays.try_into().ok().unwrap();
+    let first = Node::start(Role::Relay, config()).await;
+    list_50_records(&first, &origin, &manifest);
+    let (identity, mut later) = (Keypair::generate_ed25519(), config());
+    later.server.listen_addr.set_port(nsn_base::host::free_port());
+    let second = Address { socket: later.server.listen_addr, peer: identity.public().to_peer_id() };
     let mut settings = Config { parallel: 1, ..Config::default() };
     settings.pool.connect_timeout = Duration::from_millis(300);
     settings.pool.unanswered = Duration::from_millis(200);
     let viewer = Viewer::connect(first.address(), None, settings).await.unwrap();
-    let second_address: Address = second.address();
-    viewer.set_alternatives(vec![second_address]);
+    viewer.set_alternatives(vec![second]);
     viewer.manifest(manifest.id()).await.unwrap();
     first.kill().await;
     // The second relay has not seen the manifest, so the viewer requests it there too.
     let span = manifest.spans().nth(70).unwrap();
-    let (shard, _) = viewer.fetch_span(span).await.unwrap();
-    assert_eq!(shard, bytes[70 * 65_536..71 * 65_536]);
+    let (fetched, _second) = tokio::join!(viewer.fetch_span(span), async {
+        // It starts after the viewer has tried it in vain.
+        viewer.stalled().wait_for(Option::is_some).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let options = Options { identity: Some(identity), ..Options::default() };
+        let second = Node::start_with(Role::Relay, later, options).await;
+        list_50_records(&second, &origin, &manifest);
+        second
+    });
+    assert_eq!(fetched.unwrap().0, bytes[70 * 65_536..71 * 65_536]);
 }
