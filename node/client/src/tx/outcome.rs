@@ -73,9 +73,14 @@ impl CallError {
     pub(super) fn is_outrun(&self) -> bool {
         match self {
             Self::Displaced => true,
-            Self::Refused(reason) => ["ancient birth block", "is outdated", "too low priority"]
-                .iter()
-                .any(|cause| reason.contains(cause)),
+            Self::Refused(reason) => [
+                "ancient birth block",
+                "State already discarded",
+                "is outdated",
+                "too low priority",
+            ]
+            .iter()
+            .any(|cause| reason.contains(cause)),
             _ => false,
         }
     }
