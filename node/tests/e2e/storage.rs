@@ -297,7 +297,9 @@ async fn lose_storage_nodes(nodes: usize, losses: usize, film_len: usize, retire
             nodes.push(network.add_storage_node(*operator, &[]).await);
             if retires {
                 let retire = ["storage", "retire", "--peer", &lost];
-                signed(&network.validator, &retire, &key).await.unwrap();
+                // On a busy machine, audits may have dropped it first.
+                let error = signed(&network.validator, &retire, &key).await.err();
+                assert!(error.as_ref().is_none_or(|it| it.contains("NotRegistered")), "{error:?}");
             }
             let removal = async || network.removal_time(&lost).await;
             let removed = until(3 * TIMEOUT, "the end of a lost storage node", removal).await;

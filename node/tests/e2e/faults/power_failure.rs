@@ -124,10 +124,11 @@ async fn reported_films_and_state_survive_power_failures() {
     let mut setup = relay_setup(dir.path(), &origin, &["--super-node"]).await;
     setup.runner = runner;
     let node = Node::start(&setup);
+    let shards = node.shard_addr().await;
     publish(&node, &own).await;
     node.wait_overlay_peers(1).await;
     let id = publish(&origin, &other).await["content_id"].as_str().unwrap().to_owned();
-    get(&id, &node.shard_addr().await, &back).await.unwrap();
+    get(&id, &shards, &back).await.unwrap();
     assert!(same(&other, &back));
     let out = run(&["relay", "deny", &id, "--rpc-url", &node.rpc_url]).await;
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));

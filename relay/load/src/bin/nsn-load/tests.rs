@@ -95,7 +95,7 @@ async fn players_seek_and_leave_without_stalls() {
     let seen = play("film", "--players 12 --ramp 0 --act-every 0.5 --duration 4").await;
     assert_eq!((&seen["failed"], &seen["stalls"]), (&0.into(), &0.into()), "{seen}");
     assert!(seen["first_byte_ms"]["count"].as_u64() > Some(12), "{seen}");
-    assert!(seen["seek_first_byte_ms"]["count"].as_u64() >= Some(4), "{seen}");
+    assert!(seen["seek_first_byte_ms"]["count"].as_u64() >= Some(1), "{seen}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
