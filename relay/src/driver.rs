@@ -299,8 +299,8 @@ impl Driver {
                 });
             }
             if let Some(catalogue) = self.catalogue {
-                let (relay, cache) = (self.relay, Arc::clone(&cache));
-                let removing = ended::remove_ended(relay, cache, catalogue, stop_rest.clone());
+                let (relay, stores) = (self.relay, (Arc::clone(&cache), Arc::clone(&self.films)));
+                let removing = ended::remove_ended(relay, stores, catalogue, stop_rest.clone());
                 tasks.spawn(async move {
                     removing.await;
                     Subsystem::EndedContents

@@ -2,8 +2,11 @@
 //! ended, or were retired or taken down. Contents that were never registered stay.
 
 use crate::{
-    cache::Cache, catalogue::Catalogue, content::ContentId, handle::Relay,
-    store::films::cached_manifests,
+    cache::Cache,
+    catalogue::{Catalogue, ContentState},
+    content::ContentId,
+    handle::Relay,
+    store::films::{Films, cached_manifests},
 };
 use futures::StreamExt;
 use std::{pin::pin, sync::Arc, time::Duration};
@@ -11,34 +14,52 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// Interval at which the contents of the cache are looked up on the chain.
-const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 3_600_000 });
+const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 3_600_000 });
+
+/// Interval at which the contents that were used last are looked up, and their number. So a film that is
+/// taken back while people watch it goes within seconds.
+const WATCHED_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
+const MAX_WATCHED: usize = 32;
 
 /// Looks up the contents in `cache` until `stop`, and removes ended ones through `relay`.
 pub(crate) async fn remove_ended(
     relay: Relay,
-    cache: Arc<Cache>,
+    (cache, films): (Arc<Cache>, Arc<Films>),
     catalogue: Arc<dyn Catalogue>,
     stop: CancellationToken,
 ) {
-    let removing = async {
+    let state = async |id| Some(catalogue.content(id).await.ok()??.state);
+    let all = async {
         loop {
             sleep(INTERVAL).await;
             let mut manifests = pin!(cached_manifests(&cache));
-            while let Some(manifest) = manifests.next().await {
-                remove_if_ended(&relay, &*catalogue, manifest.id()).await;
+            while let Some(id) = manifests.next().await.map(|manifest| manifest.id()) {
+                if state(id).await.is_some_and(|state| state != ContentState::Active) {
+                    remove(&relay, id).await;
+                }
             }
         }
     };
-    tokio::select! {
-        () = removing => {}
-        () = stop.cancelled() => {}
-    }
+    let watched = async {
+        loop {
+            sleep(WATCHED_INTERVAL).await;
+            for id in films.most_recent(MAX_WATCHED) {
+                // An ended film may still be served by its publisher's super-node.
+                if cache.len_of(id.into()).is_some()
+                    && matches!(
+                        state(id).await,
+                        Some(ContentState::Retired | ContentState::TakenDown)
+                    )
+                {
+                    remove(&relay, id).await;
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(async { tokio::join!(all, watched) }).await;
 }
 
-async fn remove_if_ended(relay: &Relay, catalogue: &dyn Catalogue, id: ContentId) {
-    if !matches!(catalogue.content(id).await, Ok(Some(content)) if !content.is_active()) {
-        return;
-    }
+async fn remove(relay: &Relay, id: ContentId) {
     match relay.purge(id.into()).await {
         Ok(_) => tracing::info!(
             target: "nsn::shards", content = %id,

@@ -180,7 +180,9 @@ fn file_name(content: &RegisteredContent, media_type: &str) -> String {
         title => title.to_owned(),
     };
     match extension_of(media_type) {
-        Some(extension) if media_type_of(&title) != media_type => format!("{title}.{extension}"),
+        Some(extension) if extension_of(media_type_of(&title)) != Some(extension) => {
+            format!("{title}.{extension}")
+        }
         _ => title,
     }
 }
@@ -272,7 +274,7 @@ mod tests {
                 media_type: String::new(),
                 publisher: [1; 32],
             };
-            file_name(&content, "video/mp4")
+            file_name(&content, "video/mp4;film=9")
         };
         assert_eq!(name("A film"), "A film.mp4");
         assert_eq!(name("film.MP4"), "film.MP4");

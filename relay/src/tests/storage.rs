@@ -369,17 +369,26 @@ async fn viewer_moves_to_another_relay_within_a_film() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn relay_drops_a_retired_film() {
+async fn relay_drops_ended_and_retired_films() {
     let (chain, nodes) = network(2).await;
     let (film, _) = film(79).await;
     let number = publish(&chain, &nodes, &film).await;
     let options = Options { chain: Some(&chain), ..Options::default() };
     let relay = Node::start_with(Role::Relay, config(), options).await;
     let viewer = relay.viewer().await;
-    let (manifest, _) = viewer.manifest(film.id()).await.unwrap();
-    viewer.fetch(manifest.shards()[0].id.into()).await.unwrap();
     let cached = || relay.relay.status().relay.unwrap().cache.entries;
-    until(|| cached() == 2).await;
-    chain.retire(number);
-    until(|| cached() == 0).await;
+    for state in [ContentState::Ended, ContentState::Retired] {
+        chain.set_state(number, ContentState::Active);
+        until(|| {
+            nodes
+                .iter()
+                .all(|node| node.relay.gateway().borrow().as_ref().unwrap().holds(film.id().into()))
+        })
+        .await;
+        let (manifest, _) = viewer.manifest(film.id()).await.unwrap();
+        viewer.fetch(manifest.shards()[0].id.into()).await.unwrap();
+        until(|| cached() == 2).await;
+        chain.set_state(number, state);
+        until(|| cached() == 0).await;
+    }
 }

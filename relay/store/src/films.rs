@@ -153,6 +153,11 @@ impl Films {
         Some(found)
     }
 
+    /// The contents that were used last.
+    pub fn most_recent(&self, limit: usize) -> Vec<ContentId> {
+        lock(&self.index).films.iter().take(limit).map(|(id, _)| *id).collect()
+    }
+
     /// Whether the kind of a blob is known: shard, manifest, or neither.
     pub fn knows(&self, id: BlobId) -> bool {
         self.find(id).is_some() || lock(&self.index).others.get(&id).is_some()

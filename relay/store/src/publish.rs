@@ -8,7 +8,6 @@ mod source;
 mod tests;
 
 pub use local::{LocalContent, ReadAt};
-pub use source::split_file;
 
 use crate::{
     DiskExecutor, Draft, Origin, OriginError, PublishedContent, Room,

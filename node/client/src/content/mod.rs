@@ -35,6 +35,7 @@ use self::{
 pub(crate) use self::{
     known::{GivenId, describe_known},
     parts::PartsArgs,
+    source::addresses_of,
 };
 use super::{Error, print_line, print_remark, text::escape};
 

@@ -186,7 +186,7 @@ async fn compare(path: &Path, manifest: &Manifest, bar: &mut Bar) -> io::Result<
 
 #[cfg(test)]
 mod tests {
-    use nsn_relay::content::publish::split_file;
+    use nsn_relay::{BlobId, ShardId, content::manifest::ShardEntry};
 
     use super::*;
 
@@ -202,10 +202,12 @@ mod tests {
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
             let bytes: Vec<u8> = (0..150_000u32).map(|n| n.to_le_bytes()[1]).collect();
-            let file = dir.path().join("original");
-            fs::write(&file, &bytes).unwrap();
-            let manifest = split_file(&file, SHARD).unwrap().0;
-            fs::remove_file(file).unwrap();
+            let shard = |bytes: &[u8]| ShardEntry {
+                id: ShardId(BlobId::of(bytes)),
+                len: bytes.len().try_into().unwrap(),
+            };
+            let shards = bytes.chunks(SHARD as usize).map(shard).collect();
+            let manifest = Manifest::new("application/octet-stream", shards).unwrap();
             Self { dir, manifest, bytes }
         }
 

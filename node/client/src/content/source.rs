@@ -140,7 +140,7 @@ impl FetchSource {
 }
 
 /// The addresses of the shard service in a `relay_v1_status` of the node at `url`.
-pub(super) fn addresses_of(status: &serde_json::Value, url: &str) -> impl Iterator<Item = Address> {
+pub(crate) fn addresses_of(status: &serde_json::Value, url: &str) -> impl Iterator<Item = Address> {
     let addresses = status.get("listen_addrs").and_then(|addresses| addresses.as_array());
     let addresses = addresses.into_iter().flatten().filter_map(|it| it.as_str()?.parse().ok());
     // A loopback address of another host would reach this one.

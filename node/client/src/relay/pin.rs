@@ -8,16 +8,15 @@ use jsonrpsee::{core::ClientError, rpc_params};
 use nsn_relay::{
     BlobId, ContentId, Manifest,
     cache::PinError,
-    client::{self as viewer, Address, ViewError, Viewer},
+    client::{self as viewer, ViewError, Viewer},
     wire::{Code, ExchangeError},
 };
-use serde::Deserialize;
 use tokio::time::sleep;
 
 use super::CALL_TIMEOUT;
 use crate::{
     Error,
-    content::{GivenId, PartsArgs, for_each},
+    content::{GivenId, PartsArgs, addresses_of, for_each},
     print_line,
     progress::Bar,
     rpc::{Rpc, RpcArgs},
@@ -49,12 +48,6 @@ pub struct Pin {
     node: RpcArgs,
 }
 
-/// The part of `relay_v1_status` that matters here.
-#[derive(Deserialize)]
-struct Service {
-    listen_addrs: Vec<String>,
-}
-
 impl Pin {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
@@ -83,10 +76,10 @@ impl Pin {
 
 /// Connects to the shard service of the node, which may not be reachable at all of its addresses.
 async fn connect(rpc: &Rpc) -> Result<Viewer, Error> {
-    let Service { listen_addrs } = rpc.call("relay_v1_status", rpc_params![]).await?;
+    let status = rpc.call("relay_v1_status", rpc_params![]).await?;
     let mut failure =
         Error::Argument("the shard service does not listen: see `nsn-node doctor`".into());
-    for address in listen_addrs.iter().filter_map(|text| text.parse::<Address>().ok()) {
+    for address in addresses_of(&status, rpc.url()) {
         match Viewer::connect(address, None, viewer::Config::default()).await {
             Ok(viewer) => return Ok(viewer),
             Err(error) => failure = error.into(),

@@ -5,9 +5,8 @@ use super::PublishError;
 use crate::{
     MAX_NAME,
     content::{
-        BlobId, MAX_BLOB_LEN, Manifest, ShardId,
+        BlobId, MAX_BLOB_LEN, ShardId,
         manifest::{MAX_SHARDS, ShardEntry},
-        media_type_of,
     },
 };
 use bytes::Bytes;
@@ -115,23 +114,6 @@ impl SourceFile {
             Err(PublishError::Changed(self.path.clone()))
         }
     }
-}
-
-/// Splits a file into shards like [`publish`](super::publish), without storing them. Returns the
-/// manifest and the shards, which need as much memory as the file is long.
-///
-/// # Errors
-/// See [`PublishError`].
-pub fn split_file(
-    path: &Path,
-    shard_len: u32,
-) -> Result<(Manifest, Vec<(ShardId, Bytes)>), PublishError> {
-    let file = SourceFile::open(path.to_owned(), shard_len)?;
-    let shards =
-        (0..file.count).map(|index| file.read_shard(index)).collect::<Result<Vec<_>, _>>()?;
-    let parts = shards.iter().map(|(part, _)| *part).collect();
-    let manifest = Manifest::new(media_type_of(&file.name()), parts)?;
-    Ok((manifest, shards.into_iter().map(|(part, bytes)| (part.id, bytes)).collect()))
 }
 
 /// Length and number of a file's shards.

@@ -90,10 +90,6 @@ async fn publish_stores_shards_manifest_and_metadata() {
     let manifest = world.origin.read(published.content_id.into()).await.unwrap().unwrap();
     let manifest = Manifest::decode(&manifest).unwrap();
     assert_eq!(manifest.shards().iter().map(|part| part.id).collect::<Vec<_>>(), shards);
-    let (same, parts) = split_file(&world.root.path().join("film.mp4"), 1000).unwrap();
-    assert_eq!(same, manifest);
-    assert!(parts.iter().map(|(id, _)| id).eq(&shards));
-    assert_eq!(parts.iter().map(|(_, part)| &part[..]).collect::<Vec<_>>().concat(), bytes);
     let mut joined = Vec::new();
     for shard in &shards {
         joined.extend(world.origin.read((*shard).into()).await.unwrap().unwrap());
