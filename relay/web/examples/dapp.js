@@ -13,10 +13,6 @@ player.addEventListener('nsn-verified', ({ detail }) => {
 player.addEventListener('nsn-relay', ({ detail }) => {
     status.title = `from ${detail.relay}`;
 });
-player.addEventListener('nsn-error', ({ detail }) => {
-    status.textContent =
-        detail.code === 'not_found' ? 'No relay has this film.' : `The film does not arrive: ${detail.reason}.`;
-});
 
 function play(film, button) {
     list.querySelector('[aria-current]')?.removeAttribute('aria-current');
@@ -36,7 +32,7 @@ async function films() {
 }
 
 try {
-    for (const film of (await films()).filter(({ media_type: type }) => type.startsWith('video/'))) {
+    for (const film of (await films()).filter(({ media_type: type }) => /^video\/|mpegurl/.test(type))) {
         const button = document.createElement('button');
         button.textContent = film.title || film.name;
         button.addEventListener('click', () => play(film, button));

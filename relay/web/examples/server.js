@@ -31,13 +31,14 @@ if (process.argv[1] === fileURLToPath(import.meta.url)) {
         (found) => found.json(),
         () => [],
     );
-    const id = films.find(({ media_type: type }) => type.startsWith('video/'))?.content_id;
+    const id = films.find(({ media_type: type }) => /^video\/|mpegurl/.test(type))?.content_id;
     if (!id) console.log(`no film at ${node}; start a node there, and publish one`);
-    createServer((request, response) => answer(request, response, node, id ?? 'CONTENT_ID'))
-        .listen(8080, 'localhost')
-        .on('listening', () => {
-            for (const name of ['dapp', 'element', 'player', 'fetch']) {
-                console.log(`http://localhost:8080/${name}.html`);
-            }
-        });
+    const server = createServer((request, response) => answer(request, response, node, id ?? 'CONTENT_ID'));
+    // Any free port, if the usual one is taken.
+    server.once('error', () => server.listen(0, 'localhost'));
+    server.listen(8080, 'localhost').on('listening', () => {
+        for (const name of ['dapp', 'element', 'player', 'fetch']) {
+            console.log(`http://localhost:${server.address().port}/${name}.html`);
+        }
+    });
 }

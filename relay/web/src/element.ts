@@ -7,16 +7,17 @@
 
 import { parseId } from './address.js';
 import { WORKER } from './control.js';
-import { NsnError } from './error.js';
-import { playHls, type Player } from './hls.js';
+import { NsnError, type Code } from './error.js';
+import { describe, isPlayable, type Film } from './film.js';
+import { hasMediaSource, playHls, type Player } from './hls.js';
 import type { ErrorDetail, Message, RelayDetail } from './messages.js';
 import { RelayPool, type Options } from './relays.js';
 import { findSource, type Source } from './source.js';
 
 /** Attributes that the player inside gets as they are. */
 const VIDEO = (
-    'autoplay controls controlslist crossorigin disablepictureinpicture disableremoteplayback loop ' +
-    'muted playsinline preload'
+    'aria-label autoplay controls controlslist crossorigin disablepictureinpicture disableremoteplayback loop ' +
+    'muted playsinline preload title'
 ).split(' ');
 
 /** Attributes that say what is played, and from where. */
@@ -31,6 +32,16 @@ const EVENTS = (
 
 /** How often a relay that is read from without the worker may fail. */
 const MAX_FAILURES = 3;
+
+/** What viewers read if a film does not arrive. */
+const REASONS: Partial<Record<Code, string>> = {
+    not_found: 'This film is not online.',
+    upstream_failed: 'This film cannot be reached. It may not be online any more.',
+    unreachable: 'No relay answers. Check your connection.',
+    corrupt: 'The relays deliver damaged data.',
+    busy: 'The relays are busy. Try again in a minute.',
+    limited: 'The relays are busy. Try again in a minute.',
+};
 
 /** Whether the page verifies what it shows. */
 export interface VerifiedDetail {
@@ -52,12 +63,16 @@ declare global {
     }
 }
 
+function workers(): ServiceWorkerContainer | undefined {
+    return (navigator as Partial<Navigator>).serviceWorker;
+}
+
 /** Node.js, where servers render pages, has no elements. */
 const Base = (globalThis as Partial<typeof globalThis>).HTMLElement ?? (Object as unknown as typeof HTMLElement);
 
 /* `forward` adds the members of `<video>`. */
 /* eslint-disable @typescript-eslint/no-unsafe-declaration-merging */
-export interface NsnVideo extends Omit<HTMLVideoElement, keyof HTMLElement> {
+export interface NsnVideo extends Omit<HTMLVideoElement, keyof HTMLElement | 'play'> {
     /** The content id; `currentSrc` is the address that the player reads. */
     src: string;
 }
@@ -80,26 +95,54 @@ export class NsnVideo extends Base {
     /** The relay that delivers. */
     private relay: string | undefined;
     private hls: Player | undefined;
+    /** What belongs to the film, if hls.js does not play it, and the end of the request for that. */
+    private film: Film | undefined;
+    private described: Promise<void> | undefined;
+    /** Says why the film does not play. */
+    private readonly message = document.createElement('p');
+    /** Time at which the element was taken out of its page, which ends all its work. */
+    private leftAt: number | undefined;
 
     constructor() {
         super();
-        const root = this.attachShadow({ mode: 'open' });
+        const root = this.attachShadow({ mode: 'open', delegatesFocus: true });
         // Unlike a <style>, this needs no permission in a content security policy.
         root.adoptedStyleSheets = [this.sheet];
-        root.append(this.video);
+        this.message.setAttribute('role', 'alert');
+        this.message.setAttribute('part', 'message');
+        root.append(this.video, this.message);
         this.setSize();
         for (const name of EVENTS) {
             this.video.addEventListener(name, () => {
-                if (name !== 'error' || !this.changeRelay()) this.dispatchEvent(new Event(name));
+                if (name === 'loadedmetadata') void this.checkPictures();
+                // A relay delivers again.
+                if (name === 'timeupdate' && this.video.videoWidth > 0 && !this.video.error) this.message.textContent = '';
+                if (name === 'error') void this.onError();
+                else this.dispatchEvent(new Event(name));
             });
         }
         const attributeFilter = ['src', 'kind', 'srclang', 'label', 'default'];
         new MutationObserver(() => {
             this.copyTracks();
         }).observe(this, { attributeFilter, childList: true, subtree: true });
-        const workers = (navigator as Partial<Navigator>).serviceWorker;
-        workers?.addEventListener('message', ({ data }: MessageEvent<Message | undefined>) => {
-            if (data?.player === this.player) this.receive(data);
+    }
+
+    private readonly onMessage = ({ data }: MessageEvent<Message | undefined>): void => {
+        if (data?.player === this.player) this.receive(data);
+    };
+
+    connectedCallback(): void {
+        if (this.leftAt !== undefined) void this.open(++this.turn, this.leftAt);
+    }
+
+    disconnectedCallback(): void {
+        // An element that is only moved plays on.
+        queueMicrotask(() => {
+            if (this.isConnected || this.leftAt !== undefined) return;
+            this.turn++;
+            this.leftAt = this.video.currentTime;
+            this.close();
+            this.unload();
         });
     }
 
@@ -110,6 +153,7 @@ export class NsnVideo extends Base {
             if (name === 'muted') this.video.muted = value !== null;
         } else if (name === 'audio') {
             if (value !== null) this.hls?.setAudioOption({ lang: value });
+            this.setSound();
         } else if (name === 'poster') {
             this.setPoster();
         } else if (!SOURCE.includes(name)) {
@@ -125,7 +169,18 @@ export class NsnVideo extends Base {
 
     /** The languages from which the attribute `audio` chooses; known with `loadedmetadata`. */
     get languages(): string[] {
-        return this.hls?.audioTracks.flatMap(({ lang }) => lang ?? []) ?? [];
+        return (this.hls?.audioTracks ?? this.film?.sounds ?? []).flatMap(({ lang }) => lang ?? []);
+    }
+
+    /** Like that of `<video>`. The playlist of an older film fails at first, and its file plays instead. */
+    async play(): Promise<void> {
+        try {
+            await this.video.play();
+        } catch (error) {
+            await this.described;
+            if (this.film?.file === undefined) throw error;
+            await this.video.play();
+        }
     }
 
     private options(): Options {
@@ -134,15 +189,28 @@ export class NsnVideo extends Base {
         return { relays, rpc: text('rpc'), region: text('region') };
     }
 
+    /** Ends all that would keep the element in memory. */
+    private close(): void {
+        workers()?.removeEventListener('message', this.onMessage);
+        this.hls?.destroy();
+        this.source = this.hls = this.film = this.described = this.verified = this.relay = undefined;
+        this.message.textContent = '';
+    }
+
+    private unload(): void {
+        this.video.removeAttribute('src');
+        this.video.load();
+    }
+
     /** Plays the content that the attributes name, from `time` in seconds. */
     private async open(turn: number, time = 0): Promise<void> {
-        this.hls?.destroy();
-        this.source = this.hls = this.verified = this.relay = undefined;
+        this.close();
+        this.leftAt = undefined;
+        workers()?.addEventListener('message', this.onMessage);
         const id = parseId(this.src);
         try {
             if (id === undefined) {
-                this.video.removeAttribute('src');
-                this.video.load();
+                this.unload();
                 if (this.src === '') return;
                 throw new NsnError('bad_request', 'src is not a content id');
             }
@@ -163,14 +231,75 @@ export class NsnVideo extends Base {
             if (time > 0) this.video.currentTime = time;
         } catch (error) {
             if (turn !== this.turn) return;
-            const { code, message: reason } = NsnError.from(error);
-            this.notify('nsn-error', { id: id ?? this.src, code, reason });
+            this.fail(error);
             this.dispatchEvent(new Event('error'));
         }
     }
 
+    /** Tells the page and the viewer why the film does not play, unless that was done. */
+    private fail(error: unknown): void {
+        const { code, message: reason } = NsnError.from(error);
+        if (this.message.textContent) return;
+        this.message.textContent = REASONS[code] ?? `This cannot be played: ${reason}.`;
+        this.notify('nsn-error', { id: parseId(this.src) ?? this.src, code, reason });
+    }
+
+    private async onError(): Promise<void> {
+        const { turn, video } = this;
+        await this.described;
+        // An older film has gone on with its file.
+        if (turn !== this.turn || !video.error || (!this.message.textContent && this.changeRelay())) return;
+        const isFormat = video.error.code !== MediaError.MEDIA_ERR_NETWORK;
+        const reason = 'this browser does not play its format, or the file is damaged';
+        this.fail(isFormat ? new NsnError('bad_request', reason) : new NsnError('unreachable', video.error.message));
+        this.dispatchEvent(new Event('error'));
+    }
+
+    /** Browsers that do not know the codec of the pictures play the sound without an error. */
+    private async checkPictures(): Promise<void> {
+        await this.described;
+        const { videoWidth, readyState } = this.video;
+        if (readyState > 0 && videoWidth === 0 && this.film?.hasPictures) {
+            this.message.textContent = 'This browser plays only the sound of this film.';
+        }
+    }
+
+    /** Adds subtitles, poster and languages while the film begins. */
+    private async addFilm(url: string, turn: number): Promise<void> {
+        try {
+            const film = await describe(url);
+            if (turn !== this.turn) return;
+            if (!isPlayable(film.type)) throw new NsnError('bad_request', 'this content is no film');
+            this.film = film;
+            this.setPoster();
+            if (film.subtitles.length > 0) this.copyTracks();
+            if (film.file !== undefined) this.replaceFile(film.file);
+            this.setSound();
+        } catch (error) {
+            // The worker reports its own errors, and another relay may have what one lacks.
+            const { code } = NsnError.from(error);
+            const isFinal = code === 'bad_request' || (code === 'not_found' && this.source?.plain);
+            if (turn === this.turn && isFinal && (code === 'bad_request' || !this.changeRelay())) this.fail(error);
+        }
+    }
+
+    private setSound(): void {
+        const sound = this.film?.sounds.find(({ lang }) => lang === this.getAttribute('audio'));
+        if (sound && sound.url !== this.video.src) this.replaceFile(sound.url);
+    }
+
+    /** Goes on with another file of the same film. */
+    private replaceFile(url: string): void {
+        const { currentTime, paused } = this.video;
+        this.video.src = url;
+        const jump = (): number => (this.video.currentTime = currentTime);
+        if (currentTime > 0) this.video.addEventListener('loadedmetadata', jump, { once: true });
+        if (!paused) this.video.play().catch(() => undefined);
+    }
+
     private async start(url: string, turn: number): Promise<void> {
-        const hls = this.getAttribute('hls');
+        // The system's own HLS player, as on iPhones, would not ask the worker.
+        const hls = hasMediaSource() ? this.getAttribute('hls') : null;
         const playlist = `${url}.m3u8`;
         // Older relays answer with the film file, of which the first quality plays as it is.
         const head = hls !== null && this.source?.plain ? fetch(playlist, { method: 'HEAD' }) : undefined;
@@ -178,6 +307,7 @@ export class NsnVideo extends Base {
         if (turn !== this.turn) return;
         if (hls === null || type?.endsWith('/mp4')) {
             this.video.src = url;
+            this.described = this.addFilm(url, turn);
             return;
         }
         const player = await playHls(hls, this.video, playlist, this.getAttribute('audio'));
@@ -212,7 +342,10 @@ export class NsnVideo extends Base {
             if (detail.relay === this.relay) return;
             this.relay = detail.relay;
         }
-        this.notify(type, detail);
+        if (type === 'nsn-relay') this.notify(type, detail);
+        // Not that of a poster or of subtitles.
+        else if (detail.id === parseId(this.src)) this.fail(new NsnError(detail.code, detail.reason));
+        else this.notify(type, detail);
     }
 
     /** The address of a content id; other addresses stay as they are. */
@@ -222,7 +355,7 @@ export class NsnVideo extends Base {
     }
 
     private setPoster(): void {
-        this.video.poster = this.address(this.getAttribute('poster'));
+        this.video.poster = this.address(this.getAttribute('poster') ?? this.film?.poster ?? null);
     }
 
     private copyTracks(): void {
@@ -232,7 +365,10 @@ export class NsnVideo extends Base {
             copy.src = this.address(track.getAttribute('src'));
             return copy;
         });
-        this.video.replaceChildren(...tracks);
+        const own = this.film?.subtitles.map(({ lang, label, url }) =>
+            Object.assign(document.createElement('track'), { srclang: lang, label, src: url }),
+        );
+        this.video.replaceChildren(...tracks, ...(own ?? []));
     }
 
     /** Applies `width` and `height`, which rules of the page override as with `<video>`. */
@@ -242,8 +378,9 @@ export class NsnVideo extends Base {
             return pixels >= 0 ? `${name}:${String(pixels)}px;` : '';
         });
         this.sheet.replaceSync(
-            `:host{display:inline-block;${size.join('')}}:host([hidden]){display:none}` +
-                'video{display:block;width:100%;height:100%}',
+            `:host{display:inline-block;position:relative;${size.join('')}}:host([hidden]){display:none}` +
+                'video{display:block;width:100%;height:100%}p:empty{display:none}' +
+                'p{position:absolute;inset:0 0 auto;margin:0;padding:1em;background:#000;color:#fff;text-align:center}',
         );
     }
 }

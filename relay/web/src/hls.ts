@@ -22,6 +22,11 @@ interface Module {
     readonly default: { new (config: object): Hls; isSupported(): boolean };
 }
 
+/** Whether this browser has what hls.js needs. iPhones have it from iOS 17.1 on. */
+export function hasMediaSource(): boolean {
+    return 'MediaSource' in globalThis || 'ManagedMediaSource' in globalThis;
+}
+
 /**
  * Plays the playlist at `url` with the module at `address`. `lang` is the language of the sound. Browsers
  * that play HLS themselves are trusted with it only if hls.js does not run there: Chromium, for one,
