@@ -106,7 +106,7 @@ STEPS = [
     ),
     Step("alerts and dashboards", "scripts/monitoring/test.sh", "scripts/monitoring docs/monitoring.md"),
     Step("clients of dApps", "scripts/clients.sh", "node/js docs/examples scripts/clients.sh", fast=True),
-    Step("browsers", "scripts/web.sh", "relay/web scripts/web.sh scripts/media", fast=True),
+    Step("browsers", "scripts/web.sh", "relay/web relay/http/pages scripts/web.sh scripts/media", fast=True),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
     Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
     Step("first steps of the README", "scripts/run.sh --once", "scripts/run.sh scripts/media", fast=True),

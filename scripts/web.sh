@@ -4,7 +4,8 @@
 #   scripts/web.sh          types, lints, unit tests, the bundle, and a film in Chromium (a minute)
 #   scripts/web.sh --long   also in Firefox and WebKitGTK
 #
-# The films are published with the binary in NSN_NODE, or else come from relays of the tests.
+# The films are published with the binary in NSN_NODE, or else come from relays of the tests. With that
+# binary, the browsers also use the node's own pages.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -23,3 +24,5 @@ npm run --silent check
 npm test --silent
 npm run --silent build
 NSN_BROWSERS=$browsers npm run --silent test:browsers
+[[ -z ${NSN_NODE:-} ]] || NSN_BROWSERS=$browsers npm run --silent test:pages
+[[ -z ${NSN_NODE:-} || $browsers = chromium ]] || node test/pages/speed.js

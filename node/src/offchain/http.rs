@@ -1,28 +1,30 @@
 //! The HTTP front of the shard service as a supervised service, and what it asks the node.
 
-use std::{cmp::Reverse, net::IpAddr, path::PathBuf, sync::Arc};
+use std::{net::IpAddr, ops::Range, path::PathBuf, sync::Arc};
 
 use futures::future::BoxFuture;
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use nsn_base::Problems;
-use nsn_http::{Catalogue, ListedContent, ListedRegistration, ListedRelay, Status};
+use nsn_http::{
+    Catalogue, ListedContent, ListedRegistration, ListedRelay, PublicUrl, Registrations, Status,
+};
 use nsn_relay::{BlobId, ContentId, Relay, gateway::Gateway};
-use nsn_runtime::catalogue::State;
+use nsn_runtime::{
+    AccountId,
+    catalogue::{Content, State},
+};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     ServiceSlot, catalogue,
+    publish::Publisher,
     region::{Finder, LocalRegion},
     supervisor::{BoxError, Policy, ServiceFuture, supervise},
 };
 
-/// Maximum number of contents and of relays in an answer.
-const MAX_CONTENTS: usize = 1_000;
+/// Maximum number of relays in an answer.
 const MAX_RELAYS: usize = 20;
-
-/// Maximum number of the chain's registrations in an answer.
-const MAX_REGISTRATIONS: u32 = 100;
 
 /// Port at which browsers and ACME servers expect HTTPS.
 const HTTPS_PORT: u16 = 443;
@@ -60,6 +62,8 @@ impl Service {
 /// Contents and relays that this node knows.
 pub(super) struct NodeCatalogue {
     pub(super) relay: ServiceSlot<Relay>,
+    pub(super) is_relay: bool,
+    pub(super) publisher: Publisher,
     pub(super) relays: Finder,
     pub(super) region: LocalRegion,
     pub(super) chain: catalogue::Catalogue,
@@ -67,35 +71,38 @@ pub(super) struct NodeCatalogue {
 
 impl Catalogue for NodeCatalogue {
     fn contents(&self) -> Vec<ListedContent> {
-        let mut contents = self.relay.current().map(|relay| relay.contents()).unwrap_or_default();
-        contents
-            .sort_unstable_by_key(|content| (Reverse(content.published_ms), content.content_id));
-        let newest = contents.into_iter().take(MAX_CONTENTS).map(|content| ListedContent {
-            content_id: content.content_id.to_string(),
-            name: content.name,
-            media_type: content.media_type,
-            total_len: content.total_len,
-            published_ms: content.published_ms,
-        });
-        newest.collect()
+        let contents = self.relay.current().map(|relay| relay.contents()).unwrap_or_default();
+        contents.into_iter().map(ListedContent::from).collect()
     }
 
-    fn name_of(&self, id: ContentId) -> Option<String> {
-        Some(self.relay.current()?.content_info(id)?.name)
+    fn content(&self, id: ContentId) -> Option<ListedContent> {
+        self.relay.current()?.content_info(id).map(ListedContent::from)
     }
 
-    fn registered(
+    fn picture(&self, id: ContentId) -> Option<PathBuf> {
+        Some(self.publisher.picture(id)).filter(|file| file.exists())
+    }
+
+    fn is_relay(&self) -> bool {
+        self.is_relay
+    }
+
+    fn registrations(
         &self,
-        before: Option<u32>,
+        which: Registrations,
     ) -> BoxFuture<'_, Result<Vec<ListedRegistration>, String>> {
         Box::pin(async move {
-            let newest = self.chain.newest(before, MAX_REGISTRATIONS).await;
-            let relay = self.relay.current();
-            let is_relay = relay.as_ref().is_some_and(|relay| relay.status().relay.is_some());
-            let is_served = |id| {
-                is_relay || relay.as_ref().is_some_and(|relay| relay.content_info(id).is_some())
+            let read = async {
+                let contents = match which {
+                    Registrations::Newest { before, limit } => {
+                        self.chain.newest(before, limit).await?
+                    }
+                    Registrations::Numbers(numbers) => self.chain.numbered(numbers).await?,
+                    Registrations::Id(id) => Vec::from_iter(self.chain.registration(id).await?),
+                };
+                self.chain.with_times(contents).await
             };
-            let listed = newest.map_err(|error| error.to_string())?.into_iter().map(|content| {
+            let listed = |(content, time): (Content<AccountId>, Range<u64>)| {
                 let id = ContentId(BlobId(content.id));
                 ListedRegistration {
                     number: content.number,
@@ -104,10 +111,13 @@ impl Catalogue for NodeCatalogue {
                     media_type: catalogue::text(&content.media_type),
                     total_len: content.bytes,
                     publisher: content.publisher.to_string(),
-                    is_available: content.state == State::Active && is_served(id),
+                    is_available: content.state == State::Active
+                        && (self.is_relay || self.content(id).is_some()),
+                    registered_ms: time.start,
+                    ends_ms: time.end,
                 }
-            });
-            Ok(listed.collect())
+            };
+            Ok(read.await.map_err(|error| error.to_string())?.into_iter().map(listed).collect())
         })
     }
 
@@ -128,19 +138,31 @@ impl Catalogue for NodeCatalogue {
     }
 }
 
-/// The addresses of the front for the service record: one for each name in its certificate.
-pub(super) fn https_addrs(status: &Status, uses_acme: bool) -> Vec<Multiaddr> {
-    let Some(listen_addr) = status.https else { return Vec::new() };
-    // An ACME server has reached the names at this port, wherever it leads.
-    let port = if uses_acme { HTTPS_PORT } else { listen_addr.port() };
-    let named = status.names.iter().map(|name| {
+/// The addresses of the front for the service record: that of its proxy, and one for each name in its
+/// certificate.
+pub(super) fn https_addrs(status: &Status, config: &nsn_http::Config) -> Vec<Multiaddr> {
+    let addr = |name: &str, port| {
         let host = match name.parse::<IpAddr>() {
             Ok(ip) => Multiaddr::from(ip),
             Err(_) => Protocol::Dns4(name.into()).into(),
         };
         host.with(Protocol::Tcp(port)).with(Protocol::Tls).with(Protocol::Http)
+    };
+    let public = config.public_url.as_ref().filter(|_| status.http.is_some()).map(|url| {
+        let site = addr(url.host(), url.port().unwrap_or(HTTPS_PORT));
+        if url.folder().is_empty() {
+            site
+        } else {
+            site.with(Protocol::HttpPath(url.folder().into()))
+        }
     });
-    named.collect()
+    // An ACME server has reached the names at this port, wherever it leads.
+    let port =
+        status.https.map(|it| if config.acme.names.is_empty() { it.port() } else { HTTPS_PORT });
+    public
+        .into_iter()
+        .chain(status.names.iter().filter_map(|name| Some(addr(name, port?))))
+        .collect()
 }
 
 /// The URL of an HTTPS address in a service record; `None` if it is another address.
@@ -152,15 +174,16 @@ pub(super) fn url(addr: &Multiaddr) -> Option<String> {
         Protocol::Dns(name) | Protocol::Dns4(name) | Protocol::Dns6(name) => name.into_owned(),
         _ => return None,
     };
-    match (parts.next()?, parts.next()?, parts.next()?, parts.next()) {
-        (Protocol::Tcp(HTTPS_PORT), Protocol::Tls, Protocol::Http, None) => {
-            Some(format!("https://{host}"))
+    let (port, folder) = match &parts.collect::<Vec<_>>()[..] {
+        [Protocol::Tcp(port), Protocol::Tls, Protocol::Http] => (*port, String::new()),
+        [Protocol::Tcp(port), Protocol::Tls, Protocol::Http, Protocol::HttpPath(path)] => {
+            (*port, format!("/{path}"))
         }
-        (Protocol::Tcp(port), Protocol::Tls, Protocol::Http, None) => {
-            Some(format!("https://{host}:{port}"))
-        }
-        _ => None,
-    }
+        _ => return None,
+    };
+    let port = if port == HTTPS_PORT { String::new() } else { format!(":{port}") };
+    // Another node has chosen the texts.
+    PublicUrl::try_from(format!("https://{host}{port}{folder}")).ok().map(String::from)
 }
 
 #[cfg(test)]
@@ -174,15 +197,20 @@ mod tests {
             https: Some(([0, 0, 0, 0], 8443).into()),
             names: ["films.example", "203.0.113.7", "2001:db8::7"].map(str::to_owned).to_vec(),
         };
-        let urls = |uses_acme| -> Vec<String> {
-            https_addrs(&status, uses_acme).iter().filter_map(url).collect()
+        let urls = |status: &Status, settings: &str| -> Vec<String> {
+            https_addrs(status, &toml::from_str(settings).unwrap()).iter().filter_map(url).collect()
         };
         assert_eq!(
-            urls(true),
+            urls(&status, "acme.names = ['films.example']"),
             ["https://films.example", "https://203.0.113.7", "https://[2001:db8::7]"]
         );
-        assert_eq!(urls(false)[0], "https://films.example:8443");
-        assert!(https_addrs(&Status::default(), true).is_empty());
+        assert_eq!(urls(&status, "")[0], "https://films.example:8443");
+        let plain = Status { http: Some(([127, 0, 0, 1], 9080).into()), ..Status::default() };
+        for public in ["https://films.example", "https://[2001:db8::7]:8443/a/films"] {
+            let settings = format!("public_url = '{public}'");
+            assert_eq!(urls(&plain, &settings), [public]);
+            assert!(urls(&Status::default(), &settings).is_empty());
+        }
     }
 
     #[test]

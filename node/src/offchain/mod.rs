@@ -360,8 +360,14 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
         announcements.clone(),
     );
     let handle = threads.handle();
-    let publisher =
-        Publisher::new(inbox, relay.clone(), announcer.clone(), handle.clone(), is_temporary);
+    let publisher = Publisher::new(
+        inbox,
+        base_path.join("pictures"),
+        relay.clone(),
+        announcer.clone(),
+        handle.clone(),
+        is_temporary,
+    );
     let own_region = region::LocalRegion::new(settings.region.clone());
     let region_announcer = settings.relay.then(|| {
         let region = own_region.clone();
@@ -377,6 +383,8 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
         gateway: gateway.subscribe(),
         catalogue: Arc::new(http::NodeCatalogue {
             relay: relay.clone(),
+            is_relay: settings.relay,
+            publisher: publisher.clone(),
             relays: relays.clone(),
             region: own_region.clone(),
             chain: catalogue.clone(),
@@ -459,7 +467,7 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
             live_settings,
             gateway,
             http: http_status.subscribe(),
-            uses_acme: !settings.http.acme.names.is_empty(),
+            http_config: settings.http.clone(),
         },
         http,
         publisher: publisher.clone(),

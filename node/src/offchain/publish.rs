@@ -5,6 +5,8 @@
 
 use std::{
     collections::{HashMap, hash_map::Entry},
+    fs, io,
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -56,6 +58,8 @@ pub enum Error {
 #[derive(Clone)]
 pub struct Publisher {
     inbox: Inbox,
+    /// Folder with the pictures of films that have no poster.
+    pictures: PathBuf,
     relay: ServiceSlot<Relay>,
     announcer: Announcer,
     runtime: tokio::runtime::Handle,
@@ -68,12 +72,13 @@ impl Publisher {
     /// `is_temporary`: whether the node's data is deleted when it stops.
     pub(super) fn new(
         inbox: Inbox,
+        pictures: PathBuf,
         relay: ServiceSlot<Relay>,
         announcer: Announcer,
         runtime: tokio::runtime::Handle,
         is_temporary: bool,
     ) -> Self {
-        Self { inbox, relay, announcer, runtime, is_temporary, jobs: Jobs::default() }
+        Self { inbox, pictures, relay, announcer, runtime, is_temporary, jobs: Jobs::default() }
     }
 
     /// The folder that files are published from.
@@ -166,8 +171,24 @@ impl Publisher {
         }
     }
 
-    /// Stops announcing a content that was deleted.
+    /// The file with the picture of a content, which need not exist.
+    pub(super) fn picture(&self, content: ContentId) -> PathBuf {
+        self.pictures.join(format!("{content}.jpg"))
+    }
+
+    /// Stores the picture that this node's pages show for a content without a poster.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub async fn set_picture(&self, content: ContentId, jpeg: &[u8]) -> io::Result<()> {
+        tokio::fs::create_dir_all(&self.pictures).await?;
+        tokio::fs::write(self.picture(content), jpeg).await
+    }
+
+    /// Stops announcing a content that was deleted, and deletes its picture.
     pub fn forget(&self, content: ContentId) {
+        // Most contents have none.
+        let _ = fs::remove_file(self.picture(content));
         self.announcer.forget(content);
     }
 }
@@ -233,7 +254,14 @@ mod tests {
             super::super::Announcements::default(),
         );
         let runtime = tokio::runtime::Handle::current();
-        Publisher::new(Inbox::at("inbox".into()), ServiceSlot::empty(), announcer, runtime, false)
+        Publisher::new(
+            Inbox::at("inbox".into()),
+            "pictures".into(),
+            ServiceSlot::empty(),
+            announcer,
+            runtime,
+            false,
+        )
     }
 
     #[tokio::test]

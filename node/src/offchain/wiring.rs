@@ -73,8 +73,7 @@ pub(super) struct Wiring {
     pub(super) gateway: watch::Sender<Option<Gateway>>,
     /// The HTTP front, whose addresses are in the service record.
     pub(super) http: watch::Receiver<nsn_http::Status>,
-    /// Whether the certificate of the HTTP front is from an ACME server.
-    pub(super) uses_acme: bool,
+    pub(super) http_config: nsn_http::Config,
 }
 
 impl Wiring {
@@ -183,7 +182,7 @@ impl Wiring {
                     roles: Roles { super_node: self.super_node, relay: self.relay_role },
                     region: self.region.name(),
                     shard_listen: vec![listen],
-                    https_addrs: https_addrs(&self.http.borrow(), self.uses_acme),
+                    https_addrs: https_addrs(&self.http.borrow(), &self.http_config),
                     load: relay.load(),
                     ..Default::default()
                 },

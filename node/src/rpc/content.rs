@@ -71,6 +71,11 @@ documented! {
             media_type: Option<String>,
         ) -> RpcResult<PublishResult>;
 
+        /// Sets the picture that this node's pages show for a stored film without a poster: a JPEG file of up
+        /// to 1 MiB, in hexadecimal digits. It is no part of the content, so other nodes do not have it. Unsafe.
+        #[method(name = "content_v1_setPicture", with_extensions)]
+        async fn set_picture(&self, content_id: String, jpeg: String) -> RpcResult<()>;
+
         /// Progress of publishing `name`; null if it is not being published. Unsafe.
         #[method(name = "content_v1_publishProgress", with_extensions)]
         async fn publish_progress(&self, name: String) -> RpcResult<Option<Progress>>;
@@ -196,6 +201,23 @@ impl ContentApiServer for Content {
         check_if_safe(ext)?;
         let published = self.offchain.publisher.publish(&name, media_type).await;
         published.map_err(|error| publish_error(error, self.offchain.relay.failure()))
+    }
+
+    async fn set_picture(
+        &self,
+        ext: &Extensions,
+        content_id: String,
+        jpeg: String,
+    ) -> RpcResult<()> {
+        check_if_safe(ext)?;
+        let id = content_id.parse::<ContentId>().map_err(bad_argument)?;
+        let jpeg = hex::decode(jpeg.trim_start_matches("0x")).map_err(bad_argument)?;
+        if jpeg.len() > 1024 * 1024 || !jpeg.starts_with(&[0xff, 0xd8]) {
+            return Err(bad_argument("the picture is no JPEG file of up to 1 MiB"));
+        }
+        let stored = super::origin(&self.offchain)?.content_info(id);
+        stored.ok_or_else(|| bad_argument("this node has not stored the content"))?;
+        self.offchain.publisher.set_picture(id, &jpeg).await.map_err(failed)
     }
 
     async fn publish_progress(

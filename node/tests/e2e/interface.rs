@@ -304,6 +304,7 @@ async fn exercise(origin: &Node, relay: &Node, dir: &Path, lines: &mut Lines) ->
     let account = Sr25519Keyring::Alice.to_account_id().to_string();
     for (node, method, params) in [
         (origin, "content_v1_cancelPublish", rpc_params!["film.mp4"]),
+        (origin, "content_v1_setPicture", rpc_params![other, "ffd8"]),
         (origin, "content_v1_remove", rpc_params![other]),
         (origin, "p2p_v1_bindProof", rpc_params![account, 0]),
         (relay, "relay_v1_deny", rpc_params!["11".repeat(32), "test"]),

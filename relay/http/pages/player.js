@@ -1,14 +1,254 @@
-// Changes the language of the sound at the present time. Without this script, the film begins anew.
-const video = document.querySelector('video');
-const links = document.querySelectorAll('nav a');
-for (const link of links) {
-    link.addEventListener('click', (event) => {
+/**
+ * Menus, keys and messages of the player. Without this script the film plays too, in its first quality.
+ * `npm run check` in relay/web checks its types.
+ */
+
+/** Seconds that an arrow key skips. A film goes on where it was left, unless that is this near to an end. */
+const SKIP = 5;
+const MARGIN = 15;
+
+const SPEEDS = [0.5, 0.75, 1, 1.25, 1.5, 2];
+
+/** Milliseconds without the pointer after which a frame hides its menus. */
+const IDLE = 2500;
+
+/** Removes the listeners of a page when another one takes its place. */
+let page = new AbortController();
+
+const isEmbedded = document.body.classList.contains('embed');
+
+/**
+ * Fills a menu of the page, and shows it if there is a choice.
+ * @param {string} name
+ * @param {string[]} labels
+ * @param {number} chosen
+ * @param {(index: number) => void} choose
+ */
+function menu(name, labels, chosen, choose) {
+    const select = document.querySelector(`select[name=${name}]`);
+    if (!(select instanceof HTMLSelectElement) || !select.parentElement) return undefined;
+    select.replaceChildren(...labels.map((label) => new Option(label)));
+    select.selectedIndex = chosen;
+    select.onchange = () => choose(select.selectedIndex);
+    select.parentElement.hidden = labels.length < 2;
+    return select;
+}
+
+/** @param {string} text Why the film does not play; empty if it does. */
+function say(text) {
+    const notice = document.querySelector('.notice');
+    if (!(notice instanceof HTMLElement)) return;
+    notice.hidden = text === '';
+    notice.firstElementChild?.replaceChildren(text);
+}
+
+/**
+ * Reads or writes what the browser remembers, where it allows that.
+ * @param {string} key
+ * @param {string} [value] Empty to forget it.
+ */
+function remember(key, value) {
+    try {
+        if (value === '') localStorage.removeItem(key);
+        else if (value !== undefined) localStorage.setItem(key, value);
+        return localStorage.getItem(key);
+    } catch {
+        return null;
+    }
+}
+
+/** @param {HTMLVideoElement} video */
+function addMessages(video) {
+    const unplayed = [...document.querySelectorAll('[data-codec]')]
+        .filter((codec) => !video.canPlayType(`video/mp4; codecs="${codec.getAttribute('data-codec')}"`))
+        .map((codec) => codec.textContent.replace('not all browsers play', 'this browser does not play'))
+        .join(' ');
+    say(unplayed);
+    // Browsers report a missing film and an unknown format alike.
+    const explain = async () => {
+        const answer = await fetch(video.src, { headers: { range: 'bytes=0-0' }, cache: 'no-store' }).catch(() => undefined);
+        if (!answer || video.error?.code === MediaError.MEDIA_ERR_NETWORK) say('The connection was lost. Reload the page to go on.');
+        else if (!answer.ok) say(`The film does not arrive: ${(await answer.text()).trim().slice(0, 100)}.`);
+        else if (/AUDIO_RENDERER|AudioError/.test(video.error?.message ?? '')) say('This device gives no sound.');
+        else say(unplayed || 'This browser does not play the format of this film, or the file is damaged.');
+    };
+    // The error of a stream has no address to ask.
+    const onError = () => (video.src.startsWith('blob:') ? say('This browser cannot decode the film.') : void explain());
+    video.addEventListener('error', onError);
+    if (video.error) onError();
+}
+
+/** @param {HTMLVideoElement} video */
+function addSubtitles(video) {
+    const tracks = [...video.querySelectorAll('track')];
+    const showing = () => tracks.findIndex(({ track }) => track.mode === 'showing') + 1;
+    /** @param {number} chosen */
+    const show = (chosen) => tracks.forEach(({ track }, at) => (track.mode = at + 1 === chosen ? 'showing' : 'disabled'));
+    const before = tracks.findIndex(({ label }) => label === remember('nsn.subtitles'));
+    if (before >= 0) show(before + 1);
+    const select = menu('subtitles', [isEmbedded ? 'No subtitles' : 'Off', ...tracks.map(({ label }) => label)], showing(), (chosen) => {
+        show(chosen);
+        remember('nsn.subtitles', tracks[chosen - 1]?.label ?? '');
+    });
+    // The browser has a menu too.
+    video.textTracks.addEventListener('change', () => select && (select.selectedIndex = showing()));
+}
+
+/** @param {HTMLVideoElement} video */
+function addKeys(video) {
+    const toggle = () => (video.paused ? video.play().catch(() => undefined) : video.pause());
+    /** @type {Record<string, () => unknown>} */
+    const letters = {
+        k: toggle,
+        m: () => (video.muted = !video.muted),
+        f: () => (document.fullscreenElement ? document.exitFullscreen() : video.requestFullscreen()),
+    };
+    /** @type {Record<string, () => unknown>} */
+    const others = { ' ': toggle, ArrowLeft: () => (video.currentTime -= SKIP), ArrowRight: () => (video.currentTime += SKIP) };
+    /** @param {KeyboardEvent} event */
+    const onKey = (event) => {
+        const { target, key } = event;
+        if (event.ctrlKey || event.metaKey || event.altKey) return;
+        if (target instanceof HTMLInputElement || target instanceof HTMLSelectElement) return;
+        // Within the browser's controls, these keys press a button or move a slider.
+        const isOnFilm = target === document.body || (target === video && !isInControls);
+        if (key === 'Tab') isInControls = target === video;
+        const action = letters[key] ?? (isOnFilm ? others[key] : undefined);
+        if (!action) return;
         event.preventDefault();
+        event.stopPropagation();
+        action();
+    };
+    let isInControls = false;
+    addEventListener('keydown', onKey, { capture: true, signal: page.signal });
+}
+
+/**
+ * Begins at the time in the address, or where the film was left.
+ * @param {HTMLVideoElement} video
+ */
+function addPosition(video) {
+    const key = `nsn.position.${location.pathname.slice(-64)}`;
+    const time = Number(new URLSearchParams(location.search).get('t') ?? remember(key));
+    const jump = () => (video.currentTime = time);
+    if (time > 0 && video.readyState >= video.HAVE_CURRENT_DATA) jump();
+    // WebKitGTK never ends a jump in a stream that has no picture yet.
+    else if (time > 0) video.addEventListener('loadeddata', jump, { once: true });
+    const save = () => {
+        const { currentTime, duration, readyState } = video;
+        if (readyState > 0) remember(key, currentTime > MARGIN && currentTime < duration - MARGIN ? currentTime.toFixed() : '');
+    };
+    video.addEventListener('pause', save);
+    document.addEventListener('visibilitychange', save, { signal: page.signal });
+    page.signal.addEventListener('abort', save);
+}
+
+/**
+ * Plays the playlist if the page names one and the browser can. Otherwise each language is a file of its own.
+ * @param {HTMLVideoElement} video
+ */
+async function addSources(video) {
+    const { playlist } = video.dataset;
+    const sounds = document.querySelector('select[name=audio]');
+    const sound = () => (sounds instanceof HTMLSelectElement ? sounds.value : '');
+    const open = async () => playlist && (await import('./stream.js')).openStream(video, playlist, sound(), say);
+    const stream = await open().catch(() => undefined);
+    if (stream) {
+        menu('quality', stream.qualities.length > 1 ? ['Automatic', ...stream.qualities] : [], 0, (index) => stream.setQuality(index - 1));
+        // Fragments may be a little later than the file.
+        for (const track of video.querySelectorAll('track')) track.src = track.src.replace(/(\/subtitles\.[^.]+)\.vtt$/, '$1.hls.vtt');
+    }
+    sounds?.addEventListener('change', () => {
+        if (stream) return stream.setSound(sound());
         const { currentTime, paused } = video;
-        const film = /\/v1\/content\/\w+/.exec(video.src)[0];
-        video.autoplay = !paused;
-        video.src = `${film}/audio.${new URL(link.href).searchParams.get('audio')}.mp4`;
+        video.src = video.src.replace(/([0-9a-f]{64})(\.\w+|\/audio\.[\w.-]+)$/, `$1/audio.${sound()}.mp4`);
         video.addEventListener('loadedmetadata', () => (video.currentTime = currentTime), { once: true });
-        for (const other of links) other.setAttribute('aria-current', String(other === link));
+        if (!paused) video.play().catch(() => undefined);
     });
 }
+
+/** @param {HTMLVideoElement} video */
+function hideMenusWhenIdle(video) {
+    const { classList } = document.body;
+    let timer = 0;
+    const wake = () => {
+        classList.toggle('playing', !video.paused);
+        classList.remove('idle');
+        clearTimeout(timer);
+        timer = setTimeout(() => classList.add('idle'), IDLE);
+    };
+    for (const type of ['play', 'pause', 'pointermove', 'pointerdown']) addEventListener(type, wake, { capture: true });
+}
+
+function addCopyButtons() {
+    for (const field of document.querySelectorAll('details input')) {
+        const button = field.closest('p')?.querySelector('button');
+        if (!(field instanceof HTMLInputElement) || !button) continue;
+        field.addEventListener('focus', () => field.select());
+        // Only pages with HTTPS have a clipboard.
+        button.hidden = !isSecureContext;
+        button.addEventListener('click', async () => {
+            await navigator.clipboard.writeText(field.value);
+            button.textContent = 'Copied';
+        });
+        button.addEventListener('blur', () => (button.textContent = 'Copy'));
+    }
+}
+
+/** @param {boolean} isChosen Whether the viewer has clicked on this film. */
+async function addPlayer(isChosen) {
+    addCopyButtons();
+    const video = document.querySelector('video');
+    if (!video) return;
+    addMessages(video);
+    addKeys(video);
+    if (isEmbedded) {
+        hideMenusWhenIdle(video);
+    } else {
+        const labels = SPEEDS.map((speed) => `${speed}×`);
+        menu('speed', labels, SPEEDS.indexOf(1), (at) => (video.defaultPlaybackRate = video.playbackRate = SPEEDS[at] ?? 1));
+        video.tabIndex = 0;
+        video.focus({ preventScroll: true, focusVisible: false });
+    }
+    await addSources(video);
+    addSubtitles(video);
+    addPosition(video);
+    // A browser that refuses shows its button.
+    if (isChosen) video.play().catch(() => undefined);
+}
+
+/**
+ * Shows a watch page in this document. After loading another one, Firefox and Safari would want a second click
+ * before they play sound.
+ * @param {string} address
+ */
+async function openFilm(address) {
+    const html = await fetch(address).then((answer) => answer.text(), () => '');
+    const { title, body } = new DOMParser().parseFromString(html, 'text/html');
+    if (!body.classList.contains('watch')) return location.assign(address);
+    page.abort();
+    page = new AbortController();
+    const before = document.querySelector('video');
+    before?.removeAttribute('src');
+    before?.load();
+    history.pushState(null, '', address);
+    shown = location.pathname;
+    document.title = title;
+    document.body.className = body.className;
+    document.body.innerHTML = body.innerHTML;
+    scrollTo(0, 0);
+    await addPlayer(true);
+}
+
+/** Path of the page that the document shows. */
+let shown = location.pathname;
+addEventListener('popstate', () => location.pathname !== shown && location.reload());
+addEventListener('click', (event) => {
+    const link = event.target instanceof Element && event.target.closest('.films a');
+    if (!(link instanceof HTMLAnchorElement) || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
+    event.preventDefault();
+    void openFilm(link.href);
+});
+await addPlayer(false);
+
+export {};

@@ -143,7 +143,7 @@ impl LogEntry {
     pub(crate) fn set_error(&self, error: &ReadError) {
         self.progress().error = Some(match error {
             ReadError::Refused(refused) => refused.refusal,
-            ReadError::Internal => Refusal::Internal,
+            ReadError::NotContent | ReadError::Internal => Refusal::Internal,
         });
     }
 

@@ -33,9 +33,9 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// Waits between attempts, doubled after each failure.
+/// Waits between attempts, doubled after each failure. Let's Encrypt allows five failures an hour.
 const FIRST_RETRY: Duration = Duration::from_secs(60);
-const MAX_RETRY: Duration = Duration::from_secs(6 * 3600);
+const MAX_RETRY: Duration = Duration::from_secs(3600);
 
 /// Profile that Let's Encrypt demands for IP addresses.
 const SHORT_LIVED: &str = "shortlived";
@@ -53,7 +53,8 @@ pub struct Config {
     /// Domain names and IP addresses for the certificate, each reachable at port 443 of this node.
     /// Setting them accepts the terms of the ACME server. Default: none.
     pub names: Vec<String>,
-    /// Mail address for warnings of the ACME server. Default: none.
+    /// Mail address of the account at the ACME server. Let's Encrypt sends no warnings to it.
+    /// Default: none.
     pub email: Option<String>,
     /// Address of the ACME server's directory. Default: Let's Encrypt.
     pub directory: String,
@@ -140,7 +141,7 @@ impl Client {
         Self { config, dir, certificates }
     }
 
-    /// Presents a valid certificate, and renews it after two thirds of its life. Never returns.
+    /// Presents a valid certificate, and renews it in time. Never returns.
     pub(crate) async fn run(self, problems: Problems) {
         let mut renew_at = match self.load() {
             Some(issued) => self.present(issued),
@@ -320,10 +321,10 @@ fn issued(chain: &str, key: PrivateKeyDer<'static>) -> Result<Certificate, AcmeE
     Ok(Certificate::new(chain, key)?)
 }
 
-/// When two thirds of a certificate's life are over.
+/// When two thirds of a certificate's life are over, or half of one of less than ten days.
 fn renewal_time(not_before: SystemTime, not_after: SystemTime) -> SystemTime {
     let life = not_after.duration_since(not_before).unwrap_or_default();
-    not_before + life * 2 / 3
+    not_before + if life < Duration::from_hours(240) { life / 2 } else { life * 2 / 3 }
 }
 
 /// Writes a file that only this user can read. Its name appears once it is complete.
@@ -376,9 +377,10 @@ mod tests {
     }
 
     #[test]
-    fn certificate_is_renewed_after_two_thirds() {
+    fn certificate_is_renewed_in_time() {
         let day = Duration::from_secs(86_400);
         assert_eq!(renewal_time(UNIX_EPOCH, UNIX_EPOCH + 90 * day), UNIX_EPOCH + 60 * day);
+        assert_eq!(renewal_time(UNIX_EPOCH, UNIX_EPOCH + 6 * day), UNIX_EPOCH + 3 * day);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! HTTP client for the ACME server, which trusts the system's CAs or one from a file.
 
 use bytes::Bytes;
+use hyper::body::Body;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
@@ -18,34 +19,34 @@ use std::{path::Path, pin::Pin, sync::Arc};
 pub(crate) struct AcmeHttp(Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>);
 
 impl AcmeHttp {
-    /// Trusts the certificates in the PEM file `ca`, or those of the system.
+    /// See [`https_client`].
     pub(crate) fn new(ca: Option<&Path>) -> Result<Self, Error> {
-        let other = |error: Box<dyn std::error::Error + Send + Sync>| Error::Other(error);
-        let mut roots = RootCertStore::empty();
-        match ca {
-            Some(path) => {
-                let certificates = CertificateDer::pem_file_iter(path);
-                for certificate in certificates.map_err(|error| other(error.into()))? {
-                    let certificate = certificate.map_err(|error| other(error.into()))?;
-                    roots.add(certificate).map_err(|error| other(error.into()))?;
-                }
-            }
-            None => {
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        https_client(ca).map(Self).map_err(Error::Other)
+    }
+}
+
+/// A client that trusts the certificates in the PEM file `ca`, or those of the system.
+pub(crate) fn https_client<B: Body<Data: Send> + Send>(
+    ca: Option<&Path>,
+) -> Result<Client<HttpsConnector<HttpConnector>, B>, Box<dyn std::error::Error + Send + Sync>> {
+    let mut roots = RootCertStore::empty();
+    match ca {
+        Some(path) => {
+            for certificate in CertificateDer::pem_file_iter(path)? {
+                roots.add(certificate?)?;
             }
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| other(error.into()))?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(config)
-            .https_only()
-            .enable_http1()
-            .build();
-        Ok(Self(Client::builder(TokioExecutor::new()).build(connector)))
+        None => {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
     }
+    let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let connector =
+        HttpsConnectorBuilder::new().with_tls_config(config).https_only().enable_http1().build();
+    Ok(Client::builder(TokioExecutor::new()).build(connector))
 }
 
 impl HttpClient for AcmeHttp {

@@ -126,20 +126,25 @@ pub(crate) fn full(bytes: Bytes) -> ResponseBody {
 
 /// A short answer as text.
 pub(crate) fn text(status: StatusCode, message: &str) -> Response<ResponseBody> {
-    let mut response = Response::new(full(Bytes::from(format!("{message}\n"))));
+    let mut response = document("text/plain; charset=utf-8", "no-store", format!("{message}\n"));
     *response.status_mut() = status;
-    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(CONTENT_TYPE, plain);
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+/// A response from memory with these values of `Content-Type` and `Cache-Control`.
+pub(crate) fn document(
+    media_type: &'static str,
+    caching: &'static str,
+    body: impl Into<Bytes>,
+) -> Response<ResponseBody> {
+    let mut response = Response::new(full(body.into()));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(caching));
     response
 }
 
 /// A value as JSON.
 pub(crate) fn json(value: &impl serde::Serialize) -> Response<ResponseBody> {
     let Ok(body) = serde_json::to_vec(value) else { return failure_response(&Failure::Internal) };
-    let mut response = Response::new(full(body.into()));
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    response
+    document("application/json", "no-cache", body)
 }

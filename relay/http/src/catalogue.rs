@@ -1,9 +1,11 @@
 //! What the HTTP front asks the rest of the node.
 
 use futures::future::BoxFuture;
-use nsn_relay::ContentId;
+use nsn_relay::{ContentId, store::PublishedContent};
 use serde::Serialize;
 use std::{
+    cmp::Reverse,
+    path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -11,6 +13,10 @@ use tokio::sync::Semaphore;
 
 /// How long a list of contents is used, since making one takes long on a node with many.
 const LIST_FOR: Duration = Duration::from_secs(1);
+
+/// Maximum number of contents, and of registrations, in an answer.
+const MAX_CONTENTS: usize = 1_000;
+const MAX_REGISTRATIONS: u32 = 100;
 
 /// Maximum concurrent searches for relays, each of which may ask other nodes.
 const MAX_SEARCHES: usize = 8;
@@ -36,6 +42,14 @@ pub struct ListedContent {
     pub published_ms: u64,
 }
 
+impl From<PublishedContent> for ListedContent {
+    fn from(content: PublishedContent) -> Self {
+        let PublishedContent { content_id, name, media_type, total_len, published_ms, .. } =
+            content;
+        Self { content_id: content_id.to_string(), name, media_type, total_len, published_ms }
+    }
+}
+
 /// A content registered on the chain, which storage nodes keep.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ListedRegistration {
@@ -54,6 +68,26 @@ pub struct ListedRegistration {
     /// Whether this node serves it: the content has neither ended nor been taken back, and it is
     /// stored here or this node is a relay.
     pub is_available: bool,
+    /// Time of the registration, in milliseconds since 1970.
+    pub registered_ms: u64,
+    /// Estimated end of the paid time, in milliseconds since 1970.
+    pub ends_ms: u64,
+}
+
+/// Which registrations are read from the chain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Registrations {
+    /// Newest first.
+    Newest {
+        /// Only those with a lower number.
+        before: Option<u32>,
+        /// Maximum number.
+        limit: u32,
+    },
+    /// Those with these numbers, at most 1,000.
+    Numbers(Vec<u32>),
+    /// The latest one of a content.
+    Id(ContentId),
 }
 
 /// A relay of a region.
@@ -69,17 +103,22 @@ pub struct ListedRelay {
 
 /// The node's knowledge of contents and relays.
 pub trait Catalogue: Send + Sync + 'static {
-    /// The newest contents published on this node, newest first, at most 1,000.
+    /// All contents that were published on this node.
     fn contents(&self) -> Vec<ListedContent>;
 
-    /// Name of a content published on this node.
-    fn name_of(&self, id: ContentId) -> Option<String>;
+    /// A content that this node has stored.
+    fn content(&self, id: ContentId) -> Option<ListedContent>;
 
-    /// Contents registered on the chain, newest first, at most 100: those with a number below
-    /// `before`, if it is given. An empty list is the end. The error is a message for the client.
-    fn registered(
+    /// The JPEG file that was published here as the picture of a film without a poster.
+    fn picture(&self, id: ContentId) -> Option<PathBuf>;
+
+    /// Whether this node also serves what it has not stored.
+    fn is_relay(&self) -> bool;
+
+    /// Reads registrations from the chain. The error is a message for the client.
+    fn registrations(
         &self,
-        before: Option<u32>,
+        which: Registrations,
     ) -> BoxFuture<'_, Result<Vec<ListedRegistration>, String>>;
 
     /// The best relays of a region, at most 20; of this node's region if none is named. The error
@@ -108,7 +147,7 @@ impl CachedCatalogue {
         }
     }
 
-    /// Like [`Catalogue::contents`], up to a second old.
+    /// The newest contents that were published here, newest first and up to a second old.
     pub(crate) fn contents(&self, now: Instant) -> Arc<[ListedContent]> {
         let mut cached = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
         match &*cached {
@@ -116,7 +155,9 @@ impl CachedCatalogue {
                 Arc::clone(contents)
             }
             _ => {
-                let contents: Arc<[_]> = self.catalogue.contents().into();
+                let mut contents = self.catalogue.contents();
+                contents.sort_by_key(|content| Reverse(content.published_ms));
+                let contents: Arc<[_]> = contents.into_iter().take(MAX_CONTENTS).collect();
                 *cached = Some((now, Arc::clone(&contents)));
                 contents
             }
@@ -124,19 +165,20 @@ impl CachedCatalogue {
     }
 
     pub(crate) fn name_of(&self, id: ContentId) -> Option<String> {
-        self.catalogue.name_of(id)
+        self.catalogue.content(id).map(|content| content.name)
     }
 
-    /// Like [`Catalogue::registered`]. The newest ones may be a second old; a request for older ones is
-    /// refused if too many are running.
+    /// A page of registrations, newest first; an empty one is the end. The newest ones may be a second old; a
+    /// request for older ones is refused if too many are running.
     pub(crate) async fn registered(
         &self,
         before: Option<u32>,
         now: Instant,
     ) -> Result<Arc<[ListedRegistration]>, String> {
+        let page = Registrations::Newest { before, limit: MAX_REGISTRATIONS };
         if before.is_some() {
             let _permit = self.readers.try_acquire().map_err(|_| BUSY)?;
-            return Ok(self.catalogue.registered(before).await?.into());
+            return Ok(self.catalogue.registrations(page).await?.into());
         }
         let mut newest = self.newest.lock().await;
         if let Some((read_at, contents)) = &*newest
@@ -144,7 +186,7 @@ impl CachedCatalogue {
         {
             return Ok(Arc::clone(contents));
         }
-        let contents: Arc<[_]> = self.catalogue.registered(None).await?.into();
+        let contents: Arc<[_]> = self.catalogue.registrations(page).await?.into();
         *newest = Some((now, Arc::clone(&contents)));
         Ok(contents)
     }
@@ -156,70 +198,114 @@ impl CachedCatalogue {
     }
 }
 
+/// A catalogue for tests.
 #[cfg(test)]
-mod tests {
+pub(crate) mod fixed {
     use super::*;
-    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-    /// Counts its lists.
-    #[derive(Default)]
-    struct Counting(AtomicU64);
+    pub(crate) struct Fixed {
+        /// Oldest first.
+        pub(crate) chain: Mutex<Vec<ListedRegistration>>,
+        pub(crate) own: Mutex<Vec<ListedContent>>,
+    }
 
-    impl Catalogue for Counting {
+    pub(crate) fn id(number: u32) -> ContentId {
+        format!("{number:064}").parse().unwrap()
+    }
+
+    pub(crate) fn own(number: u32, name: &str) -> ListedContent {
+        let (content_id, name, media_type) =
+            (id(number).to_string(), name.into(), "video/mp4".into());
+        ListedContent { content_id, name, media_type, total_len: 1, published_ms: number.into() }
+    }
+
+    pub(crate) fn registered(number: u32, title: &str) -> ListedRegistration {
+        let ListedContent { content_id, name: title, media_type, total_len, published_ms } =
+            own(number, title);
+        let (publisher, registered_ms) = (String::new(), published_ms);
+        ListedRegistration {
+            number,
+            content_id,
+            title,
+            media_type,
+            total_len,
+            publisher,
+            is_available: true,
+            registered_ms,
+            ends_ms: 1000,
+        }
+    }
+
+    impl Fixed {
+        pub(crate) fn new(chain: Vec<ListedRegistration>, own: Vec<ListedContent>) -> Arc<Self> {
+            Arc::new(Self { chain: chain.into(), own: own.into() })
+        }
+    }
+
+    impl Catalogue for Fixed {
         fn contents(&self) -> Vec<ListedContent> {
-            let content = ListedContent {
-                content_id: String::new(),
-                name: String::new(),
-                media_type: String::new(),
-                total_len: self.0.fetch_add(1, Relaxed),
-                published_ms: 0,
-            };
-            vec![content]
+            self.own.lock().unwrap().clone()
         }
 
-        fn name_of(&self, _: ContentId) -> Option<String> {
+        fn content(&self, id: ContentId) -> Option<ListedContent> {
+            self.contents().into_iter().find(|it| it.content_id == id.to_string())
+        }
+
+        fn picture(&self, _: ContentId) -> Option<PathBuf> {
             None
         }
 
-        fn registered(
+        fn is_relay(&self) -> bool {
+            true
+        }
+
+        /// Never answers for older pages.
+        fn registrations(
             &self,
-            before: Option<u32>,
+            which: Registrations,
         ) -> BoxFuture<'_, Result<Vec<ListedRegistration>, String>> {
-            if before.is_some() {
-                return Box::pin(futures::future::pending());
-            }
-            let content = ListedRegistration {
-                number: 0,
-                content_id: String::new(),
-                title: String::new(),
-                media_type: String::new(),
-                total_len: self.0.fetch_add(1, Relaxed),
-                publisher: String::new(),
-                is_available: true,
+            let chain = self.chain.lock().unwrap();
+            let found: Vec<_> = match which {
+                Registrations::Newest { before: Some(_), .. } => {
+                    return Box::pin(futures::future::pending());
+                }
+                Registrations::Newest { limit, .. } => {
+                    chain.iter().rev().take(limit as usize).collect()
+                }
+                Registrations::Numbers(numbers) => {
+                    numbers.iter().map(|it| &chain[*it as usize]).collect()
+                }
+                Registrations::Id(id) => {
+                    chain.iter().filter(|it| it.content_id == id.to_string()).collect()
+                }
             };
-            Box::pin(futures::future::ready(Ok(vec![content])))
+            Box::pin(futures::future::ready(Ok(found.into_iter().cloned().collect())))
         }
 
         fn relays(&self, _: Option<String>) -> BoxFuture<'_, Result<Vec<ListedRelay>, String>> {
             Box::pin(futures::future::pending())
         }
     }
+}
 
-    #[test]
-    fn list_is_made_once_a_second() {
-        let catalogue = CachedCatalogue::new(Arc::new(Counting::default()));
-        let now = Instant::now();
-        let made = |after| catalogue.contents(now + after).first().unwrap().total_len;
-        assert_eq!([made(Duration::ZERO), made(LIST_FOR / 2), made(LIST_FOR)], [0, 0, 1]);
-    }
+#[cfg(test)]
+mod tests {
+    use super::{
+        fixed::{Fixed, own, registered},
+        *,
+    };
 
     #[tokio::test]
-    async fn newest_registrations_are_read_once_a_second() {
-        let catalogue = CachedCatalogue::new(Arc::new(Counting::default()));
-        let now = Instant::now();
-        for (after, read) in [(Duration::ZERO, 0), (LIST_FOR / 2, 0), (LIST_FOR, 1)] {
-            let newest = catalogue.registered(None, now + after).await.unwrap();
-            assert_eq!(newest.first().unwrap().total_len, read);
+    async fn lists_are_made_once_a_second() {
+        let (fixed, now) = (Fixed::new(Vec::new(), Vec::new()), Instant::now());
+        let catalogue = CachedCatalogue::new(fixed.clone());
+        for (number, after, newest) in
+            [(0, Duration::ZERO, 0), (1, LIST_FOR / 2, 0), (2, LIST_FOR, 2)]
+        {
+            fixed.own.lock().unwrap().push(own(number, ""));
+            fixed.chain.lock().unwrap().push(registered(number, ""));
+            assert_eq!(catalogue.contents(now + after)[0].published_ms, u64::from(newest));
+            assert_eq!(catalogue.registered(None, now + after).await.unwrap()[0].number, newest);
         }
         let mut running: Vec<_> =
             (0..MAX_READERS).map(|_| Box::pin(catalogue.registered(Some(1), now))).collect();
@@ -231,7 +317,7 @@ mod tests {
 
     #[tokio::test]
     async fn searches_for_relays_are_limited() {
-        let catalogue = CachedCatalogue::new(Arc::new(Counting::default()));
+        let catalogue = CachedCatalogue::new(Fixed::new(Vec::new(), Vec::new()));
         let mut running: Vec<_> =
             (0..MAX_SEARCHES).map(|_| Box::pin(catalogue.relays(None))).collect();
         for search in &mut running {

@@ -1,6 +1,6 @@
 //! Settings of the HTTP front.
 
-use crate::forwarded::TrustedProxies;
+use crate::{forwarded::TrustedProxies, public_url::PublicUrl};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -19,6 +19,8 @@ pub(crate) const DEFAULT_LISTEN: SocketAddr =
 pub struct Config {
     /// Whether relays and super-nodes serve content over HTTP. Default: true.
     pub enabled: bool,
+    /// Name of the film page, in its header, its feed and the previews of links. Default: "NSN".
+    pub name: String,
     /// TCP address for plain HTTP. Overridden by `--http-listen-addr`. Default: 127.0.0.1:9080, or
     /// a free port if that one is taken.
     pub listen_addr: Option<SocketAddr>,
@@ -31,6 +33,10 @@ pub struct Config {
     pub key: Option<PathBuf>,
     /// Certificates from an ACME server, such as Let's Encrypt.
     pub acme: crate::acme::Config,
+    /// Address at which viewers reach this node through a reverse proxy, such as
+    /// `https://example.org/films`. A relay announces it to web pages, shared links begin with it,
+    /// and `nsn-node doctor` says if it leads elsewhere. Default: none.
+    pub public_url: Option<PublicUrl>,
     /// IP addresses and networks of reverse proxies on other machines or in other containers, such as
     /// `["172.17.0.0/16"]`. The limits of a viewer then apply to the address that the proxy sends in the
     /// header X-Forwarded-For. Proxies on this machine are always trusted. Default: none.
@@ -49,11 +55,13 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             enabled: true,
+            name: "NSN".into(),
             listen_addr: None,
             https_listen_addr: None,
             certificate: None,
             key: None,
             acme: crate::acme::Config::default(),
+            public_url: None,
             trusted_proxies: TrustedProxies::default(),
             access_log: false,
             idle_timeout: Duration::from_secs(60),
@@ -78,6 +86,9 @@ impl Config {
         }
         if self.certificate.is_some() && self.acme.is_enabled() {
             return Err("set either certificate and key, or [http.acme]".into());
+        }
+        if !(1..=100).contains(&self.name.trim().chars().count()) {
+            return Err("name must have 1 to 100 characters".into());
         }
         if self.idle_timeout < Duration::from_secs(1) {
             return Err("idle_timeout must be at least 1s".into());

@@ -6,6 +6,7 @@ use crate::{
     catalogue::{CachedCatalogue, Catalogue},
     config::{Config, DEFAULT_LISTEN},
     metrics::Metrics,
+    pages::Pages,
     server::{self, Listener, bind},
     service::Front,
     tls::{self, CertificateFiles, Certificates},
@@ -16,7 +17,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// Kind of [`Problems`] while the address for HTTPS cannot be used.
 const PORT_PROBLEM: &str = "https_port";
@@ -114,7 +115,13 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
         status.http = http;
     });
 
+    if let Some(url) = config.public_url.clone() {
+        tasks.spawn(url.watch(problems.clone()));
+    }
+    let pages = Pages::new(&config, Arc::clone(&catalogue));
+    let _reading = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&pages.library).prepare()));
     let front = Arc::new(Front {
+        pages,
         gateway: gateway.clone(),
         catalogue: CachedCatalogue::new(catalogue),
         metrics,

@@ -42,6 +42,7 @@ impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Refused(refused) => Self::Refused(refused),
+            ReadError::NotContent => Self::NotContent,
             ReadError::Internal => Self::Internal,
         }
     }
@@ -58,6 +59,9 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
             (StatusCode::BAD_REQUEST, "from, to and before are numbers, and from needs to")
         }
         Failure::Method => (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are served"),
+        Failure::Route(RouteError::Format) => {
+            (StatusCode::NOT_IMPLEMENTED, "the only format is json")
+        }
         Failure::NotCached => (StatusCode::GATEWAY_TIMEOUT, "this node has not stored it"),
         Failure::NotContent => {
             (StatusCode::NOT_FOUND, "this is the id of a shard, not of a content")

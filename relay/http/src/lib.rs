@@ -7,7 +7,7 @@
 //!    ◀───────────────────────── content   offsets to shards, read ahead ◀─────────┘
 //! ```
 //!
-//! It has no store, cache or limits of its own: each shard is looked up through
+//! It has no store, cache or limits for shards: each shard is looked up through
 //! [`nsn_relay::gateway`], like a request over QUIC. Bytes were verified against the content's id
 //! before they leave, so browsers may keep them for good.
 //!
@@ -22,12 +22,15 @@ mod catalogue;
 mod config;
 mod content;
 mod driver;
+mod facts;
 mod failure;
 mod forwarded;
 mod joined;
+mod library;
 mod media;
 mod metrics;
 mod pages;
+mod public_url;
 mod range;
 mod route;
 mod server;
@@ -36,8 +39,9 @@ mod socket;
 mod stall;
 mod tls;
 
-pub use catalogue::{Catalogue, ListedContent, ListedRegistration, ListedRelay};
+pub use catalogue::{Catalogue, ListedContent, ListedRegistration, ListedRelay, Registrations};
 pub use config::Config;
 pub use driver::{Deps, RunError, Status, run};
 pub use forwarded::TrustedProxies;
 pub use metrics::Metrics;
+pub use public_url::PublicUrl;

@@ -35,9 +35,9 @@ pub(crate) fn policy(media_type: &str) -> MediaPolicy {
     }
 }
 
-/// The value of `Content-Disposition` for a content that is saved under `name`. Characters outside
-/// of RFC 5987's `attr-char` are encoded.
-pub(crate) fn attachment(name: &str) -> String {
+/// The value of `Content-Disposition` of this kind for a content that is saved under `name`. Characters
+/// outside of RFC 5987's `attr-char` are encoded.
+pub(crate) fn disposition(kind: &str, name: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$&+-.^_`|~".contains(&byte);
     let plain: String =
         name.chars().map(|c| if c.is_ascii() && is_plain(c as u8) { c } else { '_' }).collect();
@@ -48,7 +48,7 @@ pub(crate) fn attachment(name: &str) -> String {
             false => format!("%{byte:02X}"),
         })
         .collect();
-    format!("attachment; filename=\"{plain}\"; filename*=UTF-8''{encoded}")
+    format!("{kind}; filename=\"{plain}\"; filename*=UTF-8''{encoded}")
 }
 
 #[cfg(test)]
@@ -75,7 +75,7 @@ mod tests {
     proptest! {
         #[test]
         fn names_stay_within_the_header(name: String) {
-            let value = attachment(&name);
+            let value = disposition("inline", &name);
             prop_assert!(http::HeaderValue::from_str(&value).is_ok());
             prop_assert_eq!(value.matches('"').count(), 2);
         }

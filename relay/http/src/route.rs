@@ -1,7 +1,11 @@
 //! Paths of the HTTP interface.
 
+use crate::library::Selection;
 use http::Uri;
 use nsn_relay::{BlobId, ContentId, gateway::Target};
+
+/// Maximum length of a search in characters. The rest is ignored.
+const MAX_SEARCH: usize = 200;
 
 /// What a path names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,11 +26,26 @@ pub(crate) enum Route {
     Relays { region: Option<String> },
     /// `/health`: whether this node serves.
     Health,
-    /// `/[?before=NUMBER]`: the films on the chain, and those of this node.
-    Index { before: Option<u32> },
-    /// `/embed/ID`: a page with nothing but a player.
-    Embed(ContentId),
-    /// `/web/NAME`: a file of the player.
+    /// A page, or something that belongs to one.
+    Page(Page),
+}
+
+/// What a path of the pages names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Page {
+    /// `/[?q=WORDS][&after=ID]`: the list. `before=NUMBER` begins at a registration.
+    List(Selection),
+    /// `/watch/ID[?audio=LANGUAGE]`, and `/embed/ID` for a frame. Without an id, the page says so.
+    Player { id: Option<ContentId>, is_embedded: bool, audio: Option<String> },
+    /// `/watch/ID.m3u`: the film with its title, for players.
+    Playlist(ContentId),
+    /// `/poster/ID`: a picture for a film.
+    Poster(ContentId),
+    /// `/v1/oembed?url=ADDRESS[&maxwidth=PIXELS][&maxheight=PIXELS]`.
+    Preview { id: ContentId, max_size: (Option<u32>, Option<u32>) },
+    /// `/feed.xml`: the newest films.
+    Feed,
+    /// `/web/NAME`: a file of the pages.
     Asset(String),
 }
 
@@ -50,19 +69,32 @@ pub(crate) enum RouteError {
     Id,
     /// A query parameter is not a number.
     Query,
+    /// oEmbed is asked for in another format than JSON.
+    Format,
 }
 
 /// Finds the route of a request.
 pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
     let path = uri.path().trim_start_matches('/');
-    let number =
-        |name| query(uri, name).map(str::parse::<u32>).transpose().map_err(|_| RouteError::Query);
+    let number = |name| {
+        query(uri, name).map(|text| text.parse::<u32>()).transpose().map_err(|_| RouteError::Query)
+    };
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
     match (first, rest) {
-        ("", _) => Ok(Route::Index { before: number("before")? }),
+        ("", _) => Ok(Route::Page(Page::List(Selection {
+            search: query(uri, "q").unwrap_or_default().chars().take(MAX_SEARCH).collect(),
+            after: query(uri, "after").map(|id| content_id(&id)).transpose()?,
+            before: number("before")?,
+        }))),
         ("health", "") => Ok(Route::Health),
-        ("embed", id) => Ok(Route::Embed(content_id(id)?)),
-        ("web", name) if !name.is_empty() => Ok(Route::Asset(name.to_owned())),
+        ("watch", id) if id.ends_with(".m3u") => Ok(Route::Page(Page::Playlist(content_id(id)?))),
+        ("watch" | "embed", id) => {
+            let (id, audio) = (content_id(id.trim_end_matches('/')).ok(), query(uri, "audio"));
+            Ok(Route::Page(Page::Player { id, is_embedded: first == "embed", audio }))
+        }
+        ("poster", id) => Ok(Route::Page(Page::Poster(content_id(id)?))),
+        ("feed.xml", "") => Ok(Route::Page(Page::Feed)),
+        ("web", name) if !name.is_empty() => Ok(Route::Page(Page::Asset(name.to_owned()))),
         ("v1", rest) => match rest.split_once('/').unwrap_or((rest, "")) {
             ("content", rest) => {
                 Ok(match rest.split_once('/').filter(|(id, _)| !id.contains('.')) {
@@ -78,7 +110,16 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
             }),
             ("contents", "") => Ok(Route::Contents),
             ("registered", "") => Ok(Route::Registered { before: number("before")? }),
-            ("relays", "") => Ok(Route::Relays { region: query(uri, "region").map(str::to_owned) }),
+            ("relays", "") => Ok(Route::Relays { region: query(uri, "region") }),
+            ("oembed", "") if query(uri, "format").is_some_and(|it| it != "json") => {
+                Err(RouteError::Format)
+            }
+            ("oembed", "") => {
+                let url = query(uri, "url").unwrap_or_default();
+                let id = url.split(['/', '?', '#']).find_map(|name| content_id(name).ok());
+                let max_size = (number("maxwidth")?, number("maxheight")?);
+                Ok(Route::Page(Page::Preview { id: id.ok_or(RouteError::Unknown)?, max_size }))
+            }
             _ => Err(RouteError::Unknown),
         },
         _ => Err(RouteError::Unknown),
@@ -92,10 +133,10 @@ fn content_id(text: &str) -> Result<ContentId, RouteError> {
     id.parse().map_err(|_| RouteError::Id)
 }
 
-/// The value of a query parameter, not decoded: none of them needs characters that are encoded.
-pub(crate) fn query<'a>(uri: &'a Uri, name: &str) -> Option<&'a str> {
-    let mut pairs = uri.query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
+/// The value of a query parameter.
+pub(crate) fn query(uri: &Uri, name: &str) -> Option<String> {
+    let mut pairs = form_urlencoded::parse(uri.query()?.as_bytes());
+    pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
 #[cfg(test)]
@@ -121,14 +162,17 @@ mod tests {
         assert_eq!(parse(&format!("/v1/shard/{id}")), shard(0, None));
         assert_eq!(parse(&format!("/v1/shard/{id}?from=3&to=9")), shard(3, Some(9)));
         assert_eq!(parse(&format!("/v1/shard/{id}?from=-3")), Err(RouteError::Query));
-        assert_eq!(parse(&format!("/embed/{id}")), Ok(Route::Embed(content)));
+        let player =
+            |id, is_embedded| Ok(Route::Page(Page::Player { id, is_embedded, audio: None }));
+        assert_eq!(parse(&format!("/embed/{id}")), player(Some(content), true));
+        assert_eq!(parse("/watch/film"), player(None, false));
         assert_eq!(parse("/v1/relays?region=eu"), Ok(Route::Relays { region: Some("eu".into()) }));
-        assert_eq!(parse("/"), Ok(Route::Index { before: None }));
-        assert_eq!(parse("/?before=7"), Ok(Route::Index { before: Some(7) }));
+        let selection = Selection { search: "a é".into(), after: None, before: Some(7) };
+        assert_eq!(parse("/?before=7&q=a+%C3%A9"), Ok(Route::Page(Page::List(selection))));
         assert_eq!(parse("/v1/registered"), Ok(Route::Registered { before: None }));
         assert_eq!(parse("/v1/registered?before=film"), Err(RouteError::Query));
         assert_eq!(parse("/health"), Ok(Route::Health));
-        assert_eq!(parse("/web/player.js"), Ok(Route::Asset("player.js".into())));
+        assert_eq!(parse("/web/player.js"), Ok(Route::Page(Page::Asset("player.js".into()))));
         assert_eq!(parse("/v1/content/film.mp4"), Err(RouteError::Id));
         assert_eq!(parse("/favicon.ico"), Err(RouteError::Unknown));
         assert_eq!(parse("/v2/content"), Err(RouteError::Unknown));

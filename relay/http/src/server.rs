@@ -234,6 +234,7 @@ fn admit(addr: IpAddr, send_buffer: SendBuffer, front: &Front) -> Result<Client,
     Ok(Client {
         gateway: connected,
         addr,
+        is_https: false,
         send_buffer,
         stall_watch: StallWatch::default(),
         stall_timeout: gateway.stall_timeout(),
@@ -260,7 +261,7 @@ async fn accept_tls(
     let tune = |connection: &mut rustls::ServerConnection| {
         connection.set_buffer_limit(Some(TLS_BUFFER));
     };
-    Ok(Some((start.into_stream_with(config, tune).await?, client)))
+    Ok(Some((start.into_stream_with(config, tune).await?, Client { is_https: true, ..client })))
 }
 
 /// Answers a connection beyond the limits without parsing its request.

@@ -4,12 +4,12 @@ use crate::{
     access_log::{AccessLog, LogEntry},
     body::{BlobReader, ResponseBody, empty, json, streamed, text},
     catalogue::CachedCatalogue,
-    content::{ContentReader, read_table},
+    content::{ContentReader, ReadError, Reading},
     failure::{Failure, failure_response},
     forwarded::TrustedProxies,
     media::{self, MediaPolicy},
     metrics::Metrics,
-    pages,
+    pages::Pages,
     range::{Requested, requested, select},
     route::{Route, RouteError, query, route},
     server::ConnectionGauge,
@@ -29,8 +29,8 @@ use http::{
 use hyper::body::Body;
 use nsn_media::table::{PLAYLIST, WHOLE};
 use nsn_relay::{
-    BlobId, ContentId, Manifest,
-    content::media_type_of,
+    BlobId, ContentId,
+    content::{extension_of, media_type_of},
     gateway::{BlobBody, Gateway, GatewayClient, GatewayRequest},
     store::films::Film,
     wire::{Code, Encoding, GROUP_LEN, Priority, ServedFrom},
@@ -47,14 +47,12 @@ use tokio::{sync::watch, time::timeout};
 /// within that time gets its proper status.
 const HEADER_WAIT: Duration = Duration::from_millis(100);
 
-/// Time that the page of a player waits for the parts of its film.
-const TABLE_WAIT: Duration = Duration::from_secs(5);
-
 /// A year in seconds: the bytes of an id never change.
 const IMMUTABLE: HeaderValue =
     HeaderValue::from_static("public, max-age=31536000, immutable, no-transform");
 
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
+const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 /// Length of the manifest, which the first groups may follow.
 const FIRST_LENGTH: HeaderName = HeaderName::from_static("nsn-first-length");
@@ -66,6 +64,7 @@ const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName =
 pub(crate) struct Front {
     pub(crate) gateway: watch::Receiver<Option<Gateway>>,
     pub(crate) catalogue: CachedCatalogue,
+    pub(crate) pages: Pages,
     pub(crate) metrics: Metrics,
     pub(crate) proxies: TrustedProxies,
     pub(crate) access_log: AccessLog,
@@ -76,6 +75,8 @@ pub(crate) struct Front {
 pub(crate) struct Client {
     pub(crate) gateway: GatewayClient,
     pub(crate) addr: std::net::IpAddr,
+    /// Whether the viewer uses HTTPS, here or at a proxy.
+    pub(crate) is_https: bool,
     pub(crate) send_buffer: SendBuffer,
     pub(crate) stall_watch: StallWatch,
     pub(crate) stall_timeout: Duration,
@@ -85,8 +86,9 @@ pub(crate) struct Client {
 impl Client {
     /// The viewer that has sent a request: this client, or one behind it if it is a proxy.
     fn viewer(self, headers: &HeaderMap, proxies: &TrustedProxies) -> Self {
+        let is_https = headers.get(X_FORWARDED_PROTO).map_or(self.is_https, |it| it == "https");
         match proxies.viewer(self.addr, headers) {
-            Some(addr) => Self { gateway: self.gateway.forwarded(addr), addr, ..self },
+            Some(addr) => Self { gateway: self.gateway.forwarded(addr), addr, is_https, ..self },
             None => self,
         }
     }
@@ -139,7 +141,7 @@ impl Front {
                 let fill = !is_only_if_cached(request.headers());
                 let mut wanted = vec![whole(id.into(), fill)];
                 if let Some(to) = to {
-                    let film = self.film(client, id, fill).await?;
+                    let film = find_film(&reading(client, fill), id).await?;
                     let groups = film.parts(0..1).map(|(id, _)| groups(id, 0, to, fill));
                     wanted.extend(groups);
                 }
@@ -167,25 +169,7 @@ impl Front {
                 Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
             },
             Route::Health => Ok(self.health()),
-            Route::Index { before } => {
-                let now = Instant::now();
-                // Without the chain, the page still has the films of this node.
-                let registered = self.catalogue.registered(before, now).await.unwrap_or_default();
-                let own =
-                    if before.is_none() { self.catalogue.contents(now) } else { Arc::default() };
-                Ok(pages::index(&registered, &own))
-            }
-            Route::Embed(id) => {
-                // Without the table, the page still plays the film once that is found.
-                let table = async {
-                    read_table(&self.film(client, id, true).await.ok()?, &client.gateway, true)
-                        .await
-                        .ok()
-                };
-                let table = timeout(TABLE_WAIT, table).await.ok().flatten().unwrap_or_default();
-                Ok(pages::embed(id, &table, query(request.uri(), "audio")))
-            }
-            Route::Asset(name) => pages::asset(&name).ok_or(Failure::Route(RouteError::Unknown)),
+            Route::Page(page) => Box::pin(self.pages.answer(client, request, page)).await,
         }
     }
 
@@ -208,14 +192,15 @@ impl Front {
     ) -> Result<Response<ResponseBody>, Failure> {
         let headers = request.headers();
         let only_if_cached = is_only_if_cached(headers);
-        let film = self.film(client, id, !only_if_cached).await?;
+        let reading = reading(client, !only_if_cached);
+        let film = find_film(&reading, id).await?;
         let (mut ranges, mut media_type) =
             (Vec::from_iter(Some(0..film.manifest.total_len())), film.manifest.media_type());
         let mut etag = format!("\"{id}\"");
         let wants_playlist = part.is_none() && request.uri().path().ends_with(".m3u8");
         let part = part.filter(|name| *name != WHOLE);
         if let Some(name) = part.or(wants_playlist.then_some(PLAYLIST)) {
-            let table = read_table(&film, &client.gateway, !only_if_cached).await;
+            let table = reading.table(&film).await;
             let table = table
                 .map_err(|error| if only_if_cached { Failure::NotCached } else { error.into() })?;
             match (table.part(name), wants_playlist) {
@@ -239,7 +224,9 @@ impl Front {
         }
         let total = ranges.iter().map(|range| range.end - range.start).sum();
         // With another `If-Range` the client has a part of something else, so it needs all of this.
-        let is_current = headers.get(IF_RANGE).is_none_or(|tag| *tag == etag);
+        // Only GET has ranges (RFC 9110, 14.2).
+        let is_current =
+            request.method() == Method::GET && headers.get(IF_RANGE).is_none_or(|tag| *tag == etag);
         let range = headers.get(RANGE).filter(|_| is_current).and_then(|range| range.to_str().ok());
         let (status, range) = match requested(range, total) {
             Requested::Whole => (StatusCode::OK, 0..total),
@@ -275,10 +262,17 @@ impl Front {
         let MediaPolicy { content_type, is_inline } = media::policy(media_type);
         headers.insert(CONTENT_TYPE, header(&content_type)?);
         if !is_inline || query(request.uri(), "download").is_some() {
-            let name = part.map(str::to_owned).or_else(|| self.catalogue.name_of(id));
-            let name = name.unwrap_or_else(|| id.to_string());
-            headers.insert(CONTENT_DISPOSITION, header(&media::attachment(&name))?);
+            let name = match part {
+                Some(name) => name.to_owned(),
+                None => self.file_name(&film).await,
+            };
+            headers.insert(CONTENT_DISPOSITION, header(&media::disposition("attachment", &name))?);
             headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+        } else if let Some(name) =
+            (part.is_none() && range.start == 0).then(|| self.catalogue.name_of(id)).flatten()
+        {
+            // For "Save video as". Players ask often, so the chain is not read for a title.
+            headers.insert(CONTENT_DISPOSITION, header(&media::disposition("inline", &name))?);
         }
         headers.insert(ETAG, etag);
         headers.insert(CACHE_CONTROL, IMMUTABLE);
@@ -300,27 +294,12 @@ impl Front {
             .is_some_and(|gateway| film.parts(range.clone()).all(|(id, _)| gateway.holds(id)))
     }
 
-    /// A content from the index, or else from its manifest.
-    async fn film(&self, client: &Client, id: ContentId, fill: bool) -> Result<Arc<Film>, Failure> {
-        // For a denied content, the request below is refused.
-        if let Some(film) = client.gateway.films().get(id)
-            && !client.gateway.is_denied(id.into())
-        {
-            return Ok(film);
-        }
-        let found = client.gateway.get(whole(id.into(), fill)).await;
-        let mut body = found.map_err(|refused| match refused.refusal.code() {
-            Code::NotFound if !fill => Failure::NotCached,
-            _ => Failure::Refused(refused),
-        })?;
-        let mut manifest = Vec::with_capacity(usize::try_from(body.total()).unwrap_or(0));
-        while let Some(pieces) = body.next().await.map_err(Failure::Refused)? {
-            pieces.iter().for_each(|piece| manifest.extend_from_slice(piece));
-        }
-        Ok(client
-            .gateway
-            .films()
-            .learn(&Manifest::decode(&manifest).map_err(|_| Failure::NotContent)?))
+    /// The name under which a content is saved: its title, or else the beginning of its id.
+    async fn file_name(&self, film: &Film) -> String {
+        let extension = extension_of(film.manifest.media_type()).map(|it| format!(".{it}"));
+        let title = self.pages.library.entry(film.id).await.map(|entry| entry.title);
+        let id = || film.id.to_string().chars().take(12).collect();
+        title.unwrap_or_else(id) + &extension.unwrap_or_default()
     }
 
     /// Sends blobs as the shard service would, one after the other.
@@ -356,6 +335,21 @@ impl Front {
     }
 }
 
+fn reading(client: &Client, fill: bool) -> Reading {
+    Reading { client: client.gateway.clone(), priority: Priority::Play, fill }
+}
+
+async fn find_film(reading: &Reading, id: ContentId) -> Result<Arc<Film>, Failure> {
+    reading.film(id).await.map_err(|error| match error {
+        ReadError::Refused(refused)
+            if refused.refusal.code() == Code::NotFound && !reading.fill =>
+        {
+            Failure::NotCached
+        }
+        error => error.into(),
+    })
+}
+
 /// A request for a blob as it is stored.
 fn whole(id: BlobId, fill: bool) -> GatewayRequest {
     let (encoding, priority) = (Encoding::Raw, Priority::Play);
@@ -370,7 +364,7 @@ fn groups(id: BlobId, from: u32, to: u32, fill: bool) -> GatewayRequest {
 }
 
 /// A permanent redirect to a relative address.
-fn redirect(address: &str) -> Result<Response<ResponseBody>, Failure> {
+pub(crate) fn redirect(address: &str) -> Result<Response<ResponseBody>, Failure> {
     let mut response = Response::new(empty());
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
     response.headers_mut().insert(LOCATION, header(address)?);
@@ -383,7 +377,8 @@ fn preflight() -> Response<ResponseBody> {
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, HEAD"));
-    let allowed = "range, if-range, if-none-match, cache-control, content-type";
+    // Players add headers of their own. Older browsers do not know the wildcard.
+    let allowed = "*, range, if-range, if-none-match, cache-control, content-type";
     headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(allowed));
     headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("86400"));
     response

@@ -17,7 +17,7 @@ const MAX_BOXES: u32 = 250_000;
 
 /// Type, length of the header and total length of the box that `bytes` begin with. `None` if it does
 /// not fit into the `left` bytes of what contains it.
-fn header(bytes: &[u8], left: u64) -> Option<(BoxType, usize, u64)> {
+pub(crate) fn header(bytes: &[u8], left: u64) -> Option<(BoxType, usize, u64)> {
     let mut fields = Fields(bytes);
     let (len, kind) = (fields.u32()?, fields.array()?);
     let (header, len) = match len {

@@ -1,6 +1,7 @@
 //! Codecs of MP4 tracks: names for people, and the `codecs` parameter for players (RFC 6381).
 
 use crate::boxes::{Boxes, Fields, MemoryBox, find};
+use std::borrow::Cow;
 
 /// Length of the fields before the boxes in the description of a video track.
 const VIDEO_FIELDS: usize = 78;
@@ -92,6 +93,19 @@ impl Codec {
             kind => Self::new(&kind.escape_ascii().to_string(), None, false),
         }
     }
+}
+
+/// The payload of `trak` with HEVC tagged `hvc1` instead of `hev1`, which ffmpeg writes and Apple's players
+/// refuse. That needs the parameter sets in the index.
+pub(crate) fn with_apple_tag(trak: &[u8]) -> Cow<'_, [u8]> {
+    let retagged = || {
+        let entry = sample_entry(find(trak, &[b"mdia", b"minf", b"stbl", b"stsd"])?)?;
+        let arrays = *find(entry.payload.get(VIDEO_FIELDS..)?, &[b"hvcC"])?.get(22)?;
+        let at = entry.whole.as_ptr().addr() - trak.as_ptr().addr() + 4;
+        let (before, after) = (trak.get(..at)?, trak.get(at + 4..)?);
+        (entry.kind == *b"hev1" && arrays >= 3).then(|| [before, b"hvc1", after].concat())
+    };
+    retagged().map_or(Cow::Borrowed(trak), Cow::Owned)
 }
 
 /// `hvc1.1.6.L93.B0`: profile, compatible profiles, tier with level, constraints (ISO/IEC 14496-15,

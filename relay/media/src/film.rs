@@ -177,7 +177,7 @@ impl Film {
         for (language, text) in &self.subtitles {
             let name = |end| format!("subtitles.{}.{end}", language.to_ascii_lowercase());
             file.add(name("vtt"), text);
-            let delayed = to_webvtt(text.as_bytes(), delay).map_err(|_| Error::Damaged)?;
+            let delayed = to_webvtt(text, delay).map_err(|_| Error::Damaged)?;
             let list = playlist::of_subtitles(&file.add(name("hls.vtt"), delayed), duration);
             subtitles.push((language.as_str(), file.add(name("m3u8"), list)));
         }

@@ -4,6 +4,7 @@
 use crate::{
     Error,
     boxes::{BoxType, Boxes, Fields, FileBoxes, find},
+    codec::with_apple_tag,
     edits::Edit,
     movie::{Track, TrackKind},
 };
@@ -122,6 +123,7 @@ impl Input {
     fn of_index(moov: &[u8], file: usize) -> Result<Self, Error> {
         let mut input = Self { streams: Vec::new(), left_out: 0 };
         for trak in Boxes(moov).filter(|child| child.kind == *b"trak").map(|child| child.payload) {
+            let trak = &*with_apple_tag(trak);
             let Some(track) = Track::parse(trak) else {
                 let handler = find(trak, &[b"mdia", b"hdlr"]).and_then(|it| it.get(8..12));
                 input.left_out += usize::from(matches!(handler, Some(b"sbtl" | b"subt" | b"clcp")));

@@ -31,8 +31,36 @@ pub fn is_tag(text: &str) -> bool {
     text.len() <= 35 && text.split('-').all(is_subtag)
 }
 
+/// What subtitles are for, if they are no translation of all speech.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// `-sdh`: for the deaf and hard of hearing.
+    Captions,
+    /// `-forced`: only for signs and for speech in other languages.
+    Forced,
+}
+
+/// A tag such as `en-sdh` without the purpose at its end, and that purpose.
+pub fn split_purpose(tag: &str) -> (&str, Option<Purpose>) {
+    match tag.rsplit_once('-') {
+        Some((rest, end)) if end.eq_ignore_ascii_case("sdh") => (rest, Some(Purpose::Captions)),
+        Some((rest, end)) if end.eq_ignore_ascii_case("forced") => (rest, Some(Purpose::Forced)),
+        _ => (tag, None),
+    }
+}
+
+/// The tag for a code of ISO 639-2, such as `de` for `ger`. Unknown codes stay as they are.
+pub fn tag_of(code: &str) -> &str {
+    known(code).map_or(code, |[tag, ..]| tag)
+}
+
 /// The name of a language in menus, such as `Português (BR)`.
 pub fn name(tag: &str) -> String {
+    match split_purpose(tag) {
+        (tag, Some(Purpose::Captions)) => return format!("{} (SDH)", name(tag)),
+        (tag, Some(Purpose::Forced)) => return format!("{} (forced)", name(tag)),
+        (_, None) => {}
+    }
     let (language, rest) = tag.split_once('-').unwrap_or((tag, ""));
     match known(language) {
         Some([.., name]) if rest.is_empty() => name.to_owned(),
@@ -55,7 +83,7 @@ pub(crate) fn unpack(packed: u16) -> String {
     let letter = |shift: u16| char::from((packed >> shift).to_le_bytes()[0] & 31 | 0x60);
     let code: String = [10, 5, 0].map(letter).iter().collect();
     let code = if code.bytes().all(|byte| byte.is_ascii_lowercase()) { &code } else { UNKNOWN };
-    known(code).map_or(code, |[tag, ..]| tag).to_owned()
+    tag_of(code).to_owned()
 }
 
 #[cfg(test)]
@@ -67,6 +95,10 @@ mod tests {
         let tags = ["de", "ger", "pt-BR", "haw", "xx"];
         assert_eq!(tags.map(|tag| unpack(pack(tag))), ["de", "de", "pt", "haw", "und"]);
         assert_eq!(tags.map(name), ["Deutsch", "Deutsch", "Português (BR)", "haw", "xx"]);
+        assert_eq!(
+            ["en-SDH", "pt-br-forced"].map(name),
+            ["English (SDH)", "Português (BR) (forced)"]
+        );
         assert_eq!((pack("und"), unpack(0).as_str()), (0x55c4, "und"));
     }
 }

@@ -4,7 +4,8 @@
 //! - [`check`] finds what keeps browsers from playing a file, or from starting it soon.
 //! - [`index_to_front`] rearranges an MP4 file so that it starts without reading its end.
 //! - [`Film`] joins [`Input`]s, subtitles and a poster in one film file, whose [`Table`] names its parts.
-//! - [`subtitles`] converts SubRip to WebVTT.
+//! - [`probe`] reads what a page says about a film: its length and its size.
+//! - [`subtitles`] converts SubRip and SubStation Alpha to WebVTT.
 
 mod boxes;
 mod check;
@@ -18,6 +19,7 @@ mod input;
 pub mod language;
 mod movie;
 mod playlist;
+mod probe;
 #[cfg(test)]
 mod samples;
 pub mod subtitles;
@@ -27,6 +29,7 @@ pub use check::{Finding, check};
 pub use faststart::index_to_front;
 pub use film::{Film, FilmFile, Loss};
 pub use input::Input;
+pub use probe::{Probe, UncommonCodec, probe};
 pub use table::Table;
 
 /// A part of a rearranged file.

@@ -1,11 +1,20 @@
 //! HLS playlists (RFC 8216) of a film file. Segments are byte ranges of the file, and all addresses are
 //! names of its parts, so the film plays from any relay.
 
-use crate::{film::Rendition, fragment::Fragment, language, table::WHOLE};
+use crate::{
+    film::Rendition,
+    fragment::Fragment,
+    language::{self, Purpose},
+    table::WHOLE,
+};
 use std::{cmp::max, ops::Range, time::Duration};
 
 /// Minimum delay for which a playlist names the start; shorter ones are a few pictures.
 const MIN_SKIPPED: Duration = Duration::from_millis(250);
+
+/// The attribute of subtitles for the deaf and hard of hearing.
+const CAPTIONS: &str = "CHARACTERISTICS=\"public.accessibility.transcribes-spoken-dialog,\
+                        public.accessibility.describes-music-and-sound\",";
 
 /// The playlist that players open. They begin with the first quality and the first sound track.
 /// `subtitles` are languages with the names of their playlists. What is before `delay` was cut off, but
@@ -27,9 +36,14 @@ pub(crate) fn of_film(
             &format!("#EXT-X-SESSION-DATA:DATA-ID=\"com.apple.hls.poster\",VALUE=\"{poster}\"\n");
     }
     let media = |kind: &str, label: &str, tag: &str, default: &str, address: &str| {
+        let (tag, purpose) = match language::split_purpose(tag) {
+            (tag, Some(Purpose::Captions)) => (tag, CAPTIONS),
+            (tag, Some(Purpose::Forced)) => (tag, "FORCED=YES,"),
+            (tag, None) => (tag, ""),
+        };
         format!(
             "#EXT-X-MEDIA:TYPE={kind},GROUP-ID=\"{kind}\",NAME=\"{}\",LANGUAGE=\"{tag}\",\
-             DEFAULT={default},AUTOSELECT=YES,URI=\"{address}\"\n",
+             DEFAULT={default},AUTOSELECT=YES,{purpose}URI=\"{address}\"\n",
             language::name(label)
         )
     };

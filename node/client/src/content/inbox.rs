@@ -33,10 +33,11 @@ pub(super) struct Staged {
 }
 
 impl Staged {
-    /// Places a file with the name of `file` into `inbox`, that of the link if it is one. Existing files
-    /// are not changed: they may be hard links to originals.
+    /// Places `file` into `inbox` with the last part of `name`. Existing files are not changed: they may be
+    /// hard links to originals.
     pub(super) fn put(
         file: &Path,
+        name: &Path,
         material: &Material,
         inbox: &Path,
         copying: &Copying,
@@ -60,7 +61,7 @@ impl Staged {
             }
         };
         let original = file.canonicalize().map_err(|error| unreadable(file, error))?;
-        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let name = name.file_name().unwrap_or_default().to_string_lossy();
         // The node does not publish hidden files.
         let name = match name.trim_start_matches('.') {
             "" => "file",
@@ -204,8 +205,14 @@ mod tests {
         }
 
         fn put(&self, file: &Path) -> Staged {
-            Staged::put(file, &Material::of(&[file]).unwrap(), &self.inbox, &Copying::default())
-                .unwrap()
+            Staged::put(
+                file,
+                file,
+                &Material::of(&[file]).unwrap(),
+                &self.inbox,
+                &Copying::default(),
+            )
+            .unwrap()
         }
 
         /// Names in the inbox, sorted.

@@ -1,19 +1,21 @@
 //! `nsn-node content publish`.
 
 mod advice;
+mod convert;
 mod film;
 mod registration;
 mod super_node;
 mod upload;
 
 use std::{
+    ffi::OsStr,
     io::{self, IsTerminal as _},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use clap::Args;
-use nsn_relay::content::media_type_of;
+use nsn_relay::content::{extension_of, media_type_of};
 
 use self::{
     advice::{Prepared, prepare},
@@ -32,6 +34,9 @@ use crate::{
     text::escape,
 };
 
+/// The message of a command that ends before its first file.
+const NOTHING_DONE: &str = "nothing was published or paid";
+
 /// `content publish`.
 #[derive(Debug, Args)]
 pub struct Publish {
@@ -44,7 +49,7 @@ pub struct Publish {
     #[arg(
         long,
         value_name = "TYPE",
-        conflicts_with_all = ["subtitles", "audio", "poster", "qualities"]
+        conflicts_with_all = ["subtitles", "audio", "poster", "qualities", "convert"]
     )]
     media_type: Option<String>,
     /// Give the content another id than that of a registration by another account, by adding `;v=N` to its
@@ -59,6 +64,10 @@ pub struct Publish {
     /// are not changed.
     #[arg(long)]
     faststart: bool,
+    /// Let ffmpeg make what is missing: a file that all browsers play, smaller qualities, and subtitles from
+    /// those within the file. They are kept in the folder FILE.converted, and used when you run it again.
+    #[arg(long)]
+    convert: bool,
     #[command(flatten)]
     film: FilmArgs,
     /// Print one JSON object for each file and no progress.
@@ -78,7 +87,11 @@ enum Place {
 /// A content to publish under the name of a file.
 struct Item<'a> {
     file: &'a Path,
+    /// Its name on a super-node.
+    name: PathBuf,
     material: Arc<Material>,
+    /// See [`Prepared::pictured`].
+    pictured: Option<PathBuf>,
     /// `None`: from the file's extension.
     media_type: Option<String>,
     title: String,
@@ -87,15 +100,26 @@ struct Item<'a> {
 }
 
 impl Publish {
-    pub(super) async fn run(&self) -> Result<(), Error> {
-        // All files are read before anything is published or paid.
+    /// Reads all files before anything is published or paid, and says what the publisher has to know.
+    async fn prepare(&self) -> Result<(Vec<Result<Prepared, Error>>, Option<Registrar>), Error> {
         self.files.iter().chain(self.film.files()).try_for_each(|file| check_file(file))?;
         if self.files.len() > 1 && self.registration.title.is_some() {
             return Err(Error::Argument("--title belongs to one content: name one FILE".into()));
         }
         let prepared = match (&self.files[..], self.film.files().next()) {
+            (files, None) | (files @ [_], _) if self.convert => {
+                // A wrong key or address should not show after hours.
+                if self.registration.connect(&self.node).await?.is_none() {
+                    SuperNode::connect(&self.node, None).await?;
+                }
+                let mut all = Vec::new();
+                for file in files {
+                    all.push(Ok(self.film.prepare_converted(file, self.json).await?));
+                }
+                all
+            }
             (files, None) => files.iter().map(|file| prepare(file, self.faststart)).collect(),
-            ([file], Some(_)) => vec![Ok(self.film.prepare(file)?)],
+            ([file], Some(_)) => vec![Ok(self.film.prepare(file).await?)],
             (_, Some(_)) => {
                 let text = "--subtitles, --audio, --poster and --quality belong to one film: name one FILE";
                 return Err(Error::Argument(text.into()));
@@ -105,6 +129,17 @@ impl Publish {
         if !self.json {
             self.advise(&prepared.iter().flatten().collect::<Vec<_>>(), registrar.as_ref()).await?;
         }
+        Ok((prepared, registrar))
+    }
+
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let mut interrupt = Interrupt::new()?;
+        let (prepared, registrar) = tokio::select! {
+            // First, since Ctrl-C ends ffmpeg too.
+            biased;
+            () = interrupt.received() => return Err(Error::Interrupted(NOTHING_DONE.into())),
+            prepared = Box::pin(self.prepare()) => prepared?,
+        };
         let mut place = match registrar {
             Some(registrar) if self.registration.is_upload() => Place::StorageNodes(Uploader {
                 rpc: Rpc::new(&self.node, CALL_TIMEOUT)?,
@@ -112,7 +147,7 @@ impl Publish {
             }),
             registrar => Place::SuperNode(SuperNode::connect(&self.node, registrar).await?),
         };
-        let (mut interrupt, mut prepared) = (Interrupt::new()?, prepared.into_iter());
+        let mut prepared = prepared.into_iter();
         let published = for_each(&self.files, "published", async |file: &PathBuf| {
             let Some(prepared) = prepared.next() else { return Ok(()) };
             let item = self.item(file, prepared?);
@@ -146,23 +181,41 @@ impl Publish {
         }
         if asks {
             print_remark("publish it as it is? [y/N]");
-            let answer = io::stdin().lines().next().transpose()?.unwrap_or_default();
+            // Not on a thread of the runtime, which would keep an interrupted command from ending.
+            let (sender, answer) = tokio::sync::oneshot::channel();
+            std::thread::spawn(move || sender.send(io::stdin().lines().next()));
+            let answer = answer.await.ok().flatten().transpose()?.unwrap_or_default();
             if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-                return Err(Error::Interrupted("nothing was published or paid".into()));
+                return Err(Error::Interrupted(NOTHING_DONE.into()));
             }
         }
         Ok(())
     }
 
     fn item<'a>(&self, file: &'a Path, prepared: Prepared) -> Item<'a> {
+        // A film file is MP4, whatever it was made from.
+        let extension = prepared.media_type.as_deref().and_then(extension_of).map(OsStr::new);
+        let extension = extension.filter(|_| self.convert).or(file.extension()).unwrap_or_default();
+        let name = match &self.registration.title {
+            Some(title) => PathBuf::from(title.replace('/', "∕")).with_added_extension(extension),
+            None => file.with_extension(extension),
+        };
         let mut media_type = prepared.media_type.or_else(|| self.media_type.clone());
         if let Some(version) = self.own_id {
             let usual =
                 media_type.as_deref().unwrap_or_else(|| media_type_of(&file.to_string_lossy()));
             media_type = Some(format!("{usual};v={version}"));
         }
-        let (material, title) = (Arc::new(prepared.material), self.registration.title(file));
-        Item { file, material, media_type, title, is_quiet: self.json }
+        let (material, title) = (Arc::new(prepared.material), self.registration.title(&name));
+        Item {
+            file,
+            name,
+            material,
+            pictured: prepared.pictured,
+            media_type,
+            title,
+            is_quiet: self.json,
+        }
     }
 }
 

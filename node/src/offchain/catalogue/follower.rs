@@ -19,7 +19,6 @@ use sc_client_api::BlockchainEvents as _;
 use sp_api::ApiError;
 use sp_blockchain::HeaderBackend as _;
 use sp_consensus_aura::sr25519::AuthoritySignature;
-use sp_timestamp::Timestamp;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -136,19 +135,21 @@ pub(super) fn finalized(client: &Client) -> BlockRef {
 
 /// Whether a block is at most [`MAX_AGE`] old. The first one has no time, and counts like the second.
 pub(super) fn is_recent(client: &Client, block: BlockRef) -> bool {
-    let at = block.hash;
-    let block = match block.number {
-        0 => client.hash(1).ok().flatten(),
-        _ => Some(block.hash),
-    };
-    let header = block.and_then(|hash| client.header(hash).ok().flatten());
-    let slot = header.and_then(|header| {
-        sc_consensus_aura::find_pre_digest::<Block, AuthoritySignature>(&header).ok()
-    });
-    let duration = sc_consensus_aura::standalone::slot_duration_at(client, at).ok();
-    let authored = slot.zip(duration).and_then(|(slot, duration)| slot.timestamp(duration));
-    let Some(authored) = authored.map(Timestamp::as_duration) else { return false };
-    Duration::from_millis(unix_ms()).saturating_sub(authored) <= MAX_AGE
+    let slot = slot_ms(client, block.hash);
+    let authored = slot.and_then(|slot| authored_ms(client, block.number.max(1), slot));
+    authored.is_some_and(|ms| Duration::from_millis(unix_ms().saturating_sub(ms)) <= MAX_AGE)
+}
+
+/// Length of a slot in milliseconds.
+pub(super) fn slot_ms(client: &Client, at: Hash) -> Option<u64> {
+    Some(sc_consensus_aura::standalone::slot_duration_at(client, at).ok()?.as_millis())
+}
+
+/// When a block of the best chain was authored, in milliseconds since 1970, if this node has its header.
+pub(super) fn authored_ms(client: &Client, number: u32, slot_ms: u64) -> Option<u64> {
+    let header = client.header(client.hash(number).ok()??).ok()??;
+    let slot = sc_consensus_aura::find_pre_digest::<Block, AuthoritySignature>(&header).ok()?;
+    slot.checked_mul(slot_ms)
 }
 
 /// The storage nodes in the state of block `at`, by index.

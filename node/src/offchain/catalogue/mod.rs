@@ -18,7 +18,7 @@ mod nodes;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use futures::future::BoxFuture;
 use libp2p::PeerId;
@@ -137,6 +137,39 @@ impl Catalogue {
         let at = self.client.info().finalized_hash;
         let read = read_at(&self.client, at, move |api, at| api.contents(at, numbers))?;
         Ok(read.unwrap_or_default())
+    }
+
+    /// Like [`Self::registrations`], on a thread that may block.
+    pub(super) async fn numbered(
+        &self,
+        numbers: Vec<u32>,
+    ) -> Result<Vec<Content<AccountId>>, ReadError> {
+        Ok(self.read(move |api, at| api.contents(at, numbers)).await?.unwrap_or_default())
+    }
+
+    /// Registrations, each with the time from its block to its end in milliseconds since 1970. The times of
+    /// blocks that this node does not have are estimated from the finalised one.
+    pub(super) async fn with_times(
+        &self,
+        contents: Vec<Content<AccountId>>,
+    ) -> Result<Vec<(Content<AccountId>, Range<u64>)>, ReadError> {
+        if contents.is_empty() {
+            return Ok(Vec::new());
+        }
+        let client = self.client.clone();
+        let read = move || {
+            let last = follower::finalized(&client);
+            let slot =
+                follower::slot_ms(&client, last.hash).unwrap_or(nsn_runtime::SLOT_DURATION_MS);
+            let authored = |number| follower::authored_ms(&client, number, slot);
+            let first =
+                authored(last.number).unwrap_or(0).saturating_sub(u64::from(last.number) * slot);
+            let time = |number: u32| authored(number).unwrap_or(first + u64::from(number) * slot);
+            let times: Vec<_> =
+                contents.iter().map(|it| time(it.registered)..time(it.ends)).collect();
+            contents.into_iter().zip(times).collect()
+        };
+        Ok(tokio::task::spawn_blocking(read).await?)
     }
 
     /// At most `limit` registrations with a number below `before`, newest first.

@@ -14,13 +14,21 @@ use hyper_util::{
 };
 use libp2p::identity::Keypair;
 use nsn_base::{Problem, Problems};
-use nsn_http::{Catalogue, ListedContent, ListedRegistration, ListedRelay, Metrics, Status};
+use nsn_http::{
+    Catalogue, ListedContent, ListedRegistration, ListedRelay, Metrics, Registrations, Status,
+};
 use nsn_relay::{
     ContentId, Deps, FixedDirectory, NoReputation, Progress, Relay, Source,
     content::publish::PublishRequest,
 };
 use prometheus_endpoint::{Registry, prometheus::TextEncoder};
-use std::{fs, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 use tempfile::TempDir;
 use tokio::{
     sync::watch,
@@ -32,24 +40,25 @@ struct Published(Relay);
 
 impl Catalogue for Published {
     fn contents(&self) -> Vec<ListedContent> {
-        let listed = |content: nsn_relay::store::PublishedContent| ListedContent {
-            content_id: content.content_id.to_string(),
-            name: content.name,
-            media_type: content.media_type,
-            total_len: content.total_len,
-            published_ms: content.published_ms,
-        };
-        self.0.contents_after(None, 1000).into_iter().map(listed).collect()
+        self.0.contents().into_iter().map(ListedContent::from).collect()
     }
 
-    fn name_of(&self, id: ContentId) -> Option<String> {
-        self.0.content_info(id).map(|content| content.name)
+    fn content(&self, id: ContentId) -> Option<ListedContent> {
+        self.0.content_info(id).map(ListedContent::from)
     }
 
-    /// Two contents, which are not on this node.
-    fn registered(
+    fn picture(&self, _: ContentId) -> Option<PathBuf> {
+        None
+    }
+
+    fn is_relay(&self) -> bool {
+        true
+    }
+
+    /// Two contents, which are not on this node. A page has one of them.
+    fn registrations(
         &self,
-        before: Option<u32>,
+        which: Registrations,
     ) -> BoxFuture<'_, Result<Vec<ListedRegistration>, String>> {
         let listed = |number: u32| ListedRegistration {
             number,
@@ -59,9 +68,17 @@ impl Catalogue for Published {
             total_len: 1000,
             publisher: "5F".into(),
             is_available: true,
+            registered_ms: number.into(),
+            ends_ms: 0,
         };
-        let last = before.unwrap_or(2);
-        future::ready(Ok((0..last).rev().take(1).map(listed).collect())).boxed()
+        let numbers = match which {
+            Registrations::Newest { before, .. } => {
+                Vec::from_iter(before.unwrap_or(2).checked_sub(1))
+            }
+            Registrations::Numbers(numbers) => numbers,
+            Registrations::Id(_) => Vec::new(),
+        };
+        future::ready(Ok(numbers.into_iter().map(listed).collect())).boxed()
     }
 
     fn relays(&self, region: Option<String>) -> BoxFuture<'_, Result<Vec<ListedRelay>, String>> {

@@ -16,6 +16,9 @@ use tokio::process::Command;
 
 const MANUAL: &str = include_str!("../../../../docs/watching.md");
 
+/// An address that leads nowhere.
+const PUBLIC_URL: &str = "https://localhost:1/films";
+
 /// The manual's code block in a language, with other texts in place of its examples.
 fn configuration(language: &str, changes: &[(&str, String)]) -> String {
     let (_, block) = MANUAL.split_once(&format!("```{language}\n")).expect(language);
@@ -31,7 +34,11 @@ fn configuration(language: &str, changes: &[(&str, String)]) -> String {
 async fn start() -> (Node, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     tls::settings(dir.path());
-    (Node::start().await, dir)
+    let http = nsn_http::Config {
+        public_url: PUBLIC_URL.to_owned().try_into().ok(),
+        ..Default::default()
+    };
+    (Node::with(nsn_relay::Config::default(), http).await, dir)
 }
 
 /// Watches through a proxy with each version of HTTP.
@@ -43,7 +50,8 @@ async fn watch(node: &Node, certificates: &Path, port: u16) {
             .http2_only(http2)
             .build::<_, Empty<Bytes>>(tls::connector(&certificates.join("chain.pem"), http2));
         let read = |range: String| {
-            let request = Request::get(format!("https://localhost:{port}/v1/content/{id}.mp4"));
+            let request =
+                Request::get(format!("https://localhost:{port}/films/v1/content/{id}.mp4"));
             let request = request.header("range", range).body(Empty::new()).unwrap();
             let response = client.request(request);
             async move {
@@ -58,6 +66,17 @@ async fn watch(node: &Node, certificates: &Path, port: u16) {
         let few = stream::iter(0..300).map(|at| read(format!("bytes={at}-{at}")));
         let few: Vec<Bytes> = few.buffered(20).collect().await;
         assert_eq!(few.concat(), film[..300]);
+        // The links of a page stay in the folder.
+        let page =
+            client.get(format!("https://localhost:{port}/films/watch/{id}").parse().unwrap());
+        let page = page.await.unwrap().into_body().collect().await.unwrap().to_bytes();
+        let page = String::from_utf8_lossy(&page);
+        assert!(
+            page.contains(&format!("<video src=\"../v1/content/{id}.mp4\""))
+                && !page.contains("=\"/"),
+            "{page}"
+        );
+        assert!(page.contains(&format!("value=\"{PUBLIC_URL}/watch/{id}\"")), "{page}");
     }
 }
 
@@ -70,7 +89,8 @@ async fn nginx_passes_films_on() {
         "nginx",
         &[
             ("127.0.0.1:9080", node.status.http.unwrap().to_string()),
-            ("listen 443", format!("listen 127.0.0.1:{port}")),
+            ("listen 443 ssl", format!("listen 127.0.0.1:{port} ssl http2")),
+            ("listen [::]:443 ssl;", String::new()),
             ("/etc/letsencrypt/live/films.example/fullchain.pem", format!("{root}/chain.pem")),
             ("/etc/letsencrypt/live/films.example/privkey.pem", format!("{root}/key.pem")),
         ],

@@ -26,7 +26,10 @@ async fn players_get_the_ranges_that_they_ask_for() {
     assert_eq!(whole.headers()["content-length"], film.len().to_string());
     assert_eq!(whole.headers()["etag"], format!("\"{id}\""));
     assert_eq!(whole.headers()["access-control-allow-origin"], "*");
-    assert!(whole.headers().get("content-disposition").is_none());
+    assert_eq!(
+        whole.headers()["content-disposition"],
+        "inline; filename=\"film.mp4\"; filename*=UTF-8''film.mp4"
+    );
     assert!(body(whole).await == film);
 
     // Across two shards, to the end, the last bytes, and the first request of most browsers.
@@ -87,7 +90,7 @@ async fn caching_headers_are_complete() {
     let node = Node::start().await;
     let id = node.publish("film.mp4", &noise(1000)).await;
     let path = format!("/v1/content/{id}");
-    let head = node.send("HEAD", &path, &[]).await;
+    let head = node.send("HEAD", &path, &[("range", "bytes=0-9")]).await;
     assert_eq!(head.headers()["content-length"], "1000");
     assert!(head.headers()["cache-control"].to_str().unwrap().contains("immutable"));
     assert!(body(head).await.is_empty());
@@ -215,8 +218,8 @@ async fn registered_contents_are_listed_in_pages() {
     assert!(newest.starts_with("[{\"number\":1,") && newest.contains("\"title\":\"film 1\""));
     assert!(get("/v1/registered?before=1").await.starts_with("[{\"number\":0,"));
     assert_eq!(get("/v1/registered?before=0").await, "[]");
-    assert!(get("/").await.contains("href=\"/?before=1\">Older films"));
-    assert!(get("/?before=1").await.contains("film 0"));
+    let older = get("/?before=1").await;
+    assert!(older.contains("film 0") && !older.contains("film 1"), "{older}");
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use crate::{
 };
 use futures::future::{self, BoxFuture};
 use http::Uri;
-use nsn_http::{Catalogue, ListedContent, ListedRegistration, ListedRelay, Status};
+use nsn_http::{Catalogue, ListedContent, ListedRegistration, ListedRelay, Registrations, Status};
 use nsn_relay::{BlobId, Config, ContentId, Progress, Source, content::publish::PublishRequest};
 use std::{fs, net::Ipv4Addr, path::PathBuf, sync::Arc};
 use tempfile::TempDir;
@@ -127,11 +127,22 @@ impl Catalogue for NoCatalogue {
         Vec::new()
     }
 
-    fn name_of(&self, _: ContentId) -> Option<String> {
+    fn content(&self, _: ContentId) -> Option<ListedContent> {
         None
     }
 
-    fn registered(&self, _: Option<u32>) -> BoxFuture<'_, Result<Vec<ListedRegistration>, String>> {
+    fn picture(&self, _: ContentId) -> Option<PathBuf> {
+        None
+    }
+
+    fn is_relay(&self) -> bool {
+        true
+    }
+
+    fn registrations(
+        &self,
+        _: Registrations,
+    ) -> BoxFuture<'_, Result<Vec<ListedRegistration>, String>> {
         Box::pin(future::ready(Ok(Vec::new())))
     }
 

@@ -31,16 +31,6 @@ export async function makeCases(bytes, node, relay, playlist) {
     };
     // The farther relay is used only when the nearer one fails.
     const pair = async (faults) => [await relay(faults), await relay({ ...faults, damage: false, far: 200 })];
-    const embedded = {
-        name: 'the page of a node has languages and subtitles',
-        page: `embed/${playlist.id}`,
-        step: 'embed',
-        relays: [node],
-        check({ cue, label, languages, player }) {
-            assert.deepEqual([cue, label, languages], ['Hello', 'English', ['Original', 'Deutsch']]);
-            assert.match(player.currentSrc, /\/audio\.de\.mp4$/);
-        },
-    };
     return [
         {
             name: 'the element plays, seeks and ends',
@@ -94,7 +84,6 @@ export async function makeCases(bytes, node, relay, playlist) {
                 assert.deepEqual(report.languages, ['und', 'de']);
             },
         },
-        ...(playlist.hasParts ? [embedded] : []),
         {
             name: 'a wrong byte never reaches the player',
             page: 'element',

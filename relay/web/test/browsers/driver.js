@@ -91,21 +91,6 @@ const steps = {
         return { cue: cue.text, poster: player.video.poster, languages: player.languages };
     },
 
-    /** On the page of a node: changes the language while the film plays, and shows the subtitles. */
-    async embed() {
-        await start(player);
-        player.currentTime = 6;
-        document.querySelector('nav a[aria-current=false]').click();
-        await until('the other language', () => player.currentSrc.includes('/audio.'));
-        await until('the same time of the film', () => player.currentTime >= 6, 5);
-        await until('the film in the other language', () => player.currentTime > 7);
-        const [track] = player.textTracks;
-        track.mode = 'showing';
-        const cue = await until('a subtitle', () => track.activeCues?.[0]);
-        const languages = Array.from(document.querySelectorAll('nav a'), (link) => link.textContent);
-        return { cue: cue.text, label: track.label, languages };
-    },
-
     /** Reads all that the player would get. */
     async bytes() {
         await start(player);

@@ -6,9 +6,9 @@ import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { publish } from '../relay.js';
 
-const SAMPLE = fileURLToPath(new URL('../../../../scripts/media/sample.mp4', import.meta.url));
+export const SAMPLE = fileURLToPath(new URL('../../../../scripts/media/sample.mp4', import.meta.url));
 
-const ffmpeg = (folder, ...options) => promisify(execFile)('ffmpeg', ['-v', 'error', ...options], { cwd: folder });
+export const ffmpeg = (folder, ...options) => promisify(execFile)('ffmpeg', ['-v', 'error', ...options], { cwd: folder });
 
 /** The sample five times, with the index at the front: 60 s with 100 kB a second. Returns its path. */
 export async function makeFilm(folder) {

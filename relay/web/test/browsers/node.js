@@ -11,6 +11,8 @@ const run = promisify(execFile);
 
 const PORTS = fileURLToPath(new URL('../../../../scripts/ports.py', import.meta.url));
 
+export const freePorts = async (count) => (await run(PORTS, [String(count)])).stdout.trim().split(' ');
+
 async function call(rpc, method) {
     const headers = { 'content-type': 'application/json' };
     const body = JSON.stringify({ jsonrpc: '2.0', id: 1, method, params: [] });
@@ -22,7 +24,7 @@ async function call(rpc, method) {
  * `content publish` with these arguments, and returns the id of the film.
  */
 export async function startNode(program, folder) {
-    const [rpcPort, port] = (await run(PORTS, ['2'])).stdout.trim().split(' ');
+    const [rpcPort, port] = await freePorts(2);
     const any = '127.0.0.1:0';
     const log = join(folder, 'node.log');
     const options = ['--dev', '--super-node', '--no-mdns', '--no-telemetry', '--no-prometheus'];

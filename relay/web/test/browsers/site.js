@@ -1,7 +1,7 @@
 /** The examples as a site for tests: `driver.js` runs in the pages, and reports here. */
 import { EventEmitter } from 'node:events';
 import { readFile } from 'node:fs/promises';
-import { createServer, get } from 'node:http';
+import { createServer } from 'node:http';
 import { build } from 'esbuild';
 import { answer } from '../../examples/server.js';
 
@@ -28,16 +28,6 @@ export async function startSite(cases, id) {
             if (pathname === '/lose') lose(relays.find(({ url }) => url === body));
             else reports.emit(String(n), JSON.parse(body));
             response.end(pathname === '/lose' ? '' : address(n + 1));
-        } else if (pathname.startsWith('/embed/')) {
-            // The node's own page, with its policy, which has to allow the report too.
-            const page = await fetch(relays[0].url + pathname);
-            const policy = `${page.headers.get('content-security-policy')}; connect-src 'self'`;
-            response.setHeader('content-type', 'text/html; charset=utf-8').setHeader('content-security-policy', policy);
-            response.end((await page.text()).replace('</body>', DRIVER));
-        } else if (/^\/(v1|web)\//.test(pathname)) {
-            const options = { headers: request.headers };
-            const relayed = (answer) => answer.pipe(response.writeHead(answer.statusCode, answer.headers));
-            get(relays[0].url + request.url, options, relayed).on('error', () => response.destroy());
         } else if (files[pathname]) {
             response.setHeader('content-type', 'text/javascript').end(files[pathname]);
         } else {

@@ -1,6 +1,9 @@
 //! What viewers of a file will notice, and how the publisher can change it.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use nsn_media::{Finding, check, index_to_front};
 
@@ -19,6 +22,8 @@ pub(super) struct Prepared {
     pub(super) media_type: Option<String>,
     /// Lines for the publisher: what viewers will miss, or cannot play.
     pub(super) advice: Vec<String>,
+    /// The film from which the node gets a picture for its pages, since the content has no poster.
+    pub(super) pictured: Option<PathBuf>,
 }
 
 /// Reads the headers of a file that is published on its own, with the index of an MP4 file at the front
@@ -39,7 +44,7 @@ pub(super) fn prepare(file: &Path, faststart: bool) -> Result<Prepared, Error> {
         }
     }
     let advice = findings.iter().map(|finding| line(file, finding)).collect();
-    Ok(Prepared { material, media_type: None, advice })
+    Ok(Prepared { material, media_type: None, advice, pictured: Some(file.to_owned()) })
 }
 
 pub(super) fn findings(file: &Path) -> Result<Vec<Finding>, Error> {
@@ -81,7 +86,10 @@ pub(super) fn line(file: &Path, finding: &Finding) -> String {
 }
 
 fn conversion(file: &Path, codecs: &str) -> String {
-    format!("to convert it: {}", ffmpeg(file, &format!("{codecs}-movflags +faststart"), "web"))
+    format!(
+        "--convert mends that, or: {}",
+        ffmpeg(file, &format!("{codecs}-movflags +faststart"), "web")
+    )
 }
 
 /// A command that converts a file into an MP4 file beside it. `suffix` is added to its name.
@@ -119,7 +127,7 @@ mod tests {
         };
         assert_eq!(
             line("films/a.mp4", codecs(Some("HEVC (H.265)"), None)),
-            "films/a.mp4 has HEVC (H.265) video, which not all browsers play; to convert it: ffmpeg -i \
+            "films/a.mp4 has HEVC (H.265) video, which not all browsers play; --convert mends that, or: ffmpeg -i \
              films/a.mp4 -c:a copy -pix_fmt yuv420p -movflags +faststart films/a-web.mp4"
         );
         let both = line("a.mp4", codecs(Some("MPEG-2"), Some("DTS")));

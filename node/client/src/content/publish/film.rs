@@ -9,10 +9,17 @@ use std::{
 };
 
 use clap::Args;
-use nsn_media::{Film, FilmFile, Finding, Input, language::is_tag, subtitles::to_webvtt};
+use nsn_media::{
+    Film, FilmFile, Finding, Input,
+    language::is_tag,
+    subtitles::{decode, to_webvtt},
+};
 use nsn_relay::content::{extension_of, media_type_of};
 
-use super::advice::{Prepared, ffmpeg, findings, line};
+use super::{
+    advice::{Prepared, ffmpeg, findings, line},
+    convert::{self, Converted},
+};
 use crate::{
     Error,
     content::{inbox::unreadable, material::Material},
@@ -25,17 +32,17 @@ const MAX_SMALL: u64 = 16 * 1024 * 1024;
 const TOLERANCE: Duration = Duration::from_secs(2);
 
 /// What belongs to a film beside its file.
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(super) struct FilmArgs {
-    /// Subtitles of the film: a language such as `en` or `pt-BR`, and a WebVTT or SubRip file. One
-    /// option for each language.
+    /// Subtitles of the film: a language such as `en`, `pt-BR`, `en-sdh` (for the deaf) or `en-forced`, and a
+    /// WebVTT, SubRip or SubStation Alpha file. One option for each language.
     #[arg(long, value_name = "LANGUAGE=FILE")]
     subtitles: Vec<InLanguage>,
     /// The sound of the film in a further language: its tag such as `de`, and an MP4 or M4A file. One
     /// option for each language; players begin with the sound of FILE.
     #[arg(long, value_name = "LANGUAGE=FILE")]
     audio: Vec<InLanguage>,
-    /// Image that players show before the film.
+    /// Image that players show before the film [default: a picture of the film, if ffmpeg is installed].
     #[arg(long, value_name = "IMAGE")]
     poster: Option<PathBuf>,
     /// The same film in another quality, between which players choose by their connection. One
@@ -71,8 +78,37 @@ impl FilmArgs {
         self.qualities.iter().chain(languages).chain(&self.poster)
     }
 
+    /// Like [`Self::prepare`], with what ffmpeg makes of the files.
+    pub(super) async fn prepare_converted(
+        &self,
+        file: &Path,
+        is_quiet: bool,
+    ) -> Result<Prepared, Error> {
+        // Before the work of hours.
+        self.read_subtitles(&mut Vec::new())?;
+        self.read_poster()?;
+        let mut args = self.clone();
+        for other in args.qualities.iter_mut().chain(args.audio.iter_mut().map(|one| &mut one.file))
+        {
+            *other = convert::convert(other, false, is_quiet).await?.main;
+        }
+        let Converted { main, qualities, subtitles, advice } =
+            convert::convert(file, self.qualities.is_empty(), is_quiet).await?;
+        args.qualities.extend(qualities);
+        for (language, file) in subtitles {
+            let is_named =
+                args.subtitles.iter().any(|one| one.language.eq_ignore_ascii_case(&language));
+            if !is_named && file.metadata()?.len() > 0 {
+                args.subtitles.push(InLanguage { language, file });
+            }
+        }
+        let mut prepared = args.prepare(&main).await?;
+        prepared.advice.extend(advice);
+        Ok(prepared)
+    }
+
     /// Lays out the film file for the first quality `main`.
-    pub(super) fn prepare(&self, main: &Path) -> Result<Prepared, Error> {
+    pub(super) async fn prepare(&self, main: &Path) -> Result<Prepared, Error> {
         let others = self.qualities.iter().chain(self.audio.iter().map(|one| &one.file));
         let files: Vec<&Path> = [main].into_iter().chain(others.map(PathBuf::as_path)).collect();
         let material = Material::of(&files)?;
@@ -80,12 +116,12 @@ impl FilmArgs {
         let mut advice = self.compare(&files, &qualities)?;
         let languages = self.audio.iter().map(|one| one.language.clone());
         let audio = languages.zip(qualities.split_off(1 + self.qualities.len())).collect();
-        let film = Film {
-            qualities,
-            audio,
-            subtitles: self.read_subtitles()?,
-            poster: self.read_poster()?,
+        let subtitles = self.read_subtitles(&mut advice)?;
+        let poster = match self.read_poster()? {
+            None => convert::picture(main).await.map(|jpeg| ("jpg", jpeg)),
+            poster => poster,
         };
+        let film = Film { qualities, audio, subtitles, poster };
         let FilmFile { pieces, media_type, losses } =
             film.assemble().map_err(|error| refused(main, error))?;
         for (number, file) in files.iter().enumerate() {
@@ -95,7 +131,12 @@ impl FilmArgs {
             let losses = losses.iter().filter(|(of, _)| *of == number);
             advice.extend(losses.map(|(_, loss)| format!("{}: {loss}", file.display())));
         }
-        Ok(Prepared { material: material.rearranged(pieces), media_type: Some(media_type), advice })
+        Ok(Prepared {
+            material: material.rearranged(pieces),
+            media_type: Some(media_type),
+            advice,
+            pictured: None,
+        })
     }
 
     /// Checks that the further files belong to the first. Returns lines for the publisher.
@@ -126,15 +167,21 @@ impl FilmArgs {
         Ok(advice)
     }
 
-    /// The languages with their subtitles as WebVTT.
-    fn read_subtitles(&self) -> Result<Vec<(String, String)>, Error> {
+    /// The languages with their subtitles as WebVTT. Adds a line to `advice` for each encoding that is a guess.
+    fn read_subtitles(&self, advice: &mut Vec<String>) -> Result<Vec<(String, String)>, Error> {
         let mut known = BTreeSet::new();
         let read = |InLanguage { language, file }: &InLanguage| {
             if !known.insert(language.to_ascii_lowercase()) {
                 return Err(Error::Argument("--subtitles names a language twice".into()));
             }
-            let text = to_webvtt(&read_small(file)?, Duration::ZERO);
-            Ok((language.clone(), text.map_err(|error| refused(file, error))?))
+            let (text, guess) = decode(&read_small(file)?, language);
+            let text = to_webvtt(&text, Duration::ZERO).map_err(|error| refused(file, error))?;
+            advice.extend(guess.map(|encoding| {
+                let example = text.lines().find(|line| !line.is_ascii()).unwrap_or_default();
+                let (path, example) = (file.display(), example.chars().take(60).collect::<String>());
+                format!("{path} is read as {encoding}: “{example}”; if that looks wrong, save it as UTF-8")
+            }));
+            Ok((language.clone(), text))
         };
         self.subtitles.iter().map(read).collect()
     }
@@ -148,7 +195,7 @@ impl FilmArgs {
     }
 }
 
-fn refused(file: &Path, why: impl std::fmt::Display) -> Error {
+pub(super) fn refused(file: &Path, why: impl std::fmt::Display) -> Error {
     Error::Argument(format!("{}: {why}", file.display()))
 }
 
@@ -183,7 +230,7 @@ fn read_inputs(files: &[&Path]) -> Result<Vec<Input>, Error> {
         return Ok(inputs);
     }
     Err(Error::Argument(format!(
-        "subtitles, posters, languages and qualities need complete MP4 files; to make them without \
+        "subtitles, posters, languages and qualities need complete MP4 files; --convert makes them, or without \
          encoding again: {}",
         commands.join(" && ")
     )))
@@ -193,8 +240,8 @@ fn read_inputs(files: &[&Path]) -> Result<Vec<Input>, Error> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn unusable_files_are_refused_before_publishing() {
+    #[tokio::test]
+    async fn unusable_files_are_refused_before_publishing() {
         let dir = tempfile::tempdir().unwrap();
         let sample =
             fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/media/sample.mp4"))
@@ -218,14 +265,14 @@ mod tests {
             (qualities(vec![edited("slow.mp4", 2)]), "slow.mp4: its edit list"),
             (qualities(vec![text.clone(), text.clone()]), "text-web.mp4 && ffmpeg -i"),
             (FilmArgs { poster: Some(text.clone()), ..FilmArgs::default() }, "not an image"),
-            (with(vec![english(text)]), "neither WebVTT nor SubRip"),
+            (with(vec![english(text)]), "neither WebVTT"),
             (with(vec![subtitles.clone(), subtitles.clone()]), "twice"),
         ] {
-            let error = args.prepare(&film).err().unwrap().to_string();
+            let error = args.prepare(&film).await.err().unwrap().to_string();
             assert!(error.contains(expected), "{error}");
         }
         let audio = vec![english(edited("short.mp4", 0))];
-        let prepared = FilmArgs { audio, ..with(vec![subtitles]) }.prepare(&film).unwrap();
+        let prepared = FilmArgs { audio, ..with(vec![subtitles]) }.prepare(&film).await.unwrap();
         assert!(matches!(&prepared.advice[..], [one] if one.ends_with("different durations")));
     }
 

@@ -52,7 +52,7 @@ pub(super) struct RegistrationArgs {
     )]
     weeks: u32,
     /// Title in public lists, at most 64 bytes [default: name of the file].
-    #[arg(long, value_name = "TEXT", requires = "payer", value_parser = parse_title)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_title)]
     pub(super) title: Option<String>,
 }
 
@@ -271,10 +271,9 @@ mod tests {
         let args = parse("publish --account key --copies 5 --title Film").unwrap();
         assert!(args.is_upload() && args.copies == 5 && args.weeks == 52);
         assert!(!parse("publish --register key").unwrap().is_upload());
-        parse("publish").unwrap();
+        parse("publish --title Film").unwrap();
         for wrong in [
             "--copies 2",
-            "--title Film",
             "--account a --register b",
             "--account a --copies 6",
             "--account a --weeks 105",

@@ -23,7 +23,7 @@ use super::{
         print_result,
         publication::{self, Cancelled},
     },
-    Item,
+    Item, convert,
     registration::{Entry, Registrar},
 };
 use crate::{
@@ -98,6 +98,13 @@ impl SuperNode {
         interrupt: &mut Interrupt,
     ) -> Result<String, Error> {
         let published = self.store(item, interrupt).await?;
+        if let Some(film) = &item.pictured
+            && let Some(jpeg) = convert::picture(film).await
+        {
+            // Nodes of earlier versions have no pictures, and the film is published in any case.
+            let params = rpc_params![&published.content_id, hex::encode(jpeg)];
+            let _ = self.rpc.request::<()>("content_v1_setPicture", params).await;
+        }
         self.is_temporary |= published.temporary;
         self.is_unannounced |= !published.announced;
         if !item.is_quiet {
@@ -127,8 +134,10 @@ impl SuperNode {
     ) -> Result<Staged, Error> {
         let (file, inbox, copying) =
             (item.file.to_owned(), self.inbox.clone(), Arc::new(Copying::default()));
-        let (material, shared) = (Arc::clone(&item.material), Arc::clone(&copying));
-        let mut staged = spawn_blocking(move || Staged::put(&file, &material, &inbox, &shared));
+        let (name, material, shared) =
+            (item.name.clone(), Arc::clone(&item.material), Arc::clone(&copying));
+        let mut staged =
+            spawn_blocking(move || Staged::put(&file, &name, &material, &inbox, &shared));
         loop {
             tokio::select! {
                 staged = &mut staged => return staged.map_err(io::Error::other)?,
@@ -296,9 +305,14 @@ mod tests {
             (Cancelled::Continues { needs_file: false }, false),
             (Cancelled::Continues { needs_file: true }, true),
         ] {
-            let staged =
-                Staged::put(&film, &Material::of(&[&film]).unwrap(), &inbox, &Copying::default())
-                    .unwrap();
+            let staged = Staged::put(
+                &film,
+                &film,
+                &Material::of(&[&film]).unwrap(),
+                &inbox,
+                &Copying::default(),
+            )
+            .unwrap();
             let text = after_interrupt(&film, staged, cancelled);
             assert!(text.contains("film.mp4"), "{text}");
             let removed = fs::remove_file(inbox.join("film.mp4"));

@@ -134,8 +134,15 @@ mod tests {
         std::fs::write(&target, "film").unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
         let material = Arc::new(Material::of(&[&link]).unwrap());
-        let item =
-            Item { file: &link, material, media_type: None, title: "film".into(), is_quiet: true };
+        let item = Item {
+            name: Default::default(),
+            pictured: None,
+            file: &link,
+            material,
+            media_type: None,
+            title: "film".into(),
+            is_quiet: true,
+        };
         let content = hash(&item, &mut Bar::new("checking", true)).await.unwrap();
         assert_eq!(content.media_type(), "video/mp4");
     }

@@ -1,0 +1,329 @@
+//! What the ffmpeg of this machine makes for a publication: a picture, files that all browsers play, smaller
+//! qualities, and subtitles from those within a file.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use nsn_media::language::{is_tag, tag_of};
+use serde::Deserialize;
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Command,
+    time::timeout,
+};
+
+use super::film::refused;
+use crate::{Error, print_remark, progress::Bar, text::escape};
+
+/// The qualities that are made: pixels of the shorter side, and the highest rate in kbit/s.
+const QUALITIES: [(u32, u32); 3] = [(1080, 6000), (720, 3000), (360, 800)];
+
+/// Codecs of subtitles that are text, by the names of ffmpeg.
+const TEXTS: [&str; 6] = ["ass", "mov_text", "ssa", "subrip", "text", "webvtt"];
+
+/// Maximum time for taking a picture.
+const PICTURE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The files that were made from one.
+pub(super) struct Converted {
+    /// The film in its best quality, with all sound tracks.
+    pub(super) main: PathBuf,
+    pub(super) qualities: Vec<PathBuf>,
+    /// SubRip files with their languages; empty for a track without text. ffmpeg's own WebVTT loses what
+    /// follows a `<`.
+    pub(super) subtitles: Vec<(String, PathBuf)>,
+    /// Lines for the publisher.
+    pub(super) advice: Vec<String>,
+}
+
+/// What ffprobe says about a file.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Source {
+    streams: Vec<Stream>,
+    format: Format,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Format {
+    /// Seconds.
+    duration: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Stream {
+    index: u32,
+    codec_type: String,
+    codec_name: String,
+    pix_fmt: String,
+    color_transfer: String,
+    field_order: String,
+    width: u32,
+    height: u32,
+    /// These have more fields, of which the names differ between containers.
+    disposition: serde_json::Value,
+    tags: serde_json::Value,
+    side_data_list: Vec<serde_json::Value>,
+}
+
+impl Stream {
+    fn is(&self, disposition: &str) -> bool {
+        self.disposition.get(disposition).is_some_and(|value| *value == 1)
+    }
+
+    fn language(&self) -> String {
+        let code = self.tags.get("language").and_then(|code| code.as_str());
+        let tag = code.map(tag_of).filter(|tag| is_tag(tag)).unwrap_or("und");
+        let purpose = [("forced", "-forced"), ("hearing_impaired", "-sdh")]
+            .into_iter()
+            .find(|(it, _)| self.is(it));
+        format!("{tag}{}", purpose.map_or("", |(_, end)| end))
+    }
+}
+
+/// What ffmpeg is to write: names of files with their options.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Plan {
+    /// The best quality first.
+    films: Vec<(String, String)>,
+    /// By language.
+    subtitles: Vec<(String, String)>,
+    advice: Vec<String>,
+}
+
+/// Decides what is made of a file. What all browsers play is copied, not encoded again.
+fn plan(source: &Source, with_qualities: bool) -> Plan {
+    let of_type = |kind| {
+        source.streams.iter().filter(move |it| it.codec_type == kind && !it.is("attached_pic"))
+    };
+    let (mut plan, mut main) = (Plan::default(), String::new());
+    if let Some(video) = of_type("video").next() {
+        let is_interlaced = ["tt", "bb", "tb", "bt"].contains(&video.field_order.as_str());
+        let is_turned =
+            video.side_data_list.iter().any(|it| it.get("rotation").is_some_and(|it| *it != 0));
+        let is_common =
+            video.codec_name == "h264" && ["yuv420p", "yuvj420p"].contains(&video.pix_fmt.as_str());
+        // Players change the quality at complete pictures, so all have them at the same times.
+        let is_copied = is_common && !is_interlaced && !is_turned;
+        let keys = if is_copied { "source" } else { "expr:gte(t,n_forced*2)" };
+        let mut filters = String::from(if is_interlaced { "yadif," } else { "" });
+        if ["smpte2084", "arib-std-b67"].contains(&video.color_transfer.as_str()) {
+            filters += "zscale=t=linear:npl=100,format=gbrpf32le,zscale=p=bt709,tonemap=hable:desat=0,\
+                        zscale=t=bt709:m=bt709:r=tv,";
+            plan.advice.push("its HDR colours become ordinary ones, which all screens show".into());
+        }
+        let map = format!("-map 0:{}", video.index);
+        let encoded = |size: &str| {
+            format!(
+                "{map} -vf {filters}scale={size},format=yuv420p -c:v libx264 -preset fast -crf 22 \
+                 -force_key_frames {keys} -x264-params scenecut=0:keyint=infinite"
+            )
+        };
+        main = if is_copied {
+            format!("{map} -c:v copy")
+        } else {
+            encoded("trunc(iw/2)*2:trunc(ih/2)*2")
+        };
+        let is_smaller = |(side, _): &(u32, u32)| {
+            with_qualities && side * 5 / 4 <= video.width.min(video.height)
+        };
+        plan.films.extend(QUALITIES.into_iter().filter(is_smaller).map(|(side, rate)| {
+            let options = encoded(&format!("'if(gt(iw,ih),-2,{side})':'if(gt(iw,ih),{side},-2)'"));
+            (format!("{side}p.mp4"), format!("{options} -maxrate {rate}k -bufsize {}k", 2 * rate))
+        }));
+    }
+    for (at, sound) in of_type("audio").enumerate() {
+        let codec = if sound.codec_name == "aac" { "copy" } else { "aac" };
+        main += &format!(" -map 0:{} -c:a:{at} {codec}", sound.index);
+    }
+    if !main.is_empty() {
+        plan.films.insert(0, ("film.mp4".into(), main));
+    }
+    for text in of_type("subtitle") {
+        let (language, index) = (text.language(), text.index);
+        if !TEXTS.contains(&text.codec_name.as_str()) {
+            plan.advice
+                .push(format!("its subtitles in {language:?} are pictures, and are left out"));
+        } else if plan.subtitles.iter().any(|(other, _)| *other == language) {
+            plan.advice.push(format!("of its subtitles in {language:?}, only the first are taken"));
+        } else {
+            plan.subtitles.push((language, format!("-map 0:{index} -c:s srt")));
+        }
+    }
+    plan
+}
+
+/// ffmpeg or ffprobe with a file to read. It opens no address that the file may name.
+fn command(program: &str, before: &[&str], file: &Path) -> Command {
+    let mut command = Command::new(program);
+    command
+        .args(["-v", "error", "-protocol_whitelist", "file"])
+        .args(before)
+        .arg("-i")
+        .arg(as_file(file));
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+/// A path that ffmpeg takes neither for an option nor for an address.
+fn as_file(path: &Path) -> std::ffi::OsString {
+    ["file:".as_ref(), path.as_os_str()].into_iter().collect()
+}
+
+/// A typical picture from the first part of a film, as JPEG. `None` if it is no film, or without ffmpeg.
+pub(super) async fn picture(film: &Path) -> Option<Vec<u8>> {
+    let probe =
+        nsn_media::probe(&mut fs::File::open(film).ok()?).ok().filter(|it| it.size.is_some())?;
+    let at = format!(
+        "{:.3}",
+        (probe.duration.unwrap_or_default() / 5).min(Duration::from_mins(5)).as_secs_f64()
+    );
+    let options = "-map 0:V:0 -vf scale='min(960,iw*sar)':'ow/dar',setsar=1,thumbnail=12 -frames:v 1 -q:v 5 \
+                   -pix_fmt yuvj420p -bitexact -f mjpeg pipe:1";
+    let taken = command("ffmpeg", &["-ss", &at], film).args(options.split_whitespace()).output();
+    let taken = timeout(PICTURE_TIMEOUT, taken).await.ok()?.ok()?;
+    Some(taken.stdout).filter(|jpeg| taken.status.success() && !jpeg.is_empty())
+}
+
+/// Converts a file into the folder `FILE.converted`, unless that was done since its last change.
+pub(super) async fn convert(
+    file: &Path,
+    with_qualities: bool,
+    is_quiet: bool,
+) -> Result<Converted, Error> {
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            Error::Argument("--convert needs ffmpeg and ffprobe: install the package ffmpeg".into())
+        }
+        _ => refused(file, error),
+    };
+    let probed = command("ffprobe", &["-of", "json", "-show_streams", "-show_format"], file)
+        .output()
+        .await
+        .map_err(failed)?;
+    let source: Source = serde_json::from_slice(&probed.stdout).unwrap_or_default();
+    let Plan { films, subtitles, advice } = plan(&source, with_qualities);
+    let folder = file.with_added_extension("converted");
+    let mut paths = films.iter().map(|(name, _)| folder.join(name));
+    let converted = Converted {
+        main: paths
+            .next()
+            .ok_or_else(|| refused(file, "ffmpeg finds neither pictures nor sound in it"))?,
+        qualities: paths.collect(),
+        subtitles: subtitles
+            .iter()
+            .map(|(tag, _)| (tag.clone(), folder.join(format!("{tag}.srt"))))
+            .collect(),
+        advice: advice.iter().map(|line| format!("{}: {line}", file.display())).collect(),
+    };
+    // Written last, so that an interrupted conversion begins again.
+    let (done, metadata) = (folder.join("source.txt"), file.metadata()?);
+    let recipe =
+        format!("{} bytes, {:?}\n{films:?}\n{subtitles:?}\n", metadata.len(), metadata.modified()?);
+    let texts = converted.subtitles.iter().map(|(_, path)| path);
+    let all: Vec<_> =
+        [&converted.main].into_iter().chain(&converted.qualities).chain(texts).collect();
+    if fs::read_to_string(&done).is_ok_and(|known| known == recipe)
+        && all.iter().all(|path| path.exists())
+    {
+        return Ok(converted);
+    }
+    let unwritable = |source| Error::File { path: folder.display().to_string(), source };
+    fs::create_dir_all(&folder).and_then(|()| fs::write(&done, "")).map_err(unwritable)?;
+    let mut ffmpeg = command("ffmpeg", &["-y", "-progress", "pipe:1"], file);
+    for ((_, options), path) in films.iter().chain(&subtitles).zip(all) {
+        ffmpeg.args(options.split_whitespace()).args(["-map_chapters", "-1"]).arg(as_file(path));
+    }
+    if !is_quiet {
+        let names: Vec<_> = films.iter().map(|(name, _)| name.as_str()).collect();
+        print_remark(escape(&format!("making {} in {}", names.join(", "), folder.display())));
+    }
+    let log = folder.join("ffmpeg.log");
+    ffmpeg.stdout(Stdio::piped()).stderr(fs::File::create(&log).map_err(unwritable)?);
+    let mut running = ffmpeg.spawn().map_err(failed)?;
+    let mut bar = Bar::new("converting", is_quiet);
+    let progress = running.stdout.take().map(BufReader::new).ok_or(io::Error::other("no pipe"))?;
+    show_progress(progress, &source.format, metadata.len(), &mut bar).await;
+    bar.finish();
+    if !running.wait().await?.success() {
+        let text = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
+        let first = text.lines().next().unwrap_or("no reason given");
+        return Err(refused(
+            file,
+            format!("ffmpeg cannot convert it: {first} (more in {})", log.display()),
+        ));
+    }
+    fs::write(&done, recipe).map_err(unwritable)?;
+    Ok(converted)
+}
+
+/// Shows how much of a file of `len` bytes is converted, until ffmpeg ends.
+async fn show_progress(
+    progress: BufReader<tokio::process::ChildStdout>,
+    format: &Format,
+    len: u64,
+    bar: &mut Bar,
+) {
+    let duration = format.duration.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok());
+    let mut lines = progress.lines();
+    while let Ok(Some(line)) = lines.next_line().await {
+        let micros = line.strip_prefix("out_time_us=").and_then(|it| it.parse::<u64>().ok());
+        let done = micros
+            .zip(duration)
+            .and_then(|(at, all)| (u128::from(at) * u128::from(len)).checked_div(all.as_micros()));
+        if let Some(done) = done {
+            bar.set("converting", done.try_into().unwrap_or(len).min(len), len);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn planned(streams: Value) -> Plan {
+        plan(&serde_json::from_value(json!({ "streams": streams })).unwrap(), true)
+    }
+
+    #[test]
+    fn only_what_is_missing_is_encoded() {
+        let video = |codec, height| json!({ "codec_type": "video", "codec_name": codec, "pix_fmt": "yuv420p", "width": 4000, "height": height });
+        let sound =
+            |index, codec| json!({ "index": index, "codec_type": "audio", "codec_name": codec });
+        let Plan { films, .. } =
+            planned(json!([video("h264", 1080), sound(1, "aac"), sound(2, "dts")]));
+        assert_eq!(films[0].1, "-map 0:0 -c:v copy -map 0:1 -c:a:0 copy -map 0:2 -c:a:1 aac");
+        assert_eq!(
+            films.iter().map(|it| &it.0).collect::<Vec<_>>(),
+            ["film.mp4", "720p.mp4", "360p.mp4"]
+        );
+        let Plan { films, .. } = planned(json!([video("hevc", 400)]));
+        assert!(matches!(&films[..], [(_, options)] if options.contains("libx264")), "{films:?}");
+        assert_eq!(planned(json!([])), Plan::default());
+    }
+
+    #[test]
+    fn subtitles_keep_their_languages() {
+        let text = |codec, code, forced| json!({ "codec_type": "subtitle", "codec_name": codec, "tags": { "language": code }, "disposition": { "forced": forced } });
+        let Plan { subtitles, advice, .. } = planned(json!([
+            text("subrip", "ger", 0),
+            text("ass", "ger", 1),
+            text("subrip", "deu", 0),
+            text("dvd_subtitle", "eng", 0),
+            text("subrip", "../x", 0),
+        ]));
+        assert_eq!(
+            subtitles.iter().map(|it| &it.0).collect::<Vec<_>>(),
+            ["de", "de-forced", "und"]
+        );
+        assert_eq!(advice.len(), 2, "{advice:?}");
+    }
+}

@@ -1,0 +1,257 @@
+//! What the pages know of a content from its bytes: length, poster, languages, and what a browser plays.
+
+use crate::content::{ReadError, Reading};
+use lru::LruCache;
+use nsn_media::{Probe, language, probe, table::PLAYLIST};
+use nsn_relay::{ContentId, content::extension_of, store::films::Film};
+use std::{
+    io::{self, Read, Seek, SeekFrom},
+    num::NonZeroUsize,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+/// Maximum number of contents whose facts are kept, of about 1 kB each.
+const MAX_CACHED: NonZeroUsize = NonZeroUsize::new(10_000).unwrap();
+
+/// Bytes of a film that are read at once for its headers, and the maximum number of such reads.
+const BLOCK: u64 = 16 * 1024;
+const MAX_BLOCKS: usize = 12;
+
+/// Maximum bytes that are read of a playlist: segments of twelve hours.
+const MAX_PLAYLIST: u64 = 1024 * 1024;
+
+/// Maximum number of sound tracks, of subtitles, and of playlists in an older film.
+const MAX_TRACKS: usize = 32;
+
+/// What a page does with a content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Film,
+    Sound,
+    Picture,
+    Other,
+}
+
+impl Kind {
+    pub(crate) fn of(media_type: &str) -> Self {
+        let is_inline = crate::media::policy(media_type).is_inline;
+        match media_type.to_ascii_lowercase().split_once('/') {
+            Some(("video" | "application", _)) if is_inline => Self::Film,
+            Some(("audio", _)) if is_inline => Self::Sound,
+            Some(("image", _)) if is_inline => Self::Picture,
+            _ => Self::Other,
+        }
+    }
+
+    pub(crate) fn plays(self) -> bool {
+        matches!(self, Self::Film | Self::Sound)
+    }
+}
+
+/// Facts about a content. Addresses are relative to `/v1/content/`, and have no character that HTML escapes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Facts {
+    /// Address, media type and length of what a browser plays without a script, and what is downloaded.
+    pub(crate) file: String,
+    pub(crate) media_type: String,
+    pub(crate) len: u64,
+    /// Address of its playlist, if it has one.
+    pub(crate) playlist: Option<String>,
+    /// Whether a script should play the playlist: it has several qualities, or its files start late.
+    pub(crate) is_streamed: bool,
+    pub(crate) poster: Option<String>,
+    /// Its sound tracks, if it has several: each as a whole film.
+    pub(crate) sounds: Vec<Track>,
+    pub(crate) subtitles: Vec<Track>,
+    /// The further contents of an older film.
+    pub(crate) parts: Vec<ContentId>,
+    pub(crate) probe: Probe,
+}
+
+/// Sound or subtitles in a language.
+#[derive(Clone, Debug)]
+pub(crate) struct Track {
+    pub(crate) tag: String,
+    pub(crate) address: String,
+}
+
+impl Facts {
+    /// Those of a file whose bytes are not known.
+    pub(crate) fn of_file(id: ContentId, media_type: &str, len: u64) -> Self {
+        let file =
+            extension_of(media_type).map_or_else(|| id.to_string(), |it| format!("{id}.{it}"));
+        Self { file, media_type: media_type.to_owned(), len, ..Self::default() }
+    }
+
+    async fn read(reading: &Reading, film: &Arc<Film>) -> Result<Self, ReadError> {
+        let (id, media_type) = (film.id, film.manifest.media_type());
+        let mut facts = Self::of_file(id, media_type, film.manifest.total_len());
+        if media_type.to_ascii_lowercase().contains("mpegurl") {
+            facts.add_playlist(reading, id).await?;
+        } else if Kind::of(media_type).plays() {
+            let (table, probe) =
+                futures::try_join!(reading.table(film), read_probe(reading, film))?;
+            facts.add_parts(id, &table.names());
+            facts.probe = probe;
+        }
+        Ok(facts)
+    }
+
+    /// Adds the parts of a film file.
+    fn add_parts(&mut self, id: ContentId, names: &[&str]) {
+        let tracks = |kind: &str, extension: &str| {
+            let track = |name: &&str| {
+                let tag = name.strip_prefix(kind)?.strip_suffix(extension)?;
+                language::is_tag(tag)
+                    .then(|| Track { tag: tag.to_owned(), address: format!("{id}/{name}") })
+            };
+            names.iter().filter_map(track).take(MAX_TRACKS).collect::<Vec<_>>()
+        };
+        self.sounds = tracks("audio.", ".mp4");
+        self.subtitles = tracks("subtitles.", ".vtt");
+        self.poster =
+            names.iter().find(|it| it.starts_with("poster.")).map(|name| format!("{id}/{name}"));
+        self.playlist = names.contains(&PLAYLIST).then(|| format!("{id}/{PLAYLIST}"));
+        self.is_streamed = self.playlist.is_some() && tracks("quality.", ".m3u8").len() > 1;
+    }
+
+    /// Follows the playlist of an older film to its subtitles, and to the file of its best quality.
+    async fn add_playlist(&mut self, reading: &Reading, id: ContentId) -> Result<(), ReadError> {
+        let text = read_playlist(reading, id).await?;
+        (self.playlist, self.is_streamed) = (Some(self.file.clone()), true);
+        let (mut best, mut bandwidth) = ((0, text.clone()), 0);
+        let named = text.lines().filter_map(|line| {
+            if let Some(rate) = attribute(line, "BANDWIDTH") {
+                bandwidth = rate.parse().unwrap_or(0_u64);
+            }
+            Some((line, bandwidth, named(line)?))
+        });
+        for (line, bandwidth, (part, address)) in named.take(MAX_TRACKS).collect::<Vec<_>>() {
+            self.parts.push(part);
+            if line.contains("com.apple.hls.poster") {
+                self.poster = Some(address.to_owned());
+            } else if address.ends_with(".m3u8") {
+                let list = read_playlist(reading, part).await?;
+                let Some((file, address)) = list.lines().find_map(self::named) else { continue };
+                self.parts.push(file);
+                let tag = attribute(line, "LANGUAGE").filter(|tag| language::is_tag(tag));
+                if let Some(tag) = tag.filter(|_| line.contains("TYPE=SUBTITLES")) {
+                    self.subtitles.push(Track { tag: tag.to_owned(), address: address.to_owned() });
+                } else if !line.starts_with('#') && bandwidth >= best.0 {
+                    best = (bandwidth, list);
+                }
+            }
+        }
+        let mut files = best.1.lines().filter_map(self::named);
+        if let Some((id, _)) = files.next().filter(|first| files.all(|other| other == *first)) {
+            let film = reading.film(id).await?;
+            let file = Self::of_file(id, film.manifest.media_type(), film.manifest.total_len());
+            (self.file, self.media_type, self.len) = (file.file, file.media_type, file.len);
+            self.probe = read_probe(reading, &film).await?;
+        }
+        let seconds =
+            |line: &str| line.strip_prefix("#EXTINF:")?.split(',').next()?.parse::<f64>().ok();
+        let duration = Duration::try_from_secs_f64(best.1.lines().filter_map(seconds).sum());
+        self.probe.duration = duration.ok().filter(|duration| !duration.is_zero());
+        Ok(())
+    }
+}
+
+/// The value of an attribute in a line of a playlist, unless it has a comma.
+fn attribute<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = line.split([':', ',']).filter_map(|pair| pair.split_once('='));
+    pairs.find(|(key, _)| *key == name).map(|(_, value)| value.trim_matches('"'))
+}
+
+/// The content that a line of a playlist names, and its address: `ID` or `ID.EXTENSION`.
+fn named(line: &str) -> Option<(ContentId, &str)> {
+    let address = attribute(line, "URI").or(attribute(line, "VALUE")).unwrap_or(line);
+    let (id, extension) = address.split_once('.').unwrap_or((address, ""));
+    let is_plain =
+        extension.len() <= 8 && extension.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    Some((id.parse().ok()?, address)).filter(|_| is_plain)
+}
+
+async fn read_playlist(reading: &Reading, id: ContentId) -> Result<String, ReadError> {
+    let film = reading.film(id).await?;
+    let bytes = reading.bytes(&film, 0..film.manifest.total_len().min(MAX_PLAYLIST)).await?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Probes a film again and again, each time with the block that was missing.
+async fn read_probe(reading: &Reading, film: &Arc<Film>) -> Result<Probe, ReadError> {
+    let mut file = Blocks { len: film.manifest.total_len(), position: 0, blocks: Vec::new() };
+    loop {
+        match probe(&mut file) {
+            Ok(probe) => return Ok(probe),
+            Err(_) if file.blocks.len() == MAX_BLOCKS => return Ok(Probe::default()),
+            Err(_) => {
+                let start = file.position / BLOCK * BLOCK;
+                file.blocks
+                    .push((start, reading.bytes(film, start..file.len.min(start + BLOCK)).await?));
+            }
+        }
+    }
+}
+
+/// A file of which some blocks are known, each with its position. Reading another one fails there.
+struct Blocks {
+    len: u64,
+    position: u64,
+    blocks: Vec<(u64, Vec<u8>)>,
+}
+
+impl Read for Blocks {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.position >= self.len {
+            return Ok(0);
+        }
+        let known = self.blocks.iter().find_map(|(start, block)| {
+            let rest = block.get(usize::try_from(self.position.checked_sub(*start)?).ok()?..);
+            rest.filter(|rest| !rest.is_empty())
+        });
+        let read = known.ok_or(io::ErrorKind::WouldBlock)?.read(buffer)?;
+        self.position += read as u64;
+        Ok(read)
+    }
+}
+
+impl Seek for Blocks {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.position = match to {
+            SeekFrom::Start(position) => position,
+            SeekFrom::End(offset) => self.len.saturating_add_signed(offset),
+            SeekFrom::Current(offset) => self.position.saturating_add_signed(offset),
+        };
+        Ok(self.position)
+    }
+}
+
+/// The facts that were used last. Those of an id never change.
+pub(crate) struct FactsCache(Mutex<LruCache<ContentId, Arc<Facts>>>);
+
+impl FactsCache {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(LruCache::sparse(MAX_CACHED)))
+    }
+
+    pub(crate) fn get(&self, id: ContentId) -> Option<Arc<Facts>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+    }
+
+    /// The facts of a content that this node serves, read now if they are not known.
+    pub(crate) async fn find(
+        &self,
+        reading: &Reading,
+        id: ContentId,
+    ) -> Result<Arc<Facts>, ReadError> {
+        let film = reading.film(id).await?;
+        if let Some(known) = self.get(id) {
+            return Ok(known);
+        }
+        let facts = Arc::new(Box::pin(Facts::read(reading, &film)).await?);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).put(id, Arc::clone(&facts));
+        Ok(facts)
+    }
+}

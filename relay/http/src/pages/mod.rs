@@ -1,0 +1,228 @@
+//! Pages for people, and what other sites show of them. `docs/film-page.md` describes them.
+//!
+//! This module collects what a page needs; the others are functions from that to text. Links are relative, so
+//! that the pages also work in a folder of another site. Films play without a script.
+
+mod colours;
+mod links;
+mod list;
+mod site;
+mod text;
+mod watch;
+
+use self::{list::Card, site::Site};
+use crate::{
+    body::{ResponseBody, document, json},
+    catalogue::Catalogue,
+    config::Config,
+    content::{ReadError, Reading},
+    facts::{Facts, FactsCache, Kind},
+    failure::Failure,
+    library::{Entry, Library, Selection},
+    route::{Page, RouteError},
+    service::{Client, redirect},
+};
+use futures::{StreamExt, stream};
+use http::{Request, Response, StatusCode, header::HOST};
+use nsn_relay::{ContentId, gateway::GatewayClient, wire::Priority};
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::Semaphore, time::timeout};
+
+/// Number of entries in a list, and below a player. Rows of two, three and four are full.
+const LIST_LEN: usize = 48;
+const MORE_LEN: usize = 6;
+
+/// Age of a list that is shown, and of that below a player.
+const LIST_AGE: Duration = Duration::from_secs(1);
+const MORE_AGE: Duration = Duration::from_secs(60);
+
+/// Time that a list waits for lengths and languages that this node has to fetch.
+const FACTS_WAIT: Duration = Duration::from_millis(150);
+
+/// Time that the page of a player waits for the list below it.
+const MORE_WAIT: Duration = Duration::from_millis(20);
+
+/// Time to find the facts of one content. A player is shown without them.
+const FACTS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of lists whose facts are being read, and of contents at a time for each.
+const MAX_LISTS: usize = 2;
+const MAX_CONTENTS: usize = 4;
+
+/// Time after which no further facts are read for a list.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Files of the pages: name, media type and content.
+const ASSETS: [(&str, &str, &str); 4] = [
+    ("style.css", "text/css; charset=utf-8", include_str!("../../pages/style.css")),
+    ("player.js", "text/javascript; charset=utf-8", include_str!("../../pages/player.js")),
+    ("stream.js", "text/javascript; charset=utf-8", include_str!("../../pages/stream.js")),
+    ("icon.svg", SVG, include_str!("../../pages/icon.svg")),
+];
+
+const SVG: &str = "image/svg+xml";
+
+/// `Cache-Control` of what may change with this program, or with a publication.
+const SHORT_LIVED: &str = "max-age=300";
+
+/// What the pages share.
+pub(crate) struct Pages {
+    pub(crate) library: Arc<Library>,
+    catalogue: Arc<dyn Catalogue>,
+    facts: Arc<FactsCache>,
+    lists: Arc<Semaphore>,
+    name: String,
+    public_url: Option<String>,
+}
+
+impl Pages {
+    pub(crate) fn new(config: &Config, catalogue: Arc<dyn Catalogue>) -> Self {
+        Self {
+            library: Library::new(Arc::clone(&catalogue)),
+            catalogue,
+            facts: Arc::new(FactsCache::new()),
+            lists: Arc::new(Semaphore::new(MAX_LISTS)),
+            name: config.name.clone(),
+            public_url: config.public_url.as_ref().map(ToString::to_string),
+        }
+    }
+
+    pub(crate) async fn answer<B>(
+        &self,
+        client: &Client,
+        request: &Request<B>,
+        page: Page,
+    ) -> Result<Response<ResponseBody>, Failure> {
+        let (site, gateway) = (self.site(client, request), &client.gateway);
+        Ok(match page {
+            Page::List(selection) => {
+                let (cards, next) = self.cards(gateway, &selection).await;
+                list::page(&site, &selection, &cards, next)
+            }
+            Page::Feed => links::feed(&site, &self.cards(gateway, &Selection::default()).await.0),
+            Page::Player { id, is_embedded, audio } => {
+                let found =
+                    async { self.film(gateway, id.ok_or(Failure::Route(RouteError::Id))?).await };
+                let more = timeout(MORE_WAIT, self.more(gateway, id.filter(|_| !is_embedded)));
+                match tokio::join!(found, more) {
+                    (Ok(film), _) if is_embedded => watch::embedded(&site, &film, audio.as_deref()),
+                    (Ok(film), more) => {
+                        watch::page(&site, &film, audio.as_deref(), &more.unwrap_or_default())
+                    }
+                    (Err(failure), _) => watch::missing(&site, &failure, is_embedded),
+                }
+            }
+            Page::Playlist(id) => links::playlist(&site, &self.film(gateway, id).await?),
+            Page::Preview { id, max_size } => {
+                json(&links::preview(&site, &self.film(gateway, id).await?, max_size))
+            }
+            Page::Poster(id) => {
+                let facts = self.facts(gateway, id).await?;
+                if let Some(poster) = facts.as_ref().and_then(|facts| facts.poster.as_ref()) {
+                    redirect(&format!("../v1/content/{poster}"))?
+                } else if let Some(file) = self.catalogue.picture(id)
+                    && let Ok(bytes) = tokio::fs::read(file).await
+                {
+                    document("image/jpeg", SHORT_LIVED, bytes)
+                } else {
+                    document(SVG, SHORT_LIVED, colours::picture(id))
+                }
+            }
+            Page::Asset(name) => {
+                let asset = ASSETS.iter().find(|(known, ..)| *known == name);
+                let (_, media_type, text) = asset.ok_or(Failure::Route(RouteError::Unknown))?;
+                document(media_type, SHORT_LIVED, *text)
+            }
+        })
+    }
+
+    fn site<B>(&self, client: &Client, request: &Request<B>) -> Site<'_> {
+        let url = self.public_url.clone().unwrap_or_else(|| {
+            let header =
+                request.headers().get(HOST).and_then(|host| host.as_bytes().try_into().ok());
+            let host = request.uri().authority().cloned().or(header);
+            let scheme = if client.is_https { "https" } else { "http" };
+            format!("{scheme}://{}", host.as_ref().map_or("localhost", |host| host.as_str()))
+        });
+        let depth = request.uri().path().trim_start_matches('/').matches('/').count();
+        let root = if depth == 0 { "./".into() } else { "../".repeat(depth) };
+        Site { name: &self.name, url, root, now_ms: nsn_base::clock::unix_ms() }
+    }
+
+    /// The facts of a content that this node serves; `None` if they do not arrive in time.
+    async fn facts(
+        &self,
+        gateway: &GatewayClient,
+        id: ContentId,
+    ) -> Result<Option<Arc<Facts>>, ReadError> {
+        let reading = Reading { client: gateway.clone(), priority: Priority::Play, fill: true };
+        timeout(FACTS_TIMEOUT, self.facts.find(&reading, id)).await.ok().transpose()
+    }
+
+    /// One content. It needs no entry: a relay serves what any super-node has published.
+    async fn film(&self, gateway: &GatewayClient, id: ContentId) -> Result<Card, Failure> {
+        let (facts, entry) = tokio::join!(self.facts(gateway, id), self.library.entry(id));
+        Ok(self.card(id, entry, facts?))
+    }
+
+    fn card(&self, id: ContentId, entry: Option<Entry>, facts: Option<Arc<Facts>>) -> Card {
+        let (media_type, len) =
+            entry.as_ref().map_or(("video/mp4", 0), |it| (&it.media_type, it.len));
+        let facts = facts.unwrap_or_else(|| Arc::new(Facts::of_file(id, media_type, len)));
+        let has_picture = self.catalogue.picture(id).is_some();
+        Card { id, kind: Kind::of(&facts.media_type), entry, facts, has_picture }
+    }
+
+    /// Entries with the facts that are known, without what is denied or is a part of one of them.
+    fn known_cards(&self, gateway: &GatewayClient, entries: Vec<Entry>) -> Vec<Card> {
+        let served = entries.into_iter().filter(|entry| !gateway.is_denied(entry.id.into()));
+        let mut cards: Vec<_> =
+            served.map(|it| self.card(it.id, Some(it.clone()), self.facts.get(it.id))).collect();
+        let parts = cards.iter().flat_map(|card| card.facts.parts.iter().copied());
+        let parts: std::collections::HashSet<_> = parts.collect();
+        cards.retain(|card| !parts.contains(&card.id));
+        cards
+    }
+
+    /// A page of the list, and where the next one begins. Facts that take long are read for the next visitor.
+    async fn cards(
+        &self,
+        gateway: &GatewayClient,
+        selection: &Selection,
+    ) -> (Vec<Card>, Option<ContentId>) {
+        let listing = self.library.list(selection, LIST_LEN, LIST_AGE).await;
+        let films = listing.entries.iter().filter(|entry| Kind::of(&entry.media_type).plays());
+        let unknown: Vec<_> =
+            films.map(|entry| entry.id).filter(|id| self.facts.get(*id).is_none()).collect();
+        if let Ok(permit) = Arc::clone(&self.lists).try_acquire_owned() {
+            let reading =
+                Reading { client: gateway.clone(), priority: Priority::Prefetch, fill: true };
+            let cache = Arc::clone(&self.facts);
+            let task = tokio::spawn(async move {
+                let find = async |id| drop(timeout(FACTS_TIMEOUT, cache.find(&reading, id)).await);
+                let _ = timeout(
+                    LIST_TIMEOUT,
+                    stream::iter(unknown).for_each_concurrent(MAX_CONTENTS, find),
+                )
+                .await;
+                drop(permit);
+            });
+            let _ = timeout(FACTS_WAIT, task).await;
+        }
+        (self.known_cards(gateway, listing.entries), listing.next)
+    }
+
+    /// The newest films but `shown`; none without that.
+    async fn more(&self, gateway: &GatewayClient, shown: Option<ContentId>) -> Vec<Card> {
+        let Some(shown) = shown else { return Vec::new() };
+        let listing = self.library.list(&Selection::default(), 3 * MORE_LEN, MORE_AGE).await;
+        let cards = self.known_cards(gateway, listing.entries).into_iter();
+        cards.filter(|card| card.id != shown && card.kind.plays()).take(MORE_LEN).collect()
+    }
+}
+
+/// A response with another status.
+fn with_status(status: StatusCode, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+    *response.status_mut() = status;
+    response
+}

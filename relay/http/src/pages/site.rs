@@ -1,0 +1,87 @@
+//! What all pages have: head, header, footer and policy.
+
+use super::text::Escaped;
+use crate::body::{ResponseBody, document};
+use http::{HeaderValue, Response, header::CONTENT_SECURITY_POLICY};
+
+/// Pages may load nothing but this node's own files. These have no script of a publisher: see `media`.
+const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; media-src 'self' blob:; \
+                      script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'";
+
+/// The site as a request sees it.
+pub(super) struct Site<'a> {
+    /// The operator's name for it.
+    pub(super) name: &'a str,
+    /// Its absolute address without a slash at the end, for links that leave it.
+    pub(super) url: String,
+    /// Its address relative to the request, with a slash at the end.
+    pub(super) root: String,
+    pub(super) now_ms: u64,
+}
+
+/// The parts of a page. All but the title and the search are HTML.
+#[derive(Default)]
+pub(super) struct Parts<'a> {
+    pub(super) title: &'a str,
+    pub(super) search: &'a str,
+    pub(super) head: String,
+    pub(super) class: &'a str,
+    pub(super) main: String,
+}
+
+impl Site<'_> {
+    /// A page with the site's name and its search.
+    pub(super) fn page(&self, parts: &Parts<'_>) -> Response<ResponseBody> {
+        let (name, root, search, main) =
+            (Escaped(self.name), &self.root, Escaped(parts.search), &parts.main);
+        let body = format!(
+            r##"<header><a class="skip" href="#main">Skip to the content</a>
+<a class="home" href="{root}"><bdi>{name}</bdi></a>
+<form role="search" action="{root}"><input type="search" name="q" value="{search}" maxlength="200" aria-label="Search" placeholder="Search"></form>
+</header>
+<main id="main">
+{main}</main>
+<footer>Served by a node of an NSN network · <a href="{root}feed.xml">Feed of new films</a></footer>
+"##
+        );
+        self.document(parts, &body, "'none'")
+    }
+
+    /// A page for an `iframe` on any site.
+    pub(super) fn frame(&self, parts: &Parts<'_>) -> Response<ResponseBody> {
+        self.document(parts, &format!("<main>\n{}</main>\n", parts.main), "*")
+    }
+
+    /// `ancestors` are the sites that may embed it.
+    fn document(&self, parts: &Parts<'_>, body: &str, ancestors: &str) -> Response<ResponseBody> {
+        let (Parts { head, class, .. }, name, root) = (parts, Escaped(self.name), &self.root);
+        let title = if parts.title.is_empty() {
+            String::new()
+        } else {
+            format!("{} · ", Escaped(parts.title))
+        };
+        let html = format!(
+            r#"<!doctype html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width">
+<title>{title}{name}</title>
+<link rel="stylesheet" href="{root}web/style.css">
+<script type="module" src="{root}web/player.js"></script>
+<link rel="icon" href="{root}web/icon.svg">
+<link rel="alternate" type="application/atom+xml" href="{root}feed.xml" title="{name}">
+{head}</head>
+<body class="{class}">
+{body}</body>
+</html>
+"#
+        );
+        let mut response = document("text/html; charset=utf-8", "no-cache", html);
+        if let Ok(policy) = HeaderValue::from_str(&format!("{POLICY}; frame-ancestors {ancestors}"))
+        {
+            response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+        }
+        response
+    }
+}

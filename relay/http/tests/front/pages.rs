@@ -1,0 +1,99 @@
+//! The pages as programs read them. `relay/web/test/pages` uses them in browsers.
+
+use crate::node::{Node, body, noise};
+use http::StatusCode;
+use serde_json::Value;
+
+const SAMPLE: &[u8] = include_bytes!("../../../../scripts/media/sample.mp4");
+
+async fn text(node: &Node, path: &str) -> String {
+    let response = node.get(path, &[("host", "films.example")]).await;
+    assert_eq!(response.status(), StatusCode::OK, "{path}");
+    String::from_utf8(body(response).await.to_vec()).unwrap()
+}
+
+#[tokio::test]
+async fn links_have_title_length_and_an_absolute_address() {
+    let http = nsn_http::Config { name: "Club <1>".into(), ..nsn_http::Config::default() };
+    let node = Node::with(nsn_relay::Config::default(), http).await;
+    let id = node.publish("A \"lake\" & <b>\u{1b}.mp4", SAMPLE).await;
+    let (link, title) =
+        (format!("http://films.example/watch/{id}"), "A &quot;lake&quot; &amp; &lt;b&gt;\u{fffd}");
+    let page = text(&node, &format!("/watch/{id}")).await;
+    for (name, value) in
+        [("title", title), ("url", &link), ("description", "12 seconds"), ("video:height", "360")]
+    {
+        assert!(page.contains(&format!("\"og:{name}\" content=\"{value}\"")), "{name}: {page}");
+    }
+    let (_, preview) = page.split_once("+oembed\" href=\"http://films.example").unwrap();
+    let preview = format!("{}&maxwidth=320", preview.split_once('"').unwrap().0);
+    let answer: Value = serde_json::from_str(&text(&node, &preview).await).unwrap();
+    assert_eq!((&answer["type"], &answer["height"]), (&"video".into(), &180.into()));
+    assert!(
+        answer["html"]
+            .as_str()
+            .unwrap()
+            .contains(&format!("/embed/{id}\" width=\"320\" height=\"180\" title=\"{title}\""))
+    );
+    assert_eq!(
+        node.get(&format!("{preview}&format=xml"), &[]).await.status(),
+        StatusCode::NOT_IMPLEMENTED
+    );
+    let feed = text(&node, "/feed.xml").await;
+    assert!(
+        feed.contains(&format!("<id>{link}</id><title>{title}</title>"))
+            && feed.contains("Club &lt;1&gt;"),
+        "{feed}"
+    );
+    let playlist = text(&node, &format!("/watch/{id}.m3u")).await;
+    assert!(
+        playlist.ends_with(&format!("<b>\u{fffd}\nhttp://films.example/v1/content/{id}.mp4\n")),
+        "{playlist}"
+    );
+}
+
+#[tokio::test]
+async fn only_the_embedded_player_may_be_framed() {
+    let node = Node::start().await;
+    let id = node.publish("film.mp4", SAMPLE).await;
+    for (page, ancestors) in [("embed", "*"), ("watch", "'none'")] {
+        let response = node.get(&format!("/{page}/{id}"), &[]).await;
+        let policy = response.headers()["content-security-policy"].to_str().unwrap();
+        assert!(
+            policy.starts_with("default-src 'none'") && policy.ends_with(ancestors),
+            "{policy}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn denied_film_leaves_all_pages() {
+    let list = tempfile::NamedTempFile::new().unwrap();
+    let shards =
+        nsn_relay::Config { deny_list: Some(list.path().into()), ..nsn_relay::Config::default() };
+    let node = Node::with(shards, nsn_http::Config::default()).await;
+    let id = node.publish("secret.mp4", SAMPLE).await;
+    assert!(text(&node, &format!("/embed/{id}")).await.contains("secret"));
+    assert!(text(&node, "/?q=secret").await.contains(">0:12<"));
+    node.deny(id).await;
+    for path in ["/", "/feed.xml"] {
+        assert!(!text(&node, path).await.contains("secret"), "{path}");
+    }
+    for path in ["/watch/", "/embed/", "/poster/", "/v1/oembed?url="] {
+        let status = node.get(&format!("{path}{id}"), &[]).await.status();
+        assert_eq!(status, StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn relay_finds_the_length_at_the_end_of_a_film() {
+    let origin = Node::start().await;
+    let padding = [&3_000_008_u32.to_be_bytes()[..], b"free", &noise(3_000_000)].concat();
+    let id = origin.publish("film.mp4", &[&padding, SAMPLE].concat()).await;
+    let relay = origin.start_relay().await;
+    let page = text(&relay, &format!("/watch/{id}")).await;
+    assert!(page.contains("12 seconds") && page.contains("Untitled"), "{page}");
+    let saved = relay.get(&format!("/v1/content/{id}?download"), &[]).await;
+    let name = format!("attachment; filename=\"{}.mp4\"", &id.to_string()[..12]);
+    assert!(saved.headers()["content-disposition"].to_str().unwrap().starts_with(&name));
+}

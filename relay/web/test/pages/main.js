@@ -1,0 +1,252 @@
+/**
+ * People use the pages of a real node, and `<nsn-video>` with the same films: `npm run test:pages`.
+ *
+ * `NSN_NODE` is the path of nsn-node, and `NSN_BROWSERS` names the browsers. `NSN_SCREENSHOTS` names a folder for
+ * pictures of all pages. Needs ffmpeg.
+ */
+/* global axe, window */
+import assert from 'node:assert/strict';
+import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
+import { createServer } from 'node:http';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import axeCore from 'axe-core';
+import { answer } from '../../examples/server.js';
+import { browsers } from '../browsers/launch.js';
+import { startNode } from '../browsers/node.js';
+import { control, until } from './remote.js';
+import { MARKUP, publishThings } from './things.js';
+
+const folder = await mkdtemp(join(tmpdir(), 'nsn-pages.'));
+const node = await startNode(process.env.NSN_NODE, folder);
+const site = createServer((request, response) => answer(request, response, node.url, request.url.split('?')[1]));
+after(async () => {
+    node.kill();
+    site.close().closeAllConnections();
+    await rm(folder, { recursive: true, force: true, maxRetries: 5 });
+});
+const ids = await publishThings(node, folder);
+await new Promise((resolve) => site.listen(0, 'localhost', resolve));
+
+const UNKNOWN = '0'.repeat(64);
+const FILMS = ['Late sound', 'Two languages', 'Plain', 'Train', 'Fractal', MARKUP, 'Older film'];
+/** Films that a browser may refuse. */
+const UNCOMMON = ['Phone', 'Holiday'];
+const CUE = 'Grüße, I <3 you';
+
+/** Runs in the page: what its player does. */
+function look() {
+    const element = document.querySelector('nsn-video');
+    const video = element?.video ?? document.querySelector('video');
+    const notice = element?.shadowRoot.querySelector('p') ?? document.querySelector('.notice:not([hidden])');
+    const cues = Array.from(video.textTracks).flatMap((track) => (track.mode === 'showing' && track.activeCues ? [...track.activeCues] : []));
+    const { currentTime: time, paused, videoHeight: height, playbackRate: speed, muted, currentSrc: source, poster } = video;
+    return { time, paused, height, speed, muted, source, poster, cue: cues[0]?.getCueAsHTML().textContent, notice: notice?.textContent };
+}
+
+for (const name of browsers()) {
+    test(name, async (context) => {
+        const downloads = await mkdtemp(join(folder, 'downloads.'));
+        const browser = await control(name, downloads);
+        context.after(() => browser.close());
+        const open = (path) => browser.goto(`${node.url}/${path}`);
+        const state = async (what, isWanted) => {
+            let seen;
+            return until(what, async () => isWanted((seen = await browser.run(look))) && seen).catch((error) => {
+                throw new Error(`${error.message}: ${JSON.stringify(seen)}`);
+            });
+        };
+        /** Waits until the film has played for a moment from now on. */
+        const plays = async (what) => {
+            const { time } = await state(what, ({ paused }) => !paused);
+            return state(what, (now) => now.time > time + 0.2 && !now.notice);
+        };
+        /** Goes on with the key Tab until an element has the focus. */
+        const tabTo = (selector) =>
+            until(selector, async () => {
+                await browser.press('Tab');
+                return browser.run((selector) => document.activeElement.matches(selector), selector);
+            });
+        const choose = (menu, label) =>
+            until(`the menu ${menu}`, () =>
+                browser.run(
+                    (menu, label) => {
+                        const select = document.querySelector(`select[name=${menu}]`);
+                        [...select.options].find(({ text }) => text === label).selected = true;
+                        return select.dispatchEvent(new window.Event('change'));
+                    },
+                    menu,
+                    label,
+                ),
+            );
+        const link = (title) => `main a[href*="${ids[title]}"]`;
+        await browser.resize(375, 700);
+
+        await context.test('the list has each thing once, with picture and length', async () => {
+            const titles = () => browser.run(() => Array.from(document.querySelectorAll('main li a'), (link) => link.textContent));
+            const lengths = () => browser.run(() => document.querySelectorAll('time').length);
+            // All films but the AVI have a length.
+            await until('a complete list', async () => (await open(''), (await lengths()) === 8));
+            const expected = Object.keys(ids).map((title) => title.replace('/', '∕').replace('\u202e', '\ufffd'));
+            assert.deepEqual((await titles()).toSorted(), expected.toSorted());
+            for (const title of ['Late sound', 'Plain', 'Fractal', 'Phone', 'Train']) {
+                assert.equal((await fetch(`${node.url}/poster/${ids[title]}`)).headers.get('content-type'), 'image/jpeg', title);
+            }
+        });
+
+        await context.test('each entry plays, downloads or says why not at the first click', async () => {
+            for (const title of [...FILMS, ...UNCOMMON]) {
+                await open('');
+                await browser.click(link(title));
+                // Firefox plays sound alone only with a sound card.
+                const reason = title === MARKUP ? /no sound/ : UNCOMMON.includes(title) && /this browser does not play/i;
+                const isExplained = ({ notice }) => reason && reason.test(notice);
+                await state(title, (now) => isExplained(now) || (now.time > 1.2 && !now.notice && (now.height > 0 || title === MARKUP)));
+            }
+            await open('');
+            await browser.click(link('Jury'));
+            await until('the picture', () => browser.run(() => document.querySelector('.stage img').naturalWidth === 800));
+            // WebKit's browser for tests asks where to save a file.
+            if (name === 'webkit') return;
+            await open('');
+            await browser.click(link('Programme'));
+            await until('the download', async () => (await readdir(downloads)).includes('Programme.pdf'));
+            assert.match(await readFile(join(downloads, 'Programme.pdf'), 'utf8'), /^%PDF/);
+        });
+
+        await context.test('keys alone search, play and choose', async () => {
+            await open('');
+            await tabTo('[type=search]');
+            for (const key of [...'two', 'Enter']) await browser.press(key);
+            await until('one result', () => browser.run(() => document.querySelectorAll('main li').length === 1));
+            await tabTo(link('Two languages'));
+            await browser.press('Enter');
+            await plays('the film');
+            await browser.press(' ');
+            const { time } = await state('a pause', ({ paused }) => paused);
+            for (const key of ['ArrowRight', 'm']) await browser.press(key);
+            await state('a jump', (now) => Math.abs(now.time - time - 5) < 0.5 && now.muted);
+            await tabTo('[name=audio]');
+            await browser.press('ArrowDown');
+            await state('the other language at the same time', (now) => now.source.endsWith('/audio.de.mp4') && now.time > 5);
+            await tabTo('[name=subtitles]');
+            await browser.press('ArrowDown');
+            await tabTo('[name=speed]');
+            await browser.press('ArrowDown');
+            await tabTo('summary');
+            await browser.press('Enter');
+            await tabTo('details input');
+            assert.equal(await browser.run(() => document.activeElement.value), `${node.url}/watch/${ids['Two languages']}`);
+            await tabTo('details button');
+            await browser.press('k');
+            await state('subtitles and speed', ({ cue, speed, paused }) => cue === CUE && speed === 1.25 && !paused);
+        });
+
+        await context.test('quality and sound change while the film plays', async () => {
+            await open('');
+            await browser.click(link('Late sound'));
+            await state('the best quality', ({ height, time }) => height === 360 && time > 1);
+            await choose('quality', '90p');
+            await choose('subtitles', 'Deutsch');
+            await state('the small quality', ({ height, cue }) => height === 90 && cue === CUE);
+            await browser.run(() => void (document.querySelector('video').currentTime = 10.5));
+            await until('the end', () => browser.run(() => document.querySelector('video').ended));
+            await browser.click(link('Train'));
+            await state('the converted film', ({ height, cue }) => height === 480 && cue === CUE);
+            await choose('audio', 'Français');
+            const isLoaded = () => performance.getEntriesByType('resource').some(({ name }) => name.endsWith('audio.fr.m3u8'));
+            await until('the other language', () => browser.run(isLoaded));
+            await plays('the film in the other language');
+        });
+
+        await context.test('all pages fit a phone, axe finds nothing, and a frame waits', async () => {
+            const pages = {
+                list: '',
+                search: '?q=%22%3E%3Cb%3E',
+                watch: `watch/${ids.Train}`,
+                sound: `watch/${ids[MARKUP]}`,
+                hevc: `watch/${ids.Phone}`,
+                picture: `watch/${ids.Jury}`,
+                file: `watch/${ids.Programme}`,
+                missing: `watch/${UNKNOWN}`,
+                frame: `embed/${ids['Two languages']}`,
+                incomplete: 'embed/film',
+            };
+            const pictures = process.env.NSN_SCREENSHOTS;
+            for (const [width, scheme] of [[375, 'light'], [1280, 'dark'], ...(pictures ? [[375, 'dark'], [1280, 'light']] : [])]) {
+                await browser.resize(width, 720);
+                if (name === 'chromium') await browser.page.emulateMediaFeatures([{ name: 'prefers-color-scheme', value: scheme }]);
+                for (const [page, path] of Object.entries(pages)) {
+                    await open(path);
+                    await until(`the page ${page}`, () => browser.run(() => document.readyState === 'complete'));
+                    await browser.run(() => document.querySelector('details')?.setAttribute('open', ''));
+                    await browser.run(axeCore.source);
+                    const found = await browser.run(async () => {
+                        const { violations } = await axe.run({ preload: false });
+                        const overflow = document.documentElement.scrollWidth > window.innerWidth;
+                        const faults = violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`);
+                        return { faults, overflow, injected: !!document.querySelector('[onerror], b'), plays: document.querySelector('video')?.paused === false };
+                    });
+                    assert.deepEqual(found, { faults: [], overflow: false, injected: false, plays: false }, page);
+                    if (pictures) await writeFile(join(pictures, `${name}-${page}-${width}-${scheme}.png`), await browser.screenshot());
+                }
+            }
+        });
+
+        await context.test('the element plays each id or says why not', async () => {
+            for (const [title, id] of [...Object.entries(ids), ['unknown', UNKNOWN]]) {
+                await browser.goto(`http://localhost:${site.address().port}/element.html?${id}`);
+                await until('the element', () => browser.run(() => !!document.querySelector('nsn-video').video.currentSrc));
+                await browser.run(() => void Object.assign(document.querySelector('nsn-video'), { muted: true }).play().catch(() => 0));
+                const { notice, poster } = await state(title, (now) => (now.time > 0.5 && (now.height > 0 || title === MARKUP)) || (now.notice && !FILMS.includes(title)));
+                if (!FILMS.includes(title) && !UNCOMMON.includes(title)) assert.match(notice, /no film|not online|cannot be/, title);
+                if (!['Late sound', 'Train', 'Older film'].includes(title)) continue;
+                await until('subtitles', () => browser.run(() => (document.querySelector('nsn-video').textTracks[0].mode = 'showing')));
+                await state(`subtitles of ${title}`, ({ cue }) => cue === CUE);
+                if (title !== 'Train') continue;
+                assert.match(poster, /poster\.jpg$/);
+                await browser.run(() => document.querySelector('nsn-video').setAttribute('audio', 'fr'));
+                await state('the other language', ({ source }) => source.endsWith('/audio.fr.mp4'));
+                await plays('the film in the other language');
+            }
+        });
+
+        if (name !== 'chromium') return;
+
+        await context.test('a removed element is freed', async () => {
+            await browser.goto(`http://localhost:${site.address().port}/element.html?${ids.Plain}`);
+            await browser.run(async () => {
+                window.removed = [];
+                for (let n = 0; n < 10; n++) {
+                    const element = document.body.appendChild(document.querySelector('nsn-video').cloneNode());
+                    await new Promise((resolve) => element.addEventListener('loadedmetadata', resolve));
+                    element.remove();
+                    window.removed.push(new WeakRef(element));
+                }
+            });
+            await until('no element in memory', async () => {
+                await browser.run(() => window.gc({ type: 'major', execution: 'async' }));
+                return browser.run(() => window.removed.every((element) => !element.deref()));
+            });
+        });
+
+        await context.test('a slow connection gets the small quality', async () => {
+            await open('');
+            await browser.page.emulateNetworkConditions({ download: 75_000, upload: 75_000, latency: 20 });
+            await browser.click(link('Late sound'));
+            await state('the small quality', ({ height }) => height === 90);
+            await browser.page.emulateNetworkConditions(null);
+        });
+
+        await context.test('films play without scripts', async () => {
+            await browser.page.setJavaScriptEnabled(false);
+            for (const title of ['Late sound', 'Older film']) {
+                await open(`watch/${ids[title]}`);
+                await tabTo('video');
+                await browser.press(' ');
+                assert.doesNotMatch((await plays(title)).source, /^blob:/);
+            }
+        });
+    });
+}
