@@ -69,12 +69,13 @@ pub enum CallError {
 impl CallError {
     /// Whether the transaction can never take effect, but the same call with a new nonce and era can: another
     /// command has used the nonce, or the node's pool still checks against an old block after the initial
-    /// synchronisation.
+    /// synchronisation. From there the era begins at another block, whose hash is part of what is signed.
     pub(super) fn is_outrun(&self) -> bool {
         match self {
             Self::Displaced => true,
             Self::Refused(reason) => [
                 "ancient birth block",
+                "bad signature",
                 "State already discarded",
                 "is outdated",
                 "too low priority",
