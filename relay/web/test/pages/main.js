@@ -95,7 +95,7 @@ for (const name of browsers()) {
             }
         });
 
-        await context.test('each entry plays, downloads or says why not at the first click', async () => {
+        await context.test('each film plays or says why not at the first click', async () => {
             for (const title of [...FILMS, ...UNCOMMON]) {
                 await open('');
                 await browser.click(link(title));
@@ -107,12 +107,6 @@ for (const name of browsers()) {
             await open('');
             await browser.click(link('Jury'));
             await until('the picture', () => browser.run(() => document.querySelector('.stage img').naturalWidth === 800));
-            // WebKit's browser for tests asks where to save a file.
-            if (name === 'webkit') return;
-            await open('');
-            await browser.click(link('Programme'));
-            await until('the download', async () => (await readdir(downloads)).includes('Programme.pdf'));
-            assert.match(await readFile(join(downloads, 'Programme.pdf'), 'utf8'), /^%PDF/);
         });
 
         await context.test('keys alone search, play and choose', async () => {
@@ -210,6 +204,16 @@ for (const name of browsers()) {
                 await state('the other language', ({ source }) => source.endsWith('/audio.fr.mp4'));
                 await plays('the film in the other language');
             }
+        });
+
+        // WebKit's browser for tests asks where to save a file, and Puppeteer loads no page in Firefox after one.
+        if (name === 'webkit') return;
+
+        await context.test('another file is downloaded at the first click', async () => {
+            await open('');
+            await browser.click(link('Programme'));
+            await until('the download', async () => (await readdir(downloads)).includes('Programme.pdf'));
+            assert.match(await readFile(join(downloads, 'Programme.pdf'), 'utf8'), /^%PDF/);
         });
 
         if (name !== 'chromium') return;
