@@ -116,7 +116,7 @@ async function parameters() {
     const { peer_id: peer } = await relay.call('p2p_v1_status');
     return {
         ...{ account: bob.address, blob: film, content_id: film, name: 'inbox.txt', nonce: 0, payload: '0x01', peer },
-        ...{ subscription: '1', target: '203.0.113.9', topic: 'tasks' },
+        ...{ jpeg: '0xffd8ffd9', subscription: '1', target: '203.0.113.9', topic: 'tasks' },
     };
 }
 
