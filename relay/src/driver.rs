@@ -298,7 +298,7 @@ impl Driver {
                     Subsystem::Region
                 });
             }
-            if let Some(catalogue) = self.catalogue {
+            if let Some(catalogue) = self.catalogue.clone() {
                 let (relay, stores) = (self.relay, (Arc::clone(&cache), Arc::clone(&self.films)));
                 let removing = ended::remove_ended(relay, stores, catalogue, stop_rest.clone());
                 tasks.spawn(async move {
@@ -365,6 +365,7 @@ impl Driver {
             let repairer = Repairer {
                 origin: Arc::clone(origin),
                 cache: self.cache,
+                catalogue: self.catalogue,
                 directory: self.directory,
                 directory_timeout: config.upstream.directory_timeout,
                 announcer: self.announcer.clone(),

@@ -214,6 +214,13 @@ impl Lookup {
         origin.map_or(0, |origin| origin.stored_share(id))
     }
 
+    /// Lets the origin find out whether a blob whose read has failed is lost.
+    pub(crate) fn suspect(&self, id: BlobId) {
+        if let Some(origin) = self.origin.clone() {
+            tokio::spawn(async move { origin.check_blob(id).await });
+        }
+    }
+
     /// The origin, unless it must not serve this blob.
     fn origin_of(&self, id: BlobId) -> Option<&Origin> {
         self.origin.as_deref().filter(|origin| !origin.is_resting(id))
@@ -237,8 +244,7 @@ impl Lookup {
         let reservation = self
             .reserve(request.client, None, reserved_len, self.memory.reserve(reserved_len))
             .await?;
-        // A disk failure says nothing about the blob, and after "not found" the viewer would go
-        // elsewhere.
+        // The failure may be a passing one, and after "not found" the viewer would go elsewhere.
         let stored = origin.stored(id).await.map_err(|_| Refusal::Internal)?;
         if stored.is_none() {
             // The file was damaged or missing. If the blob is stored after all, the announcer

@@ -1,20 +1,27 @@
 //! Keeps the origin's contents complete: checks them daily, and repairs what is damaged.
 //!
-//! A missing or damaged blob is taken from its file, if that is intact again, from this node's
+//! A missing, damaged or unreadable blob is taken from its file, if that is intact again, from this node's
 //! cache, or from another node that has it. Until then its content is reported as damaged.
 
 use crate::{
     announce::Announcer,
     cache::Cache,
+    catalogue::Catalogue,
     client::{self, Address, Viewer},
     content::{BlobId, ContentId, ProviderRecord, ShardId},
     directory::Directory,
+    placement::plan::{self, NEXT_IN_LINE},
     store::{DamagedContent, Metrics, Origin},
+    upstream::Source,
 };
 use bytes::Bytes;
 use libp2p::{PeerId, identity::Keypair};
 use nsn_base::{Problems, clock::unix_ms};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -24,14 +31,15 @@ const PROBLEM: &str = "content_damaged";
 /// Interval at which the files of missing blobs are looked for, in case the operator restores them.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Pause after other nodes did not have the missing blobs. It doubles each time, up to an hour.
+/// Pause after other nodes did not have the missing blobs of a content. It doubles each time, up to an hour.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 
-/// Number of blobs in succession that no node delivers before the pause begins.
-const MAX_FAILURES: usize = 16;
+/// Number of a content's blobs in succession that no node delivers before its pause begins.
+const MAX_FAILURES: usize = 4;
 
-/// Maximum number of nodes asked for a blob, for each of its two keys in the directory.
+/// Maximum number of nodes asked for a blob, of those that the chain names and for each of its two
+/// keys in the directory.
 const MAX_SOURCES: usize = 4;
 
 /// Minimum time for losses to accumulate before they are handled together.
@@ -44,6 +52,8 @@ const MAX_NAMED: usize = 3;
 pub(crate) struct Repairer {
     pub(crate) origin: Arc<Origin>,
     pub(crate) cache: Option<Arc<Cache>>,
+    /// Names the storage nodes of registered contents.
+    pub(crate) catalogue: Option<Arc<dyn Catalogue>>,
     pub(crate) directory: Arc<dyn Directory>,
     pub(crate) directory_timeout: Duration,
     pub(crate) announcer: Announcer,
@@ -63,6 +73,15 @@ enum Repaired {
     Locally,
     /// Another node.
     Fetched,
+}
+
+/// When other nodes are asked for the blobs of a damaged content. Each has its own, so that one beyond repair
+/// delays no other.
+struct Retry {
+    at: Instant,
+    pause: Duration,
+    /// Blobs that were asked for in vain. The next attempt begins after them.
+    failures: usize,
 }
 
 impl Repairer {
@@ -107,67 +126,61 @@ impl Repairer {
         if let Err(error) = self.origin.restore_quarantined().await {
             tracing::warn!(target: "nsn::shards", %error, "cannot check the quarantine folder");
         }
-        let mut pause = FIRST_PAUSE;
-        let mut fetch_at = Instant::now();
+        let mut retries = BTreeMap::new();
         loop {
             let began = Instant::now();
-            let mut damaged = self.origin.damage().await;
+            let damaged = self.origin.damage().await;
             let took = began.elapsed();
             self.report(&damaged, &mut reported);
-            if !damaged.is_empty() {
-                let fetch = Instant::now() >= fetch_at;
-                let complete = self.repair(&damaged, fetch).await;
-                if fetch && !complete {
-                    fetch_at = Instant::now() + pause;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
+            retries.retain(|id, _| reported.contains(id));
+            // Without a change, the manifests of all contents need not be read again.
+            while damaged.iter().all(|content| self.origin.content(content.id).is_some()) {
+                for content in &damaged {
+                    let first = Retry { at: Instant::now(), pause: FIRST_PAUSE, failures: 0 };
+                    self.repair(content, retries.entry(content.id).or_insert(first)).await;
                 }
-                damaged = self.origin.damage().await;
-                self.report(&damaged, &mut reported);
-            }
-            if damaged.is_empty() {
-                (pause, fetch_at) = (FIRST_PAUSE, Instant::now());
-                self.origin.damage_changed().await;
-            } else {
-                let _ = timeout(LOOK_EVERY, self.origin.damage_changed()).await;
+                if timeout(LOOK_EVERY, self.origin.damage_changed()).await.is_ok() {
+                    break;
+                }
             }
             // Looking for the damaged contents takes a fifth of the time at most.
             sleep(SETTLE.max(took * 4)).await;
         }
     }
 
-    /// Repairs what it can. `fetch` permits to ask other nodes. Returns whether nothing is missing
-    /// any more.
-    async fn repair(&self, damaged: &[DamagedContent], fetch: bool) -> bool {
-        let (mut viewer, mut failures, mut complete) = (None, 0, true);
-        for content in damaged {
-            for id in &content.missing {
-                let fetch = fetch && failures < MAX_FAILURES;
-                let Some(repaired) = self.repair_blob(content.id, *id, fetch, &mut viewer).await
-                else {
-                    complete = false;
-                    if fetch {
-                        failures += 1;
-                        self.count("failed");
-                    }
-                    continue;
-                };
-                if repaired == Repaired::Fetched {
-                    failures = 0;
+    /// Repairs what it can of a content. Asks other nodes only after its pause.
+    async fn repair(&self, content: &DamagedContent, retry: &mut Retry) {
+        let is_due = Instant::now() >= retry.at;
+        let (mut viewer, mut failures, before) = (None, 0, retry.failures);
+        let missing = content.missing.len();
+        for id in content.missing.iter().cycle().skip(before % missing.max(1)).take(missing) {
+            let fetch = is_due && failures < MAX_FAILURES;
+            let Some(repaired) = self.repair_blob(content.id, *id, fetch, &mut viewer).await else {
+                if fetch {
+                    (failures, retry.failures) = (failures + 1, retry.failures + 1);
+                    self.count("failed");
                 }
-                self.count(if repaired == Repaired::Fetched { "fetched" } else { "restored" });
-                tracing::info!(
-                    target: "nsn::shards", blob = %id, content = %content.id, name = ?content.name,
-                    "damaged blob of a content repaired"
-                );
-                // Only the right one of the two is announced.
-                self.announcer.provide(ProviderRecord::Content(ContentId(*id)));
-                self.announcer.provide(ProviderRecord::Shard(ShardId(*id)));
+                continue;
+            };
+            if repaired == Repaired::Fetched {
+                failures = 0;
             }
+            self.count(if repaired == Repaired::Fetched { "fetched" } else { "restored" });
+            tracing::info!(
+                target: "nsn::shards", blob = %id, content = %content.id, name = ?content.name,
+                "damaged blob of a content repaired"
+            );
+            // Only the right one of the two is announced.
+            self.announcer.provide(ProviderRecord::Content(ContentId(*id)));
+            self.announcer.provide(ProviderRecord::Shard(ShardId(*id)));
         }
         if let Some(viewer) = viewer {
             viewer.close().await;
         }
-        complete
+        if retry.failures > before {
+            retry.at = Instant::now() + retry.pause;
+            retry.pause = (retry.pause * 2).min(LONGEST_PAUSE);
+        }
     }
 
     async fn repair_blob(
@@ -202,8 +215,8 @@ impl Repairer {
         }
     }
 
-    /// Fetches a blob from the node that delivered the previous one, or from the providers of the
-    /// blob or of its whole content.
+    /// Fetches a blob from the node that delivered the previous one, or from the storage nodes of its content,
+    /// or from the providers of the blob or of its content.
     async fn fetch(
         &self,
         content: ContentId,
@@ -216,21 +229,49 @@ impl Repairer {
             return Some(bytes);
         }
         let mut asked = BTreeSet::<PeerId>::from([self.identity.public().to_peer_id()]);
-        for key in BTreeSet::from([id, content.into()]) {
-            let sources = timeout(self.directory_timeout, self.directory.all_sources(key)).await;
-            let mut sources = sources.ok().and_then(Result::ok).unwrap_or_default();
+        let keys = BTreeSet::from([None, Some(id), Some(content.into())]);
+        for key in keys {
+            let mut sources = match key {
+                None => self.storage_nodes(content).await.unwrap_or_default(),
+                Some(key) => {
+                    let sources =
+                        timeout(self.directory_timeout, self.directory.all_sources(key)).await;
+                    sources.ok().and_then(Result::ok).unwrap_or_default()
+                }
+            };
             sources.retain(|source| asked.insert(source.peer));
             for source in sources.into_iter().take(MAX_SOURCES) {
-                let Some(socket) = source.addrs.first().copied() else { continue };
-                let address = Address { socket, peer: source.peer };
-                let identity = Some(self.identity.clone());
-                let Ok(new) = Viewer::connect(address, identity, self.client.clone()).await else {
-                    continue;
-                };
+                let Some(new) = self.connect(&source).await else { continue };
                 if let Ok((bytes, _)) = new.fetch(id).await {
                     *viewer = Some(new);
                     return Some(bytes);
                 }
+            }
+        }
+        None
+    }
+
+    /// The storage nodes in the line of a registered content.
+    async fn storage_nodes(&self, id: ContentId) -> Option<Vec<Source>> {
+        let catalogue = self.catalogue.as_ref()?;
+        let content = catalogue.content(id).await.ok()??;
+        let view = Arc::clone(&catalogue.watch().borrow());
+        let line = plan::holders(&view.listed, content.number, content.copies, None);
+        let line = line.iter().take(usize::from(content.copies) + NEXT_IN_LINE);
+        Some(
+            catalogue
+                .sources(line.filter_map(|node| view.peers.get(node).copied()).collect())
+                .await,
+        )
+    }
+
+    async fn connect(&self, source: &Source) -> Option<Viewer> {
+        for socket in &source.addrs {
+            let (address, identity) =
+                (Address { socket: *socket, peer: source.peer }, self.identity.clone());
+            if let Ok(viewer) = Viewer::connect(address, Some(identity), self.client.clone()).await
+            {
+                return Some(viewer);
             }
         }
         None
@@ -257,7 +298,7 @@ impl Repairer {
                 PROBLEM,
                 message,
                 "the node repairs them from other nodes that have them; \
-                 if this lasts, publish the files again, and check the disk",
+                 if this lasts, publish the files again, and check the disk and the permissions of its files",
             ),
             None => self.problems.clear(PROBLEM),
         }

@@ -163,7 +163,10 @@ impl PacedBody {
             // it.
             BodyError::Damaged => (Refusal::Damaged, true),
             // A local lookup would find the same unreadable file again.
-            BodyError::Disk => (Refusal::Internal, false),
+            BodyError::Disk => {
+                self.shared.lookup.suspect(self.request.id);
+                (Refusal::Internal, false)
+            }
         };
         if self.was_replaced {
             return Err(refusal);

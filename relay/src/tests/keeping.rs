@@ -200,6 +200,47 @@ async fn damaged_shard_is_fetched_from_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unreadable_shard_is_damage_until_it_can_be_read() {
+    let origin = Node::start(Role::Origin, config()).await;
+    let id = BlobId::from(origin.publish(&noise(300_000, 68)).await.shards()[1].id);
+    let (file, away) = (origin.file("shards", id), origin.path().join("away"));
+    // A folder cannot be read, not even by root.
+    fs::rename(&file, &away).unwrap();
+    fs::create_dir(&file).unwrap();
+    let viewer = origin.viewer().await;
+    viewer.fetch(id).await.unwrap_err();
+    until(|| origin.relay.contents()[0].damaged_shards == 1).await;
+    fs::remove_dir(&file).unwrap();
+    fs::rename(&away, &file).unwrap();
+    viewer.fetch(id).await.unwrap();
+    until(|| origin.relay.contents()[0].damaged_shards == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn content_beyond_repair_delays_no_other() {
+    let origin = Node::start(Role::Origin, config()).await;
+    let other = Node::start(Role::Origin, config()).await;
+    origin.directory.add_everywhere(other.source());
+    let viewer = origin.viewer().await;
+    let repairs =
+        |outcome| origin.metrics.store.origin_repairs_total.with_label_values(&[outcome]).get();
+    let lost = origin.publish(&noise(20 << 16, 69)).await;
+    for shard in lost.shards() {
+        fs::remove_file(origin.file("shards", shard.id.into())).unwrap();
+        viewer.fetch(shard.id.into()).await.unwrap_err();
+    }
+    until(|| repairs("failed") > 0).await;
+    let bytes = noise(300_000, 70);
+    other.publish(&bytes).await;
+    let id = BlobId::from(origin.publish(&bytes).await.shards()[0].id);
+    fs::remove_file(origin.file("shards", id)).unwrap();
+    viewer.fetch(id).await.unwrap_err();
+    let repaired =
+        tokio::time::timeout(std::time::Duration::from_secs(30), until(|| repairs("fetched") == 1));
+    repaired.await.expect("within the pause of the first content");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn whole_content_can_be_removed_and_purged() {
     let origin = Node::start(Role::Origin, config()).await;
     let relay = Node::start(Role::Relay, config()).await;

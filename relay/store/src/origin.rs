@@ -153,6 +153,13 @@ pub enum OriginError {
     TooManyContents(usize),
 }
 
+/// Whether a failed read says something about the file, and not that the process is short of something.
+fn concerns_file(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let shortages = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::INTR];
+    Errno::from_io_error(error).is_some_and(|errno| !shortages.contains(&errno))
+}
+
 impl Origin {
     /// An origin that stores its blobs in `files`. Does not access the disk before [`Self::open`].
     pub fn new(files: BlobStore, config: &super::Config) -> Self {
@@ -309,7 +316,7 @@ impl Origin {
     /// then it counts as lost.
     ///
     /// # Errors
-    /// If the disk failed, which says nothing about the blob.
+    /// If the disk failed. The blob may count as lost then too.
     pub async fn read(&self, id: BlobId) -> io::Result<Option<Bytes>> {
         let Some(stored) = self.stored(id).await? else { return Ok(None) };
         let read = stored.whole().await;
@@ -326,28 +333,26 @@ impl Origin {
         self.mark_lost(id, opened)
     }
 
-    /// Marks a blob as lost if its file is missing or damaged.
+    /// Marks a blob as lost if its file is missing, damaged or unreadable. An unreadable file stays where it
+    /// is, and [counts again](Self::recover) as soon as it can be read.
     fn mark_lost<T>(&self, id: BlobId, result: Result<T, ReadError>) -> io::Result<Option<T>> {
-        match result {
-            Ok(found) => Ok(Some(found)),
-            Err(ReadError::Io(error)) => Err(error),
-            Err(error @ (ReadError::Missing | ReadError::Corrupt(_))) => {
-                let was_stored = {
-                    let mut state = lock(&self.state);
-                    let was_stored = state.len_of(id).is_some();
-                    state.lose(id);
-                    was_stored
-                };
-                if was_stored {
-                    tracing::warn!(
-                        target: "nsn::shards", blob = %id, %error,
-                        "the origin lost a blob"
-                    );
-                    self.damage_changed.notify_one();
-                }
-                Ok(None)
-            }
+        let (reason, result) = match result {
+            Ok(found) => return Ok(Some(found)),
+            Err(ReadError::Io(error)) if !concerns_file(&error) => return Err(error),
+            Err(ReadError::Io(error)) => (error.to_string(), Err(error)),
+            Err(error) => (error.to_string(), Ok(None)),
+        };
+        let was_stored = {
+            let mut state = lock(&self.state);
+            let was_stored = state.len_of(id).is_some();
+            state.lose(id);
+            was_stored
+        };
+        if was_stored {
+            tracing::warn!(target: "nsn::shards", blob = %id, error = %reason, "the origin lost a blob");
+            self.damage_changed.notify_one();
         }
+        result
     }
 
     /// Stores a blob that a listed content needs, unless an intact copy is stored already.

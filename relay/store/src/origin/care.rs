@@ -110,6 +110,13 @@ impl Origin {
         Ok(())
     }
 
+    /// Verifies a stored blob on the disk. Returns whether it is lost now.
+    pub async fn check_blob(&self, id: BlobId) -> bool {
+        let Some(len) = self.len_of(id) else { return false };
+        let verified = self.mark_lost(id, self.files.verify(id, len).await);
+        !matches!(verified, Ok(Some(()))) && self.len_of(id).is_none()
+    }
+
     /// Verifies all blobs in one of the 256 subfolders on the disk, at most `rate` bytes per second.
     /// Returns those that are damaged.
     pub async fn check_folder(&self, folder: u8, rate: u64) -> Vec<BlobId> {
@@ -127,9 +134,8 @@ impl Origin {
         let metrics = self.files.metrics();
         for id in names {
             let Some(len) = self.len_of(id) else { continue };
-            let verified = self.files.verify(id, len).await;
             metrics.origin_checked_bytes_total.inc_by(len.into());
-            if matches!(self.mark_lost(id, verified), Ok(None)) {
+            if self.check_blob(id).await {
                 damaged.push(id);
             }
             tokio::time::sleep(scrub::pause(len, rate)).await;

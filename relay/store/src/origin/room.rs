@@ -5,6 +5,14 @@ use crate::{content::Manifest, sync::lock};
 use std::collections::BTreeSet;
 
 impl Origin {
+    /// Bytes that are stored, and those that are free beyond the reserve.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn room(&self) -> std::io::Result<u64> {
+        Ok(self.files.usable_space().await?.0.saturating_add(self.status().bytes))
+    }
+
     /// Reserves room for a publication. If there is too little, blobs that nothing uses are deleted, and
     /// then resting replicas, provided that they suffice.
     pub(super) async fn reserve(&self, needed: Room) -> Result<(), OriginError> {
