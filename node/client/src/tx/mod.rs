@@ -1,5 +1,6 @@
 //! Signs calls with an account and submits them to a running node.
 
+mod events;
 mod newest;
 mod outcome;
 mod search;

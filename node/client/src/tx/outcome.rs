@@ -1,12 +1,11 @@
 //! Whether a call had an effect, and why not.
 
-use codec::{Compact, Decode as _};
-use frame_system::{EventRecord, Phase};
-use nsn_runtime::{AccountId, Balance, BlockNumber, Hash, RuntimeError, RuntimeEvent};
+use frame_system::Phase;
+use nsn_runtime::{AccountId, Balance, BlockNumber, RuntimeError, RuntimeEvent};
 use sp_core::crypto::Ss58Codec as _;
-use sp_io::hashing::twox_128;
 use sp_runtime::DispatchError;
 
+use super::events::Record;
 use crate::text::{units, units_left};
 
 /// Why a call had no effect, or why that is unknown.
@@ -95,44 +94,24 @@ fn deadline(last: BlockNumber) -> String {
     }
 }
 
-/// Storage key of a block's events.
-pub(super) fn events_key() -> Vec<u8> {
-    [twox_128(b"System"), twox_128(b"Events")].concat()
-}
-
-/// Checks by the events of a block that the call of its transaction number `index` succeeded.
-pub(super) fn check(events: &[u8], index: usize) -> Result<(), CallError> {
-    match error_of(events, index) {
-        Ok(None) => Ok(()),
-        Ok(Some(error)) => Err(CallError::Failed { name: name(error) }),
-        Err(_) => Err(CallError::Unreadable("the outcome of the call, which is in a block")),
-    }
-}
-
-/// Error of the transaction's call, or of the call in its `sudo.sudo`. Later events are not decoded:
-/// this program may not know them.
-fn error_of(mut events: &[u8], index: usize) -> Result<Option<DispatchError>, codec::Error> {
-    let Compact(count) = Compact::<u32>::decode(&mut events)?;
-    for _ in 0..count {
-        let record = EventRecord::<RuntimeEvent, Hash>::decode(&mut events)?;
-        match record.phase {
-            Phase::ApplyExtrinsic(at) if usize::try_from(at) == Ok(index) => {}
-            _ => continue,
-        }
+/// Checks by the events of a block that the call of its transaction number `index` succeeded, and the call
+/// in its `sudo.sudo`.
+pub(super) fn check(events: &[Record], index: usize) -> Result<(), CallError> {
+    let is_own = |record: &&Record| matches!(record.phase, Phase::ApplyExtrinsic(at) if at as usize == index);
+    for record in events.iter().filter(is_own) {
         match record.event {
             RuntimeEvent::System(frame_system::Event::ExtrinsicFailed {
-                dispatch_error, ..
-            }) => {
-                return Ok(Some(dispatch_error));
+                dispatch_error: error,
+                ..
+            })
+            | RuntimeEvent::Sudo(pallet_sudo::Event::Sudid { sudo_result: Err(error) }) => {
+                return Err(CallError::Failed { name: name(error) });
             }
-            RuntimeEvent::Sudo(pallet_sudo::Event::Sudid { sudo_result: Err(error) }) => {
-                return Ok(Some(error));
-            }
-            RuntimeEvent::System(frame_system::Event::ExtrinsicSuccess { .. }) => return Ok(None),
+            RuntimeEvent::System(frame_system::Event::ExtrinsicSuccess { .. }) => return Ok(()),
             _ => {}
         }
     }
-    Ok(None)
+    Err(CallError::Unreadable("the outcome of the call, which is in a block"))
 }
 
 /// Name of an error: `Reputation.KeyAlreadyBound`, `Token.FundsUnavailable`, `BadOrigin`.
@@ -153,19 +132,21 @@ fn cure(name: &str) -> &'static str {
         }
         "Session.InvalidProof" => "; the session keys were made for another account",
         "Catalogue.NoRoom" => {
-            "; half of the storage nodes' room is promised already: try later, or with fewer copies"
+            "; half of the room that storage nodes have for so many copies is promised already: try later, or with fewer copies"
         }
         "Catalogue.BadSize" => "; a content on the chain has at most 64 GiB",
         "Catalogue.BadTime" => "; a content can be paid for 104 weeks ahead",
         "Catalogue.NotBound" => "; `nsn-node peer bind` binds the node to the account",
         "Catalogue.Graylisted" => "; the account's reputation is too low for a storage node",
-        "Catalogue.AlreadyRegistered" => "; to change its room, retire the storage node first",
+        "Catalogue.AlreadyRegistered" => {
+            "; it has that much room already, and for less it has to retire first"
+        }
         "Catalogue.NotRegistered" => "; the node is no storage node",
         "Catalogue.StillServing" => {
             "; that works some days after `nsn-node storage retire`, when `storage claim` returns the deposit"
         }
         "Catalogue.NothingToClaim" => {
-            "; rent is paid for whole weeks, and the deposit is returned some days after `nsn-node storage retire`"
+            "; the rent of a week can be claimed after its end, and the deposit is returned some days after `nsn-node storage retire`"
         }
         _ => "",
     }
@@ -193,7 +174,6 @@ fn too_little(
 
 #[cfg(test)]
 mod tests {
-    use codec::Encode as _;
     use nsn_runtime::{Runtime, UNIT};
 
     use super::*;
@@ -224,14 +204,12 @@ mod tests {
             (3, failed(funds)),
             (4, failed(DispatchError::BadOrigin)),
         ];
-        let mut encoded = Compact(u32::try_from(events.len()).unwrap() + 1).encode();
-        for (index, event) in events {
-            let (phase, topics) = (Phase::ApplyExtrinsic(index), Vec::new());
-            EventRecord::<_, Hash> { phase, event, topics }.encode_to(&mut encoded);
-        }
-        // An event that this program does not know.
-        encoded.extend([0xff; 8]);
-        let events = encoded;
+        let record = |(index, event)| Record {
+            phase: Phase::ApplyExtrinsic(index),
+            event,
+            topics: Vec::new(),
+        };
+        let events = events.map(record);
         let text = |index| check(&events, index).map_err(|error| error.to_string());
         assert_eq!(text(0), Ok(()));
         for (index, name) in [
@@ -243,7 +221,7 @@ mod tests {
             let error = text(index).unwrap_err();
             assert!(error.contains(name), "{error}");
         }
-        assert!(matches!(check(&[8, 0xff], 0), Err(CallError::Unreadable(_))));
+        assert!(matches!(check(&events, 5), Err(CallError::Unreadable(_))));
     }
 
     #[test]

@@ -178,9 +178,16 @@ impl Chain {
             return Ok(None);
         };
         let (Place { number, hash, index, .. }, is_finalized) = end?;
-        let params = rpc_params![Bytes(outcome::events_key()), hash];
+        let params = rpc_params![Bytes(super::events::key()), hash];
         let events: Option<Bytes> = self.rpc.call("state_getStorage", params).await?;
-        outcome::check(&events.map(|events| events.0).unwrap_or_default(), index)?;
+        let events = events.map(|events| events.0).unwrap_or_default();
+        let mut records = super::events::all(&events);
+        if records.is_err() {
+            let metadata: Bytes = self.rpc.call("state_getMetadata", rpc_params![hash]).await?;
+            records = super::events::known(&events, &metadata.0);
+        }
+        let unreadable = |_| CallError::Unreadable("the outcome of the call, which is in a block");
+        outcome::check(&records.map_err(unreadable)?, index)?;
         Ok(Some(Included { block: hash, number, is_finalized }))
     }
 }
