@@ -32,7 +32,8 @@ overlay="nsn-testnet:overlay:overlay."
 dht="nsn-testnet:dht:dht."
 relay="nsn-load:relay:relay."
 web="nsn-load:web:web.players,web.download,web.first_frame,web.seek,web.fair_share,web.slots_missed"
-keep="nsn-placement:placement:keep.assign,keep.churn nsn-load:keep:keep.announce,keep.slots_missed"
+keep="nsn-placement:placement:keep.assign,keep.churn pallet-catalogue:year:keep.year
+    nsn-load:keep:keep.announce,keep.slots_missed"
 nat="nsn-testnet:nat:nat.leak,nat.dial100_s"
 groups="chain overlay dht relay web keep nat"
 

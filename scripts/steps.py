@@ -114,6 +114,7 @@ STEPS = [
 
 # End-to-end tests that are parts of their own in the release test.
 VERSIONS, PLAYERS, LOSSES = "test(/^versions::/)", "test(/^players::/)", "test(film_outlives_half_of)"
+UPGRADE, RENT = "test(/^storage::upgrade::/)", "test(twelve_nodes_are_paid)"
 
 # The release test: these steps instead of those above with the same name, and more.
 LONG = [
@@ -129,6 +130,8 @@ LONG = [
     Step("browsers", "scripts/web.sh --long", alone=True),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
+    Step("upgrade of storage nodes", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{UPGRADE}'", alone=True),
+    Step("rent of storage nodes", f"{{ignored}} -E '{RENT}'", alone=True),
     Step("benchmarks", "scripts/bench.sh --check", alone=True),
     Step("soak test", "NSN_LOAD=$CARGO_TARGET_DIR/debug/nsn-load scripts/soak.sh --hours {hours}", alone=True),
 ]
@@ -310,7 +313,7 @@ def run_tests(name, profile, programs, report, again, is_long):
     selected = " | ".join(f"binary_id(={program})" for program in changed)
     command = [*shlex.split(NEXTEST), "--no-tests=pass", f"--profile={profile}"]
     if is_long and profile == "e2e":
-        selected = f"({selected}) - {VERSIONS} - {PLAYERS} - {LOSSES}"
+        selected = f"({selected}) - {VERSIONS} - {PLAYERS} - {LOSSES} - {UPGRADE} - {RENT}"
     if profile == "changed" and (slowest := slowest_tests(changed)):
         selected = f"({selected}) - test(/^({'|'.join(slowest)})$/)"
     command += ["-E", selected]

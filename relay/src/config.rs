@@ -180,6 +180,7 @@ impl Config {
             positive("publish.publishes", self.publish.publishes),
             positive("keep.parallel", self.keep.parallel),
             positive("keep.offers", self.keep.offers),
+            at_least_a_second("keep.count_every", self.keep.count_every),
             (
                 "publish.shard_len",
                 u64::from(self.publish.shard_len),

@@ -222,6 +222,15 @@ impl Relay {
         self.shared.storage.as_ref()?.status()
     }
 
+    /// Bytes that the origin stores and that are free for it; 0 without an origin.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn storage_room(&self) -> io::Result<u64> {
+        let Some(origin) = &self.shared.origin else { return Ok(0) };
+        origin.room().await
+    }
+
     /// Sets the sibling relays, ordered from best to worst, initially none. Refusals under load and
     /// while shutting down name them to viewers, and a miss is fetched from them. At most 8 are
     /// used.

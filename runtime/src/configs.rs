@@ -75,7 +75,8 @@ impl Get<u64> for SlotDuration {
 }
 
 /// Migrations of this runtime, run in its first block in this order.
-type Migrations = (pallet_reputation::migrations::V1ToV2<Runtime>,);
+type Migrations =
+    (pallet_reputation::migrations::V1ToV2<Runtime>, pallet_catalogue::migrations::V1ToV2<Runtime>);
 
 #[derive_impl(frame_system::config_preludes::SolochainDefaultConfig)]
 impl frame_system::Config for Runtime {
@@ -266,13 +267,13 @@ impl pallet_audits::Config for Runtime {
 }
 
 /// Deposit for a unit of a storage node. To claim a petabyte that it does not have costs a node
-/// 16,384 units for at least three days, and its reputation.
+/// 16,384 units for at least three days.
 const UNIT_DEPOSIT: Balance = UNIT;
 
 parameter_types! {
-    /// A content of a GiB costs 0.156 units in a year, with three copies. Storage nodes have three days
-    /// to fetch what is newly assigned to them, which is 3 TB at 100 Mbit/s. In a day, audits may
-    /// drop a quarter of all units, so that the others can take over their contents.
+    /// A content of a GiB costs 0.156 units in a year, with three copies. Others have three days
+    /// to fetch what a retired storage node has, which is 3 TB at 100 Mbit/s. In a day, audits may
+    /// pause a quarter of all units, so that the others can take over their contents.
     pub const CatalogueTerms: Terms = Terms {
         price: UNIT / 1_000,
         week: 7 * DAYS,

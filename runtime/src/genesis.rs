@@ -30,7 +30,7 @@ const TEST_SESSION_LENGTH: BlockNumber = MINUTES;
 /// Audit windows of half a minute, the minimum.
 const TEST_WINDOW_LENGTH: BlockNumber = TEST_SESSION_LENGTH / 2;
 
-/// Storage nodes are held to new contents after a minute, and get their deposits back after it.
+/// Storage nodes get their deposits back a minute after they have stopped.
 const TEST_GRACE: BlockNumber = MINUTES;
 
 /// The preset `id` as JSON; `None` if there is no such preset.

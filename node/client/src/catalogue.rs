@@ -1,11 +1,13 @@
 //! What the commands read about contents on the chain.
 
+use std::collections::BTreeSet;
+
 use jsonrpsee::rpc_params;
 use nsn_base::clock::unix_ms;
 use nsn_relay::ContentId;
 use nsn_runtime::{
     AccountId, Balance, BlockNumber, Header, RuntimeCall,
-    catalogue::{Content, Summary, rent},
+    catalogue::{Content, MAX_PAGE, StorageNode, Summary, rent, started_week},
 };
 
 use super::{
@@ -18,6 +20,19 @@ use super::{
 
 /// Version of the first runtime with contents.
 const FIRST_VERSION: u32 = 4;
+
+/// Version of the first runtime that charges for the started week.
+const STARTED_WEEK_VERSION: u32 = 5;
+
+/// Number of accounts with an active storage node, each of which keeps at most one copy of a content. `None`
+/// if the chain has too many nodes to count them with one request.
+pub(super) async fn accounts(chain: &Chain) -> Result<Option<usize>, Error> {
+    let nodes: Vec<StorageNode<AccountId>> =
+        chain.call_runtime("CatalogueApi_storage_nodes", &(None::<u32>, MAX_PAGE)).await?;
+    let active: BTreeSet<_> =
+        nodes.iter().filter(|it| it.until.is_none()).map(|it| &it.account).collect();
+    Ok((nodes.len() < MAX_PAGE as usize).then_some(active.len()))
+}
 
 /// Prices and lengths of time at the best block.
 pub(super) async fn summary(chain: &Chain) -> Result<Summary, Error> {
@@ -56,6 +71,7 @@ fn check_runtime(chain: &Chain) -> Result<(), Error> {
 pub(super) struct Terms {
     pub(super) summary: Summary,
     pub(super) calendar: Calendar,
+    charges_started_week: bool,
 }
 
 impl Terms {
@@ -64,14 +80,26 @@ impl Terms {
         Ok(Self {
             summary: summary(chain).await?,
             calendar: Calendar::new(&newest, chain.slot_ms()),
+            charges_started_week: chain.spec_version() >= STARTED_WEEK_VERSION,
         })
+    }
+
+    /// Rent for a new registration: the rest of this week, and `weeks` more.
+    pub(super) fn rent(&self, bytes: u64, copies: u8, weeks: u32) -> Balance {
+        let Summary { price, week, .. } = self.summary;
+        let weekly = rent(price, bytes, copies, self.charges_started_week.into());
+        rent(price, bytes, copies, weeks).saturating_add(started_week(
+            weekly,
+            self.calendar.block,
+            week,
+        ))
     }
 
     pub(super) fn week_of(&self, block: BlockNumber) -> u32 {
         block / self.summary.week.max(1)
     }
 
-    /// The first week that a new registration pays for.
+    /// The first whole week that a new registration pays for.
     pub(super) fn next_week(&self) -> u32 {
         self.week_of(self.calendar.block) + 1
     }

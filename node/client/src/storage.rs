@@ -1,6 +1,7 @@
 //! `nsn-node storage`: registers a super-node as a storage node, which keeps contents for others.
 
 mod other_chains;
+mod status;
 
 use std::time::Duration;
 
@@ -16,16 +17,20 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sp_core::crypto::Ss58Codec as _;
 use sp_runtime::traits::Get as _;
+use tokio::time::{sleep, timeout};
 
 use super::{
-    Error, catalogue, print_line,
-    rpc::{Rpc, RpcArgs},
+    Error, catalogue,
+    rpc::Rpc,
     submission::{Session, SignArgs, Submission},
     text::{count, size},
 };
 
 /// Timeout of a JSON-RPC request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time for which `storage register` waits until the node knows of its registration.
+const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 
 /// Subcommands of `nsn-node storage`.
 #[derive(Debug, Subcommand)]
@@ -41,8 +46,8 @@ pub enum Command {
     /// Collect the rent that the node has earned, and its deposit once it has retired.
     Claim(Change),
 
-    /// Show how much the running storage node has stored, and what is missing.
-    Status(Status),
+    /// Show what the running storage node has stored and earned, and what is wrong with it.
+    Status(status::Status),
 
     /// List the contents that the running node has fetched for another chain, or delete them.
     OtherChains(other_chains::OtherChains),
@@ -51,10 +56,14 @@ pub enum Command {
 /// `storage register`.
 #[derive(Debug, Args)]
 pub struct Register {
-    /// Room for contents, in units of 64 GiB. To change it later, retire the node and register it
-    /// again.
+    /// Room for contents, in units of 64 GiB. A registered node can get more at any time; for less, retire
+    /// it first.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(MAX_UNITS)))]
     units: u32,
+
+    /// Register more room than the disk has now. Contents that do not fit cost rent.
+    #[arg(long)]
+    force: bool,
 
     #[command(flatten)]
     sign: SignArgs,
@@ -71,36 +80,11 @@ pub struct Change {
     sign: SignArgs,
 }
 
-/// `storage status`.
-#[derive(Debug, Args)]
-pub struct Status {
-    /// Print one JSON object; `null` if the node is no storage node.
-    #[arg(long)]
-    json: bool,
-
-    #[command(flatten)]
-    node: RpcArgs,
-}
-
 /// The part of `relay_v1_status` that matters here.
 #[derive(Deserialize)]
 struct ShardService {
     /// Set on super-nodes.
     origin: Option<Value>,
-}
-
-/// The answer of `storage_v1_status`.
-#[derive(Deserialize)]
-struct Stored {
-    units: u32,
-    contents: u64,
-    whole: u64,
-    bytes: u64,
-    missing_bytes: u64,
-    #[serde(default)]
-    undelivered: u64,
-    #[serde(default)]
-    leaving: u64,
 }
 
 /// A storage node on the chain.
@@ -124,25 +108,59 @@ impl Command {
 impl Register {
     async fn run(&self) -> Result<(), Error> {
         let session = self.sign.connect().await?;
-        let Target { peer, key } = target(&session, None).await?;
-        check_super_node(session.chain.rpc()).await?;
+        let Target { peer, key } = target(session.chain.rpc(), None).await?;
+        let rpc = session.chain.rpc();
+        check_super_node(rpc).await?;
+        // Nodes of earlier versions do not name their room.
+        if let Ok(room) = rpc.request("storage_v1_room", rpc_params![]).await
+            && let Some(note) = check_room(self.units, room, self.force).map_err(Error::Argument)?
+        {
+            session.remark(&note);
+        }
         check_binding(&session, peer, &key).await?;
+        let locked = status::earnings(rpc, &key).await.map_or(0, |it| it.deposit);
         let deposit: Balance = <Runtime as pallet_catalogue::Config>::UnitDeposit::get();
         let room = size(UNIT_BYTES.saturating_mul(self.units.into()));
         let call = pallet_catalogue::Call::register_node { key, units: self.units };
         let submission = Submission {
             call: RuntimeCall::Catalogue(call),
-            amount: deposit.saturating_mul(self.units.into()),
+            amount: deposit.saturating_mul(self.units.into()).saturating_sub(locked),
             done: format!("{peer} keeps contents for others, up to {room}"),
             fields: vec![("peer_id", json!(peer.to_string())), ("units", json!(self.units))],
         };
-        session.submit(submission).await
+        session.submit(submission).await?;
+        // The node learns of it from a later finalised block, and the next command relies on that.
+        let is_known = async {
+            let status = async || rpc.request::<Value>("storage_v1_status", rpc_params![]).await;
+            while status().await.is_ok_and(|status| status.get("units") != Some(&self.units.into()))
+            {
+                sleep(Duration::from_millis(200)).await;
+            }
+        };
+        if session.signer.is_some() {
+            let _ = timeout(KNOWN_WITHIN, is_known).await;
+        }
+        Ok(())
+    }
+}
+
+/// Compares `units` with the `room` of the disk in bytes. Returns a note if the disk is too small, but the
+/// node may be registered: with `force`, or with the one unit that a storage node has at least.
+fn check_room(units: u32, room: u64, force: bool) -> Result<Option<String>, String> {
+    let offered = UNIT_BYTES.saturating_mul(units.into());
+    let lack = format!("the node's disk has room for {}, not for {}", size(room), size(offered));
+    match (room / UNIT_BYTES).max(1) {
+        _ if offered <= room => Ok(None),
+        most if force || u64::from(units) <= most => {
+            Ok(Some(format!("note: {lack}; contents that do not fit cost rent")))
+        }
+        most => Err(format!("{lack}: use --units {most}, or --force if you add room soon")),
     }
 }
 
 async fn retire(peer: Option<PeerId>, sign: &SignArgs) -> Result<(), Error> {
     let session = sign.connect().await?;
-    let Target { peer, key } = target(&session, peer).await?;
+    let Target { peer, key } = target(session.chain.rpc(), peer).await?;
     let grace = catalogue::summary(&session.chain).await?.grace;
     let submission = Submission {
         call: RuntimeCall::Catalogue(pallet_catalogue::Call::retire_node { key }),
@@ -158,18 +176,22 @@ async fn retire(peer: Option<PeerId>, sign: &SignArgs) -> Result<(), Error> {
 
 async fn claim(peer: Option<PeerId>, sign: &SignArgs) -> Result<(), Error> {
     let session = sign.connect().await?;
-    let Target { peer, key } = target(&session, peer).await?;
+    let Target { peer, key } = target(session.chain.rpc(), peer).await?;
+    let rent = match status::earnings(session.chain.rpc(), &key).await {
+        Some(earnings) => format!(": {} UNIT of rent", status::amount(earnings.due)),
+        None => String::new(),
+    };
     let submission = Submission {
         call: RuntimeCall::Catalogue(pallet_catalogue::Call::claim_rent { key }),
         amount: 0,
-        done: format!("the account has got what {peer} has earned"),
+        done: format!("the account has got what {peer} has earned{rent}"),
         fields: vec![("peer_id", json!(peer.to_string()))],
     };
     session.submit(submission).await
 }
 
 /// The named storage node, or else the node that answers.
-async fn target(session: &Session, named: Option<PeerId>) -> Result<Target, Error> {
+async fn target(rpc: &Rpc, named: Option<PeerId>) -> Result<Target, Error> {
     /// The part of `p2p_v1_status` that matters here.
     #[derive(Deserialize)]
     struct Overlay {
@@ -178,7 +200,6 @@ async fn target(session: &Session, named: Option<PeerId>) -> Result<Target, Erro
     let peer = match named {
         Some(peer) => peer,
         None => {
-            let rpc = session.chain.rpc();
             let overlay: Overlay = rpc.call("p2p_v1_status", rpc_params![]).await?;
             let peer = overlay.peer_id.parse();
             peer.map_err(|error| Error::Argument(format!("the node's answer: {error}")))?
@@ -230,60 +251,6 @@ fn duration(blocks: BlockNumber, slot_ms: u64) -> String {
     }
 }
 
-impl Status {
-    async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
-        let status: Value = rpc.call_recent("storage_v1_status", rpc_params![]).await?;
-        if self.json {
-            return Ok(print_line(status)?);
-        }
-        let stored: Option<Stored> = serde_json::from_value(status)
-            .map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
-        let Some(stored) = stored else {
-            return Ok(print_line(
-                "this node is no storage node; `nsn-node storage register` makes it one",
-            )?);
-        };
-        for line in describe(&stored) {
-            print_line(line)?;
-        }
-        Ok(())
-    }
-}
-
-/// Lines about the contents of a storage node.
-fn describe(stored: &Stored) -> Vec<String> {
-    let room = match stored.units {
-        0 => "not any more".to_owned(),
-        units => size(UNIT_BYTES.saturating_mul(units.into())),
-    };
-    let mut lines = vec![
-        format!("registered  {room}"),
-        format!("stored      {} ({})", size(stored.bytes), count(stored.whole, "content")),
-    ];
-    if stored.whole < stored.contents {
-        let missing = stored.contents - stored.whole;
-        lines.push(format!(
-            "missing     {} ({})",
-            size(stored.missing_bytes),
-            count(missing, "content")
-        ));
-    }
-    if stored.undelivered > 0 {
-        lines.push(format!(
-            "            {} of these not delivered by the publisher yet",
-            stored.undelivered
-        ));
-    }
-    if stored.leaving > 0 {
-        lines.push(format!(
-            "leaving     {}, deleted when other storage nodes have them",
-            count(stored.leaving, "content")
-        ));
-    }
-    lines
-}
-
 #[cfg(test)]
 mod tests {
     use jsonrpsee::RpcModule;
@@ -304,37 +271,13 @@ mod tests {
         assert!(error.contains("--super-node"), "{error}");
     }
 
-    #[tokio::test]
-    async fn node_without_registration_has_a_status() {
-        let mut module = RpcModule::new(());
-        module.register_method("storage_v1_status", |_, (), _| Value::Null).unwrap();
-        let node = FakeNode::start(module).await;
-        Status { json: false, node: node.args() }.run().await.unwrap();
-        let older = FakeNode::start(RpcModule::new(())).await;
-        let error = Status { json: true, node: older.args() }.run().await.unwrap_err().to_string();
-        assert!(error.contains("update it"), "{error}");
-    }
-
     #[test]
-    fn status_names_what_is_missing() {
-        let mut stored = Stored {
-            units: 2,
-            contents: 3,
-            whole: 3,
-            bytes: 5 << 30,
-            missing_bytes: 0,
-            undelivered: 0,
-            leaving: 0,
-        };
-        assert_eq!(
-            describe(&stored),
-            ["registered  128.00 GiB", "stored      5.00 GiB (3 contents)"]
-        );
-        (stored.whole, stored.missing_bytes, stored.undelivered, stored.leaving) =
-            (1, 1 << 30, 1, 4);
-        let lines = describe(&stored);
-        assert_eq!(lines.len(), 5);
-        assert!(lines[2].ends_with("1.00 GiB (2 contents)") && lines[4].contains("4 contents"));
+    fn room_beyond_the_disk_is_refused() {
+        assert_eq!(check_room(2, 2 * UNIT_BYTES, false), Ok(None));
+        let error = check_room(3, 3 * UNIT_BYTES - 1, false).unwrap_err();
+        assert!(error.contains("not for 192.00 GiB: use --units 2"), "{error}");
+        assert!(check_room(3, UNIT_BYTES, true).unwrap().is_some());
+        assert!(check_room(1, 1 << 30, false).unwrap().is_some(), "the least that there is");
     }
 
     #[test]

@@ -15,6 +15,11 @@ documented! {
         /// Null if this node is none and has no contents left from the time when it was one.
         #[method(name = "storage_v1_status")]
         async fn status(&self) -> RpcResult<Option<StorageStatus>>;
+
+        /// Bytes of contents that the disk of this super-node can hold: what it stores, and what is free
+        /// beyond `shards.store.reserve`.
+        #[method(name = "storage_v1_room")]
+        async fn room(&self) -> RpcResult<u64>;
     }
 }
 
@@ -38,5 +43,9 @@ impl StorageApiServer for Storage {
             return Err(failed(ReadError::Outdated));
         }
         Ok(status)
+    }
+
+    async fn room(&self) -> RpcResult<u64> {
+        super::origin(&self.offchain)?.storage_room().await.map_err(failed)
     }
 }

@@ -3,6 +3,8 @@
 
 mod bad_input;
 mod films;
+mod rent;
+mod upgrade;
 
 use std::{
     convert::Infallible,
@@ -28,7 +30,9 @@ use sp_keyring::Sr25519Keyring::{
 };
 
 use crate::{
-    harness::{Node, Setup, TIMEOUT, fast, get, make_file, run, same, signed, until},
+    harness::{
+        NODE, Node, Setup, TIMEOUT, fast, get, make_file, run, run_program, same, signed, until,
+    },
     main_job::chain_addrs,
 };
 
@@ -41,7 +45,7 @@ const PUBLISHER: Sr25519Keyring = CharlieStash;
 /// Copies of a film.
 const COPIES: usize = 3;
 
-/// Blocks for which audits do not hold a storage node to a content that is newly assigned to it.
+/// Blocks after which a stopped storage node gets its deposit back.
 const GRACE: u64 = 5;
 
 /// What a player has in its buffer: a shard that takes longer stops the film.
@@ -63,6 +67,8 @@ struct Network {
     validator: Node,
     /// Options by which other nodes find the validator.
     bootnodes: Vec<String>,
+    /// The program of further nodes.
+    program: String,
 }
 
 /// A storage node.
@@ -77,9 +83,10 @@ struct Film {
     id: String,
 }
 
-/// Writes the specification of the chain into `dir`. A week has `week` blocks.
-async fn specification(dir: &Path, week: u32) -> PathBuf {
-    let exported = run(&["export-chain-spec", "--chain", &fast("dev")]).await;
+/// Writes the specification of the chain into `dir`, with the runtime of `program`. A week has `week` blocks.
+async fn specification(dir: &Path, program: &str, week: u32) -> PathBuf {
+    let chain = if program == *NODE { fast("dev") } else { "dev".to_owned() };
+    let exported = run_program(program, &["export-chain-spec", "--chain", &chain]).await;
     let mut spec: Value = serde_json::from_slice(&exported.stdout).unwrap();
     spec["genesis"]["runtimeGenesis"]["patch"]["catalogue"]["grace"] = json!(GRACE);
     spec["genesis"]["runtimeGenesis"]["patch"]["catalogue"]["weekLength"] = json!(week);
@@ -99,12 +106,21 @@ impl Network {
     }
 
     async fn with_week(blocks: u32) -> Self {
+        Self::created_by(&NODE, blocks).await
+    }
+
+    /// A chain with the runtime of `program`, whose weeks have so many `blocks`.
+    async fn created_by(program: &str, blocks: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let spec = specification(dir.path(), blocks).await;
+        let spec = specification(dir.path(), program, blocks).await;
+        // A window of the fast chain has five seconds for its probes.
+        let settings = dir.path().join("validator.toml");
+        fs::write(&settings, "[audit]\ndeadline = '2s'\nrecord_timeout = '2s'\nparallel = 32")
+            .unwrap();
         let args =
             ["--alice", "--validator", "--force-authoring", "--super-node", "--rpc-methods=unsafe"];
         let setup = Setup::of_chain(spec.to_str().unwrap(), &dir.path().join("validator"), &args);
-        let validator = start(setup).await;
+        let validator = start(setup.with(&["--nsn-config", settings.to_str().unwrap()])).await;
         let mut bootnodes = Vec::new();
         for addr in validator.overlay_addrs().await {
             bootnodes.extend(["--overlay-bootnodes".to_owned(), addr]);
@@ -112,13 +128,14 @@ impl Network {
         for addr in chain_addrs(&validator).await {
             bootnodes.extend(["--bootnodes".to_owned(), addr]);
         }
-        Self { dir, spec, validator, bootnodes }
+        Self { dir, spec, validator, bootnodes, program: NODE.clone() }
     }
 
     fn setup(&self, name: &str, args: &[&str]) -> Setup {
         let bootnodes: Vec<_> = self.bootnodes.iter().map(String::as_str).collect();
         let base = self.dir.path().join(name);
-        Setup::of_chain(self.spec.to_str().unwrap(), &base, args).with(&bootnodes)
+        let setup = Setup::of_chain(self.spec.to_str().unwrap(), &base, args).with(&bootnodes);
+        Setup { program: self.program.clone(), ..setup }
     }
 
     /// A key file of one of the well-known accounts.
@@ -178,19 +195,49 @@ impl Network {
         answer["free"].as_str().unwrap().parse().unwrap()
     }
 
+    /// Calls a function of the runtime at the finalised block.
+    async fn call_runtime<T: codec::Decode>(
+        &self,
+        function: &str,
+        arguments: impl codec::Encode,
+    ) -> T {
+        let head = self.validator.call("chain_getFinalizedHead", rpc_params![]).await;
+        let params = rpc_params![function, format!("0x{}", hex::encode(arguments.encode())), head];
+        T::decode(&mut &*decoded(&self.validator.call("state_call", params).await)).unwrap()
+    }
+
+    /// What the finalised chain lists about a storage node.
+    async fn listed(&self, peer_id: &str) -> catalogue::StorageNode<AccountId> {
+        let nodes: Vec<catalogue::StorageNode<AccountId>> = self
+            .call_runtime("CatalogueApi_storage_nodes", (None::<u32>, catalogue::MAX_PAGE))
+            .await;
+        nodes
+            .into_iter()
+            .find(|node| peer_id_of(&node.key).unwrap().to_string() == peer_id)
+            .unwrap()
+    }
+
+    async fn earnings(&self, peer_id: &str) -> catalogue::Earnings {
+        let key = self.listed(peer_id).await.key;
+        self.call_runtime::<Option<_>>("StorageApi_earnings", key).await.unwrap()
+    }
+
+    /// Waits until the chain has paused a storage node, or has ended its pause.
+    async fn wait_pause(&self, peer_id: &str, is_paused: bool) {
+        let has_changed = async || (self.listed(peer_id).await.dropped == is_paused).then_some(());
+        until(
+            2 * TIMEOUT,
+            if is_paused { "the pause" } else { "the end of the pause" },
+            has_changed,
+        )
+        .await;
+    }
+
     /// When the chain took a storage node off the list of those that get contents: the time of that
     /// block, once it is finalised.
     async fn removal_time(&self, peer_id: &str) -> Option<SystemTime> {
         let validator = &self.validator;
-        let head = validator.call("chain_getFinalizedHead", rpc_params![]).await;
-        let arguments = format!("0x{}", hex::encode((None::<u32>, catalogue::MAX_PAGE).encode()));
-        let params = rpc_params!["CatalogueApi_storage_nodes", arguments, head];
-        let nodes = decoded(&validator.call("state_call", params).await);
-        let nodes = Vec::<catalogue::StorageNode<AccountId>>::decode(&mut &*nodes).unwrap();
-        let is_lost = |node: &&catalogue::StorageNode<AccountId>| {
-            peer_id_of(&node.key).is_some_and(|peer| peer.to_string() == peer_id)
-        };
-        let block = nodes.iter().find(is_lost).unwrap().until?;
+        let block = self.listed(peer_id).await.until?;
         let hash = validator.call("chain_getBlockHash", rpc_params![block]).await;
         let now = format!("0x{}", hex::encode(pallet_timestamp::Now::<Runtime>::hashed_key()));
         let now = decoded(&validator.call("state_getStorage", rpc_params![now, hash]).await);
@@ -297,9 +344,7 @@ async fn lose_storage_nodes(nodes: usize, losses: usize, film_len: usize, retire
             nodes.push(network.add_storage_node(*operator, &[]).await);
             if retires {
                 let retire = ["storage", "retire", "--peer", &lost];
-                // On a busy machine, audits may have dropped it first.
-                let error = signed(&network.validator, &retire, &key).await.err();
-                assert!(error.as_ref().is_none_or(|it| it.contains("NotRegistered")), "{error:?}");
+                signed(&network.validator, &retire, &key).await.unwrap();
             }
             let removal = async || network.removal_time(&lost).await;
             let removed = until(3 * TIMEOUT, "the end of a lost storage node", removal).await;

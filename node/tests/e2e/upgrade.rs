@@ -25,7 +25,7 @@ use crate::{
 const CODE: &str = "0x3a636f6465";
 
 /// Runs `nsn-node chain upgrade` with the runtime in `file`. Returns standard error if it fails.
-async fn upgrade(node: &Node, file: &Path) -> Result<(), String> {
+pub(crate) async fn upgrade(node: &Node, file: &Path) -> Result<(), String> {
     let root = file.with_extension("root");
     fs::write(&root, "//Alice").unwrap();
     let [file, root] = [file, &root].map(|path| path.to_str().unwrap());
@@ -34,7 +34,7 @@ async fn upgrade(node: &Node, file: &Path) -> Result<(), String> {
     if out.status.success() { Ok(()) } else { Err(String::from_utf8(out.stderr).unwrap()) }
 }
 
-fn is_new(version: &Value) -> bool {
+pub(crate) fn is_new(version: &Value) -> bool {
     version["specVersion"] == VERSION.spec_version
 }
 

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The programs, in the order of their versions. The last one is under test.
-fn programs() -> Vec<String> {
+pub(crate) fn programs() -> Vec<String> {
     let folder =
         env::var("NSN_RELEASED").expect("NSN_RELEASED has the output of scripts/released.sh");
     let released = VERSIONS.map(|version| {

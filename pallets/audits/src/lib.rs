@@ -72,7 +72,7 @@ pub use benchmarking::BenchmarkHelper;
 pub use bits::{Bits, MAX_BITS};
 pub use pallet::*;
 pub use pallet_audits_runtime_api::{
-    Counts, Duty, Entry, MAX_COUNT, Report, Subject, report_payload,
+    Counts, DELIVERIES, Duty, Entry, MAX_COUNT, Report, Subject, report_payload,
 };
 pub use traits::StorageAudits;
 pub use types::{Moved, Progress, Row, Tally, Window};

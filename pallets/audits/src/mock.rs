@@ -14,6 +14,7 @@ use frame_system::EnsureRoot;
 use pallet_audits::{
     Call, Counts, Duty, Entry, Report, StorageAudits, report_payload,
     reporter::sr25519::{AuthorityId, AuthoritySignature},
+    tally::Verdict,
 };
 use sp_core::{H256, Pair, sr25519};
 use sp_io::{TestExternalities, hashing::blake2_256};
@@ -64,7 +65,9 @@ parameter_types! {
     /// Weight left at the end of a block.
     pub static IdleWeight: Weight = Weight::zero();
     /// What was recorded for storage nodes: the bindings, and whether they have passed.
-    pub static Recorded: Vec<(u32, bool)> = Vec::new();
+    pub static Recorded: Vec<(u32, Verdict)> = Vec::new();
+    /// What the catalogue answers.
+    pub static MaxLoss: u16 = u16::MAX;
 }
 
 /// Plans sessions with [`Validators`].
@@ -133,8 +136,9 @@ impl pallet_reputation::Config for Test {
 pub struct Recorder;
 
 impl StorageAudits for Recorder {
-    fn record(index: u32, passed: bool) {
-        Recorded::mutate(|recorded| recorded.push((index, passed)));
+    fn record(index: u32, verdict: Verdict, _: u32) -> u16 {
+        Recorded::mutate(|recorded| recorded.push((index, verdict)));
+        MaxLoss::get()
     }
 
     fn weight() -> Weight {

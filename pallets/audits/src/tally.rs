@@ -14,7 +14,7 @@
 
 use alloc::vec::Vec;
 
-use pallet_audits_runtime_api::Counts;
+use pallet_audits_runtime_api::{Counts, DELIVERIES};
 use pallet_reputation::Outcome;
 
 /// Score change for a failed audit.
@@ -62,6 +62,37 @@ pub fn committee_delta(mut steps: Vec<i16>, committee: u32) -> Option<i16> {
     // The smaller change of the two middle values, so that half of the members is not enough.
     let outcome = if lower > 0 { lower } else { upper.min(0) };
     (outcome != 0).then_some(outcome)
+}
+
+/// What a window says about a storage node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Verdict {
+    /// It has served all contents that it was asked for.
+    Delivered,
+    /// It has passed the audit, but refused or missed a content.
+    Incomplete,
+    /// It has failed the audit without sending wrong bytes.
+    Silent,
+    /// It has sent wrong bytes.
+    WrongBytes,
+}
+
+/// The score change and the verdict for the `counts` that members of a `committee` reported; `None` if
+/// there is no outcome. Each question is decided by the rule of [`committee_delta`].
+pub fn judge(counts: &[Counts], committee: u32) -> Option<(i16, Verdict)> {
+    let decide = |step: fn(Counts) -> Option<i16>| {
+        committee_delta(counts.iter().copied().filter_map(step).collect(), committee)
+    };
+    let step = decide(score_delta)?;
+    let verdict = if step > 0 {
+        let vote =
+            |it: Counts| Some(if it.served() >= DELIVERIES && it.missed() == 0 { 1 } else { -1 });
+        if decide(vote) == Some(1) { Verdict::Delivered } else { Verdict::Incomplete }
+    } else {
+        let vote = |it: Counts| Some(if it == Counts::WRONG_BYTES { -1 } else { 1 });
+        if decide(vote) == Some(-1) { Verdict::WrongBytes } else { Verdict::Silent }
+    };
+    Some((step, verdict))
 }
 
 /// Whether a committee's result `step` is a passed or a failed audit.
@@ -160,6 +191,25 @@ mod tests {
         assert_eq!(committee_delta(split, 64), None);
         let split: Vec<_> = [vec![-50; 32], vec![-49], vec![11; 9]].concat();
         assert_eq!(committee_delta(split, 64), Some(-49), "agreed by more than half, or worse");
+    }
+
+    #[test]
+    fn verdict_is_that_of_the_majority() {
+        use Verdict::*;
+        let cases = [
+            (counts(3, 0), Delivered),
+            (counts(2, 0), Incomplete),
+            (counts(3, 1), Incomplete),
+            (counts(0, 2), Silent),
+            (Counts::WRONG_BYTES, WrongBytes),
+        ];
+        for (lie, _) in cases {
+            for (truth, expected) in cases {
+                let reports = [vec![lie; 31], vec![truth; 33]].concat();
+                assert_eq!(judge(&reports, 64).unwrap().1, expected, "{lie:?} against {truth:?}");
+            }
+            assert_eq!(judge(&[lie; 32], 64), None, "the others got only refusals");
+        }
     }
 
     #[test]

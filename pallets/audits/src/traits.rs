@@ -2,20 +2,16 @@
 
 use frame_support::weights::Weight;
 
-/// Learns how audited keys have done, to stop storage nodes that do not deliver.
+use crate::tally::Verdict;
+
+/// Learns how audited keys have done, to pay storage nodes and to pause those that fail.
 pub trait StorageAudits {
-    /// Records whether the binding `index` has passed a window. Called for every subject with an
-    /// outcome, so it has no effect on one that is not a storage node.
-    fn record(index: u32, passed: bool);
+    /// Records the verdict on the binding `index`, which stands for `windows` windows. Returns how many
+    /// points of the seeder score it may cost at most.
+    ///
+    /// Called for every subject with an outcome, so it has no effect on one that is not a storage node.
+    fn record(index: u32, verdict: Verdict, windows: u32) -> u16;
 
     /// Maximum weight of [`Self::record`].
     fn weight() -> Weight;
-}
-
-impl StorageAudits for () {
-    fn record(_: u32, _: bool) {}
-
-    fn weight() -> Weight {
-        Weight::zero()
-    }
 }

@@ -188,11 +188,9 @@ impl<T: Config> Pallet<T> {
     fn apply_rows(tally: &mut Tally, rows: &[Row]) {
         let mut moved = MovedAccounts::<T>::get();
         for (column, place) in tally.subjects.chunk(tally.next_chunk).enumerate() {
-            let steps: Vec<i16> = rows
-                .iter()
-                .filter_map(|row| row.get(column).copied().and_then(tally::score_delta))
-                .collect();
-            if steps.is_empty() {
+            let counts = rows.iter().filter_map(|row| row.get(column).copied());
+            let counts: Vec<_> = counts.filter(|counts| !counts.is_empty()).collect();
+            if counts.is_empty() {
                 continue;
             }
             let binding = tally.subjects.binding(place);
@@ -202,24 +200,28 @@ impl<T: Config> Pallet<T> {
                 tally.undecided = tally.undecided.saturating_add(1);
                 continue;
             };
-            let reports = u32::try_from(steps.len()).unwrap_or(u32::MAX);
-            let step = tally::committee_delta(steps, tally.committee);
+            let reports = u32::try_from(counts.len()).unwrap_or(u32::MAX);
+            let judged = tally::judge(&counts, tally.committee);
             Self::deposit_event(Event::SubjectAudited {
                 session: tally.session,
                 window: tally.window,
                 key,
                 account: account.clone(),
                 reports,
-                outcome: step.map(tally::outcome),
+                outcome: judged.map(|(step, _)| tally::outcome(step)),
             });
-            let Some(step) = step else {
+            let Some((step, verdict)) = judged else {
                 tally.undecided = tally.undecided.saturating_add(1);
                 continue;
             };
             tally.decided = tally.decided.saturating_add(1);
+            let max_loss = T::StorageNodes::record(index, verdict, tally.subjects.stride);
+            let step = step.max(0_i16.saturating_sub_unsigned(max_loss));
+            if step == 0 {
+                continue;
+            }
             let (change, total) = tally::limit_account_delta(moved.get(&account).copied(), step);
             T::Ledger::add(&account, Component::Seeder, change, Cause::Audit);
-            T::StorageNodes::record(index, step > 0);
             // Within the bound, since there are no more accounts than subjects.
             let inserted = moved.try_insert(account, total);
             frame_support::defensive_assert!(inserted.is_ok(), "more accounts than subjects");

@@ -8,13 +8,14 @@ use frame_support::traits::{
     fungible::{Inspect, Mutate},
 };
 use frame_system::RawOrigin;
-use pallet_audits::StorageAudits;
+use pallet_audits::{StorageAudits, tally::Verdict};
 use pallet_catalogue_runtime_api::{ContentId, MAX_MEDIA_TYPE, MAX_TITLE, MAX_WEEKS, State};
 use pallet_reputation::{Bindings, OnWithdraw, OverlayKey};
 use sp_io::hashing::blake2_256;
 
 use crate::{
-    Call, Config, Contents, Ledger, NumberOf, Pallet, RentPerUnit, Settings, StorageNodes,
+    Call, Config, Contents, Earned, Income, Ledger, NumberOf, Pallet, RentPerUnit, Settings, Sizes,
+    StorageNodes,
     contents::content_key,
     nodes::{FAILED_WINDOWS, node_key},
     retention::MAX_SWEPT,
@@ -24,6 +25,13 @@ use crate::{
 pub trait BenchmarkHelper<AccountId> {
     /// Binds a key to `account`, and returns it.
     fn bind(account: &AccountId) -> OverlayKey;
+}
+
+/// For a runtime that is never benchmarked: binds nothing.
+impl<AccountId> BenchmarkHelper<AccountId> for () {
+    fn bind(_: &AccountId) -> OverlayKey {
+        [0; 32]
+    }
 }
 
 /// Length of the contents in bytes.
@@ -49,6 +57,7 @@ fn id(n: u32) -> ContentId {
 
 /// Makes room for contents, and fills the schedule of the totals.
 fn prepare<T: Config>() {
+    Sizes::<T>::mutate(|sizes| (0..u32::BITS).for_each(|class| sizes.resize(0, 1 << class)));
     Ledger::<T>::mutate(|totals| {
         totals.units = 1 << 30;
         for week in 0..MAX_WEEKS {
@@ -69,13 +78,12 @@ fn published<T: Config>(
     Ok(number)
 }
 
-/// Goes to the first block of `week`, with some rent for each unit.
+/// Goes to the first block of `week`, with some rent for the shares of the first week.
 fn go_to_week<T: Config>(week: u32) {
     let block = Settings::<T>::get().week.saturating_mul(week);
     frame_system::Pallet::<T>::set_block_number(block.into());
-    RentPerUnit::<T>::insert(week, 1_000_000u128);
+    RentPerUnit::<T>::insert(0, 1_000_000u128);
     Ledger::<T>::mutate(|totals| {
-        totals.earning = totals.units;
         totals.reserve = totals.reserve.saturating_add(1 << 60);
     });
 }
@@ -88,6 +96,7 @@ fn earning_node<T: Config>() -> Result<(T::AccountId, OverlayKey, u32), Benchmar
     Pallet::<T>::add_node(who.clone(), key, 1)?;
     go_to_week::<T>(5);
     let (index, _) = T::Reputation::find(key).ok_or("the key is not bound")?;
+    Earned::<T>::insert(index, Income { shares: 1_000, ..Income::default() });
     Ok((who, key, index))
 }
 
@@ -166,14 +175,13 @@ mod benchmarks {
         Ok(())
     }
 
-    /// The node was registered before, and its rent was not claimed.
+    /// The node gets more units, and its rent was not claimed.
     #[benchmark]
     fn register_node() -> Result<(), BenchmarkError> {
         let (who, key, index) = earning_node::<T>()?;
-        Pallet::<T>::remove_node(who.clone(), key)?;
 
         #[extrinsic_call]
-        _(RawOrigin::Signed(who), key, 1);
+        _(RawOrigin::Signed(who), key, 2);
 
         let node = StorageNodes::<T>::get(node_key(index));
         assert!(node.is_some_and(|node| node.until.is_none()));
@@ -203,27 +211,24 @@ mod benchmarks {
         _(RawOrigin::Signed(who), key);
 
         let node = StorageNodes::<T>::get(node_key(index));
-        assert!(node.is_some_and(|node| node.deposit == 0 && node.earns_from == 5));
+        assert!(node.is_some_and(|node| node.deposit == 0));
         Ok(())
     }
 
-    /// Drops the node.
+    /// Ends a pause, and turns the shares of an earlier week into rent.
     #[benchmark]
     fn record() -> Result<(), BenchmarkError> {
         let (_, _, index) = earning_node::<T>()?;
-        StorageNodes::<T>::mutate(node_key(index), |node| {
-            if let Some(node) = node {
-                node.failed = FAILED_WINDOWS - 1;
-            }
-        });
+        for _ in 0..FAILED_WINDOWS {
+            <Pallet<T> as StorageAudits>::record(index, Verdict::Silent, 1);
+        }
 
         #[block]
         {
-            <Pallet<T> as StorageAudits>::record(index, false);
+            <Pallet<T> as StorageAudits>::record(index, Verdict::Delivered, 1);
         }
 
-        let node = StorageNodes::<T>::get(node_key(index));
-        assert!(node.is_some_and(|node| node.until.is_some()));
+        assert_eq!(Earned::<T>::get(index).delivered, 1);
         Ok(())
     }
 
@@ -263,7 +268,7 @@ mod benchmarks {
 
         #[block]
         {
-            Pallet::<T>::begin_week(1);
+            Pallet::<T>::end_week(1);
         }
 
         assert!(RentPerUnit::<T>::contains_key(1));

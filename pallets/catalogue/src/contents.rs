@@ -3,12 +3,14 @@
 use alloc::vec::Vec;
 
 use frame_support::{ensure, pallet_prelude::DispatchResult, traits::Get};
-use pallet_catalogue_runtime_api::{COPIES, ContentId, MAX_BYTES, MAX_WEEKS, State, rent};
+use pallet_catalogue_runtime_api::{
+    COPIES, ContentId, MAX_BYTES, MAX_WEEKS, State, rent, started_week,
+};
 use sp_runtime::ArithmeticError;
 
 use crate::{
-    Config, Contents, Error, Event, Ledger, NumberOf, Pallet, Settings, retention::KEPT_WEEKS,
-    types::Registration,
+    Config, Contents, Error, Event, Ledger, NumberOf, Pallet, Settings, Sizes, Totals,
+    retention::KEPT_WEEKS, types::Registration,
 };
 
 /// Key of the content `number` in [`Contents`].
@@ -55,7 +57,6 @@ impl<T: Config> Pallet<T> {
             bytes,
             copies,
             registered: now,
-            // This week is free, since its remainder may be short.
             until: week.saturating_add(1).saturating_add(weeks),
             state: State::Active,
             deposit: T::ContentDeposit::get(),
@@ -65,12 +66,15 @@ impl<T: Config> Pallet<T> {
 
         let mut totals = Ledger::<T>::get();
         let stored = content.stored_bytes();
-        ensure!(totals.has_room_for(stored), Error::<T>::NoRoom);
+        Self::check_room(&totals, &content)?;
         let number = totals.next_number;
         totals.next_number = number.checked_add(1).ok_or(ArithmeticError::Overflow)?;
         totals.add_bytes(stored, 0);
-        totals.schedule_lease(0, weeks, rent(terms.price, bytes, copies, 1), stored);
-        let paid = rent(terms.price, bytes, copies, weeks);
+        let weekly = rent(terms.price, bytes, copies, 1);
+        totals.schedule_lease(0, weeks, weekly, stored);
+        let started = started_week(weekly, now, terms.week);
+        totals.carry = totals.carry.saturating_add(started);
+        let paid = rent(terms.price, bytes, copies, weeks).saturating_add(started);
         let charged = paid.saturating_add(content.deposit);
         Self::charge(&mut totals, &content.publisher, charged)?;
         Ledger::<T>::put(totals);
@@ -105,10 +109,9 @@ impl<T: Config> Pallet<T> {
         // The weeks since its end, with this one. Storage nodes get their rent with that of this week.
         let missed = Self::week().saturating_add(1).saturating_sub(content.until);
         if missed > 0 {
-            ensure!(totals.has_room_for(content.stored_bytes()), Error::<T>::NoRoom);
+            Self::check_room(&totals, &content)?;
             totals.add_bytes(content.stored_bytes(), 0);
             totals.carry = totals.carry.saturating_add(rent(terms.price, bytes, copies, missed));
-            // Storage nodes that have deleted it get the grace period before audits.
             content.registered = Self::now();
         }
         totals.schedule_lease(ahead, weeks, weekly, content.stored_bytes());
@@ -140,6 +143,12 @@ impl<T: Config> Pallet<T> {
         ensure!(content.state != State::TakenDown, Error::<T>::Barred);
         Self::close_content(number, content, State::TakenDown);
         Self::deposit_event(Event::ContentTakenDown { number, id });
+        Ok(())
+    }
+
+    fn check_room(totals: &Totals, content: &Registration<T::AccountId>) -> DispatchResult {
+        let bytes = totals.bytes.saturating_add(content.stored_bytes());
+        ensure!(Sizes::<T>::get().has_room_for(bytes, content.copies), Error::<T>::NoRoom);
         Ok(())
     }
 

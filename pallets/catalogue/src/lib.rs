@@ -6,10 +6,9 @@
 //! - **Storage nodes.** An account registers one of its bound overlay keys with a capacity
 //!   ([`Call::register_node`]). The chain does not decide or store what a node keeps: every node
 //!   computes it from the number of the content and from seed and capacity of the storage nodes.
-//! - **Rent.** The rent of a week is shared by all units that were registered throughout, since
-//!   contents are spread evenly over units. A storage node collects it with [`Call::claim_rent`].
+//! - **Rent.** The rent of a week is shared by room times delivered audit windows. A storage node collects it with [`Call::claim_rent`].
 //! - **Audits.** The pallet learns from `pallet-audits` whether a storage node has delivered its
-//!   contents, and drops it after [`FAILED_WINDOWS`] failures in a row.
+//!   contents, and pauses it from [`FAILED_WINDOWS`] failures in a row until it delivers a window.
 //! - **Deposits.** Contents and storage nodes cost a deposit, which is returned when the storage is
 //!   free again. Deposits and rent are burned, and minted when they are paid out, so that a
 //!   publication changes few storage entries. [`Totals::reserve`] limits what can be minted.
@@ -21,12 +20,14 @@
 //! |---|---|
 //! | `lib.rs` | storage, calls, events, errors and genesis |
 //! | `types` | types in storage |
-//! | `totals` | room, rent and units over all contents and storage nodes |
+//! | `totals` | bytes, rent and units over all contents and storage nodes |
+//! | `room` | the room that copies can use |
 //! | `contents` | calls about contents |
 //! | `nodes` | calls about storage nodes, results of audits, and withdrawn bindings |
 //! | `payments` | rent and deposits |
 //! | `retention` | removal of contents that ended |
 //! | `queries` | the runtime API |
+//! | `migrations` | from earlier storage versions |
 //! | `try_state` | invariants of the state |
 //! | `benchmarking`, `weights` | weights of calls and hooks |
 
@@ -37,10 +38,12 @@ extern crate alloc;
 #[cfg(feature = "runtime-benchmarks")]
 mod benchmarking;
 mod contents;
+pub mod migrations;
 mod nodes;
 mod payments;
 mod queries;
 mod retention;
+mod room;
 mod totals;
 mod try_state;
 mod types;
@@ -57,8 +60,9 @@ pub use benchmarking::BenchmarkHelper;
 pub use nodes::FAILED_WINDOWS;
 pub use pallet::*;
 pub use pallet_catalogue_runtime_api::{ContentId, State};
+pub use room::Classes;
 pub use totals::{Change, Totals};
-pub use types::{Balance, Cause, Node, Registration, Sweep, Terms};
+pub use types::{Balance, Cause, Income, Node, Registration, Sweep, Terms};
 pub use weights::WeightInfo;
 
 // Needed by the code that the macros generate. Our own code is in the other modules, except for
@@ -77,9 +81,12 @@ pub mod pallet {
     use pallet_reputation::{Bindings, OverlayKey, ScoreReader};
     use sp_runtime::Percent;
 
-    use super::{Balance, Cause, ContentId, Node, Registration, Sweep, Terms, Totals, WeightInfo};
+    use super::{
+        Balance, Cause, Classes, ContentId, Income, Node, Registration, Sweep, Terms, Totals,
+        WeightInfo,
+    };
 
-    const STORAGE_VERSION: StorageVersion = StorageVersion::new(1);
+    const STORAGE_VERSION: StorageVersion = StorageVersion::new(2);
 
     /// Shortest week in blocks: a day must have at least one.
     const MIN_WEEK: u32 = 7;
@@ -149,7 +156,21 @@ pub mod pallet {
     #[pallet::whitelist_storage]
     pub type Ledger<T: Config> = StorageValue<_, Totals, ValueQuery>;
 
-    /// Sum of the rents for each unit over all weeks before this one. One entry of 16 bytes a week.
+    /// What storage nodes have earned, by the index of their binding.
+    #[pallet::storage]
+    pub type Earned<T: Config> = StorageMap<_, Twox64Concat, u32, Income, ValueQuery>;
+
+    /// Units of the active storage nodes of each account.
+    #[pallet::storage]
+    pub type RoomOf<T: Config> = StorageMap<_, Blake2_128Concat, T::AccountId, u32, ValueQuery>;
+
+    /// The accounts of [`RoomOf`] by size. Read and written once in each block, like [`Ledger`].
+    #[pallet::storage]
+    #[pallet::whitelist_storage]
+    pub type Sizes<T: Config> = StorageValue<_, Classes, ValueQuery>;
+
+    /// Rent for one share of each week that has ended. A share is a GiB of room in a delivered audit
+    /// window. One entry of 16 bytes a week.
     #[pallet::storage]
     pub type RentPerUnit<T: Config> = StorageMap<_, Twox64Concat, u32, Balance, ValueQuery>;
 
@@ -167,10 +188,9 @@ pub mod pallet {
     pub struct GenesisConfig<T: Config> {
         /// Length of a week in blocks, at least 7.
         pub week_length: u32,
-        /// Number of blocks for which a storage node is not held to a content newly assigned to it,
-        /// and after which a stopped one gets its deposit back.
+        /// Number of blocks after which a stopped storage node gets its deposit back.
         pub grace: u32,
-        /// Share of all units that audits may drop in a day, in percent. 100 is no limit.
+        /// Share of all units that audits may pause in a day, in percent. 100 is no limit.
         pub max_drops_per_day: Percent,
         #[serde(skip)]
         #[allow(missing_docs)]
@@ -300,7 +320,7 @@ pub mod pallet {
         BadTitle,
         /// The media type is longer than 32 bytes or not printable ASCII.
         BadMediaType,
-        /// The storage nodes have no room: half of their capacity is promised to other contents.
+        /// The storage nodes have no room: half of what copies can use is promised to other contents.
         NoRoom,
         /// No such content is registered.
         Unknown,
@@ -310,16 +330,16 @@ pub mod pallet {
         NotPublisher,
         /// The overlay key is not bound to the calling account.
         NotBound,
-        /// The account is graylisted, so its storage node would not be asked for contents.
+        /// Not used any more: graylisted accounts may register storage nodes.
         Graylisted,
         /// A storage node has 1 to 65,536 units of 64 GiB.
         BadUnits,
-        /// The storage node is registered already. To change its units, retire it first.
+        /// The storage node is registered already, with at least as many units. For fewer, retire it first.
         AlreadyRegistered,
         /// The overlay key is not that of a registered storage node.
         NotRegistered,
         /// The storage node still has to serve its contents. Some time after it was retired, it can
-        /// be registered with other units, and its key can be withdrawn.
+        /// be registered with fewer units, and its key can be withdrawn.
         StillServing,
         /// There is no rent to claim yet, and the deposit is returned only some time after the
         /// storage node was retired.
@@ -329,7 +349,7 @@ pub mod pallet {
     #[pallet::call]
     impl<T: Config> Pallet<T> {
         /// Registers the content `id` of `bytes` bytes, so that storage nodes keep `copies` copies
-        /// of it for the rest of this week and `weeks` more. Charges the rent, and a deposit that is
+        /// of it for the rest of this week and `weeks` more. Charges the rent for both, and a deposit that is
         /// returned four weeks after the end.
         ///
         /// `bytes` must be the content's true length, otherwise storage nodes refuse it. A content
@@ -406,12 +426,12 @@ pub mod pallet {
 
         /// Registers the node with the overlay key `key` as a storage node with `units` units of 64
         /// GiB, and charges a deposit for each. It keeps the seed of an earlier registration, so its
-        /// old contents are assigned to it again.
+        /// old contents are assigned to it again. A node that is registered can get more units at any time.
         ///
         /// # Errors
-        /// If the key is not bound to the calling account, the account is graylisted or cannot pay
-        /// the deposit, `units` is out of range, or the node is registered already. Also if it has
-        /// stopped recently, and had another number of units.
+        /// If the key is not bound to the calling account, the account cannot pay the deposit, `units`
+        /// is out of range, or the node is active with as many units. Also if it has stopped recently, and
+        /// had more units.
         #[pallet::call_index(5)]
         #[pallet::weight(T::WeightInfo::register_node())]
         pub fn register_node(origin: OriginFor<T>, key: OverlayKey, units: u32) -> DispatchResult {
@@ -420,7 +440,7 @@ pub mod pallet {
         }
 
         /// Stops a storage node: other nodes take over its contents. It should go on serving them
-        /// until the deposit can be claimed.
+        /// until the deposit can be claimed. A paused node then does not return by itself.
         ///
         /// # Errors
         /// If the key is not bound to the calling account or not registered.
@@ -432,7 +452,8 @@ pub mod pallet {
         }
 
         /// Pays the rent of a storage node for all weeks that have ended, to the account that its
-        /// key is bound to. Also returns the deposit if the node has stopped long enough ago.
+        /// key is bound to. Also returns the deposit if the node has stopped long enough ago, which
+        /// retires a paused one.
         ///
         /// # Errors
         /// If the key is not bound to the calling account or was never registered, or there is
@@ -449,8 +470,8 @@ pub mod pallet {
     impl<T: Config> Hooks<BlockNumberFor<T>> for Pallet<T> {
         fn on_initialize(_: BlockNumberFor<T>) -> Weight {
             // For this and all calls of the block, whose weights leave out these values: settings,
-            // ledger and new storage nodes.
-            let shared = T::DbWeight::get().reads_writes(3, 2);
+            // ledger, sizes and new storage nodes.
+            let shared = T::DbWeight::get().reads_writes(4, 3);
             shared.saturating_add(Self::begin_week_if_due()).saturating_add(Self::draw_seeds())
         }
 

@@ -8,6 +8,7 @@ use frame_support::{
     weights::Weight,
 };
 use frame_system::EnsureRoot;
+use pallet_audits::{StorageAudits, tally::Verdict};
 use pallet_catalogue_runtime_api::UNIT_BYTES;
 use pallet_reputation::OverlayKey;
 use sp_io::TestExternalities;
@@ -60,8 +61,10 @@ pub(crate) const CONTENT_DEPOSIT: Balance = 50;
 pub(crate) const UNIT_DEPOSIT: Balance = 10;
 pub(crate) const WEEK: u64 = 14;
 pub(crate) const GRACE: u64 = 6;
-/// Price of a GiB, copy and week.
-pub(crate) const PRICE: Balance = 12;
+/// Price of a GiB, copy and week. It can be divided by the blocks of a week and by the shares of some units.
+pub(crate) const PRICE: Balance = 14 * 64 * 12;
+/// Rent of a GiB in two copies for the rest of the week, in block 1.
+pub(crate) const STARTED: Balance = 2 * PRICE * 13 / 14;
 
 parameter_types! {
     pub const DefaultTerms: Terms = Terms {
@@ -176,6 +179,13 @@ pub(crate) fn register_node(n: AccountId, units: u32) -> DispatchResult {
     submit(by(n), Call::register_node { key: key(n), units })?;
     Catalogue::draw_seeds();
     Ok(())
+}
+
+/// Records this many windows with a verdict on operator `n`.
+pub(crate) fn audit(n: AccountId, verdict: Verdict, windows: u32) {
+    for _ in 0..windows {
+        Catalogue::record(u32::try_from(n).unwrap(), verdict, 1);
+    }
 }
 
 /// Id of content number `n` in the tests.

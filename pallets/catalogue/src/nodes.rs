@@ -2,18 +2,19 @@
 
 use codec::Encode;
 use frame_support::{ensure, pallet_prelude::DispatchResult, traits::Get, weights::Weight};
-use pallet_audits::StorageAudits;
+use pallet_audits::{StorageAudits, tally::Verdict};
 use pallet_catalogue_runtime_api::MAX_UNITS;
 use pallet_reputation::{Bindings, OnWithdraw, OverlayKey, ScoreReader};
 use sp_io::hashing::twox_64;
 
 use crate::{
-    Config, Error, Event, Ledger, Pallet, Settings, StorageNodes, Unseeded, WeightInfo,
+    Config, Earned, Error, Event, Ledger, Pallet, RoomOf, Settings, Sizes, StorageNodes, Unseeded,
+    WeightInfo,
     totals::Totals,
     types::{Cause, Node},
 };
 
-/// Number of successive failed audit windows after which a storage node is dropped. With the default
+/// Number of successive failed audit windows after which a storage node is paused. With the default
 /// length that is a quarter of an hour, so a restart moves no contents.
 pub const FAILED_WINDOWS: u8 = 3;
 
@@ -27,37 +28,31 @@ impl<T: Config> Pallet<T> {
     pub(crate) fn add_node(account: T::AccountId, key: OverlayKey, units: u32) -> DispatchResult {
         let index = Self::binding_of(&account, key)?;
         ensure!((1..=MAX_UNITS).contains(&units), Error::<T>::BadUnits);
-        ensure!(!T::Reputation::is_graylisted(&account), Error::<T>::Graylisted);
-        let (mut totals, now) = (Ledger::<T>::get(), Self::now());
-        let (seed, since) = match StorageNodes::<T>::get(node_key(index)) {
+        let mut totals = Ledger::<T>::get();
+        let seed = match StorageNodes::<T>::get(node_key(index)) {
             Some(mut earlier) => {
-                ensure!(earlier.until.is_some(), Error::<T>::AlreadyRegistered);
-                let has_left = Self::has_left(&earlier);
-                ensure!(has_left || earlier.units == units, Error::<T>::StillServing);
+                let is_active = earlier.until.is_none();
+                ensure!(!is_active || units > earlier.units, Error::<T>::AlreadyRegistered);
+                ensure!(
+                    units >= earlier.units || Self::has_left(&earlier),
+                    Error::<T>::StillServing
+                );
+                Self::stop(&mut totals, &account, &mut earlier);
                 Self::settle(&mut totals, index, &account, &mut earlier, true);
-                // A short retirement is no new beginning, otherwise a node could escape its audits.
-                // One that was dropped may have lost its data.
-                let goes_on = !has_left && earlier.failed == 0;
-                (earlier.seed, if goes_on { earlier.since } else { now })
+                earlier.seed
             }
             None => {
                 Unseeded::<T>::append(index);
-                (None, now)
+                None
             }
         };
         let deposit = T::UnitDeposit::get().saturating_mul(units.into());
         Self::charge(&mut totals, &account, deposit)?;
-        totals.units = totals.units.saturating_add(units.into());
-        let node = Node {
-            units,
-            seed,
-            since,
-            until: None,
-            failed: 0,
-            earns_from: Self::week().saturating_add(1),
-            deposit,
-        };
-        Self::note_change(totals, index, key, account, units, Cause::Joined);
+        let since = Self::now();
+        let node = Node { units, seed, since, until: None, failed: 0, earns_from: 0, deposit };
+        Self::add_room(&mut totals, &account, units.cast_signed());
+        Self::note_change(&mut totals, index, key, &account, units, Cause::Joined);
+        Ledger::<T>::put(totals);
         StorageNodes::<T>::insert(node_key(index), node);
         Ok(())
     }
@@ -65,11 +60,12 @@ impl<T: Config> Pallet<T> {
     /// Stops a storage node, see [`Call::retire_node`](crate::Call::retire_node).
     pub(crate) fn remove_node(account: T::AccountId, key: OverlayKey) -> DispatchResult {
         let (index, mut node) = Self::node_of(&account, key)?;
-        ensure!(node.until.is_none(), Error::<T>::NotRegistered);
+        ensure!(node.until.is_none() || node.is_paused(), Error::<T>::NotRegistered);
         let mut totals = Ledger::<T>::get();
-        Self::stop(&mut totals, &mut node);
+        Self::stop(&mut totals, &account, &mut node);
         node.failed = 0;
-        Self::note_change(totals, index, key, account, node.units, Cause::Retired);
+        Self::note_change(&mut totals, index, key, &account, node.units, Cause::Retired);
+        Ledger::<T>::put(totals);
         StorageNodes::<T>::insert(node_key(index), node);
         Ok(())
     }
@@ -79,6 +75,11 @@ impl<T: Config> Pallet<T> {
         let (index, mut node) = Self::node_of(&account, key)?;
         let has_left = Self::has_left(&node);
         let mut totals = Ledger::<T>::get();
+        // Without a deposit it must not return.
+        if has_left && node.is_paused() {
+            node.failed = 0;
+            Self::note_change(&mut totals, index, key, &account, node.units, Cause::Retired);
+        }
         let was_paid = Self::settle(&mut totals, index, &account, &mut node, has_left);
         ensure!(was_paid, Error::<T>::NothingToClaim);
         Ledger::<T>::put(totals);
@@ -126,13 +127,23 @@ impl<T: Config> Pallet<T> {
         node.until.is_some_and(|until| until.saturating_add(grace) <= Self::now())
     }
 
-    /// Takes `node` out of the assignment and out of the shares of rent.
-    fn stop(totals: &mut Totals, node: &mut Node) {
-        node.until = Some(Self::now());
-        totals.units = totals.units.saturating_sub(node.units.into());
-        if node.earns_from <= Self::week() {
-            totals.earning = totals.earning.saturating_sub(node.units.into());
+    /// Takes `node` out of the assignment, unless it has stopped already.
+    fn stop(totals: &mut Totals, account: &T::AccountId, node: &mut Node) {
+        if node.until.is_none() {
+            node.until = Some(Self::now());
+            Self::add_room(totals, account, node.units.cast_signed().saturating_neg());
         }
+    }
+
+    /// Changes the active units of `account`.
+    pub(crate) fn add_room(totals: &mut Totals, account: &T::AccountId, units: i32) {
+        totals.units = totals.units.saturating_add_signed(units.into());
+        RoomOf::<T>::mutate_exists(account, |room| {
+            let old = room.unwrap_or_default();
+            let new = old.saturating_add_signed(units);
+            Sizes::<T>::mutate(|sizes| sizes.resize(old, new));
+            *room = (new > 0).then_some(new);
+        });
     }
 
     /// Pays the rent due to `node`, and its deposit if `with_deposit`. Returns whether there was
@@ -144,66 +155,106 @@ impl<T: Config> Pallet<T> {
         node: &mut Node,
         with_deposit: bool,
     ) -> bool {
-        let rent = Self::unclaimed_rent(node);
+        let mut income = Self::income(index);
+        let rent = core::mem::take(&mut income.due);
         let deposit = if with_deposit { core::mem::take(&mut node.deposit) } else { 0 };
         if rent == 0 && deposit == 0 {
             return false;
         }
-        if rent > 0 {
-            node.earns_from = Settings::<T>::get().week_of(node.until.unwrap_or_else(Self::now));
-        }
+        income.claimed = income.claimed.saturating_add(rent);
+        Earned::<T>::insert(index, income);
         Self::pay_out(totals, account, rent.saturating_add(deposit));
         let account = account.clone();
         Self::deposit_event(Event::RentClaimed { index, account, rent, deposit });
         true
     }
 
-    /// Stores the `totals` with a new revision, and deposits the event of the change.
+    /// Gives the `totals` a new revision, and deposits the event of the change.
     fn note_change(
-        mut totals: Totals,
+        totals: &mut Totals,
         index: u32,
         key: OverlayKey,
-        account: T::AccountId,
+        account: &T::AccountId,
         units: u32,
         cause: Cause,
     ) {
         totals.nodes_revision = totals.nodes_revision.wrapping_add(1);
-        Ledger::<T>::put(totals);
+        let account = account.clone();
         Self::deposit_event(Event::StorageNodeChanged { index, key, account, units, cause });
     }
 
-    /// Stops a `node` that has failed its audits, unless too many were dropped today. Then it is
-    /// dropped after its next failure on another day.
-    fn drop_node(index: u32, key: OverlayKey, account: T::AccountId, node: &mut Node) {
-        Self::begin_week_if_due();
-        let terms = Settings::<T>::get();
-        let mut totals = Ledger::<T>::get();
-        if totals.try_drop(terms.day_of(Self::now()), node.units, terms.max_drops_per_day) {
-            Self::stop(&mut totals, node);
-            Self::note_change(totals, index, key, account, node.units, Cause::Dropped);
+    /// Counts a failed window, and pauses `node` after enough of them. If too many were paused today, that
+    /// happens after its next failure on another day. Returns the change of the list.
+    fn fail(totals: &mut Totals, account: &T::AccountId, node: &mut Node) -> Option<Cause> {
+        if node.until.is_some() {
+            node.failed = node.failed.max(1);
+            return None;
         }
+        node.failed = node.failed.saturating_add(1);
+        let terms = Settings::<T>::get();
+        let pauses = node.failed >= FAILED_WINDOWS
+            && totals.try_drop(terms.day_of(Self::now()), node.units, terms.max_drops_per_day);
+        pauses.then(|| {
+            Self::stop(totals, account, node);
+            Cause::Dropped
+        })
+    }
+
+    /// Counts a passed window, which ends a pause. Returns the change of the list.
+    fn pass(totals: &mut Totals, account: &T::AccountId, node: &mut Node) -> Option<Cause> {
+        let was_paused = node.is_paused();
+        node.failed = 0;
+        was_paused.then(|| {
+            node.until = None;
+            Self::add_room(totals, account, node.units.cast_signed());
+            Cause::Joined
+        })
+    }
+
+    /// Gives a node its shares of this week's rent for `windows` delivered windows.
+    fn credit(totals: &mut Totals, index: u32, account: &T::AccountId, units: u32, windows: u32) {
+        let shares = Sizes::<T>::get().shares(units, RoomOf::<T>::get(account));
+        let shares = shares.saturating_mul(windows.into());
+        totals.earning = totals.earning.saturating_add(shares);
+        let mut income = Self::income(index);
+        income.shares = income.shares.saturating_add(shares);
+        income.delivered = income.delivered.saturating_add(windows);
+        Earned::<T>::insert(index, income);
     }
 }
 
 impl<T: Config> StorageAudits for Pallet<T> {
-    fn record(index: u32, passed: bool) {
-        let node = StorageNodes::<T>::get(node_key(index)).filter(|node| node.until.is_none());
+    fn record(index: u32, verdict: Verdict, windows: u32) -> u16 {
+        let node = StorageNodes::<T>::get(node_key(index));
+        let node = node.filter(|node| node.until.is_none() || node.deposit > 0);
         let (Some(mut node), Some((key, account))) = (node, T::Reputation::get(index)) else {
-            return;
+            return u16::MAX;
         };
-        // Other nodes do not connect to a graylisted one, so it delivers nothing to them.
-        if passed && !T::Reputation::is_graylisted(&account) {
-            if node.failed == 0 {
-                return;
+        // The lost rent is the penalty for silence. Other nodes refuse a graylisted one, so it could not
+        // fetch what it has missed.
+        let max_loss = match verdict {
+            Verdict::Silent if node.failed > 0 => 0,
+            Verdict::Silent => T::Reputation::seeder_margin(&account),
+            Verdict::Delivered | Verdict::Incomplete | Verdict::WrongBytes => u16::MAX,
+        };
+        Self::begin_week_if_due();
+        let mut totals = Ledger::<T>::get();
+        let change = match verdict {
+            Verdict::Incomplete if node.is_paused() => None,
+            Verdict::Delivered | Verdict::Incomplete => {
+                Self::pass(&mut totals, &account, &mut node)
             }
-            node.failed = 0;
-        } else {
-            node.failed = node.failed.saturating_add(1);
-            if node.failed >= FAILED_WINDOWS {
-                Self::drop_node(index, key, account, &mut node);
-            }
+            Verdict::Silent | Verdict::WrongBytes => Self::fail(&mut totals, &account, &mut node),
+        };
+        if let Some(cause) = change {
+            Self::note_change(&mut totals, index, key, &account, node.units, cause);
         }
+        if verdict == Verdict::Delivered && node.until.is_none() {
+            Self::credit(&mut totals, index, &account, node.units, windows);
+        }
+        Ledger::<T>::put(totals);
         StorageNodes::<T>::insert(node_key(index), node);
+        max_loss
     }
 
     fn weight() -> Weight {
@@ -216,11 +267,15 @@ impl<T: Config> OnWithdraw<T::AccountId> for Pallet<T> {
         let Some(mut node) = StorageNodes::<T>::take(node_key(index)) else {
             return Ok(());
         };
-        // Until then auditors need to know it, to see what other nodes have just taken over.
+        // Until then other nodes need to know it, to fetch what they have taken over.
         ensure!(Self::has_left(&node), Error::<T>::StillServing);
         let mut totals = Ledger::<T>::get();
         Self::settle(&mut totals, index, account, &mut node, true);
-        Self::note_change(totals, index, key, account.clone(), node.units, Cause::Left);
+        // The week's rent is shared when it has ended, so its shares go to the others.
+        totals.earning = totals.earning.saturating_sub(Self::income(index).shares);
+        Earned::<T>::remove(index);
+        Self::note_change(&mut totals, index, key, account, node.units, Cause::Left);
+        Ledger::<T>::put(totals);
         Ok(())
     }
 

@@ -11,9 +11,9 @@ use frame_support::{
 use sp_runtime::traits::UniqueSaturatedInto;
 
 use crate::{
-    Config, Ledger, Pallet, RentPerUnit, Settings, WeightInfo,
+    Config, Earned, Ledger, Pallet, RentPerUnit, Settings, WeightInfo,
     totals::Totals,
-    types::{Balance, Node},
+    types::{Balance, Income},
 };
 
 impl<T: Config> Pallet<T> {
@@ -50,39 +50,35 @@ impl<T: Config> Pallet<T> {
         }
     }
 
-    /// Rent of `node` that was not claimed yet, for the weeks before the present one or before that
-    /// in which it stopped.
-    pub(crate) fn unclaimed_rent(node: &Node) -> Balance {
-        let end = Settings::<T>::get().week_of(node.until.unwrap_or_else(Self::now));
-        if end <= node.earns_from {
-            return 0;
+    /// What the storage node `index` has earned, with the shares of an ended week turned into rent.
+    pub(crate) fn income(index: u32) -> Income {
+        let (income, week) = (Earned::<T>::get(index), Self::week());
+        if income.week == week {
+            return income;
         }
-        let per_unit =
-            RentPerUnit::<T>::get(end).saturating_sub(RentPerUnit::<T>::get(node.earns_from));
-        per_unit.saturating_mul(node.units.into())
+        let rent = RentPerUnit::<T>::get(income.week).saturating_mul(income.shares.into());
+        Income { week, shares: 0, delivered: 0, due: income.due.saturating_add(rent), ..income }
     }
 
     /// Shares the rent of the last week in the first block of a new one. Returns the weight of that,
     /// without settings and ledger.
     ///
-    /// Audits may drop a storage node in the same block before the hook of this pallet runs. The week
-    /// begins first then, so that the node is not left out of the shares of the last one.
+    /// Audits may be tallied in the same block before the hook of this pallet runs. The week begins first
+    /// then, so that their shares count in the new one.
     pub(crate) fn begin_week_if_due() -> Weight {
         let (terms, now) = (Settings::<T>::get(), Self::now());
         if now.checked_rem(terms.week) != Some(0) {
             return Weight::zero();
         }
-        let week = terms.week_of(now);
-        if !RentPerUnit::<T>::contains_key(week) {
-            Self::begin_week(week);
+        let ended = terms.week_of(now).saturating_sub(1);
+        if !RentPerUnit::<T>::contains_key(ended) {
+            Self::end_week(ended);
         }
         T::WeightInfo::begin_week()
     }
 
-    /// Begins `week`, and shares the rent of the one before it.
-    pub(crate) fn begin_week(week: u32) {
-        let per_unit = Ledger::<T>::mutate(Totals::begin_week);
-        let before = RentPerUnit::<T>::get(week.saturating_sub(1));
-        RentPerUnit::<T>::insert(week, before.saturating_add(per_unit));
+    /// Shares the rent of `week`, and begins the next one.
+    pub(crate) fn end_week(week: u32) {
+        RentPerUnit::<T>::insert(week, Ledger::<T>::mutate(Totals::begin_week));
     }
 }

@@ -2,13 +2,13 @@
 
 use alloc::vec::Vec;
 
-use pallet_catalogue_runtime_api::{Content, ContentId, MAX_PAGE, StorageNode, Summary};
-use pallet_reputation::Bindings;
+use pallet_catalogue_runtime_api::{Content, ContentId, Earnings, MAX_PAGE, StorageNode, Summary};
+use pallet_reputation::{Bindings, OverlayKey};
 
 use crate::{
     Config, Contents, Ledger, NumberOf, Pallet, Settings, StorageNodes,
     contents::{content_key, number_of_key},
-    nodes::{FAILED_WINDOWS, node_key},
+    nodes::node_key,
     types::{Registration, Terms},
 };
 
@@ -64,7 +64,6 @@ impl<T: Config> Pallet<T> {
             None => StorageNodes::<T>::iter(),
         };
         nodes
-            .take(limit.min(MAX_PAGE) as usize)
             .filter_map(|(key, node)| {
                 let index = u32::from_be_bytes(key);
                 let (key, account) = T::Reputation::get(index)?;
@@ -76,10 +75,31 @@ impl<T: Config> Pallet<T> {
                     seed: node.seed?,
                     since: node.since,
                     until: node.until,
-                    dropped: node.until.is_some() && node.failed >= FAILED_WINDOWS,
+                    dropped: node.is_paused(),
                 })
             })
+            .take(limit.min(MAX_PAGE) as usize)
             .collect()
+    }
+
+    /// See `StorageApi::earnings`. An audit window has `window_length` blocks. Six reads.
+    pub fn earnings(key: OverlayKey, window_length: u32) -> Option<Earnings> {
+        let (index, _) = T::Reputation::find(key)?;
+        let node = StorageNodes::<T>::get(node_key(index))?;
+        let (income, totals) = (Self::income(index), Ledger::<T>::get());
+        let rent = totals.rent.saturating_add(totals.carry);
+        let per_share = rent.checked_div(totals.earning.into()).unwrap_or_default();
+        let began = income.week.saturating_mul(Settings::<T>::get().week).max(node.since);
+        let windows = Self::now().saturating_sub(began).checked_div(window_length);
+        Some(Earnings {
+            claimed: income.claimed,
+            due: income.due,
+            expected: per_share.saturating_mul(income.shares.into()),
+            deposit: node.deposit,
+            delivered: income.delivered,
+            windows: windows.unwrap_or_default().max(income.delivered),
+            failed: node.failed,
+        })
     }
 
     fn describe(number: u32, content: Registration<T::AccountId>) -> Content<T::AccountId> {

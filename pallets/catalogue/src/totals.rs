@@ -1,4 +1,4 @@
-//! Totals over all contents and storage nodes: room, rent, and the units that share it.
+//! Totals over all contents and storage nodes: bytes, rent, and its shares.
 //!
 //! Rent is paid in advance and shared weekly. Each content adds its bytes and its weekly rent to the
 //! totals, and [`Totals::schedule`] says by how much they change when a later week begins. So the
@@ -6,7 +6,7 @@
 
 use codec::{Decode, Encode, MaxEncodedLen};
 use frame_support::{BoundedVec, traits::ConstU32};
-use pallet_catalogue_runtime_api::{MAX_WEEKS, UNIT_BYTES};
+use pallet_catalogue_runtime_api::MAX_WEEKS;
 use scale_info::TypeInfo;
 use sp_runtime::Percent;
 
@@ -24,18 +24,18 @@ pub struct Totals {
     pub nodes_revision: u32,
     /// Bytes of all active contents, times their copies.
     pub bytes: u64,
-    /// Units of all storage nodes.
+    /// Units of all active storage nodes.
     pub units: u64,
-    /// Units of those that have been registered since this week began. They share its rent.
+    /// Shares of this week's rent that storage nodes have earned so far.
     pub earning: u64,
-    /// Units that audits have dropped on the day `drop_day`.
+    /// Units that audits have paused on the day `drop_day`.
     pub dropped: u64,
-    /// Day of the latest drop.
+    /// Day of the latest pause.
     pub drop_day: u32,
     /// Rent for this week.
     pub rent: Balance,
-    /// Rent for earlier weeks that was not shared yet: what the division left over, and that of weeks
-    /// without storage nodes.
+    /// Rent that is shared with that of this week: for started and missed weeks, what the division left
+    /// over, and that of weeks without shares.
     pub carry: Balance,
     /// All rent and deposits that were paid in and not paid out yet.
     pub reserve: Balance,
@@ -53,13 +53,6 @@ pub struct Change {
 }
 
 impl Totals {
-    /// Whether the storage nodes have room for `bytes` more. Only half of their capacity is used:
-    /// the hash that assigns contents does not fill them evenly, and the others take over from those
-    /// that fail.
-    pub fn has_room_for(&self, bytes: u64) -> bool {
-        self.bytes.saturating_add(bytes) <= self.units.saturating_mul(UNIT_BYTES / 2)
-    }
-
     /// Adds `bytes` and a weekly `rent` for `weeks` weeks. The first of them is the next week if
     /// `ahead` is 0, the one after it if it is 1, and so on.
     pub fn schedule_lease(&mut self, ahead: u32, weeks: u32, rent: Balance, bytes: u64) {
@@ -82,6 +75,14 @@ impl Totals {
         self.schedule_change(ahead, 0, bytes.cast_signed());
     }
 
+    /// Takes `rent` out of that of this week only.
+    pub(crate) fn take_rent(&mut self, rent: Balance) {
+        if rent > 0 {
+            self.rent = self.rent.saturating_sub(rent);
+            self.schedule_change(0, rent.cast_signed(), 0);
+        }
+    }
+
     fn schedule_change(&mut self, ahead: u32, rent: i128, bytes: i64) {
         let ahead = ahead as usize;
         let length = self.schedule.len().max(ahead.saturating_add(1));
@@ -93,22 +94,22 @@ impl Totals {
         }
     }
 
-    /// Begins a week. Returns the rent of the last one for each unit that was registered throughout.
+    /// Begins a week. Returns the rent of the last one for each of its shares.
     pub fn begin_week(&mut self) -> Balance {
         let rent = self.rent.saturating_add(self.carry);
-        let per_unit = rent.checked_div(self.earning.into()).unwrap_or_default();
-        self.carry = rent.saturating_sub(per_unit.saturating_mul(self.earning.into()));
-        self.earning = self.units;
+        let per_share = rent.checked_div(self.earning.into()).unwrap_or_default();
+        self.carry = rent.saturating_sub(per_share.saturating_mul(self.earning.into()));
+        self.earning = 0;
         if !self.schedule.is_empty() {
             let change = self.schedule.remove(0);
             self.rent = self.rent.saturating_add_signed(change.rent);
             self.bytes = self.bytes.saturating_add_signed(change.bytes);
         }
-        per_unit
+        per_share
     }
 
-    /// Whether audits may drop a storage node with `units` on this `day`, of which it then uses up a
-    /// part. One node may always be dropped, otherwise a large one never could.
+    /// Whether audits may pause a storage node with `units` on this `day`, of which it then uses up a
+    /// part. One node may always be paused, otherwise a large one never could.
     pub fn try_drop(&mut self, day: u32, units: u32, max: Percent) -> bool {
         let before = if day == self.drop_day { self.dropped } else { 0 };
         let after = before.saturating_add(units.into());
@@ -125,7 +126,13 @@ mod tests {
     use super::*;
 
     fn totals(units: u64) -> Totals {
-        Totals { units, earning: units, ..Default::default() }
+        Totals { units, ..Default::default() }
+    }
+
+    /// Ends a week with this many shares. Returns the rent for each.
+    fn end_week(totals: &mut Totals, shares: u64) -> Balance {
+        totals.earning += shares;
+        totals.begin_week()
     }
 
     #[test]
@@ -135,20 +142,18 @@ mod tests {
         totals.schedule_lease(0, 2, 41, 100);
         // Renewed for one week at another price.
         totals.schedule_lease(2, 1, 8, 100);
-        let weeks: Vec<_> = (0..5).map(|_| (totals.bytes, totals.begin_week())).collect();
+        let weeks: Vec<_> = (0..5).map(|_| (totals.bytes, end_week(&mut totals, 4))).collect();
         assert_eq!(weeks, [(100, 0), (100, 10), (100, 10), (100, 2), (0, 0)]);
         assert_eq!((totals.rent, totals.carry), (0, 2), "90 = 4 * 22 + 2");
         assert!(totals.schedule.is_empty());
     }
 
     #[test]
-    fn rent_without_storage_nodes_is_carried_over() {
+    fn rent_without_shares_is_carried_over() {
         let mut totals = totals(0);
         totals.schedule_lease(0, 2, 10, 1);
         assert_eq!([totals.begin_week(), totals.begin_week()], [0, 0]);
-        totals.units = 5;
-        assert_eq!(totals.begin_week(), 0, "nobody was there for the whole week");
-        assert_eq!(totals.begin_week(), 4);
+        assert_eq!(end_week(&mut totals, 5), 4);
     }
 
     #[test]
@@ -162,15 +167,6 @@ mod tests {
             assert_eq!(totals.bytes, 0);
             totals.begin_week();
         }
-    }
-
-    #[test]
-    fn half_of_the_capacity_can_be_promised() {
-        let mut totals = totals(2);
-        assert!(totals.has_room_for(UNIT_BYTES));
-        assert!(!totals.has_room_for(UNIT_BYTES + 1));
-        totals.bytes = UNIT_BYTES;
-        assert!(!totals.has_room_for(1));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Invariants of the state between blocks.
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeMap, vec::Vec};
 
 use frame_support::ensure;
 use pallet_catalogue_runtime_api::{COPIES, MAX_BYTES, MAX_UNITS, State};
@@ -8,8 +8,10 @@ use pallet_reputation::Bindings;
 use sp_runtime::DispatchError;
 
 use crate::{
-    Config, Contents, Ledger, NumberOf, Pallet, StorageNodes, Unseeded,
+    Classes, Config, Contents, Earned, Ledger, NumberOf, Pallet, RoomOf, Sizes, StorageNodes,
+    Unseeded,
     contents::{content_key, number_of_key},
+    nodes::node_key,
     totals::Totals,
     types::Balance,
 };
@@ -68,25 +70,33 @@ impl<T: Config> Pallet<T> {
 
     /// Checks all storage nodes and the totals of their units. Returns what is owed to them.
     fn check_nodes(totals: &Totals) -> Result<Balance, DispatchError> {
-        let week = Self::week();
+        let mut rooms = BTreeMap::<_, u32>::new();
         let (mut units, mut earning, mut owed) = (0u64, 0u64, 0u128);
         for (key, node) in StorageNodes::<T>::iter() {
-            let binding = T::Reputation::get(u32::from_be_bytes(key));
-            ensure!(binding.is_some(), "storage node without a binding");
+            let index = u32::from_be_bytes(key);
+            let (_, account) = T::Reputation::get(index).ok_or("storage node without a binding")?;
             ensure!((1..=MAX_UNITS).contains(&node.units), "storage node has bad units");
-            let is_new = Unseeded::<T>::get().contains(&u32::from_be_bytes(key));
+            let is_new = Unseeded::<T>::get().contains(&index);
             ensure!(node.seed.is_none() == is_new, "storage node without a seed");
             ensure!(node.until.is_none_or(|until| until >= node.since), "stopped before it began");
-            owed = owed.saturating_add(node.deposit).saturating_add(Self::unclaimed_rent(&node));
+            ensure!(!node.is_paused() || node.deposit > 0, "paused without a deposit");
+            let income = Self::income(index);
+            owed = owed.saturating_add(node.deposit).saturating_add(income.due);
+            earning = earning.saturating_add(income.shares);
             if node.until.is_none() {
                 units = units.saturating_add(node.units.into());
-                if node.earns_from <= week {
-                    earning = earning.saturating_add(node.units.into());
-                }
+                let room = rooms.entry(account).or_default();
+                *room = room.saturating_add(node.units);
             }
         }
+        let mut sizes = Classes::default();
+        rooms.values().for_each(|room| sizes.resize(0, *room));
+        ensure!(sizes == Sizes::<T>::get(), "the sizes are not those of all accounts");
+        ensure!(rooms == RoomOf::<T>::iter().collect(), "the room of an account is wrong");
+        let is_node = |index| StorageNodes::<T>::contains_key(node_key(index));
+        ensure!(Earned::<T>::iter_keys().all(is_node), "income of no storage node");
         ensure!(totals.units == units, "the units are not those of all storage nodes");
-        ensure!(totals.earning == earning, "the earning units are not those of all storage nodes");
+        ensure!(totals.earning == earning, "the shares are not those of all storage nodes");
         Ok(owed)
     }
 

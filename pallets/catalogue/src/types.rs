@@ -17,12 +17,12 @@ pub type Balance = u128;
 pub struct Terms {
     /// Price of a GiB, copy and week.
     pub price: Balance,
-    /// Length of a week in blocks. Rent is paid for whole weeks.
+    /// Length of a week in blocks. Contents end when a week begins.
     pub week: u32,
-    /// Number of blocks for which a storage node is not held to a content newly assigned to it, and
-    /// after which a stopped one gets its deposit back.
+    /// Number of blocks after which a stopped storage node gets its deposit back. Released auditors also
+    /// give a node this time to fetch a content.
     pub grace: u32,
-    /// Share of all units that audits may drop in a day, which is a seventh of a week.
+    /// Share of all units that audits may pause in a day, which is a seventh of a week.
     pub max_drops_per_day: Percent,
 }
 
@@ -82,16 +82,38 @@ pub struct Node {
     pub units: u32,
     /// Random number that selects its contents; `None` in the block of its first registration.
     pub seed: Option<u64>,
-    /// Block of its latest registration, apart from one that ended a short retirement.
+    /// Block of its latest registration.
     pub since: u32,
     /// Block in which it stopped.
     pub until: Option<u32>,
-    /// Number of successive audit windows that it has failed. Zero if its account has stopped it.
+    /// Number of successive audit windows that it has failed. At most 1 if it has retired.
     pub failed: u8,
-    /// First week whose rent it has not claimed yet.
+    /// Unused since storage version 2, and 0. It keeps the encoding.
     pub earns_from: u32,
     /// Deposit for its units; zero once it was returned.
     pub deposit: Balance,
+}
+
+impl Node {
+    /// Whether audits have stopped it, so that it returns when it delivers a window.
+    pub fn is_paused(&self) -> bool {
+        self.until.is_some() && self.failed >= crate::FAILED_WINDOWS
+    }
+}
+
+/// What a storage node has earned.
+#[derive(Clone, Copy, Debug, Decode, Default, Encode, Eq, MaxEncodedLen, PartialEq, TypeInfo)]
+pub struct Income {
+    /// The week of `shares` and `delivered`.
+    pub week: u32,
+    /// Its shares of that week's rent.
+    pub shares: u64,
+    /// Audit windows that it has delivered in that week.
+    pub delivered: u32,
+    /// Rent of earlier weeks that was not claimed yet.
+    pub due: Balance,
+    /// Rent that was claimed.
+    pub claimed: Balance,
 }
 
 /// Why the list of storage nodes has changed.
@@ -108,11 +130,11 @@ pub struct Node {
     TypeInfo,
 )]
 pub enum Cause {
-    /// Its account has registered it.
+    /// Its account has registered it, or its pause has ended.
     Joined,
     /// Its account has retired it. It goes on serving for the time of `grace`.
     Retired,
-    /// It has failed three successive audit windows.
+    /// It has failed three successive audit windows, and is paused.
     Dropped,
     /// The binding of its key was withdrawn, and the chain has removed it.
     Left,

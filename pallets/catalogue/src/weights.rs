@@ -32,7 +32,7 @@ pub trait WeightInfo {
     fn retire_node() -> Weight;
     /// Weight of `claim_rent`.
     fn claim_rent() -> Weight;
-    /// Weight of recording the result of an audit, which drops the storage node.
+    /// Weight of recording the result of an audit, which ends a pause and is paid.
     fn record() -> Weight;
     /// Weight of drawing the seed of a new storage node.
     fn draw_seed() -> Weight;
@@ -84,26 +84,27 @@ impl<T: frame_system::Config> WeightInfo for SubstrateWeight<T> {
         Self::cost(30, 0, 0)
     }
 
-    /// Reads the binding, the scores, the rents of two weeks, the storage node and the account, and
-    /// writes the last two.
+    /// Reads the binding and the rent of a week; reads and writes the storage node, its income, the account
+    /// and its room.
     fn register_node() -> Weight {
-        Self::cost(180, 6, 2)
+        Self::cost(240, 6, 4)
     }
 
-    /// Reads the binding; reads and writes the storage node.
+    /// Reads the binding; reads and writes the storage node and its account's room.
     fn retire_node() -> Weight {
-        Self::cost(60, 2, 1)
+        Self::cost(90, 3, 2)
     }
 
-    /// Reads the binding and the rents of two weeks; reads and writes the storage node and the
+    /// Reads the binding and the rent of a week; reads and writes the storage node, its income and the
     /// account.
     fn claim_rent() -> Weight {
-        Self::cost(120, 5, 2)
+        Self::cost(150, 5, 3)
     }
 
-    /// Reads the binding and the scores; reads and writes the storage node.
+    /// Reads the binding and the rents of two weeks; reads and writes the storage node, its income and its
+    /// account's room.
     fn record() -> Weight {
-        Self::cost(60, 3, 1)
+        Self::cost(120, 6, 3)
     }
 
     /// Reads and writes the storage node.
@@ -111,14 +112,14 @@ impl<T: frame_system::Config> WeightInfo for SubstrateWeight<T> {
         Self::cost(20, 1, 1)
     }
 
-    /// Reads the rents of two weeks; reads and writes the storage node and the account.
+    /// Reads the rent of a week; reads and writes the storage node, its income and the account.
     fn on_withdraw() -> Weight {
-        Self::cost(120, 4, 2)
+        Self::cost(150, 4, 3)
     }
 
-    /// Reads the rents of two weeks, and writes one.
+    /// Reads and writes the rent of a week.
     fn begin_week() -> Weight {
-        Self::cost(40, 2, 1)
+        Self::cost(40, 1, 1)
     }
 
     /// Reads and writes the progress of the iteration. For each content, reads and writes

@@ -67,8 +67,9 @@ impl<T: Config> Pallet<T> {
 }
 
 impl<T: Config> ScoreReader<T::AccountId> for Pallet<T> {
-    fn is_graylisted(account: &T::AccountId) -> bool {
-        Self::account_scores(account).is_some_and(|scores| scores.graylisted())
+    fn seeder_margin(account: &T::AccountId) -> u16 {
+        let seeder = Self::account_scores(account).unwrap_or_default().seeder;
+        seeder.saturating_sub(pallet_reputation_runtime_api::GRAYLIST_BELOW)
     }
 }
 

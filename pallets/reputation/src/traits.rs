@@ -19,9 +19,8 @@ pub trait Bindings<AccountId> {
 
 /// Reads scores.
 pub trait ScoreReader<AccountId> {
-    /// Whether `account` is graylisted, see [`Scores::graylisted`](crate::Scores::graylisted). One
-    /// read.
-    fn is_graylisted(account: &AccountId) -> bool;
+    /// Points that the seeder score of `account` can lose without falling into the graylist. One read.
+    fn seeder_margin(account: &AccountId) -> u16;
 }
 
 /// Learns that a binding ends.

@@ -3,7 +3,8 @@
 //! [`Placement`] is a weighted rendezvous hash over the storage nodes that the chain lists: each
 //! node has a cost for each content, and the nodes of lowest cost are responsible for it. When a
 //! node leaves, only its own contents move, to the node that was next in their order. [`plan`] has
-//! the decisions of one storage node: what it fetches next, and what it may delete.
+//! the decisions of one storage node: what it fetches next, and what it may delete. [`audit`] selects the
+//! contents that it is tested with.
 //!
 //! ```text
 //! mix(x)                splitmix64
@@ -15,12 +16,16 @@
 //! the chain in the block after its first registration, and kept as long as its key is bound. So it
 //! is expensive to choose which contents meet which nodes.
 
+pub mod audit;
 pub mod plan;
 
 use std::{cmp::Ordering, collections::BTreeMap, ops::Range};
 
 /// Maximum number of copies of a content.
 pub const MAX_COPIES: usize = 5;
+
+/// Maximum length of a content's line: its responsible nodes and those next in line.
+pub const MAX_LINE: usize = MAX_COPIES + plan::NEXT_IN_LINE;
 
 /// A storage node, as the chain lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,12 +127,20 @@ impl Placement {
         best.into_iter().map(|node| node.index).collect()
     }
 
-    /// Contents in `numbers` of which node `index` is among the first [`MAX_COPIES`], with its rank
+    /// Contents in `numbers` of which node `index` is among the first [`MAX_LINE`], with its rank
     /// from 0.
     pub fn assigned(&self, index: u32, numbers: Range<u32>) -> impl Iterator<Item = (u32, usize)> {
+        self.ranks(index, numbers)
+    }
+
+    fn ranks(
+        &self,
+        index: u32,
+        numbers: impl Iterator<Item = u32>,
+    ) -> impl Iterator<Item = (u32, usize)> {
         let node = self.node(index);
-        let numbers = if node.is_some() { numbers } else { 0..0 };
-        numbers.filter_map(move |content| Some((content, self.rank(node?, content)?)))
+        let contents = numbers.map_while(move |content| Some((node?, content)));
+        contents.filter_map(|(node, content)| Some((content, self.rank(node, content)?)))
     }
 
     fn node(&self, index: u32) -> Option<&Entry> {
@@ -135,11 +148,11 @@ impl Placement {
     }
 
     /// Counts the accounts that precede a node. On average it looks at a few dozen of ten thousand
-    /// nodes, since most contents have [`MAX_COPIES`] better ones among the first.
+    /// nodes, since most contents have [`MAX_LINE`] better ones among the first.
     fn rank(&self, own: &Entry, content: u32) -> Option<usize> {
         let content = mix(content.into());
         let own = Candidate::new(own, uniform(content, own.seed));
-        let (mut accounts, mut rank) = ([0; MAX_COPIES], 0);
+        let (mut accounts, mut rank) = ([0; MAX_LINE], 0);
         for node in &self.nodes {
             let u = uniform(content, node.seed);
             let own_cost = own.cost * node.units;
@@ -156,7 +169,7 @@ impl Placement {
             }
             *accounts.get_mut(rank)? = node.account;
             rank += 1;
-            if rank == MAX_COPIES {
+            if rank == MAX_LINE {
                 return None;
             }
         }
@@ -277,7 +290,7 @@ mod tests {
             let of_content = placement.nodes_of(content, limit);
             prop_assert_eq!(&of_content[..], &expected[..limit.min(expected.len())]);
             for node in &nodes {
-                let rank = expected.iter().take(MAX_COPIES).position(|index| *index == node.index);
+                let rank = expected.iter().take(MAX_LINE).position(|index| *index == node.index);
                 let assigned = placement.assigned(node.index, content..content + 1).next();
                 prop_assert_eq!(assigned, rank.map(|rank| (content, rank)));
             }
@@ -292,10 +305,10 @@ mod tests {
             prop_assume!(rest.iter().all(|node| node.account != lost.account));
             let (before, after) = (Placement::new(nodes), Placement::new(rest));
             for content in 0..50 {
-                let mut expected = before.nodes_of(content, MAX_COPIES + 1);
+                let mut expected = before.nodes_of(content, MAX_LINE + 1);
                 expected.retain(|index| *index != lost.index);
-                expected.truncate(MAX_COPIES);
-                prop_assert_eq!(after.nodes_of(content, MAX_COPIES), expected);
+                expected.truncate(MAX_LINE);
+                prop_assert_eq!(after.nodes_of(content, MAX_LINE), expected);
             }
         }
 
@@ -305,13 +318,13 @@ mod tests {
             for node in &nodes {
                 for (content, rank) in placement.assigned(node.index, 10..60) {
                     prop_assert!((10..60).contains(&content));
-                    prop_assert_eq!(placement.nodes_of(content, MAX_COPIES)[rank], node.index);
+                    prop_assert_eq!(placement.nodes_of(content, MAX_LINE)[rank], node.index);
                 }
             }
             let assigned: usize =
                 nodes.iter().map(|node| placement.assigned(node.index, 10..60).count()).sum();
             let kept: usize =
-                (10..60).map(|content| placement.nodes_of(content, MAX_COPIES).len()).sum();
+                (10..60).map(|content| placement.nodes_of(content, MAX_LINE).len()).sum();
             prop_assert_eq!(assigned, kept);
         }
     }

@@ -1,12 +1,12 @@
 //! Decisions of one storage node: which content it fetches next, what it may delete, and when it
 //! tries again. No I/O; time and results are arguments, so simulations run this code too.
 //!
+//! A node keeps a content unless as many nodes before it in line have it as the content has copies.
+//!
 //! ```text
-//!   the chain assigns a content ──▶ locate ──▶ ready ──▶ fetch ──▶ whole
-//!                                     ▲   fewest copies first │      │ assigned to others
-//!                                     └────── pause ◀─ failed ┘      ▼
-//!   an offer is fetched at once                                   release: delete it if all of
-//!   what has ended rests, and is deleted then                     them have it, else pause
+//!   responsible ──▶ locate ──────────────▶ ready ──▶ fetch ──▶ whole ──▶ release, if its room is
+//!   next in line ─▶ count daily ─ too few ─┘  fewest copies first          needed and others have it
+//!   an offer is fetched at once; what has ended rests, and is deleted then
 //! ```
 //!
 //! The caller tells a [`Plan`] what the chain says ([`Plan::assign`], [`Plan::register`]) and what
@@ -16,7 +16,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::Placement;
+use crate::{Placement, mix};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -24,8 +24,8 @@ use std::{
     time::Duration,
 };
 
-/// Storage nodes beyond the responsible ones that are asked for a content: after a change of the
-/// list they are the ones that had to keep it before.
+/// Storage nodes in a content's line beyond the responsible ones. They stand in for those that lack it, and
+/// after a change of the list they are the ones that had to keep it before.
 pub const NEXT_IN_LINE: usize = 2;
 
 /// Storage nodes that are asked if none of the first ones has the content, because many have joined
@@ -43,17 +43,16 @@ pub fn holders(recent: &Placement, content: u32, copies: u8, local: Option<u32>)
     nodes
 }
 
-/// The storage nodes that must all have a content before node `local` may delete it. `None` if it
-/// must not: it is one of them itself, or there are fewer than `copies`.
-pub fn successors(
+/// The storage nodes before `local` in a content's line; the whole line if it is not in it. Only these
+/// count when a node deletes its copy, so no two nodes rely on each other.
+pub fn predecessors(
     placement: &Placement,
     content: u32,
     copies: u8,
     local: Option<u32>,
-) -> Option<Vec<u32>> {
-    let nodes = placement.nodes_of(content, copies.into());
-    let is_local = local.is_some_and(|local| nodes.contains(&local));
-    (!is_local && copies > 0 && nodes.len() == usize::from(copies)).then_some(nodes)
+) -> Vec<u32> {
+    let line = placement.nodes_of(content, usize::from(copies) + NEXT_IN_LINE);
+    line.into_iter().take_while(|node| Some(*node) != local).collect()
 }
 
 /// Pauses and times of a [`Plan`].
@@ -63,9 +62,8 @@ pub struct Timing {
     pub retry: Duration,
     /// Longest pause after a failure.
     pub retry_max: Duration,
-    /// How long a content is kept after others became responsible for it. A node that was dropped
-    /// for a short outage and comes back then has it still.
-    pub keep_surplus: Duration,
+    /// Interval at which a node that is next in line counts the copies of a content.
+    pub count_every: Duration,
     /// How long a part of a content that is not assigned to this node waits for the rest, counted
     /// from the last data. A client has offered it and left.
     pub keep_partial: Duration,
@@ -76,7 +74,7 @@ impl Default for Timing {
         Self {
             retry: Duration::from_secs(30),
             retry_max: Duration::from_secs(3600),
-            keep_surplus: Duration::from_secs(3600),
+            count_every: Duration::from_secs(24 * 3600),
             keep_partial: Duration::from_secs(24 * 3600),
         }
     }
@@ -132,9 +130,11 @@ impl Stored {
 pub enum Task {
     /// Count the [holders](holders()) that have this content whole, and report [`Plan::located`].
     Locate(u32),
-    /// Delete this content if all of its [`successors`] have it whole and deliver a random part of
+    /// Count the [`predecessors`] that have this content whole, and report [`Plan::counted`].
+    Count(u32),
+    /// Delete this content if so many of its [`predecessors`] have it whole and deliver a random part of
     /// it. Report [`Plan::deleted`].
-    Release(u32),
+    Release(u32, u8),
     /// Delete this content without a question. Report [`Plan::deleted`].
     Delete(u32),
 }
@@ -154,10 +154,14 @@ pub struct Summary {
     pub missing_bytes: u64,
     /// Contents on disk that others have to keep now, or nobody.
     pub leaving: u32,
+    /// Contents stored whole in place of responsible nodes that lack them.
+    pub for_others: u32,
+    /// Their length, in bytes.
+    pub bytes_for_others: u64,
 }
 
 /// The contents of one storage node, and what it does with them. About 100 bytes for each content
-/// of which it is among the first [`MAX_COPIES`](crate::MAX_COPIES) nodes.
+/// of which it is among the first [`MAX_LINE`](crate::MAX_LINE) nodes.
 #[derive(Clone, Debug)]
 pub struct Plan {
     timing: Timing,
@@ -180,6 +184,10 @@ struct Entry {
     is_offered: bool,
     /// Whether the rest of a part did not come in time.
     is_abandoned: bool,
+    /// Whether its room is needed.
+    is_evicted: bool,
+    /// Successive counts that found too few copies before this node.
+    low_counts: u8,
     failures: u8,
     step: Step,
     /// When this node last got data of it.
@@ -201,6 +209,7 @@ enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     Nothing,
+    Count,
     Fetch,
     Release,
     Delete,
@@ -214,27 +223,65 @@ impl Entry {
             stored: Stored::Nothing,
             is_offered: false,
             is_abandoned: false,
+            is_evicted: false,
+            low_counts: 0,
             failures: 0,
             step: Step::Rest,
             idle_since: now,
         }
     }
 
+    /// Number of copies; 0 unless the content is active.
+    fn copies(&self) -> u8 {
+        self.registration.filter(|it| it.is_active).map_or(0, |it| it.copies)
+    }
+
+    /// Length of an active content that is stored whole, else 0.
+    fn stored_bytes(&self) -> u64 {
+        let registration = self.registration.filter(|it| it.is_active && self.stored.is_whole());
+        registration.map_or(0, |it| it.bytes)
+    }
+
+    fn is_responsible(&self) -> bool {
+        self.rank.is_some_and(|rank| rank < self.copies())
+    }
+
     /// Whether this node has to keep the content.
     fn is_mine(&self) -> bool {
-        self.registration.is_some_and(|Registration { copies, is_active, .. }| {
-            is_active && (self.is_offered || self.rank.is_some_and(|rank| rank < copies))
-        })
+        self.is_responsible() || (self.is_offered && self.copies() > 0)
+    }
+
+    /// Position among the nodes that are next in line, from 0.
+    fn place(&self) -> Option<u8> {
+        let place = self.rank?.checked_sub(self.copies())?;
+        (self.copies() > 0 && usize::from(place) < NEXT_IN_LINE).then_some(place)
+    }
+
+    /// Low counts after which this node stands in. A single one may be due to a restart, and the second in
+    /// line lets the first go ahead.
+    fn patience(&self) -> u8 {
+        2 + self.place().unwrap_or(0)
+    }
+
+    /// Whether this node keeps the content in place of a responsible one.
+    fn stands_in(&self) -> bool {
+        !self.is_mine() && self.place().is_some() && self.low_counts >= self.patience()
     }
 
     fn need(&self) -> Need {
         let Some(registration) = self.registration else { return Need::Nothing };
-        match (self.stored, self.is_mine()) {
-            (Stored::Nothing, false) | (Stored::Whole, true) | (Stored::Own, _) => Need::Nothing,
-            (Stored::Nothing, true) => Need::Fetch,
-            _ if !registration.is_active || self.is_abandoned => Need::Delete,
-            (Stored::Partly, true) => Need::Fetch,
-            (_, false) => Need::Release,
+        let is_wanted = self.is_mine() || self.stands_in();
+        match self.stored {
+            Stored::Own => Need::Nothing,
+            Stored::Whole if self.is_mine() => Need::Nothing,
+            Stored::Whole | Stored::Partly if !registration.is_active || self.is_abandoned => {
+                Need::Delete
+            }
+            Stored::Nothing | Stored::Partly if is_wanted => Need::Fetch,
+            Stored::Partly => Need::Release,
+            Stored::Whole if self.is_evicted => Need::Release,
+            Stored::Nothing | Stored::Whole if self.place().is_some() => Need::Count,
+            Stored::Nothing | Stored::Whole => Need::Nothing,
         }
     }
 
@@ -242,10 +289,10 @@ impl Entry {
     fn schedule(&mut self, now: Duration, timing: &Timing) {
         self.step = match self.need() {
             Need::Nothing => Step::Rest,
+            Need::Count => Step::Due(now + timing.count_every),
             _ if self.failures > 0 => Step::Due(now + timing.pause(self.failures)),
-            Need::Release => Step::Due(now + timing.keep_surplus),
             Need::Delete => Step::Due(now + self.registration.map_or(Duration::ZERO, |it| it.rest)),
-            Need::Fetch => Step::Due(now),
+            Need::Fetch | Need::Release => Step::Due(now),
         };
     }
 
@@ -296,7 +343,10 @@ impl Plan {
     pub fn assign(&mut self, content: u32, rank: Option<usize>, now: Duration) {
         let rank = rank.and_then(|rank| u8::try_from(rank).ok());
         if self.contents.get(&content).and_then(|entry| entry.rank) != rank {
-            self.change(content, now, |entry| entry.rank = rank);
+            self.change(content, now, |entry| {
+                entry.rank = rank;
+                entry.is_evicted &= !entry.is_mine();
+            });
         }
     }
 
@@ -346,13 +396,17 @@ impl Plan {
     /// The next task that is due.
     pub fn next_task(&mut self, now: Duration) -> Option<Task> {
         let (_, content) = *self.due.first().filter(|(due, _)| *due <= now)?;
-        let need = self.contents.get(&content).map(Entry::need);
+        let entry = *self.contents.get(&content)?;
         self.begin(content);
-        Some(match need {
-            Some(Need::Delete) => Task::Delete(content),
-            Some(Need::Release) => Task::Release(content),
+        Some(match entry.need() {
+            Need::Count => Task::Count(content),
+            Need::Delete => Task::Delete(content),
+            // A copy for others gives way although it is needed: the next in line makes it again.
+            Need::Release => {
+                Task::Release(content, (entry.copies() - u8::from(entry.stands_in())).max(1))
+            }
             // A content without a need is never due.
-            Some(Need::Fetch | Need::Nothing) | None => Task::Locate(content),
+            Need::Fetch | Need::Nothing => Task::Locate(content),
         })
     }
 
@@ -385,6 +439,16 @@ impl Plan {
         });
     }
 
+    /// Reports how many nodes before this one in line have a content whole.
+    pub fn counted(&mut self, content: u32, copies: usize, now: Duration) {
+        self.finish(content, |entry, timing| {
+            let is_low = copies < entry.copies().into();
+            entry.low_counts = if is_low { entry.low_counts.saturating_add(1) } else { 0 };
+            entry.failures = 0;
+            entry.schedule(now, timing);
+        });
+    }
+
     /// Reports what is on disk after a fetch, and whether that is more than before. If so, it
     /// continues at once, with other sources and in its new turn.
     pub fn fetched(&mut self, content: u32, stored: Stored, has_grown: bool, now: Duration) {
@@ -395,16 +459,61 @@ impl Plan {
                 (entry.idle_since, entry.failures) = (now, 0);
                 entry.schedule(now, timing);
             } else {
+                // The next count decides again.
+                if stored == Stored::Nothing {
+                    entry.low_counts = entry.low_counts.min(entry.patience() - 1);
+                }
                 entry.record_failure(now, timing);
             }
         });
+    }
+
+    /// Whether `bytes` more of a content fit into `room` bytes. Copies that are not needed do not count,
+    /// and those for others only against further ones of their kind. Looks at each content.
+    pub fn fits(&self, content: u32, bytes: u64, room: u64) -> bool {
+        let summary = self.summary();
+        let is_responsible = self.contents.get(&content).is_none_or(Entry::is_responsible);
+        let others = if is_responsible { 0 } else { summary.bytes_for_others };
+        summary.bytes.saturating_add(others).saturating_add(bytes) <= room
+    }
+
+    /// Length of the active contents that are stored whole and stay. Looks at each content.
+    pub fn stored_bytes(&self) -> u64 {
+        // One whose release has failed may stay for long.
+        let stays = |entry: &&Entry| !entry.is_evicted || entry.failures > 0;
+        self.contents.values().filter(stays).map(Entry::stored_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Releases copies of active contents until at most `room` bytes stay: first those that are not needed,
+    /// from the end of the line, then those for others. What this node is responsible for always stays.
+    pub fn trim(&mut self, room: u64, now: Duration) {
+        let mut stored = self.stored_bytes();
+        if stored <= room {
+            return;
+        }
+        let spare = self.contents.iter().filter(|(_, entry)| {
+            entry.stored == Stored::Whole && !entry.is_mine() && !entry.is_evicted
+        });
+        let order = |entry: &Entry| (entry.stands_in(), Reverse(entry.rank.unwrap_or(u8::MAX)));
+        let mut spare: Vec<_> =
+            spare.map(|(content, entry)| (order(entry), *content, entry.stored_bytes())).collect();
+        spare.sort_unstable();
+        for (_, content, bytes) in spare.into_iter().filter(|(.., bytes)| *bytes > 0) {
+            if stored <= room {
+                break;
+            }
+            stored -= bytes;
+            self.change(content, now, |entry| entry.is_evicted = true);
+        }
     }
 
     /// Reports whether a content was deleted.
     pub fn deleted(&mut self, content: u32, is_deleted: bool, now: Duration) {
         self.finish(content, |entry, timing| {
             if is_deleted {
-                (entry.stored, entry.is_abandoned) = (Stored::Nothing, false);
+                (entry.stored, entry.is_abandoned, entry.is_evicted) =
+                    (Stored::Nothing, false, false);
+                (entry.failures, entry.low_counts) = (0, 0);
                 entry.schedule(now, timing);
             } else {
                 entry.record_failure(now, timing);
@@ -417,6 +526,12 @@ impl Plan {
         let mut summary = Summary::default();
         for entry in self.contents.values() {
             let is_whole = entry.stored.is_whole();
+            if entry.stands_in() && !entry.is_evicted {
+                summary.for_others += u32::from(is_whole);
+                summary.bytes_for_others =
+                    summary.bytes_for_others.saturating_add(entry.stored_bytes());
+                continue;
+            }
             if !entry.is_mine() {
                 let is_kept = matches!(entry.stored, Stored::Partly | Stored::Whole);
                 summary.leaving += u32::from(is_kept);
@@ -441,6 +556,11 @@ impl Plan {
             if entry.step != Step::Busy && (entry.need(), entry.registration) != before {
                 entry.failures = 0;
                 entry.schedule(now, &timing);
+                // Spreads the first counts over the interval.
+                if entry.need() == Need::Count {
+                    let share = (mix(content.into()) >> 11) as f64 / (1_u64 << 53) as f64;
+                    entry.step = Step::Due(now + timing.count_every.mul_f64(share));
+                }
             }
         });
     }

@@ -10,7 +10,7 @@
 //!
 //! Nobody can push data to a storage node: it fetches what is assigned to it, from nodes that have
 //! it or over the connection of a client that offers it. It deletes a content only when that has
-//! ended, or when all nodes that are responsible for it now have it and have delivered a part of
+//! ended, or when its room is needed and enough nodes before it in line have delivered a part of
 //! it. What the operator published is never deleted, nor what is kept for another chain.
 
 mod fetch;
@@ -73,18 +73,28 @@ pub struct Config {
     /// Maximum number of clients that publish contents on this node at a time; further ones are
     /// refused as busy. Default: 16.
     pub offers: usize,
+    /// Interval at which this node counts the copies of contents for which it is next in line. After two
+    /// or three low counts it stands in. Default: 1 day.
+    #[serde(with = "humantime_serde")]
+    #[schemars(with = "String")]
+    pub count_every: Duration,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { bytes_per_second: 32 * 1024 * 1024, parallel: 4, offers: 16 }
+        Self {
+            bytes_per_second: 32 * 1024 * 1024,
+            parallel: 4,
+            offers: 16,
+            count_every: Timing::default().count_every,
+        }
     }
 }
 
 /// What a storage node keeps for the network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct StorageStatus {
-    /// Index of this storage node on the chain; null after it has left.
+    /// Index of this storage node on the chain, also while it is paused; null after it has left.
     pub index: Option<u32>,
     /// Room that it offers, in units of 64 GiB.
     pub units: u32,
@@ -98,9 +108,11 @@ pub struct StorageStatus {
     pub bytes: u64,
     /// Length of the other assigned contents, in bytes.
     pub missing_bytes: u64,
-    /// Stored contents that are no longer assigned to this node. It keeps each of them until the
-    /// nodes that are responsible now have it, or for a while after its end.
+    /// Stored contents that are no longer assigned to this node. It keeps each of them until its room is
+    /// needed and other nodes have it, or for a while after its end.
     pub leaving: u32,
+    /// Contents that it keeps in place of responsible nodes that lack them.
+    pub for_others: u32,
     /// Ids of the contents that are being fetched, as hexadecimal digits.
     #[schemars(with = "Vec<String>")]
     pub fetching: Vec<ContentId>,
@@ -156,6 +168,8 @@ struct State {
     fetching: BTreeSet<ContentId>,
     /// When an assigned content last found no room.
     full_at: Option<Instant>,
+    /// Length of an assigned content that did not fit on the disk since copies were last released.
+    lacking_bytes: u64,
     /// Whether all replicas from before the start were compared with the newest state of the chain.
     knows_others: bool,
 }
@@ -164,9 +178,10 @@ pub(crate) fn build(config: &Config, deps: Deps) -> (StorageNode, Runner) {
     let Deps { origin, catalogue, announcer, deny, metrics, problems } = deps;
     let (accepted, queue) = mpsc::channel(config.offers.max(1));
     let state = State {
-        plan: Plan::new(timing()),
+        plan: Plan::new(Timing { count_every: config.count_every, ..timing() }),
         fetching: BTreeSet::new(),
         full_at: None,
+        lacking_bytes: 0,
         knows_others: false,
     };
     let shared = Arc::new(Shared {
@@ -193,8 +208,8 @@ fn timing() -> Timing {
         return Timing {
             retry,
             retry_max: 4 * retry,
-            keep_surplus: retry,
             keep_partial: 20 * retry,
+            ..Timing::default()
         };
     }
     Timing::default()
@@ -290,8 +305,9 @@ impl Shared {
             name,
             total_len,
         };
-        let Summary { contents, whole, undelivered, bytes, missing_bytes, leaving } =
-            state.plan.summary();
+        let Summary {
+            contents, whole, undelivered, bytes, missing_bytes, leaving, for_others, ..
+        } = state.plan.summary();
         let status = StorageStatus {
             index: local.map(|local| local.index),
             units: local.map_or(0, |local| local.units),
@@ -301,6 +317,7 @@ impl Shared {
             bytes,
             missing_bytes,
             leaving,
+            for_others,
             fetching: state.fetching.iter().copied().collect(),
             other_chains: others.into_iter().map(other).collect(),
         };
@@ -310,10 +327,8 @@ impl Shared {
     /// Fails if a content does not fit into the room that this node offers.
     fn check_units(&self, content: &RegisteredContent) -> Result<(), FetchFailure> {
         let units = self.view.borrow().local.map_or(0, |local| local.units);
-        // What only waits for others to take it must not keep this node from taking theirs.
-        let assigned = lock(&self.state).plan.summary().bytes;
-        let used = assigned.saturating_add(content.bytes);
-        let fits = used <= UNIT_BYTES.saturating_mul(units.into());
+        let room = UNIT_BYTES.saturating_mul(units.into());
+        let fits = lock(&self.state).plan.fits(content.number, content.bytes, room);
         if fits { Ok(()) } else { Err(FetchFailure::NoUnits { units }) }
     }
 }

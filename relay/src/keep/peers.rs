@@ -168,22 +168,22 @@ impl Peers {
         wait
     }
 
-    /// Whether all of `nodes` have a content whole, and deliver 16 KiB of it that they cannot
-    /// predict.
-    pub(super) async fn all_deliver(
+    /// Counts those of `nodes` that have a content whole. With its manifest, they must also deliver 16 KiB
+    /// of it that they cannot predict.
+    pub(super) async fn count(
         &self,
         view: &CatalogueView,
         nodes: &[u32],
-        manifest: &Manifest,
-    ) -> bool {
-        let id = manifest.id();
+        id: ContentId,
+        manifest: Option<&Manifest>,
+    ) -> usize {
         let checks = nodes.iter().map(|node| async {
-            match self.ask(view, *node, id).await {
-                Some((link, true)) => self.delivers(&link, manifest).await,
-                _ => false,
+            match (self.ask(view, *node, id).await, manifest) {
+                (Some((link, true)), Some(manifest)) => self.delivers(&link, manifest).await,
+                (answer, _) => answer.is_some_and(|(_, is_whole)| is_whole),
             }
         });
-        join_all(checks).await.into_iter().all(|delivers| delivers)
+        join_all(checks).await.into_iter().filter(|has| *has).count()
     }
 
     async fn delivers(&self, link: &Link, manifest: &Manifest) -> bool {

@@ -1,7 +1,7 @@
 //! The task of a storage node: follows the chain, and carries out what the plan decides.
 
 use super::{
-    Clock, Shared,
+    Clock, Shared, UNIT_BYTES,
     fetch::Fetched,
     peers::Peers,
     tasks::{Checked, PROBLEM},
@@ -266,7 +266,7 @@ impl Runner {
         true
     }
 
-    /// Looks up the next contents again, and updates the metrics.
+    /// Looks up the next contents again, releases copies whose room is needed, and updates the metrics.
     async fn refresh(&mut self) {
         let mut numbers = lock(&self.shared.state).plan.known_after(self.refreshed, MAX_NUMBERS);
         self.refreshed = numbers.last().copied().filter(|_| numbers.len() == MAX_NUMBERS);
@@ -284,6 +284,13 @@ impl Runner {
         metrics.storage_bytes.set(summary.bytes);
         metrics.storage_missing_bytes.set(summary.missing_bytes);
         let mut state = lock(&self.shared.state);
+        // A node that has retired has no room.
+        let mut room =
+            self.followed.local.map_or(0, |local| UNIT_BYTES.saturating_mul(local.units.into()));
+        if let lacking @ 1.. = std::mem::take(&mut state.lacking_bytes) {
+            room = room.min(state.plan.stored_bytes().saturating_sub(lacking));
+        }
+        state.plan.trim(room, self.clock.now());
         // Otherwise a further attempt has failed meanwhile.
         if state.full_at.is_some_and(|at| at.elapsed() > 2 * timing().retry_max) {
             state.full_at = None;
@@ -302,9 +309,13 @@ impl Runner {
                     Task::Locate(number) => {
                         Checked::Located(number, shared.locate(&peers, &view, number).await)
                     }
-                    Task::Release(number) => {
-                        Checked::Deleted(number, shared.release(&peers, &view, number).await)
+                    Task::Count(number) => {
+                        Checked::Counted(number, shared.count(&peers, &view, number).await)
                     }
+                    Task::Release(number, proofs) => Checked::Deleted(
+                        number,
+                        shared.release(&peers, &view, number, proofs).await,
+                    ),
                     Task::Delete(number) => shared.delete_unwanted(number).await,
                 }
             });
@@ -342,6 +353,7 @@ impl Runner {
         let (now, mut state) = (self.clock.now(), lock(&self.shared.state));
         match checked {
             Checked::Located(number, copies) => state.plan.located(number, copies, now),
+            Checked::Counted(number, copies) => state.plan.counted(number, copies, now),
             Checked::Deleted(number, is_deleted) => state.plan.deleted(number, is_deleted, now),
             Checked::Renumbered { old, new, stored } => {
                 state.plan.deleted(old, true, now);

@@ -24,10 +24,17 @@ const DAY: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 24 * 3_
 pub(super) enum Checked {
     /// Number of copies at other storage nodes.
     Located(u32, usize),
+    /// Number of copies before this node in line.
+    Counted(u32, usize),
     /// Whether it was deleted.
     Deleted(u32, bool),
     /// It stays, since it is registered again.
     Renumbered { old: u32, new: u32, stored: Stored },
+}
+
+fn predecessors(view: &CatalogueView, content: &RegisteredContent) -> Vec<u32> {
+    let local = view.local.map(|local| local.index);
+    plan::predecessors(&view.placement, content.number, content.copies, local)
 }
 
 impl Shared {
@@ -98,6 +105,12 @@ impl Shared {
         }
     }
 
+    /// Counts the nodes before this one in line that have a content.
+    pub(super) async fn count(&self, peers: &Peers, view: &CatalogueView, number: u32) -> usize {
+        let Some(content) = self.registered(number).await else { return 0 };
+        peers.count(view, &predecessors(view, &content), content.id, None).await
+    }
+
     /// Fetches a content that is assigned to this node, and announces it.
     pub(super) async fn fetch_assigned(
         &self,
@@ -134,12 +147,18 @@ impl Shared {
                 target: "nsn::shards", content = %id, title = ?content.title, %failure,
                 "cannot fetch an assigned content now"
             );
-            self.report(failure);
+            // Nothing is expected of a node that only stands in.
+            if predecessors(view, &content).len() < content.copies.into() {
+                self.report(failure, &content);
+            }
         }
         fetched
     }
 
-    fn report(&self, failure: &FetchFailure) {
+    fn report(&self, failure: &FetchFailure, content: &RegisteredContent) {
+        if matches!(failure, FetchFailure::Origin(_)) {
+            lock(&self.state).lacking_bytes = content.bytes;
+        }
         if matches!(failure, FetchFailure::NoUnits { .. } | FetchFailure::Origin(_)) {
             lock(&self.state).full_at = Some(Instant::now());
             self.problems.report(
@@ -147,24 +166,30 @@ impl Shared {
                 format!(
                     "a content that the chain assigns to this node cannot be stored: {failure}"
                 ),
-                "make room; or retire this storage node and register it again with fewer units, \
-                 since auditors test whether it has what it is assigned",
+                "make room, since each content that the node lacks costs rent; \
+                 `nsn-node storage register` with more units adds room at any time",
             );
         }
     }
 
-    /// Deletes a content that is not assigned to this node any more, if all of its storage nodes
-    /// have it and deliver it. Returns whether it was deleted.
-    pub(super) async fn release(&self, peers: &Peers, view: &CatalogueView, number: u32) -> bool {
+    /// Deletes a content that is not assigned to this node, if `proofs` nodes before it in line have it
+    /// and deliver it. Returns whether it was deleted.
+    pub(super) async fn release(
+        &self,
+        peers: &Peers,
+        view: &CatalogueView,
+        number: u32,
+        proofs: u8,
+    ) -> bool {
         let Some(content) = self.registered(number).await else { return false };
-        let local = view.local.map(|local| local.index);
-        let successors = plan::successors(&view.placement, number, content.copies, local);
-        let Some(successors) = successors else { return false };
+        let before = predecessors(view, &content);
         let Some(manifest) = self.origin.manifest(content.id).await else { return false };
-        if !peers.all_deliver(view, &successors, &manifest).await {
+        if before.len() < content.copies.into()
+            || peers.count(view, &before, content.id, Some(&manifest)).await < proofs.into()
+        {
             return false;
         }
-        // Another list of storage nodes may have other successors.
+        // Another list of storage nodes may have another line.
         let is_current = self.view.borrow().revision == view.revision;
         is_current && self.delete(content.id, "moved").await
     }

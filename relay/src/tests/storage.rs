@@ -73,17 +73,10 @@ async fn publish(chain: &Chain, nodes: &[Node], film: &Arc<LocalContent>) -> u32
     number
 }
 
-/// Waits until exactly the nodes that the chain names have a content.
+/// Waits until the nodes that the chain names have a content.
 async fn wait_for_copies(chain: &Chain, nodes: &[Node], number: u32, id: ContentId) {
-    until(|| {
-        let mut expected = chain.nodes_of(number, 3);
-        let holders = nodes.iter().filter(|node| node.relay.content_info(id).is_some());
-        let mut holders: Vec<_> = holders.map(|node| node.relay.peer_id()).collect();
-        expected.sort_unstable();
-        holders.sort_unstable();
-        holders == expected
-    })
-    .await;
+    let has = |peer: &PeerId| by_peer(nodes, *peer).relay.content_info(id).is_some();
+    until(|| chain.nodes_of(number, 3).iter().all(has)).await;
 }
 
 /// Downloads a content through a new relay that knows nothing but the chain.
@@ -242,10 +235,13 @@ async fn copy_stays_until_its_successor_delivers() {
     chain.join(peer, 1000);
     assert_eq!(chain.nodes_of(number, 1), [peer]);
     until(|| new.relay.content_info(id).is_some()).await;
+    // The displaced node keeps its copy until it retires.
+    chain.drop_node(chain.nodes_of(number, 4)[3]);
     let refused = new.refusals("not_found");
     until(|| new.refusals("not_found") > refused + 2).await;
     assert!(nodes.iter().all(|node| node.relay.content_info(id).is_some()));
-    let leaving = || nodes.iter().map(|node| node.relay.storage_status().unwrap().leaving);
+    let leaving =
+        || nodes.iter().map(|node| node.relay.storage_status().map_or(0, |it| it.leaving));
     assert_eq!(leaving().sum::<u32>(), 1);
 
     new.stop().await.unwrap();
@@ -254,6 +250,32 @@ async fn copy_stays_until_its_successor_delivers() {
     let copies = nodes.iter().filter(|node| node.relay.content_info(id).is_some()).count();
     assert_eq!(copies, 2);
     assert!(new.relay.content_info(id).is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn next_in_line_stands_in_until_its_own_films_need_the_room() {
+    let (chain, mut settings) = (Chain::default(), config());
+    settings.keep.count_every = Duration::from_secs(1);
+    // Room for one film.
+    settings.store.origin_blobs = 7;
+    let mut nodes = Vec::new();
+    for _ in 0..4 {
+        nodes.push(storage_node(&chain, settings.clone()).await);
+    }
+    let line: Vec<_> = chain.nodes_of(0, 4).into_iter().map(|peer| by_peer(&nodes, peer)).collect();
+    let (film, _) = film(85).await;
+    line[2].publish(&noise(100_000, 86)).await;
+    publish(&chain, &nodes, &film).await;
+    until(|| line[3].relay.storage_status().unwrap().for_others == 1).await;
+    assert!(line[2].relay.content_info(film.id()).is_none());
+
+    // A film that it is responsible for, and that a super-node has.
+    let source = Node::start(Role::Origin, config()).await;
+    let own = source.publish(&noise(100_000, 87)).await;
+    line[3].directory.add(own.id().into(), source.source());
+    chain.publish(own.id(), own.total_len(), 5);
+    until(|| line[3].relay.content_info(own.id()).is_some()).await;
+    assert!(line[3].relay.content_info(film.id()).is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]

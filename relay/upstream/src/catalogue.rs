@@ -45,7 +45,8 @@ pub trait Catalogue: Send + Sync + 'static {
 /// The storage nodes at a finalised block.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogueView {
-    /// The storage nodes to which contents are assigned.
+    /// The storage nodes to which contents are assigned. A paused node counts itself among them, so
+    /// that it has its contents when auditors ask for them.
     pub placement: Arc<Placement>,
     /// The same and those that stopped lately, which may still have contents.
     pub listed: Arc<Placement>,
@@ -55,7 +56,7 @@ pub struct CatalogueView {
     pub revision: u32,
     /// Number that the next content will get.
     pub next_number: u32,
-    /// This node, if contents are assigned to it.
+    /// This node, if contents are assigned to it or it is paused.
     pub local: Option<LocalNode>,
 }
 

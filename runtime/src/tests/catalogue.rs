@@ -60,8 +60,11 @@ fn content_is_registered_for_its_price() {
         assert_eq!((content.state, &content.publisher), (State::Active, &account(Charlie)));
         assert_eq!(content.ends, 53 * 7 * DAYS);
         let paid = before - Balances::free_balance(account(Charlie));
-        let price = 156 * UNIT / 1_000 + UNIT / 2;
-        assert!((price..price + UNIT / 100).contains(&paid), "rent, deposit and a fee: {paid}");
+        let price = 159 * UNIT / 1_000 + UNIT / 2;
+        assert!(
+            (price - UNIT / 1_000..price + UNIT / 100).contains(&paid),
+            "rent, deposit and a fee: {paid}"
+        );
         assert_eq!(Runtime::summary().units, 100);
         check_state();
     });
@@ -92,7 +95,7 @@ fn block_has_room_for_a_thousand_publications() {
 }
 
 #[test]
-fn storage_node_that_fails_three_windows_is_dropped() {
+fn storage_node_that_fails_three_windows_is_paused() {
     let mut chain = chain();
     let mut windows = 0;
     loop {
@@ -136,6 +139,7 @@ fn storage_node_that_fails_three_windows_is_dropped() {
     chain.run(|| {
         let [node] = &Runtime::storage_nodes(None, 10)[..] else { panic!("it stays listed") };
         assert_eq!((node.until, node.dropped), (Some(System::block_number()), true));
+        assert_eq!(crate::Reputation::account_scores(&account(Bob)).unwrap().seeder, 450);
         check_state();
     });
 }

@@ -69,24 +69,34 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::StorageNodes` (`max_values`: None, `max_size`: Some(47), added: 2522, mode: `MaxEncodedLen`)
     // Storage: `Catalogue::RentPerUnit` (r:2 w:0)
     // Proof: `Catalogue::RentPerUnit` (`max_values`: None, `max_size`: Some(28), added: 2503, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::Earned` (r:1 w:1)
+    // Proof: `Catalogue::Earned` (`max_values`: None, `max_size`: Some(60), added: 2535, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::RoomOf` (r:1 w:1)
+    // Proof: `Catalogue::RoomOf` (`max_values`: None, `max_size`: Some(52), added: 2527, mode: `MaxEncodedLen`)
     fn register_node() -> Weight {
         // Measured proof size: 303 bytes.
         // Minimum execution time: 126_339_000 picoseconds.
         Weight::from_parts(131_117_000, 5_996)
-            .saturating_add(T::DbWeight::get().reads(5))
-            .saturating_add(T::DbWeight::get().writes(1))
+            .saturating_add(T::DbWeight::get().reads(6))
+            .saturating_add(T::DbWeight::get().writes(3))
+            // Estimated, since the time was measured with storage version 1.
+            .saturating_add(Weight::from_parts(60_000_000, 0))
     }
 
     // Storage: `Reputation::Bound` (r:1 w:0)
     // Proof: `Reputation::Bound` (`max_values`: None, `max_size`: Some(105), added: 2580, mode: `MaxEncodedLen`)
     // Storage: `Catalogue::StorageNodes` (r:1 w:1)
     // Proof: `Catalogue::StorageNodes` (`max_values`: None, `max_size`: Some(47), added: 2522, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::RoomOf` (r:1 w:1)
+    // Proof: `Catalogue::RoomOf` (`max_values`: None, `max_size`: Some(52), added: 2527, mode: `MaxEncodedLen`)
     fn retire_node() -> Weight {
         // Measured proof size: 282 bytes.
         // Minimum execution time: 40_528_000 picoseconds.
         Weight::from_parts(43_091_000, 3_570)
-            .saturating_add(T::DbWeight::get().reads(2))
-            .saturating_add(T::DbWeight::get().writes(1))
+            .saturating_add(T::DbWeight::get().reads(3))
+            .saturating_add(T::DbWeight::get().writes(2))
+            // Estimated, since the time was measured with storage version 1.
+            .saturating_add(Weight::from_parts(60_000_000, 0))
     }
 
     // Storage: `Reputation::Bound` (r:1 w:0)
@@ -95,12 +105,16 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::StorageNodes` (`max_values`: None, `max_size`: Some(47), added: 2522, mode: `MaxEncodedLen`)
     // Storage: `Catalogue::RentPerUnit` (r:2 w:0)
     // Proof: `Catalogue::RentPerUnit` (`max_values`: None, `max_size`: Some(28), added: 2503, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::Earned` (r:1 w:1)
+    // Proof: `Catalogue::Earned` (`max_values`: None, `max_size`: Some(60), added: 2535, mode: `MaxEncodedLen`)
     fn claim_rent() -> Weight {
         // Measured proof size: 339 bytes.
         // Minimum execution time: 85_981_000 picoseconds.
         Weight::from_parts(89_649_000, 5_996)
             .saturating_add(T::DbWeight::get().reads(4))
-            .saturating_add(T::DbWeight::get().writes(1))
+            .saturating_add(T::DbWeight::get().writes(2))
+            // Estimated, since the time was measured with storage version 1.
+            .saturating_add(Weight::from_parts(60_000_000, 0))
     }
 
     // Storage: `Catalogue::StorageNodes` (r:1 w:1)
@@ -109,12 +123,18 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Reputation::Numbered` (`max_values`: None, `max_size`: Some(76), added: 2551, mode: `MaxEncodedLen`)
     // Storage: `Catalogue::RentPerUnit` (r:1 w:0)
     // Proof: `Catalogue::RentPerUnit` (`max_values`: None, `max_size`: Some(28), added: 2503, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::Earned` (r:1 w:1)
+    // Proof: `Catalogue::Earned` (`max_values`: None, `max_size`: Some(60), added: 2535, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::RoomOf` (r:1 w:1)
+    // Proof: `Catalogue::RoomOf` (`max_values`: None, `max_size`: Some(52), added: 2527, mode: `MaxEncodedLen`)
     fn record() -> Weight {
         // Measured proof size: 271 bytes.
         // Minimum execution time: 40_461_000 picoseconds.
         Weight::from_parts(42_851_000, 3_541)
-            .saturating_add(T::DbWeight::get().reads(3))
-            .saturating_add(T::DbWeight::get().writes(1))
+            .saturating_add(T::DbWeight::get().reads(6))
+            .saturating_add(T::DbWeight::get().writes(3))
+            // Estimated, since the time was measured with storage version 1.
+            .saturating_add(Weight::from_parts(60_000_000, 0))
     }
 
     // Storage: `System::ParentHash` (r:1 w:0)
@@ -133,12 +153,16 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::StorageNodes` (`max_values`: None, `max_size`: Some(47), added: 2522, mode: `MaxEncodedLen`)
     // Storage: `Catalogue::RentPerUnit` (r:2 w:0)
     // Proof: `Catalogue::RentPerUnit` (`max_values`: None, `max_size`: Some(28), added: 2503, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::Earned` (r:1 w:1)
+    // Proof: `Catalogue::Earned` (`max_values`: None, `max_size`: Some(60), added: 2535, mode: `MaxEncodedLen`)
     fn on_withdraw() -> Weight {
         // Measured proof size: 78 bytes.
         // Minimum execution time: 67_169_000 picoseconds.
         Weight::from_parts(70_335_000, 5_996)
             .saturating_add(T::DbWeight::get().reads(3))
-            .saturating_add(T::DbWeight::get().writes(1))
+            .saturating_add(T::DbWeight::get().writes(2))
+            // Estimated, since the time was measured with storage version 1.
+            .saturating_add(Weight::from_parts(60_000_000, 0))
     }
 
     // Storage: `Catalogue::RentPerUnit` (r:1 w:1)

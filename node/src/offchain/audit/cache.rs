@@ -415,7 +415,7 @@ mod tests {
     fn announcers_are_probed_for_all_announced_blobs() {
         let known = known(4);
         let claim = |basis| Claim { blob: Blob::Content(content(9)), basis };
-        for basis in [Basis::Announced, Basis::Assigned, Basis::Due] {
+        for basis in [Basis::Announced, Basis::Assigned] {
             let probed: HashSet<_> =
                 (0..100).map(|random| target(&claim(basis), Some(&known), random).id).collect();
             assert_eq!(probed.len(), 5, "manifest and four shards");

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use nsn_runtime::{Hash, opaque::Block};
-use pallet_audits_runtime_api::{AuditsApi, Duty, Report, Subject};
+use pallet_audits_runtime_api::{AuditsApi, Duty, Report};
 use sc_transaction_pool_api::TransactionPool;
 use sp_api::ProvideRuntimeApi;
 use sp_consensus::SyncOracle;
 use sp_core::sr25519;
 
 use super::{
-    assigned::{self, AssignedClaims},
+    assigned::{self, Assigned},
     driver::AuditChain,
 };
 use crate::offchain::{
@@ -42,9 +42,13 @@ where
         Ok(self.client.runtime_api().duty(at, (*key).into())?)
     }
 
-    fn assigned(&self, subjects: &[Subject]) -> Result<AssignedClaims, BoxError> {
-        let read = |numbers| self.catalogue.registrations(numbers);
-        Ok(assigned::select(&self.catalogue.nodes(), subjects, read, &mut rand::rng())?)
+    fn assigned(&self, duty: &Duty) -> Result<Assigned, BoxError> {
+        let Some(at) = self.catalogue.at(duty.begins.saturating_sub(1))? else {
+            return Ok(Assigned::new());
+        };
+        Ok(assigned::select(&at, &duty.subjects, |numbers| {
+            self.catalogue.registrations(at.hash, numbers)
+        })?)
     }
 
     async fn report(&self, at: Hash, key: sr25519::Public, report: Report) {

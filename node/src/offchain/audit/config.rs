@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub struct Config {
     /// Whether this node audits and reports while it is a validator. Default: true.
     pub enabled: bool,
-    /// Probes per subject and window, 1 to 15. Default: 3.
+    /// Probes per subject and window, 1 to 15; storage nodes always get 3. Default: 3.
     pub probes: u8,
     /// Attempts per probe while the subject is busy. At least 1. Default: 3.
     pub tries: u8,

@@ -10,7 +10,7 @@ use nsn_base::clock::sleep_until;
 use nsn_chain_view::BlockRef;
 use nsn_p2p::OverlayKey;
 use nsn_runtime::Hash;
-use pallet_audits_runtime_api::{Duty, Report, Subject};
+use pallet_audits_runtime_api::{Duty, Report};
 use rand::Rng as _;
 use sp_core::sr25519;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Config, Metrics,
-    assigned::AssignedClaims,
+    assigned::Assigned,
     cache::AuditCache,
     persistence::AuditFile,
     plan::{Blob, Limits, Plan, Probe, ProbeResult, Step},
@@ -37,12 +37,12 @@ pub(super) trait AuditChain: Send + Sync + 'static {
     /// If the state or the runtime API is missing.
     fn duty(&self, at: Hash, key: &sr25519::Public) -> Result<Option<Duty>, BoxError>;
 
-    /// Contents that those of `subjects` that are storage nodes have to hold. Takes some
+    /// Contents that the storage nodes among the subjects of `duty` are asked for. Takes some
     /// milliseconds for each of them.
     ///
     /// # Errors
     /// If the state is missing.
-    fn assigned(&self, subjects: &[Subject]) -> Result<AssignedClaims, BoxError>;
+    fn assigned(&self, duty: &Duty) -> Result<Assigned, BoxError>;
 
     /// Submits a report. A later duty shows whether it was included.
     fn report(
@@ -102,7 +102,8 @@ pub(super) struct Driver<C, N> {
     cache: Arc<Mutex<AuditCache>>,
     /// Saves the cache for a restart of the node.
     file: AuditFile,
-    /// This node's own overlay key, which is not audited.
+    /// This node's own overlay key, which is audited only as a storage node: with one or two validators, that
+    /// would earn nothing otherwise.
     own_key: OverlayKey,
     metrics: Metrics,
     open: Option<OpenWindow>,
@@ -235,13 +236,13 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
             keys.sort_by_key(|key| Some(*key) != last_key);
             for key in keys.into_iter().take(MAX_KEYS) {
                 if let Some(duty) = chain.duty(head.hash, &key)? {
-                    let assigned = chain.assigned(&duty.subjects)?;
+                    let assigned = chain.assigned(&duty)?;
                     return Ok(Some((key, duty, assigned)));
                 }
             }
             Ok(None)
         });
-        let (key, duty, mut assigned) = match lookup.await {
+        let (key, duty, assigned) = match lookup.await {
             Ok(Some(found)) => found,
             Ok(None) => return,
             Err(error) => {
@@ -253,14 +254,13 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         let mut rng = rand::rng();
         let window = Window::new(duty, head.number, &mut rng);
         let span = window.span(head.number, self.slot, self.config.deadline);
-        let others = window.duty().subjects.iter().filter(|subject| subject.key != self.own_key);
+        let audited = window.duty().subjects.iter().filter(|subject| {
+            subject.key != self.own_key
+                || assigned.get(&subject.binding).is_some_and(|it| !it.is_empty())
+        });
         let (subjects, lookups): (Vec<_>, _) = {
             let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-            let claims = others.map(|subject| {
-                let mut claims = assigned.remove(&subject.binding).unwrap_or_default();
-                claims.extend(cache.claims(&subject.key));
-                (*subject, claims)
-            });
+            let claims = audited.map(|subject| (*subject, cache.claims(&subject.key)));
             (claims.collect(), cache.pick(self.config.lookups, &mut rng))
         };
         self.metrics.subjects(subjects.len());
@@ -278,6 +278,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
             parallel: self.config.parallel,
         };
         let plan = Plan::new(limits, subjects, lookups, span, rng.random());
+        let plan = plan.with_storage_nodes(assigned, self.own_key);
         self.open = Some(OpenWindow { window, key, plan, began: Instant::now(), auditing: true });
     }
 

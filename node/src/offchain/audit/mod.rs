@@ -19,7 +19,7 @@
 //! |---|---|
 //! | `plan` | the probes of one window: schedule, limits, and which results count |
 //! | `window` | when to report, and when to submit the report again |
-//! | `assigned` | contents that a storage node has to hold |
+//! | `assigned` | contents that a storage node is asked for |
 //! | `cache` | announced contents, their manifests, addresses of subjects |
 //! | `own` | adds this node's own contents to the cache |
 //! | `persistence` | saves most of the cache to disk |
@@ -123,6 +123,8 @@ where
                 overlay: self.overlay.clone(),
                 cache: cache.clone(),
                 catalogue: self.catalogue.clone(),
+                own_key: self.own_key,
+                relay: self.relay.clone(),
                 policy: self.policy,
                 prober: Prober::new(self.config.probe.clone())?,
             };

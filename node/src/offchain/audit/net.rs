@@ -1,11 +1,13 @@
 //! Network access of the auditor: directory lookups, service records and probes.
 
 use std::{
-    net::SocketAddr,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use libp2p::PeerId;
 use nsn_base::{address::quic_socket, clock::unix_ms};
 use nsn_p2p::{
     AddressPolicy, Overlay, OverlayKey,
@@ -14,8 +16,9 @@ use nsn_p2p::{
     peers::{ServiceError, ServiceRecord},
 };
 use nsn_relay::{
-    BlobId, ContentId,
+    BlobId, ContentId, Relay,
     client::probe::{self, Outcome, Peer, ProbeFailure, Prober},
+    placement::audit::witnesses,
 };
 use nsn_runtime::catalogue::State;
 use tokio::time::timeout;
@@ -42,6 +45,9 @@ pub(super) struct ProbeNetwork {
     pub(super) cache: Arc<Mutex<AuditCache>>,
     /// Names the other storage nodes of a content.
     pub(super) catalogue: Catalogue,
+    /// This node's key and shard service, for its own storage node.
+    pub(super) own_key: OverlayKey,
+    pub(super) relay: ServiceSlot<Relay>,
     pub(super) policy: AddressPolicy,
     pub(super) prober: Prober,
 }
@@ -77,10 +83,7 @@ impl AuditNetwork for ProbeNetwork {
             }
             Blob::Content(_) | Blob::Shard { .. } => None,
         };
-        // The lower half of the random number selects the blob, the upper half the chunk group.
-        let (choice, random) = (probe.random >> 32, probe.random & u64::from(u32::MAX));
-        let requested = target(&probe.claim, known.as_ref(), random);
-        let requested = probe::Target { blob: requested.id, len: requested.len, choice };
+        let requested = request(&probe, known.as_ref());
         let outcome = self.prober.probe(&peer, &requested, self.config.deadline).await;
         let (mut result, took) = match outcome {
             Outcome::Served { took, .. } => (ProbeResult::Served, took),
@@ -91,10 +94,13 @@ impl AuditNetwork for ProbeNetwork {
                 (ProbeResult::NotAsked, Duration::ZERO)
             }
         };
+        if result == ProbeResult::Missed(ProbeFailure::Unreachable) {
+            self.expire_endpoint(key, id);
+        }
         let is_refusal =
             matches!(result, ProbeResult::NotFound | ProbeResult::Missed(ProbeFailure::Refused));
-        if is_refusal && probe.claim.basis == Basis::Due {
-            let others = self.is_served_by_others(&probe, &requested);
+        if is_refusal && probe.claim.basis == Basis::Assigned {
+            let others = self.is_served_by_others(&probe);
             if !timeout(OTHERS_TIMEOUT, others).await.unwrap_or(false) {
                 result = ProbeResult::Unavailable;
             }
@@ -103,37 +109,45 @@ impl AuditNetwork for ProbeNetwork {
     }
 }
 
+/// The bytes that a probe asks for. The lower half of its random number selects the blob, the upper half the
+/// chunk group.
+fn request(probe: &Probe, known: Option<&KnownManifest>) -> probe::Target {
+    let blob = target(&probe.claim, known, probe.random & u64::from(u32::MAX));
+    probe::Target { blob: blob.id, len: blob.len, choice: probe.random >> 32 }
+}
+
 impl ProbeNetwork {
-    /// Whether all other storage nodes of a registered content serve what the subject has refused. If
-    /// one of them were enough, its operator could register contents and deliver them to it alone.
-    async fn is_served_by_others(&self, probe: &Probe, requested: &probe::Target) -> bool {
+    /// Whether enough other storage nodes serve what the subject has refused, so that the refusal counts.
+    async fn is_served_by_others(&self, probe: &Probe) -> bool {
         let Blob::Content(content) = probe.claim.blob else { return false };
         let registered = match self.catalogue.registration(content).await {
             // The subject may have deleted a content that has ended meanwhile.
             Ok(Some(registered)) if registered.state == State::Active => registered,
             _ => return false,
         };
-        let nodes = self.catalogue.nodes();
-        let copies = usize::from(registered.copies);
-        let mut others = nodes.view.placement.nodes_of(registered.number, copies);
-        others.retain(|index| *index != probe.subject.binding);
-        for index in &others {
-            let Some(key) = nodes.get(*index).map(|node| node.key) else { return false };
-            let (Some(id), Ok(endpoint)) = (peer_id_of(&key), self.endpoint(key).await) else {
-                return false;
-            };
-            let other = Peer { id, addrs: endpoint.addrs };
-            // Storage nodes refuse a content of another length than registered.
-            let manifest = self.manifest(&other, content).await;
-            if manifest.is_none_or(|known| known.manifest.total_len() != registered.bytes) {
-                return false;
-            }
-            let outcome = self.prober.probe(&other, requested, self.config.deadline).await;
-            if !matches!(outcome, Outcome::Served { .. }) {
-                return false;
-            }
-        }
-        !others.is_empty()
+        let (nodes, subject) = (self.catalogue.nodes(), probe.subject.binding);
+        let (others, needed) =
+            witnesses(&nodes.view.placement, subject, registered.number, registered.copies);
+        let others = others.into_iter().filter_map(|index| Some(nodes.get(index)?.key));
+        let answers: FuturesUnordered<_> =
+            others.map(|key| self.serves(key, content, registered.bytes, probe)).collect();
+        answers.filter(|serves| std::future::ready(*serves)).take(needed).count().await == needed
+    }
+
+    /// Whether the node with `key` serves what `probe` asks for, of a content of `bytes` bytes.
+    async fn serves(&self, key: OverlayKey, content: ContentId, bytes: u64, probe: &Probe) -> bool {
+        let (Some(id), Ok(endpoint)) = (peer_id_of(&key), self.endpoint(key).await) else {
+            return false;
+        };
+        let peer = Peer { id, addrs: endpoint.addrs };
+        // Storage nodes refuse a content of another length than registered.
+        let known = self.manifest(&peer, content).await;
+        let Some(known) = known.filter(|known| known.manifest.total_len() == bytes) else {
+            return false;
+        };
+        let outcome =
+            self.prober.probe(&peer, &request(probe, Some(&known)), self.config.deadline).await;
+        matches!(outcome, Outcome::Served { .. })
     }
 
     /// Addresses of a subject: from a service record that is still valid, or else from a new one.
@@ -143,6 +157,9 @@ impl ProbeNetwork {
     /// # Errors
     /// [`ProbeResult::NoAddress`], or [`ProbeResult::NotAsked`] if this node could not look for it.
     async fn endpoint(&self, key: OverlayKey) -> Result<ShardEndpoint, ProbeResult> {
+        if key == self.own_key {
+            return self.own_endpoint().ok_or(ProbeResult::NoAddress);
+        }
         let last_known = self.cache().endpoint(&key);
         let now_ms = unix_ms();
         if let Some(endpoint) = last_known.as_ref().filter(|endpoint| endpoint.is_current(now_ms)) {
@@ -168,6 +185,30 @@ impl ProbeNetwork {
             }
             _ => last_known.ok_or(ProbeResult::NoAddress),
         }
+    }
+
+    /// Lets the next probe ask for a new service record: a node may return with another address.
+    fn expire_endpoint(&self, key: OverlayKey, peer: PeerId) {
+        if let Some(overlay) = self.overlay.current() {
+            overlay.peers.report_unresponsive(peer);
+        }
+        let mut cache = self.cache();
+        if let Some(endpoint) = cache.endpoint(&key).filter(|endpoint| endpoint.super_node) {
+            cache.set_endpoint(key, Some(ShardEndpoint { expires_ms: 0, ..endpoint }));
+        }
+    }
+
+    /// Where this node listens. Many routers do not let it reach its own public address.
+    fn own_endpoint(&self) -> Option<ShardEndpoint> {
+        let mut addr = self.relay.current()?.local_addr()?;
+        if addr.ip().is_unspecified() {
+            addr.set_ip(if addr.is_ipv4() {
+                Ipv4Addr::LOCALHOST.into()
+            } else {
+                Ipv6Addr::LOCALHOST.into()
+            });
+        }
+        Some(ShardEndpoint { addrs: vec![addr], super_node: true, expires_ms: u64::MAX })
     }
 
     fn endpoint_of(&self, record: &ServiceRecord) -> ShardEndpoint {

@@ -11,18 +11,20 @@
 //!
 //! # Which results count
 //!
-//! | result | storage node, for content that is due | super-node, for content it announced | otherwise |
+//! | result | storage node, for an assigned content | super-node, for content it announced | otherwise |
 //! |---|---|---|---|
 //! | correct bytes in time | served | served | served |
-//! | no connection, timeout, wrong bytes | missed | missed | missed |
+//! | no connection, timeout | missed | missed | missed |
+//! | wrong bytes | [`Counts::WRONG_BYTES`] | missed | missed |
 //! | no address known | missed | not counted | not counted |
-//! | not found, or another refusal | missed, if the other storage nodes serve it | missed | not counted |
+//! | not found, or another refusal | not counted; replaced if others lack it too | missed | not counted |
 //! | busy | retried, finally missed | retried, finally missed | retried, finally not counted |
 //!
-//! A refusal counts only where the subject has to hold the blob. That is certain of a storage node
-//! if the chain has assigned the content to it for long enough (`assigned`), and the other ones have
-//! it: otherwise its publisher may never have delivered it. Of others, it is certain if they are super-nodes, since a
-//! relay may evict a blob at any time, and have announced the content themselves: announcements are
+//! A storage node gets [`DELIVERIES`] probes, for the contents that `assigned` has drawn, and is paid if it
+//! serves all. So its refusal costs rent, and no reputation.
+//!
+//! A refusal of another subject counts only if it has to hold the blob. That is certain of a super-node,
+//! since a relay may evict a blob at any time, if it has announced the content itself: announcements are
 //! signed, while any peer near a key in the directory can list arbitrary providers for it.
 //!
 //! A subject is probed only for the claims with the best [`Basis`]. Otherwise a super-node that
@@ -31,14 +33,16 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BinaryHeap, HashMap},
+    collections::{BinaryHeap, HashMap, VecDeque},
     time::Duration,
 };
 
 use nsn_p2p::OverlayKey;
 use nsn_relay::{ContentId, ShardId, client::probe::ProbeFailure};
-use pallet_audits_runtime_api::{Counts, Entry, MAX_COUNT, Subject};
+use pallet_audits_runtime_api::{Counts, DELIVERIES, Entry, MAX_COUNT, Subject};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IteratorRandom as _};
+
+use super::assigned::Assigned;
 
 /// Maximum number of claims per subject, of 44 bytes each.
 const MAX_CLAIMS: usize = 32;
@@ -70,10 +74,8 @@ pub(super) enum Basis {
     Listed,
     /// The subject announced the content in a signed message.
     Announced,
-    /// The chain assigns the content to the subject, a storage node, which may still be fetching it.
+    /// The chain assigns the content to the subject, a storage node.
     Assigned,
-    /// The same, after the time that it has to fetch the content.
-    Due,
 }
 
 /// A blob that a subject claims, or is bound, to hold.
@@ -105,7 +107,7 @@ pub(super) enum ProbeResult {
     NotFound,
     /// The subject did not send the bytes.
     Missed(ProbeFailure),
-    /// The subject refused a content that is due, but not all other storage nodes serve it either.
+    /// The subject refused an assigned content, but too few other storage nodes serve it.
     Unavailable,
     /// No address of the subject is known, so no request was sent.
     NoAddress,
@@ -194,13 +196,20 @@ struct Progress {
     tries: u8,
     /// The claim of the running probe.
     running: Option<Claim>,
+    /// Number of probes that it gets.
+    probes: u8,
+    /// The contents that a storage node is asked for next. `None` if it is none, or has none.
+    assigned: Option<VecDeque<ContentId>>,
+    /// Whether it is a storage node.
+    is_storage: bool,
+    has_sent_wrong_bytes: bool,
 }
 
 impl Progress {
     /// Whether the remaining probes cannot change the verdict. (An audit fails if there are at
     /// least as many misses as serves.)
-    fn is_decided(&self, probes: u8) -> bool {
-        let left = probes.saturating_sub(self.spent);
+    fn is_decided(&self) -> bool {
+        let left = self.probes.saturating_sub(self.spent);
         left == 0 || self.missed > self.served.saturating_add(left)
     }
 }
@@ -219,6 +228,8 @@ pub(super) struct Plan {
     running: usize,
     /// Whether any subject has responded. If none has, this node itself may be offline.
     answered: bool,
+    /// This node's key, whose responses do not show that.
+    own_key: Option<OverlayKey>,
     rng: StdRng,
 }
 
@@ -245,6 +256,7 @@ impl Plan {
             lookups: Vec::new(),
             running: 0,
             answered: false,
+            own_key: None,
             rng: StdRng::seed_from_u64(seed),
         };
         let first = span / LOOKUP_SHARE;
@@ -268,6 +280,10 @@ impl Plan {
                 spent: 0,
                 tries: 0,
                 running: None,
+                probes: plan.limits.probes,
+                assigned: None,
+                is_storage: false,
+                has_sent_wrong_bytes: false,
             });
             for claim in claims {
                 plan.add_claim(subject.key, claim);
@@ -275,6 +291,25 @@ impl Plan {
             plan.schedule(index, Duration::ZERO);
         }
         plan
+    }
+
+    /// The same plan, in which storage nodes are asked for the `assigned` contents. This node may be one.
+    pub(super) fn with_storage_nodes(
+        mut self,
+        mut assigned: Assigned,
+        own_key: OverlayKey,
+    ) -> Self {
+        self.own_key = Some(own_key);
+        for progress in &mut self.subjects {
+            let Some(contents) = assigned.remove(&progress.subject.binding) else { continue };
+            progress.is_storage = true;
+            // One without contents is probed for its claims, but cannot deliver the window with them.
+            progress.probes = DELIVERIES - u8::from(contents.is_empty());
+            progress.assigned = (!contents.is_empty()).then(|| contents.into());
+        }
+        self.due.clear();
+        (0..self.subjects.len()).for_each(|index| self.schedule(index, Duration::ZERO));
+        self
     }
 
     /// The next action at the time `now` since the plan's start.
@@ -336,19 +371,19 @@ impl Plan {
         self.running = self.running.saturating_sub(1);
         let result = match (result, claim.basis) {
             // Publishers and viewers cannot find such a storage node either.
-            (ProbeResult::NoAddress, Basis::Assigned | Basis::Due) => {
+            (ProbeResult::NoAddress, Basis::Assigned) => {
                 ProbeResult::Missed(ProbeFailure::Unreachable)
             }
             (result, _) => result,
         };
         let unreached = result == ProbeResult::Missed(ProbeFailure::Unreachable);
         let was_asked = !matches!(result, ProbeResult::NoAddress | ProbeResult::NotAsked);
-        self.answered |= was_asked && !unreached;
-        let must_serve = match claim.basis {
-            Basis::Listed | Basis::Assigned => false,
-            Basis::Announced => super_node,
-            Basis::Due => true,
-        };
+        self.answered |= was_asked && !unreached && self.own_key != Some(subject.key);
+        progress.has_sent_wrong_bytes |= matches!(
+            result,
+            ProbeResult::Missed(ProbeFailure::WrongBytes | ProbeFailure::WrongSize)
+        );
+        let must_serve = claim.basis == Basis::Announced && super_node && !progress.is_storage;
         let mut verdict = evaluate(result, must_serve);
         if verdict == ProbeVerdict::Retry {
             progress.tries += 1;
@@ -358,10 +393,18 @@ impl Plan {
                 self.due.push(Reverse((at, index)));
                 return;
             }
-            verdict = if must_serve { ProbeVerdict::Missed } else { ProbeVerdict::NotCounted };
+            let counts = must_serve || claim.basis == Basis::Assigned;
+            verdict = if counts { ProbeVerdict::Missed } else { ProbeVerdict::NotCounted };
         }
         progress.tries = 0;
-        progress.spent += 1;
+        progress.spent += u8::from(result != ProbeResult::Unavailable);
+        // With fewer contents than probes, the same ones are asked for again.
+        if let Some(contents) = &mut progress.assigned
+            && let Some(content) = contents.pop_front()
+            && result != ProbeResult::Unavailable
+        {
+            contents.push_back(content);
+        }
         match verdict {
             ProbeVerdict::Served => progress.served += 1,
             ProbeVerdict::Missed => {
@@ -378,7 +421,10 @@ impl Plan {
     pub(super) fn entries(&self) -> Vec<Entry> {
         let counted = self.subjects.iter().filter_map(|progress| {
             let unreached = if self.answered { 0 } else { progress.unreached };
-            let counts = Counts::new(progress.served, progress.missed - unreached)?;
+            let counts = match progress.is_storage && progress.has_sent_wrong_bytes {
+                true => Counts::WRONG_BYTES,
+                false => Counts::new(progress.served, progress.missed - unreached)?,
+            };
             (!counts.is_empty()).then_some(Entry { binding: progress.subject.binding, counts })
         });
         let mut entries: Vec<Entry> = counted.collect();
@@ -393,7 +439,13 @@ impl Plan {
         let progress = self.subjects.get_mut(index)?;
         let best = progress.claims.iter().map(|claim| claim.basis).max();
         let claims = progress.claims.iter().filter(|claim| Some(claim.basis) == best);
-        let Some(claim) = claims.choose(&mut self.rng).copied() else {
+        let assigned =
+            |content: &ContentId| Claim { blob: Blob::Content(*content), basis: Basis::Assigned };
+        let claim = match &progress.assigned {
+            Some(contents) => contents.front().map(assigned),
+            None => claims.choose(&mut self.rng).copied(),
+        };
+        let Some(claim) = claim else {
             progress.spent += 1;
             self.schedule(index, now);
             return None;
@@ -405,8 +457,9 @@ impl Plan {
     /// Schedules the next probe of a subject, if any is left.
     fn schedule(&mut self, index: usize, now: Duration) {
         let Some(progress) = self.subjects.get(index) else { return };
-        let (probes, slot) = (self.limits.probes, progress.spent);
-        if progress.is_decided(probes) {
+        // A storage node loses the window if a probe is too late, so one more interval is left free.
+        let (probes, slot) = (progress.probes + u8::from(progress.is_storage), progress.spent);
+        if progress.is_decided() {
             return;
         }
         let first = self.span / LOOKUP_SHARE;

@@ -109,17 +109,17 @@ impl Follower {
         })
     }
 
-    /// Reports that the audits have dropped this node, until it is registered again.
+    /// Reports that audits have paused this node, until it returns.
     pub(super) fn report(&self, nodes: &StorageNodes) {
         let own = nodes.list.iter().find(|node| node.key == self.own_key && node.dropped);
         match own.and_then(|node| Some((node.until?, node.units))) {
             Some((until, units)) => self.problems.report(
                 PROBLEM,
                 format!(
-                    "the chain has assigned no contents to this storage node since block {until}, because it failed three audits in a row"
+                    "this storage node is paused since block {until} and earns nothing, because it failed three audits in a row"
                 ),
                 format!(
-                    "solve its other problems, then register it again with `nsn-node storage register --units {units} --key-file FILE`"
+                    "solve its other problems and open its UDP port; it returns when it delivers what auditors ask for, or at once by `nsn-node storage register --units {units} --key-file FILE`"
                 ),
             ),
             None => self.problems.clear(PROBLEM),
@@ -153,7 +153,10 @@ pub(super) fn authored_ms(client: &Client, number: u32, slot_ms: u64) -> Option<
 }
 
 /// The storage nodes in the state of block `at`, by index.
-fn read_list(api: &RuntimeApi, at: Hash) -> Result<Vec<StorageNode<AccountId>>, ApiError> {
+pub(super) fn read_list(
+    api: &RuntimeApi,
+    at: Hash,
+) -> Result<Vec<StorageNode<AccountId>>, ApiError> {
     let mut list: Vec<StorageNode<AccountId>> = Vec::new();
     while list.len() < MAX_NODES {
         let after = list.last().map(|node| node.index);

@@ -42,6 +42,7 @@ use crate::service::Client;
 
 pub(super) use follower::Follower;
 pub(super) use metrics::Metrics;
+pub(super) use nodes::placement;
 pub use nodes::{MAX_NODES, StorageNodes};
 
 /// The client's access to runtime APIs in the state of one block.
@@ -72,6 +73,14 @@ pub struct ContentNode {
     pub is_responsible: bool,
     /// Its addresses.
     pub provider: Provider,
+}
+
+/// The storage nodes and the number of contents at a block that need not be finalised.
+pub(super) struct Snapshot {
+    pub(super) hash: Hash,
+    /// By index, with those that have stopped.
+    pub(super) list: Arc<[StorageNode<AccountId>]>,
+    pub(super) next_number: u32,
 }
 
 /// Reads the catalogue. Cheap to clone.
@@ -126,20 +135,38 @@ impl Catalogue {
         Ok(found)
     }
 
-    /// Registrations by number, at most [`MAX_PAGE`]. Unknown numbers are left out. Blocks the thread.
+    /// The catalogue at a block of the best chain; `None` if there is no such block, or it has no catalogue.
+    /// Blocks the thread.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub(super) fn at(&self, block: u32) -> Result<Option<Snapshot>, ApiError> {
+        let (Ok(Some(hash)), known) = (self.client.hash(block), self.nodes()) else {
+            return Ok(None);
+        };
+        read_at(&self.client, hash, |api, at| {
+            let summary = api.summary(at)?;
+            let is_known = summary.nodes_revision == known.summary.nodes_revision;
+            let list = if is_known { known.list } else { follower::read_list(api, at)?.into() };
+            Ok(Snapshot { hash, list, next_number: summary.next_number })
+        })
+    }
+
+    /// Registrations by number at the block `at`, at most [`MAX_PAGE`]. Unknown numbers are left out. Blocks
+    /// the thread.
     ///
     /// # Errors
     /// If the state cannot be read.
     pub(super) fn registrations(
         &self,
+        at: Hash,
         numbers: Vec<u32>,
     ) -> Result<Vec<Content<AccountId>>, ApiError> {
-        let at = self.client.info().finalized_hash;
         let read = read_at(&self.client, at, move |api, at| api.contents(at, numbers))?;
         Ok(read.unwrap_or_default())
     }
 
-    /// Like [`Self::registrations`], on a thread that may block.
+    /// Like [`Self::registrations`] at the finalised block, on a thread that may block.
     pub(super) async fn numbered(
         &self,
         numbers: Vec<u32>,

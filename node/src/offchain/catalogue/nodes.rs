@@ -53,7 +53,14 @@ impl StorageNodes {
         own_key: &OverlayKey,
     ) -> Self {
         let list = list.map_or_else(|| self.list.clone(), Arc::from);
-        let serving = || list.iter().filter(|node| is_serving(node, block.number, summary.grace));
+        // A paused node goes on as before, so that it has its contents when auditors ask for them.
+        let is_active = |node: &&StorageNode<AccountId>| {
+            node.until.is_none() || (node.dropped && node.key == *own_key)
+        };
+        let serving = || {
+            list.iter()
+                .filter(|node| is_active(node) || is_serving(node, block.number, summary.grace))
+        };
         let view = &self.view;
         let is_same_list =
             view.revision == summary.nodes_revision && view.peers.len() == serving().count();
@@ -62,7 +69,7 @@ impl StorageNodes {
             true if view.next_number == next_number => view.clone(),
             true => Arc::new(CatalogueView { next_number, ..CatalogueView::clone(view) }),
             false => {
-                let active = || list.iter().filter(|node| node.until.is_none());
+                let active = || list.iter().filter(is_active);
                 let placement = Arc::new(placement(active()));
                 let listed = match serving().count() == active().count() {
                     true => placement.clone(),
@@ -91,7 +98,10 @@ fn is_serving(node: &StorageNode<AccountId>, block: u32, grace: u32) -> bool {
     node.until.is_none_or(|until| block < until.saturating_add(grace))
 }
 
-fn placement<'a>(nodes: impl Iterator<Item = &'a StorageNode<AccountId>>) -> Placement {
+/// The assignment of contents to these nodes.
+pub(in crate::offchain) fn placement<'a>(
+    nodes: impl Iterator<Item = &'a StorageNode<AccountId>>,
+) -> Placement {
     let nodes = nodes.map(|node| Node {
         index: node.index,
         account: node.account.clone().into(),
@@ -151,9 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn stopped_node_is_no_local_one() {
-        let all = vec![node(1, Some(5))];
-        let nodes = StorageNodes::default().advance(block(6), summary(1), Some(all), &key(1));
-        assert!(nodes.view.local.is_none());
+    fn paused_node_goes_on_and_a_retired_one_does_not() {
+        for dropped in [true, false] {
+            let all = vec![StorageNode { dropped, ..node(1, Some(5)) }];
+            let nodes = StorageNodes::default().advance(block(600), summary(1), Some(all), &key(1));
+            assert_eq!(
+                (nodes.view.local.is_some(), nodes.view.placement.contains(1)),
+                (dropped, dropped)
+            );
+        }
     }
 }

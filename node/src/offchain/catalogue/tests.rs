@@ -96,7 +96,7 @@ async fn new_chain_has_no_contents_before_finality() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operator_learns_that_the_node_was_dropped() {
+async fn operator_learns_that_the_node_is_paused() {
     let (chain, problems) = (test_client(), Problems::default());
     let (_, follower) = catalogue(&chain, &problems);
     let kinds = |until, dropped| {

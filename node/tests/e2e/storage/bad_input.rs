@@ -21,7 +21,7 @@ const WINDOW: u64 = 10;
 const AUDITED: u64 = GRACE + 2 * WINDOW + 3;
 
 /// A call that registers a content.
-fn registration(id: [u8; 32], bytes: u64) -> RuntimeCall {
+pub(super) fn registration(id: [u8; 32], bytes: u64) -> RuntimeCall {
     RuntimeCall::Catalogue(pallet_catalogue::Call::publish {
         id,
         bytes,
@@ -33,13 +33,13 @@ fn registration(id: [u8; 32], bytes: u64) -> RuntimeCall {
 }
 
 /// `utility.batch_all` of these calls.
-fn batch(calls: Vec<RuntimeCall>) -> RuntimeCall {
+pub(super) fn batch(calls: Vec<RuntimeCall>) -> RuntimeCall {
     const UTILITY: u8 = 16;
     const BATCH_ALL: u8 = 2;
     RuntimeCall::decode(&mut &*(UTILITY, BATCH_ALL, calls).encode()).unwrap()
 }
 
-async fn submit(node: &Node, account: Sr25519Keyring, call: RuntimeCall) {
+pub(super) async fn submit(node: &Node, account: Sr25519Keyring, call: RuntimeCall) {
     let chain = Chain::connect(&node.rpc_url).await.unwrap();
     chain.submit(&Signer::new(account.pair()), call, 0).await.unwrap();
 }

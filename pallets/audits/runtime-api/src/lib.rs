@@ -17,6 +17,9 @@ use scale_info::TypeInfo;
 /// Maximum number of fetches in [`Counts`].
 pub const MAX_COUNT: u8 = 15;
 
+/// Number of fetches that a storage node has to serve to deliver a window.
+pub const DELIVERIES: u8 = 3;
+
 /// First field of a report's signed payload (domain separation), so that signatures for other
 /// purposes are invalid here.
 const REPORT_CONTEXT: [u8; 12] = *b"nsn/report/1";
@@ -39,6 +42,10 @@ const REPORT_CONTEXT: [u8; 12] = *b"nsn/report/1";
 pub struct Counts(u8);
 
 impl Counts {
+    /// Stands for a storage node that has sent wrong bytes. No other audit has these counts, since an
+    /// auditor stops when most fetches are missed.
+    pub const WRONG_BYTES: Self = Self(MAX_COUNT);
+
     /// Creates the counts of `served` and `missed` fetches; `None` if they exceed [`MAX_COUNT`]
     /// together.
     pub fn new(served: u8, missed: u8) -> Option<Self> {

@@ -7,7 +7,7 @@ use pallet_reputation::{
 };
 
 use super::{check, events};
-use crate::{Event, MovedAccounts, Reports, Tallies, mock::*};
+use crate::{Event, MovedAccounts, Reports, Tallies, mock::*, tally::Verdict};
 
 /// The session has windows in blocks 20 to 29 and 30 to 39. All `validators` report `counts` in the
 /// first, which is then tallied.
@@ -111,14 +111,28 @@ fn events_name_subjects_outcomes_and_changes() {
 fn storage_nodes_learn_of_decided_subjects() {
     chain(6, 4).execute_with(|| {
         one_window(0..6, |n, binding| match binding {
-            0 => Some(counts(2, 0)),
+            0 => Some(counts(3, 0)),
             1 => Some(counts(1, 1)),
             // Three of six reports are too few.
             2 => (n < 3).then(|| counts(0, 1)),
             _ => None,
         });
-        assert_eq!(Recorded::get(), [(0, true), (1, false)]);
+        assert_eq!(Recorded::get(), [(0, Verdict::Delivered), (1, Verdict::Silent)]);
     });
+}
+
+#[test]
+fn storage_nodes_limit_their_losses() {
+    for (max_loss, expected) in [(20, 480), (0, 500)] {
+        chain(4, 2).execute_with(|| {
+            MaxLoss::set(max_loss);
+            one_window(0..4, |_, binding| {
+                Some(if binding == 0 { counts(3, 0) } else { counts(0, 2) })
+            });
+            MaxLoss::reset();
+            assert_eq!((seeder(0), seeder(1)), (513, expected));
+        });
+    }
 }
 
 #[test]

@@ -21,7 +21,7 @@ use scale_info::TypeInfo;
 pub type ContentId = [u8; 32];
 
 /// Bytes of a gibibyte, for which the price is given.
-const GIB: u64 = 1 << 30;
+pub const GIB: u64 = 1 << 30;
 
 /// Bytes of a unit, in which storage nodes register their capacity: 64 GiB.
 pub const UNIT_BYTES: u64 = 64 * GIB;
@@ -45,6 +45,13 @@ pub const MAX_PAGE: u32 = 1_000;
 pub fn rent(price: u128, bytes: u64, copies: u8, weeks: u32) -> u128 {
     let bytes = u128::from(bytes).saturating_mul(copies.into());
     bytes.saturating_mul(price).div_ceil(GIB.into()).saturating_mul(weeks.into())
+}
+
+/// Rent for the rest of the week in which a content is registered in `block`, if a whole `week` of blocks
+/// costs `weekly`. Rounded down.
+pub fn started_week(weekly: u128, block: u32, week: u32) -> u128 {
+    let left = week.saturating_sub(block.checked_rem(week).unwrap_or_default());
+    weekly.saturating_mul(left.into()).checked_div(week.into()).unwrap_or_default()
 }
 
 /// State of a content.
@@ -110,12 +117,11 @@ pub struct StorageNode<AccountId> {
     pub units: u32,
     /// Random number that selects its contents. The same after every registration.
     pub seed: u64,
-    /// Block from which it has been a storage node. A retirement that was shorter than the grace
-    /// period is no interruption.
+    /// Block of its latest registration.
     pub since: u32,
     /// Block from which it is responsible for no contents any more.
     pub until: Option<u32>,
-    /// Whether it was stopped because of failed audits.
+    /// Whether failed audits have paused it. It returns when it delivers a window.
     pub dropped: bool,
 }
 
@@ -147,12 +153,39 @@ pub struct Summary {
     pub price: u128,
     /// Length of a week in blocks.
     pub week: u32,
-    /// Number of blocks for which a storage node is not held to a content newly assigned to it, and
-    /// for which it goes on serving after it has stopped.
+    /// Number of blocks for which a storage node goes on serving after it has stopped.
     pub grace: u32,
 }
 
+/// Money and audits of a storage node.
+#[derive(
+    Clone, Copy, Debug, Decode, DecodeWithMemTracking, Default, Encode, Eq, PartialEq, TypeInfo,
+)]
+pub struct Earnings {
+    /// Rent that was paid out, since `spec_version` 5.
+    pub claimed: u128,
+    /// Rent of earlier weeks that can be claimed.
+    pub due: u128,
+    /// Its part of this week's rent, if the shares of all nodes stay as they are.
+    pub expected: u128,
+    /// Its deposit; zero once it was returned.
+    pub deposit: u128,
+    /// Audit windows that it has delivered this week.
+    pub delivered: u32,
+    /// Audit windows of this week since its registration.
+    pub windows: u32,
+    /// Successive audit windows that it has failed.
+    pub failed: u8,
+}
+
 sp_api::decl_runtime_apis! {
+    /// What storage nodes earn, in the state of a block. Not part of [`CatalogueApi`], since released
+    /// nodes accept only version 1 of that.
+    pub trait StorageApi {
+        /// The earnings of the storage node with the overlay key `key`; `None` if it is not listed.
+        fn earnings(key: OverlayKey) -> Option<Earnings>;
+    }
+
     /// Registered contents and storage nodes in the state of a block.
     pub trait CatalogueApi<AccountId>
     where
@@ -192,6 +225,11 @@ mod tests {
         assert_eq!(rent(1_000, 1, 2, 10), 10, "one for each week");
         assert_eq!(rent(0, GIB, 5, 52), 0);
         assert!(rent(u128::MAX, MAX_BYTES, 5, MAX_WEEKS) > 1 << 98, "no overflow");
+    }
+
+    #[test]
+    fn started_week_costs_what_is_left_of_it() {
+        assert_eq!([0, 1, 9, 10].map(|block| started_week(100, block, 10)), [100, 90, 10, 100]);
     }
 
     /// Nodes and runtimes of different versions exchange these values. To change one, add a type,

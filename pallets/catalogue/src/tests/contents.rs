@@ -49,7 +49,7 @@ fn published_content_is_listed_until_it_ends() {
             bytes: GIB,
             copies: 2,
             ends,
-            rent: 3 * 2 * PRICE,
+            rent: STARTED + 3 * 2 * PRICE,
             media_type: content.media_type,
             title: content.title,
         };
@@ -168,7 +168,7 @@ fn publishing_needs_money() {
     chain_with_nodes(1).execute_with(|| {
         let poor = 99;
         assert_noop!(submit(by(poor), publish_call(1, 1)), TokenError::FundsUnavailable);
-        let price = 2 * PRICE + CONTENT_DEPOSIT;
+        let price = STARTED + 2 * PRICE + CONTENT_DEPOSIT;
         let set_balance =
             |balance| Balances::force_set_balance(RuntimeOrigin::root(), poor, balance);
         assert_ok!(set_balance(price));

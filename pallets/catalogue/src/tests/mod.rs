@@ -5,11 +5,13 @@
 //! | `contents` | calls about contents, and all their errors |
 //! | `nodes` | calls about storage nodes, audits and withdrawn bindings |
 //! | `rent` | who pays and who earns how much |
+//! | `migration` | the upgrade from storage version 1 |
 //! | `retention` | removal of contents that ended |
 //! | `pages` | the runtime API |
 //! | `random` | random calls, checked against the invariants |
 
 mod contents;
+mod migration;
 mod nodes;
 mod pages;
 mod random;

@@ -1,7 +1,7 @@
 //! Calls about storage nodes, results of audits, and withdrawn bindings.
 
 use frame_support::{assert_noop, assert_ok, traits::Hooks};
-use pallet_audits::StorageAudits;
+use pallet_audits::{StorageAudits, tally::Verdict::*};
 use pallet_catalogue_runtime_api::{MAX_UNITS, StorageNode};
 use pallet_reputation::{Component, ScoreWriter};
 use sp_runtime::{DispatchResult, TokenError};
@@ -28,7 +28,7 @@ fn changed(n: AccountId, units: u32, cause: Cause) -> Event<Test> {
 
 /// Records this many failed audits of operator `n`.
 fn fail(n: AccountId, windows: u32) {
-    (0..windows).for_each(|_| Catalogue::record(n as u32, false));
+    audit(n, Silent, windows);
 }
 
 fn units() -> u64 {
@@ -62,8 +62,6 @@ fn registration_is_refused_with_a_reason() {
         assert_noop!(register_node(1, MAX_UNITS + 1), Error::<Test>::BadUnits);
         assert_ok!(register_node(1, MAX_UNITS));
         assert_noop!(register_node(1, MAX_UNITS), Error::<Test>::AlreadyRegistered);
-        Reputation::add(&3, Component::Seeder, -400, pallet_reputation::Cause::Audit);
-        assert_noop!(register_node(3, 1), Error::<Test>::Graylisted);
         assert_ok!(Balances::force_set_balance(RuntimeOrigin::root(), 4, UNIT_DEPOSIT));
         assert_noop!(register_node(4, 1), TokenError::FundsUnavailable);
         assert_noop!(retire_node(4), Error::<Test>::NotRegistered);
@@ -119,57 +117,83 @@ fn returning_node_keeps_its_seed() {
     chain_with_nodes(2).execute_with(|| {
         let seed = node(0).seed;
         assert_ne!(seed, node(1).seed);
+        assert_ok!(register_node(0, 2));
+        assert_noop!(register_node(0, 1), Error::<Test>::AlreadyRegistered);
+        assert_eq!((ENDOWMENT - balance(0), units()), (2 * UNIT_DEPOSIT, 3));
         assert_ok!(retire_node(0));
-        // While it still serves its contents, others would have to take over some of them.
-        assert_noop!(register_node(0, 2), Error::<Test>::StillServing);
+        // It would get a part of its deposit while others still fetch its contents.
+        assert_noop!(register_node(0, 1), Error::<Test>::StillServing);
         pass_blocks(1);
-        assert_ok!(register_node(0, 1));
-        assert_eq!(ENDOWMENT - balance(0), UNIT_DEPOSIT);
+        assert_ok!(register_node(0, 2));
         assert_eq!((node(0).seed, node(0).until), (seed, None));
-        assert_eq!(node(0).since, 1, "it cannot escape its audits");
         assert_ok!(retire_node(0));
         pass_blocks(GRACE);
-        assert_ok!(register_node(0, 2));
-        assert_eq!((node(0).seed, node(0).since, units()), (seed, 2 + GRACE as u32, 3));
-        assert_eq!(ENDOWMENT - balance(0), 2 * UNIT_DEPOSIT);
+        assert_ok!(register_node(0, 1));
+        assert_eq!((node(0).seed, node(0).since, units()), (seed, 2 + GRACE as u32, 2));
+        assert_eq!(ENDOWMENT - balance(0), UNIT_DEPOSIT);
         check();
     });
 }
 
 #[test]
-fn three_failed_windows_drop_a_node() {
+fn three_failed_windows_pause_a_node_until_it_delivers() {
     chain_with_nodes(4).execute_with(|| {
         System::reset_events();
         fail(0, 2);
-        Catalogue::record(0, true);
+        audit(0, Incomplete, 1);
         fail(0, 2);
         assert!(events().is_empty());
-        fail(0, 1);
+        audit(0, WrongBytes, 1);
+        fail(0, 300);
+        audit(0, Incomplete, 1);
         assert_eq!(events(), [changed(0, 1, Cause::Dropped)]);
         assert_eq!((node(0).until, node(0).dropped, units()), (Some(1), true, 3));
-        fail(0, 1);
-        Catalogue::record(0, true);
-        assert!(node(0).dropped);
         check();
-        // It can return at once, but may have lost what it has stored.
-        pass_blocks(1);
-        assert_ok!(register_node(0, 1));
-        assert_eq!((node(0).since, node(0).until, node(0).dropped), (2, None, false));
-        fail(0, 2);
-        assert_ok!(retire_node(0));
-        assert!(!node(0).dropped);
+        pass_weeks(2);
+        System::reset_events();
+        audit(0, Delivered, 1);
+        assert_eq!(events(), [changed(0, 1, Cause::Joined)]);
+        assert_eq!((node(0).until, node(0).dropped, units()), (None, false, 4));
+        assert_eq!(Catalogue::earnings(key(0), 1).unwrap().delivered, 1);
         check();
     });
 }
 
 #[test]
-fn graylisted_node_fails_its_audits() {
+fn account_can_end_a_pause_either_way() {
+    chain_with_nodes(8).execute_with(|| {
+        (0..3).for_each(|n| fail(n, 3));
+        assert_ok!(register_node(0, 1));
+        assert_ok!(retire_node(1));
+        pass_blocks(GRACE);
+        assert_ok!(claim(2));
+        (1..3).for_each(|n| fail(n, 3));
+        (1..3).for_each(|n| audit(n, Delivered, 1));
+        let states = [0, 1, 2].map(|n| (node(n).until, node(n).dropped));
+        assert_eq!(states, [(None, false), (Some(1), false), (Some(1), false)]);
+        check();
+    });
+}
+
+#[test]
+fn silence_costs_points_once_and_does_not_graylist() {
     chain_with_nodes(2).execute_with(|| {
-        Reputation::add(&0, Component::Validator, -400, pallet_reputation::Cause::Equivocation);
-        for n in 0..2 {
-            (0..3).for_each(|_| Catalogue::record(n, true));
-        }
-        assert_eq!((node(0).dropped, node(1).dropped), (true, false));
+        let verdicts = [Silent, Silent, Silent, Silent, WrongBytes, Delivered, Silent];
+        let losses = verdicts.map(|verdict| Catalogue::record(0, verdict, 1));
+        assert_eq!(losses, [300, 0, 0, 0, u16::MAX, u16::MAX, 300]);
+        assert_ok!(retire_node(1));
+        assert_eq!([Silent; 2].map(|verdict| Catalogue::record(1, verdict, 1)), [300, 0]);
+    });
+}
+
+#[test]
+fn graylisted_account_registers_and_delivers() {
+    new_chain().execute_with(|| {
+        Reputation::add(&0, Component::Seeder, -400, pallet_reputation::Cause::Audit);
+        assert_ok!(register_node(0, 1));
+        assert_eq!(Catalogue::record(0, Silent, 1), 0);
+        audit(0, Delivered, 3);
+        assert_eq!(Catalogue::earnings(key(0), 1).unwrap().delivered, 3);
     });
 }
 
@@ -177,6 +201,7 @@ fn graylisted_node_fails_its_audits() {
 fn other_keys_are_not_affected_by_audits() {
     chain_with_nodes(1).execute_with(|| {
         fail(1, 5);
+        assert_eq!(Catalogue::record(1, Silent, 1), u16::MAX);
         assert_eq!(StorageNodes::<Test>::iter().count(), 1);
         assert_ok!(register_node(1, 1));
         assert_eq!(node(1).until, None);
@@ -184,7 +209,7 @@ fn other_keys_are_not_affected_by_audits() {
 }
 
 #[test]
-fn half_of_all_units_can_be_dropped_a_day() {
+fn half_of_all_units_can_be_paused_a_day() {
     chain_with_nodes(4).execute_with(|| {
         for n in 0..4 {
             fail(n, 3);
@@ -203,32 +228,12 @@ fn half_of_all_units_can_be_dropped_a_day() {
     });
 }
 
-/// Audits are tallied in `on_initialize` of another pallet, which may run first.
-#[test]
-fn drop_in_first_block_of_week_shares_rent() {
-    chain_with_nodes(2).execute_with(|| {
-        assert_ok!(publish(1, 5));
-        pass_weeks(2);
-        fail(0, 2);
-        pass_blocks(WEEK - 1);
-        let first = System::block_number() + 1;
-        System::set_block_number(first);
-        assert_eq!(first % WEEK, 0);
-        fail(0, 1);
-        assert!(node(0).dropped);
-        Catalogue::on_initialize(first);
-        check();
-        pass_weeks(1);
-        assert_ok!(claim(1));
-        check();
-    });
-}
-
 #[test]
 fn withdrawn_binding_removes_the_node() {
     chain_with_nodes(2).execute_with(|| {
         let key = key(0);
         assert_ok!(publish(1, 5));
+        audit(0, Delivered, 1);
         pass_weeks(3);
         assert_ok!(submit(by(0), pallet_reputation::Call::unbind_peer { key }));
         pass_blocks(UNBIND_DELAY);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use frame_support::weights::Weight;
-use pallet_audits::StorageAudits;
+use pallet_audits::tally::Verdict::{self, *};
 use pallet_catalogue_runtime_api::{COPIES, MAX_BYTES, MAX_WEEKS, UNIT_BYTES};
 use pallet_reputation::{Cause, Component, ScoreWriter};
 use proptest::prelude::*;
@@ -32,7 +32,7 @@ impl From<Caller> for RuntimeOrigin {
 enum Action {
     Call { caller: Caller, call: Call<Test> },
     Binding { caller: AccountId, call: pallet_reputation::Call<Test> },
-    Audit { index: u32, passed: bool, times: u8 },
+    Audit { index: AccountId, verdict: Verdict, times: u32 },
     Score { account: AccountId, delta: i16 },
     Blocks { count: u64, idle: Weight },
     Weeks { count: u64 },
@@ -44,8 +44,8 @@ impl Action {
         match self.clone() {
             Self::Call { caller, call } => submit(caller.into(), call),
             Self::Binding { caller, call } => submit(by(caller), call),
-            Self::Audit { index, passed, times } => {
-                (0..times).for_each(|_| Catalogue::record(index, passed));
+            Self::Audit { index, verdict, times } => {
+                audit(index, verdict, times);
                 Ok(())
             }
             Self::Score { account, delta } => {
@@ -146,8 +146,8 @@ fn action() -> impl Strategy<Value = Action> {
         16 => own,
         3 => mixed,
         2 => binding,
-        4 => (0u32..9, any::<bool>(), 1u8..5)
-            .prop_map(|(index, passed, times)| Action::Audit { index, passed, times }),
+        8 => (0u64..9, prop::sample::select(vec![Delivered, Incomplete, Silent, WrongBytes]), 1u32..5)
+            .prop_map(|(index, verdict, times)| Action::Audit { index, verdict, times }),
         1 => (account(), prop::sample::select(vec![-400, 400]))
             .prop_map(|(account, delta)| Action::Score { account, delta }),
         6 => (1..12u64, idle).prop_map(|(count, idle)| Action::Blocks { count, idle }),
@@ -265,7 +265,6 @@ fn random_actions_cover_all_errors_and_events() {
         "BadUnits",
         "Barred",
         "Funds are unavailable",
-        "Graylisted",
         "NoRoom",
         "NotActive",
         "NotBound",

@@ -1,109 +1,126 @@
 //! Who pays and who earns how much.
 
 use frame_support::{assert_noop, assert_ok};
+use pallet_audits::{StorageAudits, tally::Verdict::*};
 
 use super::{check, events};
 use crate::{Balance, Call, Error, Event, mock::*};
 
 /// Claims the rent of operator `n`, and returns it.
-fn claim(n: AccountId) -> Balance {
+pub(super) fn claim(n: AccountId) -> Balance {
     System::reset_events();
     assert_ok!(submit(by(n), Call::claim_rent { key: key(n) }));
     let Some(Event::RentClaimed { rent, .. }) = events().pop() else { panic!("no event") };
     rent
 }
 
-#[test]
-fn rent_is_shared_by_units() {
-    new_chain().execute_with(|| {
-        assert_ok!(register_node(0, 1));
-        assert_ok!(register_node(1, 3));
-        assert_ok!(publish(1, 4));
-        let paid = ENDOWMENT - balance(PUBLISHER);
-        assert_eq!(paid, 4 * 2 * PRICE + CONTENT_DEPOSIT);
-        // Rent is due from the first whole week on, and paid when that has ended.
+/// A chain whose second week begins, with the same number of units for four nodes and a content for ten
+/// weeks. The rent of the first week went to node 3.
+fn paid_chain() -> sp_io::TestExternalities {
+    let mut chain = chain_with_nodes(4);
+    chain.execute_with(|| {
+        assert_ok!(publish(1, 10));
+        audit(3, Delivered, 1);
         pass_weeks(1);
-        assert_noop!(
-            submit(by(0), Call::claim_rent { key: key(0) }),
-            Error::<Test>::NothingToClaim
-        );
-        pass_weeks(1);
-        assert_eq!(claim(0), 2 * PRICE / 4);
-        assert_noop!(
-            submit(by(0), Call::claim_rent { key: key(0) }),
-            Error::<Test>::NothingToClaim
-        );
-        pass_weeks(10);
-        assert_eq!((claim(0), claim(1)), (3 * 2 * PRICE / 4, 4 * 2 * PRICE * 3 / 4));
-        assert_eq!(balance(PUBLISHER), ENDOWMENT - 4 * 2 * PRICE, "the deposit was returned");
-        check();
     });
+    chain
 }
 
 #[test]
-fn node_earns_from_its_first_whole_week() {
-    chain_with_nodes(1).execute_with(|| {
-        assert_ok!(publish(1, 10));
-        pass_weeks(2);
-        assert_ok!(register_node(1, 1));
-        pass_weeks(1);
-        assert_eq!(claim(0), 2 * 2 * PRICE);
-        pass_weeks(1);
-        assert_eq!((claim(0), claim(1)), (PRICE, PRICE));
+fn rent_is_shared_by_units_and_delivered_windows() {
+    paid_chain().execute_with(|| {
+        assert_eq!(claim(3), STARTED);
+        assert_ok!(register_node(1, 2));
+        assert_ok!(register_node(2, 2));
+        audit(0, Delivered, 2);
+        audit(0, Incomplete, 5);
+        // With more than 1,000 bindings, one audit stands for several windows.
+        Catalogue::record(1, Delivered, 3);
+        let nothing = |n| submit(by(n), Call::claim_rent { key: key(n) });
+        assert_noop!(nothing(0), Error::<Test>::NothingToClaim);
+        let expected = Catalogue::earnings(key(0), 1).unwrap().expected;
         check();
-    });
-}
-
-#[test]
-fn retired_node_earns_until_its_last_whole_week() {
-    chain_with_nodes(2).execute_with(|| {
-        assert_ok!(publish(1, 10));
         pass_weeks(3);
-        pass_blocks(3);
+        assert_eq!((claim(0), claim(1), expected), (PRICE / 2, PRICE * 3 / 2, PRICE / 2));
+        assert_noop!(nothing(2), Error::<Test>::NothingToClaim);
+        check();
+    });
+}
+
+#[test]
+fn earnings_name_money_and_windows() {
+    paid_chain().execute_with(|| {
+        pass_blocks(9);
+        audit(3, Delivered, 2);
+        audit(3, Silent, 1);
+        let earnings = pallet_catalogue_runtime_api::Earnings {
+            claimed: 0,
+            due: STARTED,
+            expected: 2 * PRICE,
+            deposit: UNIT_DEPOSIT,
+            delivered: 2,
+            windows: 3,
+            failed: 1,
+        };
+        assert_eq!(Catalogue::earnings(key(3), 3), Some(earnings));
+        claim(3);
+        let earnings = Catalogue::earnings(key(3), 3).unwrap();
+        assert_eq!((earnings.claimed, earnings.due), (STARTED, 0));
+        assert_eq!(Catalogue::earnings(key(4), 3), None);
+    });
+}
+
+#[test]
+fn room_that_copies_cannot_use_earns_nothing() {
+    paid_chain().execute_with(|| {
+        assert_ok!(submit(by(3), Call::retire_node { key: key(3) }));
+        assert_ok!(register_node(0, 501));
+        (0..3).for_each(|n| audit(n, Delivered, 1));
+        pass_weeks(1);
+        assert_eq!([0, 1, 2].map(claim), [2 * PRICE / 3; 3]);
+        check();
+    });
+}
+
+#[test]
+fn stopped_nodes_keep_what_they_have_delivered() {
+    paid_chain().execute_with(|| {
+        (0..3).for_each(|n| audit(n, Delivered, 1));
         assert_ok!(submit(by(0), Call::retire_node { key: key(0) }));
+        audit(0, Delivered, 5);
+        audit(1, Silent, 3);
         pass_weeks(1);
-        assert_eq!(claim(0), 2 * PRICE);
-        assert_eq!(claim(1), 2 * PRICE + 2 * PRICE);
+        assert_eq!([0, 1, 2].map(claim), [2 * PRICE / 3; 3]);
+        assert_eq!(balance(1), ENDOWMENT + 2 * PRICE / 3, "with the deposit");
         check();
     });
 }
 
-#[test]
-fn dropped_node_keeps_the_rent_of_whole_weeks() {
-    use pallet_audits::StorageAudits;
-
-    chain_with_nodes(2).execute_with(|| {
-        assert_ok!(publish(1, 10));
-        pass_weeks(3);
-        (0..3).for_each(|_| Catalogue::record(0, false));
-        pass_weeks(1);
-        assert_eq!(claim(0), 2 * PRICE);
-        assert_eq!(balance(0), ENDOWMENT + 2 * PRICE, "with the deposit");
-        assert_eq!(claim(1), 2 * PRICE + 2 * PRICE);
-        check();
-    });
-}
-
+/// The rent also waits for weeks in which a window is delivered.
 #[test]
 fn retired_content_pays_to_the_end() {
-    chain_with_nodes(1).execute_with(|| {
-        assert_ok!(publish(1, 3));
+    paid_chain().execute_with(|| {
         assert_ok!(submit(by(PUBLISHER), Call::retire { number: 0 }));
-        pass_weeks(6);
-        assert_eq!(claim(0), 3 * 2 * PRICE);
+        pass_weeks(12);
+        audit(0, Delivered, 1);
+        pass_weeks(1);
+        assert_eq!(claim(0), 10 * 2 * PRICE);
+        assert_eq!(balance(PUBLISHER), ENDOWMENT - STARTED - 10 * 2 * PRICE, "with the deposit");
         check();
     });
 }
 
+/// Audits are tallied in `on_initialize` of another pallet, which may run first.
 #[test]
-fn rent_without_storage_nodes_waits_for_them() {
-    chain_with_nodes(1).execute_with(|| {
-        assert_ok!(publish(1, 2));
-        assert_ok!(submit(by(0), Call::retire_node { key: key(0) }));
-        pass_weeks(5);
-        assert_ok!(register_node(1, 1));
-        pass_weeks(2);
-        assert_eq!(claim(1), 2 * 2 * PRICE);
+fn window_in_first_block_of_week_counts_in_it() {
+    paid_chain().execute_with(|| {
+        audit(0, Delivered, 1);
+        pass_blocks(WEEK - 1);
+        System::set_block_number(2 * WEEK);
+        audit(1, Delivered, 1);
+        <Catalogue as frame_support::traits::Hooks<_>>::on_initialize(2 * WEEK);
         check();
+        pass_weeks(1);
+        assert_eq!([0, 1].map(claim), [2 * PRICE; 2]);
     });
 }

@@ -42,7 +42,7 @@ fn content_is_removed_four_weeks_after_its_end() {
         assert!(Catalogue::content(id(1)).is_some(), "ended with week 1");
         pass_blocks(1);
         assert_eq!(Catalogue::content(id(1)), None);
-        assert_eq!(balance(PUBLISHER), ENDOWMENT - 2 * 2 * PRICE);
+        assert_eq!(balance(PUBLISHER), ENDOWMENT - 2 * (STARTED + 2 * PRICE));
         check();
     });
 }

@@ -2,8 +2,8 @@
 //! the network and the disks are simulated.
 
 use nsn_placement::{
-    MAX_COPIES, Node, Placement,
-    plan::{Plan, Registration, Stored, Task, Timing, holders, successors},
+    MAX_LINE, Node, Placement,
+    plan::{Plan, Registration, Stored, Task, Timing, holders, predecessors},
 };
 use std::{
     cmp::Reverse,
@@ -23,15 +23,6 @@ const GRACE: Duration = Duration::from_secs(30 * 60);
 /// Time to fetch a content. Contents are small, since a failure rate that is raised a thousandfold
 /// leaves nodes as little time to fill.
 const FETCH: Duration = Duration::from_millis(800);
-
-/// A node that was displaced deletes its copy as soon as it may. The default pause of an hour is long at
-/// the raised failure rate, and the surplus copies would save many contents.
-const TIMING: Timing = Timing {
-    retry: Duration::from_secs(30),
-    retry_max: Duration::from_secs(3600),
-    keep_surplus: Duration::ZERO,
-    keep_partial: Duration::from_secs(24 * 3600),
-};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -179,7 +170,7 @@ impl World {
         }
         world.publish_list();
         for content in 0..scenario.contents {
-            let nodes = world.placement.nodes_of(content, MAX_COPIES);
+            let nodes = world.placement.nodes_of(content, MAX_LINE);
             for (rank, node) in nodes.iter().enumerate() {
                 let Some(Running { plan, .. }) = world.running.get_mut(node) else { continue };
                 plan.assign(content, Some(rank), world.now);
@@ -201,7 +192,8 @@ impl World {
         let mut account = [0; 32];
         account.iter_mut().zip(index.to_le_bytes()).for_each(|(to, from)| *to = from);
         self.listed.push(Node { index, account, units: 1, seed: self.random.next() });
-        let running = Running { plan: Plan::new(TIMING), is_fetching: false, wakes_at: None };
+        let running =
+            Running { plan: Plan::new(Timing::default()), is_fetching: false, wakes_at: None };
         self.running.insert(index, running);
         let leaves = self.random.time_until(self.scenario.rate);
         self.schedule(leaves, Event::Leave(index));
@@ -279,7 +271,7 @@ impl World {
         }
         let mut busy = BTreeSet::new();
         for content in changed {
-            let nodes = self.placement.nodes_of(content, MAX_COPIES);
+            let nodes = self.placement.nodes_of(content, MAX_LINE);
             let Some(before) = self.assigned.get_mut(content as usize) else { continue };
             let before = std::mem::replace(before, nodes.clone());
             for node in before.iter().chain(&nodes) {
@@ -289,7 +281,13 @@ impl World {
                 }
             }
         }
-        busy.into_iter().for_each(|node| self.work(node));
+        for node in busy {
+            // Copies that are not needed go at once. They would save many contents otherwise.
+            if let Some(Running { plan, .. }) = self.running.get_mut(&node) {
+                plan.trim(0, self.now);
+            }
+            self.work(node);
+        }
     }
 
     /// Builds the assignment of the current list.
@@ -318,12 +316,11 @@ impl World {
                 Task::Locate(content) => {
                     plan.located(content, self.sources(node, content), self.now);
                 }
-                Task::Release(content) => {
-                    let others = successors(&self.placement, content, COPIES, Some(node));
-                    let is_whole = |other: &u32| {
-                        self.whole.get(content as usize).is_some_and(|whole| whole.contains(other))
-                    };
-                    let released = others.is_some_and(|others| others.iter().all(is_whole));
+                Task::Count(content) => {
+                    plan.counted(content, self.copies_before(node, content), self.now)
+                }
+                Task::Release(content, proofs) => {
+                    let released = self.copies_before(node, content) >= proofs.into();
                     if released {
                         self.change_copies(content, |whole| whole.retain(|other| *other != node));
                     }
@@ -346,6 +343,13 @@ impl World {
             self.events.push(Reverse((due, Event::Wake(node))));
         }
         self.running.insert(node, running);
+    }
+
+    /// Number of nodes before `node` in line that have a content.
+    fn copies_before(&self, node: u32, content: u32) -> usize {
+        let Some(whole) = self.whole.get(content as usize) else { return 0 };
+        let before = predecessors(&self.placement, content, COPIES, Some(node));
+        before.iter().filter(|other| whole.contains(other)).count()
     }
 
     /// Number of nodes where `node` finds a content.

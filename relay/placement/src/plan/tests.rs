@@ -1,7 +1,7 @@
 //! Networks of storage nodes that follow their plans, in virtual time.
 
 use super::*;
-use crate::{MAX_COPIES, Node};
+use crate::{MAX_LINE, Node};
 use proptest::prelude::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -92,7 +92,7 @@ fn part_without_new_data_is_deleted_after_a_day() {
     let now = loop {
         let now = plan.next_due().unwrap();
         match plan.next_task(now).unwrap() {
-            Task::Release(1) => plan.deleted(1, false, now),
+            Task::Release(1, 3) => plan.deleted(1, false, now),
             Task::Delete(1) => break now,
             other => panic!("{other:?}"),
         }
@@ -165,8 +165,62 @@ fn change_during_a_task_counts_after_it() {
     plan.assign(1, None, HOUR);
     assert_eq!(plan.next_task(HOUR), None);
     plan.fetched(1, Stored::Whole, true, HOUR);
-    assert_eq!(plan.next_task(HOUR), None);
-    assert_eq!(plan.next_task(2 * HOUR), Some(Task::Release(1)));
+    assert_eq!((plan.next_due(), plan.summary().leaving), (None, 1), "until its room is needed");
+    plan.trim(9, HOUR);
+    assert_eq!(plan.next_task(HOUR), Some(Task::Release(1, 3)));
+}
+
+/// Answers the next task, which must be the count of content 1. Returns its time.
+fn count(plan: &mut Plan, copies: usize) -> Duration {
+    let now = plan.next_due().unwrap();
+    assert_eq!(plan.next_task(now), Some(Task::Count(1)));
+    plan.counted(1, copies, now);
+    now
+}
+
+#[test]
+fn next_in_line_stands_in_after_low_counts() {
+    for (rank, counts) in [(3, &[2, 3, 2, 2][..]), (4, &[2, 2, 2])] {
+        let mut plan = assigned(1);
+        plan.assign(1, Some(rank), Duration::ZERO);
+        let times: Vec<_> = counts.iter().map(|copies| count(&mut plan, *copies)).collect();
+        assert!(times[0] < 24 * HOUR && times[1] == times[0] + 24 * HOUR);
+        let mut now = *times.last().unwrap();
+        for stored in [Stored::Nothing, Stored::Whole] {
+            assert_eq!(plan.next_task(now), Some(Task::Locate(1)));
+            plan.located(1, 2, now);
+            assert_eq!(plan.next_fetch(), Some(1));
+            plan.fetched(1, stored, stored.is_whole(), now);
+            now = count(&mut plan, 2);
+        }
+        assert_eq!(
+            plan.summary(),
+            Summary { for_others: 1, bytes_for_others: 10, ..Summary::default() }
+        );
+        count(&mut plan, 3);
+        assert_eq!(plan.summary(), Summary { leaving: 1, ..Summary::default() });
+    }
+}
+
+#[test]
+fn copies_for_others_give_way_last() {
+    let mut plan = assigned(1);
+    plan.assign(1, Some(3), Duration::ZERO);
+    plan.set_stored(1, Stored::Whole, Duration::ZERO);
+    let now = count(&mut plan, 2).max(count(&mut plan, 2));
+    for (content, rank) in [(2, 5), (3, 6), (4, 0)] {
+        plan.assign(content, Some(rank), now);
+        plan.set_stored(content, Stored::Whole, now);
+        plan.register(content, ACTIVE, now);
+    }
+    assert_eq!((plan.fits(4, 10, 20), plan.fits(2, 10, 20)), (true, false));
+    let released = [40, 39, 20, 0, 0].map(|room| {
+        plan.trim(room, now);
+        plan.next_task(now)
+    });
+    let [first, second, last] =
+        [(3, 3), (2, 3), (1, 2)].map(|(n, proofs)| Some(Task::Release(n, proofs)));
+    assert_eq!(released, [None, first, second, last, None]);
 }
 
 /// Storage nodes, their plans and disks, and the contents. Transfers take no time.
@@ -252,13 +306,17 @@ impl World {
                 let others = holders(recent, content, ACTIVE.copies, local);
                 others.iter().filter(|node| copies[content as usize].contains(node)).count()
             };
+            let before = |content: u32| {
+                let others = predecessors(placement, content, ACTIVE.copies, local);
+                others.iter().filter(|node| copies[content as usize].contains(node)).count()
+            };
+            // No disk has room for a copy that is not needed.
+            plan.trim(0, self.now);
             match plan.next_task(self.now) {
+                Some(Task::Count(content)) => plan.counted(content, before(content), self.now),
                 Some(Task::Locate(content)) => plan.located(content, found(content), self.now),
-                Some(Task::Release(content)) => {
-                    let owners = successors(placement, content, ACTIVE.copies, local);
-                    let all = owners.is_some_and(|owners| {
-                        owners.iter().all(|node| copies[content as usize].contains(node))
-                    });
+                Some(Task::Release(content, proofs)) => {
+                    let all = before(content) >= proofs.into();
                     if all {
                         disk.remove(&content);
                     }
@@ -340,6 +398,6 @@ proptest! {
             world.left.clear();
         }
         let ranks = world.nodes.iter().map(|(_, plan, _)| plan.contents.len()).sum::<usize>();
-        prop_assert!(ranks <= world.contents as usize * MAX_COPIES);
+        prop_assert!(ranks <= world.contents as usize * MAX_LINE);
     }
 }

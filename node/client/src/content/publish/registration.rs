@@ -6,7 +6,7 @@ use clap::{Args, value_parser};
 use nsn_relay::ContentId;
 use nsn_runtime::{
     AccountId, Runtime, RuntimeCall,
-    catalogue::{COPIES, Content, MAX_MEDIA_TYPE, MAX_TITLE, MAX_WEEKS, State, Summary, rent},
+    catalogue::{COPIES, Content, MAX_MEDIA_TYPE, MAX_TITLE, MAX_WEEKS, State},
 };
 use sp_core::crypto::Ss58Codec as _;
 use sp_runtime::traits::Get as _;
@@ -41,7 +41,7 @@ pub(super) struct RegistrationArgs {
         value_parser = value_parser!(u8).range(i64::from(*COPIES.start())..=i64::from(*COPIES.end()))
     )]
     copies: u8,
-    /// Number of weeks that the account pays for, from 1 to 104. Anybody can renew the content later.
+    /// Number of weeks that the account pays for after the present one, from 1 to 104. Anybody can renew the content later.
     /// If it is registered already, the missing weeks are paid.
     #[arg(
         long,
@@ -70,6 +70,7 @@ pub(super) struct Registrar {
     signer: Signer,
     copies: u8,
     weeks: u32,
+    is_upload: bool,
 }
 
 impl RegistrationArgs {
@@ -84,7 +85,13 @@ impl RegistrationArgs {
         let signer = Signer::from_file(file)?;
         let chain = Chain::connect(&node.rpc_url).await?;
         chain.check_growth(Some(signer.account())).await?;
-        Ok(Some(Registrar { chain, signer, copies: self.copies, weeks: self.weeks }))
+        Ok(Some(Registrar {
+            chain,
+            signer,
+            copies: self.copies,
+            weeks: self.weeks,
+            is_upload: self.is_upload(),
+        }))
     }
 
     /// Title of a content.
@@ -103,8 +110,8 @@ impl RegistrationArgs {
 impl Registrar {
     /// The price of contents with these lengths that are not registered yet, and what the account has.
     pub(super) async fn describe_total(&self, lens: &[u64]) -> Result<String, Error> {
-        let price = catalogue::summary(&self.chain).await?.price;
-        let rents = lens.iter().map(|len| rent(price, *len, self.copies, self.weeks));
+        let terms = Terms::read(&self.chain).await?;
+        let rents = lens.iter().map(|len| terms.rent(*len, self.copies, self.weeks));
         let deposits = deposit().saturating_mul(lens.len() as u128);
         Ok(format!(
             "the price of {} is at most {} UNIT and fees, of which {} UNIT are a deposit; the account has {} UNIT",
@@ -126,7 +133,7 @@ impl Registrar {
         let (name, terms) = (file.display(), Terms::read(&self.chain).await?);
         match catalogue::content(&self.chain, entry.id).await? {
             None | Some(Content { state: State::Ended | State::Retired, .. }) => {
-                if !self.pay(file, entry, &terms.summary, bar).await? {
+                if !self.pay(file, entry, &terms, bar).await? {
                     return Box::pin(self.register(file, entry, bar)).await;
                 }
             }
@@ -156,17 +163,35 @@ impl Registrar {
         &self,
         file: &Path,
         entry: &Entry<'_>,
-        summary: &Summary,
+        terms: &Terms,
         bar: &mut Bar,
     ) -> Result<bool, Error> {
         let name = file.display();
-        if summary.units == 0 {
+        if terms.summary.units == 0 {
             return Err(Error::Argument(
                 "the chain has no storage nodes yet; `nsn-node storage register` makes one of a super-node"
                     .into(),
             ));
         }
-        let rent = rent(summary.price, entry.bytes, self.copies, self.weeks);
+        let accounts = catalogue::accounts(&self.chain).await?;
+        if let Some(accounts) =
+            accounts.filter(|accounts| (1..self.copies.into()).contains(accounts))
+        {
+            let (fewer, accounts) =
+                (accounts.max((*COPIES.start()).into()), count(accounts as u64, "account"));
+            let reason =
+                format!("the chain has storage nodes of {accounts} only, and each keeps one copy");
+            // This machine would wait for copies that cannot exist.
+            if self.is_upload && fewer < usize::from(self.copies) {
+                return Err(Error::Argument(format!(
+                    "{reason}; nothing was paid. Use --copies {fewer}"
+                )));
+            }
+            bar.print_line(&format!(
+                "note: {reason}; further ones are made when other accounts join"
+            ));
+        }
+        let rent = terms.rent(entry.bytes, self.copies, self.weeks);
         let deposit = deposit();
         bar.print_line(&format!(
             "registering {name} for {} and {} copies: {} UNIT, and a deposit of {} UNIT",

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nsn_relay::{BlobId, ContentId};
-use pallet_audits_runtime_api::{Counts, Entry};
+use pallet_audits_runtime_api::{Counts, Entry, Subject};
 use prometheus_endpoint::Registry;
 use tokio::sync::mpsc;
 
@@ -62,8 +62,8 @@ impl AuditChain for SimulatedChain {
     }
 
     /// Subject 1 is a storage node.
-    fn assigned(&self, _: &[Subject]) -> Result<AssignedClaims, BoxError> {
-        Ok([(subject(1).binding, vec![ASSIGNED])].into())
+    fn assigned(&self, _: &Duty) -> Result<Assigned, BoxError> {
+        Ok([(subject(1).binding, vec![ContentId(BlobId([8; 32]))])].into())
     }
 
     async fn report(&self, at: Hash, key: sr25519::Public, report: Report) {

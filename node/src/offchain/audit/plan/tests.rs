@@ -22,8 +22,31 @@ fn announced(n: u8) -> Claim {
     Claim { blob: content(n), basis: Basis::Announced }
 }
 
-fn due(n: u8) -> Claim {
-    Claim { blob: content(n), basis: Basis::Due }
+/// A plan in which subject 7 is a storage node with these contents, and subject 8 is this node. Both have
+/// announced content 9.
+fn storage_plan(contents: &[u8]) -> Plan {
+    let subjects = [7, 8].map(|binding| (subject(binding), vec![announced(9)]));
+    let contents = contents.iter().map(|n| ContentId(BlobId([*n; 32]))).collect();
+    // The setting does not apply to storage nodes.
+    let plan = Plan::new(Limits { probes: 1, ..LIMITS }, subjects, vec![], SPAN, 1);
+    plan.with_storage_nodes([(7, contents)].into(), subject(8).key)
+}
+
+/// What is reported about a storage node that answers so for a content, and the contents it was asked for.
+fn probe_storage_node(
+    contents: &[u8],
+    answer: impl Fn(u8) -> ProbeResult,
+) -> (Option<Counts>, Vec<u8>) {
+    let (mut plan, mut asked) = (storage_plan(contents), Vec::new());
+    let result = |probe: &Probe| match probe.claim.blob {
+        Blob::Content(ContentId(BlobId([n, ..]))) if probe.subject == subject(7) => {
+            asked.push(n);
+            (answer(n), true)
+        }
+        _ => (ProbeResult::Served, true),
+    };
+    simulate(&mut plan, Duration::from_millis(100), result, &[]);
+    (plan.entries().iter().find(|entry| entry.binding == 7).map(|entry| entry.counts), asked)
 }
 
 /// Simulates a plan: every lookup and probe takes `duration`, and `result` returns the result of a
@@ -149,27 +172,34 @@ fn refusal_counts_only_for_announcing_super_nodes() {
 }
 
 #[test]
-fn storage_node_is_held_to_due_contents_only() {
-    // Whatever its service record says, and whatever else it announced.
-    let answer = |result: ProbeResult| {
-        let claims = vec![announced(1), due(2), announced(3)];
-        let mut plan = Plan::new(LIMITS, [(subject(7), claims)], vec![content(4)], SPAN, 1);
-        let result = |probe: &Probe| {
-            assert_eq!(probe.claim, due(2));
-            (result, false)
-        };
-        simulate(&mut plan, Duration::from_millis(100), result, &[subject(7).key]);
-        plan.entries()
-    };
-    assert_eq!(answer(ProbeResult::Served), [entry(7, 3, 0)]);
-    assert_eq!(answer(ProbeResult::NotFound), [entry(7, 0, 2)]);
-    assert_eq!(answer(missed(ProbeFailure::Refused)), [entry(7, 0, 2)]);
-    assert_eq!(answer(ProbeResult::Unavailable), [], "its publisher may not have delivered it");
-
-    let fetching = Claim { basis: Basis::Assigned, ..due(2) };
-    assert_eq!(probe_one_subject(fetching, |_| (ProbeResult::NotFound, true)).0, []);
-    let silent = probe_one_subject(fetching, |_| (missed(ProbeFailure::Stalled), true)).0;
-    assert_eq!(silent, [entry(7, 0, 2)]);
+fn storage_node_is_asked_for_three_contents_in_their_order() {
+    use ProbeResult::*;
+    let second = |result| move |n| if n == 2 { result } else { Served };
+    let all = [1, 2, 3, 4];
+    assert_eq!(probe_storage_node(&all, |_| Served), (Counts::new(3, 0), vec![1, 2, 3]));
+    assert_eq!(probe_storage_node(&all, second(NotFound)), (Counts::new(2, 0), vec![1, 2, 3]));
+    assert_eq!(
+        probe_storage_node(&all, second(Unavailable)),
+        (Counts::new(3, 0), vec![1, 2, 3, 4])
+    );
+    assert_eq!(
+        probe_storage_node(&[2, 1], second(Unavailable)),
+        (Counts::new(3, 0), vec![2, 1, 1, 1])
+    );
+    assert_eq!(probe_storage_node(&all, |_| Unavailable), (None, all.into()));
+    assert_eq!(probe_storage_node(&all, |_| NotFound).0, None, "a refusal costs no reputation");
+    assert_eq!(probe_storage_node(&all, second(missed(ProbeFailure::Busy))).0, Counts::new(2, 1));
+    assert_eq!(
+        probe_storage_node(&all, second(missed(ProbeFailure::WrongBytes))).0,
+        Some(Counts::WRONG_BYTES)
+    );
+    assert_eq!(
+        probe_storage_node(&[], |_| Served),
+        (Counts::new(2, 0), vec![9, 9]),
+        "its own earn nothing"
+    );
+    let unreachable = |_| missed(ProbeFailure::Unreachable);
+    assert_eq!(probe_storage_node(&all, unreachable).0, None, "only this node itself has answered");
 }
 
 #[test]
@@ -194,8 +224,9 @@ fn subject_without_address_is_not_reported() {
 
 #[test]
 fn storage_node_needs_an_address() {
-    let subjects = [(subject(7), vec![due(1)]), (subject(8), vec![announced(1)])];
-    let mut plan = Plan::new(LIMITS, subjects, vec![], SPAN, 1);
+    let subjects = [(subject(7), vec![]), (subject(8), vec![announced(1)])];
+    let plan = Plan::new(LIMITS, subjects, vec![], SPAN, 1);
+    let mut plan = plan.with_storage_nodes([(7, vec![ContentId(BlobId([1; 32]))])].into(), [9; 32]);
     let result = |probe: &Probe| match probe.subject.binding {
         7 => (ProbeResult::NoAddress, false),
         _ => (ProbeResult::Served, true),

@@ -1,7 +1,8 @@
 //! Decides which storage nodes a content is offered to, and when waiting has no use any more.
 //!
 //! The first copy goes to one storage node at a time, so that a slow uplink completes one soon. Then
-//! the others are offered the content too, and fetch most of it from the one that has it.
+//! the others are offered the content too, and fetch most of it from the one that has it. A node that is next
+//! in line gets an offer if one before it refuses or does not answer.
 
 use std::{
     cmp::Reverse,
@@ -16,12 +17,17 @@ const WHOLE: u8 = u8::MAX;
 /// Time without progress after which an offer is repeated, or made to another storage node.
 const STALLED: Duration = Duration::from_secs(30);
 
+/// Time after which the next in line stands in for a storage node that has a passing problem.
+const STAND_IN_AFTER: Duration = Duration::from_secs(15);
+
 /// Speed at which a slow storage node still moves its report within [`STALLED`], in bytes per second.
 const SLOW: u64 = 1_000_000;
 
-/// The storage nodes that are responsible for a content, in the order of responsibility.
+/// The storage nodes in the line of a content, in their order.
 pub(super) struct Board {
     len: u64,
+    /// Number of copies that are wanted and can exist.
+    wanted: usize,
     nodes: Vec<Node>,
     /// Bytes that storage nodes have fetched from this program.
     sent: u64,
@@ -41,6 +47,8 @@ struct Node {
     /// Set while it fetches, or should begin to.
     active_until: Option<Instant>,
     problem: Option<Problem>,
+    /// Since when it has had problems, and made no progress.
+    troubled_since: Option<Instant>,
 }
 
 /// Why a storage node does not fetch.
@@ -57,7 +65,7 @@ pub(super) struct Problem {
 pub(super) enum Verdict {
     /// Go on.
     Wait,
-    /// All have the whole content.
+    /// Enough of them have the whole content.
     Complete,
     /// Nothing moves: look whether the responsible ones have changed.
     Stalled,
@@ -66,9 +74,10 @@ pub(super) enum Verdict {
 }
 
 impl Board {
-    pub(super) fn new(len: u64, nodes: usize, sent: u64, now: Instant) -> Self {
+    pub(super) fn new(len: u64, (copies, nodes): (usize, usize), sent: u64, now: Instant) -> Self {
+        let wanted = copies.min(nodes);
         let nodes = vec![Node::default(); nodes];
-        Self { len, nodes, sent, offered: (0, sent), started_at: now, moved_at: now }
+        Self { len, wanted, nodes, sent, offered: (0, sent), started_at: now, moved_at: now }
     }
 
     /// Number of complete copies.
@@ -98,7 +107,7 @@ impl Board {
         let Some(node) = self.nodes.get_mut(index) else { return };
         if node.kept.is_some_and(|before| kept > before) {
             node.active_until = (kept < WHOLE).then_some(active_until);
-            node.problem = None;
+            (node.problem, node.troubled_since) = (None, None);
             self.moved_at = now;
         }
         node.kept = Some(kept);
@@ -107,7 +116,7 @@ impl Board {
     /// Takes note that a storage node has accepted an offer.
     pub(super) fn set_accepted(&mut self, index: usize) {
         if let Some(node) = self.nodes.get_mut(index) {
-            node.has_accepted = true;
+            (node.has_accepted, node.troubled_since) = (true, None);
         }
     }
 
@@ -125,16 +134,17 @@ impl Board {
     }
 
     /// Takes note that a storage node cannot be reached or refuses.
-    pub(super) fn set_problem(&mut self, index: usize, problem: Problem) {
+    pub(super) fn set_problem(&mut self, index: usize, problem: Problem, now: Instant) {
         if let Some(node) = self.nodes.get_mut(index) {
             node.active_until = None;
             node.problem = Some(problem);
+            node.troubled_since.get_or_insert(now);
         }
     }
 
     /// Whether to offer the content to a storage node now. The offer counts as made.
     pub(super) fn take_turn(&mut self, index: usize, now: Instant) -> bool {
-        let node = self.nodes.get(index).filter(|node| node.is_free(now));
+        let node = self.line(now).get(index).filter(|node| node.is_free(now));
         let Some(kept) = node.map(Node::share) else { return false };
         // To confirm a whole copy takes no time.
         if kept < WHOLE && self.copies() == 0 && !self.is_next(index, now) {
@@ -148,11 +158,19 @@ impl Board {
         true
     }
 
+    /// The first storage nodes, as many as it takes for the copies without those that fail.
+    fn line(&self, now: Instant) -> &[Node] {
+        let mut usable = self.nodes.iter().enumerate().filter(|(_, node)| !node.has_failed(now));
+        let last = usable.nth(self.wanted.saturating_sub(1));
+        last.and_then(|(last, _)| self.nodes.get(..=last)).unwrap_or(&self.nodes)
+    }
+
     /// Whether a storage node is the one that gets the first copy next: the one with the most of it.
     fn is_next(&self, index: usize, now: Instant) -> bool {
         // The one with the most may answer last.
-        let are_known = self.nodes.iter().all(|node| node.kept.is_some() || node.problem.is_some());
-        let free = self.nodes.iter().enumerate().filter(|(_, node)| node.is_free(now));
+        let are_known =
+            self.line(now).iter().all(|node| node.kept.is_some() || node.problem.is_some());
+        let free = self.line(now).iter().enumerate().filter(|(_, node)| node.is_free(now));
         let next = free.max_by_key(|(index, node)| (node.kept, Reverse(*index)));
         are_known && !self.is_moving(now) && next.is_some_and(|(next, _)| next == index)
     }
@@ -160,7 +178,7 @@ impl Board {
     /// What to do now.
     pub(super) fn verdict(&self, now: Instant) -> Verdict {
         let mut missing = self.nodes.iter().filter(|node| !node.is_complete());
-        if self.copies() == self.nodes.len() {
+        if self.copies() >= self.wanted {
             Verdict::Complete
         } else if missing.all(Node::refuses) {
             Verdict::Refused
@@ -179,8 +197,8 @@ impl Board {
             let position = position.saturating_add(self.sent.saturating_sub(sent));
             return (kept.max().unwrap_or(0).max(position).min(self.len), self.len);
         }
-        let nodes = u64::try_from(self.nodes.len()).unwrap_or(u64::MAX);
-        (kept.fold(0, u64::saturating_add), self.len.saturating_mul(nodes))
+        let total = self.len.saturating_mul(u64::try_from(self.wanted).unwrap_or(u64::MAX));
+        (kept.fold(0, u64::saturating_add).min(total), total)
     }
 
     /// Bytes of a reported share.
@@ -217,6 +235,12 @@ impl Node {
         !self.is_complete() && !self.is_active(now) && !has_problem
     }
 
+    /// Whether the next in line should stand in for it.
+    fn has_failed(&self, now: Instant) -> bool {
+        let is_lasting = self.troubled_since.is_some_and(|since| now >= since + STAND_IN_AFTER);
+        !self.is_complete() && (self.refuses() || is_lasting)
+    }
+
     /// Whether it will not take the content later either.
     fn refuses(&self) -> bool {
         self.problem.as_ref().is_some_and(|problem| problem.until.is_none())
@@ -245,7 +269,7 @@ mod tests {
 
     /// A board of storage nodes that have these shares.
     fn board<const N: usize>(kept: [u8; N], now: Instant) -> Board {
-        let mut board = Board::new(LEN, N, 0, now);
+        let mut board = Board::new(LEN, (N, N), 0, now);
         kept.into_iter().enumerate().for_each(|(index, kept)| board.set_kept(index, kept, now));
         board
     }
@@ -263,13 +287,31 @@ mod tests {
         assert_eq!(board.progress(), (99 << 20, LEN));
         // It stands still.
         assert_eq!(turns(&mut board, start + second(150)), [0]);
-        board.set_problem(0, problem(Some(start + second(190))));
+        board.set_problem(0, problem(Some(start + second(190))), start);
         assert_eq!(turns(&mut board, start + second(151)), [1]);
         board.set_accepted(1);
         board.set_kept(1, WHOLE, start + second(160));
         assert_eq!(turns(&mut board, start + second(161)), [2], "node 0 asked for more time");
         assert_eq!(turns(&mut board, start + second(191)), [0]);
         assert_eq!((board.copies(), board.progress()), (1, (LEN, 3 * LEN)));
+    }
+
+    #[test]
+    fn next_in_line_stands_in() {
+        let start = Instant::now();
+        let mut board = Board::new(LEN, (3, 5), 0, start);
+        let complete = |board: &mut Board, index| {
+            board.set_accepted(index);
+            board.set_kept(index, WHOLE, start);
+        };
+        complete(&mut board, 0);
+        assert_eq!(turns(&mut board, start), [2, 1]);
+        board.set_problem(1, problem(None), start);
+        board.set_problem(2, problem(Some(start + second(99))), start);
+        assert_eq!(turns(&mut board, start), [3]);
+        assert_eq!(turns(&mut board, start + STAND_IN_AFTER), [4]);
+        [3, 4].into_iter().for_each(|index| complete(&mut board, index));
+        assert_eq!(board.verdict(start), Verdict::Complete);
     }
 
     #[test]
@@ -284,7 +326,7 @@ mod tests {
     #[test]
     fn resumed_copy_goes_on_where_it_was() {
         let start = Instant::now();
-        let mut board = Board::new(LEN, 2, 0, start);
+        let mut board = Board::new(LEN, (2, 2), 0, start);
         board.set_kept(0, 0, start);
         assert!(turns(&mut board, start).is_empty(), "node 1 may have more");
         board.set_kept(1, 128, start);
@@ -304,12 +346,15 @@ mod tests {
         assert_eq!(board.verdict(start + second(60)), Verdict::Stalled);
         board.set_kept(0, WHOLE, start + second(60));
         assert_eq!(board.verdict(start + second(61)), Verdict::Wait);
-        board.set_problem(1, problem(None));
+        board.set_problem(1, problem(None), start);
         assert_eq!(board.verdict(start + second(61)), Verdict::Refused);
         assert_eq!(board.problems().collect::<Vec<_>>(), [(1, "busy")]);
         board.set_kept(1, WHOLE, start + second(62));
         assert_eq!(board.verdict(start + second(999)), Verdict::Complete);
-        assert_eq!(Board::new(100 * LEN, 1, 0, start).verdict(start + second(400)), Verdict::Wait);
+        assert_eq!(
+            Board::new(100 * LEN, (1, 1), 0, start).verdict(start + second(400)),
+            Verdict::Wait
+        );
     }
 
     proptest! {
@@ -326,7 +371,7 @@ mod tests {
                 now += second(value.into());
                 match event {
                     0 => board.set_kept(index, value, now),
-                    1 => board.set_problem(index, problem((value > 20).then(|| now + second(6)))),
+                    1 => board.set_problem(index, problem((value > 20).then(|| now + second(6))), now),
                     2 => board.set_sent(u64::from(value) << 20, now),
                     3 => board.set_accepted(index),
                     _ => {

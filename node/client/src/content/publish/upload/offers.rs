@@ -1,4 +1,4 @@
-//! Offers a content to the storage nodes that are responsible for it, until all of them have it.
+//! Offers a content to the storage nodes in its line, until enough of them have it.
 
 use std::{
     cell::RefCell,
@@ -48,7 +48,7 @@ pub(super) async fn offer(
     let mut has_copy = false;
     loop {
         let nodes: Vec<StorageNode> = match storage_nodes(rpc, content.id(), false).await {
-            Ok(nodes) => nodes.into_iter().filter(|node| node.responsible).collect(),
+            Ok(nodes) => nodes,
             Err(error @ Error::Argument(_)) => return Err(error),
             // The network of a laptop comes and goes.
             Err(_) if moved_at.elapsed() <= PATIENCE => Vec::new(),
@@ -64,7 +64,7 @@ pub(super) async fn offer(
             nodes: &nodes,
             board: RefCell::new(Board::new(
                 content.len(),
-                nodes.len(),
+                (copies, nodes.len()),
                 content.sent(),
                 Instant::now(),
             )),
@@ -87,7 +87,7 @@ pub(super) async fn offer(
     }
 }
 
-/// The storage nodes that are responsible now, each with a connection.
+/// The storage nodes that are in line now, each with a connection.
 struct Round<'a> {
     content: &'a Arc<LocalContent>,
     nodes: &'a [StorageNode],
@@ -195,7 +195,7 @@ impl Round<'_> {
 
     fn set_problem(&self, index: usize, reason: String, wait: Option<Duration>) {
         let until = wait.map(|wait| Instant::now() + wait);
-        self.board.borrow_mut().set_problem(index, Problem { reason, until });
+        self.board.borrow_mut().set_problem(index, Problem { reason, until }, Instant::now());
     }
 }
 
