@@ -21,7 +21,8 @@ use crate::offchain::catalogue::{Snapshot, placement};
 pub(super) type Assigned = HashMap<u32, Vec<ContentId>>;
 
 /// Selects contents for those of `subjects` that are active or paused storage nodes. A paused one is asked
-/// for what it would keep. `read` returns registrations by their numbers.
+/// for what it would keep, if possible of the contents from before its pause: released nodes fetch none
+/// during it. `read` returns registrations by their numbers.
 ///
 /// # Errors
 /// Those of `read`.
@@ -32,8 +33,9 @@ pub(super) fn select<E>(
 ) -> Result<Assigned, E> {
     let active = || at.list.iter().filter(|node| node.until.is_none());
     let (common, seed) = (placement(active()), at.hash.to_low_u64_le());
-    let read = |numbers| {
-        let active = read(numbers)?.into_iter().filter(|content| content.state == State::Active);
+    let read = |numbers, before: u32| {
+        let contents = read(numbers)?.into_iter();
+        let active = contents.filter(|it| it.state == State::Active && it.registered < before);
         let describe = |Content { number, bytes, copies, id, .. }| Active {
             number,
             bytes,
@@ -49,7 +51,13 @@ pub(super) fn select<E>(
         let Some(node) = node.filter(|node| node.until.is_none() || node.dropped) else { continue };
         let with_it = node.dropped.then(|| placement(active().chain([node])));
         let placement = with_it.as_ref().unwrap_or(&common);
-        assigned.insert(node.index, draw(placement, node.index, (seed, at.next_number), read)?);
+        let draw =
+            |before| draw(placement, node.index, (seed, at.next_number), |it| read(it, before));
+        let mut drawn = draw(node.until.unwrap_or(u32::MAX))?;
+        if drawn.is_empty() && node.dropped {
+            drawn = draw(u32::MAX)?;
+        }
+        assigned.insert(node.index, drawn);
     }
     Ok(assigned)
 }
@@ -82,7 +90,7 @@ mod tests {
             publisher: [9; 32].into(),
             bytes: 1,
             copies: 2,
-            registered: 1,
+            registered: number,
             ends: 5_000,
             state: if number.is_multiple_of(2) { State::Active } else { State::Ended },
             media_type: Vec::new(),
@@ -97,10 +105,12 @@ mod tests {
 
     #[test]
     fn block_decides_and_paused_nodes_are_asked_too() {
-        let (active, paused) = (selected(1, None), selected(1, Some(9)));
+        let (active, paused) = (selected(1, None), selected(1, Some(999)));
         assert_eq!(active, selected(1, None));
         assert_ne!(active[&1], selected(2, None)[&1]);
         assert_eq!((paused.len(), &paused[&3]), (3, &active[&3]));
+        assert!(selected(1, Some(50))[&3].iter().all(|id| id.0.0[0] < 50));
+        assert_eq!(selected(1, Some(0))[&3], active[&3]);
         assert!(active.values().flatten().all(|id| id.0.0[0].is_multiple_of(2)));
     }
 }

@@ -68,7 +68,8 @@ async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
     // After a paid week one node is dropped, one retires, and one joins.
     let paid = (validator.height().await / u64::from(WEEK) + 2) * u64::from(WEEK);
     validator.wait_height(paid - 25).await;
-    let StorageNode { node, operator, peer_id } = nodes.pop().unwrap();
+    let holder = if nodes[3].stored(&first).await == u8::MAX { 3 } else { 2 };
+    let StorageNode { node, operator, peer_id } = nodes.remove(holder);
     assert!(node.stop().1.success());
     network.wait_pause(&peer_id, true).await;
     nodes.push(network.add_storage_node(OPERATORS[4], &[]).await);
@@ -110,6 +111,9 @@ async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
     network.wait_pause(&peer_id, false).await;
     nodes.push(StorageNode { node, operator, peer_id });
     for node in &nodes {
+        if node.node.call("storage_v1_status", rpc_params![]).await["contents"] == 0 {
+            continue;
+        }
         let is_paid = async || (network.earnings(&node.peer_id).await.expected > 0).then_some(());
         until(3 * TIMEOUT, "a delivered window", is_paid).await;
     }
