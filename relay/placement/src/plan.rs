@@ -81,6 +81,12 @@ impl Default for Timing {
 }
 
 impl Timing {
+    /// Time until a count that cannot wait for its turn: after a low one, or after a node before this one
+    /// in line has stopped.
+    fn recount(&self) -> Duration {
+        self.count_every / 24
+    }
+
     fn pause(&self, failures: u8) -> Duration {
         let doublings = u32::from(failures.saturating_sub(1)).min(16);
         self.retry.saturating_mul(1 << doublings).min(self.retry_max)
@@ -289,6 +295,9 @@ impl Entry {
     fn schedule(&mut self, now: Duration, timing: &Timing) {
         self.step = match self.need() {
             Need::Nothing => Step::Rest,
+            Need::Count if self.low_counts > 0 && !self.stands_in() && self.failures == 0 => {
+                Step::Due(now + timing.recount())
+            }
             Need::Count => Step::Due(now + timing.count_every),
             _ if self.failures > 0 => Step::Due(now + timing.pause(self.failures)),
             Need::Delete => Step::Due(now + self.registration.map_or(Duration::ZERO, |it| it.rest)),
@@ -342,10 +351,19 @@ impl Plan {
     /// Sets the rank of this node for a content; `None` if it is not assigned to it.
     pub fn assign(&mut self, content: u32, rank: Option<usize>, now: Duration) {
         let rank = rank.and_then(|rank| u8::try_from(rank).ok());
-        if self.contents.get(&content).and_then(|entry| entry.rank) != rank {
-            self.change(content, now, |entry| {
-                entry.rank = rank;
-                entry.is_evicted &= !entry.is_mine();
+        let before = self.contents.get(&content).and_then(|entry| entry.rank);
+        if before == rank {
+            return;
+        }
+        self.change(content, now, |entry| {
+            entry.rank = rank;
+            entry.is_evicted &= !entry.is_mine();
+        });
+        if rank < before {
+            self.finish(content, |entry, timing| {
+                if let (Need::Count, Step::Due(at)) = (entry.need(), entry.step) {
+                    entry.step = Step::Due(at.min(now + timing.recount()));
+                }
             });
         }
     }
@@ -514,6 +532,10 @@ impl Plan {
                 (entry.stored, entry.is_abandoned, entry.is_evicted) =
                     (Stored::Nothing, false, false);
                 (entry.failures, entry.low_counts) = (0, 0);
+                entry.schedule(now, timing);
+            } else if entry.is_evicted && entry.place().is_some() && !entry.stands_in() {
+                // The copy is needed after all, so others give way first.
+                (entry.is_evicted, entry.low_counts) = (false, entry.patience());
                 entry.schedule(now, timing);
             } else {
                 entry.record_failure(now, timing);

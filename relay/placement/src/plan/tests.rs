@@ -184,7 +184,7 @@ fn next_in_line_stands_in_after_low_counts() {
         let mut plan = assigned(1);
         plan.assign(1, Some(rank), Duration::ZERO);
         let times: Vec<_> = counts.iter().map(|copies| count(&mut plan, *copies)).collect();
-        assert!(times[0] < 24 * HOUR && times[1] == times[0] + 24 * HOUR);
+        assert!(times[0] < 24 * HOUR && times[1] == times[0] + HOUR);
         let mut now = *times.last().unwrap();
         for stored in [Stored::Nothing, Stored::Whole] {
             assert_eq!(plan.next_task(now), Some(Task::Locate(1)));
@@ -197,9 +197,29 @@ fn next_in_line_stands_in_after_low_counts() {
             plan.summary(),
             Summary { for_others: 1, bytes_for_others: 10, ..Summary::default() }
         );
-        count(&mut plan, 3);
+        assert_eq!(count(&mut plan, 3), now + 24 * HOUR);
         assert_eq!(plan.summary(), Summary { leaving: 1, ..Summary::default() });
     }
+}
+
+#[test]
+fn copies_are_counted_soon_after_a_node_has_stopped() {
+    let mut plan = assigned(1);
+    plan.assign(1, Some(4), Duration::ZERO);
+    let now = count(&mut plan, 3);
+    plan.assign(1, Some(3), now);
+    assert_eq!(plan.next_due(), Some(now + HOUR));
+}
+
+#[test]
+fn copy_that_cannot_be_released_is_one_for_others() {
+    let mut plan = assigned(1);
+    plan.assign(1, Some(3), Duration::ZERO);
+    plan.set_stored(1, Stored::Whole, Duration::ZERO);
+    plan.trim(0, Duration::ZERO);
+    assert_eq!(plan.next_task(Duration::ZERO), Some(Task::Release(1, 3)));
+    plan.deleted(1, false, Duration::ZERO);
+    assert_eq!(plan.summary().for_others, 1);
 }
 
 #[test]
