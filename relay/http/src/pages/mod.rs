@@ -53,8 +53,7 @@ const MAX_CONTENTS: usize = 4;
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Files of the pages: name, media type and content.
-const ASSETS: [(&str, &str, &str); 4] = [
-    ("style.css", "text/css; charset=utf-8", include_str!("../../pages/style.css")),
+const ASSETS: [(&str, &str, &str); 3] = [
     ("player.js", "text/javascript; charset=utf-8", include_str!("../../pages/player.js")),
     ("stream.js", "text/javascript; charset=utf-8", include_str!("../../pages/stream.js")),
     ("icon.svg", SVG, include_str!("../../pages/icon.svg")),

@@ -5,8 +5,14 @@ use crate::body::{ResponseBody, document};
 use http::{HeaderValue, Response, header::CONTENT_SECURITY_POLICY};
 
 /// Pages may load nothing but this node's own files. These have no script of a publisher: see `media`.
-const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; media-src 'self' blob:; \
+const POLICY: &str = "default-src 'none'; img-src 'self'; media-src 'self' blob:; \
                       script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'";
+
+/// The style sheet. It is part of each page, since browsers paint nothing until a linked one has arrived.
+const STYLE: &str = include_str!("../../pages/style.css");
+
+/// Its hash for the policy. The test of the pages in browsers names the new one after a change.
+const STYLE_HASH: &str = "sha256-n9TxYsLBw2MncOO/Oh/ZeolSBM8vDmg8PbaL9c41uhE=";
 
 /// The site as a request sees it.
 pub(super) struct Site<'a> {
@@ -67,19 +73,20 @@ impl Site<'_> {
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width">
 <title>{title}{name}</title>
-<link rel="stylesheet" href="{root}web/style.css">
 <script type="module" src="{root}web/player.js"></script>
 <link rel="icon" href="{root}web/icon.svg">
 <link rel="alternate" type="application/atom+xml" href="{root}feed.xml" title="{name}">
-{head}</head>
+{head}<style>{STYLE}</style>
+</head>
 <body class="{class}">
 {body}</body>
 </html>
 "#
         );
         let mut response = document("text/html; charset=utf-8", "no-cache", html);
-        if let Ok(policy) = HeaderValue::from_str(&format!("{POLICY}; frame-ancestors {ancestors}"))
-        {
+        if let Ok(policy) = HeaderValue::from_str(&format!(
+            "{POLICY}; style-src '{STYLE_HASH}'; frame-ancestors {ancestors}"
+        )) {
             response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
         }
         response

@@ -115,10 +115,17 @@ pub(super) fn missing(
     with_status(status, if is_embedded { site.frame(&parts) } else { site.page(&parts) })
 }
 
-/// Loads the script for a playlist before the player asks for it.
+/// Loads a playlist and its script before the player asks for them.
 fn preload_stream(site: &Site<'_>, card: &Card) -> String {
-    let link = || format!("<link rel=\"modulepreload\" href=\"{}web/stream.js\">\n", site.root);
-    card.facts.is_streamed.then(link).unwrap_or_default()
+    let (root, playlist) =
+        (&site.root, card.facts.playlist.as_ref().filter(|_| card.facts.is_streamed));
+    playlist.map_or_else(String::new, |playlist| {
+        format!(
+            r#"<link rel="modulepreload" href="{root}web/stream.js">
+<link rel="preload" href="{root}v1/content/{playlist}" as="fetch" crossorigin>
+"#
+        )
+    })
 }
 
 /// The sound track for a language, or else the first.

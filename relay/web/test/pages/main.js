@@ -6,6 +6,7 @@
  */
 /* global axe, window */
 import assert from 'node:assert/strict';
+import { createHash } from 'node:crypto';
 import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
@@ -44,6 +45,12 @@ function look() {
     const { currentTime: time, paused, videoHeight: height, playbackRate: speed, muted, currentSrc: source, poster } = video;
     return { time, paused, height, speed, muted, source, poster, cue: cues[0]?.getCueAsHTML().textContent, notice: notice?.textContent };
 }
+
+test('the policy allows the style sheet', async () => {
+    const page = await fetch(node.url);
+    const hash = createHash('sha256').update(/<style>([^]*)<\/style>/.exec(await page.text())[1]).digest('base64');
+    assert.ok(page.headers.get('content-security-policy').includes(hash), `STYLE_HASH in pages/site.rs is sha256-${hash}`);
+});
 
 for (const name of browsers()) {
     test(name, async (context) => {
