@@ -383,6 +383,8 @@ pub(crate) async fn until<T>(limit: Duration, what: &str, check: impl AsyncFn() 
 
 /// Publishes `file` on `node`. Returns the JSON output.
 pub(crate) async fn publish(node: &Node, file: &Path) -> Value {
+    // JSON-RPC starts before the shard service.
+    node.call_until("relay_v1_status", rpc_params![], |_| true).await;
     let out =
         run(&["content", "publish", file.to_str().unwrap(), "--rpc-url", &node.rpc_url, "--json"])
             .await;

@@ -155,7 +155,7 @@ async fn unreadable_origin_file_gets_code_10() {
     let error = get_blob(&connection, id, true, TIMEOUTS).await.unwrap_err();
     assert!(matches!(error, ExchangeError::Refused { code: Code::Internal, .. }), "{error}");
     assert_eq!(origin.refusals("internal"), 1);
-    // The regular check of the origin may have tried to read the file too.
+    // The repair may have tried to read the file too.
     let failures = &origin.metrics.store.disk_read_failures_total;
     assert!(failures.with_label_values(&["origin"]).get() >= 1);
     // Once the disk works again, the blob is served again.

@@ -52,6 +52,8 @@ pub(crate) fn config() -> Config {
     config.publish.shard_len = 64 * 1024;
     // Without the memory cache blobs are read from disk, where tests can damage them.
     config.cache.memory = 0;
+    // The regular check would find that damage before the request of a test does.
+    config.cache.scrub_rate = 0;
     // Without prefetching only a test's own requests reach a source.
     config.warm.ahead = 0;
     config
