@@ -38,9 +38,11 @@ async fn fill(network: &Network, nodes: &[StorageNode], films: usize) -> Vec<Lin
     let calls = ids.iter().map(|id| registration(id.parse::<ContentId>().unwrap().0.0, LEN as u64));
     submit(validator, PUBLISHER, batch(calls.collect())).await;
     for node in nodes {
-        let is_filled =
-            |status: &Value| status["contents"] != 0 && status["whole"] == status["contents"];
-        node.node.call_until("storage_v1_status", rpc_params![], is_filled).await;
+        let is_filled = async || {
+            let status = node.node.call("storage_v1_status", rpc_params![]).await;
+            (status["contents"] != 0 && status["whole"] == status["contents"]).then_some(())
+        };
+        until(4 * TIMEOUT, "the films of a storage node", is_filled).await;
     }
     let mut lines = Vec::new();
     for id in ids {
@@ -58,7 +60,8 @@ async fn paid_shares(roles: &[Role], films: usize, windows: u64, absence: u64) -
     let network = Network::new().await;
     let validator = &network.validator;
     let settings = network.dir.path().join("storage.toml");
-    fs::write(&settings, format!("shards.keep.count_every = '{}s'", films / 4)).unwrap();
+    // Not so often that nodes stand in for those that are still fetching.
+    fs::write(&settings, format!("shards.keep.count_every = '{}s'", films * films / 48)).unwrap();
     let args = ["--nsn-config", settings.to_str().unwrap(), "--rpc-methods=unsafe"];
     let operators =
         Sr25519Keyring::iter().filter(|it| ![Sr25519Keyring::Alice, PUBLISHER].contains(it));
@@ -154,7 +157,11 @@ async fn refusing_node_earns_nothing_and_absent_one_returns() {
 async fn twelve_nodes_are_paid_for_what_they_deliver() {
     use Role::*;
     let roles = [&[Absent, Lazy, Refusing, Lazy, Lazy, Refusing][..], &[Honest; 6]].concat();
-    let shares = paid_shares(&roles, 160, 288, 12).await;
-    assert!(shares[0] >= 0.93 && (0.25..=0.43).contains(&shares[1]), "{shares:?}");
+    let windows = std::env::var("NSN_WINDOWS").map_or(288, |windows| windows.parse().unwrap());
+    let shares = paid_shares(&roles, 160, windows, 12).await;
+    // Of 288 windows, the absent node is paid for 93 %, and the lazy one for 34 ± 9 %.
+    let (lost, tolerance) =
+        ((1.0 - shares[0]) * windows as f64, 0.09 * (288.0 / windows as f64).sqrt());
+    assert!(lost < 20.1 && (shares[1] - 0.34).abs() <= tolerance, "{shares:?}");
     assert!(shares[2] == 0.0 && shares[6..].iter().all(|share| *share > 0.95), "{shares:?}");
 }
