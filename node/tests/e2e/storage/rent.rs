@@ -44,6 +44,10 @@ async fn fill(network: &Network, nodes: &[StorageNode], films: usize) -> Vec<Lin
         };
         until(4 * TIMEOUT, "the films of a storage node", is_filled).await;
     }
+    // A busy machine may have made a node miss its audits, and a paused one is in no line.
+    for node in nodes {
+        network.wait_pause(&node.peer_id, false).await;
+    }
     let mut lines = Vec::new();
     for id in ids {
         let line = validator.call("content_v1_storageNodes", rpc_params![&id]).await;
