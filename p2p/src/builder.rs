@@ -4,7 +4,7 @@ use crate::{
     BuildError, Config, Driver, Identity, Metrics, Overlay, Reputation, dht, gossip, nat, peers,
     shards,
 };
-use nsn_base::Problems;
+use nsn_base::{Problems, Tasks};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
@@ -46,6 +46,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Overlay, Driver), BuildError
         nat: nat_ends,
         shards: shard_ends,
         banned: banned.clone(),
+        tasks: Tasks::default(),
     };
     Ok((Overlay { gossip, dht, peers, nat, shards, banned }, driver))
 }

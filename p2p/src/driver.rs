@@ -12,7 +12,7 @@ mod lookup_eviction;
 mod tests;
 
 use crate::{
-    Config, Deps, Metrics, Multiaddr, PeerId, Protocols, Reputation, RunError,
+    AddressPolicy, Config, Deps, Metrics, Multiaddr, PeerId, Protocols, Reputation, RunError,
     address::{ip_of, is_circuit},
     behaviour::{self, Behaviour},
     bootstrap::Bootstrap,
@@ -29,6 +29,7 @@ use crate::{
 use futures::StreamExt;
 use inputs::InputReceivers;
 use libp2p::swarm::{self, Swarm};
+use nsn_base::{Tasks, uplink::Uplink};
 use std::{
     num::NonZeroU8,
     sync::{Arc, OnceLock},
@@ -38,7 +39,7 @@ use tokio::{
     sync::{mpsc, watch},
     time::{MissedTickBehavior, interval, timeout_at},
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 /// Number of addresses of one dial that may be in progress at once. Higher than any dial has: at
 /// most 16 from the routing table and 6 circuit addresses.
@@ -55,17 +56,18 @@ pub struct Driver {
     pub(crate) shards: shards::DriverEnds,
     /// Set when the bans are loaded.
     pub(crate) banned: Arc<OnceLock<BannedPeers>>,
+    pub(crate) tasks: Tasks,
 }
 
 impl Driver {
     /// Listens, connects and serves until `shutdown` is cancelled. Then closes all connections,
     /// writes the peer book and returns within `close_timeout`. Must be called within a tokio
-    /// runtime. Returns an error at once if a configured address cannot be listened on.
+    /// runtime. Returns an error at once if a configured address cannot be listened on, or
+    /// when one of its tasks panics.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), RunError> {
-        let Self { config, deps, gossip, dht, peers, nat, shards, banned } = self;
+        let Self { config, deps, gossip, dht, peers, nat, shards, banned, tasks } = self;
         // Dropped last, after everything that could still set the gauges.
         let _gauge_reset = GaugeResetGuard(deps.metrics.clone());
-        let tasks = TaskTracker::new();
         let close_timeout = config.close_timeout;
         let tick = config.tick;
         let mut inputs = InputReceivers {
@@ -78,7 +80,8 @@ impl Driver {
         };
         let saved_bans = connections::load(config.dir.clone()).await;
         let (ban_sender, ban_changes) = watch::channel(Vec::new());
-        let ban_writer = tokio::spawn(connections::run_ban_writer(config.dir.clone(), ban_changes));
+        // Ends when the gate, which reports changed bans, is dropped.
+        tasks.spawn(connections::run_ban_writer(config.dir.clone(), ban_changes));
         let local = deps.identity.peer_id();
         let gate = ConnectionGate::new(
             config.gate(),
@@ -125,8 +128,9 @@ impl Driver {
                 input = inputs.next() => overlay.on_input(input),
                 results = overlay.gossip.next_results() => match results {
                     Some(batch) => overlay.on_validation_results(batch),
-                    None => break Err(RunError::Validation),
+                    None => break Err(RunError::Panicked),
                 },
+                () = tasks.panicked() => break Err(RunError::Panicked),
                 event = overlay.nat.next_background_event() => overlay.on_background_event(event),
                 _ = ticks.tick() => overlay.on_tick(),
                 () = sleep_until(wakes_at) => {}
@@ -146,16 +150,10 @@ impl Driver {
             tracing::warn!(target: "nsn::overlay", "shutdown timed out before the overlay's state was saved to disk");
         }
         drop(overlay);
-        tasks.close();
-        let finished = async {
-            tasks.wait().await;
-            // Ends because its sender, which reports changed bans, is dropped.
-            let _ = ban_writer.await;
-        };
-        if timeout_at(started + close_timeout, finished).await.is_err() {
+        if timeout_at(started + close_timeout, tasks.finished()).await.is_err() {
             tracing::warn!(
                 target: "nsn::overlay",
-                left = tasks.len(),
+                left = tasks.running(),
                 "shutdown timed out while overlay tasks were running",
             );
         }
@@ -210,20 +208,27 @@ impl RunningOverlay {
         gate: ConnectionGate,
         DomainChannels { topics, changes, acceptor }: DomainChannels,
         (book, book_writer): (Book, Option<BookWriter>),
-        tasks: &TaskTracker,
+        tasks: &Tasks,
     ) -> Result<Self, RunError> {
         let Deps { identity, genesis_hash, reputation, metrics, problems, .. } = deps;
         let protocols = Protocols::new(&genesis_hash);
         let policy = config.address_policy;
         let paths = nat::SharedPaths::new(&config.nat.strategies, metrics.nat.clone());
         let sockets = nat::RelayedSockets::default();
-        let (transport, relay_client) =
-            transport::build(&config, &identity, &protocols, &gate, &paths, &sockets, &metrics)?;
+        let shared = transport::Deps {
+            gate: &gate,
+            paths: &paths,
+            sockets: &sockets,
+            metrics: &metrics,
+            tasks,
+        };
+        let (transport, relay_client) = transport::build(&config, &identity, &protocols, shared)?;
         let nat_deps = nat::NatDeps {
             identity: identity.clone(),
             protocols: protocols.clone(),
             policy,
             has_network: config.listen.iter().any(|addr| ip_of(addr).is_some()),
+            tick: config.tick,
             public_addrs: config.public_addrs.clone(),
             bootnodes: config.bootstrap.nodes().into_iter().map(|(peer, _)| peer).collect(),
             reputation: reputation.clone(),
@@ -264,13 +269,11 @@ impl RunningOverlay {
             Instant::now(),
         );
         let tasks = tasks.clone();
-        let settings = swarm::Config::with_executor(move |task| {
-            tasks.spawn(task);
-        })
-        .with_idle_connection_timeout(config.peers.idle_timeout)
-        // The swarm starts all addresses of a dial at once; `nat::HappyEyeballs` decides when each
-        // is tried.
-        .with_dial_concurrency_factor(DIAL_CONCURRENCY);
+        let settings = swarm::Config::with_executor(move |task| tasks.spawn(task))
+            .with_idle_connection_timeout(config.peers.idle_timeout)
+            // The swarm starts all addresses of a dial at once; `nat::HappyEyeballs` decides when each
+            // is tried.
+            .with_dial_concurrency_factor(DIAL_CONCURRENCY);
         let mut swarm = Swarm::new(transport, behaviour, identity.peer_id(), settings);
         listen::listen_on_all(&mut swarm, &config)?;
         Ok(Self {
@@ -323,16 +326,18 @@ impl RunningOverlay {
 
     /// The peers and the context that their methods need.
     fn peers(&mut self) -> (&mut Peers, Context<'_>) {
-        // That the overlay's port is reachable through a port mapping, hole punching or a circuit
-        // does not mean that the shard service's port is. Configured external addresses and listen
-        // addresses apply to both.
-        let known = self.public_addrs.iter().chain(self.swarm.listeners());
-        let hosts = peers::host_ips(known, self.nat.local_ips());
+        // That the overlay's port is reachable does not mean that the shard service's is. So listen
+        // addresses apply to both on local chains only.
+        let is_local = self.peers.policy == AddressPolicy::Any;
+        let listeners = self.swarm.listeners().filter(|_| is_local);
+        let uplink = if is_local { self.nat.uplink() } else { Uplink::default() };
+        let hosts = peers::host_ips(self.public_addrs.iter(), listeners, uplink);
+        let shard_addrs = peers::ShardAddrs { hosts, found: self.nat.shard_addrs().collect() };
         let behaviour = self.swarm.behaviour_mut();
         let cx = Context {
             services: &mut behaviour.services,
             breakers: &behaviour.dial_breakers,
-            hosts,
+            shard_addrs,
             now: Instant::now(),
             now_ms: unix_ms(),
         };
@@ -350,7 +355,11 @@ impl RunningOverlay {
 
     fn on_tick(&mut self) {
         let now = Instant::now();
-        self.nat.on_tick(now);
+        if self.nat.on_tick(now) {
+            // Failures through the previous uplink say nothing about the peers.
+            self.swarm.behaviour_mut().dial_breakers.clear();
+            self.bootstrap.restart(now);
+        }
         self.dht.on_tick(self.swarm.behaviour_mut().dht(), now, unix_ms());
         let (peers, cx) = self.peers();
         peers.on_tick(&cx);

@@ -45,7 +45,7 @@ impl FailureKind {
 
 /// The address is not dialled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("address skipped: attempt limit reached or strategy disabled")]
+#[error("address skipped: no route, attempt limit reached or strategy disabled")]
 pub struct AttemptSkipped;
 
 /// The limit of dials to this IP address is reached.
@@ -103,7 +103,8 @@ fn classify_transport_error(error: &TransportError<io::Error>) -> Option<Failure
     })
 }
 
-/// Whether this node did not dial the address because of a limit, its strategies or a ban.
+/// Whether this node did not dial the address for lack of a route, or because of a limit, its
+/// strategies or a ban.
 fn is_own_refusal(cause: &(dyn Error + 'static)) -> bool {
     cause.is::<DialBudgetExceeded>() || cause.is::<AttemptSkipped>() || cause.is::<AddressBanned>()
 }

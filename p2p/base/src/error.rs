@@ -44,9 +44,9 @@ pub enum RunError {
         /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The gossip validation task has panicked.
-    #[error("the gossip validation task has stopped")]
-    Validation,
+    /// A task of the overlay has panicked.
+    #[error("a task of the overlay has panicked")]
+    Panicked,
     /// Every listener has closed, so no peer could reach the node.
     #[error("all overlay listeners have closed (last error: {reason})")]
     ListenersGone {

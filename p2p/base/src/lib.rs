@@ -2,6 +2,7 @@
 //! metrics, and small helpers.
 
 pub mod address;
+pub mod arrivals;
 mod auto_switch;
 pub mod backoff;
 pub mod clock;
@@ -21,8 +22,10 @@ pub mod relay_error;
 pub mod reputation;
 pub mod reset_secrets;
 pub mod simulated_chain;
+mod tasks;
 pub mod text_file;
 pub mod token_bucket;
+pub mod uplink;
 
 pub use address::AddressPolicy;
 pub use auto_switch::AutoSwitch;
@@ -33,3 +36,4 @@ pub use problems::{Problem, Problems};
 pub use protocols::Protocols;
 pub use reputation::{GRAYLIST_BELOW, Reputation, Standing};
 pub use reset_secrets::ResetSecrets;
+pub use tasks::Tasks;

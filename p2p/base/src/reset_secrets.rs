@@ -5,10 +5,13 @@
 //! Derived ones let the restarted node answer packets of these connections with valid resets. They
 //! end the connections that the killed node had accepted; a peer has no reset token for the others
 //! until the connection changes its id.
+//!
+//! Each endpoint needs secrets of its own (RFC 9000, 21.11). Otherwise it would answer an id that
+//! another one has in use, and so reveal the token that ends that connection.
 
 use libp2p::identity::Keypair;
 use quinn_proto::{
-    EndpointConfig, HashedConnectionIdGenerator,
+    ConnectionId, ConnectionIdGenerator, EndpointConfig, InvalidCid,
     crypto::{CryptoError, HmacKey},
 };
 use std::{sync::Arc, time::Duration};
@@ -20,31 +23,73 @@ use std::{sync::Arc, time::Duration};
 /// so stray packets cause neither resets nor loops.
 const MIN_RESET_INTERVAL: Duration = Duration::ZERO;
 
-/// Secrets for the connection ids and reset tokens of one service.
+/// Random bytes and bytes of the signature in a connection id. Tokens stay valid across restarts, so
+/// there must be too many ids to collect their tokens.
+const NONCE_LEN: usize = 7;
+const SIGNATURE_LEN: usize = 5;
+
+/// Secrets for the connection ids and reset tokens of one endpoint.
 #[derive(Clone)]
 pub struct ResetSecrets {
-    ids: u64,
+    ids: SignedIds,
     tokens: Arc<TokenKey>,
 }
 
 impl ResetSecrets {
-    /// Derives the secrets of a service from the node's key. `service` is any text that no other
-    /// service uses. `None` for a key that derives no secrets; ed25519 keys do.
-    pub fn derive(key: &Keypair, service: &str) -> Option<Self> {
-        let secret = key.derive_secret(service.as_bytes())?;
-        let ids = blake3::derive_key("nsn quic connection ids 1", &secret);
-        let [a, b, c, d, e, f, g, h, ..] = ids;
-        let tokens = TokenKey(blake3::derive_key("nsn quic stateless resets 1", &secret));
-        Some(Self { ids: u64::from_le_bytes([a, b, c, d, e, f, g, h]), tokens: Arc::new(tokens) })
+    /// Derives the secrets of an endpoint from the node's key. `endpoint` is any text that no other
+    /// endpoint uses. The secrets are random if the key derives none; ed25519 keys do.
+    pub fn derive(key: &Keypair, endpoint: &str) -> Self {
+        let secret = key.derive_secret(endpoint.as_bytes()).unwrap_or_else(rand::random);
+        let ids = SignedIds(blake3::derive_key("nsn quic connection ids 2", &secret));
+        let tokens = TokenKey(blake3::derive_key("nsn quic stateless resets 2", &secret));
+        Self { ids, tokens: Arc::new(tokens) }
+    }
+
+    /// The generator of connection ids.
+    pub fn ids(&self) -> SignedIds {
+        self.ids
     }
 
     /// Makes an endpoint use these secrets.
     pub fn apply(&self, config: &mut EndpointConfig) {
         let ids = self.ids;
         config
-            .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)))
+            .cid_generator(move || Box::new(ids))
             .reset_key(self.tokens.clone())
             .min_reset_interval(MIN_RESET_INTERVAL);
+    }
+}
+
+/// Generates random connection ids with a signature, by which an endpoint recognises its own.
+#[derive(Clone, Copy)]
+pub struct SignedIds([u8; 32]);
+
+impl SignedIds {
+    fn id_of(&self, nonce: &[u8; NONCE_LEN]) -> ConnectionId {
+        let mut id = [0; NONCE_LEN + SIGNATURE_LEN];
+        let (first, signature) = id.split_at_mut(NONCE_LEN);
+        first.copy_from_slice(nonce);
+        blake3::Hasher::new_keyed(&self.0).update(nonce).finalize_xof().fill(signature);
+        ConnectionId::new(&id)
+    }
+}
+
+impl ConnectionIdGenerator for SignedIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        self.id_of(&rand::random())
+    }
+
+    fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
+        let is_signed = id.first_chunk().is_some_and(|nonce| self.id_of(nonce) == *id);
+        if is_signed { Ok(()) } else { Err(InvalidCid) }
+    }
+
+    fn cid_len(&self) -> usize {
+        NONCE_LEN + SIGNATURE_LEN
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
     }
 }
 
@@ -78,21 +123,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_depend_on_key_and_service() {
-        let derive = |key: u8, service| {
+    fn secrets_depend_on_key_and_endpoint() {
+        let derive = |key: u8, endpoint| {
             let key = Keypair::ed25519_from_bytes([key; 32]).unwrap();
-            ResetSecrets::derive(&key, service).unwrap()
+            ResetSecrets::derive(&key, endpoint)
         };
         let ours = derive(1, "a");
         let mut token = vec![0; ours.tokens.signature_len()];
         ours.tokens.sign(b"connection", &mut token);
         let restarted = derive(1, "a");
-        assert_eq!(restarted.ids, ours.ids);
+        let id = ours.ids().generate_cid();
+        assert!(restarted.ids.validate(&id).is_ok());
+        assert!(ours.ids.validate(&ConnectionId::new(&id[..8])).is_err());
         assert!(restarted.tokens.verify(b"connection", &token).is_ok());
         assert!(restarted.tokens.verify(b"another", &token).is_err());
         assert!(restarted.tokens.verify(b"connection", &token[..16]).is_err());
         for other in [derive(2, "a"), derive(1, "b")] {
-            assert_ne!(other.ids, ours.ids);
+            assert!(other.ids.validate(&id).is_err());
             assert!(other.tokens.verify(b"connection", &token).is_err());
         }
     }

@@ -151,6 +151,11 @@ impl DialBreakers {
         }
     }
 
+    /// Forgets all failures.
+    pub(crate) fn clear(&mut self) {
+        self.peers.clear();
+    }
+
     /// Removes the breaker of a peer whose connection has lasted.
     pub(crate) fn succeeded(&mut self, peer: &PeerId) {
         self.peers.pop(peer);

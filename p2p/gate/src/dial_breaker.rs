@@ -93,6 +93,11 @@ impl Behaviour {
         self.breakers.views(now)
     }
 
+    /// Forgets all failures.
+    pub fn clear(&mut self) {
+        self.breakers.clear();
+    }
+
     /// Counts connections that have lasted long enough as successes, and removes expired entries.
     pub fn on_tick(&mut self, now: Instant) {
         let (breakers, settle) = (&mut self.breakers, self.settle);

@@ -339,8 +339,12 @@ impl Dht {
         addresses: &[Multiaddr],
         kad: &mut Behaviour,
     ) {
-        let addresses: Vec<Multiaddr> =
-            client::rank_addresses(addresses.iter()).into_iter().cloned().collect();
+        // Identify lists addresses in any order, so the peer's own choice for its records goes first.
+        let stored = kad.store_mut().addresses_of(peer);
+        let (chosen, others): (Vec<_>, Vec<_>) =
+            addresses.iter().partition(|it| stored.contains(it));
+        let ranked = client::rank_addresses(chosen.into_iter().chain(others));
+        let addresses: Vec<Multiaddr> = ranked.into_iter().cloned().collect();
         kad.store_mut().update_addresses(peer, &addresses);
     }
 

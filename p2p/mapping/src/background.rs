@@ -1,5 +1,5 @@
-//! Background tasks: STUN, port mapping and the interface watcher. Holds their channels and results,
-//! and the requests that a busy task has not accepted yet.
+//! Background tasks: STUN and port mapping. Holds their channels and results, and the
+//! requests that a busy task has not accepted yet.
 
 use crate::{
     Identity, Multiaddr, Settings,
@@ -7,15 +7,12 @@ use crate::{
     router::{self, MappingAskView, MappingCommand, MappingEvent, MappingState, MappingView, Port},
     stun::{self, RoundResult, StunReport, StunRequest, StunServers, StunView},
 };
-use futures::StreamExt;
-use if_watch::{IfEvent, tokio::IfWatcher};
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, SocketAddr},
-    time::Instant,
+use nsn_base::{
+    Tasks,
+    uplink::{Family, UplinkChange},
 };
+use std::{net::SocketAddr, time::Instant};
 use tokio::sync::{mpsc, watch};
-use tokio_util::task::TaskTracker;
 
 /// Capacity of the queue of mapping events; 400 bytes each.
 const MAPPING_EVENT_QUEUE: usize = 64;
@@ -33,10 +30,10 @@ pub enum Event {
         /// Whether the round used a new socket, whose public port is another one.
         is_new_socket: bool,
     },
-    /// The router has created a port mapping with this external address.
-    Mapped(Multiaddr),
-    /// The port mapping with this external address has ended.
-    Unmapped(Multiaddr),
+    /// The router has created a port mapping of this port, with this external address.
+    Mapped(Port, Multiaddr),
+    /// Such a port mapping has ended.
+    Unmapped(Port, Multiaddr),
 }
 
 /// Channels to the STUN worker.
@@ -59,12 +56,12 @@ pub struct BackgroundTasks {
     /// The next STUN round, until the worker accepts it.
     next_stun_round: Option<StunRequest>,
     mapping: Option<MappingChannels>,
+    /// A change of the uplink, until the worker accepts it.
+    next_uplink: Option<UplinkChange>,
     /// Ports to map, until the worker accepts the list.
     next_ports: Option<Vec<Port>>,
     /// Whether the worker still needs the request to map the ports again.
     remap: bool,
-    interfaces: Option<IfWatcher>,
-    local_ips: BTreeSet<IpAddr>,
 }
 
 impl BackgroundTasks {
@@ -74,7 +71,7 @@ impl BackgroundTasks {
         has_network: bool,
         identity: &Identity,
         metrics: &MappingMetrics,
-        tasks: &TaskTracker,
+        tasks: &Tasks,
     ) -> Self {
         let stun_servers = StunServers::new(&stun.servers);
         let stun = (has_network && !stun.servers.is_empty()).then(|| {
@@ -86,7 +83,8 @@ impl BackgroundTasks {
             StunChannels { requests: request_sender, results }
         });
         let mapping = (has_network && mapping.enabled.is_enabled(policy)).then(|| {
-            let (commands, command_receiver) = mpsc::channel(1);
+            // One of each kind.
+            let (commands, command_receiver) = mpsc::channel(3);
             let (event_sender, events) = mpsc::channel(MAPPING_EVENT_QUEUE);
             let (state_sender, state) = watch::channel(MappingState::default());
             // Only keys of other types than ed25519 may have no secret to derive one from.
@@ -103,83 +101,33 @@ impl BackgroundTasks {
             tasks.spawn(worker.run());
             MappingChannels { commands, events, state }
         });
-        let interfaces = if has_network {
-            let watcher = IfWatcher::new();
-            watcher
-                .inspect_err(|error| tracing::warn!(target: "nsn::nat", %error, "cannot watch network interfaces: address changes will go unnoticed"))
-                .ok()
-        } else {
-            None
-        };
         Self {
             stun,
             stun_servers,
             next_stun_round: None,
             mapping,
+            next_uplink: None,
             next_ports: None,
             remap: false,
-            interfaces,
-            local_ips: BTreeSet::new(),
         }
     }
 
-    /// Waits for the next event, forever if there are no tasks. Keeps [`Self::local_ips`] up to date
-    /// meanwhile. Cancel-safe.
+    /// Waits for the next event, forever if there are no tasks. Cancel-safe.
     pub async fn next(&mut self) -> Event {
-        loop {
-            let round = async {
-                match &mut self.stun {
-                    Some(channels) => channels.results.recv().await,
-                    None => None,
-                }
-            };
-            let mapping = async {
-                match &mut self.mapping {
-                    Some(channels) => channels.events.recv().await,
-                    None => None,
-                }
-            };
-            let interfaces = async {
-                match &mut self.interfaces {
-                    Some(watcher) => watcher.next().await,
-                    None => None,
-                }
-            };
-            tokio::select! {
-                Some(round) = round => {
-                    self.stun_servers.on_round(&round, Instant::now());
-                    let RoundResult { report, is_new_socket, .. } = round;
-                    return Event::StunRound { report, is_new_socket };
-                }
-                Some(event) = mapping => {
-                    return match event {
-                        MappingEvent::Mapped(addr) => Event::Mapped(addr),
-                        MappingEvent::Lost(addr) => Event::Unmapped(addr),
-                    };
-                }
-                Some(Ok(event)) = interfaces => self.on_interface_event(event),
-                else => std::future::pending().await,
+        let round = async { self.stun.as_mut()?.results.recv().await };
+        let mapping = async { self.mapping.as_mut()?.events.recv().await };
+        tokio::select! {
+            Some(round) = round => {
+                self.stun_servers.on_round(&round, Instant::now());
+                let RoundResult { report, is_new_socket, .. } = round;
+                Event::StunRound { report, is_new_socket }
             }
+            Some(event) = mapping => match event {
+                MappingEvent::Mapped(port, addr) => Event::Mapped(port, addr),
+                MappingEvent::Lost(port, addr) => Event::Unmapped(port, addr),
+            },
+            else => std::future::pending().await,
         }
-    }
-
-    fn on_interface_event(&mut self, event: IfEvent) {
-        match event {
-            // Virtual interfaces, such as those of containers, appear and disappear with link-local
-            // addresses, which do not affect reachability.
-            IfEvent::Up(net) | IfEvent::Down(net) if is_link_local(net.addr()) => {}
-            IfEvent::Up(net) => {
-                self.local_ips.insert(net.addr());
-            }
-            IfEvent::Down(net) => {
-                self.local_ips.remove(&net.addr());
-            }
-        }
-    }
-
-    /// IP addresses of this machine, without loopback and link-local ones. Empty without a network.
-    pub fn local_ips(&self) -> &BTreeSet<IpAddr> {
-        &self.local_ips
     }
 
     /// Requests a STUN round, which includes the discovery of the NAT's behaviour if this or a
@@ -192,6 +140,14 @@ impl BackgroundTasks {
     /// Sets the listen ports to map.
     pub fn set_ports(&mut self, ports: Vec<Port>) {
         self.next_ports = Some(ports);
+    }
+
+    /// Sets the uplink. Mappings of the changed families end, and are requested again.
+    pub fn set_uplink(&mut self, mut change: UplinkChange) {
+        change.families.extend(self.next_uplink.take().into_iter().flat_map(|it| it.families));
+        change.families.sort_unstable();
+        change.families.dedup();
+        self.next_uplink = Some(change);
     }
 
     /// Requests all port mappings again.
@@ -207,6 +163,13 @@ impl BackgroundTasks {
             self.next_stun_round = None;
         }
         if let Some(channels) = &self.mapping {
+            if let Some(change) = &self.next_uplink {
+                // Nothing is mapped before the worker knows the uplink.
+                if channels.commands.try_send(MappingCommand::Uplink(change.clone())).is_err() {
+                    return;
+                }
+                self.next_uplink = None;
+            }
             if let Some(ports) = &self.next_ports
                 && channels.commands.try_send(MappingCommand::MapPorts(ports.clone())).is_ok()
             {
@@ -234,6 +197,14 @@ impl BackgroundTasks {
         channels.map(|channels| channels.state.borrow().views(now)).unwrap_or_default()
     }
 
+    /// Returns the external address of a port's mapping, preferably one with the requested port.
+    pub fn external_address(&self, port: Port, family: Family) -> Option<SocketAddr> {
+        let state = self.mapping.as_ref()?.state.borrow();
+        let mapped = state.active.iter().filter(|active| active.port == port).map(|it| it.external);
+        let mapped = mapped.filter(|external| Family::of(external.ip()) == family);
+        mapped.min_by_key(|external| external.port() != port.external)
+    }
+
     /// Updates the gauges of the port mappings.
     pub fn update_metrics(&self, metrics: &MappingMetrics) {
         match &self.mapping {
@@ -246,14 +217,5 @@ impl BackgroundTasks {
     pub fn close(&mut self) {
         self.stun = None;
         self.mapping = None;
-        self.interfaces = None;
-    }
-}
-
-/// Whether the address is valid only on this machine or link.
-fn is_link_local(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unicast_link_local(),
     }
 }

@@ -60,8 +60,8 @@ pub struct MappingConfig {
     pub enabled: AutoSwitch,
     /// Whether port mappings are requested by UPnP. Default: true.
     pub upnp: bool,
-    /// Whether port mappings are requested by PCP, or by NAT-PMP from routers without PCP. Default:
-    /// true.
+    /// Whether port mappings are requested by PCP, or by NAT-PMP from routers without PCP. PCP also
+    /// opens the firewall of an IPv6 router. Default: true.
     pub pcp: bool,
     /// IP address of the router. Default: none, which means the default gateway.
     pub gateway: Option<IpAddr>,

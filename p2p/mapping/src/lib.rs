@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   STUN servers ── stun::Worker ────┐
-//!   router ──────── router::Worker ──┼── BackgroundTasks ── events ──▶ the overlay's NAT traversal
-//!   interfaces ──── if-watch ────────┘                  ◀── STUN rounds, ports to map
+//!   router ──────── router::Worker ──┴── BackgroundTasks ── events ──▶ the overlay's NAT traversal
+//!                                                        ◀── STUN rounds, ports to map, the uplink
 //! ```
 //!
 //! [`BackgroundTasks`] runs the tasks. `stun` determines the public address and the [`NatType`], and

@@ -1,11 +1,12 @@
 //! Handle for querying the NAT status.
 
-use super::{AddressStatus, Method, ReachabilityStatus, ReservationView, TurnView};
+use super::{AddressStatus, Method, ReachabilityStatus, ReservationView, ServiceAddress, TurnView};
 use crate::Closed;
 use nsn_mapping::{MappingAskView, MappingView, StunView};
 use prometheus_endpoint::{CounterVec, U64};
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::net::IpAddr;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
@@ -13,9 +14,13 @@ use tokio::sync::{mpsc, oneshot};
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "NatStatus")]
 pub struct Status {
-    /// Reachability, its confidence, and the NAT type.
+    /// Reachability, its confidence, and the NAT type; of IPv4 if it has a route.
     #[serde(flatten)]
     pub verdict: ReachabilityStatus,
+    /// The uplink by IPv4, and what is reachable through it; null without a route.
+    pub ipv4: Option<FamilyView>,
+    /// Likewise by IPv6.
+    pub ipv6: Option<FamilyView>,
     /// Whether a connected peer offers dial-backs. Without one, no address can be confirmed.
     pub dial_back_servers: bool,
     /// Addresses of this node, advertised ones first.
@@ -32,10 +37,23 @@ pub struct Status {
     pub connections: Vec<ConnectionView>,
     /// Relay reservations of this node.
     pub reservations: Vec<ReservationView>,
-    /// Number of reservations that the node needs; 0 while it is directly reachable.
+    /// Number of reservations that the node needs; 0 while it is directly reachable by IPv4.
     pub reservations_wanted: usize,
     /// Circuits that this node relays for other peers.
     pub circuits: CircuitsView,
+}
+
+/// Reachability of this node by IPv4 or IPv6.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct FamilyView {
+    /// Source address of packets to the internet.
+    pub source: IpAddr,
+    /// Advertised addresses of the overlay, without circuits; `addresses` has their proofs.
+    pub overlay: Vec<String>,
+    /// Public address of the shard service; null if none is known, and on local chains.
+    pub shards: Option<ServiceAddress>,
+    /// Public address of HTTPS, likewise.
+    pub https: Option<ServiceAddress>,
 }
 
 /// One connected peer.

@@ -4,11 +4,12 @@
 //!   listeners, connections, identify ──┐
 //!   AutoNAT v2 (dial-backs) ───────────┤ events            actions ┌─ external addresses of the swarm
 //!   STUN, port mapping ────────────────┼──────▶ Reachability ──────┼─ dial-back requests
-//!   interfaces ────────────────────────┘        (pure)             ├─ STUN rounds
+//!   the uplink ────────────────────────┘        (pure)             ├─ STUN rounds
 //!                                                                  └─ port mappings
 //! ```
 //!
-//! The tasks for STUN, port mapping and the interfaces are in [`nsn_mapping`].
+//! The tasks for STUN and port mapping are in [`nsn_mapping`]. `services` has the ports of the shard
+//! service and of HTTPS mapped, and `service_addrs` proves their addresses.
 //!
 //! `strategies` chooses how peers are dialled, `relay` implements circuit relays, and `turn`
 //! allocates an address at a TURN server if the node is not reachable otherwise.
@@ -32,6 +33,8 @@ mod optional_protocol;
 mod reachability;
 mod relay;
 mod relay_client;
+mod service_addrs;
+mod services;
 mod status;
 mod strategies;
 mod task;
@@ -43,8 +46,8 @@ pub use behaviour::Behaviour;
 pub use config::{Config, DialBackServerConfig as ServerConfig};
 pub use effect::Effect;
 pub use handle::{
-    AddressView, CircuitsView, ConnectionView, NatHandle, Status, StatusError, StatusRequest,
-    channel,
+    AddressView, CircuitsView, ConnectionView, FamilyView, NatHandle, Status, StatusError,
+    StatusRequest, channel,
 };
 pub use metrics::NatMetrics;
 pub use nsn_base::human_duration::HumanDuration;
@@ -63,6 +66,8 @@ pub use relay::{
     ReservationView, ServerConfig as RelayServerConfig,
 };
 pub use relay_client::NatDeps;
+pub use service_addrs::{AddressSource, ServiceAddress};
+pub use services::ServicePorts;
 pub use strategies::{
     AttemptView, Behaviour as PathSelection, Config as StrategiesConfig, HappyEyeballs, Method,
     SharedPaths, Strategy,

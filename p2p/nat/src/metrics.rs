@@ -87,7 +87,7 @@ impl NatMetrics {
             )?,
             network_changes: m.counter(
                 "nat_network_changes_total",
-                "Changes of the local IP addresses since the overlay started",
+                "Changes of the uplink, and times that the machine has slept",
             )?,
             attempts: m.counters(
                 "nat_traversal_attempts_total",

@@ -107,15 +107,8 @@ impl ObservedPorts {
         }
     }
 
-    /// Adds a peer that this node reached at `dialled`. `addresses` are the peer's advertised
-    /// addresses that the address policy allows.
-    pub(super) fn add_peer<'a>(
-        &mut self,
-        peer: PeerId,
-        dialled: &'a Multiaddr,
-        addresses: impl Iterator<Item = &'a Multiaddr>,
-    ) {
-        let addresses: Vec<_> = std::iter::once(dialled).chain(addresses).collect();
+    /// Adds a peer that this node has dialled, with addresses that may be dialled again.
+    pub(super) fn add_peer(&mut self, peer: PeerId, addresses: &[&Multiaddr]) {
         for (port, udp) in [(&mut self.udp, true), (&mut self.tcp, false)] {
             let is_usable = |addr: &&&Multiaddr| ip_of(addr).is_some() && is_udp(addr) == udp;
             if let Some(addr) = addresses.iter().find(is_usable) {
@@ -254,10 +247,10 @@ mod tests {
         assert_eq!(ports.next(TCP, now), None, "no peer is known");
         let relay = format!("/ip4/8.8.8.8/tcp/2/p2p/{}/p2p-circuit", peer(1));
         let quic = addr("/ip4/8.8.8.8/udp/1/quic-v1");
-        ports.add_peer(peer(1), &quic, [&quic, &addr(&relay)].into_iter());
+        ports.add_peer(peer(1), &[&quic, &addr(&relay)]);
         assert_eq!(ports.next(TCP, now), None, "it has no TCP address of its own");
         let own = addr("/ip4/8.8.8.8/tcp/1");
-        ports.add_peer(peer(1), &quic, [&quic, &own].into_iter());
+        ports.add_peer(peer(1), &[&quic, &own]);
         assert_eq!(ports.next(TCP, now), Some((peer(1), own.clone())));
         assert_eq!(ports.next(TCP, now + retry / 2), None);
         assert_eq!(
@@ -276,10 +269,10 @@ mod tests {
     fn tcp_peer_is_dialled_until_quic_port_is_observed() {
         let ((mut ports, _, retry), now) = (ports(), Instant::now());
         let (tcp, quic) = (addr("/ip4/8.8.8.8/tcp/1"), addr("/ip4/8.8.8.8/udp/1/quic-v1"));
-        ports.add_peer(peer(1), &tcp, std::iter::empty());
+        ports.add_peer(peer(1), &[&tcp]);
         ports.on_observed(false, network(1), now);
         assert_eq!(ports.next(BOTH, now), None, "it advertises no QUIC address");
-        ports.add_peer(peer(1), &tcp, [&quic].into_iter());
+        ports.add_peer(peer(1), &[&tcp, &quic]);
         assert_eq!(ports.next(BOTH, now), Some((peer(1), quic.clone())));
         assert_eq!(ports.next(BOTH, now), None);
         assert_eq!(ports.next(BOTH, now + retry), Some((peer(1), quic)));
@@ -292,7 +285,7 @@ mod tests {
         let ((mut ports, _, retry), now) = (ports(), Instant::now());
         let at = |n: u8| addr(&format!("/ip4/8.8.8.{n}/udp/1/quic-v1"));
         for n in 1..=9 {
-            ports.add_peer(peer(n), &at(n), std::iter::empty());
+            ports.add_peer(peer(n), &[&at(n)]);
             ports.on_observed(true, network(1), now);
         }
         assert_eq!(ports.next(BOTH, now), None, "existing connections report it");
@@ -322,7 +315,7 @@ mod tests {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
         let (a, b) = (at("7.7.7.7:3478"), at("7.7.7.8:3478"));
         let quic = addr("/ip4/8.8.8.8/udp/1/quic-v1");
-        ports.add_peer(peer(1), &quic, std::iter::empty());
+        ports.add_peer(peer(1), &[&quic]);
         assert!(!ports.on_stun_response(a, at("9.9.9.9:1"), now));
         assert!(!ports.on_stun_response(b, at("9.9.9.9:2"), now), "each sees a port of its own");
         ports.on_new_socket();

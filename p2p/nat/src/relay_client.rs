@@ -3,12 +3,13 @@
 
 use super::{
     Effect, NatMetrics, RelayClientConfig, RelayedSockets, ReservationMode,
+    reachability::Reach,
     relay::{self, Action, RelayInfo, Reservations},
     strategies::SharedPaths,
 };
 use crate::{
     AddressPolicy, ConnectionGate, Identity, Multiaddr, PeerId, Protocols, Reputation,
-    address::{CircuitHint, is_circuit, strip_peer_id},
+    address::{CircuitAddr, CircuitHint, ip_of, is_circuit, strip_peer_id},
     identity::key_of,
     metrics_builder::gauge,
     relay_error::RelayError,
@@ -19,7 +20,12 @@ use libp2p::{
     identify,
     relay::{HOP_PROTOCOL_NAME, client},
 };
-use std::{collections::HashSet, io, sync::Arc, time::Instant};
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// Dependencies of NAT traversal, and the settings of other sections that it needs.
 pub struct NatDeps {
@@ -31,6 +37,8 @@ pub struct NatDeps {
     pub policy: AddressPolicy,
     /// Whether this node listens on an IP address. In-process transports have no NAT.
     pub has_network: bool,
+    /// Interval of [`Nat::on_tick`](super::Nat::on_tick).
+    pub tick: Duration,
     /// External addresses from the configuration.
     pub public_addrs: Vec<Multiaddr>,
     /// Bootnodes, which may be used as relays without an account.
@@ -55,8 +63,13 @@ pub(super) struct RelayClient {
     reputation: Arc<dyn Reputation>,
     reservations: Reservations,
     shared: SharedPaths,
-    /// Whether this node advertises a direct address; `None` before the first check.
-    direct: Option<bool>,
+    /// Whether this node serves the directory and relays; `None` before the first check.
+    serves: Option<bool>,
+    /// For each reservation at a relay with both families, the circuit address by IPv6. libp2p
+    /// advertises only the one with which the reservation was requested.
+    ipv6_circuits: HashMap<ListenerId, Multiaddr>,
+    /// Changes of these that the swarm has not applied yet.
+    effects: Vec<Effect>,
 }
 
 impl RelayClient {
@@ -70,7 +83,9 @@ impl RelayClient {
             reputation,
             reservations: Reservations::new(config),
             shared,
-            direct: None,
+            serves: None,
+            ipv6_circuits: HashMap::new(),
+            effects: Vec::new(),
         }
     }
 
@@ -89,13 +104,12 @@ impl RelayClient {
         let advertised: Vec<Multiaddr> = advertised.map(strip_peer_id).collect();
         self.shared.set_direct_addresses(peer, &advertised, now);
         let direct = dialled.filter(|addr| policy.allows(addr)).map(strip_peer_id);
-        let first = || advertised.iter().find(|addr| !is_circuit(addr)).cloned();
+        // The circuit address names the relay by IPv4 if possible, which most peers have.
+        let known =
+            direct.into_iter().chain(advertised.into_iter().filter(|addr| !is_circuit(addr)));
+        let addr = known.min_by_key(|addr| ip_of(addr).is_some_and(|ip| ip.is_ipv6()));
         let relay = info.protocols.contains(&HOP_PROTOCOL_NAME);
-        self.reservations.on_identified(
-            peer,
-            RelayInfo { relay, addr: direct.or_else(first) },
-            now,
-        );
+        self.reservations.on_identified(peer, RelayInfo { relay, addr }, now);
     }
 
     pub(super) fn reservations(&mut self) -> &mut Reservations {
@@ -130,6 +144,18 @@ impl RelayClient {
         }
     }
 
+    /// Handles one of the circuit addresses that a relay has named for a reservation.
+    pub(super) fn on_circuit_address(&mut self, listener: ListenerId, addr: &Multiaddr) {
+        let relay_ip = CircuitAddr::parse(addr).and_then(|circuit| ip_of(&circuit.relay_addr));
+        if relay_ip.is_some_and(|ip| ip.is_ipv6() && AddressPolicy::Global.allows_ip(ip))
+            && self.policy.allows_circuit(addr)
+            && !self.ipv6_circuits.contains_key(&listener)
+        {
+            self.ipv6_circuits.insert(listener, addr.clone());
+            self.effects.push(Effect::Advertise(addr.clone()));
+        }
+    }
+
     /// Returns whether the listener belonged to a reservation.
     pub(super) fn on_listener_closed(
         &mut self,
@@ -138,6 +164,7 @@ impl RelayClient {
         metrics: &NatMetrics,
         now: Instant,
     ) -> bool {
+        self.effects.extend(self.ipv6_circuits.remove(&listener).map(Effect::Withdraw));
         let Some(relay) = self.reservations.on_listener_closed(listener, now) else { return false };
         let error = reason.as_ref().err().and_then(RelayError::find);
         let label = error.map_or("lost", RelayError::label);
@@ -146,21 +173,22 @@ impl RelayClient {
         true
     }
 
-    /// Updates the directory's mode, the relay service and the reservations. `direct` tells whether
-    /// this node advertises a direct address.
+    /// Updates the directory's mode, the relay service and the reservations.
     pub(super) fn advance(
         &mut self,
-        direct: bool,
+        reach: Reach,
         server: &mut relay::Server,
         metrics: &NatMetrics,
         now: Instant,
     ) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        if self.direct != Some(direct) {
-            self.direct = Some(direct);
-            // Directory servers and circuit relays need a direct address.
-            effects.push(Effect::ServeDirectory(direct));
-            server.on_reachable(direct);
+        let mut effects = std::mem::take(&mut self.effects);
+        // Peers without IPv6 need a circuit, unless the whole network runs on IPv6.
+        let direct = reach.ipv4 || (reach.ipv6 && !self.reservations.knows_ipv4_relay());
+        // Directory servers and circuit relays need a direct address.
+        let serves = direct || reach.is_configured;
+        if self.serves.replace(serves) != Some(serves) {
+            effects.push(Effect::ServeDirectory(serves));
+            server.on_reachable(serves);
         }
         let needed = match self.mode {
             ReservationMode::Auto => !direct,

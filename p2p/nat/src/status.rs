@@ -1,9 +1,11 @@
 //! Snapshot of the NAT status for the handle.
 
 use super::{
-    AddressView, Behaviour, ConnectionView, Method, Nat, Status, reachability::AddressInfo,
+    AddressView, Behaviour, ConnectionView, FamilyView, Method, Nat, Status,
+    reachability::AddressInfo,
 };
-use crate::PeerId;
+use crate::{PeerId, address::ip_of};
+use nsn_base::{arrivals::Service, uplink::Family};
 use std::time::Instant;
 
 impl Nat {
@@ -30,7 +32,21 @@ impl Nat {
         let (mappings, mapping_asks) = self.background.mapping_views(now);
         let connection =
             |(peer, method): (PeerId, Method)| ConnectionView { peer_id: peer.to_string(), method };
+        let [ipv4, ipv6] = Family::ALL.map(|family| {
+            let advertised = self.reachability.advertised();
+            let overlay = advertised.filter(|addr| ip_of(addr).map(Family::of) == Some(family));
+            let mut overlay: Vec<String> = overlay.map(ToString::to_string).collect();
+            overlay.sort_unstable();
+            Some(FamilyView {
+                source: self.uplink().source(family)?,
+                overlay,
+                shards: self.service_addrs.get(Service::Shards, family),
+                https: self.service_addrs.get(Service::Https, family),
+            })
+        });
         Status {
+            ipv4,
+            ipv6,
             verdict: self.reachability.verdict(now),
             dial_back_servers: behaviour.autonat_client.has_servers(),
             addresses: self.reachability.addresses().into_iter().map(address).collect(),

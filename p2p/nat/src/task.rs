@@ -9,6 +9,8 @@ use super::{
     observed_ports::{NeededPorts, ObservedPorts},
     reachability::{Action, DialBack, Event, Reachability, ReachabilityState},
     relay_client::{NatDeps, RelayClient},
+    service_addrs::ServiceAddrs,
+    services::ServicePorts,
     turn::{
         TurnEvent,
         task::{TurnSide, TurnTask},
@@ -31,15 +33,19 @@ use libp2p::{
         dial_opts::{DialOpts, PeerCondition},
     },
 };
+use nsn_base::{
+    Tasks,
+    clock::unix_ms,
+    uplink::{Family, Uplink, UplinkChange, UplinkTracker},
+};
 use nsn_mapping::{BackgroundTasks, Port, StunReport, Transport};
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::HashMap,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio_util::task::TaskTracker;
 
 /// An open connection.
 struct Connection {
@@ -65,7 +71,15 @@ pub enum BackgroundEvent {
 /// State of NAT traversal. Takes 400 bytes per open connection, besides the state of
 /// [`Reachability`], the background tasks and the relay client.
 pub struct Nat {
-    policy: AddressPolicy,
+    pub(super) policy: AddressPolicy,
+    has_network: bool,
+    pub(super) uplink: UplinkTracker,
+    pub(super) service_ports: ServicePorts,
+    pub(super) service_addrs: ServiceAddrs,
+    /// Dial-backs to request for these, each with a server to avoid.
+    service_tests: Vec<(Multiaddr, Option<PeerId>)>,
+    /// Families of the addresses that peers have advertised since the last call of `advance`.
+    identified: Vec<(ConnectionId, Vec<Family>)>,
     gate: ConnectionGate,
     pub(super) reachability: Reachability,
     pub(super) relayed: RelayClient,
@@ -85,12 +99,10 @@ pub struct Nat {
     /// Listen ports, with the number of addresses that use each.
     ports: HashMap<Port, usize>,
     pub(super) turn: TurnTask,
-    /// The local IP addresses last passed to the reachability state machine.
-    known_ips: Option<BTreeSet<IpAddr>>,
     metrics: Arc<NatMetrics>,
     last_status: ReachabilityStatus,
     /// Whether an event or a tick has occurred since the last call of `advance`.
-    due: bool,
+    pub(super) due: bool,
 }
 
 impl Nat {
@@ -99,22 +111,31 @@ impl Nat {
         config: &Config,
         deps: NatDeps,
         metrics: Arc<NatMetrics>,
-        tasks: &TaskTracker,
+        tasks: &Tasks,
         now: Instant,
     ) -> Self {
         let (policy, gate) = (deps.policy, deps.gate.clone());
-        let background = BackgroundTasks::start(
+        let uplink = deps.has_network.then(Uplink::read);
+        let mut background = BackgroundTasks::start(
             config.mapping_settings(policy),
             deps.has_network,
             &deps.identity,
             &metrics.mapping,
             tasks,
         );
+        background
+            .set_uplink(UplinkChange { uplink: uplink.unwrap_or_default(), families: Vec::new() });
         let turn = TurnTask::start(config, &deps, metrics.turn.clone(), tasks);
         Self {
             policy,
+            has_network: deps.has_network,
+            uplink: UplinkTracker::new(uplink.unwrap_or_default(), deps.tick, unix_ms()),
+            service_ports: ServicePorts::default(),
+            service_addrs: ServiceAddrs::new(config),
+            identified: Vec::new(),
+            service_tests: Vec::new(),
             gate,
-            reachability: Reachability::new(config, policy, &deps.public_addrs, now),
+            reachability: Reachability::new(config, policy, &deps.public_addrs, uplink, now),
             relayed: RelayClient::new(&config.relay.client, deps),
             background,
             connections: HashMap::new(),
@@ -126,7 +147,6 @@ impl Nat {
             finished_probes: Vec::new(),
             ports: HashMap::new(),
             turn,
-            known_ips: None,
             metrics,
             last_status: ReachabilityStatus::default(),
             due: true,
@@ -152,11 +172,14 @@ impl Nat {
             BackgroundEvent::Mapping(nsn_mapping::Event::StunRound { report, is_new_socket }) => {
                 self.on_stun_round(report, is_new_socket, now);
             }
-            BackgroundEvent::Mapping(nsn_mapping::Event::Mapped(addr)) => {
+            BackgroundEvent::Mapping(nsn_mapping::Event::Mapped(port, addr)) => {
                 tracing::info!(target: "nsn::nat", %addr, "port mapping established");
-                self.apply_event(Event::Mapped(addr), now);
+                // The mappings of the services are read with each tick.
+                if self.ports.contains_key(&port) {
+                    self.apply_event(Event::Mapped(addr), now);
+                }
             }
-            BackgroundEvent::Mapping(nsn_mapping::Event::Unmapped(addr)) => {
+            BackgroundEvent::Mapping(nsn_mapping::Event::Unmapped(_, addr)) => {
                 tracing::info!(target: "nsn::nat", %addr, "port mapping lost");
                 self.apply_event(Event::Unmapped(addr), now);
             }
@@ -186,10 +209,11 @@ impl Nat {
         self.apply_event(Event::Stun(report), now);
     }
 
-    /// Handles a new listen address. Circuit addresses are covered by the relay's reservation.
-    pub fn on_listening(&mut self, addr: &Multiaddr, now: Instant) {
+    /// Handles a new listen address.
+    pub fn on_listening(&mut self, listener: ListenerId, addr: &Multiaddr, now: Instant) {
         if is_circuit(addr) {
-            return;
+            self.due = true;
+            return self.relayed.on_circuit_address(listener, addr);
         }
         if let Some(port) = port_of(addr, self.policy) {
             *self.ports.entry(port).or_default() += 1;
@@ -216,9 +240,10 @@ impl Nat {
     }
 
     /// Requests port mappings for the current listen ports.
-    fn map_ports(&mut self) {
+    pub(super) fn map_ports(&mut self) {
         let mut ports: Vec<Port> = self.ports.keys().copied().collect();
         ports.sort_unstable();
+        ports.extend(self.mappable_service_ports());
         self.background.set_ports(ports);
     }
 
@@ -301,10 +326,12 @@ impl Nat {
         }
         let connection = self.connections.get(&id);
         let dialled = connection.and_then(|connection| connection.dialled.as_ref());
+        let advertised = info.listen_addrs.iter().filter(|addr| self.policy.allows(addr));
+        self.identified.push((id, advertised.clone().filter_map(ip_of).map(Family::of).collect()));
         if let Some(dialled) = dialled {
-            let policy = self.policy;
-            let advertised = info.listen_addrs.iter().filter(|addr| policy.allows(addr));
-            self.observed_ports.add_peer(peer, dialled, advertised);
+            let known = std::iter::once(dialled).chain(advertised);
+            let known: Vec<_> = known.filter(|addr| self.is_main_family(ip_of(addr))).collect();
+            self.observed_ports.add_peer(peer, &known);
         }
         self.relayed.on_identified(peer, info, dialled, now);
         self.due = true;
@@ -336,12 +363,18 @@ impl Nat {
     /// Whether this is the only UDP connection from the listen port. Without one, the NAT drops the
     /// mapping of the port within 30 s, and hole punching to it fails.
     fn keeps_mapping(&self, id: ConnectionId) -> bool {
-        let shows_listen_port = |connection: &Connection| connection.udp && connection.shows_port;
+        let shows_listen_port =
+            |it: &Connection| it.udp && it.shows_port && self.is_main_family(it.ip);
         self.connections.get(&id).is_some_and(shows_listen_port)
             && !self
                 .connections
                 .iter()
                 .any(|(other, connection)| *other != id && shows_listen_port(connection))
+    }
+
+    /// Whether this address is of the family in which holes are punched. On local chains all are.
+    fn is_main_family(&self, ip: Option<IpAddr>) -> bool {
+        self.policy == AddressPolicy::Any || ip.map(Family::of) == Some(self.uplink().main_family())
     }
 
     /// Handles the address at which a peer observes this node.
@@ -359,7 +392,9 @@ impl Nat {
             // A relay may report its own address. The transport must be that of the connection.
             if is_udp(&addr) == connection.udp {
                 self.observed_addrs.push(addr.clone());
-                self.observed_ports.on_observed(connection.udp, network, now);
+                if self.is_main_family(Some(ip)) {
+                    self.observed_ports.on_observed(connection.udp, network, now);
+                }
                 self.apply_event(Event::Observed { addr, network }, now);
             }
         }
@@ -371,22 +406,38 @@ impl Nat {
         now: Instant,
     ) {
         tracing::debug!(target: "nsn::nat", %addr, ?outcome, "dial-back finished");
-        self.metrics.count_dial_back(&outcome);
-        self.apply_event(Event::DialBack { addr, outcome }, now);
+        self.poll_service_addrs(now);
+        if !self.service_addrs.on_dial_back(&addr, outcome, now) {
+            self.metrics.count_dial_back(&outcome);
+            self.apply_event(Event::DialBack { addr, outcome }, now);
+        }
     }
 
-    /// Detects changes of the local IP addresses, once they are stable for a tick, and updates the
-    /// metrics.
-    pub fn on_tick(&mut self, now: Instant) {
-        let ips = self.background.local_ips();
-        let is_unchanged = self.known_ips.as_ref() == Some(ips);
-        if !is_unchanged && !ips.is_empty() && self.known_ips.replace(ips.clone()).is_some() {
-            tracing::info!(target: "nsn::nat", "local IP addresses changed");
-            self.metrics.count_network_change();
-            self.observed_ports.on_network_change(now);
-            self.is_addr_outdated = true;
-            self.turn.on_network_change();
-            self.apply_event(Event::NetworkChanged, now);
+    fn on_uplink_changed(&mut self, change: UplinkChange, now: Instant) {
+        let Uplink { v4, v6 } = change.uplink;
+        tracing::info!(target: "nsn::nat", ?v4, ?v6, "uplink changed, or the machine has slept");
+        self.metrics.count_network_change();
+        self.observed_ports.on_network_change(now);
+        self.is_addr_outdated = true;
+        self.turn.on_network_change();
+        for family in &change.families {
+            self.service_addrs.forget(*family);
+        }
+        self.background.set_uplink(change.clone());
+        self.map_ports();
+        self.apply_event(Event::UplinkChanged(change), now);
+    }
+
+    /// Reads the uplink, and updates the status and the metrics. Returns whether the uplink has
+    /// changed.
+    pub fn on_tick(&mut self, now: Instant) -> bool {
+        let reading = self.has_network.then(Uplink::read);
+        let change = reading.and_then(|uplink| self.uplink.on_reading(uplink, unix_ms()));
+        let has_changed = change.is_some();
+        match change {
+            Some(change) => self.on_uplink_changed(change, now),
+            // Not before the next tick, by which the old mappings have ended.
+            None => self.update_candidates(now),
         }
         self.due = true;
         let verdict = self.reachability.verdict(now);
@@ -408,12 +459,12 @@ impl Nat {
         self.last_status = verdict;
         self.metrics.update(&self.reachability, &verdict);
         self.background.update_metrics(&self.metrics.mapping);
+        has_changed
     }
 
-    /// IP addresses of this machine, without loopback and link-local ones. Empty if the overlay has
-    /// no network.
-    pub fn local_ips(&self) -> &BTreeSet<IpAddr> {
-        self.background.local_ips()
+    /// The uplink; without routes if the overlay has no network.
+    pub fn uplink(&self) -> Uplink {
+        self.uplink.current()
     }
 
     /// Reflexive addresses from STUN servers, followed by this node's other addresses.
@@ -430,7 +481,19 @@ impl Nat {
             return Vec::new();
         }
         let mut effects = self.turn.advance(&mut behaviour.turn_rendezvous, now);
-        let servers = behaviour.autonat_client.has_servers();
+        let client = &mut behaviour.autonat_client;
+        for (id, families) in self.identified.drain(..) {
+            client.on_advertised(id, &families);
+        }
+        let servers = client.has_servers();
+        if servers {
+            self.poll_service_addrs(now);
+        }
+        for (addr, avoid) in self.service_tests.drain(..) {
+            if !client.request_dial_back(addr.clone(), avoid.as_slice()) {
+                self.service_addrs.on_dial_back(&addr, DialBack::Unanswered, now);
+            }
+        }
         for action in self.reachability.poll(servers, now) {
             match action {
                 Action::Advertise(addr) => effects.push(Effect::Advertise(addr)),
@@ -439,7 +502,7 @@ impl Nat {
                     effects.push(Effect::Withdraw(addr));
                 }
                 Action::Test { addr, avoid } => {
-                    if !behaviour.autonat_client.request_dial_back(addr.clone(), &avoid) {
+                    if !client.request_dial_back(addr.clone(), &avoid) {
                         let outcome = DialBack::Unanswered;
                         self.reachability.on_event(Event::DialBack { addr, outcome }, now);
                     }
@@ -447,6 +510,14 @@ impl Nat {
                 Action::StartStunRound { discover } => self.background.start_stun_round(discover),
                 Action::RequestMappings => self.background.remap(),
             }
+        }
+        if effects.iter().any(|effect| matches!(effect, Effect::Advertise(_))) {
+            // libp2p lists the newest address first, and keeps 20. Those of the uplink have to stay
+            // ahead of those of containers.
+            let is_uplink = |ip| self.uplink().source(Family::of(ip)) == Some(ip);
+            let first =
+                self.reachability.advertised().filter(|addr| ip_of(addr).is_some_and(is_uplink));
+            effects.extend(first.cloned().map(Effect::Advertise));
         }
         let is_outdated = std::mem::take(&mut self.is_addr_outdated);
         let observed_addrs = std::mem::take(&mut self.observed_addrs);
@@ -460,10 +531,18 @@ impl Nat {
         }
         effects.extend(self.finished_probes.drain(..).map(Effect::Close));
         effects.extend(self.observe_ports(now).map(Effect::Dial));
-        let (direct, server) = (self.reachability.is_advertising(), &mut behaviour.relay_server);
-        effects.extend(self.relayed.advance(direct, server, &self.metrics, now));
+        let (reach, server) = (self.reachability.reach(), &mut behaviour.relay_server);
+        effects.extend(self.relayed.advance(reach, server, &self.metrics, now));
         self.background.send_requests();
         effects
+    }
+
+    fn poll_service_addrs(&mut self, now: Instant) {
+        if let Some(arrivals) = &self.service_ports.arrivals {
+            let tests =
+                self.service_addrs.poll(|service, family| arrivals.last(service, family), now);
+            self.service_tests.extend(tests);
+        }
     }
 
     /// Handles the result of [`Effect::Listen`].
@@ -523,8 +602,11 @@ fn port_of(addr: &Multiaddr, policy: AddressPolicy) -> Option<Port> {
         Protocol::Tcp(port) => (Transport::Tcp, port),
         _ => return None,
     };
-    // Routers map only IPv4 ports. Loopback addresses count only where all nodes run on one
-    // machine.
-    let is_mappable = !ip.is_loopback() || policy == AddressPolicy::Any;
-    (ip.is_ipv4() && is_mappable).then_some(Port { transport, port })
+    // Loopback addresses count only where all nodes run on one machine.
+    let is_mappable = if ip.is_ipv4() {
+        !ip.is_loopback() || policy == AddressPolicy::Any
+    } else {
+        AddressPolicy::Global.allows_ip(ip)
+    };
+    is_mappable.then_some(Port::new(transport, port))
 }

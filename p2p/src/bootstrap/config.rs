@@ -25,7 +25,8 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub retry_base: Duration,
-    /// Maximum wait between dials to a bootnode. Default: 60 s.
+    /// Maximum wait between dials to a bootnode; at most 15 s while no peer is connected.
+    /// Default: 60 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub retry_max: Duration,

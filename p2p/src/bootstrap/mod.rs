@@ -65,6 +65,11 @@ impl Bootstrap {
         due.into_iter().map(|(peer, addrs)| dial(peer, addrs)).collect()
     }
 
+    /// Makes all bootnodes due, after a change of the uplink.
+    pub(crate) fn restart(&mut self, now: Instant) {
+        self.schedule.restart(now);
+    }
+
     /// Whether to search the directory for more peers now.
     pub(crate) fn should_find_peers(&mut self, connected: usize, now: Instant) -> bool {
         self.schedule.should_find_peers(connected, now)

@@ -8,6 +8,10 @@ use std::time::{Duration, Instant};
 /// Maximum number of addresses that are added for one bootnode.
 const MAX_ADDED_ADDRESSES: usize = 8;
 
+/// Maximum wait between dials to a bootnode while no peer is connected, for example because the name
+/// servers do not answer yet. The dial backoff spares bootnodes that are down.
+const MAX_WAIT_ALONE: Duration = Duration::from_secs(15);
+
 /// The bootnodes, with the time of the next dial to each. At most 64 are configured, and 64 added
 /// later.
 #[derive(Debug)]
@@ -95,7 +99,8 @@ impl DialSchedule {
         if connected >= self.min_peers {
             return Vec::new();
         }
-        let (base, max) = (self.retry_base, self.retry_max);
+        let max = if connected == 0 { self.retry_max.min(MAX_WAIT_ALONE) } else { self.retry_max };
+        let base = self.retry_base;
         self.nodes
             .iter_mut()
             .filter(|node| node.next <= now && !is_connected(&node.peer))
@@ -105,6 +110,13 @@ impl DialSchedule {
                 (node.peer, node.addrs.clone())
             })
             .collect()
+    }
+
+    /// Makes all bootnodes due.
+    pub fn restart(&mut self, now: Instant) {
+        for node in &mut self.nodes {
+            (node.tries, node.next) = (0, now);
+        }
     }
 
     /// Resets the wait of a bootnode that has connected.

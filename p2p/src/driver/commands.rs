@@ -55,6 +55,13 @@ impl RunningOverlay {
                 peers.find_record(peer, fresh, answer, &mut cx);
             }
             Command::SetServices { services, answer } => {
+                let ports = crate::nat::ServicePorts {
+                    shards: services.shard_listen.first().copied(),
+                    https: services.https_listen,
+                    needs_443: services.needs_443,
+                    arrivals: services.arrivals.clone(),
+                };
+                self.nat.set_service_ports(ports, now);
                 self.peers.set_services(services);
                 let _ = answer.send(());
             }

@@ -82,9 +82,9 @@ impl RunningOverlay {
                 }
                 self.peers.on_incoming_failed(&error);
             }
-            SwarmEvent::NewListenAddr { address, .. } => {
+            SwarmEvent::NewListenAddr { address, listener_id } => {
                 tracing::info!(target: "nsn::overlay", %address, "overlay listens on an address");
-                self.nat.on_listening(&address, now);
+                self.nat.on_listening(listener_id, &address, now);
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => {
                 tracing::info!(

@@ -1,6 +1,18 @@
 use super::*;
-use crate::{AddressPolicy, Identity, Multiaddr, testnet};
+use crate::{Identity, Multiaddr, testnet};
 use libp2p::{core::transport::ListenerId, kad::Mode, swarm::SwarmEvent};
+
+fn deps() -> Deps {
+    let chain = Arc::new(testnet::StaticReputation::default());
+    Deps {
+        identity: Identity::from_secret([1; 32]).unwrap(),
+        genesis_hash: testnet::GENESIS,
+        reputation_changed: chain.changed(),
+        reputation: chain,
+        metrics: Metrics::unregistered().unwrap(),
+        problems: nsn_base::Problems::default(),
+    }
+}
 
 /// A node of a public network with the given `public_addrs`.
 fn start_overlay(public: &[Multiaddr]) -> RunningOverlay {
@@ -9,15 +21,7 @@ fn start_overlay(public: &[Multiaddr]) -> RunningOverlay {
         public_addrs: public.to_vec(),
         ..testnet::config()
     };
-    let chain = Arc::new(testnet::StaticReputation::default());
-    let deps = Deps {
-        identity: Identity::from_secret([1; 32]).unwrap(),
-        genesis_hash: testnet::GENESIS,
-        reputation_changed: chain.changed(),
-        reputation: chain,
-        metrics: Metrics::unregistered().unwrap(),
-        problems: nsn_base::Problems::default(),
-    };
+    let deps = deps();
     let (changes, _) = watch::channel(Changes::default());
     let (ban_sender, _) = watch::channel(Vec::new());
     let gate = ConnectionGate::new(
@@ -31,7 +35,7 @@ fn start_overlay(public: &[Multiaddr]) -> RunningOverlay {
     let book = (book, None);
     let channels =
         DomainChannels { topics: Vec::new(), changes, acceptor: shards::StreamAcceptor::default() };
-    RunningOverlay::start(config, deps, gate, channels, book, &TaskTracker::new()).unwrap()
+    RunningOverlay::start(config, deps, gate, channels, book, &Tasks::default()).unwrap()
 }
 
 fn addr(text: &str) -> Multiaddr {
@@ -109,4 +113,21 @@ async fn refused_dial_does_not_free_a_book_slot() {
     // Fails at once: the peer is being dialled.
     overlay.dial(crate::bootstrap::dial(peer, addrs));
     assert_eq!(quota(&overlay), before - 1);
+}
+
+#[tokio::test]
+async fn panic_in_any_task_ends_the_driver_with_an_error() {
+    for is_detached in [false, true] {
+        let (overlay, driver) = crate::build(testnet::config(), deps()).unwrap();
+        let tasks = driver.tasks.clone();
+        let running = tokio::spawn(driver.run(CancellationToken::new()));
+        overlay.peers.status().await.unwrap();
+        let task = async { panic!("injected") };
+        if is_detached {
+            tasks.spawn_detached(task)
+        } else {
+            tasks.spawn(task)
+        }
+        assert!(matches!(running.await.unwrap(), Err(RunError::Panicked)));
+    }
 }

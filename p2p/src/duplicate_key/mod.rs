@@ -18,6 +18,7 @@ use crate::{
     dht::rpc::Contact,
 };
 use nsn_base::Problems;
+use nsn_base::Tasks;
 use search::Search;
 use std::{
     sync::{
@@ -27,7 +28,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::oneshot;
-use tokio_util::task::TaskTracker;
 
 /// Kind of the reported problem.
 const PROBLEM: &str = "duplicate_key";
@@ -58,7 +58,7 @@ pub(crate) struct DuplicateKeyDetector {
     protocols: Protocols,
     local: PeerId,
     gate: ConnectionGate,
-    tasks: TaskTracker,
+    tasks: Tasks,
     problems: Problems,
     next: Instant,
     hints: Vec<Multiaddr>,
@@ -74,7 +74,7 @@ impl DuplicateKeyDetector {
         protocols: Protocols,
         local: PeerId,
         gate: ConnectionGate,
-        tasks: TaskTracker,
+        tasks: Tasks,
         problems: Problems,
         now: Instant,
     ) -> Self {
@@ -102,7 +102,7 @@ impl DuplicateKeyDetector {
         let own = own.iter().map(strip_peer_id).collect();
         let search =
             Search { target: self.local, servers, addresses, own, arrivals: arrivals.clone() };
-        match search.prepare(&self.config, &self.protocols, &self.gate) {
+        match search.prepare(&self.config, &self.protocols, &self.gate, &self.tasks) {
             Ok((searcher, search)) => {
                 let (mut sender, result) = oneshot::channel();
                 self.tasks.spawn(async move {
@@ -185,7 +185,7 @@ mod tests {
         let metrics = Metrics::unregistered().unwrap().gate;
         let (bans, _) = watch::channel(Vec::new());
         let gate = ConnectionGate::new(config.gate(), local, Vec::new(), bans, metrics);
-        let (protocols, tasks) = (Protocols::new(&testnet::GENESIS), TaskTracker::new());
+        let (protocols, tasks) = (Protocols::new(&testnet::GENESIS), Tasks::default());
         DuplicateKeyDetector::new(config, protocols, local, gate, tasks, Problems::default(), now)
     }
 

@@ -59,6 +59,7 @@ impl Search {
         config: &Config,
         protocols: &Protocols,
         gate: &ConnectionGate,
+        tasks: &nsn_base::Tasks,
     ) -> Result<(PeerId, impl Future<Output = Option<Multiaddr>> + Send + use<>), Box<dyn Error>>
     {
         let identity = Identity::from_secret(rand::random())?;
@@ -67,11 +68,16 @@ impl Search {
         let metrics = Metrics::unregistered()?;
         let paths = nat::SharedPaths::new(&config.nat.strategies, metrics.nat.clone());
         let sockets = nat::RelayedSockets::default();
-        let (transport, _) =
-            transport::build(config, &identity, protocols, gate, &paths, &sockets, &metrics)?;
+        let (transport, _) = transport::build(
+            config,
+            &identity,
+            protocols,
+            transport::Deps { gate, paths: &paths, sockets: &sockets, metrics: &metrics, tasks },
+        )?;
         let client =
             client::Behaviour::new(&config.dht, config.address_policy, protocols, &metrics.dht);
-        let settings = swarm::Config::with_tokio_executor();
+        let tasks = tasks.clone();
+        let settings = swarm::Config::with_executor(move |task| tasks.spawn_detached(task));
         let swarm = Swarm::new(transport, client, searcher, settings);
         Ok((searcher, self.run(swarm)))
     }

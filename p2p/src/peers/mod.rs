@@ -32,6 +32,6 @@ pub use nsn_base::region::{ParseRegionError, Region};
 use nsn_gate::breaker;
 pub use nsn_gate::breaker::{BreakerView, Config as BreakerConfig};
 pub(crate) use nsn_gate::{dial_breaker, dial_budget};
-pub(crate) use own_record::host_ips;
+pub(crate) use own_record::{ShardAddrs, host_ips};
 pub use record::{LocalServices, RecordError, Roles, ServiceRecord, Validity};
 pub(crate) use task::{Context, FAILURES, Peers, PeersDeps};

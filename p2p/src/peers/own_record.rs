@@ -1,10 +1,13 @@
 //! The service record of this node.
 
 use super::{LocalServices, Roles, ServiceRecord, Validity, record};
-use crate::{AddressPolicy, Identity, Multiaddr, Protocols, address::ip_of};
+use crate::{
+    AddressPolicy, Identity, Multiaddr, Protocols,
+    address::{ip_of, quic_addr},
+};
 use libp2p::identity::SigningError;
+use nsn_base::uplink::{Family, Uplink};
 use std::{
-    collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
@@ -13,20 +16,30 @@ use std::{
 /// network, addresses appear one by one.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The IPs of this node for its service record: those of `known`, the external and listen addresses
-/// of the overlay. If these are of one family only, the machine's own addresses of the other family
-/// are added, since the shard service may listen on both. If all of them are loopback addresses,
-/// the overlay is not meant to be reached from elsewhere, and only loopback addresses are added.
+/// Where the shard service may be reached.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ShardAddrs {
+    /// IPs at which its listen port counts as reachable; see [`host_ips`].
+    pub(crate) hosts: Vec<IpAddr>,
+    /// The addresses that NAT traversal has found.
+    pub(crate) found: Vec<SocketAddr>,
+}
+
+/// The IPs of the operator's addresses, then those of the overlay's listeners, the uplink's first. If
+/// the overlay lacks a family, the uplink's address of it is added, since the shard service may listen
+/// on both; but not if the overlay listens on loopback alone.
 pub(crate) fn host_ips<'a>(
-    known: impl Iterator<Item = &'a Multiaddr>,
-    machine: &BTreeSet<IpAddr>,
+    configured: impl Iterator<Item = &'a Multiaddr>,
+    listeners: impl Iterator<Item = &'a Multiaddr>,
+    uplink: Uplink,
 ) -> Vec<IpAddr> {
-    let mut ips: Vec<IpAddr> = known.filter_map(ip_of).collect();
-    let is_local = ips.iter().all(IpAddr::is_loopback);
-    let has_both = ips.iter().any(IpAddr::is_ipv4) && ips.iter().any(IpAddr::is_ipv6);
-    if let Some(first) = ips.first().filter(|_| !has_both).copied() {
-        let of_other_family = machine.iter().filter(|ip| ip.is_ipv4() != first.is_ipv4());
-        ips.extend(of_other_family.filter(|ip| !is_local || ip.is_loopback()));
+    let mut listened: Vec<IpAddr> = listeners.filter_map(ip_of).collect();
+    listened.sort_by_key(|ip| (uplink.source(Family::of(*ip)) != Some(*ip), *ip));
+    let mut ips: Vec<IpAddr> = configured.filter_map(ip_of).chain(listened).collect();
+    for family in Family::ALL {
+        if !ips.iter().all(IpAddr::is_loopback) && ips.iter().all(|ip| Family::of(*ip) != family) {
+            ips.extend(uplink.source(family));
+        }
     }
     ips
 }
@@ -82,7 +95,7 @@ impl OwnRecord {
     /// services or their addresses have changed, or if half of the validity has passed.
     pub(crate) fn current(
         &mut self,
-        hosts: &[IpAddr],
+        ShardAddrs { hosts, found }: &ShardAddrs,
         identity: &Identity,
         protocols: &Protocols,
         now_ms: u64,
@@ -90,6 +103,11 @@ impl OwnRecord {
         let Some(offered) = &self.offered else { return Ok(None) };
         let https_addrs = record::https_addresses(&offered.https_addrs, self.policy);
         let mut shard_addrs = record::shard_addresses(&offered.shard_listen, hosts, self.policy);
+        for addr in found.iter().copied().map(quic_addr) {
+            if !shard_addrs.contains(&addr) {
+                shard_addrs.push(addr);
+            }
+        }
         shard_addrs.truncate(record::MAX_ADDRESSES.saturating_sub(https_addrs.len()));
         let stale = self.latest_record.as_ref().is_none_or(|(signed, _)| {
             let half = signed.validity.issued_ms.saturating_add(self.lifetime_ms / 2);
@@ -133,6 +151,10 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000_000;
 
+    fn at(hosts: &[IpAddr]) -> ShardAddrs {
+        ShardAddrs { hosts: hosts.to_vec(), found: Vec::new() }
+    }
+
     #[test]
     fn record_is_signed_again_only_when_needed() {
         let identity = Identity::from_secret([1; 32]).unwrap();
@@ -140,7 +162,10 @@ mod tests {
         let mut own_record = OwnRecord::new(Duration::from_secs(600), AddressPolicy::Any);
         let first_addrs: Vec<IpAddr> = vec!["127.0.0.1".parse().unwrap()];
         let second_addrs: Vec<IpAddr> = vec!["127.0.0.2".parse().unwrap()];
-        assert_eq!(own_record.current(&first_addrs, &identity, &protocols, NOW).unwrap(), None);
+        assert_eq!(
+            own_record.current(&at(&first_addrs), &identity, &protocols, NOW).unwrap(),
+            None
+        );
 
         let services = LocalServices {
             roles: Roles { super_node: true, relay: true },
@@ -149,7 +174,7 @@ mod tests {
         };
         let sequence = |own_record: &mut OwnRecord, overlay: &[IpAddr], now_ms| {
             let (record, bytes) = own_record
-                .current(overlay, &identity, &protocols, now_ms)
+                .current(&at(overlay), &identity, &protocols, now_ms)
                 .unwrap()
                 .unwrap()
                 .clone();
@@ -180,7 +205,7 @@ mod tests {
 
         own_record.set(LocalServices { roles: Roles::default(), ..services });
         assert_eq!(
-            own_record.current(&first_addrs, &identity, &protocols, NOW).unwrap(),
+            own_record.current(&at(&first_addrs), &identity, &protocols, NOW).unwrap(),
             None,
             "no role"
         );
@@ -200,7 +225,7 @@ mod tests {
         });
         let hosts: Vec<IpAddr> = (1..=20).map(|n| [8, 8, 8, n].into()).collect();
         let (record, bytes) =
-            own_record.current(&hosts, &identity, &protocols, NOW).unwrap().unwrap().clone();
+            own_record.current(&at(&hosts), &identity, &protocols, NOW).unwrap().unwrap().clone();
         assert_eq!((record.shard_addrs.len(), &record.https_addrs), (7, &vec![https]));
         let policy = AddressPolicy::Global;
         let peer = identity.peer_id();
@@ -209,23 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn missing_family_is_taken_from_the_machine() {
-        let ips = |texts: &[&str]| -> BTreeSet<IpAddr> {
-            texts.iter().map(|text| text.parse().unwrap()).collect()
+    fn uplink_leads_and_adds_a_missing_family() {
+        let uplink = Uplink { v4: Some([192, 168, 1, 2].into()), v6: "2606:4700::1".parse().ok() };
+        let hosts = |listeners: &[&str]| -> Vec<String> {
+            let listeners: Vec<Multiaddr> =
+                listeners.iter().map(|it| it.parse().unwrap()).collect();
+            host_ips([].iter(), listeners.iter(), uplink).iter().map(IpAddr::to_string).collect()
         };
-        let machine = ips(&["127.0.0.1", "8.8.8.8", "::1", "2606:4700::1"]);
-        let hosts = |known: &[&str]| -> BTreeSet<IpAddr> {
-            let known: Vec<Multiaddr> = known.iter().map(|text| text.parse().unwrap()).collect();
-            host_ips(known.iter(), &machine).into_iter().collect()
-        };
-        assert_eq!(
-            hosts(&["/ip4/8.8.8.8/tcp/9000"]),
-            ips(&["8.8.8.8", "::1", "2606:4700::1"]),
-            "the overlay listens on IPv4 only"
-        );
-        let both = ["/ip4/8.8.8.8/tcp/9000", "/ip6/2606:4700::2/tcp/9000"];
-        assert_eq!(hosts(&both), ips(&["8.8.8.8", "2606:4700::2"]));
-        assert_eq!(hosts(&["/ip6/::1/tcp/9000"]), ips(&["::1", "127.0.0.1"]));
+        let with_docker = ["/ip4/172.17.0.1/tcp/9000", "/ip4/192.168.1.2/tcp/9000"];
+        assert_eq!(hosts(&with_docker), ["192.168.1.2", "172.17.0.1", "2606:4700::1"]);
+        assert_eq!(hosts(&["/ip6/::1/tcp/9000"]), ["::1"]);
         assert!(hosts(&["/memory/5"]).is_empty(), "no network");
     }
 
@@ -242,7 +260,7 @@ mod tests {
                 shard_listen: vec!["[::]:9003".parse().unwrap()],
                 ..LocalServices::default()
             });
-            own_record.current(&hosts, &identity, &protocols, NOW).unwrap();
+            own_record.current(&at(&hosts), &identity, &protocols, NOW).unwrap();
             own_record.port_without_address(start + Duration::from_secs(seconds))
         };
         assert_eq!(port_after("192.168.1.7", 0), None);

@@ -9,6 +9,7 @@ use crate::{
 };
 use codec::{Decode, DecodeAll, Encode};
 use libp2p::{core::SignedEnvelope, multiaddr::Protocol};
+use nsn_base::arrivals::Arrivals;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
@@ -67,9 +68,14 @@ pub struct LocalServices {
     /// are used.
     pub https_addrs: Vec<Multiaddr>,
     /// UDP addresses of the shard service. `0.0.0.0` stands for every IPv4 address of this node, and
-    /// `[::]` for those of both families: the IPs that the overlay listens on, those in
-    /// `public_addrs`, and the machine's own if the overlay listens on the other family only.
+    /// `[::]` for those of both families. The port of the first one is mapped on the router.
     pub shard_listen: Vec<SocketAddr>,
+    /// TCP address of the HTTPS front, whose port is mapped too.
+    pub https_listen: Option<SocketAddr>,
+    /// Whether HTTPS is of no use at another public port than 443, as with ACME.
+    pub needs_443: bool,
+    /// What arrives at these ports, which proves that they are reachable.
+    pub arrivals: Option<Arrivals>,
     /// SHA-256 hashes of the certificates that browsers should trust, the current one first.
     pub certificate_hashes: Vec<[u8; 32]>,
     /// Load of the node, from 0 (idle) to 255 (full).
@@ -327,17 +333,17 @@ pub(crate) fn shard_addresses(
     addrs
 }
 
-/// The allowed IPs, each once. Globally routable ones come first, and the families alternate, so
-/// that many addresses of one family leave room for the other.
+/// The allowed IPs, each once. Globally routable ones come first and loopback last. The families
+/// alternate, so that many addresses of one leave room for the other.
 fn rank_hosts(hosts: &[IpAddr], policy: AddressPolicy) -> Vec<IpAddr> {
-    let mut ranked: Vec<((bool, usize), IpAddr)> = Vec::new();
+    let mut ranked: Vec<((u8, usize), IpAddr)> = Vec::new();
     for ip in hosts.iter().copied().filter(|ip| policy.allows_ip(*ip)) {
-        let is_local = !AddressPolicy::Global.allows_ip(ip);
-        let is_alike = |(rank, other): &&((bool, usize), IpAddr)| {
-            rank.0 == is_local && other.is_ipv4() == ip.is_ipv4()
+        let scope = u8::from(!AddressPolicy::Global.allows_ip(ip)) + u8::from(ip.is_loopback());
+        let is_alike = |(rank, other): &&((u8, usize), IpAddr)| {
+            rank.0 == scope && other.is_ipv4() == ip.is_ipv4()
         };
         if ranked.iter().all(|(_, other)| *other != ip) {
-            ranked.push(((is_local, ranked.iter().filter(is_alike).count()), ip));
+            ranked.push(((scope, ranked.iter().filter(is_alike).count()), ip));
         }
     }
     ranked.sort_by_key(|(rank, _)| *rank);

@@ -29,15 +29,14 @@ use libp2p::{
 };
 use nsn_base::Problems;
 use records::answer_all;
-use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Instant};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 /// What the methods for service records and the peer book need from the rest of the overlay.
 pub(crate) struct Context<'a> {
     /// Sends and answers requests for service records.
     pub(crate) services: &'a mut request_response::Behaviour<Codec>,
     pub(crate) breakers: &'a dial_breaker::Behaviour,
-    /// The IP addresses of this node, see [`host_ips`](super::host_ips).
-    pub(crate) hosts: Vec<IpAddr>,
+    pub(crate) shard_addrs: super::ShardAddrs,
     pub(crate) now: Instant,
     pub(crate) now_ms: u64,
 }
@@ -66,7 +65,7 @@ pub(crate) struct PeersDeps {
 
 pub(crate) struct Peers {
     pub(crate) config: Config,
-    policy: AddressPolicy,
+    pub(crate) policy: AddressPolicy,
     pub(crate) identity: Identity,
     protocols: Protocols,
     reputation: Arc<dyn Reputation>,

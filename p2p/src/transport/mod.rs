@@ -2,11 +2,12 @@
 //! tests. Circuits run over either of them.
 //!
 //! Three things apply to every connection here and nowhere else. Inbound connections are refused by
-//! address before they cost a handshake ([`gated`]). Addresses that are banned or not allowed by
-//! the policy are never dialled, whatever their source; Kademlia and DNS return addresses that any
+//! address before they cost a handshake ([`gated`]). Addresses that are banned, without a route
+//! or not allowed by the policy are never dialled, whatever their source; Kademlia and DNS return addresses that any
 //! peer may have supplied. And the bytes of all streams are counted.
 
 mod counted;
+mod dns;
 mod gated;
 mod idle_timeout;
 mod quic;
@@ -18,6 +19,7 @@ mod yamux;
 pub use self::idle_timeout::IdleTimeouts;
 use self::{
     counted::{CountedMuxer, Counters},
+    dns::Dns,
     gated::GatedTransport,
     quic::Quic,
     receive_budget::ReceiveBudget,
@@ -25,9 +27,9 @@ use self::{
 };
 use crate::{
     AddressPolicy, Config, Identity, Metrics, Multiaddr, PeerId, Protocols, RunError,
-    address::{ip_of, strip_peer_id},
+    address::{ip_of, quic_socket, strip_peer_id},
     connections::ConnectionGate,
-    dial_error::{AddressBanned, DialBudgetExceeded},
+    dial_error::{AddressBanned, AttemptSkipped, DialBudgetExceeded},
     nat::{CircuitTransport, HappyEyeballs, RelayedSockets, SharedPaths},
     peers::dial_budget::DialBudget,
 };
@@ -38,19 +40,29 @@ use libp2p::{
         transport::{Boxed, DialOpts, ListenerId, MemoryTransport, TransportError, TransportEvent},
         upgrade::Version,
     },
-    dns, noise, relay, tcp,
+    noise, relay, tcp,
 };
+use nsn_base::{Tasks, uplink::has_route};
 use prometheus_endpoint::{Counter, U64};
 use std::{
     collections::HashSet,
     io,
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
 
 type Connection = (PeerId, StreamMuxerBox);
+
+/// What the transport shares with the rest of the overlay.
+#[derive(Clone, Copy)]
+pub(crate) struct Deps<'a> {
+    pub(crate) gate: &'a ConnectionGate,
+    pub(crate) paths: &'a SharedPaths,
+    pub(crate) sockets: &'a RelayedSockets,
+    pub(crate) metrics: &'a Metrics,
+    pub(crate) tasks: &'a Tasks,
+}
 
 /// Builds the configured transport: in-process if all listen addresses are `/memory/...`, the
 /// network otherwise.
@@ -60,10 +72,7 @@ pub(crate) fn build(
     config: &Config,
     identity: &Identity,
     protocols: &Protocols,
-    gate: &ConnectionGate,
-    paths: &SharedPaths,
-    sockets: &RelayedSockets,
-    metrics: &Metrics,
+    Deps { gate, paths, sockets, metrics, tasks }: Deps<'_>,
 ) -> Result<(Boxed<Connection>, relay::client::Behaviour), RunError> {
     let in_process = config
         .listen
@@ -75,7 +84,8 @@ pub(crate) fn build(
         inner,
         policy: config.address_policy,
         gate: gate.clone(),
-        exempt: Arc::new(config.bootstrap.bootnodes.iter().map(strip_peer_id).collect()),
+        sockets: sockets.clone(),
+        exempt: config.bootstrap.bootnodes.iter().map(strip_peer_id).collect(),
         budget: DialBudget::new(config.peers.dials_per_ip, config.address_policy),
         denied: metrics.gate.dials_denied.with_label_values(&[DialBudgetExceeded::LABEL]),
     };
@@ -109,43 +119,29 @@ pub(crate) fn build(
             .boxed();
         with_filter(memory).boxed()
     } else {
-        let network = || -> Result<Boxed<Connection>, RunError> {
-            let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
-            let tcp = GatedTransport::new(tcp, gate.clone())
-                .map(move |stream, _| {
-                    set_tcp_keep_alive(&stream.0, idle_timeouts);
-                    stream
-                })
-                .upgrade(Version::V1Lazy)
-                .authenticate(noise.clone())
-                .multiplex(Yamux)
-                .timeout(handshake_timeout)
-                .boxed();
-            let limits = quic::Limits { handshake: handshake_timeout, idle_timeouts };
-            let quic = Quic::new(identity, limits, gate.clone(), sockets.clone())?
-                .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
-                .map_err(io::Error::from);
-            Ok(quic
-                .or_transport(tcp)
-                .map(|either, _| match either {
-                    futures::future::Either::Left(connection)
-                    | futures::future::Either::Right(connection) => connection,
-                })
-                .boxed())
-        };
-        match dns::tokio::Transport::system(with_filter(network()?)) {
-            Ok(transport) => transport.boxed(),
-            // Without a resolver configuration, as in some containers, numeric addresses still
-            // work.
-            Err(error) => {
-                tracing::warn!(
-                    target: "nsn::overlay",
-                    %error,
-                    "cannot read the system's DNS configuration, overlay addresses with DNS names will not work"
-                );
-                with_filter(network()?).boxed()
-            }
-        }
+        let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
+        let tcp = GatedTransport::new(tcp, gate.clone())
+            .map(move |stream, _| {
+                set_tcp_keep_alive(&stream.0, idle_timeouts);
+                stream
+            })
+            .upgrade(Version::V1Lazy)
+            .authenticate(noise)
+            .multiplex(Yamux)
+            .timeout(handshake_timeout)
+            .boxed();
+        let limits = quic::Limits { handshake: handshake_timeout, idle_timeouts };
+        let quic = Quic::new(identity, limits, gate.clone(), sockets.clone(), tasks)?
+            .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
+            .map_err(io::Error::from);
+        let network = quic
+            .or_transport(tcp)
+            .map(|either, _| match either {
+                futures::future::Either::Left(connection)
+                | futures::future::Either::Right(connection) => connection,
+            })
+            .boxed();
+        Dns::new(with_filter(network)).boxed()
     };
     let transport = circuits.or_transport(transport).map(|either, _| match either {
         futures::future::Either::Left(connection) | futures::future::Either::Right(connection) => {
@@ -190,15 +186,48 @@ fn set_tcp_keep_alive(stream: &tokio::net::TcpStream, idle_timeouts: IdleTimeout
 }
 
 /// Refuses to dial addresses that the policy does not allow, IP addresses that were dialled too
-/// often recently, and banned ones. Addresses from the configuration are exempt from the first two
+/// often recently, banned ones, and those without a route. Bootnodes are exempt from the first two
 /// checks.
 struct DialFilter {
     inner: Boxed<Connection>,
     policy: AddressPolicy,
     gate: ConnectionGate,
-    exempt: Arc<HashSet<Multiaddr>>,
+    sockets: RelayedSockets,
+    exempt: HashSet<Multiaddr>,
     budget: DialBudget,
     denied: Counter<U64>,
+}
+
+impl DialFilter {
+    /// Skips an address without a route. Its failure would count against the peer, or against an
+    /// address that the peer wants dialled back.
+    fn check_route(&self, addr: &Multiaddr) -> Result<(), TransportError<io::Error>> {
+        let is_relayed = quic_socket(addr).is_some_and(|to| self.sockets.is_routed_via_relay(to));
+        if is_relayed || ip_of(addr).is_none_or(has_route) {
+            return Ok(());
+        }
+        Err(TransportError::Other(io::Error::other(AttemptSkipped)))
+    }
+
+    fn dial_as(
+        &mut self,
+        addr: Multiaddr,
+        opts: DialOpts,
+        is_exempt: bool,
+    ) -> Result<<Self as libp2p::Transport>::Dial, TransportError<io::Error>> {
+        if !is_exempt && !self.policy.allows(&addr) {
+            return Err(TransportError::MultiaddrNotSupported(addr));
+        }
+        self.check_route(&addr)?;
+        if !is_exempt && let Err(error) = self.budget.take(&addr, Instant::now()) {
+            self.denied.inc();
+            return Err(TransportError::Other(io::Error::other(error)));
+        }
+        if ip_of(&addr).is_some_and(|ip| !self.gate.may_dial_ip(ip)) {
+            return Err(TransportError::Other(io::Error::other(AddressBanned)));
+        }
+        self.inner.dial(addr, opts)
+    }
 }
 
 impl libp2p::Transport for DialFilter {
@@ -224,19 +253,8 @@ impl libp2p::Transport for DialFilter {
         addr: Multiaddr,
         opts: DialOpts,
     ) -> Result<Self::Dial, TransportError<io::Error>> {
-        if !self.exempt.contains(&strip_peer_id(&addr)) {
-            if !self.policy.allows(&addr) {
-                return Err(TransportError::MultiaddrNotSupported(addr));
-            }
-            if let Err(error) = self.budget.take(&addr, Instant::now()) {
-                self.denied.inc();
-                return Err(TransportError::Other(io::Error::other(error)));
-            }
-        }
-        if ip_of(&addr).is_some_and(|ip| !self.gate.may_dial_ip(ip)) {
-            return Err(TransportError::Other(io::Error::other(AddressBanned)));
-        }
-        self.inner.dial(addr, opts)
+        let is_exempt = self.exempt.contains(&strip_peer_id(&addr));
+        self.dial_as(addr, opts, is_exempt)
     }
 
     fn poll(

@@ -53,7 +53,18 @@ fn network(n: u8, sockets: &RelayedSockets) -> (PeerId, Network) {
     );
     let paths = SharedPaths::new(&config.nat.strategies, metrics.nat.clone());
     let protocols = Protocols::new(&testnet::GENESIS);
-    let built = transport::build(&config, &identity, &protocols, &gate, &paths, sockets, &metrics);
+    let built = transport::build(
+        &config,
+        &identity,
+        &protocols,
+        transport::Deps {
+            gate: &gate,
+            paths: &paths,
+            sockets,
+            metrics: &metrics,
+            tasks: &nsn_base::Tasks::default(),
+        },
+    );
     (identity.peer_id(), built.unwrap().0)
 }
 

@@ -34,6 +34,7 @@ use handler::{FinishedRequest, Handler};
 use libp2p::{
     StreamProtocol,
     core::{Endpoint, transport::PortUse},
+    multiaddr::Protocol,
     swarm::{
         ConnectionDenied, ConnectionId, DialError, DialFailure, ExternalAddresses, FromSwarm,
         NetworkBehaviour, NotifyHandler, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
@@ -532,31 +533,46 @@ impl Behaviour {
     }
 }
 
-/// Ranks addresses for advertising. Direct addresses come before circuits, which the relay may
-/// close at any time. One address of each transport and IP version, or through each circuit relay,
-/// comes before a second one. The first two differ in both if possible, because peers store no more
-/// of a provider: QUIC over IPv4 and TCP over IPv6.
+/// Ranks addresses for advertising. Peers store only two of a provider, so the first is the best way
+/// by IPv4 and the second the best by IPv6.
+///
+/// Direct addresses come before circuits, which the relay may close at any time, and loopback
+/// addresses last. One address of each transport and IP version, or through each circuit relay, comes
+/// before a second one. Equal addresses keep their order.
 pub(crate) fn rank_addresses<'a>(known: impl Iterator<Item = &'a Multiaddr>) -> Vec<&'a Multiaddr> {
+    // Also true for a circuit whose relay is named by IPv6.
+    let is_ipv6 = |address: &Multiaddr| matches!(address.iter().next(), Some(Protocol::Ip6(_)));
+    let is_loopback = |address: &Multiaddr| ip_of(address).is_some_and(|ip| ip.is_loopback());
     let (mut relays, mut kinds) = (HashMap::new(), HashMap::new());
     let mut ranked: Vec<_> = known
         .map(|address| {
-            let is_ipv6 = ip_of(address).is_some_and(|ip| ip.is_ipv6());
-            let preference = match (is_udp(address), is_ipv6) {
+            // QUIC over IPv4 and TCP over IPv6 differ in both.
+            let preference = match (is_udp(address), is_ipv6(address)) {
                 (true, false) => 0,
                 (false, true) => 1,
                 (false, false) => 2,
                 (true, true) => 3,
             };
             let count = match CircuitAddr::parse(address) {
-                Some(circuit) => relays.entry(circuit.relay).or_insert(0u32),
-                None => kinds.entry(preference).or_insert(0),
+                Some(circuit) => relays.entry((circuit.relay, is_ipv6(address))).or_insert(0u32),
+                None => kinds.entry((preference, is_loopback(address))).or_insert(0),
             };
             *count += 1;
-            ((is_circuit(address), *count, preference), address)
+            ((is_loopback(address), is_circuit(address), *count, preference), address)
         })
         .collect();
     ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.into_iter().map(|(_, address)| address).collect()
+    let mut ranked: Vec<_> = ranked.into_iter().map(|(_, address)| address).collect();
+    for wants_ipv6 in [true, false] {
+        let is_best =
+            |address: &&Multiaddr| is_ipv6(address) == wants_ipv6 && !is_loopback(address);
+        if let Some(through_best) =
+            ranked.iter().position(is_best).and_then(|at| ranked.get_mut(..=at))
+        {
+            through_best.rotate_right(1);
+        }
+    }
+    ranked
 }
 
 impl NetworkBehaviour for Behaviour {

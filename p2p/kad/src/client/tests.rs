@@ -264,6 +264,23 @@ fn first_addresses_cover_both_ip_versions() {
     assert_eq!(ranked, expected);
 }
 
+#[test]
+fn circuits_stand_in_for_a_missing_ip_version() {
+    let relay = PeerId::random();
+    let circuit = |host: &str| format!("{host}/udp/1/quic-v1/p2p/{relay}/p2p-circuit");
+    let (by_v4, by_v6) = (circuit("/ip4/8.8.8.8"), circuit("/ip6/2606:4700::8"));
+    let first_two = |all: &[&str]| -> Vec<String> {
+        let all: Vec<Multiaddr> = all.iter().map(|text| text.parse().unwrap()).collect();
+        rank_addresses(all.iter()).into_iter().take(2).map(Multiaddr::to_string).collect()
+    };
+    let (quic, tcp) = ("/ip6/2606:4700::1/udp/1/quic-v1", "/ip6/2606:4700::1/tcp/1");
+    assert_eq!(first_two(&[quic, tcp, &by_v6, &by_v4]), [&by_v4, tcp]);
+    assert_eq!(first_two(&[&by_v6, &by_v4]), [by_v4, by_v6]);
+    let (lan, bridge) = ("/ip4/192.168.1.2/udp/1/quic-v1", "/ip4/172.17.0.1/udp/1/quic-v1");
+    let loopback = ["/ip4/127.0.0.1/udp/1/quic-v1", "/ip6/::1/tcp/1"];
+    assert_eq!(first_two(&[loopback[0], loopback[1], lan, bridge]), [lan, bridge]);
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Send(u8),

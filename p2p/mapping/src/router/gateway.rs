@@ -1,13 +1,14 @@
-//! Default gateway from the kernel's routing table.
+//! Default gateways from the kernel's routing tables.
 
-use std::{
-    io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-};
-use tokio::{io::AsyncReadExt, net::UdpSocket};
+use super::MappingError;
+use nsn_base::uplink::{Family, Uplink, source_towards};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
+use tokio::io::AsyncReadExt;
 
-/// The kernel's IPv4 routing table as text.
+/// The kernel's routing tables and its IPv6 addresses as text.
 const ROUTES: &str = "/proc/net/route";
+const ROUTES_V6: &str = "/proc/net/ipv6_route";
+const ADDRESSES_V6: &str = "/proc/net/if_inet6";
 
 /// Maximum number of bytes read: about 500 routes. The default route is among the first.
 const MAX_BYTES: u64 = 64 * 1024;
@@ -17,10 +18,7 @@ const UP_AND_GATEWAY: u32 = 0x3;
 
 /// Returns the gateway of the default route with the lowest metric.
 pub(super) async fn default_gateway() -> Option<Ipv4Addr> {
-    let mut text = String::new();
-    let file = tokio::fs::File::open(ROUTES).await.ok()?;
-    file.take(MAX_BYTES).read_to_string(&mut text).await.ok()?;
-    parse(&text)
+    parse(&read(ROUTES).await?)
 }
 
 /// Parses `/proc/net/route`. Destination, gateway, flags, metric and mask are columns 2, 3, 4, 7
@@ -41,16 +39,45 @@ fn parse(text: &str) -> Option<Ipv4Addr> {
     routes.min_by_key(|(metric, _)| *metric).map(|(_, gateway)| gateway)
 }
 
-/// Returns the address of the local interface towards the router. Sends no packet.
-pub(super) async fn local_towards(router: IpAddr) -> io::Result<IpAddr> {
-    let unspecified: IpAddr = match router {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((unspecified, 0)).await?;
-    // Any port will do, since only the route matters.
-    socket.connect(SocketAddr::new(router, 9)).await?;
-    Ok(socket.local_addr()?.ip())
+/// Returns the gateway of the IPv6 default route with the lowest metric, as the address of a port.
+pub(super) async fn default_gateway_v6(port: u16) -> Option<SocketAddrV6> {
+    let (gateway, interface) = parse_v6(&read(ROUTES_V6).await?)?;
+    // A link-local gateway needs the index of its interface: column 2, by the name in column 6.
+    let index = read(ADDRESSES_V6).await?.lines().find_map(|line| {
+        let columns: Vec<&str> = line.split_ascii_whitespace().collect();
+        let &[_, index, _, _, _, name] = columns.as_slice() else { return None };
+        u32::from_str_radix(index, 16).ok().filter(|_| name == interface)
+    })?;
+    Some(SocketAddrV6::new(gateway, port, 0, index))
+}
+
+/// Parses `/proc/net/ipv6_route`. Prefix length, gateway, metric and interface are columns 2, 5, 6
+/// and 10; numbers are hexadecimal.
+fn parse_v6(text: &str) -> Option<(Ipv6Addr, String)> {
+    let routes = text.lines().filter_map(|line| {
+        let columns: Vec<&str> = line.split_ascii_whitespace().collect();
+        let &[_, "00", _, _, gateway, metric, _, _, _, interface] = columns.as_slice() else {
+            return None;
+        };
+        let gateway = u128::from_str_radix(gateway, 16).ok().filter(|gateway| *gateway != 0)?;
+        Some((u32::from_str_radix(metric, 16).ok()?, Ipv6Addr::from_bits(gateway), interface))
+    });
+    routes.min().map(|(_, gateway, interface)| (gateway, interface.to_owned()))
+}
+
+async fn read(path: &str) -> Option<String> {
+    let mut text = String::new();
+    let file = tokio::fs::File::open(path).await.ok()?;
+    file.take(MAX_BYTES).read_to_string(&mut text).await.ok()?;
+    Some(text)
+}
+
+/// Returns the local address towards the router, if the uplink leads through it too. A VPN leaves the
+/// default route in place, and routes around it.
+pub(super) fn local_towards(router: IpAddr, uplink: Uplink) -> Result<IpAddr, MappingError> {
+    let local = source_towards(router).map_err(|_| MappingError::Io)?;
+    let is_bypassed = uplink.source(Family::of(router)).is_some_and(|source| source != local);
+    if is_bypassed && !router.is_loopback() { Err(MappingError::Bypassed) } else { Ok(local) }
 }
 
 #[cfg(test)]
@@ -87,16 +114,29 @@ mod tests {
         assert_eq!(parse(""), None);
     }
 
-    #[tokio::test]
-    async fn local_address_towards_loopback_is_loopback() {
-        let local = local_towards(Ipv4Addr::LOCALHOST.into()).await.unwrap();
-        assert_eq!(local, IpAddr::from(Ipv4Addr::LOCALHOST));
+    #[test]
+    fn ipv6_default_route_with_lowest_metric_is_used() {
+        let route = |length: &str, gateway: u128, metric: u32, interface: &str| {
+            format!(
+                "{0:032x} {length} {0:032x} 00 {gateway:032x} {metric:08x} 0 0 3 {interface}\n",
+                0
+            )
+        };
+        let router: Ipv6Addr = "fe80::1".parse().unwrap();
+        let text = [
+            route("40", 9, 1, "eth0"),
+            route("00", 7, 600, "wlan0"),
+            route("00", router.to_bits(), 100, "eth0"),
+            route("00", 0, 1, "lo"),
+        ];
+        assert_eq!(parse_v6(&text.concat()), Some((router, "eth0".to_owned())));
     }
 
     proptest! {
         #[test]
         fn arbitrary_text_does_not_panic(text: String, columns in "[0-9A-F\t\n ]{0,200}") {
             parse(&text);
+            parse_v6(&text);
             parse(&format!("{HEADER}{columns}"));
         }
     }

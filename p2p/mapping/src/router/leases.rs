@@ -5,7 +5,10 @@
 //! lease ends.
 
 use crate::config::MappingConfig as Config;
-use nsn_base::backoff::backoff;
+use nsn_base::{
+    backoff::backoff,
+    uplink::{Family, Uplink, UplinkChange},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
@@ -49,6 +52,15 @@ pub struct Port {
     pub transport: Transport,
     /// Its number.
     pub port: u16,
+    /// The external port to ask for. The router may choose another one.
+    pub external: u16,
+}
+
+impl Port {
+    /// A port that is to have the same number outside.
+    pub const fn new(transport: Transport, port: u16) -> Self {
+        Self { transport, port, external: port }
+    }
 }
 
 /// Method of a request. NAT-PMP needs none of its own: it uses the port of PCP, and routers without
@@ -57,6 +69,8 @@ pub struct Port {
 pub(super) enum MappingMethod {
     Upnp,
     Pcp,
+    /// PCP at the IPv6 router, which translates nothing but opens its firewall.
+    Pinhole,
 }
 
 impl MappingMethod {
@@ -65,7 +79,12 @@ impl MappingMethod {
         match self {
             Self::Upnp => "upnp",
             Self::Pcp => "pcp",
+            Self::Pinhole => "pcp_ipv6",
         }
+    }
+
+    fn family(self) -> Family {
+        if self == Self::Pinhole { Family::V6 } else { Family::V4 }
     }
 }
 
@@ -100,11 +119,21 @@ pub(crate) enum MappingError {
     /// The reported public address is not allowed by the address policy: the router is behind
     /// another NAT, or the response is false.
     Impossible,
+    /// The uplink does not lead through the router, as with a VPN. A mapping would not work, and its
+    /// dial-backs would reveal the router's address.
+    Bypassed,
 }
 
 impl MappingError {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::NoRouter, Self::Timeout, Self::Refused, Self::Malformed, Self::Io, Self::Impossible];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::NoRouter,
+        Self::Timeout,
+        Self::Refused,
+        Self::Malformed,
+        Self::Io,
+        Self::Impossible,
+        Self::Bypassed,
+    ];
 
     /// The metric label.
     pub(crate) fn label(self) -> &'static str {
@@ -115,6 +144,7 @@ impl MappingError {
             Self::Malformed => "malformed",
             Self::Io => "io",
             Self::Impossible => "impossible",
+            Self::Bypassed => "bypassed",
         }
     }
 }
@@ -122,8 +152,8 @@ impl MappingError {
 /// A change of the external addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    Mapped(Transport, SocketAddr),
-    Lost(Transport, SocketAddr),
+    Mapped(Port, SocketAddr),
+    Lost(Port, SocketAddr),
 }
 
 /// An active mapping.
@@ -138,6 +168,8 @@ pub(crate) struct ActiveMapping {
 #[derive(Debug)]
 struct Lease {
     active: Option<ActiveMapping>,
+    /// The mapping before a change of the uplink, until the next request has renewed it or failed.
+    outdated: Option<ActiveMapping>,
     pending: bool,
     next_request: Instant,
     failures: u32,
@@ -155,7 +187,7 @@ pub(super) struct LastAttempt {
     pub(super) last: Option<Result<MappingProtocol, MappingError>>,
 }
 
-/// State of all mappings: two entries of each kind per port, 150 bytes a pair.
+/// State of all mappings: up to three entries of each kind per port, 150 bytes a pair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MappingState {
     /// Active mappings.
@@ -164,10 +196,12 @@ pub(crate) struct MappingState {
     pub(super) attempts: Vec<LastAttempt>,
 }
 
-/// All leases: two per port, 200 bytes each.
+/// All leases: up to three per port, 300 bytes each.
 #[derive(Debug)]
 pub(super) struct Leases {
     config: Config,
+    uplink: Uplink,
+    ports: Vec<Port>,
     leases: BTreeMap<LeaseKey, Lease>,
     /// Drained after each step.
     changes: Vec<Change>,
@@ -179,6 +213,8 @@ impl Leases {
     pub(super) fn new(config: &Config) -> Self {
         Self {
             config: config.clone(),
+            uplink: Uplink::default(),
+            ports: Vec::new(),
             leases: BTreeMap::new(),
             changes: Vec::new(),
             unwanted: Vec::new(),
@@ -188,7 +224,14 @@ impl Leases {
     /// Sets the ports to map, up to the configured number. Other mappings are removed.
     pub(super) fn set_ports(&mut self, ports: &[Port], now: Instant) {
         let ports = ports.get(..self.config.max_ports).unwrap_or(ports);
-        let ways = [(MappingMethod::Upnp, self.config.upnp), (MappingMethod::Pcp, self.config.pcp)];
+        self.ports = ports.to_vec();
+        let has_ipv6 = self.uplink.global_source(Family::V6).is_some();
+        let has_ipv4 = self.uplink.main_family() == Family::V4;
+        let ways = [
+            (MappingMethod::Upnp, self.config.upnp && has_ipv4),
+            (MappingMethod::Pcp, self.config.pcp && has_ipv4),
+            (MappingMethod::Pinhole, self.config.pcp && has_ipv6),
+        ];
         let wanted: Vec<LeaseKey> = ways
             .iter()
             .filter(|(_, enabled)| *enabled)
@@ -205,13 +248,42 @@ impl Leases {
             }
         }
         for key in wanted {
-            let lease =
-                Lease { active: None, pending: false, next_request: now, failures: 0, last: None };
+            let lease = Lease {
+                active: None,
+                outdated: None,
+                pending: false,
+                next_request: now,
+                failures: 0,
+                last: None,
+            };
             self.leases.entry(key).or_insert(lease);
         }
     }
 
-    /// Requests all mappings again after a network change.
+    /// The uplink, through which mappings are requested.
+    pub(super) fn uplink(&self) -> Uplink {
+        self.uplink
+    }
+
+    /// Ends the mappings of the changed families at once, and requests them again.
+    pub(super) fn on_uplink_change(&mut self, change: &UplinkChange, now: Instant) {
+        self.uplink = change.uplink;
+        let ports = std::mem::take(&mut self.ports);
+        self.set_ports(&ports, now);
+        let mut lost = Vec::new();
+        for (key, lease) in &mut self.leases {
+            if change.families.contains(&key.method.family()) {
+                (lease.failures, lease.next_request, lease.last) = (0, now, None);
+                lost.extend(lease.active.map(|mapping| (*key, mapping)));
+                lease.outdated = lease.active.take().or(lease.outdated);
+            }
+        }
+        for (key, mapping) in lost {
+            self.on_mapping_lost(key, mapping);
+        }
+    }
+
+    /// Requests all mappings again, since the router may have lost them.
     pub(super) fn retry_all(&mut self, now: Instant) {
         for lease in self.leases.values_mut() {
             lease.failures = 0;
@@ -236,7 +308,7 @@ impl Leases {
             self.leases.iter_mut().filter(|(_, lease)| !lease.pending && lease.next_request <= now);
         due.map(|(key, lease)| {
             lease.pending = true;
-            (*key, lease.active)
+            (*key, lease.active.or(lease.outdated))
         })
         .collect()
     }
@@ -252,7 +324,9 @@ impl Leases {
         let Some(lease) = self.leases.get_mut(&key) else { return false };
         lease.pending = false;
         lease.last = Some(result.map(|granted| granted.protocol));
+        let outdated = lease.outdated.take();
         let Ok(Granted { external, lease: duration, protocol }) = result else {
+            self.unwanted.extend(outdated.map(|mapping| (key, mapping)));
             lease.failures = lease.failures.saturating_add(1);
             let wait = backoff(self.config.retry, lease.failures, self.config.retry_max);
             lease.next_request = now + wait;
@@ -266,7 +340,7 @@ impl Leases {
             if let Some(previous) = previous {
                 self.on_mapping_lost(key, previous);
             }
-            self.changes.push(Change::Mapped(key.port.transport, external));
+            self.changes.push(Change::Mapped(key.port, external));
         }
         true
     }
@@ -286,7 +360,7 @@ impl Leases {
         let others = self.leases.iter().filter(|(other, _)| other.port.transport == transport);
         let mut others = others.filter_map(|(_, lease)| lease.active);
         if !others.any(|other| other.external == mapping.external) {
-            self.changes.push(Change::Lost(transport, mapping.external));
+            self.changes.push(Change::Lost(key.port, mapping.external));
         }
     }
 
@@ -333,8 +407,8 @@ mod tests {
     use super::*;
     use proptest::{collection::vec, prelude::*};
 
-    const UDP: Port = Port { transport: Transport::Udp, port: 9000 };
-    const TCP: Port = Port { transport: Transport::Tcp, port: 9000 };
+    const UDP: Port = Port::new(Transport::Udp, 9000);
+    const TCP: Port = Port::new(Transport::Tcp, 9000);
     const HOUR: Duration = Duration::from_secs(3600);
 
     fn leases() -> Leases {
@@ -367,7 +441,7 @@ mod tests {
         let (key, renews) = leases.due(now)[0];
         assert_eq!(renews, None);
         assert!(leases.on_result(key, granted(1000, HOUR), now));
-        assert_eq!(leases.changes(), [Change::Mapped(Transport::Udp, external(1000))]);
+        assert_eq!(leases.changes(), [Change::Mapped(UDP, external(1000))]);
         now += HOUR / 2 - Duration::from_secs(1);
         assert!(!leases.due(now).iter().any(|(due, _)| *due == key));
         now += Duration::from_secs(1);
@@ -395,7 +469,7 @@ mod tests {
             now = leases.wakes_at().unwrap();
         }
         leases.due(now);
-        assert_eq!(leases.changes(), [Change::Lost(Transport::Udp, external(1000))]);
+        assert_eq!(leases.changes(), [Change::Lost(UDP, external(1000))]);
     }
 
     #[test]
@@ -444,7 +518,7 @@ mod tests {
         leases.due(now + HOUR);
         assert_eq!(leases.changes(), []);
         leases.due(now + HOUR * 2);
-        assert_eq!(leases.changes(), [Change::Lost(Transport::Udp, external(1000))]);
+        assert_eq!(leases.changes(), [Change::Lost(UDP, external(1000))]);
     }
 
     #[test]
@@ -476,6 +550,25 @@ mod tests {
         leases.on_result(key, Err(MappingError::Refused), now);
         leases.retry_all(now);
         assert_eq!(leases.due(now).len(), 1);
+    }
+
+    #[test]
+    fn changed_uplink_ends_the_mappings_of_its_family() {
+        let now = Instant::now();
+        let mut leases = Leases::new(&Config { upnp: false, ..Config::default() });
+        leases.set_ports(&[UDP], now);
+        let (key, _) = leases.due(now)[0];
+        leases.on_result(key, granted(1000, HOUR), now);
+        leases.changes();
+        let uplink = Uplink { v4: Some([10, 0, 0, 2].into()), v6: "2a00:1::2".parse().ok() };
+        leases.on_uplink_change(&UplinkChange { uplink, families: vec![Family::V6] }, now);
+        let pinhole = LeaseKey { method: MappingMethod::Pinhole, port: UDP };
+        assert_eq!((leases.changes(), leases.due(now)), (vec![], vec![(pinhole, None)]));
+        leases.on_uplink_change(&UplinkChange { uplink, families: vec![Family::V4] }, now);
+        assert_eq!(leases.changes(), [Change::Lost(UDP, external(1000))]);
+        assert_eq!(leases.due(now)[0].1.unwrap().external, external(1000), "asked for again");
+        leases.on_result(key, Err(MappingError::Bypassed), now);
+        assert_eq!(leases.unwanted().len(), 1, "it is removed from the router");
     }
 
     #[test]

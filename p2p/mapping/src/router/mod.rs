@@ -9,6 +9,7 @@ mod gateway;
 mod http;
 mod leases;
 mod pcp;
+mod pinhole;
 #[cfg(test)]
 mod tests;
 mod upnp;

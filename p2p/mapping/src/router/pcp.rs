@@ -9,6 +9,7 @@ use crab_nat::{
     InternetProtocol, MappingFailure, PortMapping, PortMappingOptions, PortMappingType,
     TimeoutConfig, VersionCode, natpmp, pcp,
 };
+use nsn_base::uplink::Uplink;
 use std::{
     net::{IpAddr, SocketAddr},
     num::NonZeroU16,
@@ -40,11 +41,12 @@ impl From<MappingError> for PcpFailure {
 /// Creates a mapping, or renews the active one. The returned mapping is needed to remove it.
 pub(super) async fn map(
     config: &Config,
+    uplink: Uplink,
     nonce_key: &[u8; 32],
     port: Port,
     active: Option<ActiveMapping>,
 ) -> Result<(Granted, PortMapping), PcpFailure> {
-    let mapping = request_mapping(config, nonce_key, port, active).await?;
+    let mapping = request_mapping(config, uplink, nonce_key, port, active).await?;
     let (ip, protocol) = match mapping.mapping_type() {
         PortMappingType::Pcp { external_ip, .. } => {
             (external_ip.to_canonical(), MappingProtocol::Pcp)
@@ -90,22 +92,25 @@ pub(super) async fn external_address(
 /// same request.
 async fn request_mapping(
     config: &Config,
+    uplink: Uplink,
     nonce_key: &[u8; 32],
     port: Port,
     active: Option<ActiveMapping>,
 ) -> Result<PortMapping, PcpFailure> {
     let router = router(config).await?;
-    let local = local_towards(router).await.map_err(|_| MappingError::Io)?;
+    // A router that the operator names is used whatever the uplink is.
+    let local =
+        local_towards(router, if config.gateway.is_some() { Uplink::default() } else { uplink })?;
     let internal = NonZeroU16::new(port.port).ok_or(MappingError::Io)?;
     let protocol = match port.transport {
         Transport::Udp => InternetProtocol::Udp,
         Transport::Tcp => InternetProtocol::Tcp,
     };
     let options = PortMappingOptions {
-        // Prefer the current external port, then the listen port.
+        // Prefer the current external port, then the requested one.
         external_port: active
             .and_then(|active| NonZeroU16::new(active.external.port()))
-            .or(Some(internal)),
+            .or(NonZeroU16::new(port.external)),
         lifetime_seconds: u32::try_from(config.lease.as_secs()).ok(),
         timeout_config: Some(timeout_config(config)),
     };
@@ -124,7 +129,7 @@ async fn request_mapping(
 /// The nonce by which a router recognises the owner of a mapping. It refuses to renew or replace a
 /// mapping with another one (RFC 6887, section 11.3). So the nonce is the same after a restart, but
 /// differs between routers, and cannot be guessed without the key.
-fn nonce(key: &[u8; 32], router: IpAddr, port: Port) -> pcp::Nonce {
+pub(super) fn nonce(key: &[u8; 32], router: IpAddr, port: Port) -> pcp::Nonce {
     let mut hasher = blake3::Hasher::new_keyed(key);
     match router {
         IpAddr::V4(ip) => hasher.update(&ip.octets()),
@@ -184,7 +189,7 @@ mod tests {
     #[test]
     fn nonce_depends_on_key_router_and_port() {
         let router = IpAddr::from([192, 168, 0, 1]);
-        let port = Port { transport: Transport::Udp, port: 9000 };
+        let port = Port::new(Transport::Udp, 9000);
         let first = nonce(&[1; 32], router, port);
         assert_eq!(first, nonce(&[1; 32], router, port));
         for other in [

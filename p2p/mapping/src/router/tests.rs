@@ -29,7 +29,7 @@ use tokio::{
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-const UDP: Port = Port { transport: Transport::Udp, port: 9000 };
+const UDP: Port = Port::new(Transport::Udp, 9000);
 
 /// Log of the requests to a router.
 type Calls = Arc<Mutex<Vec<String>>>;
@@ -114,7 +114,7 @@ fn calls(calls: &Calls) -> Vec<String> {
 }
 
 fn mapped(port: u16) -> MappingEvent {
-    MappingEvent::Mapped(format!("/ip4/8.8.8.8/udp/{port}/quic-v1").parse().unwrap())
+    MappingEvent::Mapped(UDP, format!("/ip4/8.8.8.8/udp/{port}/quic-v1").parse().unwrap())
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::config::MappingConfig as Config;
 use futures::{StreamExt, stream::FuturesUnordered};
+use nsn_base::uplink::Uplink;
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
@@ -37,15 +38,16 @@ const VERSIONS: [u8; 2] = [2, 1];
 /// Creates a mapping, or renews the active one.
 pub(super) async fn map(
     config: &Config,
+    uplink: Uplink,
     port: Port,
     mapping: Option<ActiveMapping>,
 ) -> Result<Granted, MappingError> {
     let (service, ip) = select(find_services(config).await?, config).await?;
-    let local = local_towards(service.router()).await.map_err(|_| MappingError::Io)?;
+    let local = local_towards(service.router(), uplink)?;
     let local = SocketAddr::new(local, port.port);
     let seconds = u32::try_from(config.lease.as_secs()).unwrap_or(u32::MAX);
-    // Prefer the current external port, then the listen port, then any port.
-    let preferred_port = mapping.map_or(port.port, |mapping| mapping.external.port());
+    // Prefer the current external port, then the requested one, then any port.
+    let preferred_port = mapping.map_or(port.external, |mapping| mapping.external.port());
     let external_port = service.add(port.transport, preferred_port, local, seconds).await?;
     Ok(Granted {
         external: SocketAddr::new(ip, external_port),

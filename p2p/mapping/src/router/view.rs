@@ -25,14 +25,15 @@ pub struct MappingView {
 /// Last mapping attempt for one port and method.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct MappingAskView {
-    /// `upnp` or `pcp`. The latter includes NAT-PMP for routers without PCP.
+    /// `upnp`; `pcp`, which includes NAT-PMP for routers without PCP; or `pcp_ipv6`, which opens the
+    /// firewall of the IPv6 router.
     pub way: &'static str,
     /// Transport protocol of the port.
     pub transport: Transport,
     /// Listen port of this node.
     pub port: u16,
-    /// `mapped` or the reason of the failure: `no_router`, `timeout`, `refused`, `malformed`, `io`
-    /// or `impossible`; null while there is no result.
+    /// `mapped` or the reason of the failure: `no_router`, `timeout`, `refused`, `malformed`, `io`,
+    /// `impossible` or `bypassed` (by a VPN); null while there is no result.
     pub last: Option<&'static str>,
 }
 

@@ -7,13 +7,13 @@ use super::{
         MappingState, Port, Transport,
     },
     pcp::{self, PcpFailure},
-    upnp,
+    pinhole, upnp,
 };
 use crate::{AddressPolicy, Multiaddr, config::MappingConfig as Config};
 use crab_nat::PortMapping;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use libp2p::multiaddr::Protocol;
-use nsn_base::{address::quic_addr, clock::sleep_until};
+use nsn_base::{address::quic_addr, clock::sleep_until, uplink::UplinkChange};
 use prometheus_endpoint::{CounterVec, U64};
 use std::{
     collections::HashMap,
@@ -30,15 +30,17 @@ use tokio::{
 pub(crate) enum MappingCommand {
     /// Map these listen ports.
     MapPorts(Vec<Port>),
-    /// Request all mappings again after a network change.
+    /// Request all mappings again.
     Retry,
+    /// The uplink has changed.
+    Uplink(UplinkChange),
 }
 
 /// Event from the worker. The mappings are not verified by a dial-back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MappingEvent {
-    Mapped(Multiaddr),
-    Lost(Multiaddr),
+    Mapped(Port, Multiaddr),
+    Lost(Port, Multiaddr),
 }
 
 /// Result of a request.
@@ -50,7 +52,7 @@ struct RequestResult {
     mapping: Option<PortMapping>,
 }
 
-/// The worker. Keeps two leases and up to two pending requests per port, see
+/// The worker. Keeps up to three leases and as many pending requests per port, see
 /// `nat.mapping.max_ports`.
 pub(crate) struct Worker {
     config: Config,
@@ -103,6 +105,7 @@ impl Worker {
                 command = self.commands.recv() => match command {
                     Some(MappingCommand::MapPorts(ports)) => self.leases.set_ports(&ports, Instant::now()),
                     Some(MappingCommand::Retry) => self.leases.retry_all(Instant::now()),
+                    Some(MappingCommand::Uplink(change)) => self.leases.on_uplink_change(&change, Instant::now()),
                     None => break,
                 },
                 Some(result) = self.requests.next() => self.on_result(result),
@@ -117,10 +120,12 @@ impl Worker {
             }
             for change in self.leases.changes() {
                 let event = match change {
-                    Change::Mapped(transport, addr) => {
-                        MappingEvent::Mapped(multiaddr(transport, addr))
+                    Change::Mapped(port, addr) => {
+                        MappingEvent::Mapped(port, multiaddr(port.transport, addr))
                     }
-                    Change::Lost(transport, addr) => MappingEvent::Lost(multiaddr(transport, addr)),
+                    Change::Lost(port, addr) => {
+                        MappingEvent::Lost(port, multiaddr(port.transport, addr))
+                    }
                 };
                 // The receiver is gone, so the command channel is closed too.
                 if self.events.send(event).await.is_err() {
@@ -160,13 +165,22 @@ impl Worker {
 
     fn start_request(&mut self, key: LeaseKey, active: Option<ActiveMapping>) {
         let (config, nonce_key) = (self.config.clone(), self.nonce_key);
+        let uplink = self.leases.uplink();
         let request = async move {
             let attempt = async {
                 match key.method {
-                    MappingMethod::Upnp => Ok((upnp::map(&config, key.port, active).await?, None)),
+                    MappingMethod::Upnp => {
+                        Ok((upnp::map(&config, uplink, key.port, active).await?, None))
+                    }
                     MappingMethod::Pcp => {
-                        let mapped = pcp::map(&config, &nonce_key, key.port, active).await;
+                        let mapped = pcp::map(&config, uplink, &nonce_key, key.port, active).await;
                         mapped.map(|(granted, mapping)| (granted, Some(mapping)))
+                    }
+                    MappingMethod::Pinhole => {
+                        let own = uplink.v6.ok_or(MappingError::NoRouter)?;
+                        let granted =
+                            pinhole::request(&config, &nonce_key, own, key.port, config.lease);
+                        Ok((granted.await?, None))
                     }
                 }
             };
@@ -207,11 +221,15 @@ impl Worker {
 
     fn remove(&mut self, key: LeaseKey, active: Option<ActiveMapping>) {
         let (config, mapping) = (self.config.clone(), self.mappings.remove(&key));
+        let nonce_key = self.nonce_key;
         let removal = async move {
             let removed = async {
                 match (key.method, mapping, active) {
                     (MappingMethod::Pcp, Some(mapping), _) => pcp::remove(mapping).await,
                     (MappingMethod::Upnp, _, Some(active)) => upnp::remove(&config, active).await,
+                    (MappingMethod::Pinhole, _, Some(active)) => {
+                        pinhole::remove(&config, &nonce_key, active).await
+                    }
                     _ => Ok(()),
                 }
             };

@@ -6,7 +6,11 @@
 //! a dishonest server can confirm a wrong address in place of a working one.
 
 use super::handler::{Handler, HandlerCommand, HandlerEvent};
-use crate::{ConnectionGate, Multiaddr, PeerId, address::is_udp, reachability::DialBack};
+use crate::{
+    ConnectionGate, Multiaddr, PeerId,
+    address::{ip_of, is_udp},
+    reachability::DialBack,
+};
 use libp2p::{
     core::{ConnectedPoint, Endpoint, transport::PortUse},
     swarm::{
@@ -14,6 +18,7 @@ use libp2p::{
         NotifyHandler, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
     },
 };
+use nsn_base::uplink::Family;
 use rand::seq::IteratorRandom;
 use std::{
     collections::{HashMap, VecDeque},
@@ -34,6 +39,9 @@ struct Connection {
     inbound: bool,
     udp: bool,
     is_server: bool,
+    /// The families that the peer is known to have. Without a route, released servers report an
+    /// address as unreachable.
+    families: Vec<Family>,
     /// Sequence number of the connection.
     sequence: u64,
 }
@@ -49,7 +57,7 @@ struct Test {
     dial_back: Option<ConnectionId>,
 }
 
-/// The client. Takes 80 bytes per connection and 500 bytes per pending request.
+/// The client. Takes 120 bytes per connection and 500 bytes per pending request.
 pub struct Behaviour {
     gate: ConnectionGate,
     limit: Duration,
@@ -81,12 +89,23 @@ impl Behaviour {
         self.connections.values().any(|connection| connection.is_server)
     }
 
+    /// Handles the addresses that the peer of a connection advertises.
+    pub(crate) fn on_advertised(&mut self, id: ConnectionId, families: &[Family]) {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.families.extend(families);
+            connection.families.sort_unstable();
+            connection.families.dedup();
+        }
+    }
+
     /// Requests a dial-back to `addr`, from a server in `avoid` only if there is no other. Returns
-    /// `false` if there is no server; otherwise the result follows as [`DialBackResult`].
+    /// `false` if there is no server with its family; otherwise the result follows as [`DialBackResult`].
     pub(crate) fn request_dial_back(&mut self, addr: Multiaddr, avoid: &[PeerId]) -> bool {
+        let family = ip_of(&addr).map_or(Family::V4, Family::of);
         let servers = |skip_avoided: bool| {
             self.connections
                 .iter()
+                .filter(move |(_, c)| c.families.contains(&family))
                 .filter(move |(_, c)| c.is_server && (!skip_avoided || !avoid.contains(&c.peer)))
                 .map(|(id, c)| (*id, c.peer))
         };
@@ -192,6 +211,7 @@ impl NetworkBehaviour for Behaviour {
                     inbound,
                     udp: is_udp(addr),
                     is_server: false,
+                    families: vec![ip_of(addr).map_or(Family::V4, Family::of)],
                     sequence: self.next_sequence,
                 };
                 self.next_sequence += 1;

@@ -30,7 +30,7 @@ pub enum AddressStatus {
 
 impl AddressStatus {
     /// Whether the address is advertised to peers.
-    pub(super) fn is_advertised(self) -> bool {
+    pub(crate) fn is_advertised(self) -> bool {
         matches!(self, Self::Trusted | Self::Confirmed | Self::Failing)
     }
 }
@@ -164,6 +164,13 @@ impl AddressEntry {
         if self.status.is_advertised() {
             self.deadline.get_or_insert(now + config.prove_within);
         }
+    }
+
+    /// Forgets all that was learned through a previous uplink, and withdraws the address.
+    pub(super) fn reset(&mut self, now: Instant) {
+        let (operator, listened) = (self.operator, self.listened);
+        let status = if operator { AddressStatus::Trusted } else { AddressStatus::Withdrawn };
+        *self = Self { operator, listened, status, ..Self::new(now) };
     }
 
     /// Applies expiry and deadlines.

@@ -6,9 +6,9 @@
 //! after a dial-back has reached them, and as long as dial-backs keep succeeding. So a false report
 //! by a router or a peer costs only a dial-back.
 //!
-//! Confirmed addresses are tested periodically. After a change of the network or of the public
-//! address, or when all connections are lost, all candidates are tested at once, and those not
-//! reached within [`Config::prove_within`] are withdrawn. No address stays advertised for longer
+//! Confirmed addresses are tested periodically. After a change of the public address, or when all
+//! connections are lost, all candidates are tested at once, and those not reached within
+//! [`Config::prove_within`] are withdrawn. A change of the uplink withdraws them at once. No address stays advertised for longer
 //! than [`Config::proof_lasts`] after its last successful dial-back.
 
 mod entry;
@@ -26,6 +26,8 @@ use crate::{
     AddressPolicy, Multiaddr, PeerId,
     address::{IpGroup, ip_of},
 };
+use libp2p::multiaddr::Protocol;
+use nsn_base::uplink::{Family, Uplink, UplinkChange};
 use nsn_mapping::StunReport;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -68,8 +70,8 @@ pub(crate) enum Event {
     Connections { open: usize, udp: usize },
     /// The NAT has lost its mappings or was replaced.
     NatRebound,
-    /// The local IP addresses have changed.
-    NetworkChanged,
+    /// The uplink has changed, or the machine has slept.
+    UplinkChanged(UplinkChange),
 }
 
 /// Output of the state machine.
@@ -85,6 +87,17 @@ pub(crate) enum Action {
     StartStunRound { discover: bool },
     /// Request all port mappings again.
     RequestMappings,
+}
+
+/// How peers reach this node directly.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reach {
+    /// Whether an IPv4 address is advertised; on local chains, any address.
+    pub(crate) ipv4: bool,
+    /// Whether an IPv6 address is proven or configured. Home routers block most of them.
+    pub(crate) ipv6: bool,
+    /// Whether the operator has configured an address.
+    pub(crate) is_configured: bool,
 }
 
 /// Snapshot of an address for the NAT status.
@@ -106,6 +119,8 @@ pub(crate) struct AddressInfo<'a> {
 pub(crate) struct Reachability {
     config: Config,
     policy: AddressPolicy,
+    /// `None` with in-process transports, and on local chains, where all routes count.
+    uplink: Option<Uplink>,
     entries: HashMap<Multiaddr, AddressEntry>,
     /// Local IP addresses, with the number of listen addresses that use each.
     local: BTreeMap<IpAddr, usize>,
@@ -125,11 +140,13 @@ impl Reachability {
         config: &Config,
         policy: AddressPolicy,
         public_addrs: &[Multiaddr],
+        uplink: Option<Uplink>,
         now: Instant,
     ) -> Self {
         let mut this = Self {
             config: config.clone(),
             policy,
+            uplink: uplink.filter(|_| policy == AddressPolicy::Global),
             entries: HashMap::new(),
             local: BTreeMap::new(),
             evidence: Evidence::new(now),
@@ -181,14 +198,32 @@ impl Reachability {
                     self.request_mappings();
                 }
             }
-            Event::NetworkChanged => {
-                self.evidence.reset(now);
-                self.public = [None; 2];
-                self.recheck_all(now);
-                self.next_discovery = now;
-                self.schedule_stun(now);
-                self.request_mappings();
-            }
+            Event::UplinkChanged(change) => self.on_uplink_changed(change, now),
+        }
+    }
+
+    fn on_uplink_changed(&mut self, UplinkChange { uplink, families }: UplinkChange, now: Instant) {
+        let before = self.uplink;
+        self.uplink = before.and(Some(uplink));
+        let described = [before.unwrap_or(uplink), uplink].map(Uplink::main_family);
+        if described.iter().any(|family| families.contains(family)) {
+            self.evidence.reset(now);
+            self.public = [None; 2];
+            self.next_discovery = now;
+            self.schedule_stun(now);
+        }
+        let is_changed = |ip: &IpAddr| families.contains(&Family::of(*ip));
+        let changed =
+            self.entries.keys().filter_map(|it| Some((it.clone(), ip_of(it).filter(is_changed)?)));
+        for (addr, ip) in changed.collect::<Vec<_>>() {
+            // Answers leave through the uplink, so another listen address has to be proven again.
+            let is_trusted = before.is_none() || uplink.contains(ip);
+            self.update_entry(&addr, |entry, _| {
+                entry.reset(now);
+                if entry.listened && is_trusted {
+                    entry.set_status(AddressStatus::Trusted, now);
+                }
+            });
         }
     }
 
@@ -203,6 +238,9 @@ impl Reachability {
         let entry = self.entries.entry(addr.clone()).or_insert_with(|| AddressEntry::new(now));
         entry.listened = true;
         entry.next_test = now;
+        if is_hidden(self.uplink, &addr) {
+            return;
+        }
         let was_advertised = entry.status.is_advertised();
         entry.set_status(AddressStatus::Trusted, now);
         if !was_advertised {
@@ -228,7 +266,9 @@ impl Reachability {
 
     fn on_observed(&mut self, addr: Multiaddr, network: IpGroup, now: Instant) {
         let Some(ip) = ip_of(&addr).filter(|_| self.policy.allows(&addr)) else { return };
-        self.evidence.on_observed(&addr, network, now);
+        if is_described(self.uplink, ip) {
+            self.evidence.on_observed(&addr, network, now);
+        }
         // There is no NAT, and the port is that of an outbound connection.
         if self.local.contains_key(&ip) {
             return;
@@ -390,7 +430,7 @@ impl Reachability {
     }
 
     fn start_tests(&mut self, now: Instant) {
-        let policy = self.policy;
+        let (policy, uplink) = (self.policy, self.uplink);
         let running = self.entries.values().filter(|entry| entry.testing.is_some()).count();
         let free_slots = self.config.max_tests.saturating_sub(running);
         let mut due: Vec<(&Multiaddr, &mut AddressEntry)> = self
@@ -399,6 +439,7 @@ impl Reachability {
             .filter(|(addr, entry)| {
                 // On local chains, peers may be unable to reach all listen addresses.
                 let tested = !entry.is_own() || policy == AddressPolicy::Global;
+                let tested = tested && (entry.operator || !is_hidden(uplink, addr));
                 tested && ip_of(addr).is_some() && entry.testing.is_none() && entry.next_test <= now
             })
             .collect();
@@ -413,15 +454,35 @@ impl Reachability {
         }
     }
 
-    /// Whether any address is advertised. All of them are direct ones, as the address policy allows
-    /// no others.
-    pub(crate) fn is_advertising(&self) -> bool {
-        self.entries.values().any(|entry| entry.status.is_advertised())
+    /// The advertised addresses. All of them are direct ones, as the address policy allows no others.
+    pub(crate) fn advertised(&self) -> impl Iterator<Item = &Multiaddr> {
+        self.entries.iter().filter(|(_, entry)| entry.status.is_advertised()).map(|(addr, _)| addr)
+    }
+
+    /// How peers reach this node directly.
+    pub(crate) fn reach(&self) -> Reach {
+        let mut reach = Reach::default();
+        for (addr, entry) in self.entries.iter().filter(|(_, entry)| entry.status.is_advertised()) {
+            let is_ipv6 = matches!(addr.iter().next(), Some(Protocol::Ip6(_) | Protocol::Dns6(_)));
+            reach.ipv4 |= !is_ipv6 || self.policy == AddressPolicy::Any;
+            reach.ipv6 |= is_ipv6 && (entry.operator || !entry.reached_by.is_empty());
+            reach.is_configured |= entry.operator;
+        }
+        reach
+    }
+
+    /// The public IP address that STUN servers or peers agree on, or else one that was reached.
+    pub(crate) fn public_ip(&self, now: Instant) -> Option<IpAddr> {
+        let reached =
+            self.advertised().filter_map(ip_of).filter(|ip| is_described(self.uplink, *ip));
+        self.verdict(now).public_ip.or_else(|| reached.min())
     }
 
     /// Returns the reachability status.
     pub(crate) fn verdict(&self, now: Instant) -> ReachabilityStatus {
-        self.evidence.verdict(&self.config, &self.local, self.entries.iter(), now)
+        let described = |addr| ip_of(addr).is_none_or(|ip| is_described(self.uplink, ip));
+        let entries = self.entries.iter().filter(|(addr, _)| described(addr));
+        self.evidence.verdict(&self.config, &self.local, entries, now)
     }
 
     /// Returns all addresses, advertised ones first.
@@ -459,4 +520,16 @@ impl Reachability {
             (status, count)
         })
     }
+}
+
+/// Whether the reachability status describes the family of this address.
+fn is_described(uplink: Option<Uplink>, ip: IpAddr) -> bool {
+    uplink
+        .is_none_or(|uplink| uplink == Uplink::default() || uplink.main_family() == Family::of(ip))
+}
+
+/// Whether this is an IPv6 address outside of the uplink's network. Peers do not learn it, since it is
+/// the address at home if the uplink is a VPN.
+fn is_hidden(uplink: Option<Uplink>, addr: &Multiaddr) -> bool {
+    uplink.zip(ip_of(addr)).is_some_and(|(uplink, ip)| ip.is_ipv6() && !uplink.contains(ip))
 }

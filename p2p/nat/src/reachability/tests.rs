@@ -1,12 +1,28 @@
 //! Tests of the complete state machine with a simulated clock.
 
+mod uplink;
+
 use super::*;
 use crate::identity::peer_id_of;
 use nsn_mapping::{
     FilteringBehaviour, MappingBehaviour, NatType, StunOutcome, StunServerResult, infer_mapping,
 };
 use proptest::prelude::*;
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
+
+/// Behind a NAT, with a public IPv6 address.
+const HOME: Uplink = Uplink {
+    v4: Some(Ipv4Addr::new(192, 168, 1, 2)),
+    v6: Some(Ipv6Addr::new(0x2a00, 1, 0, 0, 0, 0, 0, 2)),
+};
+
+fn slept() -> Event {
+    Event::UplinkChanged(UplinkChange { uplink: HOME, families: Family::ALL.into() })
+}
 
 fn addr(text: &str) -> Multiaddr {
     text.parse().unwrap()
@@ -56,7 +72,7 @@ struct Scene {
 impl Scene {
     fn with(config: Config, policy: AddressPolicy, configured: &[Multiaddr]) -> Self {
         let now = Instant::now();
-        let machine = Reachability::new(&config, policy, configured, now);
+        let machine = Reachability::new(&config, policy, configured, Some(HOME), now);
         let mut scene = Self {
             machine,
             now,
@@ -176,7 +192,7 @@ fn configured_address_is_never_withdrawn() {
         scene.finish_test(&configured, DialBack::Failed(server(n)));
         scene.wait(secs(600));
     }
-    scene.on_event(Event::NetworkChanged);
+    scene.on_event(slept());
     scene.wait(secs(3600));
     assert!(scene.advertised.contains(&configured));
     assert_eq!(
@@ -296,23 +312,6 @@ fn single_false_stun_response_only_causes_a_test() {
 }
 
 #[test]
-fn network_change_retests_all_addresses() {
-    let mut scene = Scene::new();
-    let (remaining, lost) = (outside(1, 1), outside(1, 2));
-    for external in [&remaining, &lost] {
-        scene.on_event(Event::Mapped(external.clone()));
-        scene.finish_test(external, DialBack::Reached(server(1)));
-    }
-    scene.stun.clear();
-    scene.on_event(Event::NetworkChanged);
-    assert!(scene.is_tested(&remaining) && scene.is_tested(&lost));
-    assert_eq!((scene.stun.as_slice(), scene.mapping_requests), (&[true][..], 1));
-    scene.finish_test(&remaining, DialBack::Reached(server(2)));
-    scene.wait(secs(20));
-    assert_eq!(scene.advertised, BTreeSet::from([remaining]));
-}
-
-#[test]
 fn lost_mappings_keep_the_nat_type() {
     let mut scene = Scene::new();
     let (before, after) = (outside(1, 1), outside(1, 2));
@@ -357,11 +356,10 @@ fn losing_all_connections_retests_all_addresses() {
 fn no_requests_without_servers() {
     let mut config = Config::default();
     config.stun.servers.clear();
-    let mut machine = Reachability::new(&config, AddressPolicy::Global, &[], Instant::now());
+    let mut machine = Reachability::new(&config, AddressPolicy::Global, &[], None, Instant::now());
     let now = Instant::now();
     machine.on_event(Event::Mapped(outside(1, 1)), now);
-    machine.on_event(Event::NetworkChanged, now);
-    assert_eq!(machine.poll(false, now), [Action::RequestMappings]);
+    assert_eq!(machine.poll(false, now), []);
     assert!(matches!(machine.poll(true, now).as_slice(), [Action::Test { .. }]));
 }
 
@@ -552,7 +550,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     /// For any sequence of events: advertised addresses are listen addresses or were reached
-    /// recently, doubtful ones are confirmed or withdrawn by their deadline, and all limits hold.
+    /// recently and since the last change of the uplink, and all limits hold.
     #[test]
     fn only_confirmed_addresses_are_advertised(
         steps in proptest::collection::vec(step(), 1..150),
@@ -562,7 +560,6 @@ proptest! {
         let mut reached = HashMap::<Multiaddr, Instant>::new();
         let mut failed = HashMap::<Multiaddr, u32>::new();
         let mut listened = HashMap::<Multiaddr, usize>::new();
-        let mut unconfirmed: Option<(Instant, BTreeSet<Multiaddr>)> = None;
         for step in steps {
             match step {
                 Step::Observed(ip, port, by) => scene.observed(&outside(ip, port), by),
@@ -585,9 +582,6 @@ proptest! {
                         0 => {
                             reached.insert(tested.clone(), scene.now);
                             failed.remove(&tested);
-                            if let Some((_, unconfirmed)) = &mut unconfirmed {
-                                unconfirmed.remove(&tested);
-                            }
                             DialBack::Reached(server(by))
                         }
                         1 => {
@@ -612,10 +606,8 @@ proptest! {
                 }
                 Step::Connections(open, udp) => scene.on_event(Event::Connections { open, udp }),
                 Step::NetworkChanged => {
-                    let learned =
-                        scene.advertised.iter().filter(|a| !listened.contains_key(*a)).cloned();
-                    unconfirmed.get_or_insert((scene.now, learned.collect()));
-                    scene.on_event(Event::NetworkChanged);
+                    reached.clear();
+                    scene.on_event(slept());
                 }
                 Step::Wait(time) => scene.wait(secs(time.into())),
             }
@@ -630,12 +622,6 @@ proptest! {
                     scene.now.saturating_duration_since(*at) <= config.proof_lasts
                 });
                 prop_assert!(proof || listened.contains_key(addr), "{addr} is advertised");
-            }
-            if let Some((since, addrs)) = &unconfirmed
-                && scene.now.saturating_duration_since(*since) > config.prove_within
-            {
-                prop_assert!(addrs.iter().all(|a| !scene.advertised.contains(a)), "past the deadline");
-                unconfirmed = None;
             }
             let learned = scene.machine.entries.values().filter(|entry| !entry.is_own()).count();
             prop_assert!(learned <= config.max_candidates + 4, "{learned} learned");

@@ -33,7 +33,7 @@ pub(crate) struct RelayInfo {
     /// Whether the peer is a relay.
     pub(crate) relay: bool,
     /// Allowed address of the peer: the one that was dialled successfully, or else the first
-    /// advertised one.
+    /// advertised one; by IPv4 if it has one.
     pub(crate) addr: Option<Multiaddr>,
 }
 
@@ -197,6 +197,11 @@ impl Reservations {
             relay.failures = relay.failures.saturating_add(1);
             relay.not_before = now + backoff(retry, relay.failures, max);
         }
+    }
+
+    /// Whether any known relay is reachable by IPv4.
+    pub(crate) fn knows_ipv4_relay(&self) -> bool {
+        self.relays.values().any(|relay| ip_of(&relay.addr).is_none_or(|ip| ip.is_ipv4()))
     }
 
     /// Number of active reservations.

@@ -24,6 +24,7 @@ use libp2p::{
         dial_opts::{DialOpts, PeerCondition},
     },
 };
+use nsn_base::Tasks;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
@@ -33,7 +34,6 @@ use std::{
     time::Instant,
 };
 use tokio::sync::{mpsc, watch};
-use tokio_util::task::TaskTracker;
 
 /// Length of the queue of worker events, 60 bytes each.
 const EVENT_QUEUE: usize = 64;
@@ -144,7 +144,7 @@ impl TurnTask {
         config: &Config,
         deps: &NatDeps,
         metrics: TurnMetrics,
-        tasks: &TaskTracker,
+        tasks: &Tasks,
     ) -> Self {
         let (policy, turn) = (deps.policy, &config.turn);
         let (shared, sockets) = (deps.shared.clone(), deps.sockets.clone());

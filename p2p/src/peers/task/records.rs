@@ -122,7 +122,7 @@ impl Peers {
 
     /// This node's service record and its encoded form; `None` if it offers no services.
     pub(crate) fn own_record(&mut self, cx: &Context<'_>) -> Option<(ServiceRecord, Vec<u8>)> {
-        match self.own_record.current(&cx.hosts, &self.identity, &self.protocols, cx.now_ms) {
+        match self.own_record.current(&cx.shard_addrs, &self.identity, &self.protocols, cx.now_ms) {
             Ok(record) => record.cloned(),
             Err(error) => {
                 tracing::warn!(
@@ -199,10 +199,10 @@ impl Peers {
             Some(port) => self.problems.report(
                 NO_ADDRESS,
                 format!(
-                    "no address of the shard service (UDP port {port}) is known that other nodes can dial; they reach it only through the overlay, which is slower"
+                    "the shard service (UDP port {port}) has no address that was reached from outside: viewers cannot connect, and other nodes only through the overlay, which is slower"
                 ),
                 format!(
-                    "forward UDP port {port} to this machine, and give its public IP with --overlay-public-addr /ip4/IP/udp/PORT/quic-v1, where PORT is that of the overlay"
+                    "forward UDP port {port} to this machine on the router and in firewalls; the node notices that within five minutes"
                 ),
             ),
             None => self.problems.clear(NO_ADDRESS),

@@ -2,9 +2,10 @@
 
 use super::unspecified;
 use crate::{Identity, IdleTimeouts, RunError, nat::RelayedSocket};
-use nsn_base::ResetSecrets;
+use nsn_base::{ResetSecrets, Tasks};
 use quinn::{
-    Endpoint, EndpointConfig, TokioRuntime, TransportConfig, VarInt, VarIntBoundsExceeded,
+    AsyncTimer, AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, TokioRuntime, TransportConfig,
+    VarInt, VarIntBoundsExceeded,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
     rustls,
 };
@@ -12,7 +13,9 @@ use socket2::{Domain, Protocol, Socket, Type};
 use std::{
     io,
     net::{SocketAddr, UdpSocket},
+    pin::Pin,
     sync::Arc,
+    time::Instant,
 };
 
 /// Maximum number of concurrent streams that a peer may open, as in libp2p-quic.
@@ -35,12 +38,39 @@ const ALL_INCOMING_BYTES: u64 = 4 << 20;
 pub(super) struct Settings {
     server: quinn::ServerConfig,
     client: quinn::ClientConfig,
-    resets: Option<ResetSecrets>,
+    identity: Identity,
+    runtime: Arc<Supervised>,
+}
+
+/// Runs the tasks of quinn like those of the overlay, so that a panic in one is noticed.
+#[derive(Debug)]
+struct Supervised(Tasks);
+
+impl Runtime for Supervised {
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        self.0.spawn_detached(task);
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
 }
 
 impl Settings {
     /// Creates the configuration with a certificate from the node's key.
-    pub(super) fn new(identity: &Identity, idle_timeouts: IdleTimeouts) -> Result<Self, RunError> {
+    pub(super) fn new(
+        identity: &Identity,
+        idle_timeouts: IdleTimeouts,
+        tasks: &Tasks,
+    ) -> Result<Self, RunError> {
         let keypair = identity.keypair();
         fn setup<E: std::error::Error + Send + Sync + 'static>(source: E) -> RunError {
             RunError::Setup { what: "QUIC", source: Box::new(source) }
@@ -67,7 +97,14 @@ impl Settings {
         let tls = QuicClientConfig::try_from(tls).map_err(setup)?;
         let mut client = quinn::ClientConfig::new(Arc::new(tls));
         client.transport_config(transport);
-        Ok(Self { server, client, resets: ResetSecrets::derive(keypair, "nsn overlay resets") })
+        let runtime = Arc::new(Supervised(tasks.clone()));
+        Ok(Self { server, client, identity: identity.clone(), runtime })
+    }
+
+    /// The secrets of the endpoint that listens on `addr`. Other endpoints have random ones, since their
+    /// ports do not outlast a restart.
+    pub(super) fn resets(&self, addr: SocketAddr) -> ResetSecrets {
+        ResetSecrets::derive(self.identity.keypair(), &format!("nsn overlay {addr}"))
     }
 
     pub(super) fn client(&self) -> quinn::ClientConfig {
@@ -79,38 +116,28 @@ impl Settings {
     pub(super) fn listening(&self, addr: SocketAddr) -> io::Result<(Endpoint, UdpSocket)> {
         let socket = socket(addr)?;
         let clone = socket.try_clone()?;
-        Ok((self.endpoint(socket, Some(self.server.clone()))?, clone))
+        let mut config = endpoint_config();
+        self.resets(socket.local_addr()?).apply(&mut config);
+        Ok((Endpoint::new(config, Some(self.server.clone()), socket, self.runtime.clone())?, clone))
     }
 
     /// Creates an endpoint that listens on a relayed address at a TURN server. Requires a tokio
     /// runtime.
     pub(super) fn relayed(&self, socket: RelayedSocket) -> io::Result<Endpoint> {
         let (server, socket) = (Some(self.server.clone()), Arc::new(socket));
-        let config = self.endpoint_config();
-        Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime))
+        Endpoint::new_with_abstract_socket(endpoint_config(), server, socket, self.runtime.clone())
     }
 
     /// Creates an endpoint for dialling addresses of the family of `to`. Requires a tokio runtime.
     pub(super) fn dialling(&self, to: SocketAddr) -> io::Result<Endpoint> {
-        self.endpoint(socket(unspecified(to))?, None)
+        Endpoint::new(endpoint_config(), None, socket(unspecified(to))?, self.runtime.clone())
     }
+}
 
-    fn endpoint(
-        &self,
-        socket: UdpSocket,
-        server: Option<quinn::ServerConfig>,
-    ) -> io::Result<Endpoint> {
-        Endpoint::new(self.endpoint_config(), server, socket, Arc::new(TokioRuntime))
-    }
-
-    fn endpoint_config(&self) -> EndpointConfig {
-        let mut config = EndpointConfig::default();
-        config.supported_versions(vec![1]);
-        if let Some(resets) = &self.resets {
-            resets.apply(&mut config);
-        }
-        config
-    }
+fn endpoint_config() -> EndpointConfig {
+    let mut config = EndpointConfig::default();
+    config.supported_versions(vec![1]);
+    config
 }
 
 fn transport(idle_timeouts: IdleTimeouts) -> Result<TransportConfig, VarIntBoundsExceeded> {

@@ -28,6 +28,7 @@ use libp2p::{
         transport::{DialOpts, ListenerId, PortUse, TransportError, TransportEvent},
     },
 };
+use nsn_base::Tasks;
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -106,9 +107,10 @@ impl Quic {
         limits: Limits,
         gate: ConnectionGate,
         sockets: RelayedSockets,
+        tasks: &Tasks,
     ) -> Result<Self, RunError> {
         Ok(Self {
-            settings: Settings::new(identity, limits.idle_timeouts)?,
+            settings: Settings::new(identity, limits.idle_timeouts, tasks)?,
             limits,
             gate,
             listeners: Vec::new(),
@@ -290,7 +292,9 @@ mod tests {
             ban_sender,
             metrics.gate,
         );
-        let mut quic = Quic::new(&identity, limits, gate, RelayedSockets::default()).unwrap();
+        let mut quic =
+            Quic::new(&identity, limits, gate, RelayedSockets::default(), &Tasks::default())
+                .unwrap();
         let any = "/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap();
         quic.listen_on(ListenerId::next(), any).unwrap();
         let event = poll_fn(|cx| Pin::new(&mut quic).poll(cx)).await;
@@ -321,6 +325,27 @@ mod tests {
             }
             () = until_incoming(first) => panic!("the connection belongs to the hole punching"),
             () = until_incoming(second) => panic!("nothing was dialled"),
+        }
+    }
+
+    /// RFC 9000, 21.11. A restarted endpoint must answer, and no other one of the node.
+    #[tokio::test]
+    async fn only_its_own_endpoint_resets_a_connection_id() {
+        let identity = Identity::from_secret([1; 32]).unwrap();
+        let settings =
+            Settings::new(&identity, IdleTimeouts::default(), &Tasks::default()).unwrap();
+        let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        let [(own, _), (other, _)] = [0; 2].map(|_| settings.listening(any).unwrap());
+        let dialling = settings.dialling(any).unwrap();
+        let mut ids = settings.resets(own.local_addr().unwrap()).ids();
+        let id = quinn::ConnectionIdGenerator::generate_cid(&mut ids);
+        let socket = tokio::net::UdpSocket::bind(any).await.unwrap();
+        for (endpoint, answers) in [(&other, false), (&dialling, false), (&own, true)] {
+            let to = (Ipv4Addr::LOCALHOST, endpoint.local_addr().unwrap().port());
+            socket.send_to(&[&[0x40][..], &id, &[7; 100]].concat(), to).await.unwrap();
+            let limit = if answers { LIMIT } else { Duration::from_millis(200) };
+            let answer = tokio::time::timeout(limit, socket.recv(&mut [0; 200])).await;
+            assert_eq!(answer.is_ok(), answers);
         }
     }
 

@@ -91,15 +91,10 @@ fn steered_endpoint(
     identity: &Keypair,
 ) -> io::Result<Endpoint> {
     let mut config = EndpointConfig::default();
-    // Only ed25519 keys derive secrets; the overlay uses no others.
-    if let Some(resets) = ResetSecrets::derive(identity, "nsn shard service resets") {
-        resets.apply(&mut config);
-    }
-    // Replaces the ids of `resets`, which name no socket.
-    let secret = identity.derive_secret(b"nsn shard service connection ids");
-    let key = secret.and_then(|secret| secret.first_chunk::<8>().copied());
-    let key = key.map_or_else(rand::random, u64::from_le_bytes);
-    config.cid_generator(move || Box::new(SocketIds::new(key, steering, index)));
+    let resets = ResetSecrets::derive(identity, &format!("nsn shards {}", socket.local_addr()?));
+    resets.apply(&mut config);
+    // The sockets of one address share the secrets, but each accepts only its own ids.
+    config.cid_generator(move || Box::new(SocketIds::new(resets.ids(), steering, index)));
     Endpoint::new(config, Some(server), socket, Arc::new(TokioRuntime))
 }
 

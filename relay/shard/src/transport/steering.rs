@@ -9,8 +9,9 @@
 //! keeps its address until the handshake is complete, and it chooses the first id itself.
 
 use super::reuseport::Instruction;
+use nsn_base::reset_secrets::SignedIds;
 use quinn::{ConnectionId, ConnectionIdGenerator};
-use quinn_proto::{HashedConnectionIdGenerator, InvalidCid};
+use quinn_proto::InvalidCid;
 use std::time::Duration;
 
 /// Assigns connection ids to the sockets of a server.
@@ -75,16 +76,16 @@ impl Steering {
 
 /// Generates the connection ids of the endpoint on one socket.
 pub(super) struct SocketIds {
-    signed: HashedConnectionIdGenerator,
+    signed: SignedIds,
     steering: Steering,
     socket: u32,
 }
 
 impl SocketIds {
-    /// `key` signs the ids. With the same key, a restarted server recognises those of the killed
-    /// process. `socket` is the index of the socket.
-    pub(super) fn new(key: u64, steering: Steering, socket: u32) -> Self {
-        Self { signed: HashedConnectionIdGenerator::from_key(key), steering, socket }
+    /// With the same `signed` ids, a restarted server recognises those of the killed process.
+    /// `socket` is the index of the socket.
+    pub(super) fn new(signed: SignedIds, steering: Steering, socket: u32) -> Self {
+        Self { signed, steering, socket }
     }
 }
 
@@ -125,6 +126,11 @@ mod tests {
         time::Instant,
     };
 
+    fn signed(key: u8) -> SignedIds {
+        let key = libp2p::identity::Keypair::ed25519_from_bytes([key; 32]).unwrap();
+        nsn_base::ResetSecrets::derive(&key, "test").ids()
+    }
+
     /// Sends a packet to the sockets, and returns the index of the one that receives it.
     fn receiver(sockets: &[UdpSocket], client: &UdpSocket, packet: &[u8]) -> usize {
         let port = sockets[0].local_addr().unwrap().port();
@@ -152,7 +158,7 @@ mod tests {
             }
             let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
             for (index, socket) in (0..5).enumerate() {
-                let mut ids = SocketIds::new(1, steering, socket);
+                let mut ids = SocketIds::new(signed(1), steering, socket);
                 for _ in 0..20 {
                     let packet: [&[u8]; 3] = [&[0x40], &ids.generate_cid(), &[0; 20]];
                     assert_eq!(receiver(&sockets, &client, &packet.concat()), index);
@@ -175,12 +181,12 @@ mod tests {
     fn id_is_valid_for_one_socket() {
         let (killed, restarted) = (Steering::new(2), Steering::new(64));
         for _ in 0..100 {
-            let id = SocketIds::new(1, killed, 1).generate_cid();
-            assert!(SocketIds::new(1, killed, 1).validate(&id).is_ok());
-            assert!(SocketIds::new(1, killed, 0).validate(&id).is_err());
-            assert!(SocketIds::new(2, killed, 1).validate(&id).is_err(), "another key");
+            let id = SocketIds::new(signed(1), killed, 1).generate_cid();
+            assert!(SocketIds::new(signed(1), killed, 1).validate(&id).is_ok());
+            assert!(SocketIds::new(signed(1), killed, 0).validate(&id).is_err());
+            assert!(SocketIds::new(signed(2), killed, 1).validate(&id).is_err(), "another key");
             let validates =
-                |socket: &u32| SocketIds::new(1, restarted, *socket).validate(&id).is_ok();
+                |socket: &u32| SocketIds::new(signed(1), restarted, *socket).validate(&id).is_ok();
             assert_eq!((0..64).filter(validates).count(), 1);
         }
     }
