@@ -66,6 +66,8 @@ pub struct Metrics {
     pub prefetch_unread_bytes: Gauge<U64>,
     /// Average scheduling delay of the service's threads over a few seconds.
     pub lateness_seconds: Gauge<F64>,
+    /// Rate at which the uplink is shared; 0 while it is not full.
+    pub uplink_bytes_per_second: Gauge<U64>,
     /// Provider records waiting to be announced.
     pub announcements_waiting: Gauge<U64>,
     /// Full re-announcements by `reason`: the directory started (`start`), or the queue was full
@@ -184,6 +186,8 @@ impl Metrics {
                 .gauge("prefetch_unread_bytes", "Bytes of prefetched blobs not read yet")?,
             lateness_seconds: make
                 .gauge("lateness_seconds", "Average scheduling delay of the shard service")?,
+            uplink_bytes_per_second: make
+                .gauge("uplink_bytes_per_second", "Rate at which a full uplink is shared, or 0")?,
             announcements_waiting: make
                 .gauge("announcements_waiting", "Provider records waiting to be announced")?,
             announcement_scans_total: make.counters(

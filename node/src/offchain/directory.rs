@@ -359,7 +359,9 @@ async fn first_and_others<T>(items: impl Stream<Item = T>, timeout_of_others: Du
 /// Converts a provider to a source if it has a service record. An address is not needed, since the
 /// overlay reaches any peer that sent its record.
 fn source(provider: Provider) -> Option<Source> {
-    let addrs: Vec<SocketAddr> = provider.shard_addrs.iter().filter_map(quic_socket).collect();
+    let addrs = provider.shard_addrs.iter().filter_map(quic_socket);
+    let addrs: Vec<SocketAddr> =
+        addrs.filter(|addr| nsn_base::uplink::has_route(addr.ip())).collect();
     provider.load.is_some().then_some(Source {
         peer: provider.peer,
         addrs,

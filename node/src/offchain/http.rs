@@ -27,7 +27,7 @@ use super::{
 const MAX_RELAYS: usize = 20;
 
 /// Port at which browsers and ACME servers expect HTTPS.
-const HTTPS_PORT: u16 = 443;
+pub(super) const HTTPS_PORT: u16 = 443;
 
 /// Settings and dependencies from which the front is built at each start.
 pub(super) struct Service {
@@ -38,6 +38,7 @@ pub(super) struct Service {
     pub(super) catalogue: Arc<dyn Catalogue>,
     pub(super) metrics: nsn_http::Metrics,
     pub(super) problems: Problems,
+    pub(super) public_ip: watch::Receiver<Option<IpAddr>>,
     pub(super) status: watch::Sender<Status>,
 }
 
@@ -50,6 +51,7 @@ impl Service {
                 metrics: self.metrics.clone(),
                 problems: self.problems.clone(),
                 data_dir: self.data_dir.clone(),
+                public_ip: self.public_ip.clone(),
                 status: self.status.clone(),
             };
             let running = nsn_http::run(self.config.clone(), deps, token);
@@ -139,8 +141,12 @@ impl Catalogue for NodeCatalogue {
 }
 
 /// The addresses of the front for the service record: that of its proxy, and one for each name in its
-/// certificate.
-pub(super) fn https_addrs(status: &Status, config: &nsn_http::Config) -> Vec<Multiaddr> {
+/// certificate. `public_port` is the port at which peers have reached it.
+pub(super) fn https_addrs(
+    status: &Status,
+    config: &nsn_http::Config,
+    public_port: Option<u16>,
+) -> Vec<Multiaddr> {
     let addr = |name: &str, port| {
         let host = match name.parse::<IpAddr>() {
             Ok(ip) => Multiaddr::from(ip),
@@ -157,8 +163,9 @@ pub(super) fn https_addrs(status: &Status, config: &nsn_http::Config) -> Vec<Mul
         }
     });
     // An ACME server has reached the names at this port, wherever it leads.
-    let port =
-        status.https.map(|it| if config.acme.names.is_empty() { it.port() } else { HTTPS_PORT });
+    let port = status.https.map(|it| {
+        if config.acme.names.is_empty() { public_port.unwrap_or(it.port()) } else { HTTPS_PORT }
+    });
     public
         .into_iter()
         .chain(status.names.iter().filter_map(|name| Some(addr(name, port?))))
@@ -198,7 +205,10 @@ mod tests {
             names: ["films.example", "203.0.113.7", "2001:db8::7"].map(str::to_owned).to_vec(),
         };
         let urls = |status: &Status, settings: &str| -> Vec<String> {
-            https_addrs(status, &toml::from_str(settings).unwrap()).iter().filter_map(url).collect()
+            https_addrs(status, &toml::from_str(settings).unwrap(), None)
+                .iter()
+                .filter_map(url)
+                .collect()
         };
         assert_eq!(
             urls(&status, "acme.names = ['films.example']"),

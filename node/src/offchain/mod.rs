@@ -265,17 +265,6 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
         false => settings.drain_limit,
     };
     let serves_shards = settings.super_node || settings.relay;
-    let is_test_chain = settings.overlay.address_policy == nsn_p2p::AddressPolicy::Any;
-    if is_validator
-        && serves_shards
-        && !is_test_chain
-        && settings.shards.server.bytes_per_second == 0
-    {
-        tracing::warn!(
-            target: "nsn::services",
-            "no bandwidth limit for viewers on a validator, so serving them can delay its blocks; set bytes_per_second in [shards.server] below the uplink's capacity"
-        );
-    }
     // Without the overlay there are no peers to audit.
     let validator = validator.filter(|_| settings.audit.enabled && !settings.no_overlay);
     let metrics = Metrics::register(registry.as_ref(), validator.is_some())?;
@@ -377,6 +366,7 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
     let http_status = watch::Sender::new(nsn_http::Status::default());
     let traffic = watch::Sender::new(nsn_relay::traffic::Status::default());
     let traffic_status = traffic.subscribe();
+    let public_ip = watch::Sender::new(None);
     let http = (serves_shards && settings.http.enabled).then(|| http::Service {
         config: settings.http.clone(),
         data_dir: base_path.join("http"),
@@ -391,6 +381,7 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
         }),
         metrics: metrics.http.clone(),
         problems: problems.clone(),
+        public_ip: public_ip.subscribe(),
         status: http_status.clone(),
     });
     let accounts = KeyBindings::new(client.clone());
@@ -468,6 +459,7 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
             gateway,
             http: http_status.subscribe(),
             http_config: settings.http.clone(),
+            public_ip,
         },
         http,
         publisher: publisher.clone(),

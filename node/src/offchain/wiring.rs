@@ -4,7 +4,10 @@
 //!
 //! Either service may be restarted at any time, so each task here starts over when a slot changes.
 
-use std::time::Duration;
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use libp2p::{PeerId, multiaddr::Protocol};
 use nsn_chain_view::ChainView;
@@ -25,7 +28,7 @@ use super::{
     announcements::Announcements,
     announcer::Announcer,
     first_peers::FirstPeers,
-    http::https_addrs,
+    http::{HTTPS_PORT, https_addrs},
     live_settings::{self, LiveSettings},
     region::{Finder, LocalRegion, RegionAnnouncer, find::FoundRelay},
     relay::{follow_gateway, next_change},
@@ -74,6 +77,8 @@ pub(super) struct Wiring {
     /// The HTTP front, whose addresses are in the service record.
     pub(super) http: watch::Receiver<nsn_http::Status>,
     pub(super) http_config: nsn_http::Config,
+    /// The IPv4 address at which peers have reached port 443, for certificates.
+    pub(super) public_ip: watch::Sender<Option<IpAddr>>,
 }
 
 impl Wiring {
@@ -174,7 +179,18 @@ impl Wiring {
         }
     }
 
+    /// The IPv4 address at which peers have reached the HTTPS front.
+    async fn public_https_addr(&self, overlay: &Overlay) -> Option<SocketAddr> {
+        self.http_config.https_listen_addr?;
+        let https = overlay.nat.status().await.ok()?.ipv4?.https?;
+        https.proven.then_some(https.address)
+    }
+
     async fn publish_services(&self, overlay: &Overlay, relay: Option<&Relay>) {
+        let https = self.public_https_addr(overlay).await;
+        let at_443 = https.filter(|addr| addr.port() == HTTPS_PORT).map(|addr| addr.ip());
+        self.public_ip.send_if_modified(|ip| std::mem::replace(ip, at_443) != at_443);
+        let http = self.http.borrow().clone();
         let services = match relay {
             None => LocalServices::default(),
             Some(relay) => match relay.ready().await {
@@ -182,7 +198,14 @@ impl Wiring {
                     roles: Roles { super_node: self.super_node, relay: self.relay_role },
                     region: self.region.name(),
                     shard_listen: vec![listen],
-                    https_addrs: https_addrs(&self.http.borrow(), &self.http_config),
+                    https_addrs: https_addrs(
+                        &http,
+                        &self.http_config,
+                        https.map(|addr| addr.port()),
+                    ),
+                    https_listen: http.https,
+                    needs_443: !self.http_config.acme.names.is_empty(),
+                    arrivals: relay.gateway().borrow().as_ref().map(|it| it.arrivals().clone()),
                     load: relay.load(),
                     ..Default::default()
                 },

@@ -31,7 +31,10 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 /// Waits between attempts, doubled after each failure. Let's Encrypt allows five failures an hour.
 const FIRST_RETRY: Duration = Duration::from_secs(60);
@@ -39,6 +42,9 @@ const MAX_RETRY: Duration = Duration::from_secs(3600);
 
 /// Profile that Let's Encrypt demands for IP addresses.
 const SHORT_LIVED: &str = "shortlived";
+
+/// The name that stands for the public IP address.
+const AUTO: &str = "auto";
 
 /// Maximum time for an order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -51,6 +57,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(3600);
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// Domain names and IP addresses for the certificate, each reachable at port 443 of this node.
+    /// `auto` stands for the public IPv4 address, once a peer has reached that port there.
     /// Setting them accepts the terms of the ACME server. Default: none.
     pub names: Vec<String>,
     /// Mail address of the account at the ACME server. Let's Encrypt sends no warnings to it.
@@ -86,7 +93,8 @@ impl Config {
     /// Checks the names.
     pub(crate) fn validate(&self) -> Result<(), String> {
         let is_name = |name: &String| {
-            name.parse::<IpAddr>().is_ok()
+            name == AUTO
+                || name.parse::<IpAddr>().is_ok()
                 || (name.contains('.')
                     && name.split('.').all(|part| {
                         !part.is_empty()
@@ -99,6 +107,14 @@ impl Config {
             }
             None => Ok(()),
         }
+    }
+
+    /// These settings with `auto` replaced by the public IP address; `None` while that is needed.
+    fn at(&self, public_ip: Option<IpAddr>) -> Option<Self> {
+        let resolve = |name: &String| {
+            if name == AUTO { Some(public_ip?.to_string()) } else { Some(name.clone()) }
+        };
+        Some(Self { names: self.names.iter().map(resolve).collect::<Option<_>>()?, ..self.clone() })
     }
 
     /// The profile to ask for at a server that has those in `offered`.
@@ -141,10 +157,43 @@ impl Client {
         Self { config, dir, certificates }
     }
 
-    /// Presents a valid certificate, and renews it in time. Never returns.
-    pub(crate) async fn run(self, problems: Problems) {
+    /// Presents a valid certificate, and renews it in time. `public_ip` is the address at which port 443
+    /// was reached. Never returns.
+    pub(crate) async fn run(
+        self,
+        mut public_ip: watch::Receiver<Option<IpAddr>>,
+        problems: Problems,
+    ) {
+        loop {
+            let config = self.config.at(*public_ip.borrow_and_update());
+            let renewing = async {
+                let Some(config) = config.clone() else {
+                    sleep(FIRST_RETRY).await;
+                    problems.report(
+                        PROBLEM,
+                        "no certificate for `auto`: no peer has reached port 443 of the public IPv4 address",
+                        "forward TCP port 443 to --https-listen-addr of this node, on the router and in firewalls",
+                    );
+                    return std::future::pending().await;
+                };
+                let client = Self::new(config, self.dir.clone(), Arc::clone(&self.certificates));
+                Box::pin(client.keep_current(&problems)).await;
+            };
+            // An address that is unproven for a while mostly stays the same.
+            let has_moved = |ip: &Option<IpAddr>| ip.is_some() && self.config.at(*ip) != config;
+            tokio::select! {
+                () = renewing => {}
+                Ok(()) = async { public_ip.wait_for(has_moved).await.map(drop) } => {}
+            }
+        }
+    }
+
+    async fn keep_current(self, problems: &Problems) {
         let mut renew_at = match self.load() {
-            Some(issued) => self.present(issued),
+            Some(issued) => {
+                problems.clear(PROBLEM);
+                self.present(issued)
+            }
             None => UNIX_EPOCH,
         };
         let mut retry = FIRST_RETRY;
@@ -355,6 +404,9 @@ mod tests {
         };
         assert_eq!(config(&["films.example", "203.0.113.7", "2001:db8::1"]).validate(), Ok(()));
         assert!(config(&["https://films.example"]).validate().is_err());
+        let auto = config(&["auto", "films.example"]);
+        assert_eq!((auto.validate(), auto.at(None)), (Ok(()), None));
+        assert_eq!(auto.at(Some([8, 8, 8, 8].into())), Some(config(&["8.8.8.8", "films.example"])));
         assert!(config(&["localhost"]).validate().is_err());
         let profile = |name, offered: &'static [&'static str]| {
             config(&[name]).profile(offered.iter().copied()).map(str::to_owned)

@@ -15,7 +15,12 @@ use nsn_base::Problems;
 use nsn_relay::gateway::Gateway;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -34,6 +39,8 @@ pub struct Deps {
     pub problems: Problems,
     /// Directory for the certificate and the account of the ACME client.
     pub data_dir: PathBuf,
+    /// The IPv4 address at which peers have reached port 443, for `auto` in `acme.names`.
+    pub public_ip: watch::Receiver<Option<IpAddr>>,
     /// Receives the addresses once the front listens.
     pub status: watch::Sender<Status>,
 }
@@ -78,7 +85,7 @@ pub enum RunError {
 /// # Errors
 /// If the address for plain HTTP cannot be used.
 pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Result<(), RunError> {
-    let Deps { gateway, catalogue, metrics, problems, data_dir, status } = deps;
+    let Deps { gateway, catalogue, metrics, problems, data_dir, public_ip, status } = deps;
     let mut tasks = JoinSet::new();
     let plain = listen_plain(config.listen_addr)?;
     let http = plain.local_addr().ok();
@@ -93,7 +100,7 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
         } else {
             let client =
                 acme::Client::new(config.acme.clone(), data_dir, Arc::clone(&certificates));
-            tasks.spawn(client.run(problems.clone()));
+            tasks.spawn(client.run(public_ip, problems.clone()));
         }
         let (status, expiry) = (status.clone(), metrics.certificate_expiry.clone());
         let watching = Arc::clone(&certificates);

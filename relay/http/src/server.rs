@@ -15,6 +15,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+use nsn_base::arrivals::Service;
 use nsn_relay::gateway::Refused;
 use rustls::{ServerConfig, server::Acceptor};
 use std::{
@@ -118,6 +119,9 @@ pub(crate) async fn serve(
                 continue;
             }
         };
+        if let (Some(_), Some(gateway)) = (&listener.tls, &*front.gateway.borrow()) {
+            gateway.arrivals().record(Service::Https, addr.ip(), Instant::now());
+        }
         if pending.load(Relaxed) >= MAX_PENDING {
             front.metrics.count_refused("handshakes");
             continue;
@@ -300,6 +304,11 @@ async fn serve_requests(
     stop: CancellationToken,
 ) {
     let running = Arc::new(AtomicUsize::new(0));
+    let (uplink, socket) = (
+        front.gateway.borrow().as_ref().map(|it| Arc::clone(it.uplink())),
+        client.send_buffer.clone(),
+    );
+    let _watched = uplink.and_then(|uplink| uplink.watch(client.addr, move || socket.stats()));
     let stall_watch = client.stall_watch.clone();
     let draining = client.gateway.draining();
     let metrics = front.metrics.clone();

@@ -3,6 +3,7 @@
 //! A response that reads ahead of its client holds memory for as long as a film plays. So each one
 //! reads its next piece when the system's send buffer has room for it, and then passes it on at once.
 
+use nsn_relay::gateway::PathStats;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::{
     io::{self, IoSlice},
@@ -34,6 +35,39 @@ impl Socket {
 }
 
 impl SendBuffer {
+    /// What the system knows of the connection: `TCP_INFO`.
+    #[cfg(target_os = "linux")]
+    #[allow(unsafe_code, reason = "no crate has a safe function for this socket option")]
+    pub(crate) fn stats(&self) -> Option<PathStats> {
+        use std::{os::fd::AsRawFd, time::Duration};
+
+        // Offsets of `tcpi_rtt`, `tcpi_bytes_acked` and `tcpi_min_rtt` (Linux 4.6) in `linux/tcp.h`.
+        const FIELDS: [usize; 3] = [68, 120, 148];
+
+        let mut info = [0_u8; 152];
+        let mut len = libc::socklen_t::try_from(info.len()).ok()?;
+        let (socket, into) = (self.0.as_raw_fd(), info.as_mut_ptr().cast());
+        // SAFETY: The kernel writes at most `len` bytes to `info`, and their number to `len`. Both live
+        // until the call returns.
+        let result = unsafe {
+            libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut len)
+        };
+        let info = info.get(..usize::try_from(len).ok()?).filter(|_| result == 0)?;
+        let [rtt, acknowledged, min_rtt] =
+            FIELDS.map(|offset| info.get(offset..).unwrap_or_default());
+        let micros = |field: &[u8]| {
+            Some(Duration::from_micros(u32::from_ne_bytes(*field.first_chunk()?).into()))
+        };
+        let acknowledged = u64::from_ne_bytes(*acknowledged.first_chunk()?);
+        Some(PathStats { acknowledged, rtt: micros(rtt)?, min_rtt: micros(min_rtt)? })
+    }
+
+    /// Other systems have no such option.
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn stats(&self) -> Option<PathStats> {
+        None
+    }
+
     /// Waits until the buffer has room, or the connection has failed, which the next write reports.
     pub(crate) async fn has_room(&self) {
         // tokio learns from a failed write that the buffer is full. It has to be known before the next
@@ -131,6 +165,12 @@ mod tests {
         let (_, result) = tokio::join!(buffer.has_room(), client.read_exact(&mut received));
         result.unwrap();
         assert!(received.iter().all(|byte| *byte == 7));
+        #[cfg(target_os = "linux")]
+        {
+            let stats = buffer.stats().unwrap();
+            assert!((1..=sent as u64 + 1).contains(&stats.acknowledged), "{stats:?}");
+            assert!(stats.min_rtt.as_millis() < 100 && !stats.rtt.is_zero(), "{stats:?}");
+        }
         drop(client);
         buffer.has_room().await;
     }

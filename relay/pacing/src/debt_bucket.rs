@@ -21,6 +21,12 @@ impl DebtBucket {
         Self { rate, burst, level: real(burst), filled: now }
     }
 
+    /// Changes rate and burst, and keeps the debt.
+    pub(crate) fn adjust(&mut self, rate: u64, burst: u64, now: Instant) {
+        self.fill(now);
+        (self.rate, self.burst, self.level) = (rate, burst, self.level.min(real(burst)));
+    }
+
     /// Takes `bytes`, whatever the level.
     pub fn spend(&mut self, bytes: u32, now: Instant) {
         if self.rate > 0 {

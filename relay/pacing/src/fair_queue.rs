@@ -23,6 +23,8 @@ pub const DEFAULT_WEIGHT: u32 = 100;
 
 /// Burst of the total limit, as time at its rate: longer than the timers' resolution of 1 ms.
 const BURST: Duration = Duration::from_millis(20);
+/// Burst of a limit near the capacity of the line, where it becomes a queue.
+const SHORT_BURST: Duration = Duration::from_millis(5);
 /// Minimum burst in bytes: the largest piece.
 const MIN_BURST: u64 = 64 * 1024;
 
@@ -135,6 +137,12 @@ impl FairQueue {
         for viewer in rate_limited {
             self.reschedule(viewer, now);
         }
+    }
+
+    /// Changes the total limit without permitting a burst, and allows only short ones from now on.
+    pub(crate) fn adjust_total(&mut self, total: u64, now: Instant) {
+        self.rates.total = total;
+        self.total.adjust(total, bytes_in(total, SHORT_BURST), now);
     }
 
     /// Number of lanes with waiting pieces.

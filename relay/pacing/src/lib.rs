@@ -2,22 +2,28 @@
 //!
 //! Each piece of a response waits for its turn before it is sent ([`Pacer::wait_for_turn`]). Below
 //! the total limit, turns are granted at once; at the limit, viewers get fair shares
-//! (`fair_queue`). Without limits there is neither a lock nor a wait.
+//! (`fair_queue`). Without limits there is neither a lock nor a wait. The [`UplinkPacer`] finds its
+//! limit by itself (`governor`).
 //!
 //! Each request has at most one waiting piece: 800 KiB at the default of `server.max_requests`,
 //! with about 100 bytes each.
 
 mod debt_bucket;
 mod fair_queue;
+mod governor;
+mod uplink;
 
 pub use debt_bucket::DebtBucket;
 pub use fair_queue::{DEFAULT_WEIGHT, Rates};
+pub use uplink::{PathGuard, PathStats, UplinkPacer, uses_uplink};
 
 use fair_queue::{FairQueue, Next};
 use libp2p::PeerId;
+use nsn_base::address::SourcePrefix;
 use nsn_shard::wire::Priority;
 use std::{
     collections::HashMap,
+    net::IpAddr,
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -31,6 +37,8 @@ pub struct Pacer {
     /// The limits in bytes per second, in total and per viewer; 0 for none. Read without the lock.
     total_rate: AtomicU64,
     viewer_rate: AtomicU64,
+    /// Bytes of the turns since [`Self::take_granted`].
+    granted: AtomicU64,
     state: Mutex<State>,
     /// Wakes the timer, because a turn is due earlier than planned.
     wake_timer: Notify,
@@ -96,6 +104,7 @@ impl Pacer {
         Self {
             total_rate: AtomicU64::new(rates.total),
             viewer_rate: AtomicU64::new(rates.viewer),
+            granted: AtomicU64::new(0),
             state: Mutex::new(state),
             wake_timer: Notify::new(),
         }
@@ -122,6 +131,18 @@ impl Pacer {
         self.total_rate.store(total, Relaxed);
         self.viewer_rate.store(viewer, Relaxed);
         self.wake_timer.notify_one();
+    }
+
+    /// Changes the total limit, as often as needed: it permits no new burst.
+    fn adjust_total_rate(&self, total: u64) {
+        if self.total_rate.swap(total, Relaxed) != total {
+            lock(&self.state).queue.adjust_total(total, Instant::now());
+            self.wake_timer.notify_one();
+        }
+    }
+
+    fn take_granted(&self) -> u64 {
+        self.granted.swap(0, Relaxed)
     }
 
     /// Number of viewers that wait for a turn.
@@ -151,6 +172,7 @@ impl Pacer {
         let _waiting = WaitGuard { pacer: self, viewer, ticket };
         // The sender is dropped only after it was used.
         let _ = granted.await;
+        self.granted.fetch_add(bytes.into(), Relaxed);
     }
 
     /// Grants turns as they become due. Never returns.
@@ -182,6 +204,18 @@ pub fn weight(score: Option<u16>, max_weight: u32) -> u32 {
     DEFAULT_WEIGHT.saturating_add(extra.saturating_mul(above) / 500)
 }
 
+/// A PeerId that stands for all clients at an address (IPv6: one /64) which share a lane. It
+/// is the hash of the address, so it is the same for each connection and no real peer's.
+pub fn peer_at(addr: IpAddr) -> PeerId {
+    let mut hasher = blake3::Hasher::new_derive_key("nsn shard clients without a key 1");
+    hasher.update(SourcePrefix::from_ip(addr).as_bytes());
+    // A PeerId of a long key is a SHA-256 multihash: code 0x12, length 32, and the hash.
+    let mut bytes = vec![0x12, 32];
+    bytes.extend_from_slice(hasher.finalize().as_bytes());
+    // Every hash of this length is valid.
+    PeerId::from_bytes(&bytes).unwrap_or_else(|_| PeerId::random())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,6 +224,15 @@ mod tests {
     fn pacer(total: u64) -> Arc<Pacer> {
         let rates = Rates { total, viewer: 0, burst: Duration::from_secs(1), lanes: 100 };
         Arc::new(Pacer::new(rates))
+    }
+
+    #[test]
+    fn clients_at_one_address_share_a_peer_id() {
+        let peer_at = |addr: &str| peer_at(addr.parse().unwrap());
+        assert_eq!(peer_at("10.0.0.1"), peer_at("::ffff:10.0.0.1"));
+        assert_eq!(peer_at("2001:db8::1"), peer_at("2001:db8::2"));
+        assert_ne!(peer_at("2001:db8::1"), peer_at("2001:db8:0:1::1"));
+        assert_ne!(peer_at("10.0.0.1"), peer_at("10.0.0.2"));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::{
     content::BlobId,
     error::Refusal,
     lookup::{BodyReservation, LookupHit},
+    pacing::{UplinkPacer, uses_uplink},
     transport::split_segments,
     wire::{Encoding, Priority},
 };
@@ -148,7 +149,8 @@ impl PacedBody {
                 Err(error) => self.replace(error).await?,
             }
         }
-        let chunks = take(&mut self.ready, self.pieces.max_len);
+        let of_uplink = self.uplink().map_or(usize::MAX, UplinkPacer::piece_len);
+        let chunks = take(&mut self.ready, self.pieces.max_len.min(of_uplink));
         let bytes = chunks.iter().map(len).sum();
         let queued = self.wait_for_turn(bytes).await;
         self.remaining = self.remaining.saturating_sub(bytes);
@@ -204,19 +206,23 @@ impl PacedBody {
         })
     }
 
+    fn uplink(&self) -> Option<&UplinkPacer> {
+        uses_uplink(self.viewer.addr).then_some(&self.shared.uplink)
+    }
+
     /// Waits until this viewer may send `bytes` more, and returns the time waited.
     async fn wait_for_turn(&self, bytes: u64) -> Duration {
         let Shared { pacer, circuit_pacer, metrics, .. } = &*self.shared;
-        let circuit_pacer = Some(circuit_pacer)
-            .filter(|circuit_pacer| self.pieces.is_relayed && !circuit_pacer.is_unlimited());
-        if pacer.is_unlimited() && circuit_pacer.is_none() {
+        let circuit_pacer = Some(&**circuit_pacer).filter(|_| self.pieces.is_relayed);
+        let pacers = [circuit_pacer, Some(pacer), self.uplink().map(|uplink| &uplink.pacer)];
+        if pacers.iter().flatten().all(|pacer| pacer.is_unlimited()) {
             return Duration::ZERO;
         }
         let (began, priority) = (Instant::now(), self.request.priority);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let ViewerState { peer, weight, .. } = *self.viewer;
-        for pacer in circuit_pacer.into_iter().chain([pacer]) {
-            pacer.wait_for_turn(peer, weight, priority, bytes).await;
+        let ViewerState { lane, weight, .. } = *self.viewer;
+        for pacer in pacers.into_iter().flatten() {
+            pacer.wait_for_turn(lane, weight, priority, bytes).await;
         }
         let waited = began.elapsed();
         metrics.turn_wait_seconds.observe(waited.as_secs_f64());

@@ -62,7 +62,8 @@ pub struct Config {
     /// `max_requests`.
     pub requests_per_source: u32,
     /// Maximum rate of response bodies to all viewers together, in bytes per second; 0 for no
-    /// limit. When it is reached, viewers share it fairly. Default: 0.
+    /// limit. When it is reached, viewers share it fairly. They share a full uplink without this
+    /// setting too. Default: 0.
     pub bytes_per_second: u64,
     /// Maximum rate of response bodies to one viewer, in bytes per second; 0 for no limit. Default:
     /// 0.
@@ -79,7 +80,7 @@ pub struct Config {
     /// of an unknown viewer. It grows linearly between the scores 500 and 1,000. Default: 200.
     pub known_weight: u32,
     /// Minimum useful rate per viewer, in bytes per second. Bandwidth counts as fully used once
-    /// `bytes_per_second` cannot give each active viewer this rate. Default: 125,000, a film at 1
+    /// `bytes_per_second` or the uplink cannot give each active viewer this rate. Default: 125,000, a film at 1
     /// Mbit/s.
     pub least_share: u64,
     /// Scheduling delay, averaged over a few seconds, at which the service counts as fully
@@ -140,7 +141,8 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub retry_after: Duration,
-    /// Maximum unacknowledged data per connection, in bytes. Default: 8 MiB.
+    /// Maximum unacknowledged data per connection, in bytes. Viewers on the internet also get at
+    /// most twice their congestion window. Default: 8 MiB.
     pub send_window: u64,
     /// Size of each socket's buffers in each direction, in bytes. The system may allow less, which
     /// is reported as the problem `socket_buffer`. Default: 4 MiB.

@@ -110,7 +110,15 @@ async fn serve_viewer(connection: Connection, peer: PeerId, addr: SocketAddr, sh
     let score = shared.reputation.score(&peer);
     let weight = pacing::weight(score, shared.config.known_weight);
     let client = if score.is_some() { ClientId::Bound(peer) } else { ClientId::at(addr.ip()) };
-    let viewer = Arc::new(ViewerState::new(peer, Some(addr.ip()), client, weight));
+    let watched = connection.clone();
+    let path = shared.uplink.watch(addr.ip(), move || {
+        let quinn::ConnectionStats { udp_tx, path, .. } = watched.stats();
+        let acknowledged = udp_tx.bytes.saturating_sub(path.lost_bytes);
+        Some(pacing::PathStats { acknowledged, rtt: path.rtt, min_rtt: path.min_rtt })
+    });
+    let mut viewer = ViewerState::new(peer, Some(addr.ip()), client, weight);
+    viewer.connection = path.is_some().then(|| connection.clone());
+    let viewer = Arc::new(viewer);
     if shared.is_returning(&peer) {
         viewer.set_served();
     }

@@ -10,6 +10,8 @@ pub use super::access::{
     masked, source_label,
 };
 
+pub use crate::pacing::PathStats;
+
 use super::{
     Shared,
     access::{self, Unit},
@@ -24,13 +26,12 @@ use crate::{
     content::BlobId,
     error::Refusal,
     lookup::BodyReservation,
-    pacing::DEFAULT_WEIGHT,
+    pacing::{DEFAULT_WEIGHT, UplinkPacer, peer_at},
     quota::{ClientId, Slot},
     wire::{Encoding, Priority, ServedFrom, TimeSpent},
 };
 use bytes::Bytes;
-use libp2p::PeerId;
-use nsn_base::address::SourcePrefix;
+use nsn_base::arrivals::Arrivals;
 use std::{
     net::IpAddr,
     sync::Arc,
@@ -166,6 +167,16 @@ impl Gateway {
     /// Whether the blob is stored here, according to the index.
     pub fn holds(&self, id: BlobId) -> bool {
         !self.0.withhold && self.0.lookup.holds(id)
+    }
+
+    /// When this service and its HTTPS front were last reached from the internet.
+    pub fn arrivals(&self) -> &Arrivals {
+        &self.0.arrivals
+    }
+
+    /// Shares the uplink. It has to watch each connection.
+    pub fn uplink(&self) -> &Arc<UplinkPacer> {
+        &self.0.uplink
     }
 
     /// Time within which a client must accept 64 KiB.
@@ -372,31 +383,5 @@ impl Drop for BlobBody {
             let took = self.received_at.elapsed();
             metrics.shard_serve_latency_seconds.observe(took.as_secs_f64());
         }
-    }
-}
-
-/// A PeerId that stands for all clients at an address (IPv6: one /64) whose protocol has none. It
-/// is the hash of the address, so it is the same for each connection and no real peer's.
-fn peer_at(addr: IpAddr) -> PeerId {
-    let mut hasher = blake3::Hasher::new_derive_key("nsn shard clients without a key 1");
-    hasher.update(SourcePrefix::from_ip(addr).as_bytes());
-    // A PeerId of a long key is a SHA-256 multihash: code 0x12, length 32, and the hash.
-    let mut bytes = vec![0x12, 32];
-    bytes.extend_from_slice(hasher.finalize().as_bytes());
-    // Every hash of this length is valid.
-    PeerId::from_bytes(&bytes).unwrap_or_else(|_| PeerId::random())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_at_one_address_share_a_peer_id() {
-        let peer_at = |addr: &str| peer_at(addr.parse().unwrap());
-        assert_eq!(peer_at("10.0.0.1"), peer_at("::ffff:10.0.0.1"));
-        assert_eq!(peer_at("2001:db8::1"), peer_at("2001:db8::2"));
-        assert_ne!(peer_at("2001:db8::1"), peer_at("2001:db8:0:1::1"));
-        assert_ne!(peer_at("10.0.0.1"), peer_at("10.0.0.2"));
     }
 }

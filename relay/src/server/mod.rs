@@ -51,7 +51,7 @@ use crate::{
     lookup::Lookup,
     metrics::Metrics,
     overlay::Overlay,
-    pacing::{Pacer, Rates},
+    pacing::{Pacer, Rates, UplinkPacer},
     prefetch::PrefetchHandle,
     quota::Slots,
     reputation::ViewerReputation,
@@ -65,7 +65,10 @@ use admission::Admission;
 use gateway::Gateway;
 use libp2p::PeerId;
 use listen::report_buffer_size;
-use nsn_base::Problems;
+use nsn_base::{
+    Problems,
+    arrivals::{Arrivals, Service},
+};
 use quinn::Incoming;
 use scheduling_delay::SchedulingDelay;
 use served::ServedViewers;
@@ -83,6 +86,9 @@ use tokio_util::sync::CancellationToken;
 /// Time for connections to close at shutdown, once for their tasks and once for the endpoints.
 /// Peers that miss the close detect it by their idle timeout. Then the access log gets as long.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Scheduling delay above which round-trip times say nothing about the uplink.
+const MAX_DELAY_OF_READINGS: Duration = Duration::from_millis(25);
 
 /// Name of the log spans of connections and requests. Substrate's log format prints the field
 /// `name` of the innermost span with exactly this name in front of the message, and no other span.
@@ -113,6 +119,9 @@ struct Shared {
     pacer: Arc<Pacer>,
     /// Further pacing of responses that go through circuit relays.
     circuit_pacer: Arc<Pacer>,
+    /// Further pacing of responses to the internet, while they fill the uplink.
+    uplink: Arc<UplinkPacer>,
+    arrivals: Arrivals,
     storage: Option<StorageNode>,
     withhold: bool,
     config: Config,
@@ -254,6 +263,8 @@ impl Server {
             prefetcher,
             pacer: pacer(config.bytes_per_second, config.bytes_per_second_per_viewer),
             circuit_pacer: pacer(config.overlay.circuit_bytes_per_second, 0),
+            uplink: UplinkPacer::new(lanes),
+            arrivals: Arrivals::default(),
             storage,
             withhold,
             requests: Slots::new(config.max_requests, Refusal::Requests, Refusal::SourceRequests),
@@ -300,7 +311,10 @@ impl Server {
         let shared = Arc::clone(&self.shared);
         pacing.spawn(async move {
             let gauge = &shared.metrics.lateness_seconds;
-            shared.scheduling_delay.watch(|delay| gauge.set(delay.as_secs_f64())).await;
+            let delay = &shared.scheduling_delay;
+            let report = |rate| shared.metrics.uplink_bytes_per_second.set(rate);
+            let uplink = shared.uplink.run(|| delay.get() > MAX_DELAY_OF_READINGS, report);
+            tokio::join!(delay.watch(|delay| gauge.set(delay.as_secs_f64())), uplink);
         });
         loop {
             tokio::select! {
@@ -323,7 +337,8 @@ impl Server {
     }
 
     fn accept(&self, incoming: Incoming, connections: &mut JoinSet<()>) {
-        let shared = &self.shared;
+        let (shared, addr) = (&self.shared, incoming.remote_address().ip());
+        shared.arrivals.record(Service::Shards, addr, Instant::now());
         let handshakes = shared.handshakes.load(Ordering::Relaxed);
         if handshakes >= shared.config.handshakes_unproven && !incoming.remote_address_validated() {
             shared.metrics.address_checks_total.inc();
@@ -332,7 +347,6 @@ impl Server {
             }
             return;
         }
-        let addr = incoming.remote_address().ip();
         match shared.admission.admit(addr, shared.is_overloaded(), Instant::now()) {
             Err(refusal) => shared.refuse(incoming, refusal, connections),
             Ok(slot) => {

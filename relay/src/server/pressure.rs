@@ -4,6 +4,7 @@ use super::{
     Config, Shared,
     shed::{self, Thresholds, Utilization},
 };
+use crate::pacing::Pacer;
 use std::{sync::Arc, time::Duration};
 
 /// Divisor of the idle timeout for viewers that were not served yet, while connections are scarce.
@@ -14,15 +15,14 @@ impl Shared {
         let to_u64 = |requests: usize| u64::try_from(requests).unwrap_or(u64::MAX);
         let Config { max_requests, least_share, late_at_most, .. } = self.config;
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        let committed =
+            |pacer: &Pacer, rate| shed::committed_percent(pacer.busy(), least_share, rate);
         Utilization {
             requests: shed::percent(to_u64(self.requests.used()), to_u64(max_requests)),
             memory: self.lookup.memory.used_percent(),
             fills: self.lookup.relay.as_ref().map_or(0, |relay| relay.fills.taken_percent()),
-            bandwidth: shed::committed_percent(
-                self.pacer.busy(),
-                least_share,
-                self.pacer.total_rate(),
-            ),
+            bandwidth: committed(&self.pacer, self.pacer.total_rate())
+                .max(committed(&self.uplink.pacer, self.uplink.capacity())),
             scheduling_delay: shed::percent(
                 nanos(self.scheduling_delay.get()),
                 nanos(late_at_most),

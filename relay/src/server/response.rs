@@ -203,6 +203,7 @@ impl ResponseStream {
             if !is_seek {
                 deadline += self.viewer.wait_for_seeks(&mut self.seek_delay).await;
             }
+            self.viewer.fit_send_window(self.shared.config.send_window);
             let written = timeout_at(deadline.into(), send.write(rest)).await;
             let (chunks, bytes) = written.map_err(|_| SendError::Slow)??;
             if self.header_sent {

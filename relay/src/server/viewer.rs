@@ -1,6 +1,6 @@
 //! State of a connected viewer, about 900 bytes.
 
-use crate::{content::BlobId, quota::ClientId, sync::lock, wire::Priority};
+use crate::{content::BlobId, pacing, quota::ClientId, sync::lock, wire::Priority};
 use libp2p::PeerId;
 use std::{
     collections::VecDeque,
@@ -19,6 +19,9 @@ const MAX_READ_POSITIONS: usize = 8;
 /// Maximum time a response waits for seeks in a row: the viewer may not read them.
 const MAX_SEEK_DELAY: Duration = Duration::from_secs(1);
 
+/// Smallest send window in bytes.
+const MIN_SEND_WINDOW: u64 = 32 * 1024;
+
 /// The server's state of one viewer.
 pub(super) struct ViewerState {
     pub(super) peer: PeerId,
@@ -27,6 +30,10 @@ pub(super) struct ViewerState {
     pub(super) client: ClientId,
     /// Bandwidth share when the total rate is reached; an unknown viewer has 100.
     pub(super) weight: u32,
+    /// Whose share it uses: on the internet that of its address unless it is bound, since keys are free.
+    pub(super) lane: PeerId,
+    /// Its QUIC connection, if that leads through the uplink.
+    pub(super) connection: Option<quinn::Connection>,
     served: AtomicBool,
     history: Mutex<ReadHistory>,
     /// Number of seeks being sent.
@@ -46,7 +53,18 @@ impl ViewerState {
     pub(super) fn new(peer: PeerId, addr: Option<IpAddr>, client: ClientId, weight: u32) -> Self {
         let (served, history, seeks) =
             (AtomicBool::new(false), Mutex::default(), watch::Sender::new(0));
-        Self { peer, addr, client, weight, served, history, seeks }
+        let shared_addr = addr.filter(|_| pacing::uses_uplink(addr) && !client.is_bound());
+        let lane = shared_addr.map_or(peer, pacing::peer_at);
+        Self { peer, addr, client, weight, lane, connection: None, served, history, seeks }
+    }
+
+    /// Limits unacknowledged data to twice the congestion window, and to `max` bytes. What waits in the
+    /// connection has had its turn, and would keep the uplink full whatever the rate is.
+    pub(super) fn fit_send_window(&self, max: u64) {
+        if let Some(connection) = &self.connection {
+            let window = connection.stats().path.cwnd.saturating_mul(2);
+            connection.set_send_window(window.max(MIN_SEND_WINDOW).min(max));
+        }
     }
 
     /// Marks the beginning of a seek. The connection sends it before other streams, but its send

@@ -213,7 +213,10 @@ impl ProbeNetwork {
 
     fn endpoint_of(&self, record: &ServiceRecord) -> ShardEndpoint {
         let allowed = record.shard_addrs.iter().filter(|addr| self.policy.allows(addr));
-        let addrs: Vec<SocketAddr> = allowed.filter_map(quic_socket).take(MAX_ADDRS).collect();
+        // That this node lacks a family must not count against the peer.
+        let routed =
+            allowed.filter_map(quic_socket).filter(|addr| nsn_base::uplink::has_route(addr.ip()));
+        let addrs: Vec<SocketAddr> = routed.take(MAX_ADDRS).collect();
         ShardEndpoint {
             addrs,
             super_node: record.roles.super_node,

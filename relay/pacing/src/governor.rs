@@ -1,0 +1,294 @@
+//! Finds the rate of the uplink from the queueing delay of viewers' connections. Pure: no clock or I/O.
+//!
+//! A full uplink queues packets in the router, where the viewer with the most connections gets the most,
+//! and blocks wait behind video. Sending a little less than the uplink carries moves that queue into
+//! the fair queue of this node.
+//!
+//! Delay that most networks have in common counts as the uplink's. The governor then cuts the rate. If
+//! the delay ends, the queue was this node's, and the rate stays near what was acknowledged. If it
+//! does not, the cut is undone and that much delay is ignored. Without common delay there is no rate.
+
+use nsn_base::address::{IpGroup, SourcePrefix};
+use std::{
+    collections::{BTreeSet, HashMap, VecDeque},
+    net::IpAddr,
+    time::Duration,
+};
+
+/// Time between two readings.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Delay from which on the uplink counts as full, and below which its queue counts as empty.
+const HIGH_DELAY: Duration = Duration::from_millis(25);
+const LOW_DELAY: Duration = Duration::from_millis(12);
+
+/// Consecutive readings with a high delay that cause a cut.
+const HIGH_READINGS: usize = 3;
+
+/// Consecutive readings of a cut in which no backlog leaves, after which the delay is not this node's.
+const FOREIGN_READINGS: u32 = 5;
+
+/// Readings without a high delay after which the rate is dropped: five minutes.
+const CALM_READINGS: u32 = 600;
+
+/// Networks from which on their common delay is certainly that of the uplink. Fewer may each have a
+/// slow line of their own.
+const CERTAIN_NETWORKS: usize = 4;
+
+/// Lowest rate, in bytes per second: 256 kbit/s.
+const MIN_RATE: u64 = 32_000;
+
+/// What a connection has done since the last reading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sample {
+    /// Address of the viewer.
+    pub(crate) ip: IpAddr,
+    /// Acknowledged bytes per second; 0 if it carried no data.
+    pub(crate) acknowledged: u64,
+    /// Smoothed round-trip time.
+    pub(crate) rtt: Duration,
+    /// Lowest round-trip time of the connection.
+    pub(crate) min_rtt: Duration,
+}
+
+/// A rate that was found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Estimate {
+    /// Bytes per second that may be sent.
+    rate: u64,
+    /// Bytes per second that were acknowledged while the uplink was full.
+    capacity: u64,
+    /// The networks whose delay showed it; `None` if there were [`CERTAIN_NETWORKS`].
+    witnesses: Option<BTreeSet<IpGroup>>,
+}
+
+/// A cut that waits for the queue to drain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Cut {
+    estimate: Estimate,
+    /// Consecutive readings in which no backlog has left.
+    quiet: u32,
+}
+
+/// Decides the rate at which viewers on the internet are served.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Governor {
+    estimate: Option<Estimate>,
+    cut: Option<Cut>,
+    /// Acknowledged rates of the last consecutive readings with a high delay.
+    high: VecDeque<u64>,
+    calm: u32,
+    /// Delay that a cut did not end.
+    foreign_delay: Duration,
+    /// Highest acknowledged rate of any reading.
+    peak: u64,
+}
+
+impl Governor {
+    /// The rate in bytes per second, if the uplink limits it.
+    pub(crate) fn rate(&self) -> Option<u64> {
+        self.current().map(|estimate| estimate.rate)
+    }
+
+    /// What the uplink carries in bytes per second, if enough networks have shown that.
+    pub(crate) fn capacity(&self) -> Option<u64> {
+        self.estimate.as_ref().filter(|it| it.witnesses.is_none()).map(|it| it.capacity)
+    }
+
+    fn current(&self) -> Option<&Estimate> {
+        self.cut.as_ref().map(|cut| &cut.estimate).or(self.estimate.as_ref())
+    }
+
+    /// Handles a reading of all connections. `granted` is the rate at which turns were granted since the
+    /// last one, in bytes per second.
+    pub(crate) fn on_reading(&mut self, samples: &[Sample], granted: u64) {
+        let acknowledged = samples.iter().map(|sample| sample.acknowledged).sum();
+        self.peak = self.peak.max(acknowledged);
+        let delays = delays_by_network(samples);
+        let is_new = |witnesses: &BTreeSet<_>| delays.keys().any(|it| !witnesses.contains(it));
+        // A viewer with a faster line must not be held to the rate of slow ones.
+        self.estimate
+            .take_if(|it| it.witnesses.as_ref().is_some_and(is_new) || self.calm >= CALM_READINGS);
+        self.calm = self.calm.saturating_add(1);
+        let Some(common) = lower_quartile(delays.values().copied().collect()) else {
+            // Nothing was sent, so the reading says nothing about the queue.
+            self.cut = None;
+            return self.high.clear();
+        };
+        self.foreign_delay = self.foreign_delay.min(common);
+        let delay = common.saturating_sub(self.foreign_delay);
+        if let Some(cut) = self.cut.take() {
+            return self.continue_cut(cut, delay, acknowledged);
+        }
+        if delay > HIGH_DELAY {
+            self.high.push_back(acknowledged);
+            if self.high.len() >= HIGH_READINGS {
+                self.begin_cut(delays.into_keys().collect());
+            }
+            return;
+        }
+        self.high.clear();
+        if let Some(Estimate { rate, capacity, .. }) = &mut self.estimate
+            && delay < LOW_DELAY
+            && granted >= per_mille(*rate, 850)
+        {
+            // Slowly near the known capacity, quickly once the uplink has become faster.
+            *rate = per_mille(*rate, if *rate < per_mille(*capacity, 1030) { 1003 } else { 1025 });
+        }
+    }
+
+    fn begin_cut(&mut self, networks: BTreeSet<IpGroup>) {
+        let capacity = self.high.drain(..).sum::<u64>() / u64::try_from(HIGH_READINGS).unwrap_or(1);
+        let was_certain = self.capacity().is_some_and(|known| capacity >= per_mille(known, 850));
+        let witnesses = (networks.len() < CERTAIN_NETWORKS && !was_certain).then_some(networks);
+        // The uplink has carried much more before, so these few viewers have slow lines.
+        if witnesses.is_some() && capacity < self.peak / 2 && self.estimate.is_none() {
+            return;
+        }
+        // A rate that was nearly right leaves a short queue. Otherwise send buffers are full too.
+        let is_near = self.rate().is_some_and(|rate| capacity >= per_mille(rate, 850));
+        let rate = per_mille(capacity, if is_near { 800 } else { 500 }).max(MIN_RATE);
+        self.cut = Some(Cut { estimate: Estimate { rate, capacity, witnesses }, quiet: 0 });
+        self.calm = 0;
+    }
+
+    fn continue_cut(&mut self, Cut { estimate, quiet }: Cut, delay: Duration, acknowledged: u64) {
+        let has_backlog = acknowledged > per_mille(estimate.rate, 1150);
+        let quiet = if has_backlog { 0 } else { quiet + 1 };
+        if delay < LOW_DELAY {
+            let rate = per_mille(estimate.capacity, 930).max(MIN_RATE);
+            self.estimate = Some(Estimate { rate, ..estimate });
+        } else if quiet >= FOREIGN_READINGS {
+            self.foreign_delay += delay;
+        } else {
+            self.cut = Some(Cut { estimate, quiet });
+        }
+    }
+}
+
+/// The least queueing delay in each network that carries data. A connection that began behind a queue
+/// has never seen the lowest round-trip time, so those of one address share it.
+fn delays_by_network(samples: &[Sample]) -> HashMap<IpGroup, Duration> {
+    let mut lowest = HashMap::new();
+    for sample in samples {
+        let known = lowest.entry(SourcePrefix::from_ip(sample.ip)).or_insert(sample.min_rtt);
+        *known = sample.min_rtt.min(*known);
+    }
+    let mut delays = HashMap::new();
+    for sample in samples.iter().filter(|sample| sample.acknowledged > 0) {
+        let min_rtt = lowest.get(&SourcePrefix::from_ip(sample.ip)).unwrap_or(&sample.min_rtt);
+        let delay = sample.rtt.saturating_sub(*min_rtt);
+        let known = delays.entry(IpGroup::from_ip(sample.ip)).or_insert(delay);
+        *known = delay.min(*known);
+    }
+    delays
+}
+
+fn lower_quartile(mut delays: Vec<Duration>) -> Option<Duration> {
+    delays.sort_unstable();
+    delays.get(delays.len() / 4).copied()
+}
+
+fn per_mille(rate: u64, share: u64) -> u64 {
+    rate.saturating_mul(share) / 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MBIT: u64 = 125_000;
+
+    /// A line with a buffer, and viewers that take all that they get.
+    struct Line {
+        governor: Governor,
+        capacity: u64,
+        /// Bytes in the router's buffer, which holds those of 400 ms.
+        queue: u64,
+        networks: u8,
+        foreign_delay: Duration,
+    }
+
+    impl Line {
+        fn new(capacity: u64, networks: u8) -> Self {
+            let governor = Governor::default();
+            Self { governor, capacity, queue: 0, networks, foreign_delay: Duration::ZERO }
+        }
+
+        /// Runs for some seconds. Returns the use of the line in percent, and the median delay in ms.
+        fn run(&mut self, seconds: u64) -> (u64, u64) {
+            let (mut sent, mut delays) = (0, Vec::new());
+            for _ in 0..2 * seconds {
+                let offered = self.governor.rate().unwrap_or(2 * self.capacity);
+                let left = (self.queue + offered / 2).min(self.capacity / 2);
+                self.queue = (self.queue + offered / 2 - left).min(self.capacity * 2 / 5);
+                let delay = self.queue * 1000 / self.capacity;
+                let min_rtt = Duration::from_millis(20);
+                let rtt = min_rtt + Duration::from_millis(delay) + self.foreign_delay;
+                let acknowledged = 2 * left / u64::from(self.networks);
+                let sample = |n| Sample { ip: [11, n, 0, 1].into(), acknowledged, rtt, min_rtt };
+                let samples: Vec<_> = (0..self.networks).map(sample).collect();
+                self.governor.on_reading(&samples, offered);
+                sent += left;
+                delays.push(delay);
+            }
+            delays.sort_unstable();
+            (sent * 100 / seconds / self.capacity, delays[delays.len() / 2])
+        }
+
+        #[track_caller]
+        fn assert_settles_within(&mut self, seconds: u64) {
+            self.run(seconds);
+            let (used, delay) = self.run(120);
+            assert!(used >= 90 && delay < 12, "{used} %, {delay} ms at {}", self.capacity);
+        }
+    }
+
+    #[test]
+    fn line_is_used_without_a_queue_as_its_capacity_changes() {
+        for networks in [1, 3, 11] {
+            let mut line = Line::new(20 * MBIT, networks);
+            line.assert_settles_within(5);
+            line.capacity = 8 * MBIT;
+            line.assert_settles_within(5);
+            line.capacity = 40 * MBIT;
+            line.assert_settles_within(60);
+            assert_eq!(line.governor.capacity().is_some(), networks == 11);
+        }
+    }
+
+    #[test]
+    fn cut_is_undone_if_the_delay_stays() {
+        let mut line = Line::new(20 * MBIT, 11);
+        line.run(30);
+        line.foreign_delay = Duration::from_millis(80);
+        line.assert_settles_within(10);
+    }
+
+    #[test]
+    fn slow_viewers_do_not_limit_a_fast_line() {
+        let mut governor = Governor::default();
+        let sample = |n, acknowledged, delay| Sample {
+            ip: [11, n, 0, 1].into(),
+            acknowledged,
+            rtt: Duration::from_millis(delay),
+            min_rtt: Duration::ZERO,
+        };
+        let (slow, fast) = (sample(1, MBIT, 300), sample(2, 100 * MBIT, 1));
+        (0..3).for_each(|_| governor.on_reading(&[slow], 0));
+        governor.on_reading(&[sample(1, MBIT / 2, 1)], 0);
+        assert!(governor.rate().is_some() && governor.capacity().is_none(), "it may be the uplink");
+        governor.on_reading(&[slow, fast], 0);
+        assert_eq!(governor.rate(), None, "another network has come");
+        (0..100).for_each(|_| governor.on_reading(&[slow], 0));
+        assert_eq!(governor.rate(), None, "the line has carried more");
+    }
+
+    #[test]
+    fn rate_ends_when_the_uplink_is_never_full() {
+        let mut line = Line::new(20 * MBIT, 11);
+        line.run(10);
+        (0..=CALM_READINGS).for_each(|_| line.governor.on_reading(&[], 0));
+        assert_eq!(line.governor.rate(), None);
+    }
+}
