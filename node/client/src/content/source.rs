@@ -5,7 +5,7 @@ use std::{net::IpAddr, path::PathBuf};
 use clap::Args;
 use jsonrpsee::rpc_params;
 use libp2p::{PeerId, identity::Keypair};
-use nsn_base::region::Region;
+use nsn_base::{region::Region, uplink::has_route};
 use nsn_relay::client::{self as viewer, Address, DownloadError, ViewError, Viewer};
 
 use super::CALL_TIMEOUT;
@@ -107,12 +107,15 @@ impl FetchSource {
             self.rpc()?.call("relay_v1_find", rpc_params![region, RELAYS]).await?;
         let addresses: Vec<Address> = found
             .iter()
-            .flat_map(|relay| relay.shard_addrs.iter().take(ADDRESSES))
-            .filter_map(|address| address.parse().ok())
+            .flat_map(|relay| {
+                let addresses =
+                    relay.shard_addrs.iter().filter_map(|it| it.parse::<Address>().ok());
+                addresses.filter(|address| has_route(address.socket.ip())).take(ADDRESSES)
+            })
             .collect();
         if addresses.is_empty() {
             return Err(Error::Argument(format!(
-                "the node at {} found no relay in region {region}; name a relay with --from, or try another region",
+                "the node at {} found no relay in region {region} that this machine can reach; name a relay with --from, or try another region",
                 self.node.rpc_url
             )));
         }

@@ -179,6 +179,9 @@ pub(super) struct Nat {
     pub(super) confidence: u64,
     pub(super) nat: String,
     pub(super) public_ip: Option<String>,
+    /// `None` without a route, and from older nodes.
+    pub(super) ipv4: Option<Family>,
+    pub(super) ipv6: Option<Family>,
     pub(super) dial_back_servers: bool,
     pub(super) addresses: Vec<Address>,
     pub(super) mappings: Vec<Mapping>,
@@ -194,6 +197,25 @@ pub(super) struct Nat {
     pub(super) turn: Option<Turn>,
     /// Set only without a node.
     pub(super) routers: Vec<Router>,
+}
+
+/// Reachability by IPv4 or IPv6.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Family {
+    pub(super) source: String,
+    pub(super) overlay: Vec<String>,
+    pub(super) shards: Option<ServiceAddress>,
+    pub(super) https: Option<ServiceAddress>,
+}
+
+/// Public address of the shard service or of HTTPS.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+pub(super) struct ServiceAddress {
+    pub(super) address: std::net::SocketAddr,
+    pub(super) proven: bool,
+    pub(super) advertised: bool,
+    pub(super) failures: u64,
 }
 
 /// An address of the node and its standing.

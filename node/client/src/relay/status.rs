@@ -2,6 +2,8 @@
 
 use clap::Args;
 use jsonrpsee::rpc_params;
+use libp2p::Multiaddr;
+use nsn_base::address::quic_socket;
 use nsn_relay::traffic;
 use serde::Deserialize;
 use serde_json::Value;
@@ -27,6 +29,8 @@ pub struct Status {
 #[derive(Debug, Deserialize)]
 struct Service {
     phase: String,
+    #[serde(default)]
+    listen_addrs: Vec<String>,
     region: Option<Region>,
     viewers: u64,
     bytes_served: u64,
@@ -34,6 +38,12 @@ struct Service {
     relay: Option<Relay>,
     traffic: Option<traffic::Status>,
     denied: Option<Denied>,
+}
+
+/// The part of `p2p_v1_status` that is used.
+#[derive(Debug, Deserialize)]
+struct Overlay {
+    shard_addrs: Option<Vec<String>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -78,7 +88,8 @@ impl Status {
         }
         let service: Service = serde_json::from_value(status)
             .map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
-        for line in describe(&service) {
+        let overlay: Option<Overlay> = rpc.request("p2p_v1_status", rpc_params![]).await.ok();
+        for line in describe(&service, overlay.and_then(|overlay| overlay.shard_addrs).as_deref()) {
             print_line(line)?;
         }
         // Not every node lists its problems for this client.
@@ -92,24 +103,40 @@ impl Status {
     }
 }
 
-/// A line for each aspect of the service.
-fn describe(service: &Service) -> Vec<String> {
-    let Service { phase, region, viewers, bytes_served, origin, relay, traffic, denied } = service;
+/// A line for each aspect of the service. `advertised` are its addresses for viewers, if known.
+fn describe(service: &Service, advertised: Option<&[String]>) -> Vec<String> {
+    let Service { phase, region, viewers, bytes_served, origin, relay, traffic, denied, .. } =
+        service;
     let roles = match (relay, origin) {
         (Some(_), Some(_)) => "relay and super-node",
         (Some(_), None) => "relay",
         (None, _) => "super-node",
     };
     let mut lines = vec![format!("state      {phase}, as {roles}")];
+    let has =
+        |prefix| advertised.is_some_and(|all| all.iter().any(|addr| addr.starts_with(prefix)));
     if let Some(Region { name, listed }) = region {
         lines.push(match (relay, listed) {
             // Viewers look for relays only.
             (None, _) => format!("region     {name}"),
-            (Some(_), true) => format!("region     {name}, viewers find it there"),
+            (Some(_), true) if has("/ip4/") => format!("region     {name}, viewers find it there"),
+            (Some(_), true) => format!("region     {name}"),
             (Some(_), false) => {
                 format!("region     {name}, viewers do not find it there: see `nsn-node doctor`")
             }
         });
+    }
+    if relay.is_some() && phase == "serving" && advertised.is_some() && !has("/ip4/") {
+        let listen = service
+            .listen_addrs
+            .iter()
+            .find_map(|addr| quic_socket(&addr.parse::<Multiaddr>().ok()?));
+        let port = listen
+            .map_or_else(|| "the shard port".to_owned(), |addr| format!("UDP {}", addr.port()));
+        let who = if has("/ip6/") { "viewers without IPv6" } else { "viewers" };
+        lines.push(format!(
+            "address    {who} cannot connect: forward {port} to this machine on the router"
+        ));
     }
     lines.push(format!("viewers    {}", count(*viewers, "connection")));
     lines.push(format!("served     {} since the start", traffic_size(*bytes_served)));
@@ -180,7 +207,7 @@ mod tests {
             "denied": { "contents": 1, "accounts": 1, "registered": 7 },
         }));
         assert_eq!(
-            describe(&service.unwrap()),
+            describe(&service.unwrap(), None),
             [
                 "state      drained, as relay",
                 "region     eu, viewers do not find it there: see `nsn-node doctor`",
@@ -196,13 +223,30 @@ mod tests {
     }
 
     #[test]
+    fn viewers_find_only_a_relay_with_an_address() {
+        let service = serde_json::from_value(json!({
+            "phase": "serving", "listen_addrs": ["/ip6/::/udp/9003/quic-v1"],
+            "region": { "name": "eu", "listed": true }, "viewers": 0, "bytes_served": 0,
+            "relay": { "cache": { "bytes": 0, "capacity": 1, "pinned_bytes": 0 }, "hits": 0, "misses": 0 },
+        }));
+        let service: Service = service.unwrap();
+        let lines = |addrs: &[String]| describe(&service, Some(addrs))[1..3].join("\n");
+        assert_eq!(
+            lines(&[]),
+            "region     eu\naddress    viewers cannot connect: forward UDP 9003 to this machine on the router"
+        );
+        assert!(lines(&["/ip6/2a00:1::2/udp/9003/quic-v1".into()]).contains("without IPv6 cannot"));
+        assert!(lines(&["/ip4/8.8.8.8/udp/9003/quic-v1".into()]).contains("viewers find it there"));
+    }
+
+    #[test]
     fn super_node_has_no_viewers_in_its_region() {
         let service = serde_json::from_value(json!({
             "phase": "serving", "region": { "name": "eu", "listed": false },
             "viewers": 0, "bytes_served": 0, "origin": { "contents": 1, "bytes": 5 },
             "relay": null, "denied": { "contents": 2, "accounts": 0, "registered": 0 },
         }));
-        let lines = describe(&service.unwrap());
+        let lines = describe(&service.unwrap(), None);
         assert_eq!(lines[1], "region     eu");
         assert_eq!(lines.last().unwrap(), "denied     2 contents");
     }

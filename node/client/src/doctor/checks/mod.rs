@@ -1,6 +1,7 @@
 //! Derives findings from the answers of a node. Pure: no clock, socket or randomness.
 
 mod chain;
+mod families;
 pub(super) mod local;
 mod overlay;
 mod problems;
@@ -29,6 +30,7 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
             .received()
             .and_then(|shards| port_of(shards.listen_addrs.first()?)),
     };
+    let is_relay = answers.shards.received().is_some_and(|shards| shards.relay.is_some());
     let mut findings = chain::findings(answers);
     match overlay {
         Some(_) => findings.extend(overlay::findings(&node, &answers.breakers)),
@@ -36,12 +38,12 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
     }
     if nat.is_some() {
         findings.extend(reach::findings(&node, answers.shards.received().is_some()));
+        findings.extend(families::findings(&node, is_relay));
         findings.extend(traversal::findings(&node));
     } else if overlay.is_some() {
         findings.push(unavailable("reachability", &answers.nat));
     }
     findings.extend(shards::findings(&answers.shards, &node, overlay.is_some()));
-    let is_relay = answers.shards.received().is_some_and(|shards| shards.relay.is_some());
     let problems = answers.problems.received();
     problems::add(&mut findings, problems.map(Vec::as_slice).unwrap_or_default(), is_relay);
     findings
@@ -92,6 +94,14 @@ impl NodeView<'_> {
     /// The advertised addresses.
     fn advertised(&self) -> Vec<&Address> {
         self.nat.addresses.iter().filter(|address| address.is_advertised()).collect()
+    }
+
+    /// Whether an address is advertised in the family that the NAT state describes: IPv4 if it has a
+    /// route.
+    fn is_direct(&self) -> bool {
+        let family = self.nat.ipv4.as_ref().filter(|_| !self.is_test_chain);
+        let is_ipv6 = |address: &Address| family.is_some() && address.address.starts_with("/ip6/");
+        self.advertised().into_iter().any(|address| !is_ipv6(address))
     }
 
     /// Number of relay reservations.

@@ -63,7 +63,7 @@ fn reachability(node: &NodeView<'_>) -> Finding {
             Finding::new("reachability", Verdict::Ok, says)
         }
         // The NAT has endpoint-independent filtering, so peers reach the mapped address.
-        "cone" | "symmetric" if !advertised.is_empty() => {
+        "cone" | "symmetric" if node.is_direct() => {
             let says = format!(
                 "This node is reachable through a NAT with endpoint-independent filtering ({confidence})."
             );

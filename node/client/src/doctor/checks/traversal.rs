@@ -102,6 +102,7 @@ pub(super) fn protocol(name: &str) -> &str {
     match name {
         "upnp" => "UPnP",
         "pcp" => "PCP",
+        "pcp_ipv6" => "PCP for IPv6",
         "nat_pmp" => "NAT-PMP",
         other => other,
     }
@@ -115,6 +116,7 @@ pub(super) fn why_no_mapping(failed: &str) -> &str {
         "refused" => "refused by the router",
         "malformed" => "invalid responses from the router",
         "io" => "cannot connect to the router",
+        "bypassed" => "the traffic bypasses the router, as through a VPN",
         "impossible" => "the router has no public address: it is behind another NAT",
         other => other,
     }
@@ -141,7 +143,7 @@ fn port_mapping(node: &NodeView<'_>) -> Finding {
     let dial_backs_fail = nat.addresses.iter().any(|address| {
         address.known_from("router") && address.reached_by == 0 && address.failures > 0
     });
-    let direct = !node.advertised().is_empty();
+    let direct = node.is_direct();
     let finding = if !nat.mappings.is_empty() {
         let mapped: Vec<String> = nat.mappings.iter().map(describe).collect();
         let says = format!("Port mappings: {}.", mapped.join(", "));
@@ -205,7 +207,7 @@ fn describe(mapping: &Mapping) -> String {
 fn reservations(node: &NodeView<'_>) -> Finding {
     let (active, wanted) = (node.relayed(), node.nat.reservations_wanted);
     let facts = json!({ "held": active, "wanted": wanted });
-    let direct = !node.advertised().is_empty();
+    let direct = node.is_direct();
     let finding = match wanted {
         Some(0) if active == 0 && direct => {
             let says = "No relay reservation is needed: this node is directly reachable.";

@@ -296,3 +296,27 @@ fn stun_and_router_are_checked_without_a_node() {
     assert!(found.says.contains("behind another NAT; NAT-PMP: no answer"), "{found:?}");
     assert!(found.advice.as_ref().unwrap().contains("provider"), "{found:?}");
 }
+
+#[test]
+fn relay_is_ok_only_if_viewers_reach_it_by_ipv4() {
+    let shards = |address, proven| json!({ "address": address, "proven": proven, "advertised": proven, "failures": 0 });
+    let mut node = behind("cone", "port_restricted_cone", 2);
+    node["nat"]["ipv4"] =
+        json!({ "source": "192.168.1.2", "overlay": [], "shards": shards("8.8.8.8:9003", false) });
+    node["nat"]["ipv6"] = json!({
+        "source": "2a00:1::2", "overlay": ["/ip6/2a00:1::2/tcp/9000"], "shards": shards("[2a00:1::2]:9003", true),
+    });
+    let says = "IPv4: through 2 circuit relays; viewers cannot connect.";
+    assert!(expect(&node, "ipv4", Verdict::Warning, says).starts_with("forward UDP 9003"));
+    expect(
+        &node,
+        "ipv6",
+        Verdict::Ok,
+        "viewers connect at [2a00:1::2]:9003 (reached from outside)",
+    );
+    node["nat"]["ipv4"] = json!({
+        "overlay": ["/ip4/8.8.8.8/tcp/9000"], "shards": shards("8.8.8.8:9003", true), "https": shards("8.8.8.8:1024", true),
+    });
+    expect(&node, "ipv4", Verdict::Ok, "IPv4: directly reachable; viewers connect at 8.8.8.8:9003");
+    assert!(expect(&node, "https", Verdict::Note, "at 8.8.8.8:1024").contains("TCP 443"));
+}

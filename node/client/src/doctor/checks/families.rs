@@ -1,0 +1,100 @@
+//! Checks of IPv4 and IPv6: how peers and viewers reach the node by each.
+
+use serde_json::json;
+
+use super::NodeView;
+use crate::doctor::{
+    answers::{Family, ServiceAddress},
+    report::{Finding, Verdict, count},
+};
+
+/// Port at which browsers and ACME servers expect HTTPS.
+const HTTPS_PORT: u16 = 443;
+
+/// A finding for each family with a route. None from older nodes, and on local chains.
+pub(super) fn findings(node: &NodeView<'_>, is_relay: bool) -> Vec<Finding> {
+    if node.is_test_chain {
+        return Vec::new();
+    }
+    let (ipv4, ipv6) = (node.nat.ipv4.as_ref(), node.nat.ipv6.as_ref());
+    let mut findings = Vec::new();
+    match ipv4 {
+        Some(family) => findings.push(of_ipv4(node, family, is_relay)),
+        None if ipv6.is_some() && is_relay => {
+            let says = "IPv4: no route; viewers without IPv6 cannot connect.";
+            let finding = Finding::new("ipv4", Verdict::Warning, says);
+            findings.push(finding.advise("ask the provider for a public IPv4 address"));
+        }
+        None => {}
+    }
+    findings.extend(ipv6.map(|family| {
+        let is_reached = !family.overlay.is_empty() && (!is_relay || viewers(family).is_some());
+        let verdict = if is_reached { Verdict::Ok } else { Verdict::Note };
+        describe("ipv6", "IPv6", family, "not reachable", is_relay, verdict)
+    }));
+    findings.extend(ipv4.and_then(|family| https(family.https.as_ref()?)));
+    findings
+}
+
+fn of_ipv4(node: &NodeView<'_>, family: &Family, is_relay: bool) -> Finding {
+    let indirect = match node.relayed() {
+        0 => "not reachable".to_owned(),
+        n => format!("through {}", count(n, "circuit relay", "circuit relays")),
+    };
+    let finding = |verdict| describe("ipv4", "IPv4", family, &indirect, is_relay, verdict);
+    let fails = family.shards.as_ref().is_some_and(|shards| shards.failures > 1);
+    if is_relay && (viewers(family).is_none() || fails) {
+        let port = node.shard_port.as_deref().unwrap_or("the shard service's UDP port");
+        return finding(Verdict::Warning).advise(format!(
+            "forward {port} to this machine on the router and in firewalls; if the line shares its IPv4 address, ask the provider for a public one"
+        ));
+    }
+    finding(if family.overlay.is_empty() { Verdict::Note } else { Verdict::Ok })
+}
+
+/// The address at which viewers connect.
+fn viewers(family: &Family) -> Option<&ServiceAddress> {
+    family.shards.as_ref().filter(|shards| shards.advertised)
+}
+
+fn describe(
+    check: &'static str,
+    name: &str,
+    family: &Family,
+    indirect: &str,
+    is_relay: bool,
+    verdict: Verdict,
+) -> Finding {
+    let peers = if family.overlay.is_empty() { indirect } else { "directly reachable" };
+    let viewers = match viewers(family) {
+        _ if !is_relay => String::new(),
+        None => "; viewers cannot connect".to_owned(),
+        Some(ServiceAddress { address, proven, .. }) => {
+            let proof =
+                if *proven { "reached from outside" } else { "not reached from outside yet" };
+            format!("; viewers connect at {address} ({proof})")
+        }
+    };
+    let shards = family.shards.as_ref().filter(|shards| shards.proven).map(|shards| shards.address);
+    Finding::new(check, verdict, format!("{name}: {peers}{viewers}.")).facts(
+        json!({ "source": family.source, "overlay": family.overlay, "proven_shards": shards }),
+    )
+}
+
+/// `None` while the first dial-back has no result.
+fn https(https: &ServiceAddress) -> Option<Finding> {
+    let ServiceAddress { address, proven, failures, .. } = https;
+    let says = match proven {
+        true => format!("HTTPS is reached from outside at {address}."),
+        false => format!("HTTPS is not reached from outside at {address}."),
+    };
+    if *proven && address.port() == HTTPS_PORT {
+        return Some(Finding::new("https", Verdict::Ok, says));
+    }
+    let verdict = if *proven { Verdict::Note } else { Verdict::Warning };
+    (*proven || *failures > 0).then(|| {
+        Finding::new("https", verdict, says).advise(
+            "forward TCP 443 to --https-listen-addr on the router and in firewalls; certificates by ACME need that port",
+        )
+    })
+}
