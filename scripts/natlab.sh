@@ -34,8 +34,17 @@
 #                       run `nsn-node doctor` behind each kind of NAT, and check its findings and
 #                       exit status; takes about a minute
 #
+#   uplink [CASE ...] [--keep]
+#                       relays behind routers: mapped, ds_lite, closed; and changes of the uplink:
+#                       route, vpn, sleep, docker, dns. Takes about two minutes
+#
+#   share [ROUND ...] [--keep]
+#                       ten viewers beside a greedy one at an uplink of 20 Mbit/s: http, quic,
+#                       http_late, quic_late; 40 seconds each
+#
 #   up SITE=KIND ...    create a lab and print its name. A site is a host behind a NAT of this kind:
-#                       open, full_cone, port_restricted, symmetric, double, udp_blocked, upnp
+#                       open, full_cone, port_restricted, symmetric, double, udp_blocked, upnp;
+#                       with IPv6: ipv6, dual_stack, ds_lite
 #   down                remove the lab and stop all of its processes
 #   exec SITE COMMAND   run a command on the host of a site, on its NAT (SITE.nat), or on `boot`
 #   sites               list the sites with their kinds and public addresses
@@ -52,7 +61,7 @@
 # With several labs, put --lab NAME first. Each lab has the host `boot` at 11.200.0.1 with STUN and
 # TURN on port 3478. Needs root and Linux; installs its programs with scripts/setup.sh --natlab. The
 # lab has no connection to other networks and does not change the machine's own. Where it cannot
-# run, `selftest`, `matrix`, `times` and `doctor` are skipped, or fail if NSN_REQUIRE_NATLAB=1.
+# run, the tests are skipped, or fail if NSN_REQUIRE_NATLAB=1.
 # NSN_NODE selects an existing binary instead of building one.
 set -euo pipefail
 natlab=$(realpath "${BASH_SOURCE[0]}")
@@ -66,7 +75,7 @@ PATH="$PATH:/usr/sbin:/sbin"
 export PYTHONDONTWRITEBYTECODE=1
 
 usage() {
-    sed -n '2,56s/^# \{0,1\}//p' "$natlab"
+    sed -n '2,/^set /s/^# \{0,1\}//p' "$natlab"
 }
 
 # Whether this machine can run a lab; otherwise sets `reason`.
@@ -170,7 +179,7 @@ command=${1:-}
 [ $# -eq 0 ] || shift
 
 case "$command" in
-    selftest | matrix | times | doctor)
+    selftest | matrix | times | doctor | uplink | share)
         # Installs missing programs, and checks again.
         can_run || [ "$(id -u)" != 0 ] || { scripts/setup.sh --natlab && can_run; } || true
         [ -z "$reason" ] || skip_or_fail
@@ -204,9 +213,10 @@ case "$command" in
         step "measuring (about half a minute)"
         measure scripts/natlab/selftest.py "$lab_dir" "$natlab" "$lab_dir/machine"
         ;;
-    matrix | times | doctor)
-        # Checks the arguments before building anything.
-        python3 "scripts/natlab/$command.py" --check "$@"
+    matrix | times | doctor | uplink | share)
+        # Checks the arguments before building anything, and prints the sites.
+        needed=$(python3 "scripts/natlab/$command.py" --check "$@")
+        read -ra sites <<<"$needed"
         nsn_env
         if [ -z "${NSN_NODE:-}" ]; then
             step "building nsn-node (cold: about 28 minutes on 2 cores, warm: seconds)"
@@ -215,21 +225,14 @@ case "$command" in
         fi
         [ -x "$NSN_NODE" ] || die "not an executable: $NSN_NODE"
         export NSN_NODE
-        case "$command" in
-            doctor) sides=a number=one ;;
-            *) sides="a b" number=two ;;
-        esac
-        step "creating a lab with $number of each kind of NAT (seconds)"
-        sites=()
-        for kind in $kinds; do
-            [ "$kind" != upnp ] || [ "$command" = doctor ] || continue
-            for side in $sides; do sites+=("${side}_$kind=$kind"); done
-        done
+        step "creating a lab with ${#sites[@]} sites (seconds)"
         make_lab "${sites[@]}"
         case "$command" in
             matrix) step "transferring video (about 15 seconds per cell)" ;;
             times) step "measuring starts and address changes (about a minute per kind)" ;;
             doctor) step "starting nodes and running nsn-node doctor (about a minute)" ;;
+            uplink) step "starting nodes behind routers, and changing their uplinks (about two minutes)" ;;
+            share) step "sharing an uplink (40 seconds per round)" ;;
         esac
         measure "scripts/natlab/$command.py" "$lab_dir" "$natlab" "$@"
         ;;

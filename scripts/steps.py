@@ -51,7 +51,7 @@ QUICK_SECONDS = 35
 # Exit status of nextest if it has run all tests, and some have failed.
 TESTS_FAILED = 100
 # Kinds of NATs, which are rows of the lab's matrix.
-NATS = ("open", "full_cone", "port_restricted", "symmetric", "double", "udp_blocked")
+NATS = ("open", "full_cone", "port_restricted", "symmetric", "double", "udp_blocked", "ipv6", "dual_stack", "ds_lite")
 
 # Files that Rust tests read while they run, by package. Those of `include_str!` are in the program.
 DATA = {
@@ -98,6 +98,7 @@ STEPS = [
         " scripts/natlab.sh times --must arrive --brief --kinds full_cone && scripts/natlab.sh doctor",
         "scripts/natlab scripts/natlab.sh",
     ),
+    Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh"),
     Step(
         "package",
         "scripts/package/test.sh $NSN_NODE",
@@ -128,6 +129,7 @@ LONG = [
     Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
     Step("runtime for a release", "nice -n 19 scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True),
     Step("browsers", "scripts/web.sh --long", alone=True),
+    Step("shared uplink", "scripts/natlab.sh share", alone=True),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
     Step("upgrade of storage nodes", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{UPGRADE}'", alone=True),

@@ -205,7 +205,7 @@ def show(kind, good, detail, as_json):
 
 def main():
     if sys.argv[1:2] == ["--check"]:
-        parse(sys.argv[2:])
+        print(*(f"a_{kind}={kind}" for kind in parse(sys.argv[2:]).kinds))
         return
     lab, options = Lab(sys.argv[1], sys.argv[2]), parse(sys.argv[3:])
     nodes, failed = [], 0

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 
 BOOT = "11.200.0.1"
 BOOT_SECOND = "11.201.0.1"
+BOOT_IPV6 = "2a00:200::2"
 STUN_PORT = 3478
 TURN_USER = "lab"
 TURN_PASSWORD = "natlab"
@@ -50,6 +51,11 @@ class Site:
     def inside(self):
         """Its local address."""
         return self.address if self.kind == "open" else f"192.168.{self.number}.2"
+
+    @property
+    def ipv6(self):
+        """The IPv6 address of its host, if its kind has one."""
+        return f"2a00:{self.number}::2"
 
     @property
     def router(self):
@@ -95,7 +101,7 @@ class Lab:
     def udp(self, where, address="0.0.0.0", port=0):
         """A UDP socket in the namespace of `where`."""
         with self.inside(where):
-            made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+            made = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
         made.bind((address, port))
         made.setblocking(False)
         return made

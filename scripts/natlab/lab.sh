@@ -15,6 +15,7 @@
 #   11.N.0.1        public address of site N; 11.N.0.2 and so on after a rebind
 #   192.168.N.0/24  the network behind a NAT: .1 is the NAT, .2 the host
 #   100.64.N.0/24   the network between the two NATs of the kind `double`
+#   2a00:N::/48     IPv6 of site N, if its kind has any; the host is 2a00:N::2, and boot 2a00:200::2
 
 # Has a directory for each lab, with its owner, sites, processes and logs.
 lab_root=/run/nsn-natlab
@@ -49,8 +50,7 @@ ip_in() {
     ip -n "$(ns "$where")" "$@"
 }
 
-# Creates the namespace $1, as a router if $2 is "forward". IPv6 is disabled, since the NATs are for
-# IPv4.
+# Creates the namespace $1, as a router if $2 is "forward". IPv6 is disabled until `enable_ipv6`.
 make_ns() {
     local forwards=0
     [ "${2:-}" != forward ] || forwards=1
@@ -63,6 +63,30 @@ make_ns() {
         echo $forwards >/proc/sys/net/ipv4/ip_forward
         ! [ -e /proc/sys/net/bridge/bridge-nf-call-iptables ] ||
             echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables"
+}
+
+# Enables IPv6 in the namespace $1, as a router if $2 is "forward". Addresses can be used at once.
+enable_ipv6() {
+    in_ns "$1" sh -c "
+        for file in /proc/sys/net/ipv6/conf/*/accept_dad /proc/sys/net/ipv6/conf/*/disable_ipv6; do
+            echo 0 >\$file
+        done
+        [ '${2:-}' != forward ] || echo 1 >/proc/sys/net/ipv6/conf/all/forwarding"
+}
+
+# Routes the IPv6 network of site number $3 to the interface $2 of the namespace $1, which has joined
+# the internet.
+join_ipv6() {
+    ip_in "$1" address add "fe80::1:$3/64" dev "$2"
+    ip_in "$1" -6 route add default via fe80::1 dev "$2"
+    ip_in wan -6 route add "2a00:$3::/48" via "fe80::1:$3" dev internet
+}
+
+# Gives the host $1 on the internet the IPv6 address of site number $2.
+add_ipv6() {
+    enable_ipv6 "$1"
+    join_ipv6 "$1" eth0 "$2"
+    ip_in "$1" address add "2a00:$2::2/64" dev eth0
 }
 
 # Links namespace $1, interface $2, with namespace $3, interface $4.
@@ -99,10 +123,13 @@ make_internet() {
     # Answers ARP for the black hole, so that senders get a timeout and not a "host unreachable"
     # error.
     ip_in wan route add local 11.250.0.0/16 dev lo
+    enable_ipv6 wan forward
+    ip_in wan address add fe80::1/64 dev internet
     internet_rules
     make_ns boot
     join_internet boot eth0 200
     ip_in boot address add $boot_second/8 dev eth0
+    add_ipv6 boot 200
 }
 
 # ---- sites --------------------------------------------------------------------------------------
@@ -117,16 +144,28 @@ add_site() {
         die "the lab already has a site named $name"
     [ "$number" -le $max_sites ] || die "a lab has at most $max_sites sites"
     case "$kind" in
-        open)
+        open | dual_stack | ipv6)
             make_ns "$name"
             join_internet "$name" eth0 "$number"
+            [ "$kind" = open ] || add_ipv6 "$name" "$number"
+            [ "$kind" != ipv6 ] || ip_in "$name" -4 address flush dev eth0
             ;;
-        full_cone | port_restricted | symmetric | udp_blocked | upnp)
+        full_cone | port_restricted | symmetric | udp_blocked | upnp | ds_lite)
             make_ns "$name.nat" forward
             make_ns "$name"
             join_internet "$name.nat" wan "$number"
             join_network "$name" "$name.nat" lan "192.168.$number"
             nat_rules "$name.nat" "$kind"
+            if [ "$kind" = ds_lite ]; then
+                enable_ipv6 "$name.nat" forward
+                enable_ipv6 "$name"
+                join_ipv6 "$name.nat" wan "$number"
+                ip_in "$name.nat" address add "2a00:$number:0:1::1/64" dev wan
+                ip_in "$name.nat" address add "2a00:$number::1/64" dev lan
+                ip_in "$name.nat" address add fe80::1/64 dev lan
+                ip_in "$name" address add "2a00:$number::2/64" dev eth0
+                ip_in "$name" -6 route add default via fe80::1 dev eth0
+            fi
             ;;
         double)
             # The NATs of the provider and of the home network.
@@ -142,7 +181,7 @@ add_site() {
         *) die "unknown kind of site: $kind" "Kinds: $kinds" ;;
     esac
     echo "$name $kind $number 1" >>"$lab_dir/sites"
-    [ "$kind" != upnp ] || start_miniupnpd "$name.nat" "192.168.$number.1"
+    [[ ! $kind =~ ^(upnp|ds_lite)$ ]] || start_miniupnpd "$name.nat" "192.168.$number.1" "$kind"
 }
 
 # Prints the kind of the site $1; nothing if it does not exist.
@@ -159,9 +198,13 @@ site_generation() {
     awk -v name="$1" '$1 == name { print $4 }' "$lab_dir/sites"
 }
 
+has_nat() {
+    [ -e "/run/netns/$(ns "$1.nat")" ]
+}
+
 # Prints the namespace and interface that connect the site $1 to the internet.
 edge_of() {
-    if [ "$(site_kind "$1")" = open ]; then
+    if ! has_nat "$1"; then
         echo "$1 eth0"
     else
         echo "$1.nat wan"

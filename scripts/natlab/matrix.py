@@ -23,15 +23,18 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from lab import BOOT, BOOT_SECOND, STUN_PORT, TURN_PASSWORD, TURN_USER, Lab, say
-from selftest import KINDS, punchable
+from lab import BOOT, BOOT_IPV6, BOOT_SECOND, STUN_PORT, TURN_PASSWORD, TURN_USER, Lab, say
+from selftest import IPV6_KINDS, KINDS as IPV4_KINDS, punchable
+
+KINDS = [*IPV4_KINDS, *IPV6_KINDS]
 
 RPC_PORT = 9944
 METRICS_PORT = 9615
 VIDEO_BYTES = 1024 * 1024
 
-# Target time of a cell in seconds.
+# Target time of a cell in seconds, and if its nodes can connect directly or by hole punching.
 TARGET = 10
+TARGET_DIRECT = 6
 # Exit status with `--must best` if all transfers succeeded, but some connections or times could be
 # better.
 NOT_BEST = 3
@@ -68,6 +71,11 @@ class Failed(Exception):
 
 def best_possible(a, b):
     """The best possible connection between two kinds: direct, punched or relayed."""
+    if a in IPV6_KINDS and b in IPV6_KINDS:
+        return "direct"
+    a, b = IPV6_KINDS.get(a, a), IPV6_KINDS.get(b, b)
+    if None in (a, b):
+        return "relayed"
     # These kinds accept connections from any address, over TCP if the other side has no UDP.
     if {a, b} & {"open", "full_cone"}:
         return "direct"
@@ -77,7 +85,8 @@ def best_possible(a, b):
 class Node:
     """A running nsn-node on a site."""
 
-    def __init__(self, world, where, *options):
+    def __init__(self, world, where, *options, settings="", prefix=()):
+        """`settings` are added to those of the world. `prefix` is a command that runs the node."""
         self.world, self.where = world, where
         self.folder = f"{world.folder}/{where}-{world.next_number()}"
         os.mkdir(self.folder)
@@ -85,15 +94,18 @@ class Node:
         world.node("key", "generate-node-key", "--file", self.key)
         self.peer = world.node("key", "inspect-node-key", "--file", self.key).strip()
         self.log = f"{self.folder}/log"
+        config = f"{self.folder}.toml"
+        with open(config, "w") as file:
+            file.write(world.settings + settings)
         self.started = time.monotonic()
         with open(self.log, "w") as log:
             self.process = subprocess.Popen(
-                ["ip", "netns", "exec", world.lab.namespace(where), world.binary,
+                ["ip", "netns", "exec", world.lab.namespace(where), *prefix, world.binary,
                  "--chain", world.chain, "--base-path", f"{self.folder}/data",
                  "--node-key-file", self.key, "--name", where,
                  "--port", "30333", "--rpc-port", str(RPC_PORT),
                  "--prometheus-port", str(METRICS_PORT), "--no-mdns", "--no-telemetry",
-                 "--nsn-config", world.config, "-l", os.environ.get("NATLAB_LOG", "nsn=debug"), *options],
+                 "--nsn-config", config, "-l", os.environ.get("NATLAB_LOG", "nsn=debug"), *options],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
                 start_new_session=True,
             )
@@ -138,10 +150,10 @@ class Node:
         self.wait("did not join the overlay", JOIN_LIMIT, joined)
         return round(answers, 2), round(time.monotonic() - self.started, 2)
 
-    def client(self, *command):
-        """Starts an nsn-node command on the node's host."""
+    def client(self, *command, where=None):
+        """Starts an nsn-node command on the node's host, or on that of the site `where`."""
         return subprocess.Popen(
-            ["ip", "netns", "exec", self.world.lab.namespace(self.where),
+            ["ip", "netns", "exec", self.world.lab.namespace(where or self.where),
              self.world.binary, *command],
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
             text=True, errors="replace",
@@ -178,12 +190,12 @@ def stop(nodes):
 class World:
     """Shared by all cells: the binary, the chain, the settings and the bootnode."""
 
-    def __init__(self, lab, binary, folder, turn, stun=(BOOT, BOOT_SECOND)):
+    def __init__(self, lab, binary, folder, turn, stun=(BOOT, BOOT_SECOND), preset="dev"):
         self.lab, self.binary, self.folder, self.turn = lab, binary, folder, turn
-        self.stun = stun
+        self.stun, self.preset = stun, preset
         self.numbers = iter(range(1_000_000))
         self.chain = f"{folder}/chain.json"
-        self.config = f"{folder}/config.toml"
+        self.settings = ""
         self.boot = None
         self.asks_stun = False
 
@@ -198,7 +210,7 @@ class World:
 
     def prepare(self):
         """Writes the chain specification and the settings."""
-        spec = json.loads(self.node("export-chain-spec", "--chain", "dev"))
+        spec = json.loads(self.node("export-chain-spec", "--chain", self.preset))
         # Type Live accepts only globally routable addresses, so a private address does not count as
         # reachable.
         spec.update(name="NSN natlab", id="nsn_natlab", chainType="Live", bootNodes=[])
@@ -207,10 +219,10 @@ class World:
         raw = self.node("export-chain-spec", "--chain", self.chain, "--raw")
         with open(self.chain, "w") as file:
             file.write(raw)
-        self.write_config()
+        self.choose_settings()
 
-    def write_config(self):
-        """Writes the settings: the lab's STUN servers, if this version supports them, and with
+    def choose_settings(self):
+        """Chooses the settings: the lab's STUN servers, if this version supports them, and with
         --turn its TURN server."""
         known = json.loads(self.node("config", "--json", "--chain", "dev"))
         settings = ""
@@ -225,8 +237,7 @@ class World:
             settings += 'credentials = "turn-secret"\n'
             with open(f"{self.folder}/turn-secret", "w") as file:
                 file.write(f"{TURN_USER}\n{TURN_PASSWORD}\n")
-        with open(self.config, "w") as file:
-            file.write(settings)
+        self.settings = settings
 
     def start_boot(self, nodes):
         """Starts the bootnode, adds it to `nodes`, and waits until it answers."""
@@ -239,16 +250,18 @@ class World:
     def bootnodes(self):
         """Options with the bootnode's addresses, the only ones that other nodes are given."""
         # In the block network, nodes that are not validators listen for WebSocket connections.
-        options = ["--bootnodes", f"/ip4/{BOOT}/tcp/30333/ws/p2p/{self.boot.peer}"]
-        for address in (f"/ip4/{BOOT}/udp/9000/quic-v1", f"/ip4/{BOOT}/tcp/9000"):
-            options += ["--overlay-bootnodes", f"{address}/p2p/{self.boot.peer}"]
+        options = []
+        for host in (f"/ip4/{BOOT}", f"/ip6/{BOOT_IPV6}"):
+            options += ["--bootnodes", f"{host}/tcp/30333/ws/p2p/{self.boot.peer}"]
+            for port in ("udp/9000/quic-v1", "tcp/9000"):
+                options += ["--overlay-bootnodes", f"{host}/{port}/p2p/{self.boot.peer}"]
         return options
 
-    def publish(self, provider):
+    def publish(self, provider, length=VIDEO_BYTES):
         """Publishes a new video on `provider`. Returns its id and digest, and the seconds until the
         directory listed it."""
         video = f"{provider.folder}/video-{self.next_number()}"
-        data = os.urandom(VIDEO_BYTES)
+        data = os.urandom(length)
         with open(video, "wb") as file:
             file.write(data)
         client = provider.client(
@@ -452,7 +465,8 @@ def idle_faults(lab, sites, stun_dead):
         idle.append("STUN servers that are silent")
     for where in sorted(sites):
         kind = kinds[where].kind
-        if kind == "open":
+        # Nodes with IPv6 may not use their NAT.
+        if kind == "open" or kind in IPV6_KINDS:
             continue
         for name in ("translated", "blocked_udp") if kind == "udp_blocked" else ("translated",):
             if not counted.get((f"{where}.nat", "lab", name)):
@@ -462,14 +476,18 @@ def idle_faults(lab, sites, stun_dead):
 
 def main():
     if sys.argv[1:2] == ["--check"]:
-        parse(sys.argv[2:])
+        cells = parse(sys.argv[2:]).cells
+        print(*dict.fromkeys(site for a, b in cells for site in (f"a_{a}={a}", f"b_{b}={b}")))
         return
     lab, options = Lab(sys.argv[1], sys.argv[2]), parse(sys.argv[3:])
     group = "nat.nostun" if options.no_stun else "nat.matrix"
     target = TARGET_NO_STUN if options.no_stun else TARGET
     results = {}
 
-    def result(name, value, detail):
+    def target_of(a, b):
+        return target if options.no_stun or best_possible(a, b) == "relayed" else TARGET_DIRECT
+
+    def result(name, value, detail, target=target):
         if options.json:
             line = {"bench": name, "value": round(value, 2), "unit": "s", "better": "lower",
                     "target": target, "detail": detail}
@@ -482,7 +500,7 @@ def main():
         if detail["arrived"] and not detail["best"]:
             outcome += f", although {detail['in_principle']} is possible"
         say(f"  {a}.{b}: {seconds:.1f} s, {outcome}")
-        result(f"{group}.{a}.{b}", seconds, detail)
+        result(f"{group}.{a}.{b}", seconds, detail, target_of(a, b))
 
     if options.no_stun:
         lab.do("kill-stun")
@@ -491,6 +509,7 @@ def main():
             world.row(a, [b for row, b in options.cells if row == a], options.parallel, report)
     failed = sum(not detail["arrived"] for _, detail in results.values())
     worse = sum(not detail["best"] for _, detail in results.values())
+    late = [cell for cell, (seconds, _) in results.items() if seconds > target_of(*cell)]
     worst = max(seconds for seconds, _ in results.values())
     if len(results) == len(KINDS) ** 2:
         result(f"{group}.worst_s", worst, {"cells": len(results), "failed": failed, "not_best": worse})
@@ -504,7 +523,7 @@ def main():
         say(f"invalid test, this had no effect on any cell: {what}")
     if idle or (options.must and failed):
         sys.exit(1)
-    sys.exit(NOT_BEST if options.must == "best" and (worse or worst > target) else 0)
+    sys.exit(NOT_BEST if options.must == "best" and (worse or late) else 0)
 
 
 if __name__ == "__main__":

@@ -12,8 +12,11 @@
 #   double           two port_restricted NATs, one behind the other
 #   udp_blocked      as port_restricted for TCP; no UDP
 #   upnp             port_restricted, with miniupnpd for UPnP, NAT-PMP and PCP
+#   ds_lite          port_restricted for IPv4; IPv6 behind a firewall that PCP opens
+#
+# `open` has IPv4 without a NAT, `ipv6` IPv6 alone, and `dual_stack` both.
 
-kinds="open full_cone port_restricted symmetric double udp_blocked upnp"
+kinds="open full_cone port_restricted symmetric double udp_blocked upnp ipv6 dual_stack ds_lite"
 
 # Public ports of port_restricted NATs. No program listens on them, so the public port always
 # differs from the internal one and cannot be guessed.
@@ -89,6 +92,7 @@ nat_rules() {
             chain input {
                 type filter hook input priority filter; policy accept;
                 ct state established,related accept
+                meta l4proto icmpv6 accept
                 iifname wan goto from_internet
             }
             chain prerouting {
@@ -98,6 +102,7 @@ nat_rules() {
             }
             chain postrouting {
                 type nat hook postrouting priority srcnat; policy accept;
+                meta nfproto ipv6 accept
                 oifname wan jump postrouting_miniupnpd
                 oifname wan meta l4proto { tcp, udp } counter name translated $masquerade
                 oifname wan masquerade
@@ -115,6 +120,7 @@ internet_rules() {
             chain input {
                 type filter hook input priority filter; policy drop;
                 iifname lo accept
+                meta l4proto icmpv6 accept
                 counter name black_hole
             }
         }
@@ -210,14 +216,14 @@ RULES
         generation=$((generation + 1))
         ip_in "$namespace" address add "11.$number.0.$generation/8" dev "$interface"
         ip_in "$namespace" route replace default via 11.0.0.1
-        sed -i "s/^\($1 [a-z_]* [0-9]*\) .*/\1 $generation/" "$lab_dir/sites"
+        sed -i "s/^\($1 [a-z0-9_]* [0-9]*\) .*/\1 $generation/" "$lab_dir/sites"
         # Clears the neighbour caches, so that packets to the old address go to the router.
         for neighbour in $(lab_namespaces); do
             ip -n "$neighbour" neighbour flush to "11.$number.0.$((generation - 1))" \
                 2>/dev/null || true
         done
     fi
-    [ "$(site_kind "$1")" = open ] || {
+    ! has_nat "$1" || {
         in_ns "$namespace" nft flush map inet lab cone_udp
         in_ns "$namespace" nft flush map inet lab cone_tcp
     }

@@ -16,7 +16,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import stun
-from lab import BOOT, BOOT_SECOND, STUN_PORT, TURN_PASSWORD, TURN_USER, Lab, receive, say
+from lab import BOOT, BOOT_IPV6, BOOT_SECOND, STUN_PORT, TURN_PASSWORD, TURN_USER, Lab, receive, say
 
 # Expected mapping and filtering behaviour (RFC 4787) of each kind, and whether it preserves ports.
 EXPECTED = {
@@ -29,8 +29,11 @@ EXPECTED = {
     "upnp": ("endpoint_independent", "address_and_port_dependent", False),
 }
 
-# The kinds of the matrix.
+# The kinds of the matrix that have IPv4 alone.
 KINDS = [kind for kind in EXPECTED if kind != "upnp"]
+
+# The kinds with IPv6, each with the kind that it is like by IPv4, if it has that.
+IPV6_KINDS = {"ipv6": None, "dual_stack": "open", "ds_lite": "port_restricted"}
 
 # Time in seconds to wait for packets that must not arrive. The lab has no latency.
 ABSENT = 0.4
@@ -271,6 +274,25 @@ def check_pcp(lab, checks, site):
         checks.expect("pcp.reached", reached(stranger, inside, target), True)
 
 
+def check_ipv6(lab, checks, site):
+    """IPv6 leads out, and in unless there is a firewall, which PCP opens. IPv4 is as its kind says."""
+    name, port = f"ipv6.{site.kind}", 7004
+    with lab.udp(site.name, site.ipv6, port) as inside, lab.udp("boot", BOOT_IPV6) as stranger:
+        checks.expect(f"{name}.in", reached(stranger, inside, (site.ipv6, port)), site.kind != "ds_lite")
+        with lab.udp(site.name, site.ipv6) as other:
+            checks.expect(f"{name}.out", reached(other, stranger, stranger.getsockname()), True)
+            if site.kind == "ds_lite":
+                own = socket.inet_pton(socket.AF_INET6, site.ipv6)
+                body = os.urandom(12) + struct.pack("!BxxxHH", socket.IPPROTO_UDP, port, port) + own
+                other.sendto(struct.pack("!BBxxI", 2, 1, 120) + own + body, (site.ipv6[:-1] + "1", 5351))
+                receive(other, 2)
+                checks.expect(f"{name}.pcp", reached(stranger, inside, (site.ipv6, port)), True)
+    if like := IPV6_KINDS[site.kind]:
+        checks.expect(f"{name}.ipv4", by_sockets(lab, site.name)["filtering"], EXPECTED[like][1])
+    else:
+        checks.expect(f"{name}.ipv4", lab.run(site.name, "ip", "-4", "route")[1], "")
+
+
 def reached(stranger, inside, target):
     """Whether an unsolicited datagram to `target` arrives at the socket `inside`."""
     token = os.urandom(8)
@@ -497,6 +519,8 @@ def main():
         )
         for each in work:
             each.result()
+    for kind in IPV6_KINDS:
+        check_ipv6(lab, checks, sites[f"{kind}_1"])
     check_stun_dead(lab, checks)
     for check in (check_upnp, check_pmp, check_pcp):
         check(lab, checks, sites["upnp_1"])

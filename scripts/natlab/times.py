@@ -195,7 +195,8 @@ def parse(arguments):
 
 def main():
     if sys.argv[1:2] == ["--check"]:
-        parse(sys.argv[2:])
+        kinds = dict.fromkeys([*(parse(sys.argv[2:]).kinds or KINDS), RELAY])
+        print(*(f"{side}_{kind}={kind}" for kind in kinds for side in "ab"))
         return
     lab, options = Lab(sys.argv[1], sys.argv[2]), parse(sys.argv[3:])
     lost, late, idle, started = False, False, [], []
