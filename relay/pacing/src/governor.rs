@@ -60,6 +60,9 @@ struct Estimate {
     capacity: u64,
     /// The networks whose delay showed it; `None` if there were [`CERTAIN_NETWORKS`].
     witnesses: Option<BTreeSet<IpGroup>>,
+    /// Whether another network has come since, which must not be held to the rate of slow lines. The rate
+    /// is not dropped at once, since that would fill all send buffers.
+    is_doubted: bool,
 }
 
 /// A cut that waits for the queue to drain.
@@ -105,10 +108,10 @@ impl Governor {
         let acknowledged = samples.iter().map(|sample| sample.acknowledged).sum();
         self.peak = self.peak.max(acknowledged);
         let delays = delays_by_network(samples);
-        let is_new = |witnesses: &BTreeSet<_>| delays.keys().any(|it| !witnesses.contains(it));
-        // A viewer with a faster line must not be held to the rate of slow ones.
-        self.estimate
-            .take_if(|it| it.witnesses.as_ref().is_some_and(is_new) || self.calm >= CALM_READINGS);
+        self.estimate.take_if(|_| self.calm >= CALM_READINGS);
+        if let Some(Estimate { witnesses: Some(witnesses), is_doubted, .. }) = &mut self.estimate {
+            *is_doubted |= delays.keys().any(|network| !witnesses.contains(network));
+        }
         self.calm = self.calm.saturating_add(1);
         let Some(common) = lower_quartile(delays.values().copied().collect()) else {
             // Nothing was sent, so the reading says nothing about the queue.
@@ -128,13 +131,15 @@ impl Governor {
             return;
         }
         self.high.clear();
-        if let Some(Estimate { rate, capacity, .. }) = &mut self.estimate
+        if let Some(Estimate { rate, capacity, is_doubted, .. }) = &mut self.estimate
             && delay < LOW_DELAY
             && granted >= per_mille(*rate, 850)
         {
             // Slowly near the known capacity, quickly once the uplink has become faster.
-            *rate = per_mille(*rate, if *rate < per_mille(*capacity, 1030) { 1003 } else { 1025 });
+            let growth = if *rate < per_mille(*capacity, 1030) { 1003 } else { 1025 };
+            *rate = per_mille(*rate, if *is_doubted { 1500 } else { growth });
         }
+        self.estimate.take_if(|it| it.is_doubted && it.rate / 3 > it.capacity);
     }
 
     fn begin_cut(&mut self, networks: BTreeSet<IpGroup>) {
@@ -148,7 +153,10 @@ impl Governor {
         // A rate that was nearly right leaves a short queue. Otherwise send buffers are full too.
         let is_near = self.rate().is_some_and(|rate| capacity >= per_mille(rate, 850));
         let rate = per_mille(capacity, if is_near { 800 } else { 500 }).max(MIN_RATE);
-        self.cut = Some(Cut { estimate: Estimate { rate, capacity, witnesses }, quiet: 0 });
+        self.cut = Some(Cut {
+            estimate: Estimate { rate, capacity, witnesses, is_doubted: false },
+            quiet: 0,
+        });
         self.calm = 0;
     }
 
@@ -278,7 +286,7 @@ mod tests {
         (0..3).for_each(|_| governor.on_reading(&[slow], 0));
         governor.on_reading(&[sample(1, MBIT / 2, 1)], 0);
         assert!(governor.rate().is_some() && governor.capacity().is_none(), "it may be the uplink");
-        governor.on_reading(&[slow, fast], 0);
+        (0..4).for_each(|_| governor.on_reading(&[slow, fast], u64::MAX));
         assert_eq!(governor.rate(), None, "another network has come");
         (0..100).for_each(|_| governor.on_reading(&[slow], 0));
         assert_eq!(governor.rate(), None, "the line has carried more");
