@@ -37,7 +37,7 @@ keep="nsn-placement:placement:keep.assign,keep.churn pallet-catalogue:year:keep.
 nat="nsn-testnet:nat:nat.leak,nat.dial100_s"
 groups="chain overlay dht relay web keep nat"
 
-# Cells of the NAT matrix that --quick runs, with and without STUN, of 36. They are in one row,
+# Cells of the NAT matrix that --quick runs, with and without STUN, of 81. They are in one row,
 # which shares its super-node.
 quick_matrix="port_restricted.port_restricted port_restricted.symmetric port_restricted.udp_blocked"
 quick_nostun=port_restricted.port_restricted

@@ -27,7 +27,7 @@ cone_lifetime=2m
 
 # Loads the rules of the kind $2 into the namespace $1, whose interfaces are `wan` and `lan`.
 nat_rules() {
-    local outward="" first="" masquerade="masquerade to :$mapped_ports"
+    local outward="" first="" inward="" masquerade="masquerade to :$mapped_ports"
     case "$2" in
         full_cone)
             # Outgoing packets create a mapping that accepts packets from any address. The port is
@@ -43,6 +43,8 @@ nat_rules() {
                 iifname wan meta l4proto tcp dnat ip to tcp dport map @cone_tcp"
             ;;
         symmetric) masquerade="masquerade fully-random" ;;
+        # miniupnpd hangs on a PCP request that its rules deny, so it gets none by IPv4.
+        ds_lite) inward="meta nfproto ipv4 udp dport { 1900, 5351 } drop" ;;
         udp_blocked) outward="meta l4proto udp counter name blocked_udp drop" ;;
     esac
     in_ns "$1" nft -f - <<RULES
@@ -93,6 +95,7 @@ nat_rules() {
                 type filter hook input priority filter; policy accept;
                 ct state established,related accept
                 meta l4proto icmpv6 accept
+                $inward
                 iifname wan goto from_internet
             }
             chain prerouting {

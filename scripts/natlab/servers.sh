@@ -21,10 +21,10 @@ start_coturn() {
 }
 
 # Starts miniupnpd on the NAT $1 with the internal address $2. It maps ports by UPnP, NAT-PMP and
-# PCP; for the kind $3 `ds_lite` it only opens the IPv6 firewall.
+# PCP; for the kind $3 `ds_lite` it also opens the IPv6 firewall.
 start_miniupnpd() {
-    local name="miniupnpd-$1" config="$lab_dir/miniupnpd-$1.conf" tries=0 ipv4=allow no_ipv6=yes
-    [ "$3" != ds_lite ] || ipv4=deny no_ipv6=no
+    local name="miniupnpd-$1" config="$lab_dir/miniupnpd-$1.conf" tries=0 no_ipv6=yes
+    [ "$3" != ds_lite ] || no_ipv6=no
     cat >"$config" <<CONFIG
 ext_ifname=wan
 listening_ip=lan
@@ -39,7 +39,7 @@ system_uptime=yes
 upnp_table_name=lab
 upnp_nat_table_name=lab
 uuid=6e736e00-0000-4000-8000-$(printf %012d "$lab")
-$ipv4 1024-65535 ${2%.*}.0/24 1024-65535
+allow 1024-65535 ${2%.*}.0/24 1024-65535
 deny 0-65535 0.0.0.0/0 0-65535
 CONFIG
     start_server "$1" "$name" miniupnpd -d -f "$config" -P "$lab_dir/$name.pid"

@@ -171,8 +171,8 @@ async fn taken_port_and_permanent_lease_combine() {
         let (search, _) = upnp(behaviour).await;
         let mut running = TestWorker::upnp(search);
         running.send(MappingCommand::MapPorts(vec![UDP])).await;
-        let MappingEvent::Mapped(addr) = running.next_event().await else { panic!() };
-        assert_ne!(MappingEvent::Mapped(addr), mapped(9000), "{behaviour:?}");
+        let MappingEvent::Mapped(port, addr) = running.next_event().await else { panic!() };
+        assert_ne!(MappingEvent::Mapped(port, addr), mapped(9000), "{behaviour:?}");
         running.stop().await;
     }
 }
@@ -281,7 +281,7 @@ async fn closed_listen_port_is_unmapped() {
     running.send(MappingCommand::MapPorts(vec![])).await;
     assert_eq!(
         running.next_event().await,
-        MappingEvent::Lost("/ip4/8.8.8.8/udp/9000/quic-v1".parse().unwrap())
+        MappingEvent::Lost(UDP, "/ip4/8.8.8.8/udp/9000/quic-v1".parse().unwrap())
     );
     running.stop().await;
     assert!(calls(&requests).contains(&"DeletePortMapping 9000".to_owned()));

@@ -156,7 +156,7 @@ impl Node {
         let (status, mut updates) = watch::channel(Status::default());
         let (registry, problems) = (Registry::new(), Problems::default());
         let deps = nsn_http::Deps {
-            public_ip: tokio::sync::watch::channel(None).1,
+            public_ip: watch::channel(None).1,
             gateway: relay.gateway(),
             catalogue: Arc::new(Published(relay.clone())),
             metrics: Metrics::new(Some(&registry)).unwrap(),

@@ -94,7 +94,7 @@ impl Front {
     ) -> Result<Self, Failure> {
         let (status, mut updates) = watch::channel(Status::default());
         let deps = nsn_http::Deps {
-            public_ip: tokio::sync::watch::channel(None).1,
+            public_ip: watch::channel(None).1,
             gateway: relay.relay.gateway(),
             catalogue: Arc::new(NoCatalogue),
             metrics: nsn_http::Metrics::new(None)?,
