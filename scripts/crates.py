@@ -1,15 +1,19 @@
 #!/usr/bin/env python3
-"""Checks that crates depend on each other in the direction of LAYERS, and how large they are.
+"""Checks that crates depend on each other in the direction of LAYERS, that the modules of those in
+WITHOUT_CYCLES import each other in one direction too, and how large the crates are.
 
   scripts/crates.py    prints each dependency that goes against the direction; exit status 1 if there is
-                       one, or if a crate has more than MAX_LINES lines
+                       one or an import cycle, or if a crate has more than MAX_LINES lines
 """
 
+import graphlib
 import os
+import re
 import subprocess
 import sys
 import tomllib
-from collections import Counter
+from collections import Counter, defaultdict
+from pathlib import Path
 
 MAX_LINES = 25_000  # of Rust in a crate with its tests, without the crates in its folder
 
@@ -34,6 +38,9 @@ LAYERS = """
     node/tests p2p/testnet
 """
 
+# Crates whose modules directly below `src` have no import cycle. Tests do not count.
+WITHOUT_CYCLES = "node node/client p2p relay relay/shard relay/store"
+
 
 def manifests():
     """Manifests of the workspace's crates by their folders."""
@@ -56,6 +63,30 @@ def against_the_direction(crates):
                 yield folder, used
 
 
+def imported_modules(source):
+    """The first names of the paths after `crate::` in Rust source, without its comments and tests."""
+    source = re.sub(r"//.*", "", source.split("#[cfg(test)]\nmod tests {")[0])
+    for path in re.finditer(r"\bcrate::(\{[^;]*|\w+)", source):
+        group, count = path[1].removeprefix("{"), 1
+        while count:
+            group, count = re.subn(r"\{[^{}]*\}", "", group)
+        yield from re.findall(r"(?:^|,)\s*(\w+)", group)
+
+
+def import_cycle(folder):
+    """One cycle among the modules of a crate, or None."""
+    imports, root = defaultdict(set), Path(folder, "src")
+    for file in root.rglob("*.rs"):
+        parts = file.relative_to(root).with_suffix("").parts
+        if parts[0] not in ("lib", "main") and not any(part.startswith("test") or part.endswith("tests") for part in parts):
+            imports[parts[0]] |= set(imported_modules(file.read_text(encoding="utf-8"))) - {parts[0]}
+    try:
+        graphlib.TopologicalSorter(imports).prepare()
+    except graphlib.CycleError as error:
+        return error.args[1][::-1]
+    return None
+
+
 def sizes():
     """Lines of Rust by the folder of the crate."""
     tracked = subprocess.run(["git", "ls-files"], capture_output=True, check=True, text=True).stdout.split("\n")
@@ -76,9 +107,13 @@ def main():
     for folder, used in wrong:
         print(f"{folder} depends on {used}, against the direction of data flow")
     print(f"{len(wrong)} dependencies of crates go against the direction of data flow")
+    cycles = {folder: cycle for folder in WITHOUT_CYCLES.split() if (cycle := import_cycle(folder))}
+    for folder, cycle in cycles.items():
+        print(f"modules of {folder} import each other: {' -> '.join(cycle)}")
+    print(f"{len(cycles)} of {len(WITHOUT_CYCLES.split())} crates have an import cycle")
     (crate, lines), *_ = sizes().most_common(1)
     print(f"the largest crate, {crate}, has {lines} lines, at most {MAX_LINES}")
-    return 1 if wrong or lines > MAX_LINES else 0
+    return 1 if wrong or cycles or lines > MAX_LINES else 0
 
 
 if __name__ == "__main__":

@@ -2,7 +2,11 @@
 
 mod balances;
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use nsn_base::text_file;
 use nsn_runtime::{
@@ -11,7 +15,7 @@ use nsn_runtime::{
 };
 use sc_chain_spec::{ChainSpecBuilder, GetExtension, json_merge};
 use sc_network::config::MultiaddrWithPeerId;
-use sc_service::{ChainType, Properties};
+use sc_service::{BasePath, ChainType, Properties};
 use sc_telemetry::TelemetryEndpoints;
 use serde_json::{Value, json};
 use sp_core::storage::{Storage, well_known_keys};
@@ -20,6 +24,15 @@ use sp_runtime::BuildStorage;
 
 /// A chain specification of an NSN chain; its genesis state is a preset of the runtime.
 pub type ChainSpec = sc_service::GenericChainSpec;
+
+/// Name of the program, and of its default data directory.
+pub(crate) const EXECUTABLE: &str = "nsn-node";
+
+/// The file in which a node keeps its network key, below `base_path` or the default one.
+pub(crate) fn network_key_file(base_path: Option<&Path>, chain_id: &str) -> PathBuf {
+    let base = base_path.map_or_else(|| BasePath::from_project("", "", EXECUTABLE), BasePath::new);
+    base.config_dir(chain_id).join("network").join("secret_ed25519")
+}
 
 /// Block time of the chains `dev-fast` and `local-fast` in milliseconds.
 const FAST_SLOT_MS: u64 = 1_000;

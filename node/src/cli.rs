@@ -1,18 +1,12 @@
 //! The command line: Substrate's options and subcommands, and those of the video network.
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-};
+use std::path::Path;
 
 use clap::{Args, Parser, Subcommand as ClapSubcommand};
-use libp2p::Multiaddr;
-use nsn_base::region::Region;
 use nsn_client::doctor;
 use sc_cli::{RunCmd, SubstrateCli};
-use sc_service::BasePath;
 
-use crate::{chain_command, chain_spec, config::ServiceFailure, key_command, service};
+use crate::{chain_command, chain_spec, config::NsnArgs, key_command, service};
 
 /// `nsn-node`.
 #[derive(Debug, Parser)]
@@ -28,79 +22,6 @@ pub struct Cli {
     /// Options of the video network.
     #[command(flatten)]
     pub nsn: NsnArgs,
-}
-
-/// Options of the video network. An option overrides the same setting in the `--nsn-config` file.
-#[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Video network")]
-pub struct NsnArgs {
-    /// TOML file with the settings of the video network; `nsn-node config --all` prints all of
-    /// them.
-    #[arg(long, value_name = "FILE")]
-    pub nsn_config: Option<PathBuf>,
-
-    /// Store published content permanently and serve it.
-    #[arg(long)]
-    pub super_node: bool,
-
-    /// Cache content and serve it to viewers, fetching what is missing.
-    #[arg(long)]
-    pub relay: bool,
-
-    /// Do not join the overlay. Excludes --relay and --super-node, which need its directory.
-    #[arg(long, conflicts_with_all = ["super_node", "relay"])]
-    pub no_overlay: bool,
-
-    /// Listen address of the overlay; can be repeated [default: UDP (QUIC) and TCP port 9000; on dev
-    /// and local chains a free port if it is taken].
-    #[arg(long, value_name = "MULTIADDR")]
-    pub overlay_listen_addr: Vec<Multiaddr>,
-
-    /// Public address of the overlay, if it differs from the listen address; can be repeated.
-    #[arg(long, value_name = "MULTIADDR")]
-    pub overlay_public_addr: Vec<Multiaddr>,
-
-    /// Bootnode of the overlay, with `/p2p/PEER_ID`; can be repeated.
-    #[arg(long, value_name = "MULTIADDR")]
-    pub overlay_bootnodes: Vec<Multiaddr>,
-
-    /// UDP listen address of the shard service [default: port 9003 on all addresses].
-    #[arg(long, value_name = "IP:PORT")]
-    pub shard_listen_addr: Option<SocketAddr>,
-
-    /// Maximum size of the relay's disk cache, for example 20GiB or 500M [default: 10GiB].
-    #[arg(long, value_name = "SIZE", value_parser = crate::config::parse_size)]
-    pub relay_cache_size: Option<u64>,
-
-    /// TCP address for HTTP, on a relay or super-node [default: 127.0.0.1:9080, or a free port if that
-    /// one is taken].
-    #[arg(long, value_name = "IP:PORT")]
-    pub http_listen_addr: Option<SocketAddr>,
-
-    /// TCP address for HTTPS, on a relay or super-node; needs a certificate in [http] of the
-    /// settings.
-    #[arg(long, value_name = "IP:PORT")]
-    pub https_listen_addr: Option<SocketAddr>,
-
-    /// Region of this node: 1 to 32 characters of a-z, 0-9 and - [default: a relay uses the region
-    /// of the nearest super-node].
-    #[arg(long, value_name = "NAME")]
-    pub region: Option<Region>,
-
-    /// What to do when a service of the video network fails: `degrade` restarts the service and
-    /// keeps the node running, `exit` stops the node [default: degrade].
-    #[arg(long, value_enum, value_name = "WHAT")]
-    pub service_failure: Option<ServiceFailure>,
-
-    /// Make a service panic once, the given number of seconds after its start, to test that the
-    /// chain keeps running. Development and local chains only.
-    #[arg(long, hide = true, value_name = "SERVICE=SECONDS", value_parser = crate::config::parse_fault)]
-    pub test_panic: Option<crate::config::PanicInjection>,
-
-    /// Answer every shard request with "not found" but keep announcing the shards, to test that
-    /// audits detect it. Development and local chains only.
-    #[arg(long, hide = true)]
-    pub test_withhold: bool,
 }
 
 /// Subcommands.
@@ -208,13 +129,17 @@ impl Cli {
         self.run.tmp || (shared.is_dev() && shared.base_path.is_none())
     }
 
-    /// The file in which a node keeps its network key, below `base_path` or the default one.
-    pub(crate) fn network_key_file(base_path: Option<&Path>, chain_id: &str) -> PathBuf {
-        let base = match base_path {
-            Some(path) => BasePath::new(path),
-            None => BasePath::from_project("", "", &Self::executable_name()),
-        };
-        base.config_dir(chain_id).join("network").join("secret_ed25519")
+    /// What a node takes from the command line beside its configuration and settings.
+    pub(crate) fn options(&self) -> service::Options {
+        let network = &self.run.network_params;
+        service::Options {
+            has_rpc_port: self.run.rpc_params.rpc_port.is_some(),
+            has_metrics_port: self.run.prometheus_params.prometheus_port.is_some(),
+            has_chain_port: network.port.is_some() || !network.listen_addr.is_empty(),
+            is_temporary: self.has_temporary_data(),
+            nsn: self.nsn.clone(),
+            ending: Default::default(),
+        }
     }
 }
 
@@ -244,7 +169,7 @@ impl SubstrateCli for Cli {
     }
 
     fn executable_name() -> String {
-        "nsn-node".into()
+        chain_spec::EXECUTABLE.into()
     }
 
     fn load_spec(&self, id: &str) -> Result<Box<dyn sc_service::ChainSpec>, String> {

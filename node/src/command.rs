@@ -13,6 +13,7 @@ use sc_service::{ChainType, PartialComponents as Parts};
 use crate::{
     cli::{Cli, ConfigCmd, DoctorCmd, Subcommand},
     config::{self, EffectiveSettings, Settings},
+    error::application,
     service, start,
 };
 
@@ -140,10 +141,6 @@ fn explain(error: sc_cli::Error) -> sc_cli::Error {
         );
     }
     error
-}
-
-pub(crate) fn application(error: impl std::error::Error + Send + Sync + 'static) -> sc_cli::Error {
-    sc_cli::Error::Application(Box::new(error))
 }
 
 #[cfg(test)]

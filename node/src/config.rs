@@ -1,10 +1,14 @@
 //! Settings of the video network. The command line overrides the file given with `--nsn-config`,
 //! which overrides the defaults.
 
+mod args;
+pub mod audit;
 pub(crate) mod describe;
+pub mod directory;
 mod explain;
 mod file;
 mod parse;
+pub mod regions;
 mod schema;
 
 use std::{
@@ -18,8 +22,10 @@ use sc_service::ChainType;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::parse::{parse_fault, parse_size};
-use crate::cli::NsnArgs;
+pub use self::{
+    args::NsnArgs,
+    parse::{parse_fault, parse_size},
+};
 
 /// What happens to the node when a service of the video network fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -68,11 +74,11 @@ pub struct Settings {
     #[schemars(with = "String")]
     pub announce_every: Duration,
     /// Audits, in which validators check the nodes that serve shards.
-    pub audit: crate::offchain::audit::Config,
+    pub audit: audit::Config,
     /// Searching the directory for the sources of a shard.
-    pub directory: crate::offchain::directory::Config,
+    pub directory: directory::Config,
     /// Searching the directory for the relays of a region.
-    pub regions: crate::offchain::region::Config,
+    pub regions: regions::Config,
     /// The overlay: peer-to-peer network for gossip, the directory and shard streams.
     pub overlay: nsn_p2p::Config,
     /// Storing, caching and serving shards.
@@ -93,9 +99,9 @@ impl Default for Settings {
             service_threads: (cores / 2).max(2),
             drain_limit: Duration::from_secs(20),
             announce_every: Duration::from_secs(600),
-            audit: crate::offchain::audit::Config::default(),
-            directory: crate::offchain::directory::Config::default(),
-            regions: crate::offchain::region::Config::default(),
+            audit: audit::Config::default(),
+            directory: directory::Config::default(),
+            regions: regions::Config::default(),
             overlay: nsn_p2p::Config::default(),
             shards: nsn_relay::Config::default(),
             http: nsn_http::Config::default(),

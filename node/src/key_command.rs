@@ -11,9 +11,9 @@ use std::{
 
 use clap::Args;
 use nsn_client::node_key;
-use sc_cli::SubstrateCli as _;
+use sc_cli::SubstrateCli;
 
-use crate::{cli::Cli, command::application};
+use crate::{chain_spec, error::application};
 
 /// Subcommands of `nsn-node key`.
 #[derive(Debug, clap::Subcommand)]
@@ -79,7 +79,7 @@ pub struct InspectNodeKey {
 
 impl Command {
     /// Runs the command.
-    pub(crate) fn run(&self, cli: &Cli) -> sc_cli::Result<()> {
+    pub(crate) fn run(&self, cli: &impl SubstrateCli) -> sc_cli::Result<()> {
         match self {
             Self::GenerateNodeKey(command) => command.run(cli),
             Self::Generate(command) => command.run(),
@@ -91,14 +91,14 @@ impl Command {
 }
 
 impl GenerateNodeKey {
-    fn run(&self, cli: &Cli) -> sc_cli::Result<()> {
+    fn run(&self, cli: &impl SubstrateCli) -> sc_cli::Result<()> {
         let secret: [u8; 32] = rand::random();
         let content = if self.bin { secret.to_vec() } else { hex::encode(secret).into_bytes() };
         if let Some(file) = &self.file {
             node_key::write(file, &content).map_err(application)?;
         } else if self.base_path.is_some() || self.default_base_path {
             let chain = cli.load_spec(self.chain.as_deref().unwrap_or_default())?;
-            let file = Cli::network_key_file(self.base_path.as_deref(), chain.id());
+            let file = chain_spec::network_key_file(self.base_path.as_deref(), chain.id());
             if file.exists() {
                 return Err(sc_cli::Error::KeyAlreadyExistsInPath(file));
             }
@@ -138,7 +138,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use crate::cli::Subcommand;
+    use crate::cli::{Cli, Subcommand};
 
     #[test]
     fn generated_key_is_where_the_node_finds_it() {
@@ -149,7 +149,7 @@ mod tests {
         let Some(Subcommand::Key(command)) = &generate.subcommand else { panic!() };
         command.run(&generate).unwrap();
         let chain = generate.load_spec("dev").unwrap();
-        let file = Cli::network_key_file(Some(folder.path()), chain.id());
+        let file = chain_spec::network_key_file(Some(folder.path()), chain.id());
         node_key::read(&file).unwrap();
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(matches!(command.run(&generate), Err(sc_cli::Error::KeyAlreadyExistsInPath(_))));

@@ -17,8 +17,10 @@
 pub mod chain_command;
 pub mod chain_spec;
 pub mod cli;
+pub mod client;
 pub mod command;
 pub mod config;
+mod error;
 mod journal;
 pub mod key_command;
 pub mod offchain;

@@ -10,9 +10,10 @@ use sc_network::config::TransportConfig;
 use sc_service::Configuration;
 
 use crate::{
+    chain_spec,
     cli::Cli,
-    command::application,
     config::{self, EffectiveSettings},
+    error::application,
     journal, service,
 };
 
@@ -33,7 +34,7 @@ pub(crate) fn run(mut cli: Cli) -> sc_cli::Result<ExitCode> {
     let settings = settings.for_chain(chain_spec.chain_type(), mdns).map_err(application)?;
     let keeps_content = settings.settings.super_node || settings.settings.relay;
     let loses_content = keeps_content && cli.has_temporary_data();
-    let options = service::Options::from(&cli);
+    let options = cli.options();
     let ending = options.ending.clone();
     let done = runner.run_node_until_exit(|config| async move {
         if loses_content {
@@ -90,7 +91,7 @@ fn network_key_file(cli: &Cli) -> sc_cli::Result<Option<PathBuf>> {
     }
     let shared = &cli.run.shared_params;
     let chain = cli.load_spec(&shared.chain_id(shared.is_dev()))?;
-    Ok(Some(Cli::network_key_file(shared.base_path.as_deref(), chain.id())))
+    Ok(Some(chain_spec::network_key_file(shared.base_path.as_deref(), chain.id())))
 }
 
 /// Explains that a validator has no network key. The SDK's message takes eight lines, and its

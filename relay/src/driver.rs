@@ -6,7 +6,7 @@
 
 use crate::{
     Config,
-    announce::{self, Announcer, LocalInventory},
+    announce::{self, Announcer},
     cache::{self, Cache, runner::RecordAnnouncer},
     catalogue::Catalogue,
     client,
@@ -16,6 +16,7 @@ use crate::{
     error::RunError,
     fill,
     handle::{Phase, Relay},
+    inventory::LocalInventory,
     keep::{self, StorageNode},
     lookup::{CacheAndFills, Lookup},
     metrics::Metrics,
@@ -306,11 +307,12 @@ impl Driver {
                     Subsystem::EndedContents
                 });
             }
+            let prefetcher = self.prefetcher.clone();
             let deps = fill::Deps {
                 upstream,
                 cache: Arc::clone(&cache),
                 announcer: config.fill.announce.then(|| self.announcer.clone()),
-                prefetcher: self.prefetcher.clone(),
+                on_fetched: Box::new(move |blob| prefetcher.fetched(blob)),
                 metrics: self.metrics.clone(),
             };
             let cache_announcer = deps

@@ -24,7 +24,6 @@ use crate::{
     cache::{Admission, AdmitError, AdmitRefusal, Cache},
     content::{BlobId, Manifest, ProviderRecord, ShardId},
     metrics::Metrics,
-    prefetch::PrefetchHandle,
     quota::ClientId,
     store::{Blob, inc_and_should_log},
     sync::lock,
@@ -358,9 +357,12 @@ pub(crate) struct Deps<U = Upstream> {
     pub(crate) cache: Arc<Cache>,
     /// `None` if cached blobs are not announced.
     pub(crate) announcer: Option<Announcer>,
-    pub(crate) prefetcher: PrefetchHandle,
+    pub(crate) on_fetched: OnFetched,
     pub(crate) metrics: Metrics,
 }
+
+/// Receives each blob that was fetched on request.
+pub(crate) type OnFetched = Box<dyn Fn(&Arc<Blob>) + Send + Sync>;
 
 impl Runner {
     /// Runs until `stop`. Then running fills get `drain_timeout` to complete, and the rest is
@@ -559,7 +561,7 @@ async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, policy: Aba
     }
     active.fetched();
     if !partial.is_unrequested() {
-        deps.prefetcher.fetched(&whole);
+        (deps.on_fetched)(&whole);
     }
     let Admission { evicted, written } = deps.cache.admit(whole).await;
     drop(reservation);

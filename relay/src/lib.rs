@@ -77,7 +77,8 @@ mod error;
 pub mod fill;
 mod handle;
 mod host_memory;
-pub mod keep;
+pub mod inventory;
+mod keep;
 mod lookup;
 mod metrics;
 pub mod offer;
@@ -201,7 +202,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
     let (fills, fill_runner) = fill::build(&config.fill);
     let own_list = config.own_deny_list.as_ref().or(config.deny_list.as_ref());
     let deny = deny::DenyList::new(own_list.cloned(), catalogue.clone());
-    let inventory = announce::LocalInventory {
+    let inventory = inventory::LocalInventory {
         deny: deny.clone(),
         origin: origin.clone(),
         cache: cache.clone().filter(|_| config.fill.announce),

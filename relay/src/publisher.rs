@@ -125,10 +125,10 @@ impl Publisher {
 mod tests {
     use super::*;
     use crate::{
-        Metrics,
-        announce::{self, LocalInventory},
+        Metrics, announce,
         deny::DenyList,
         directory::ProvideClass,
+        inventory::LocalInventory,
         store::{self, BlobStore},
         tests::directory::Fake,
     };

@@ -15,7 +15,7 @@ use sc_service::{BasePath, KeystoreContainer, config::KeystoreConfig};
 use sp_core::crypto::key_types::{AURA, GRANDPA, IM_ONLINE};
 
 use super::{Error, Validator, parse_account, parse_id, print_line};
-use crate::cli::Cli;
+use crate::chain_spec::network_key_file;
 
 /// `chain keys`.
 #[derive(Debug, Args)]
@@ -48,7 +48,7 @@ impl Keys {
 
     /// Creates the keys that do not exist yet.
     pub(super) fn create(&self) -> Result<Validator, Error> {
-        let network_key = network_key(&Cli::network_key_file(Some(&self.base_path), &self.id))?;
+        let network_key = network_key(&network_key_file(Some(&self.base_path), &self.id))?;
         let boot_node = self.public_addr.as_ref().map(|address| boot_node(address, network_key));
         let keystore = BasePath::new(&self.base_path).config_dir(&self.id).join("keystore");
         Ok(Validator {

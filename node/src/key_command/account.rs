@@ -13,7 +13,7 @@ use nsn_base::json_file;
 use nsn_client::secret::Input;
 use sc_cli::{
     CryptoScheme, CryptoSchemeFlag, GenerateCmd, KeystoreParams, NetworkSchemeFlag, OutputTypeFlag,
-    SharedParams, SubstrateCli as _,
+    SharedParams, SubstrateCli,
     utils::{pair_from_suri, print_from_public, print_from_uri, read_uri},
     with_crypto_scheme,
 };
@@ -24,7 +24,7 @@ use sp_core::{
     sr25519,
 };
 
-use crate::{cli::Cli, command::application};
+use crate::{chain_spec::EXECUTABLE, error::application};
 
 /// Schemes of the session keys. A key of another scheme would never sign anything.
 const SESSION_KEYS: [(KeyTypeId, CryptoScheme); 3] = [
@@ -207,7 +207,7 @@ fn expect_public<P: sp_core::Pair>(
 }
 
 impl Insert {
-    pub(super) fn run(&self, cli: &Cli) -> sc_cli::Result<()> {
+    pub(super) fn run(&self, cli: &impl SubstrateCli) -> sc_cli::Result<()> {
         let key_type = KeyTypeId::try_from(self.key_type.as_str())
             .map_err(|()| sc_cli::Error::KeyTypeInvalid)?;
         let scheme = self.scheme(key_type)?;
@@ -216,7 +216,7 @@ impl Insert {
             Some(_) => PathBuf::new(),
             None => {
                 let shared = &self.shared_params;
-                let default = || BasePath::from_project("", "", &Cli::executable_name());
+                let default = || BasePath::from_project("", "", EXECUTABLE);
                 let base = shared.base_path()?.unwrap_or_else(default);
                 base.config_dir(cli.load_spec(&shared.chain_id(shared.is_dev()))?.id())
             }
@@ -263,7 +263,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::cli::Subcommand;
+    use crate::cli::{Cli, Subcommand};
 
     fn run(args: &[&str]) -> Result<(), String> {
         let cli = Cli::from_iter([&["nsn-node", "key"], args].concat());

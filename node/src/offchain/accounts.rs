@@ -9,7 +9,7 @@ use sc_client_api::StorageProvider as _;
 use sp_blockchain::HeaderBackend as _;
 use sp_core::storage::StorageKey;
 
-use crate::service::Client;
+use crate::client::Client;
 
 /// Reads bindings from the chain's state. Cheap to clone.
 #[derive(Clone)]

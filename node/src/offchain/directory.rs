@@ -4,7 +4,6 @@
 //! record, which is requested from the peer itself. So a lookup has two steps; the second runs for
 //! several providers at once.
 
-mod config;
 mod named_peers;
 mod super_nodes;
 #[cfg(test)]
@@ -17,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-pub use config::Config;
+use crate::config::directory::Config;
 use futures::{
     Stream, StreamExt,
     future::BoxFuture,

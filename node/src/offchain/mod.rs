@@ -61,8 +61,8 @@ use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    client::{Client, Pool},
     config,
-    service::{Client, Pool},
 };
 use accounts::KeyBindings;
 use announcements::Announcements;

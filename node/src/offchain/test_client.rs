@@ -19,7 +19,7 @@ pub(super) use nsn_e2e as tx;
 
 /// A client with a data folder of its own, and the values that keep both alive.
 pub(super) struct TestClient {
-    pub(super) client: Arc<service::Client>,
+    pub(super) client: Arc<crate::client::Client>,
     _parts: Box<dyn std::any::Any>,
     _dir: tempfile::TempDir,
 }

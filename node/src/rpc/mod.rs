@@ -35,8 +35,8 @@ use sc_consensus_grandpa::{
 use sc_rpc::SubscriptionTaskExecutor;
 
 use crate::{
+    client::{Backend, Client, Pool},
     offchain,
-    service::{Backend, Client, Pool},
 };
 
 /// The error for a call to a `service` that is not running. `options` are the command line options
@@ -108,7 +108,7 @@ impl Grandpa {
     /// Collects the dependencies from the node's consensus.
     pub fn new(
         backend: &Arc<Backend>,
-        link: &crate::service::GrandpaLink,
+        link: &crate::client::GrandpaLink,
         voter_state: &SharedVoterState,
     ) -> Self {
         let authorities = link.shared_authority_set().clone();

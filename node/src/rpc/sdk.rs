@@ -31,7 +31,7 @@ use sc_service::Configuration;
 use sc_utils::mpsc::TracingUnboundedSender;
 use sp_keystore::KeystorePtr;
 
-use crate::service::{Backend, Client, Pool};
+use crate::client::{Backend, Client, Pool};
 
 /// Maximum number of concurrent transaction broadcasts per connection.
 const BROADCASTS_PER_CONNECTION: usize = 16;

@@ -18,8 +18,8 @@ use sp_consensus_aura::{SlotDuration, sr25519::AuthorityPair as AuraPair};
 use sp_keystore::KeystorePtr;
 
 use super::{
-    Client, Pool, SelectChain,
-    partial::{GrandpaLink, JUSTIFICATION_PERIOD},
+    Client, GrandpaLink, Pool, SelectChain,
+    partial::JUSTIFICATION_PERIOD,
     signing::{Gate, OwnBlockImport},
 };
 

@@ -31,22 +31,12 @@ use sc_service::{
 
 pub(crate) use disk::check as check_disk;
 pub use options::Options;
-pub use partial::{GrandpaLink, Other, Partial, partial};
+pub use partial::{Other, Partial, partial};
 
-use crate::{config, offchain, rpc};
-
-/// The full client of an NSN chain.
-pub type Client = sc_service::TFullClient<
-    Block,
-    nsn_runtime::RuntimeApi,
-    sc_executor::WasmExecutor<sp_io::SubstrateHostFunctions>,
->;
-/// The chain's database.
-pub type Backend = sc_service::TFullBackend<Block>;
-/// The fork choice rule: the longest chain.
-pub type SelectChain = sc_consensus::LongestChain<Backend, Block>;
-/// The transaction pool.
-pub type Pool = sc_transaction_pool::TransactionPoolHandle<Block, Client>;
+use crate::{
+    client::{Backend, Client, GrandpaLink, Pool, SelectChain},
+    config, offchain, rpc,
+};
 
 /// Builds and starts a node: the chain, and the off-chain services that `settings` enable.
 ///
@@ -56,10 +46,11 @@ pub type Pool = sc_transaction_pool::TransactionPoolHandle<Block, Client>;
 /// If the chain cannot start or the off-chain services cannot be prepared. A service that fails
 /// later is restarted by its supervisor.
 pub fn full(
-    config: Configuration,
+    mut config: Configuration,
     settings: config::EffectiveSettings,
     options: Options,
 ) -> Result<TaskManager, ServiceError> {
+    config.network.network_backend = network::backend(&config.network)?;
     match config.network.network_backend {
         NetworkBackendType::Libp2p => {
             start::<sc_network::NetworkWorker<Block, nsn_runtime::Hash>>(config, settings, options)

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use nsn_runtime::opaque::Block;
 use sc_client_api::HeaderBackend;
 use sc_network::{
-    NetworkBackend, NotificationService, ProtocolName, config::FullNetworkConfiguration,
+    NetworkBackend, NotificationService, ProtocolName,
+    config::{FullNetworkConfiguration, NetworkBackendType, NetworkConfiguration},
+    multiaddr::Protocol,
 };
 use sc_service::{
     BuildNetworkParams, Configuration, TaskManager, WarpSyncConfig, error::Error as ServiceError,
 };
 
 use super::{
-    Backend, Client, Pool,
+    Backend, Client, GrandpaLink, Pool,
     clock::{Clock, ClockAnnounce},
-    partial::GrandpaLink,
 };
 use crate::offchain::AddressProtocol;
 
@@ -42,6 +43,34 @@ pub(super) struct Network {
     pub(super) grandpa_notifications: Box<dyn NotificationService>,
     /// Peers exchange the addresses of their overlay by it.
     pub(super) overlay_addrs: AddressProtocol,
+}
+
+/// Chooses the backend. litep2p does not start on a machine without a name server, so libp2p replaces it
+/// there.
+///
+/// # Errors
+/// If a peer is given by name then. Both backends read the name servers only once.
+pub(super) fn backend(config: &NetworkConfiguration) -> Result<NetworkBackendType, ServiceError> {
+    let resolvers = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let has_name_server = resolvers.lines().any(|line| line.trim_start().starts_with("nameserver"));
+    if has_name_server || matches!(config.network_backend, NetworkBackendType::Libp2p) {
+        return Ok(config.network_backend);
+    }
+    let is_name = |part| {
+        matches!(
+            part,
+            Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_) | Protocol::Dnsaddr(_)
+        )
+    };
+    let mut peers = config.boot_nodes.iter().chain(&config.default_peers_set.reserved_nodes);
+    if let Some(peer) = peers.find(|peer| peer.multiaddr.iter().any(is_name)) {
+        return Err(ServiceError::Other(format!(
+            "/etc/resolv.conf names no name server, which the peer {} needs; start the node once the network is up",
+            peer.multiaddr
+        )));
+    }
+    tracing::warn!(target: "nsn::services", "/etc/resolv.conf names no name server: the block network runs on libp2p, and resolves no names until a restart");
+    Ok(NetworkBackendType::Libp2p)
 }
 
 pub(super) fn build<N: NetworkBackend<Block, nsn_runtime::Hash>>(

@@ -11,7 +11,7 @@ use sc_telemetry::{Telemetry, TelemetryWorker};
 use sp_consensus_aura::{SlotDuration, sr25519::AuthorityPair as AuraPair};
 
 use super::{
-    Backend, Client, Pool, SelectChain,
+    Backend, Client, GrandpaLink, Pool, SelectChain,
     clock::{Clock, ClockVerifier},
     disk,
     spawner::Spawner,
@@ -37,8 +37,6 @@ pub type Partial = PartialComponents<
 /// Block import with GRANDPA's finality.
 pub(super) type GrandpaImport =
     sc_consensus_grandpa::GrandpaBlockImport<Backend, Block, Client, SelectChain>;
-/// Connects block import with the GRANDPA voter.
-pub type GrandpaLink = sc_consensus_grandpa::LinkHalf<Block, Client, SelectChain>;
 
 /// The parts that Substrate's [`PartialComponents`] has no field for.
 pub struct Other {

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    cli::NsnArgs,
+    config::NsnArgs,
     config::{EffectiveSettings, Error, Settings},
     offchain::LiveSettings,
 };

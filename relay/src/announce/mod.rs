@@ -13,7 +13,6 @@
 //! reprovides its records itself.
 
 mod full;
-mod inventory;
 mod queue;
 
 use crate::{
@@ -26,7 +25,6 @@ use crate::{
 };
 use full::KeptRecords;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-pub(crate) use inventory::LocalInventory;
 use nsn_base::{
     Problems,
     clock::sleep_until,

@@ -319,8 +319,6 @@ fn cached_blobs_were_fetched_once() {
         let metrics = Metrics::unregistered();
         let (cache, files) = cache(root.path(), &metrics.store);
         let (fills, runner) = build(&Config::default());
-        let (prefetcher, _inbox) =
-            crate::prefetch::build(&crate::prefetch::Config::default(), metrics.clone());
         let deps = Arc::new(Deps {
             upstream: Arc::new(Sources {
                 blobs: blobs.clone(),
@@ -329,7 +327,7 @@ fn cached_blobs_were_fetched_once() {
             }),
             cache: Arc::new(cache),
             announcer: None,
-            prefetcher,
+            on_fetched: Box::new(|_| ()),
             metrics,
         });
         let _stepping = Stepping::begin();

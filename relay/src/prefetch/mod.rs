@@ -189,6 +189,14 @@ impl PrefetchHandle {
     }
 }
 
+/// Utilisation of the shard service, which background work must respect.
+pub(crate) struct Pressure {
+    /// The highest utilisation in percent; `u64::MAX` while the service drains.
+    pub(crate) percent: u64,
+    /// Whether viewers' prefetches are refused at this utilisation.
+    pub(crate) sheds_prefetches: bool,
+}
+
 fn count_refusal(metrics: &Metrics, refusal: PrefetchRefusal) {
     metrics.prefetches_refused_total.with_label_values(&[refusal.label()]).inc();
 }

@@ -1,7 +1,7 @@
 //! Runs the prefetcher: carries out what the planner decides.
 
 use super::{
-    BlobRead, Config, PrefetchInbox, PrefetchRefusal, count_refusal,
+    BlobRead, Config, PrefetchInbox, PrefetchRefusal, Pressure, count_refusal,
     plan::{
         BlobKind, CacheView, FetchOutcome, NextAction, PrefetchItem, PrefetchPlanner,
         PrefetchTrigger,
@@ -13,7 +13,6 @@ use crate::{
     deny::DenyList,
     fill::{Fills, PrefetchResult},
     metrics::Metrics,
-    server::Pressure,
     store::{Blob, Origin, films::Films},
     upstream::{BlobReader, FillError},
 };
@@ -41,7 +40,7 @@ pub(crate) struct Runner {
     pub(crate) fills: Fills,
     pub(crate) cache: Arc<Cache>,
     pub(crate) origin: Option<Arc<Origin>>,
-    pub(crate) pressure: Pressure,
+    pub(crate) pressure: Box<dyn Fn() -> Pressure + Send + Sync>,
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) deny: DenyList,
@@ -175,8 +174,8 @@ impl Runner {
         }
         let now = Instant::now();
         let next_check = now + UTILISATION_INTERVAL;
-        let utilisation = self.pressure.percent();
-        if self.pressure.sheds_prefetches(utilisation) {
+        let Pressure { percent: utilisation, sheds_prefetches } = (self.pressure)();
+        if sheds_prefetches {
             for _ in 0..plan.shed() {
                 count_refusal(&self.metrics, PrefetchRefusal::Busy);
             }
@@ -315,7 +314,7 @@ impl Runner {
     }
 
     fn on_sequential_read(&self, id: BlobId, plan: &mut PrefetchPlanner) {
-        let outcome = plan.read(id, &self.stores(), self.pressure.percent(), Instant::now());
+        let outcome = plan.read(id, &self.stores(), (self.pressure)().percent, Instant::now());
         self.count_use(outcome.used);
         if let Some(reason) = outcome.refused {
             count_refusal(&self.metrics, reason);

@@ -42,7 +42,6 @@ pub use access::{AccessLogConfig, LogFormat, LogLines};
 pub use config::Config;
 #[doc(hidden)]
 pub use listen::listen;
-pub(crate) use pressure::Pressure;
 pub use substreams::SubstreamsConfig;
 
 use crate::{
@@ -52,7 +51,7 @@ use crate::{
     metrics::Metrics,
     overlay::Overlay,
     pacing::{Pacer, Rates, UplinkPacer},
-    prefetch::PrefetchHandle,
+    prefetch::{PrefetchHandle, Pressure},
     quota::Slots,
     reputation::ViewerReputation,
     sync::lock,
@@ -283,9 +282,10 @@ impl Server {
         Self { listeners, shared: Arc::new(shared), substreams, log_writer, problems }
     }
 
-    /// Utilisation of the service, which background work must respect.
-    pub(crate) fn pressure(&self) -> Pressure {
-        Pressure::of(&self.shared)
+    /// Reads the utilisation of the service.
+    pub(crate) fn pressure(&self) -> Box<dyn Fn() -> Pressure + Send + Sync> {
+        let shared = Arc::clone(&self.shared);
+        Box::new(move || shared.pressure())
     }
 
     /// Handle through which servers of other protocols serve blobs.

@@ -4,8 +4,8 @@ use super::{
     Config, Shared,
     shed::{self, Thresholds, Utilization},
 };
-use crate::pacing::Pacer;
-use std::{sync::Arc, time::Duration};
+use crate::{pacing::Pacer, prefetch::Pressure};
+use std::time::Duration;
 
 /// Divisor of the idle timeout for viewers that were not served yet, while connections are scarce.
 pub(super) const CROWDED_IDLE_DIVISOR: u32 = 10;
@@ -38,24 +38,14 @@ impl Shared {
         let Config { shed_prefetch_above, shed_viewers_above, .. } = self.config;
         Thresholds { prefetch: shed_prefetch_above, viewers: shed_viewers_above }
     }
-}
 
-/// Handle that reads the service's utilisation.
-pub(crate) struct Pressure(Arc<Shared>);
-
-impl Pressure {
-    pub(super) fn of(shared: &Arc<Shared>) -> Self {
-        Self(Arc::clone(shared))
-    }
-
-    /// The highest utilisation in percent; `u64::MAX` while the service drains.
-    pub(crate) fn percent(&self) -> u64 {
-        if self.0.draining.is_cancelled() { u64::MAX } else { self.0.utilization().highest() }
-    }
-
-    /// Whether viewers' prefetches are refused at this utilisation.
-    pub(crate) fn sheds_prefetches(&self, percent: u64) -> bool {
-        let Thresholds { prefetch, .. } = self.0.thresholds();
-        percent == u64::MAX || (prefetch > 0 && percent >= u64::from(prefetch))
+    pub(super) fn pressure(&self) -> Pressure {
+        let percent =
+            if self.draining.is_cancelled() { u64::MAX } else { self.utilization().highest() };
+        let threshold = u64::from(self.thresholds().prefetch);
+        Pressure {
+            percent,
+            sheds_prefetches: percent == u64::MAX || (1..=percent).contains(&threshold),
+        }
     }
 }

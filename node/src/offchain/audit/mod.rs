@@ -34,7 +34,6 @@
 mod assigned;
 mod cache;
 mod chain;
-mod config;
 mod driver;
 mod metrics;
 mod net;
@@ -59,7 +58,7 @@ use sp_api::ProvideRuntimeApi;
 use sp_consensus::SyncOracle;
 use tokio_util::sync::CancellationToken;
 
-pub use config::Config;
+use crate::config::audit::Config;
 pub(super) use metrics::Metrics;
 
 use super::{

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{MAX_NODES, Metrics, RuntimeApi, StorageNodes, read_at};
-use crate::service::Client;
+use crate::client::Client;
 
 /// Age of the finalised block from which the node is catching up with the chain.
 const MAX_AGE: Duration = Duration::from_mins(10);

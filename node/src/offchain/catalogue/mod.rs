@@ -38,7 +38,7 @@ use sp_blockchain::HeaderBackend as _;
 use tokio::sync::watch;
 
 use super::directory::{Directory, Provider, lookup_error};
-use crate::service::Client;
+use crate::client::Client;
 
 pub(super) use follower::Follower;
 pub(super) use metrics::Metrics;

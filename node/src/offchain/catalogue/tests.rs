@@ -12,7 +12,6 @@ use super::*;
 use crate::offchain::{
     ServiceSlot,
     announcements::Announcements,
-    directory,
     test_client::{TestClient, key_of, test_client, tx},
     test_view::view_of,
 };
@@ -23,7 +22,7 @@ const CONTENT: ContentId = ContentId(BlobId([7; 32]));
 /// The catalogue of a storage node without an overlay.
 fn catalogue(chain: &TestClient, problems: &Problems) -> (Catalogue, Follower) {
     let directory = Directory::new(
-        directory::Config::default(),
+        crate::config::directory::Config::default(),
         ServiceSlot::empty(),
         view_of([0; 32], Default::default(), Default::default()),
         AddressPolicy::Any,

@@ -25,7 +25,7 @@ use nsn_p2p::{
 use pallet_reputation_runtime_api::Scores;
 use tokio::{sync::Semaphore, time::timeout};
 
-use super::Config;
+use crate::config::regions::Config;
 use crate::offchain::{ServiceSlot, http};
 
 /// Round-trip time assumed for relays that are not connected.

@@ -16,7 +16,7 @@ use sp_keystore::{Keystore as _, KeystorePtr};
 use sp_runtime::traits::OpaqueKeys as _;
 
 use super::judge::{LowScore, Place, Validator};
-use crate::service::Client;
+use crate::client::Client;
 
 /// Reads the chain's state.
 pub(in crate::service) struct Observer {

@@ -1,7 +1,7 @@
 //! The records of this node's stores.
 
-use super::Inventory;
 use crate::{
+    announce::Inventory,
     cache::Cache,
     content::{BlobId, ContentId, ProviderRecord, ShardId},
     deny::DenyList,

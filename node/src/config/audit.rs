@@ -82,7 +82,7 @@ impl Config {
     }
 
     /// Maximum length of a manifest that is fetched as a whole, in bytes.
-    pub(super) fn max_manifest_len(&self) -> u32 {
+    pub(crate) fn max_manifest_len(&self) -> u32 {
         self.manifest_bytes / 4
     }
 }
