@@ -419,6 +419,7 @@ impl Driver {
             fill_wait: config.server.fill_wait,
             metrics: self.metrics.clone(),
             deny: self.deny.clone(),
+            checks: Arc::new(tokio::sync::Semaphore::new(crate::lookup::MAX_CHECKS)),
         };
         let deps = server::Deps {
             lookup,

@@ -24,7 +24,13 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::time::{timeout, timeout_at};
+use tokio::{
+    sync::Semaphore,
+    time::{timeout, timeout_at},
+};
+
+/// Maximum concurrent checks of blobs whose read has failed.
+pub(crate) const MAX_CHECKS: usize = 16;
 
 /// Finds blobs in the stores of this node and upstream.
 pub(crate) struct Lookup {
@@ -39,6 +45,8 @@ pub(crate) struct Lookup {
     pub(crate) fill_wait: Duration,
     pub(crate) metrics: Metrics,
     pub(crate) deny: DenyList,
+    /// Has a permit for each check of a blob that may run, so that a failing disk starts few.
+    pub(crate) checks: Arc<Semaphore>,
 }
 
 /// The parts that only a relay has.
@@ -214,10 +222,13 @@ impl Lookup {
         origin.map_or(0, |origin| origin.stored_share(id))
     }
 
-    /// Lets the origin find out whether a blob whose read has failed is lost.
+    /// Lets the origin find out whether a blob whose read has failed is lost. While other blobs are
+    /// checked, that is left to its next read.
     pub(crate) fn suspect(&self, id: BlobId) {
-        if let Some(origin) = self.origin.clone() {
-            tokio::spawn(async move { origin.check_blob(id).await });
+        if let Some(origin) = self.origin.clone()
+            && let Ok(permit) = Arc::clone(&self.checks).try_acquire_owned()
+        {
+            tokio::spawn(async move { (origin.check_blob(id).await, permit) });
         }
     }
 

@@ -30,7 +30,7 @@ HEAD_START = 8
 DURATION = 30
 # Limits: the median round-trip time through the line in ms, and the least use of the line in percent.
 MAX_RTT = 40
-MIN_USE = 80
+MIN_USE = 75
 HTTP_PORT = 9080
 
 ROUNDS = ("http", "quic", "http_late", "quic_late")

@@ -60,6 +60,8 @@ pub(crate) struct Facts {
     pub(crate) playlist: Option<String>,
     /// Whether a script should play the playlist: it has several qualities, or its files start late.
     pub(crate) is_streamed: bool,
+    /// The playlists that the script most likely reads next: of two qualities, and of the first sound.
+    pub(crate) first_lists: Vec<String>,
     pub(crate) poster: Option<String>,
     /// Its sound tracks, if it has several: each as a whole film.
     pub(crate) sounds: Vec<Track>,
@@ -113,7 +115,10 @@ impl Facts {
         self.poster =
             names.iter().find(|it| it.starts_with("poster.")).map(|name| format!("{id}/{name}"));
         self.playlist = names.contains(&PLAYLIST).then(|| format!("{id}/{PLAYLIST}"));
-        self.is_streamed = self.playlist.is_some() && tracks("quality.", ".m3u8").len() > 1;
+        let (qualities, sounds) = (tracks("quality.", ".m3u8"), tracks("audio.", ".m3u8"));
+        self.is_streamed = self.playlist.is_some() && qualities.len() > 1;
+        let first = qualities.into_iter().take(2).chain(sounds.into_iter().take(1));
+        self.first_lists = first.map(|list| list.address).collect();
     }
 
     /// Follows the playlist of an older film to its subtitles, and to the file of its best quality.

@@ -80,8 +80,8 @@ pub struct Config {
     /// of an unknown viewer. It grows linearly between the scores 500 and 1,000. Default: 200.
     pub known_weight: u32,
     /// Minimum useful rate per viewer, in bytes per second. Bandwidth counts as fully used once
-    /// `bytes_per_second` or the uplink cannot give each active viewer this rate. Default: 125,000, a film at 1
-    /// Mbit/s.
+    /// `bytes_per_second` or the uplink cannot give each active viewer this rate. Default: 125,000,
+    /// a film at 1 Mbit/s.
     pub least_share: u64,
     /// Scheduling delay, averaged over a few seconds, at which the service counts as fully
     /// utilised; 0 disables the check. Timers fire late when the CPU is overloaded. Default: 500

@@ -66,7 +66,7 @@ pub enum Command {
     /// Take back a registered content, as its publisher: storage nodes refuse it at once, and delete it
     /// a day later. Other nodes may have copies.
     Retire(Retire),
-    /// Pay for more weeks of a registered content, until four weeks after its end. Anybody can.
+    /// Pay for more weeks of a registered content, until four weeks after its end. Any account can.
     Renew(Renew),
 }
 

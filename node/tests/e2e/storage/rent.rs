@@ -163,6 +163,10 @@ async fn twelve_nodes_are_paid_for_what_they_deliver() {
     let roles = [&[Absent, Lazy, Refusing, Lazy, Lazy, Refusing][..], &[Honest; 6]].concat();
     let windows = std::env::var("NSN_WINDOWS").map_or(288, |windows| windows.parse().unwrap());
     let shares = paid_shares(&roles, 160, windows, 12).await;
+    // A window whose report a busy validator has missed pays nobody, and so changes no share of the rent.
+    let audited = shares.iter().copied().fold(0.0, f64::max);
+    assert!(audited > 0.9, "{shares:?}");
+    let shares: Vec<_> = shares.iter().map(|share| share / audited).collect();
     // Of 288 windows, the absent node is paid for 93 %, and the lazy one for 34 ± 9 %.
     let (lost, tolerance) =
         ((1.0 - shares[0]) * windows as f64, 0.09 * (288.0 / windows as f64).sqrt());

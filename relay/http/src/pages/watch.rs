@@ -115,17 +115,19 @@ pub(super) fn missing(
     with_status(status, if is_embedded { site.frame(&parts) } else { site.page(&parts) })
 }
 
-/// Loads a playlist and its script before the player asks for them.
+/// Loads the playlists and their script before the player asks for them, which saves two round trips.
 fn preload_stream(site: &Site<'_>, card: &Card) -> String {
-    let (root, playlist) =
-        (&site.root, card.facts.playlist.as_ref().filter(|_| card.facts.is_streamed));
-    playlist.map_or_else(String::new, |playlist| {
+    let (root, facts) = (&site.root, &card.facts);
+    let Some(playlist) = facts.playlist.as_ref().filter(|_| facts.is_streamed) else {
+        return String::new();
+    };
+    let preload = |list| {
         format!(
-            r#"<link rel="modulepreload" href="{root}web/stream.js">
-<link rel="preload" href="{root}v1/content/{playlist}" as="fetch" crossorigin>
-"#
+            "<link rel=\"preload\" href=\"{root}v1/content/{list}\" as=\"fetch\" crossorigin>\n"
         )
-    })
+    };
+    let lists: String = std::iter::once(playlist).chain(&facts.first_lists).map(preload).collect();
+    format!("<link rel=\"modulepreload\" href=\"{root}web/stream.js\">\n{lists}")
 }
 
 /// The sound track for a language, or else the first.

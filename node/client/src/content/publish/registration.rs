@@ -41,7 +41,7 @@ pub(super) struct RegistrationArgs {
         value_parser = value_parser!(u8).range(i64::from(*COPIES.start())..=i64::from(*COPIES.end()))
     )]
     copies: u8,
-    /// Number of weeks that the account pays for after the present one, from 1 to 104. Anybody can renew the content later.
+    /// Number of weeks that the account pays for after the present one, from 1 to 104. Any account can renew the content later.
     /// If it is registered already, the missing weeks are paid.
     #[arg(
         long,
