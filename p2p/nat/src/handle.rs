@@ -37,7 +37,7 @@ pub struct Status {
     pub connections: Vec<ConnectionView>,
     /// Relay reservations of this node.
     pub reservations: Vec<ReservationView>,
-    /// Number of reservations that the node needs; 0 while it is directly reachable by IPv4.
+    /// Number of reservations that the node needs; at most 1 while it is directly reachable by IPv4.
     pub reservations_wanted: usize,
     /// Circuits that this node relays for other peers.
     pub circuits: CircuitsView,

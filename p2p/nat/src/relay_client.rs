@@ -4,7 +4,7 @@
 use super::{
     Effect, NatMetrics, RelayClientConfig, RelayedSockets, ReservationMode,
     reachability::Reach,
-    relay::{self, Action, RelayInfo, Reservations},
+    relay::{self, Action, Need, RelayInfo, Reservations},
     strategies::SharedPaths,
 };
 use crate::{
@@ -104,12 +104,13 @@ impl RelayClient {
         let advertised: Vec<Multiaddr> = advertised.map(strip_peer_id).collect();
         self.shared.set_direct_addresses(peer, &advertised, now);
         let direct = dialled.filter(|addr| policy.allows(addr)).map(strip_peer_id);
+        let has_ipv6 = advertised.iter().filter_map(ip_of).any(|ip| ip.is_ipv6());
         // The circuit address names the relay by IPv4 if possible, which most peers have.
         let known =
             direct.into_iter().chain(advertised.into_iter().filter(|addr| !is_circuit(addr)));
         let addr = known.min_by_key(|addr| ip_of(addr).is_some_and(|ip| ip.is_ipv6()));
         let relay = info.protocols.contains(&HOP_PROTOCOL_NAME);
-        self.reservations.on_identified(peer, RelayInfo { relay, addr }, now);
+        self.reservations.on_identified(peer, RelayInfo { relay, addr, has_ipv6 }, now);
     }
 
     pub(super) fn reservations(&mut self) -> &mut Reservations {
@@ -173,10 +174,12 @@ impl RelayClient {
         true
     }
 
-    /// Updates the directory's mode, the relay service and the reservations.
+    /// Updates the directory's mode, the relay service and the reservations. `needs_ipv6` tells whether
+    /// this node serves shards, and advertises no IPv6 address.
     pub(super) fn advance(
         &mut self,
         reach: Reach,
+        needs_ipv6: bool,
         server: &mut relay::Server,
         metrics: &NatMetrics,
         now: Instant,
@@ -191,9 +194,12 @@ impl RelayClient {
             server.on_reachable(serves);
         }
         let needed = match self.mode {
-            ReservationMode::Auto => !direct,
-            ReservationMode::Always => true,
-            ReservationMode::Never => false,
+            ReservationMode::Auto if !direct => Need::All,
+            ReservationMode::Auto if needs_ipv6 && self.policy == AddressPolicy::Global => {
+                Need::Ipv6
+            }
+            ReservationMode::Always => Need::All,
+            ReservationMode::Auto | ReservationMode::Never => Need::None,
         };
         let (reputation, trusted) = (&*self.reputation, self.trusted.as_ref());
         let priority = |peer: &PeerId| priority_of(peer, reputation, trusted);

@@ -531,8 +531,11 @@ impl Nat {
         }
         effects.extend(self.finished_probes.drain(..).map(Effect::Close));
         effects.extend(self.observe_ports(now).map(Effect::Dial));
+        // Peers with IPv6 alone want shards too.
+        let needs_ipv6 = self.service_ports.shards.is_some()
+            && !self.reachability.advertised().filter_map(ip_of).any(|ip| ip.is_ipv6());
         let (reach, server) = (self.reachability.reach(), &mut behaviour.relay_server);
-        effects.extend(self.relayed.advance(reach, server, &self.metrics, now));
+        effects.extend(self.relayed.advance(reach, needs_ipv6, server, &self.metrics, now));
         self.background.send_requests();
         effects
     }

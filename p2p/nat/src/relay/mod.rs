@@ -22,6 +22,6 @@ pub use self::{
     reservations::ReservationView,
 };
 pub(crate) use self::{
-    reservations::{Action, RelayInfo, Reservations},
+    reservations::{Action, Need, RelayInfo, Reservations},
     server::{Behaviour as Server, OUTCOMES},
 };

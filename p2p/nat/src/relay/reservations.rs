@@ -35,6 +35,19 @@ pub(crate) struct RelayInfo {
     /// Allowed address of the peer: the one that was dialled successfully, or else the first
     /// advertised one; by IPv4 if it has one.
     pub(crate) addr: Option<Multiaddr>,
+    /// Whether it advertises an IPv6 address.
+    pub(crate) has_ipv6: bool,
+}
+
+/// The reservations that this node needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// None: it is directly reachable.
+    None,
+    /// One at a relay with IPv6, for peers with IPv6 alone.
+    Ipv6,
+    /// The configured number.
+    All,
 }
 
 /// Relay reservation.
@@ -69,6 +82,7 @@ enum State {
 #[derive(Clone, Debug)]
 struct Relay {
     addr: Multiaddr,
+    has_ipv6: bool,
     connected: bool,
     rtt: Option<Duration>,
     state: State,
@@ -81,8 +95,8 @@ struct Relay {
 pub(crate) struct Reservations {
     config: Config,
     relays: HashMap<PeerId, Relay>,
-    /// Whether reservations are needed, and since when that has been so.
-    needed: Option<(bool, Instant)>,
+    /// Which reservations are needed, and since when that has been so.
+    needed: Option<(Need, Instant)>,
 }
 
 impl Reservations {
@@ -100,7 +114,7 @@ impl Reservations {
             return;
         };
         if let Some(relay) = self.relays.get_mut(&peer) {
-            (relay.connected, relay.last_seen) = (true, now);
+            (relay.connected, relay.has_ipv6, relay.last_seen) = (true, info.has_ipv6, now);
             if relay.state == State::Idle {
                 relay.addr = addr;
             }
@@ -115,6 +129,7 @@ impl Reservations {
         }
         let relay = Relay {
             addr,
+            has_ipv6: info.has_ipv6,
             connected: true,
             rtt: None,
             state: State::Idle,
@@ -212,7 +227,9 @@ impl Reservations {
     /// Number of reservations that are needed.
     pub(crate) fn wanted(&self) -> usize {
         match self.needed {
-            Some((true, _)) => self.config.reservations,
+            Some((Need::All, _)) => self.config.reservations,
+            // It is no fault if no relay has IPv6.
+            Some((Need::Ipv6, _)) => self.active().min(1),
             _ => 0,
         }
     }
@@ -238,12 +255,11 @@ impl Reservations {
         active
     }
 
-    /// Returns the actions that are due. `needed` tells whether this node lacks a direct address.
-    /// `priority` returns the reputation of a relay, or `None` if it must not be used. Call about
+    /// Returns the actions that are due. `priority` returns the reputation of a relay, or `None` if it must not be used. Call about
     /// once per second, and after each change.
     pub(crate) fn poll(
         &mut self,
-        needed: bool,
+        needed: Need,
         priority: impl Fn(&PeerId) -> Option<u16>,
         now: Instant,
     ) -> Vec<Action> {
@@ -255,14 +271,21 @@ impl Reservations {
             }
         };
         let elapsed = now.saturating_duration_since(since);
-        if !needed {
+        let is_useful = |relay: &Relay| needed == Need::All || relay.has_ipv6;
+        let wanted = match needed {
+            Need::None => 0,
+            Need::Ipv6 => 1,
+            Need::All => self.config.reservations,
+        };
+        if needed != Need::All && elapsed >= self.config.release_after {
             // Release one at a time, so that connected peers can find another path.
             let active = self.relays.iter().filter(|(_, r)| matches!(r.state, State::Active(..)));
-            let first = active.map(|(peer, _)| *peer).min();
-            return match first.filter(|_| elapsed >= self.config.release_after) {
-                Some(peer) => vec![Action::Leave(peer)],
-                None => Vec::new(),
-            };
+            let least_useful = active.map(|(peer, relay)| (is_useful(relay), *peer)).min();
+            if let Some((_, peer)) =
+                least_useful.filter(|(is_useful, _)| !is_useful || self.active() > wanted)
+            {
+                return vec![Action::Leave(peer)];
+            }
         }
         if elapsed < self.config.ask_after {
             return Vec::new();
@@ -274,16 +297,17 @@ impl Reservations {
             State::Requested(_, since) => is_pending(since),
             State::Active(..) => true,
         };
-        let occupied = self.relays.values().filter(occupies_slot);
+        let occupied = self.relays.values().filter(occupies_slot).filter(|relay| is_useful(relay));
         let mut groups: HashSet<IpGroup> =
             occupied.clone().filter_map(|r| group(&r.addr)).collect();
-        let wanted = self.config.reservations.saturating_sub(occupied.count());
+        let wanted = wanted.saturating_sub(occupied.count());
         let mut actions = Vec::new();
         for _ in 0..wanted {
             let usable = self.relays.iter().filter(|(peer, relay)| {
                 let is_requested =
                     |action: &Action| matches!(action, Action::Reserve(p, _) if p == *peer);
                 relay.state == State::Idle
+                    && is_useful(relay)
                     && relay.not_before <= now
                     && !actions.iter().any(is_requested)
             });

@@ -1,6 +1,6 @@
 //! Tests of relay selection, without a network.
 
-use super::{Action, ClientConfig as Config, RelayInfo, Reservations};
+use super::{Action, ClientConfig as Config, Need, RelayInfo, Reservations};
 use crate::{Multiaddr, PeerId, identity::peer_id_of};
 use libp2p::{core::transport::ListenerId, multiaddr::Protocol};
 use proptest::prelude::*;
@@ -34,7 +34,7 @@ impl Scene {
     }
 
     fn add_relay(&mut self, n: u8, group: u8, priority: Option<u16>, rtt_ms: u64) {
-        let info = RelayInfo { relay: true, addr: Some(addr(group, n)) };
+        let info = RelayInfo { relay: true, addr: Some(addr(group, n)), has_ipv6: false };
         self.relays.on_identified(peer(n), info, self.now);
         self.relays.on_ping(&peer(n), Duration::from_millis(rtt_ms));
         match priority {
@@ -45,7 +45,11 @@ impl Scene {
 
     fn poll(&mut self, needed: bool) -> Vec<Action> {
         let priority = &self.priority;
-        self.relays.poll(needed, |peer| priority.get(peer).copied(), self.now)
+        self.relays.poll(
+            if needed { Need::All } else { Need::None },
+            |peer| priority.get(peer).copied(),
+            self.now,
+        )
     }
 
     /// Requests the reservations that are due, each with a new listener.
@@ -65,6 +69,34 @@ impl Scene {
     fn requested_peers(&mut self) -> Vec<PeerId> {
         self.request_reservations().into_iter().map(|(peer, _)| peer).collect()
     }
+}
+
+#[test]
+fn peers_with_ipv6_alone_need_one_relay_that_has_it() {
+    let (config, now) = (Config::default(), Instant::now());
+    let mut relays = Reservations::new(&config);
+    let add = |relays: &mut Reservations, n, has_ipv6| {
+        relays.on_identified(
+            peer(n),
+            RelayInfo { relay: true, addr: Some(addr(n, n)), has_ipv6 },
+            now,
+        );
+    };
+    add(&mut relays, 1, false);
+    assert_eq!((relays.poll(Need::Ipv6, |_| Some(0), now), relays.wanted()), (vec![], 0));
+    add(&mut relays, 2, true);
+    add(&mut relays, 3, true);
+    let [Action::Reserve(chosen, _)] = relays.poll(Need::Ipv6, |_| Some(0), now)[..] else {
+        panic!()
+    };
+    assert_ne!(chosen, peer(1));
+    relays.on_requested(&chosen, Some(ListenerId::next()), now);
+    relays.on_accepted(&chosen, now);
+    assert_eq!(
+        relays.poll(Need::Ipv6, |_| Some(0), now + 2 * config.release_after),
+        [],
+        "it is kept"
+    );
 }
 
 #[test]
@@ -225,7 +257,7 @@ proptest! {
             match step {
                 Step::Identified(n, relay, has_addr) => {
                     let addr = has_addr.then(|| addr(n, n));
-                    scene.relays.on_identified(peer(n), RelayInfo { relay, addr }, scene.now);
+                    scene.relays.on_identified(peer(n), RelayInfo { relay, addr, has_ipv6: false }, scene.now);
                 }
                 Step::Disconnected(n) => scene.relays.on_disconnected(&peer(n), scene.now),
                 Step::Accepted(n) => scene.relays.on_accepted(&peer(n), scene.now),
