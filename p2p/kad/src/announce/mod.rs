@@ -51,10 +51,10 @@ struct Region {
 impl Region {
     /// The region rule. If the farthest of the `k` peers closest to `centre` shares `c` leading
     /// bits with it, they include every peer that shares `c + 1`. Keys that share as many have the
-    /// same closest peers, but for some of the farthest. Fewer than `k` peers are the whole network.
-    fn new(centre: Point, closest: &[Contact], k: usize) -> Self {
+    /// same closest peers, but for some of the farthest. A small network is one region.
+    fn new(centre: Point, closest: &[Contact], is_small: bool) -> Self {
         let shared = closest.iter().map(|it| centre.common_prefix(&Point::of_peer(&it.peer))).min();
-        Self { centre, bits: shared.filter(|_| closest.len() >= k).map_or(0, |c| c + 1) }
+        Self { centre, bits: shared.filter(|_| !is_small).map_or(0, |c| c + 1) }
     }
 
     fn contains(&self, point: &Point) -> bool {
@@ -255,8 +255,10 @@ impl Announcer {
         let (centre, k) = (self.searching.take()?, self.config.replication);
         // An incomplete lookup says nothing about the peers of other keys.
         let is_complete = is_complete && !closest.is_empty();
+        // In a large network too, a lookup finds fewer than `k` peers if some have vanished.
+        let is_small = closest.len() < k && self.peers < k;
         let region = match is_complete {
-            true => Region::new(centre, closest, k),
+            true => Region::new(centre, closest, is_small),
             false => Region { centre, bits: BITS },
         };
         // Renewals that are due soon join the round, so that a region needs few.

@@ -127,6 +127,16 @@ fn incomplete_lookup_announces_only_its_key() {
 }
 
 #[test]
+fn vanished_peers_do_not_make_a_large_network_one_region() {
+    let mut world = World::new(200, 400);
+    let now = world.now + SECOND;
+    let key = world.announcer.next_lookup(now).unwrap();
+    let responding = &world.closest(&key)[..15];
+    let keys = world.announcer.on_closest(responding, true, now).unwrap().keys;
+    assert!(keys.len() > 1 && keys.iter().all(|key| responding.contains(&world.closest(key)[0])));
+}
+
+#[test]
 fn keys_wait_for_peers_and_follow_a_growing_network() {
     let mut world = World::new(0, 10);
     for (peers, sent) in [(0, 0), (2, 10), (3, 0), (4, 10), (40, 10), (200, 0)] {
