@@ -46,7 +46,7 @@ async fn child() {
     for n in 0..7 {
         let (id, bytes) = blob(n);
         child.must_keep((n + 1).saturating_sub(FIT)..n);
-        cache.admit(whole(id, bytes)).await.written.unwrap();
+        cache.admit(whole(id, bytes)).await.unwrap();
         child.must_keep((n + 1).saturating_sub(FIT)..=n);
     }
     cache.pin(blob(4).0).await.unwrap();
@@ -59,7 +59,7 @@ async fn child() {
     let name = id.to_string();
     fs::write(child.folder.join("relay").join(&name[..2]).join(&name), vec![0; LEN]).unwrap();
     assert!(cache.read(id).await.is_none());
-    cache.admit(whole(id, bytes)).await.written.unwrap();
+    cache.admit(whole(id, bytes)).await.unwrap();
     child.must_keep(4..=6);
     cache.unpin(blob(4).0).await;
     cache.save().await;
@@ -81,7 +81,7 @@ async fn blobs_after(folder: &Path) -> Vec<u64> {
     assert_eq!(fs::read_dir(folder.join("relay/tmp")).unwrap().count(), 0);
     // The cache admits new blobs.
     let (id, bytes) = blob(100);
-    cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+    cache.admit(whole(id, bytes.clone())).await.unwrap();
     assert_eq!(cache.read(id).await, Some(bytes));
     cached
 }

@@ -162,21 +162,6 @@ pub enum AdmitError {
     Purged,
 }
 
-/// Result of admitting a blob.
-#[derive(Debug)]
-pub struct Admission {
-    /// Blobs evicted to free space. They are gone even if the new blob was not written.
-    pub evicted: Vec<BlobId>,
-    /// Whether the blob was written to disk.
-    pub written: Result<(), AdmitError>,
-}
-
-impl From<AdmitError> for Admission {
-    fn from(error: AdmitError) -> Self {
-        Self { evicted: Vec::new(), written: Err(error) }
-    }
-}
-
 impl Cache {
     /// A cache in `files`. Does not access the disk before [`Self::open`].
     pub fn new(files: BlobStore, config: &Config, metrics: Metrics) -> Self {
@@ -276,9 +261,11 @@ impl Cache {
         was_cached
     }
 
-    /// Caches a fetched blob: always in memory, and on disk if the index admits it. Returns the
-    /// blobs evicted for it.
-    pub async fn admit(&self, whole: Arc<Blob>) -> Admission {
+    /// Caches a fetched blob: always in memory, and on disk if the index admits it.
+    ///
+    /// # Errors
+    /// If it is not on disk. Blobs that were evicted for it are gone anyway.
+    pub async fn admit(&self, whole: Arc<Blob>) -> Result<(), AdmitError> {
         let write = self.writes.begin(whole.id());
         let since = now();
         self.keep_in_memory(&whole, since, || write.is_purged());
@@ -299,14 +286,17 @@ impl Cache {
     }
 
     /// Writes a blob to disk if the index admits it. `since`: when it was fetched.
-    async fn write(&self, whole: &Blob, write: &PendingWrite<'_>, since: u32) -> Admission {
+    async fn write(
+        &self,
+        whole: &Blob,
+        write: &PendingWrite<'_>,
+        since: u32,
+    ) -> Result<(), AdmitError> {
         let (id, len) = (whole.id(), whole.len());
         let Ok(_permit) = timeout(self.write_wait, self.writers.acquire()).await else {
-            return AdmitError::Backlog(self.write_wait).into();
+            return Err(AdmitError::Backlog(self.write_wait));
         };
-        if let Err(error) = self.check_disk(len).await {
-            return AdmitError::Io(error).into();
-        }
+        self.check_disk(len).await.map_err(AdmitError::Io)?;
         let reserved = lock(&self.index).reserve(id, len, now());
         let evicted = match reserved {
             Ok(evicted) => evicted,
@@ -316,7 +306,7 @@ impl Cache {
                     AdmitRefusal::Unwanted => "unwanted",
                 };
                 self.metrics.cache_admissions_refused_total.with_label_values(&[reason]).inc();
-                return AdmitError::Refused { refused, len }.into();
+                return Err(AdmitError::Refused { refused, len });
             }
         };
         let reservation = DiskReservation { cache: self, len };
@@ -327,10 +317,10 @@ impl Cache {
         let _stripe = self.stripe(id).lock().await;
         // A later purge waits for this lock, and then finds the blob in the index.
         if write.is_purged() {
-            return Admission { evicted, written: Err(AdmitError::Purged) };
+            return Err(AdmitError::Purged);
         }
         let writing = self.files.put(id, whole.bytes().clone(), Some(whole.outboard().clone()));
-        let written = match writing.await {
+        match writing.await {
             Ok(()) => {
                 reservation.commit(id, since, !evicted.is_empty());
                 self.problems.clear(DISK_FULL);
@@ -342,8 +332,7 @@ impl Cache {
                 self.report_disk(&error).await;
                 Err(AdmitError::Io(error))
             }
-        };
-        Admission { evicted, written }
+        }
     }
 
     async fn report_disk(&self, error: &io::Error) {

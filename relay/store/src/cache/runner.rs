@@ -92,7 +92,8 @@ impl Runner {
                 memory.peek(id).zip(memory.since(id))
             };
             let Some((whole, since)) = in_memory else { continue };
-            self.cache.write(&whole, &write, since).await;
+            // Refusals and failures of the disk are counted or reported there.
+            let _ = self.cache.write(&whole, &write, since).await;
         }
     }
 }

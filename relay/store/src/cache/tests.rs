@@ -64,9 +64,8 @@ async fn disk_usage_stays_within_the_capacity() {
     let (root, cache, _lock) = opened(3500).await;
     for n in 0..20 {
         let (id, bytes) = blob(n);
-        let admission = cache.admit(whole(id, bytes.clone())).await;
-        assert!(admission.written.is_ok());
-        assert_eq!(admission.evicted.len(), usize::from(n >= 3));
+        cache.admit(whole(id, bytes.clone())).await.unwrap();
+        assert_eq!(cache.metrics.cache_evictions_total.get(), u64::from(n).saturating_sub(2));
         assert_eq!(cache.read(id).await, Some(bytes));
         assert!(on_disk(root.path()) <= 3500);
     }
@@ -85,7 +84,7 @@ async fn restart_with_less_capacity_evicts_the_oldest() {
         let _lock = open_cache(&cache).await;
         for n in 0..5 {
             let (id, bytes) = blob(n);
-            cache.admit(whole(id, bytes)).await.written.unwrap();
+            cache.admit(whole(id, bytes)).await.unwrap();
             let name = id.to_string();
             let file = root.path().join(&name[..2]).join(&name);
             let age = Duration::from_secs(100 - u64::from(n));
@@ -104,13 +103,13 @@ async fn restart_with_less_capacity_evicts_the_oldest() {
 async fn damaged_file_is_a_miss() {
     let (root, cache, _lock) = opened(10_000).await;
     let (id, bytes) = blob(1);
-    cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+    cache.admit(whole(id, bytes.clone())).await.unwrap();
     let name = id.to_string();
     fs::write(root.path().join(&name[..2]).join(&name), vec![2; 1000]).unwrap();
     assert_eq!(cache.read(id).await, None);
     assert_eq!((cache.len_of(id), cache.status().bytes), (None, 0));
     assert_eq!(cache.metrics.corrupt_blobs_total.with_label_values(&["cache"]).get(), 1);
-    cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+    cache.admit(whole(id, bytes.clone())).await.unwrap();
     assert_eq!(cache.read(id).await, Some(bytes));
 }
 
@@ -118,7 +117,7 @@ async fn damaged_file_is_a_miss() {
 async fn unreadable_file_is_a_miss_and_kept() {
     let (root, cache, _lock) = opened(10_000).await;
     let (id, bytes) = blob(1);
-    cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+    cache.admit(whole(id, bytes.clone())).await.unwrap();
     let name = id.to_string();
     let file = root.path().join(&name[..2]).join(&name);
     fs::remove_file(&file).unwrap();
@@ -135,22 +134,21 @@ async fn unreadable_file_is_a_miss_and_kept() {
 async fn failed_write_releases_its_space() {
     let (root, cache, _lock) = opened(1000).await;
     let (victim, old) = blob(0);
-    cache.admit(whole(victim, old)).await.written.unwrap();
+    cache.admit(whole(victim, old)).await.unwrap();
     let (id, bytes) = blob(1);
     fs::remove_dir(root.path().join("tmp")).unwrap();
     let failed = cache.admit(whole(id, bytes.clone())).await;
-    assert!(matches!(failed.written, Err(AdmitError::Io(_))));
-    assert_eq!((failed.evicted, cache.len_of(victim)), (vec![victim], None));
+    assert!(matches!(failed, Err(AdmitError::Io(_))));
+    assert_eq!(cache.len_of(victim), None);
     fs::create_dir(root.path().join("tmp")).unwrap();
-    let admission = cache.admit(whole(id, bytes)).await;
-    assert!(admission.written.is_ok() && admission.evicted.is_empty());
+    cache.admit(whole(id, bytes)).await.unwrap();
     let too_large = Bytes::from(vec![0; 1001]);
     let refused = cache.admit(whole(BlobId::of(&too_large), too_large)).await;
     assert!(matches!(
-        refused.written,
+        refused,
         Err(AdmitError::Refused { refused: AdmitRefusal::NoRoom, len: 1001 })
     ));
-    assert!(refused.evicted.is_empty() && cache.len_of(id).is_some());
+    assert!(cache.len_of(id).is_some() && cache.metrics.cache_evictions_total.get() == 1);
 }
 
 #[tokio::test]
@@ -196,7 +194,7 @@ async fn repeated_request_loads_a_blob_into_memory() {
     {
         let cache = cache_with_config(root.path(), &config);
         let _lock = open_cache(&cache).await;
-        cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+        cache.admit(whole(id, bytes.clone())).await.unwrap();
         assert_eq!(hit_kind(cache.find(id).await), "memory");
     }
     let cache = cache_with_config(root.path(), &config);
@@ -219,11 +217,11 @@ async fn refused_blob_is_served_from_memory() {
     let cache = cache_with_config(root.path(), &config);
     let _lock = open_cache(&cache).await;
     let (first, second) = (large(1), large(2));
-    cache.admit(whole(first.0, first.1.clone())).await.written.unwrap();
+    cache.admit(whole(first.0, first.1.clone())).await.unwrap();
     cache.find(first.0).await.unwrap();
     let refused = cache.admit(whole(second.0, second.1.clone())).await;
     let unwanted = AdmitError::Refused { refused: AdmitRefusal::Unwanted, len: 100_000 };
-    assert_eq!(refused.written.unwrap_err().to_string(), unwanted.to_string());
+    assert_eq!(refused.unwrap_err().to_string(), unwanted.to_string());
     assert_eq!(cache.read(second.0).await, Some(second.1.clone()));
     let explained = cache.explain(second.0);
     assert_eq!((explained.tiers, explained.why), (vec![Tier::Memory], None));
@@ -232,8 +230,7 @@ async fn refused_blob_is_served_from_memory() {
     let reasons = &cache.metrics.cache_admissions_refused_total;
     assert_eq!(reasons.with_label_values(&["unwanted"]).get(), 1);
     // Both blobs have two requests by now; the third one makes the difference.
-    let admitted = cache.admit(whole(second.0, second.1)).await;
-    assert_eq!((admitted.written.is_ok(), admitted.evicted), (true, vec![first.0]));
+    cache.admit(whole(second.0, second.1)).await.unwrap();
     assert_eq!(cache.explain(second.0).why, Some(AdmitReason::Wanted));
     assert!(matches!(cache.explain(first.0).last, Some((AbsenceReason::EvictedFor(_), _))));
 }
@@ -246,7 +243,7 @@ async fn purge_cancels_a_pending_write() {
     let (id, bytes) = large(1);
     let blocked_writes = cache.hold_writes().await;
     let (writer, blob) = (Arc::clone(&cache), whole(id, bytes.clone()));
-    let admission = tokio::spawn(async move { writer.admit(blob).await.written });
+    let admission = tokio::spawn(async move { writer.admit(blob).await });
     while cache.len_of(id).is_none() {
         tokio::task::yield_now().await;
     }
@@ -255,7 +252,7 @@ async fn purge_cancels_a_pending_write() {
     assert!(matches!(admission.await.unwrap(), Err(AdmitError::Purged)));
     assert_eq!((cache.len_of(id), cache.status().bytes), (None, 0));
     // A blob that is fetched after the purge is cached.
-    cache.admit(whole(id, bytes)).await.written.unwrap();
+    cache.admit(whole(id, bytes)).await.unwrap();
     assert!(cache.len_on_disk(id).is_some());
 }
 
@@ -265,10 +262,10 @@ async fn reader_survives_eviction() {
     let cache = cache_with_config(root.path(), &Config { capacity: 150_000, ..config() });
     let _lock = open_cache(&cache).await;
     let (id, bytes) = large(1);
-    cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+    cache.admit(whole(id, bytes.clone())).await.unwrap();
     let Some(Hit::File(stored)) = cache.find(id).await else { panic!() };
     let (other, other_bytes) = large(2);
-    assert_eq!(cache.admit(whole(other, other_bytes)).await.evicted, [id]);
+    cache.admit(whole(other, other_bytes)).await.unwrap();
     assert_eq!(cache.len_of(id), None);
     assert_eq!(stored.groups(0, 7).await.unwrap(), bytes);
 }
@@ -279,7 +276,7 @@ async fn damaged_group_makes_the_next_lookup_miss() {
     let cache = cache_with_config(root.path(), &config());
     let _lock = open_cache(&cache).await;
     let (id, bytes) = large(1);
-    cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+    cache.admit(whole(id, bytes.clone())).await.unwrap();
     let name = id.to_string();
     let mut damaged = bytes.to_vec();
     damaged[99_999] ^= 1;
@@ -303,7 +300,7 @@ async fn pins_survive_restarts_until_purged() {
         assert_eq!(cache.pin(id).await, Err(PinError::NotHeld));
         for n in 1..=4 {
             let (id, bytes) = blob(n);
-            cache.admit(whole(id, bytes)).await.written.unwrap();
+            cache.admit(whole(id, bytes)).await.unwrap();
         }
         // Two blobs fit into a quarter of the cache.
         assert_eq!((cache.pin(id).await, cache.pin(blob(2).0).await), (Ok(()), Ok(())));
@@ -315,7 +312,7 @@ async fn pins_survive_restarts_until_purged() {
     let _lock = open_cache(&cache).await;
     for n in 10..40 {
         let (id, bytes) = blob(n);
-        cache.admit(whole(id, bytes)).await.written.unwrap();
+        cache.admit(whole(id, bytes)).await.unwrap();
     }
     assert_eq!(cache.read(id).await, Some(bytes));
     assert!(cache.explain(id).pinned);
@@ -339,12 +336,12 @@ async fn lost_pinned_blob_is_pinned_again() {
     {
         let cache = cache_with_config(root.path(), &config);
         let _lock = open_cache(&cache).await;
-        cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+        cache.admit(whole(id, bytes.clone())).await.unwrap();
         cache.pin(id).await.unwrap();
         fs::remove_file(&file).unwrap();
         assert_eq!(cache.read(id).await, None);
         assert_eq!((cache.explain(id).pinned, cache.status().pinned_bytes), (false, 0));
-        cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+        cache.admit(whole(id, bytes.clone())).await.unwrap();
         assert_eq!((cache.explain(id).pinned, cache.status().pinned_bytes), (true, 1000));
     }
     // Also while the service is not running.
@@ -352,7 +349,7 @@ async fn lost_pinned_blob_is_pinned_again() {
     let cache = cache_with_config(root.path(), &config);
     let _lock = open_cache(&cache).await;
     assert_eq!((cache.len_of(id), cache.status().pinned_bytes), (None, 0));
-    cache.admit(whole(id, bytes)).await.written.unwrap();
+    cache.admit(whole(id, bytes)).await.unwrap();
     assert!(cache.explain(id).pinned);
 }
 
@@ -364,21 +361,20 @@ async fn failing_disk_evicts_only_once() {
         cache.admit(whole(id, bytes)).await
     };
     for n in 0..3 {
-        admit(n).await.written.unwrap();
+        admit(n).await.unwrap();
     }
     cache.set_faults(Some(Arc::new(|_| Err(io::ErrorKind::StorageFull.into()))));
     let first = admit(3).await;
-    assert!(matches!(first.written, Err(AdmitError::Io(_))));
+    assert!(matches!(first, Err(AdmitError::Io(_))));
     assert_eq!(cache.problems.list()[0].kind, DISK_FULL);
-    assert_eq!(first.evicted, [blob(0).0]);
+    assert_eq!(cache.len_of(blob(0).0), None);
     for n in 4..10 {
-        let next = admit(n).await;
-        assert!(matches!(next.written, Err(AdmitError::Io(_))) && next.evicted.is_empty());
+        assert!(matches!(admit(n).await, Err(AdmitError::Io(_))));
     }
     assert_eq!(cache.status().entries, 2);
     cache.set_faults(None);
     for n in 4..6 {
-        admit(n).await.written.unwrap();
+        admit(n).await.unwrap();
     }
     assert_eq!(cache.status().entries, 3);
     assert_eq!(cache.problems.list(), []);
@@ -390,7 +386,7 @@ async fn disk_that_refuses_data_is_a_problem() {
     cache.set_faults(Some(Arc::new(|_| Err(io::ErrorKind::ReadOnlyFilesystem.into()))));
     let admit = async || {
         let (id, bytes) = blob(1);
-        cache.admit(whole(id, bytes)).await.written
+        cache.admit(whole(id, bytes)).await
     };
     admit().await.unwrap_err();
     let [problem] = &cache.problems.list()[..] else { panic!("one problem") };
@@ -429,7 +425,7 @@ async fn capacity_follows_the_free_disk_space() {
     let _lock = open_cache(&cache).await;
     for n in 0..8 {
         let (id, bytes) = blob(n);
-        cache.admit(whole(id, bytes)).await.written.unwrap();
+        cache.admit(whole(id, bytes)).await.unwrap();
     }
     assert_eq!(cache.fit_to(500).await, []);
     assert_eq!(cache.fit_to(100).await, [blob(0).0]);
@@ -454,7 +450,7 @@ async fn scrub_removes_damaged_and_orphaned_files() {
     let (bad, bad_bytes) = large(2);
     let (stray, stray_bytes) = large(3);
     for (id, bytes) in [(sound, &bytes), (bad, &bad_bytes), (stray, &stray_bytes)] {
-        cache.admit(whole(id, bytes.clone())).await.written.unwrap();
+        cache.admit(whole(id, bytes.clone())).await.unwrap();
     }
     let file = |id: BlobId| root.path().join(&id.to_string()[..2]).join(id.to_string());
     fs::write(file(bad), vec![0; 100_000]).unwrap();
@@ -483,7 +479,7 @@ async fn expired_blob_is_a_miss_and_deleted() {
         let cache = cache_with_config(root.path(), &config);
         let _lock = open_cache(&cache).await;
         for (id, bytes) in [(id, bytes), (other, other_bytes)] {
-            cache.admit(whole(id, bytes)).await.written.unwrap();
+            cache.admit(whole(id, bytes)).await.unwrap();
             let old = SystemTime::now() - Duration::from_secs(3601);
             let file = fs::File::options().write(true).open(name(id)).unwrap();
             file.set_modified(old).unwrap();
@@ -510,7 +506,7 @@ async fn failing_disk_leaves_the_memory_tier() {
     })));
     let (id, bytes) = large(1);
     let failed = cache.admit(whole(id, bytes.clone())).await;
-    assert!(matches!(failed.written, Err(AdmitError::Io(_))));
+    assert!(matches!(failed, Err(AdmitError::Io(_))));
     assert_eq!(cache.read(id).await, Some(bytes));
     let failures = &cache.metrics.disk_write_failures_total;
     assert_eq!(failures.with_label_values(&["cache"]).get(), 1);
@@ -527,13 +523,13 @@ async fn snapshot_restores_the_order_of_existing_files() {
         let _lock = open_cache(&cache).await;
         for n in 0..5 {
             let (id, bytes) = blob(n);
-            cache.admit(whole(id, bytes)).await.written.unwrap();
+            cache.admit(whole(id, bytes)).await.unwrap();
         }
         cache.find(blob(1).0).await.unwrap();
         cache.save().await;
         fs::remove_file(file(blob(2).0)).unwrap();
         let (late, bytes) = blob(9);
-        cache.admit(whole(late, bytes)).await.written.unwrap();
+        cache.admit(whole(late, bytes)).await.unwrap();
     }
     {
         let cache = cache_with_config(root.path(), &config);
@@ -560,9 +556,9 @@ async fn repeated_request_promotes_a_blob_to_disk() {
     let cache = Arc::new(cache_with_config(root.path(), &config));
     let _lock = open_cache(&cache).await;
     let (first, second) = (large(1), large(2));
-    cache.admit(whole(first.0, first.1.clone())).await.written.unwrap();
+    cache.admit(whole(first.0, first.1.clone())).await.unwrap();
     cache.find(first.0).await.unwrap();
-    assert!(cache.admit(whole(second.0, second.1)).await.written.is_err());
+    assert!(cache.admit(whole(second.0, second.1)).await.is_err());
     let stop = tokio_util::sync::CancellationToken::new();
     let running = tokio::spawn(Runner::new(Arc::clone(&cache), &config).run(stop.clone()));
     // The disk tier is tried at the second request, when both blobs have equally many, and at the
@@ -602,7 +598,7 @@ async fn runner_scrubs_and_resizes_the_cache() {
     let _lock = open_cache(&cache).await;
     for n in 0..8 {
         let (id, bytes) = blob(n);
-        cache.admit(whole(id, bytes)).await.written.unwrap();
+        cache.admit(whole(id, bytes)).await.unwrap();
         let name = id.to_string();
         fs::write(root.path().join(&name[..2]).join(&name), vec![n + 1; 1000]).unwrap();
     }
@@ -631,7 +627,7 @@ async fn runner_scrubs_and_resizes_the_cache() {
 async fn pin_and_purge_report_disk_errors() {
     let (_root, cache, _lock) = opened(10_000).await;
     let (id, bytes) = blob(1);
-    cache.admit(whole(id, bytes)).await.written.unwrap();
+    cache.admit(whole(id, bytes)).await.unwrap();
     cache.set_faults(Some(Arc::new(|_| Err(io::ErrorKind::ReadOnlyFilesystem.into()))));
     let refused = PinError::Disk(io::ErrorKind::ReadOnlyFilesystem);
     assert_eq!(cache.pin(id).await, Err(refused));
