@@ -152,7 +152,7 @@ impl Driver {
         let drain = self.drain.clone();
         // The folder locks are kept to the end, so that no other process uses the folders
         // meanwhile.
-        let (_locks, mut subsystems) = tokio::select! {
+        let (_locks, upstream, mut subsystems) = tokio::select! {
             started = self.start() => started?,
             () = shutdown.cancelled() => return Ok(()),
         };
@@ -163,6 +163,8 @@ impl Driver {
         };
         phase.send_replace(Phase::Draining);
         subsystems.drain().await;
+        upstream.close().await;
+        drop(upstream);
         if result.is_ok() && !shutdown.is_cancelled() {
             tracing::info!(
                 target: "nsn::shards",
@@ -174,7 +176,7 @@ impl Driver {
         result
     }
 
-    async fn start(self) -> Result<(Vec<FolderLock>, RunningSubsystems), RunError> {
+    async fn start(self) -> Result<(Vec<FolderLock>, Arc<Upstream>, RunningSubsystems), RunError> {
         let mut locks = Vec::new();
         if let Some(origin) = &self.origin {
             locks.push(origin.open().await?);
@@ -201,7 +203,7 @@ impl Driver {
         };
         let phase = self.phase.clone();
         let withhold = self.withhold;
-        let subsystems = self.spawn(listeners, upstream, connector);
+        let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector);
         tracing::info!(target: "nsn::shards", addr = %listen_addr, "shard service is listening");
         if withhold {
             tracing::warn!(
@@ -210,7 +212,7 @@ impl Driver {
             );
         }
         phase.send_replace(Phase::Serving { listen_addr });
-        Ok((locks, subsystems))
+        Ok((locks, upstream, subsystems))
     }
 
     async fn listen(&self) -> Result<transport::Listeners, RunError> {

@@ -396,7 +396,6 @@ impl Runner {
             );
         }
         running.shutdown().await;
-        deps.upstream.close().await;
     }
 
     /// Refuses new fills and ends the queued ones.
@@ -556,7 +555,7 @@ async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, policy: Aba
     if !partial.is_unrequested() {
         (deps.on_fetched)(&whole);
     }
-    let written = deps.cache.admit(whole).await.written;
+    let written = deps.cache.admit(whole).await;
     drop(reservation);
     match written {
         Ok(()) => {}

@@ -82,10 +82,6 @@ impl Repairer {
         }
         // What is wrong now may be repaired while the service does not run.
         self.problems.clear(PROBLEM);
-        // A relay's fills close the connections that they share.
-        if self.cache.is_none() {
-            self.upstream.close().await;
-        }
     }
 
     async fn check(&self) {
