@@ -22,13 +22,10 @@ pub use stalls::Stalled;
 pub use viewer::{ViewError, Viewer};
 
 use crate::pool::PoolConfig;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Settings of a viewer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Connections to shard services.
     pub pool: PoolConfig,
@@ -36,31 +33,19 @@ pub struct Config {
     pub parallel: usize,
     /// Maximum time until the header of a response; a relay may have to fetch the blob first.
     /// Default: 30 s.
-    #[serde(with = "humantime_serde")]
-    #[schemars(with = "String")]
     pub header_timeout: Duration,
     /// Maximum time between two reads of a response body. Default: 10 s.
-    #[serde(with = "humantime_serde")]
-    #[schemars(with = "String")]
     pub stall_timeout: Duration,
     /// Maximum attempts per blob. Default: 6.
     pub tries: u32,
     /// Backoff before the second attempt; it doubles with each further attempt. Default: 250 ms.
-    #[serde(with = "humantime_serde")]
-    #[schemars(with = "String")]
     pub backoff: Duration,
     /// Maximum backoff, unless the server asks for a longer one. Default: 5 s.
-    #[serde(with = "humantime_serde")]
-    #[schemars(with = "String")]
     pub backoff_max: Duration,
     /// Maximum backoff that a server can ask for. Default: 30 s.
-    #[serde(with = "humantime_serde")]
-    #[schemars(with = "String")]
     pub retry_after_max: Duration,
     /// How long a service that went away is tried again, however often that fails, counted from the
     /// last data. 0: only `tries` counts, as always with `tries = 1`. Default: 2 min.
-    #[serde(with = "humantime_serde")]
-    #[schemars(with = "String")]
     pub reconnect_for: Duration,
     /// Size of the socket's buffers in each direction, in bytes; the system may allow less.
     /// Default: 4 MiB.
