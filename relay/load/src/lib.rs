@@ -8,6 +8,7 @@
 
 mod baseline;
 mod dial;
+pub mod node;
 mod pull;
 
 pub use baseline::{Baseline, BaselineError};

@@ -17,7 +17,6 @@
 //! | `miss.rs` | `relay.miss.ttfb`, `.whole`, `.cold`, `.slow`, `relay.coalesce`, `relay.failover_ms`, `relay.hedge` |
 //! | `quic.rs` | `relay.quic` |
 //! | `reconnect.rs` | `relay.crash.all_back_s` |
-//! | `node.rs` | shard services in this process, with a fixed directory |
 
 mod absent;
 mod crash;
@@ -25,10 +24,10 @@ mod hit;
 mod hit_ratio;
 mod index;
 mod miss;
-mod node;
 mod quic;
 mod reconnect;
 
+use nsn_load::node;
 use nsn_testnet::bench::{memory, report, stats};
 use report::Bench;
 pub(crate) use report::{Failure, Outcome, Outcomes};

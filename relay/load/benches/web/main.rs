@@ -11,7 +11,6 @@
 //! | `browser.rs`, `page.html` | headless Chromium, and the page that it plays films in |
 //! | `delay.rs` | a TCP path with delay |
 //! | `nginx.rs`, `servers.rs` | nginx, a super-node, and relays with HTTP fronts |
-//! | `../relay` | shard services in this process |
 
 mod browser;
 mod delay;
@@ -19,13 +18,11 @@ mod fair_share;
 mod frames;
 mod load;
 mod nginx;
-#[allow(dead_code, reason = "other benchmarks use the rest")]
-#[path = "../relay/node.rs"]
-mod node;
 mod players;
 mod servers;
 mod slots;
 
+use nsn_load::node;
 use nsn_testnet::bench::{report, stats, validator};
 use report::Bench;
 pub(crate) use report::{Failure, Outcome, Outcomes};

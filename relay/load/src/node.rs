@@ -1,6 +1,5 @@
-//! Shard services in this process, and their dependencies.
+//! Shard services in this process, with a fixed directory.
 
-use crate::Failure;
 use libp2p::identity::Keypair;
 use nsn_relay::{
     BlobId, Config, ContentId, Deps, FixedDirectory, Manifest, Metrics, NoReputation, Progress,
@@ -22,8 +21,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
 /// Settings for benchmarks: any free port, and no connection limits per second or per address.
-pub(crate) fn config() -> Config {
+pub fn config() -> Config {
     let mut config = Config::default();
     config.server.listen_addr = (Ipv4Addr::LOCALHOST, 0).into();
     config.server.connections_per_second = 0;
@@ -35,12 +36,12 @@ pub(crate) fn config() -> Config {
 }
 
 /// A runtime with its own threads, which profilers show under `name`.
-pub(crate) fn threads(name: &str) -> Result<Runtime, Failure> {
+pub fn threads(name: &str) -> Result<Runtime, Failure> {
     Ok(Builder::new_multi_thread().worker_threads(2).thread_name(name).enable_all().build()?)
 }
 
 /// Pseudo-random bytes.
-pub(crate) fn noise(len: usize, seed: u64) -> Vec<u8> {
+pub fn noise(len: usize, seed: u64) -> Vec<u8> {
     let mut bytes = vec![0; len];
     let mut hasher = blake3::Hasher::new();
     hasher.update(&seed.to_le_bytes());
@@ -49,15 +50,18 @@ pub(crate) fn noise(len: usize, seed: u64) -> Vec<u8> {
 }
 
 /// The directory's entry for a service at an address.
-pub(crate) fn source(Address { socket, peer }: Address) -> Source {
+pub fn source(Address { socket, peer }: Address) -> Source {
     Source { peer, addrs: vec![socket], seeder_score: Some(500), load: None }
 }
 
 /// A running service.
-pub(crate) struct Node {
-    pub(crate) relay: Relay,
-    pub(crate) metrics: Metrics,
-    pub(crate) address: Address,
+pub struct Node {
+    /// Its handle.
+    pub relay: Relay,
+    /// Its metrics.
+    pub metrics: Metrics,
+    /// Where viewers connect to it.
+    pub address: Address,
     folder: PathBuf,
     /// Removes the folder on drop, unless the caller provided it.
     _own: Option<TempDir>,
@@ -67,12 +71,12 @@ pub(crate) struct Node {
 
 impl Node {
     /// Starts a super-node.
-    pub(crate) async fn origin(config: Config) -> Result<Self, Failure> {
+    pub async fn origin(config: Config) -> Result<Self, Failure> {
         Self::start(config, true, Vec::new(), None, Keypair::generate_ed25519()).await
     }
 
     /// Starts a super-node with this key, and with data in `folder`, which is kept.
-    pub(crate) async fn origin_in(
+    pub async fn origin_in(
         folder: &Path,
         config: Config,
         identity: Keypair,
@@ -81,12 +85,12 @@ impl Node {
     }
 
     /// Starts a relay that fetches missing blobs from `sources`.
-    pub(crate) async fn relay(config: Config, sources: Vec<Source>) -> Result<Self, Failure> {
+    pub async fn relay(config: Config, sources: Vec<Source>) -> Result<Self, Failure> {
         Self::start(config, false, sources, None, Keypair::generate_ed25519()).await
     }
 
     /// Like `relay`, with data in `folder`, which is kept.
-    pub(crate) async fn relay_in(
+    pub async fn relay_in(
         folder: &Path,
         config: Config,
         sources: Vec<Source>,
@@ -130,12 +134,12 @@ impl Node {
     }
 
     /// The directory's entry for this node.
-    pub(crate) fn source(&self) -> Source {
+    pub fn source(&self) -> Source {
         source(self.address)
     }
 
     /// Publishes bytes. Returns the ids of the content and of its shards.
-    pub(crate) async fn publish(&self, bytes: &[u8]) -> Result<(ContentId, Vec<BlobId>), Failure> {
+    pub async fn publish(&self, bytes: &[u8]) -> Result<(ContentId, Vec<BlobId>), Failure> {
         let path = self.folder.join("film.mp4");
         fs::write(&path, bytes)?;
         let request = publish::PublishRequest::new(path);
@@ -149,7 +153,7 @@ impl Node {
     }
 
     /// Fetches blobs through a relay, and waits until all of them are cached.
-    pub(crate) async fn fill_cache(&self, ids: &[BlobId]) -> Result<(), Failure> {
+    pub async fn fill_cache(&self, ids: &[BlobId]) -> Result<(), Failure> {
         let viewer = Viewer::connect(self.address, None, client::Config::default()).await?;
         for id in ids {
             viewer.fetch(*id).await?;
@@ -163,7 +167,7 @@ impl Node {
     }
 
     /// Stops the service and returns its result.
-    pub(crate) async fn stop(self) -> Result<(), Failure> {
+    pub async fn stop(self) -> Result<(), Failure> {
         self.stop.cancel();
         Ok(self.running.await??)
     }
