@@ -12,6 +12,9 @@ const SPEEDS = [0.5, 0.75, 1, 1.25, 1.5, 2];
 /** Milliseconds without the pointer after which a frame hides its menus. */
 const IDLE = 2500;
 
+/** Milliseconds for which the pictures of other films wait for the film's first one. */
+const OTHERS_WAIT = 1000;
+
 /** Removes the listeners of a page when another one takes its place. */
 let page = new AbortController();
 
@@ -195,10 +198,23 @@ function addCopyButtons() {
     }
 }
 
+/**
+ * Loads the pictures of other films when this one has its first picture, since they would delay it.
+ * @param {HTMLVideoElement | null} video
+ */
+function showOthersAfter(video) {
+    const others = document.querySelector('.watch .films');
+    const show = () => others?.classList.add('shown');
+    if (!video || video.readyState >= video.HAVE_CURRENT_DATA) return show();
+    video.addEventListener('loadeddata', show);
+    setTimeout(show, OTHERS_WAIT);
+}
+
 /** @param {boolean} isChosen Whether the viewer has clicked on this film. */
 async function addPlayer(isChosen) {
     addCopyButtons();
     const video = document.querySelector('video');
+    showOthersAfter(video);
     if (!video) return;
     addMessages(video);
     addKeys(video);

@@ -12,7 +12,7 @@ const POLICY: &str = "default-src 'none'; img-src 'self'; media-src 'self' blob:
 const STYLE: &str = include_str!("../../pages/style.css");
 
 /// Its hash for the policy. The test of the pages in browsers names the new one after a change.
-const STYLE_HASH: &str = "sha256-n9TxYsLBw2MncOO/Oh/ZeolSBM8vDmg8PbaL9c41uhE=";
+const STYLE_HASH: &str = "sha256-BG77rJpp6zJR9qpYcZD98I/luLHsKVj8JKELzIf4PAE=";
 
 /// The site as a request sees it.
 pub(super) struct Site<'a> {
