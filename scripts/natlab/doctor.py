@@ -41,8 +41,7 @@ class Wanted:
 
 
 CONE = Wanted(
-    "cone", "warning", "a NAT or firewall that allows hole punching", "port_restricted_cone",
-    "(over UDP",
+    "cone", "warning", "a NAT or firewall that allows hole punching", "cone", "(over UDP"
 )
 EXPECTED = {
     "open": Wanted(
@@ -50,7 +49,7 @@ EXPECTED = {
         "not needed now",
     ),
     "full_cone": Wanted(
-        "cone", "ok", "through a NAT with endpoint-independent filtering", "full_cone", "(over UDP"
+        "cone", "ok", "through a NAT with endpoint-independent filtering", "cone", "(over UDP"
     ),
     "port_restricted": CONE,
     "symmetric": Wanted(
@@ -63,15 +62,14 @@ EXPECTED = {
     ),
     "upnp": Wanted(
         "mapped", "ok", "through a port mapping on its router (confirmed by dial-back",
-        "port_restricted_cone", "not needed now",
+        "cone", "not needed now",
     ),
 }
 
 
-def settled(status):
+def settled(status, wanted):
     """Whether the NAT status of a node is complete, as far as the doctor uses it."""
-    nat = status["nat"]
-    if status["state"] in ("unknown", "offline") or nat in ("unknown", "cone"):
+    if status["state"] in ("unknown", "offline") or status["nat"] == "unknown":
         return False
     if any(server["last"] is None for server in status["stun"]):
         return False
@@ -82,8 +80,7 @@ def settled(status):
         return False
     # The node must be reached directly, or have a relay reservation if its NAT does not allow that.
     reached = any(address["reached_by"] for address in status["addresses"])
-    lets_in = nat in ("none", "full_cone") or status["state"] == "mapped"
-    if not (reached if lets_in else status["reservations"]):
+    if not (reached if wanted.verdict == "ok" else status["reservations"]):
         return False
     # An allocation made before the state was known is released after it.
     turn = status["turn"] or {}
@@ -91,14 +88,14 @@ def settled(status):
     return turn.get("wanted") == needed == (turn.get("relayed") is not None)
 
 
-def wait_settled(node):
+def wait_settled(node, wanted):
     """Waits for a stable NAT status, and for a peer in the block network, whose absence is a
     problem to the doctor. Returns the seconds since the start of the node's process."""
     last = {}
 
     def found():
         last.update(node.rpc("p2p_v1_natStatus") or {})
-        return last if last and settled(last) else None
+        return last if last and settled(last, wanted) else None
 
     node.wait("did not answer over RPC", START_LIMIT, lambda: node.rpc("p2p_v1_natStatus"))
     try:
@@ -166,7 +163,7 @@ def one(world, kind, nodes):
     try:
         node = Node(world, f"a_{kind}", *world.bootnodes())
         nodes.append(node)
-        detail["settled_s"] = wait_settled(node)
+        detail["settled_s"] = wait_settled(node, EXPECTED[kind])
         begun = time.monotonic()
         report, detail["exit"] = examine(node)
         detail["took_s"] = round(time.monotonic() - begun, 2)
@@ -209,8 +206,8 @@ def main():
         return
     lab, options = Lab(sys.argv[1], sys.argv[2]), parse(sys.argv[3:])
     nodes, failed = [], 0
-    # Only one STUN server: it tests filtering from its other address, to which the node must not
-    # have sent anything. The TURN server only affects the finding on TURN.
+    # Only one STUN server, so that the node needs its alternate address to detect the mapping. The
+    # TURN server only affects the finding on TURN.
     with world_of(lab, options.keep, turn=True, stun=(BOOT,)) as world:
         world.start_boot(nodes)
         with ThreadPoolExecutor(max_workers=len(options.kinds)) as pool:

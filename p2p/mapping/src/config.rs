@@ -41,9 +41,6 @@ pub struct StunConfig {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub discover_every: Duration,
-    /// Maximum number of redirects to alternate servers that are followed for one server, 0 to 8.
-    /// Default: 2.
-    pub redirects: usize,
     /// Timeout for resolving a server's name. Default: 2 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
@@ -110,7 +107,6 @@ impl Default for StunConfig {
                 .to_vec(),
             every: Duration::from_secs(10),
             discover_every: Duration::from_secs(1800),
-            redirects: 2,
             resolve_timeout: Duration::from_secs(2),
         }
     }
@@ -158,9 +154,6 @@ impl StunConfig {
         let is_valid = |wait: &HumanDuration| !wait.is_zero() && **wait <= Duration::from_secs(10);
         if waits.is_empty() || waits.len() > 8 || !waits.iter().all(is_valid) {
             return fail("nat.stun.retransmit", "must be 1 to 8 waits of at most 10 s".to_owned());
-        }
-        if self.redirects > 8 {
-            return fail("nat.stun.redirects", "must be at most 8".to_owned());
         }
         if self.discover_every < self.every {
             let problem = "must be at least nat.stun.every".to_owned();

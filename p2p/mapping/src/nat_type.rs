@@ -1,4 +1,8 @@
-//! NAT types by mapping and filtering behaviour (RFC 4787).
+//! NAT types by mapping behaviour (RFC 4787).
+//!
+//! The filtering behaviour is not detected, since no choice of a path depends on it, nor on what a
+//! dependent mapping depends. The values that name these details are part of the released JSON-RPC
+//! interface.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -83,24 +87,12 @@ impl NatType {
         }
     }
 
-    /// Classifies a NAT by its mapping and filtering behaviour.
-    pub fn classify(
-        mapping: Option<MappingBehaviour>,
-        filtering: Option<FilteringBehaviour>,
-    ) -> Self {
-        match (mapping, filtering) {
-            (None, _) => Self::Unknown,
-            (Some(MappingBehaviour::Independent), None) => Self::Cone,
-            (Some(MappingBehaviour::Independent), Some(FilteringBehaviour::Independent)) => {
-                Self::FullCone
-            }
-            (Some(MappingBehaviour::Independent), Some(FilteringBehaviour::AddressDependent)) => {
-                Self::RestrictedCone
-            }
-            (Some(MappingBehaviour::Independent), Some(FilteringBehaviour::PortDependent)) => {
-                Self::PortRestrictedCone
-            }
-            (Some(_), _) => Self::Symmetric,
+    /// Classifies a NAT by its mapping behaviour.
+    pub fn classify(mapping: Option<MappingBehaviour>) -> Self {
+        match mapping {
+            None => Self::Unknown,
+            Some(MappingBehaviour::Independent) => Self::Cone,
+            Some(_) => Self::Symmetric,
         }
     }
 }
@@ -149,19 +141,9 @@ mod tests {
     }
 
     #[test]
-    fn type_follows_from_mapping_and_filtering() {
-        use {FilteringBehaviour as F, MappingBehaviour as M};
-        for (mapping, filtering, wanted) in [
-            (None, Some(F::Independent), NatType::Unknown),
-            (Some(M::Independent), None, NatType::Cone),
-            (Some(M::Independent), Some(F::Independent), NatType::FullCone),
-            (Some(M::Independent), Some(F::AddressDependent), NatType::RestrictedCone),
-            (Some(M::Independent), Some(F::PortDependent), NatType::PortRestrictedCone),
-            (Some(M::Dependent), None, NatType::Symmetric),
-            (Some(M::AddressDependent), Some(F::Independent), NatType::Symmetric),
-            (Some(M::PortDependent), Some(F::PortDependent), NatType::Symmetric),
-        ] {
-            assert_eq!(NatType::classify(mapping, filtering), wanted, "{mapping:?} {filtering:?}");
-        }
+    fn type_follows_from_mapping() {
+        assert_eq!(NatType::classify(None), NatType::Unknown);
+        assert_eq!(NatType::classify(Some(MappingBehaviour::Independent)), NatType::Cone);
+        assert_eq!(NatType::classify(Some(MappingBehaviour::Dependent)), NatType::Symmetric);
     }
 }

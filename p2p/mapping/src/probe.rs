@@ -42,7 +42,7 @@ pub struct RouterView {
 }
 
 /// Queries the STUN servers and the router once. Takes at most the longer of `mapping.timeout` and
-/// `stun.resolve_timeout` plus five times the sum of `stun.retransmit`.
+/// `stun.resolve_timeout` plus twice the sum of `stun.retransmit`.
 ///
 /// # Errors
 /// If the metrics cannot be created.
@@ -68,7 +68,7 @@ pub async fn probe(
     let stun = servers.views(now);
     let nat = match stun.iter().find_map(|server| server.mapped) {
         Some(addr) if is_local(addr).await => NatType::None,
-        _ => NatType::classify(round.report.mapping, round.report.filtering),
+        _ => NatType::classify(round.report.mapping),
     };
     let router = |found: RouterInfo| RouterView {
         protocol: found.protocol,

@@ -1,12 +1,12 @@
-//! STUN binding requests and responses (RFC 8489), with the attributes for NAT behaviour discovery
-//! (RFC 5780).
+//! STUN binding requests and responses (RFC 8489), with the server's alternate address (RFC 5780).
 
+use super::StunOutcome;
 use std::net::SocketAddr;
 use stun_rs::{
     MessageClass, MessageDecoder, MessageEncoder, StunMessage, StunMessageBuilder, TransactionId,
     attributes::{
-        discovery::{ChangeRequest, ChangeRequestFlags, OtherAddress},
-        stun::{AlternateServer, ErrorCode, MappedAddress, XorMappedAddress},
+        discovery::OtherAddress,
+        stun::{ErrorCode, MappedAddress, XorMappedAddress},
     },
     methods::BINDING,
 };
@@ -15,12 +15,8 @@ use stun_rs::{
 /// bytes if the path MTU is unknown.
 pub(super) const MAX_BYTES: usize = 1280;
 
-/// Size of the longest request: a header of 20 bytes and a CHANGE-REQUEST of 8.
-const MAX_REQUEST: usize = 28;
-
-/// Error code "Try Alternate", which comes with the address of another server (RFC 8489, section
-/// 10).
-const TRY_ALTERNATE: u16 = 300;
+/// Size of a request, which is a header without attributes, in bytes.
+const REQUEST_BYTES: usize = 20;
 
 /// Attributes of RFC 3489 that later versions reserve: RESPONSE-ADDRESS, SOURCE-ADDRESS,
 /// CHANGED-ADDRESS, PASSWORD and REFLECTED-FROM. Old servers send them with each response, and
@@ -30,72 +26,38 @@ const OBSOLETE_ATTRIBUTES: [u16; 5] = [0x0002, 0x0004, 0x0005, 0x0007, 0x000b];
 /// Transaction id of 96 bits (RFC 8489, section 5).
 pub(super) type StunTransactionId = [u8; 12];
 
-/// Address and port from which the server should respond (RFC 5780, section 7.2).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ResponseOrigin {
-    /// The address and port of the request.
-    Nothing,
-    /// The other port.
-    Port,
-    /// The other address and port.
-    Both,
-}
-
 /// Response of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BindingResponse {
     /// The reflexive address, and the server's alternate address if it has one.
     Mapped { mapped: SocketAddr, other: Option<SocketAddr> },
-    /// Redirect to another server.
-    Redirect(SocketAddr),
     /// An error code.
     Refused(u16),
 }
 
-/// Reason why a datagram is not a valid response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StunMessageError {
-    /// Longer than [`MAX_BYTES`].
-    Oversized,
-    /// Not a STUN message, or truncated.
-    Malformed,
-    /// A STUN message other than a binding response.
-    NotAResponse,
-    /// A success response without an address.
-    NoAddress,
-}
-
 /// Encodes a binding request.
-pub(super) fn encode_binding_request(id: StunTransactionId, change: ResponseOrigin) -> Vec<u8> {
-    let builder = StunMessageBuilder::new(BINDING, MessageClass::Request)
-        .with_transaction_id(TransactionId::from(id));
-    let flags = match change {
-        ResponseOrigin::Nothing => None,
-        ResponseOrigin::Port => Some(ChangeRequestFlags::ChangePort.into()),
-        ResponseOrigin::Both => Some(ChangeRequestFlags::ChangePort | ChangeRequestFlags::ChangeIp),
-    };
-    let message = match flags {
-        Some(flags) => builder.with_attribute(ChangeRequest::new(Some(flags))).build(),
-        None => builder.build(),
-    };
-    let mut bytes = vec![0; MAX_REQUEST];
+pub(super) fn encode_binding_request(id: StunTransactionId) -> Vec<u8> {
+    let message = StunMessageBuilder::new(BINDING, MessageClass::Request)
+        .with_transaction_id(TransactionId::from(id))
+        .build();
+    let mut bytes = vec![0; REQUEST_BYTES];
     // Fails only if the buffer is too short; then nothing is sent.
     let length = MessageEncoder::default().encode(&mut bytes, &message).unwrap_or_default();
     bytes.truncate(length);
     bytes
 }
 
-/// Decodes a binding response with its transaction id.
+/// Decodes a binding response with its transaction id. Anything else is oversized or malformed.
 pub(super) fn decode_binding_response(
     bytes: &[u8],
-) -> Result<(StunTransactionId, BindingResponse), StunMessageError> {
+) -> Result<(StunTransactionId, BindingResponse), StunOutcome> {
     if bytes.len() > MAX_BYTES {
-        return Err(StunMessageError::Oversized);
+        return Err(StunOutcome::Oversized);
     }
     let (message, _) =
-        MessageDecoder::default().decode(bytes).map_err(|_| StunMessageError::Malformed)?;
+        MessageDecoder::default().decode(bytes).map_err(|_| StunOutcome::Malformed)?;
     if message.method() != BINDING {
-        return Err(StunMessageError::NotAResponse);
+        return Err(StunOutcome::Malformed);
     }
     let id = *message.transaction_id().as_bytes();
     match message.class() {
@@ -109,9 +71,9 @@ pub(super) fn decode_binding_response(
             // A response with an unknown comprehension-required attribute must be discarded (RFC
             // 8489, section 6.3.3).
             if message.attributes().iter().any(unknown) {
-                return Err(StunMessageError::Malformed);
+                return Err(StunOutcome::Malformed);
             }
-            let mapped = mapped(&message).ok_or(StunMessageError::NoAddress)?;
+            let mapped = mapped(&message).ok_or(StunOutcome::Malformed)?;
             let other = message
                 .get::<OtherAddress>()
                 .and_then(|a| a.as_other_address().ok())
@@ -123,20 +85,10 @@ pub(super) fn decode_binding_response(
                 .get::<ErrorCode>()
                 .and_then(|a| a.as_error_code().ok())
                 .map(|a| a.error_code().error_code())
-                .ok_or(StunMessageError::Malformed)?;
-            let alternate = message
-                .get::<AlternateServer>()
-                .and_then(|a| a.as_alternate_server().ok())
-                .map(|a| *a.socket_address());
-            Ok((
-                id,
-                match alternate {
-                    Some(server) if code == TRY_ALTERNATE => BindingResponse::Redirect(server),
-                    _ => BindingResponse::Refused(code),
-                },
-            ))
+                .ok_or(StunOutcome::Malformed)?;
+            Ok((id, BindingResponse::Refused(code)))
         }
-        MessageClass::Request | MessageClass::Indication => Err(StunMessageError::NotAResponse),
+        MessageClass::Request | MessageClass::Indication => Err(StunOutcome::Malformed),
     }
 }
 
@@ -176,18 +128,9 @@ pub(super) mod testing {
         bytes
     }
 
-    /// Decodes the transaction id and CHANGE-REQUEST of a request.
-    pub(in super::super) fn read_request(
-        bytes: &[u8],
-    ) -> Option<(StunTransactionId, ResponseOrigin)> {
-        let (message, _) = MessageDecoder::default().decode(bytes).ok()?;
-        let flags = message.get::<ChangeRequest>().map(|a| a.expect_change_request().flags());
-        let change = match flags {
-            None => ResponseOrigin::Nothing,
-            Some(flags) if flags.contains(ChangeRequestFlags::ChangeIp) => ResponseOrigin::Both,
-            Some(_) => ResponseOrigin::Port,
-        };
-        Some((*message.transaction_id().as_bytes(), change))
+    /// Decodes the transaction id of a request.
+    pub(in super::super) fn request_id(bytes: &[u8]) -> StunTransactionId {
+        *MessageDecoder::default().decode(bytes).unwrap().0.transaction_id().as_bytes()
     }
 
     pub(in super::super) fn success(
@@ -205,15 +148,8 @@ pub(super) mod testing {
         encode(id, MessageClass::SuccessResponse, attributes)
     }
 
-    pub(in super::super) fn refusal(
-        id: StunTransactionId,
-        code: u16,
-        alternate: Option<SocketAddr>,
-    ) -> Vec<u8> {
-        let mut attributes = vec![ErrorCode::new(Code::new(code, "no").unwrap()).into()];
-        if let Some(alternate) = alternate {
-            attributes.push(AlternateServer::from(alternate).into());
-        }
+    pub(in super::super) fn refusal(id: StunTransactionId, code: u16) -> Vec<u8> {
+        let attributes = vec![ErrorCode::new(Code::new(code, "no").unwrap()).into()];
         encode(id, MessageClass::ErrorResponse, attributes)
     }
 }
@@ -231,15 +167,9 @@ mod tests {
 
     #[test]
     fn request_has_the_format_of_the_rfc() {
-        let plain = encode_binding_request(ID, ResponseOrigin::Nothing);
+        let plain = encode_binding_request(ID);
         assert_eq!(plain[..8], [0, 1, 0, 0, 0x21, 0x12, 0xa4, 0x42]);
         assert_eq!(plain[8..], ID);
-        let both = encode_binding_request(ID, ResponseOrigin::Both);
-        assert_eq!(both[20..], [0, 3, 0, 4, 0, 0, 0, 6], "change IP and change port");
-        assert_eq!(
-            encode_binding_request(ID, ResponseOrigin::Port)[20..],
-            [0, 3, 0, 4, 0, 0, 0, 2]
-        );
     }
 
     #[test]
@@ -250,30 +180,23 @@ mod tests {
         let v6 = at("[2606:4700::1]:9");
         let read = decode_binding_response(&success(ID, Some(v6), None));
         assert_eq!(read, Ok((ID, BindingResponse::Mapped { mapped: v6, other: None })));
-        let read = decode_binding_response(&refusal(ID, 300, Some(other)));
-        assert_eq!(read, Ok((ID, BindingResponse::Redirect(other))));
-        assert_eq!(
-            decode_binding_response(&refusal(ID, 420, Some(other))),
-            Ok((ID, BindingResponse::Refused(420)))
-        );
+        let read = decode_binding_response(&refusal(ID, 420));
+        assert_eq!(read, Ok((ID, BindingResponse::Refused(420))));
     }
 
     #[test]
     fn invalid_responses_are_classified() {
+        assert_eq!(decode_binding_response(&success(ID, None, None)), Err(StunOutcome::Malformed));
         assert_eq!(
-            decode_binding_response(&success(ID, None, None)),
-            Err(StunMessageError::NoAddress)
+            decode_binding_response(&encode_binding_request(ID)),
+            Err(StunOutcome::Malformed)
         );
-        assert_eq!(
-            decode_binding_response(&encode_binding_request(ID, ResponseOrigin::Nothing)),
-            Err(StunMessageError::NotAResponse)
-        );
-        assert_eq!(decode_binding_response(&[0; MAX_BYTES + 1]), Err(StunMessageError::Oversized));
+        assert_eq!(decode_binding_response(&[0; MAX_BYTES + 1]), Err(StunOutcome::Oversized));
         let whole = success(ID, Some(at("9.8.7.6:1")), Some(at("1.1.1.1:2")));
         for length in 0..whole.len() {
             assert_eq!(
                 decode_binding_response(&whole[..length]),
-                Err(StunMessageError::Malformed),
+                Err(StunOutcome::Malformed),
                 "{length} bytes"
             );
         }
@@ -281,7 +204,7 @@ mod tests {
         let mut unknown = success(ID, Some(at("9.8.7.6:1")), None);
         unknown.extend_from_slice(&[0x7f, 0xff, 0, 0]);
         unknown[3] += 4;
-        assert_eq!(decode_binding_response(&unknown), Err(StunMessageError::Malformed));
+        assert_eq!(decode_binding_response(&unknown), Err(StunOutcome::Malformed));
     }
 
     #[test]

@@ -1,24 +1,26 @@
-//! State machine of a STUN round: binding requests to all servers, and NAT behaviour discovery.
-//! Pure: no clock, I/O or randomness.
+//! State machine of a STUN round: binding requests to all servers, and the discovery of the NAT's
+//! mapping behaviour. It has no clock or I/O.
 //!
-//! All servers are queried in parallel, with retransmissions. Discovery uses the first server with
-//! an alternate address. It first asks the server to respond from there, which reveals the
-//! filtering behaviour, and then sends requests to the alternate address, which reveals the mapping
-//! behaviour (RFC 5780, sections 4.3 and 4.4). The order matters: once this node has sent to the
-//! alternate address, the NAT passes responses from there in any case.
+//! All servers are queried in parallel, with retransmissions. Two servers at different IP addresses
+//! reveal the mapping behaviour. So does a single one with an alternate address, to which discovery
+//! sends one more request (RFC 5780, section 4.3).
 
-use super::message::{self, BindingResponse, ResponseOrigin, StunMessageError, StunTransactionId};
+use super::message::{self, BindingResponse, StunTransactionId};
 use crate::{
     AddressPolicy,
-    nat_type::{FilteringBehaviour, MappingBehaviour, infer_mapping},
+    nat_type::{MappingBehaviour, infer_mapping},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
+
+/// Error code "Try Alternate". It is not followed: a server for binding requests should not send it
+/// (RFC 8489, section 12).
+const TRY_ALTERNATE: u16 = 300;
 
 /// Outcome of a request, or error of a received datagram; also a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
@@ -30,8 +32,7 @@ pub enum StunOutcome {
     Timeout,
     /// The server responded with an error.
     Refused,
-    /// The server redirected in a loop, too often, or to an address that the address policy does
-    /// not allow.
+    /// The server redirects to another one, which is not followed.
     Redirect,
     /// The reported reflexive address is not allowed by the address policy.
     Impossible,
@@ -85,7 +86,7 @@ impl StunOutcome {
 /// Result of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StunServerResult {
-    /// The configured server's address, before redirects.
+    /// The server's address.
     pub server: SocketAddr,
     /// The reflexive address, or the reason of the failure.
     pub result: Result<SocketAddr, StunOutcome>,
@@ -102,8 +103,6 @@ pub struct StunReport {
     pub has_response: bool,
     /// Mapping behaviour, if detected.
     pub mapping: Option<MappingBehaviour>,
-    /// Filtering behaviour, if detected.
-    pub filtering: Option<FilteringBehaviour>,
 }
 
 /// Parameters of a round.
@@ -111,48 +110,19 @@ pub struct StunReport {
 pub(super) struct StunRules {
     /// Timeout after each transmission. The request fails after the last one.
     pub(super) retransmit: Vec<Duration>,
-    /// Maximum number of redirects per server.
-    pub(super) redirects: usize,
     pub(super) policy: AddressPolicy,
 }
 
-/// Purpose of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
-    /// Query the reflexive address. Contains the server's index and the remaining redirects.
-    Binding {
-        server: usize,
-        redirects: usize,
-    },
-    FilterBoth,
-    FilterPort,
-    MapAddress,
-    MapPort,
-}
-
-/// A pending request. Takes 100 bytes; there are at most two more than servers.
+/// A pending request. Takes 100 bytes; there are at most as many as servers.
 #[derive(Debug)]
 struct StunTransaction {
+    /// Random, so that off-path attackers cannot guess it.
     id: StunTransactionId,
     to: SocketAddr,
-    /// Expected source address of the response.
-    from: SocketAddr,
-    change: ResponseOrigin,
-    purpose: Purpose,
+    /// For the request to an alternate address, the reflexive address that its server has reported.
+    compare_with: Option<SocketAddr>,
     sent: usize,
     next: Instant,
-}
-
-/// State of NAT behaviour discovery.
-#[derive(Clone, Copy, Debug)]
-struct BehaviourDiscovery {
-    server: SocketAddr,
-    other: SocketAddr,
-    mapped: SocketAddr,
-    /// Reflexive address reported by the alternate address.
-    alternate_mapped: Option<SocketAddr>,
-    both: Option<bool>,
-    port: Option<bool>,
 }
 
 /// An outgoing datagram.
@@ -165,92 +135,62 @@ pub(super) struct Transmit {
 #[derive(Debug)]
 pub(super) struct StunRound {
     rules: StunRules,
-    /// Seed of the transaction ids, so that off-path attackers cannot guess them.
-    seed: [u8; 32],
-    request_count: u64,
     began: Instant,
     pending: Vec<StunTransaction>,
     /// One entry per server; `None` until its request has ended.
     results: Vec<(SocketAddr, Option<StunServerResult>)>,
-    /// All addresses that were sent to, including redirects. Bounded by servers * (redirects + 1).
-    contacted: HashSet<SocketAddr>,
-    discovery: Option<BehaviourDiscovery>,
+    /// Whether a request is still to be sent to an alternate address.
     discover: bool,
     mapping: Option<MappingBehaviour>,
-    filtering: Option<FilteringBehaviour>,
     has_response: bool,
     /// Drained after each step.
     outcomes: Vec<StunOutcome>,
 }
 
 impl StunRound {
-    /// Starts a round. `discover` enables NAT behaviour discovery, which requires a new socket.
+    /// Starts a round. `discover` enables the request to an alternate address.
     pub(super) fn new(
         rules: StunRules,
         servers: &[SocketAddr],
         discover: bool,
-        seed: [u8; 32],
         now: Instant,
     ) -> Self {
         let mut round = Self {
             rules,
-            seed,
-            request_count: 0,
             began: now,
             pending: Vec::new(),
             results: servers.iter().map(|server| (*server, None)).collect(),
-            contacted: servers.iter().copied().collect(),
-            discovery: None,
             discover,
             mapping: None,
-            filtering: None,
             has_response: false,
             outcomes: Vec::new(),
         };
-        let redirects = round.rules.redirects;
-        for (server, to) in servers.iter().enumerate() {
-            let purpose = Purpose::Binding { server, redirects };
-            round.send_request(*to, *to, ResponseOrigin::Nothing, purpose, now);
+        for server in servers {
+            round.send_request(*server, None, now);
         }
         round
     }
 
-    fn send_request(
-        &mut self,
-        to: SocketAddr,
-        from: SocketAddr,
-        change: ResponseOrigin,
-        purpose: Purpose,
-        now: Instant,
-    ) {
-        let hash = blake3::keyed_hash(&self.seed, &self.request_count.to_be_bytes());
-        self.request_count += 1;
-        let mut id = StunTransactionId::default();
-        for (to, from) in id.iter_mut().zip(hash.as_bytes()) {
-            *to = *from;
-        }
-        self.pending.push(StunTransaction { id, to, from, change, purpose, sent: 0, next: now });
+    fn send_request(&mut self, to: SocketAddr, compare_with: Option<SocketAddr>, now: Instant) {
+        let id = rand::random();
+        self.pending.push(StunTransaction { id, to, compare_with, sent: 0, next: now });
     }
 
     /// Returns the datagrams to send now, and ends requests that have timed out.
     pub(super) fn poll(&mut self, now: Instant) -> Vec<Transmit> {
         let mut transmits = Vec::new();
-        // The end of a request may start another one, which is sent at once.
-        while let Some(index) = self.pending.iter().position(|request| request.next <= now) {
-            let wait =
-                self.pending.get(index).and_then(|q| self.rules.retransmit.get(q.sent)).copied();
-            match (wait, self.pending.get_mut(index)) {
-                (Some(wait), Some(request)) => {
-                    request.sent += 1;
-                    request.next = now + wait;
-                    let bytes = message::encode_binding_request(request.id, request.change);
-                    transmits.push(Transmit { to: request.to, bytes });
-                }
-                _ => {
-                    let request = self.pending.swap_remove(index);
+        for mut request in std::mem::take(&mut self.pending) {
+            if request.next <= now {
+                let Some(wait) = self.rules.retransmit.get(request.sent) else {
                     self.end(&request, Err(StunOutcome::Timeout), now);
-                }
+                    continue;
+                };
+                request.sent += 1;
+                request.next = now + *wait;
+                let bytes = message::encode_binding_request(request.id);
+                transmits.push(Transmit { to: request.to, bytes });
             }
+            self.pending.push(request);
         }
         transmits
     }
@@ -270,61 +210,42 @@ impl StunRound {
 
     /// Handles a received datagram.
     pub(super) fn on_datagram(&mut self, from: SocketAddr, bytes: &[u8], now: Instant) {
-        self.has_response |= self.contacted.contains(&from);
+        self.has_response |= self.results.iter().any(|(server, _)| *server == from);
         let (id, response) = match message::decode_binding_response(bytes) {
             Ok(read) => read,
-            Err(error) => {
-                // Any host can send to this socket, so an invalid datagram ends no request.
-                self.outcomes.push(match error {
-                    StunMessageError::Oversized => StunOutcome::Oversized,
-                    StunMessageError::Malformed
-                    | StunMessageError::NotAResponse
-                    | StunMessageError::NoAddress => StunOutcome::Malformed,
-                });
-                return;
-            }
+            // Any host can send to this socket, so an invalid datagram ends no request.
+            Err(outcome) => return self.outcomes.push(outcome),
         };
         let Some(index) = self.pending.iter().position(|request| request.id == id) else {
             self.outcomes.push(StunOutcome::WrongTransaction);
             return;
         };
-        if self.pending.get(index).is_none_or(|request| request.from != from) {
+        if self.pending.get(index).is_none_or(|request| request.to != from) {
             self.outcomes.push(StunOutcome::WrongAddress);
             return;
         }
         let request = self.pending.swap_remove(index);
-        match (response, request.purpose) {
-            (BindingResponse::Mapped { mapped, other }, purpose) => {
-                if mapped.port() == 0 || !self.rules.policy.allows_ip(mapped.ip()) {
-                    self.end(&request, Err(StunOutcome::Impossible), now);
-                    return;
-                }
-                self.end(&request, Ok(mapped), now);
-                if let (Purpose::Binding { .. }, Some(other)) = (purpose, other) {
+        let result = match response {
+            BindingResponse::Mapped { mapped, .. } if !self.is_allowed(mapped) => {
+                Err(StunOutcome::Impossible)
+            }
+            BindingResponse::Mapped { mapped, other } => {
+                if let Some(other) = other {
                     self.start_discovery(request.to, other, mapped, now);
                 }
+                Ok(mapped)
             }
-            (BindingResponse::Redirect(to), Purpose::Binding { server, redirects }) => {
-                let is_new = to.port() != 0
-                    && to.is_ipv4() == request.to.is_ipv4()
-                    && self.rules.policy.allows_ip(to.ip())
-                    && !self.contacted.contains(&to);
-                match redirects.checked_sub(1).filter(|_| is_new) {
-                    Some(redirects) => {
-                        self.contacted.insert(to);
-                        let purpose = Purpose::Binding { server, redirects };
-                        self.send_request(to, to, ResponseOrigin::Nothing, purpose, now);
-                    }
-                    None => self.end(&request, Err(StunOutcome::Redirect), now),
-                }
-            }
-            (BindingResponse::Redirect(_) | BindingResponse::Refused(_), _) => {
-                self.end(&request, Err(StunOutcome::Refused), now);
-            }
-        }
+            BindingResponse::Refused(TRY_ALTERNATE) => Err(StunOutcome::Redirect),
+            BindingResponse::Refused(_) => Err(StunOutcome::Refused),
+        };
+        self.end(&request, result, now);
     }
 
-    /// Starts NAT behaviour discovery with the first suitable server.
+    fn is_allowed(&self, addr: SocketAddr) -> bool {
+        addr.port() != 0 && self.rules.policy.allows_ip(addr.ip())
+    }
+
+    /// Sends a request to the alternate address of the first suitable server.
     fn start_discovery(
         &mut self,
         server: SocketAddr,
@@ -333,26 +254,14 @@ impl StunRound {
         now: Instant,
     ) {
         let is_suitable = other.is_ipv4() == server.is_ipv4()
-            && other.ip() != server.ip()
             && other.port() != server.port()
-            && other.port() != 0
-            && self.rules.policy.allows_ip(other.ip())
-            // The NAT may pass packets from any address that this node has sent to.
-            && !self.contacted.iter().any(|contacted| contacted.ip() == other.ip());
-        if !self.discover || self.discovery.is_some() || !is_suitable {
-            return;
+            && self.is_allowed(other)
+            // The address of a configured server is queried anyway.
+            && !self.results.iter().any(|(known, _)| known.ip() == other.ip());
+        if self.discover && is_suitable {
+            self.discover = false;
+            self.send_request(SocketAddr::new(other.ip(), server.port()), Some(mapped), now);
         }
-        self.discovery = Some(BehaviourDiscovery {
-            server,
-            other,
-            mapped,
-            alternate_mapped: None,
-            both: None,
-            port: None,
-        });
-        self.send_request(server, other, ResponseOrigin::Both, Purpose::FilterBoth, now);
-        let same_ip = SocketAddr::new(server.ip(), other.port());
-        self.send_request(server, same_ip, ResponseOrigin::Port, Purpose::FilterPort, now);
     }
 
     fn end(
@@ -361,77 +270,17 @@ impl StunRound {
         result: Result<SocketAddr, StunOutcome>,
         now: Instant,
     ) {
-        match request.purpose {
-            Purpose::Binding { server, .. } => {
-                self.outcomes.push(result.err().unwrap_or(StunOutcome::Answered));
-                if let Some((server, entry)) = self.results.get_mut(server) {
-                    let took = now.saturating_duration_since(self.began);
-                    *entry = Some(StunServerResult { server: *server, result, took });
-                }
-            }
-            purpose => self.on_discovery_result(purpose, result, now),
+        if let Some(first) = request.compare_with {
+            self.mapping = result.ok().map(|mapped| match mapped == first {
+                true => MappingBehaviour::Independent,
+                false => MappingBehaviour::Dependent,
+            });
+            return;
         }
-    }
-
-    fn on_discovery_result(
-        &mut self,
-        purpose: Purpose,
-        result: Result<SocketAddr, StunOutcome>,
-        now: Instant,
-    ) {
-        let Some(discovery) = &mut self.discovery else { return };
-        // Only a missing response reveals filtering. An error may mean that the server does not
-        // support the request.
-        let responded = match result {
-            Ok(_) => Some(true),
-            Err(StunOutcome::Timeout) => Some(false),
-            Err(_) => None,
-        };
-        match purpose {
-            Purpose::Binding { .. } => {}
-            Purpose::FilterBoth | Purpose::FilterPort => {
-                if purpose == Purpose::FilterBoth {
-                    discovery.both = responded;
-                } else {
-                    discovery.port = responded;
-                }
-                let BehaviourDiscovery { server, other, both, port, .. } = *discovery;
-                let is_pending = |purpose| self.pending.iter().any(|q| q.purpose == purpose);
-                if is_pending(Purpose::FilterBoth) || is_pending(Purpose::FilterPort) {
-                    return;
-                }
-                self.filtering = match (both, port) {
-                    (Some(true), _) => Some(FilteringBehaviour::Independent),
-                    (Some(false), Some(true)) => Some(FilteringBehaviour::AddressDependent),
-                    (Some(false), Some(false)) => Some(FilteringBehaviour::PortDependent),
-                    _ => None,
-                };
-                let to = SocketAddr::new(other.ip(), server.port());
-                self.contacted.insert(to);
-                self.send_request(to, to, ResponseOrigin::Nothing, Purpose::MapAddress, now);
-            }
-            Purpose::MapAddress => match result {
-                Ok(mapped) if mapped == discovery.mapped => {
-                    self.mapping = Some(MappingBehaviour::Independent)
-                }
-                Ok(mapped) => {
-                    discovery.alternate_mapped = Some(mapped);
-                    let to = discovery.other;
-                    self.contacted.insert(to);
-                    self.send_request(to, to, ResponseOrigin::Nothing, Purpose::MapPort, now);
-                }
-                Err(_) => {}
-            },
-            Purpose::MapPort => {
-                self.mapping = match result {
-                    Ok(mapped) if Some(mapped) == discovery.alternate_mapped => {
-                        Some(MappingBehaviour::AddressDependent)
-                    }
-                    Ok(_) => Some(MappingBehaviour::PortDependent),
-                    // The ports differ, but it is unknown on what they depend.
-                    Err(_) => Some(MappingBehaviour::Dependent),
-                };
-            }
+        self.outcomes.push(result.err().unwrap_or(StunOutcome::Answered));
+        if let Some((server, entry)) = self.results.iter_mut().find(|(to, _)| *to == request.to) {
+            let took = now.saturating_duration_since(self.began);
+            *entry = Some(StunServerResult { server: *server, result, took });
         }
     }
 
@@ -445,8 +294,7 @@ impl StunRound {
         let results: Vec<StunServerResult> =
             self.results.iter().filter_map(|(_, results)| *results).collect();
         let mapping = self.mapping.or_else(|| infer_from_results(&results));
-        let Self { filtering, has_response, .. } = *self;
-        StunReport { results, has_response, mapping, filtering }
+        StunReport { results, has_response: self.has_response, mapping }
     }
 }
 

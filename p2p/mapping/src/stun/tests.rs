@@ -1,15 +1,13 @@
 //! Tests of STUN rounds with simulated NATs and servers, and with real sockets.
 
 use super::{
-    message::ResponseOrigin,
-    message::testing::{read_request, refusal, success},
+    message::testing::{refusal, request_id, success},
     round::{StunOutcome, StunRound, StunRules, Transmit},
     worker::{RoundResult, StunRequest, Worker},
 };
 use crate::{
-    AddressPolicy, AutoSwitch, FilteringBehaviour, MappingBehaviour, MappingConfig, MappingMetrics,
-    NatType, Settings, StunConfig, human_duration::HumanDuration, metrics_builder::MetricsBuilder,
-    probe,
+    AddressPolicy, AutoSwitch, MappingBehaviour, MappingConfig, MappingMetrics, NatType, Settings,
+    StunConfig, human_duration::HumanDuration, metrics_builder::MetricsBuilder, probe,
 };
 use nsn_base::host::free_port;
 use prometheus_endpoint::{CounterVec, U64};
@@ -28,18 +26,18 @@ fn at(text: &str) -> SocketAddr {
 
 fn rules() -> StunRules {
     let retransmit = [250, 500, 1000].map(Duration::from_millis).to_vec();
-    StunRules { retransmit, redirects: 2, policy: AddressPolicy::Global }
+    StunRules { retransmit, policy: AddressPolicy::Global }
 }
 
 /// Behaviour of a simulated server.
 #[derive(Clone, Copy, Debug)]
 enum ServerBehaviour {
     Plain,
-    /// Supports RFC 5780, with this alternate address.
+    /// Has this alternate address (RFC 5780).
     Full(SocketAddr),
     Silent,
-    Refuses,
-    RedirectsTo(SocketAddr),
+    /// Responds with this error code.
+    Refuses(u16),
     RespondsFrom(SocketAddr),
     WrongId,
     Reports(SocketAddr),
@@ -50,11 +48,9 @@ enum ServerBehaviour {
 /// A simulated NAT with servers on the internet.
 struct SimulatedNetwork {
     mapping: MappingBehaviour,
-    filtering: FilteringBehaviour,
     servers: BTreeMap<SocketAddr, ServerBehaviour>,
     /// Public port by destination, according to the mapping behaviour.
-    ports: BTreeMap<(std::net::IpAddr, u16), u16>,
-    sent_to: BTreeSet<SocketAddr>,
+    ports: BTreeMap<Option<SocketAddr>, u16>,
     /// Number of further requests that are lost.
     lost: usize,
 }
@@ -62,82 +58,46 @@ struct SimulatedNetwork {
 const PUBLIC: [u8; 4] = [8, 8, 8, 8];
 
 impl SimulatedNetwork {
-    fn new(mapping: MappingBehaviour, filtering: FilteringBehaviour) -> Self {
+    fn new(mapping: MappingBehaviour, servers: &[(SocketAddr, ServerBehaviour)]) -> Self {
         Self {
             mapping,
-            filtering,
-            servers: BTreeMap::new(),
+            servers: servers.iter().copied().collect(),
             ports: BTreeMap::new(),
-            sent_to: BTreeSet::new(),
             lost: 0,
         }
     }
 
     /// Returns the public address for a destination.
     fn public(&mut self, to: SocketAddr) -> SocketAddr {
-        let key = match self.mapping {
-            MappingBehaviour::Independent => ([0, 0, 0, 0].into(), 0),
-            MappingBehaviour::AddressDependent => (to.ip(), 0),
-            MappingBehaviour::PortDependent | MappingBehaviour::Dependent => (to.ip(), to.port()),
-        };
+        let key = (self.mapping != MappingBehaviour::Independent).then_some(to);
         let next = 1000 + u16::try_from(self.ports.len()).unwrap();
         SocketAddr::new(PUBLIC.into(), *self.ports.entry(key).or_insert(next))
     }
 
-    fn passes_filter(&self, from: SocketAddr) -> bool {
-        match self.filtering {
-            FilteringBehaviour::Independent => true,
-            FilteringBehaviour::AddressDependent => {
-                self.sent_to.iter().any(|to| to.ip() == from.ip())
-            }
-            FilteringBehaviour::PortDependent => self.sent_to.contains(&from),
-        }
-    }
-
     /// Returns the response to a datagram, with its source address.
     fn respond(&mut self, Transmit { to, bytes }: &Transmit) -> Option<(SocketAddr, Vec<u8>)> {
-        self.sent_to.insert(*to);
         if self.lost > 0 {
             self.lost -= 1;
             return None;
         }
-        let (id, change) = read_request(bytes).expect("a request");
-        let mapped = self.public(*to);
-        let (primary, behaviour) =
-            self.servers.iter().find_map(|(at, behaviour)| match behaviour {
-                ServerBehaviour::Full(other) => {
-                    let is_own = [at.ip(), other.ip()].contains(&to.ip())
-                        && [at.port(), other.port()].contains(&to.port());
-                    is_own.then_some((*at, *behaviour))
-                }
-                _ => (at == to).then_some((*at, *behaviour)),
-            })?;
-        let (from, bytes) = match behaviour {
+        let (id, mapped) = (request_id(bytes), self.public(*to));
+        let (_, behaviour) = self.servers.iter().find(|(at, behaviour)| match behaviour {
+            ServerBehaviour::Full(other) => {
+                [at.ip(), other.ip()].contains(&to.ip()) && at.port() == to.port()
+            }
+            _ => *at == to,
+        })?;
+        Some(match *behaviour {
             ServerBehaviour::Silent => return None,
             ServerBehaviour::Plain => (*to, success(id, Some(mapped), None)),
-            ServerBehaviour::Full(other) => {
-                let flip = |now: SocketAddr, ip: bool| {
-                    let port = if now.port() == primary.port() { other } else { primary }.port();
-                    let other_ip = if now.ip() == primary.ip() { other } else { primary }.ip();
-                    SocketAddr::new(if ip { other_ip } else { now.ip() }, port)
-                };
-                let from = match change {
-                    ResponseOrigin::Nothing => *to,
-                    ResponseOrigin::Port => flip(*to, false),
-                    ResponseOrigin::Both => flip(*to, true),
-                };
-                (from, success(id, Some(mapped), Some(other)))
-            }
-            ServerBehaviour::Refuses => (*to, refusal(id, 420, None)),
-            ServerBehaviour::RedirectsTo(next) => (*to, refusal(id, 300, Some(next))),
+            ServerBehaviour::Full(other) => (*to, success(id, Some(mapped), Some(other))),
+            ServerBehaviour::Refuses(code) => (*to, refusal(id, code)),
             ServerBehaviour::RespondsFrom(source) => (source, success(id, Some(mapped), None)),
             ServerBehaviour::WrongId => (*to, success([7; 12], Some(mapped), None)),
             ServerBehaviour::Reports(addr) => (*to, success(id, Some(addr), None)),
             ServerBehaviour::Garbage => (*to, vec![0xff; 30]),
             ServerBehaviour::TooLong => (*to, vec![0; 5000]),
-        };
-        // A response from a wrong address arrives only if the NAT's filtering allows it.
-        self.passes_filter(from).then_some((from, bytes))
+        })
     }
 }
 
@@ -149,15 +109,10 @@ struct RoundOutcome {
 }
 
 /// Runs a round to its end. Responses arrive after 10 ms.
-fn run(
-    network: &mut SimulatedNetwork,
-    servers: &[SocketAddr],
-    discover: bool,
-    rules: StunRules,
-) -> RoundOutcome {
+fn run(network: &mut SimulatedNetwork, servers: &[SocketAddr], discover: bool) -> RoundOutcome {
     let began = Instant::now();
     let mut now = began;
-    let mut round = StunRound::new(rules, servers, discover, [5; 32], now);
+    let mut round = StunRound::new(rules(), servers, discover, now);
     let (mut outcomes, mut sent) = (Vec::new(), 0);
     let mut in_flight: VecDeque<(Instant, SocketAddr, Vec<u8>)> = VecDeque::new();
     loop {
@@ -186,14 +141,11 @@ fn run(
 
 #[test]
 fn lost_request_is_retransmitted() {
-    let mut network =
-        SimulatedNetwork::new(MappingBehaviour::Independent, FilteringBehaviour::PortDependent);
     let servers = [at("9.9.9.1:3478"), at("9.9.9.2:3478"), at("9.9.9.3:3478")];
-    for server in servers {
-        network.servers.insert(server, ServerBehaviour::Plain);
-    }
+    let plain = servers.map(|server| (server, ServerBehaviour::Plain));
+    let mut network = SimulatedNetwork::new(MappingBehaviour::Independent, &plain);
     network.lost = 1;
-    let result = run(&mut network, &servers, false, rules());
+    let result = run(&mut network, &servers, false);
     assert_eq!((result.sent, result.took), (4, Duration::from_millis(260)));
     let report = result.round.report();
     assert!(report.results.iter().all(|server| server.result == Ok(at("8.8.8.8:1000"))));
@@ -203,81 +155,54 @@ fn lost_request_is_retransmitted() {
 
 #[test]
 fn unresponsive_servers_time_out() {
-    let mut network =
-        SimulatedNetwork::new(MappingBehaviour::Independent, FilteringBehaviour::Independent);
-    let result = run(&mut network, &[at("9.9.9.1:1"), at("9.9.9.2:1")], true, rules());
+    let mut network = SimulatedNetwork::new(MappingBehaviour::Independent, &[]);
+    let result = run(&mut network, &[at("9.9.9.1:1"), at("9.9.9.2:1")], true);
     assert_eq!((result.sent, result.took), (6, Duration::from_millis(1750)));
     assert_eq!(result.outcomes, [StunOutcome::Timeout; 2]);
     assert_eq!(result.round.report().mapping, None);
 }
 
 #[test]
-fn one_rfc5780_server_detects_all_nat_types() {
-    for mapping in [
-        MappingBehaviour::Independent,
-        MappingBehaviour::AddressDependent,
-        MappingBehaviour::PortDependent,
-    ] {
-        for filtering in [
-            FilteringBehaviour::Independent,
-            FilteringBehaviour::AddressDependent,
-            FilteringBehaviour::PortDependent,
-        ] {
-            let mut network = SimulatedNetwork::new(mapping, filtering);
-            let server = at("9.9.9.1:3478");
-            network.servers.insert(server, ServerBehaviour::Full(at("7.7.7.7:3479")));
-            let result = run(&mut network, &[server], true, rules());
-            let report = result.round.report();
-            let found = (report.mapping, report.filtering);
-            assert_eq!(found, (Some(mapping), Some(filtering)));
-            assert!(result.took < Duration::from_secs(2), "{:?}", result.took);
-        }
+fn one_rfc5780_server_detects_the_mapping() {
+    let server = at("9.9.9.1:3478");
+    for mapping in [MappingBehaviour::Independent, MappingBehaviour::Dependent] {
+        let full = (server, ServerBehaviour::Full(at("7.7.7.7:3479")));
+        let mut network = SimulatedNetwork::new(mapping, &[full]);
+        let result = run(&mut network, &[server], true);
+        assert_eq!(result.round.report().mapping, Some(mapping));
+        assert_eq!((result.sent, result.took), (2, Duration::from_millis(20)));
+        assert_eq!(run(&mut network, &[server], false).sent, 1, "without discovery");
     }
 }
 
 #[test]
 fn two_plain_servers_detect_a_symmetric_nat() {
-    let mut network =
-        SimulatedNetwork::new(MappingBehaviour::PortDependent, FilteringBehaviour::PortDependent);
     let servers = [at("9.9.9.1:3478"), at("9.9.9.2:3478")];
-    for server in servers {
-        network.servers.insert(server, ServerBehaviour::Plain);
-    }
-    let report = run(&mut network, &servers, true, rules()).round.report();
-    assert_eq!((report.mapping, report.filtering), (Some(MappingBehaviour::Dependent), None));
-    assert_eq!(NatType::classify(report.mapping, report.filtering), NatType::Symmetric);
+    let plain = servers.map(|server| (server, ServerBehaviour::Plain));
+    let mut network = SimulatedNetwork::new(MappingBehaviour::Dependent, &plain);
+    let report = run(&mut network, &servers, true).round.report();
+    assert_eq!(report.mapping, Some(MappingBehaviour::Dependent));
 }
 
 #[test]
 fn unsuitable_alternate_address_prevents_discovery() {
-    // The alternate address is that of another configured server.
-    let mut network =
-        SimulatedNetwork::new(MappingBehaviour::Independent, FilteringBehaviour::PortDependent);
-    let servers = [at("9.9.9.1:3478"), at("7.7.7.7:3478")];
-    network.servers.insert(servers[0], ServerBehaviour::Full(at("7.7.7.7:3479")));
-    let report = run(&mut network, &servers, true, rules()).round.report();
-    assert_eq!(report.filtering, None);
-    // Addresses that are not allowed or not different.
-    for other in ["192.168.1.1:3479", "9.9.9.1:3479", "7.7.7.7:3478", "7.7.7.7:0"] {
-        let mut network =
-            SimulatedNetwork::new(MappingBehaviour::Independent, FilteringBehaviour::Independent);
-        network.servers.insert(servers[0], ServerBehaviour::Full(at(other)));
-        let result = run(&mut network, &servers[..1], true, rules());
-        assert_eq!((result.sent, result.round.report().filtering), (1, None), "{other}");
+    let servers = [at("9.9.9.1:3478"), at("6.6.6.6:3478")];
+    // Addresses of another configured server, not allowed, or not different.
+    for other in ["6.6.6.6:3479", "192.168.1.1:3479", "9.9.9.1:3479", "7.7.7.7:3478", "7.7.7.7:0"] {
+        let both =
+            [(servers[0], ServerBehaviour::Full(at(other))), (servers[1], ServerBehaviour::Plain)];
+        let mut network = SimulatedNetwork::new(MappingBehaviour::Independent, &both);
+        assert_eq!(run(&mut network, &servers, true).sent, 2, "{other}");
     }
 }
 
 #[test]
 fn invalid_responses_are_counted_by_reason() {
     let server = at("9.9.9.1:3478");
-    let redirector = at("9.9.9.2:3478");
     for (behaviour, expected, times) in [
         (ServerBehaviour::Silent, StunOutcome::Timeout, 1),
-        (ServerBehaviour::Refuses, StunOutcome::Refused, 1),
-        (ServerBehaviour::RedirectsTo(server), StunOutcome::Redirect, 1),
-        (ServerBehaviour::RedirectsTo(at("10.0.0.1:3478")), StunOutcome::Redirect, 1),
-        (ServerBehaviour::RedirectsTo(at("[2606::1]:3478")), StunOutcome::Redirect, 1),
-        (ServerBehaviour::RedirectsTo(redirector), StunOutcome::Redirect, 1),
+        (ServerBehaviour::Refuses(420), StunOutcome::Refused, 1),
+        (ServerBehaviour::Refuses(300), StunOutcome::Redirect, 1),
         (ServerBehaviour::RespondsFrom(at("9.9.9.1:3479")), StunOutcome::WrongAddress, 3),
         (ServerBehaviour::WrongId, StunOutcome::WrongTransaction, 3),
         (ServerBehaviour::Garbage, StunOutcome::Malformed, 3),
@@ -287,10 +212,8 @@ fn invalid_responses_are_counted_by_reason() {
         (ServerBehaviour::Reports(at("1.1.1.1:0")), StunOutcome::Impossible, 1),
     ] {
         let mut network =
-            SimulatedNetwork::new(MappingBehaviour::Independent, FilteringBehaviour::Independent);
-        network.servers.insert(server, behaviour);
-        network.servers.insert(redirector, ServerBehaviour::RedirectsTo(server));
-        let result = run(&mut network, &[server], true, rules());
+            SimulatedNetwork::new(MappingBehaviour::Independent, &[(server, behaviour)]);
+        let result = run(&mut network, &[server], true);
         let counted = result.outcomes.iter().filter(|outcome| **outcome == expected).count();
         assert_eq!(counted, times, "{behaviour:?}: {:?}", result.outcomes);
         assert!(result.took <= Duration::from_millis(1760), "{behaviour:?}");
@@ -303,22 +226,6 @@ fn invalid_responses_are_counted_by_reason() {
     }
 }
 
-#[test]
-fn redirects_are_followed_up_to_the_limit() {
-    let mut network =
-        SimulatedNetwork::new(MappingBehaviour::Independent, FilteringBehaviour::Independent);
-    let chain: Vec<SocketAddr> = (1..=9).map(|n| at(&format!("9.9.9.{n}:1"))).collect();
-    for pair in chain.windows(2) {
-        network.servers.insert(pair[0], ServerBehaviour::RedirectsTo(pair[1]));
-    }
-    let result = run(&mut network, &chain[..1], true, rules());
-    assert_eq!((result.sent, result.outcomes), (3, vec![StunOutcome::Redirect]));
-    network.servers.insert(chain[2], ServerBehaviour::Plain);
-    let report = run(&mut network, &chain[..1], true, rules()).round.report();
-    assert_eq!(report.results[0].server, chain[0], "the configured server is reported");
-    assert!(report.results[0].result.is_ok());
-}
-
 proptest! {
     /// For any server behaviour, the round ends, the number of datagrams is bounded, and each
     /// server has a result.
@@ -328,7 +235,7 @@ proptest! {
         lost in 0..20usize,
         datagrams in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 0..4),
     ) {
-        let mut network = SimulatedNetwork::new(MappingBehaviour::PortDependent, FilteringBehaviour::AddressDependent);
+        let mut network = SimulatedNetwork::new(MappingBehaviour::Dependent, &[]);
         network.lost = lost;
         let mut servers = Vec::new();
         for ((behaviour, other), n) in behaviours.iter().zip(1..) {
@@ -339,8 +246,8 @@ proptest! {
                 0 => ServerBehaviour::Plain,
                 1 => ServerBehaviour::Full(at(&format!("9.7.{other}.1:3479"))),
                 2 => ServerBehaviour::Silent,
-                3 => ServerBehaviour::Refuses,
-                4 => ServerBehaviour::RedirectsTo(other_at),
+                3 => ServerBehaviour::Refuses(420),
+                4 => ServerBehaviour::Refuses(300),
                 5 => ServerBehaviour::RespondsFrom(other_at),
                 6 => ServerBehaviour::WrongId,
                 7 => ServerBehaviour::Reports(other_at),
@@ -348,16 +255,14 @@ proptest! {
                 _ => ServerBehaviour::TooLong,
             });
         }
-        let mut round = StunRound::new(rules(), &servers, true, [1; 32], Instant::now());
+        let mut round = StunRound::new(rules(), &servers, true, Instant::now());
         for bytes in &datagrams {
             round.on_datagram(servers[0], bytes, Instant::now());
         }
-        let result = run(&mut network, &servers, true, rules());
-        // Each server with two redirects, and four discovery requests, each transmitted three
-        // times.
-        prop_assert!(result.sent <= (servers.len() * 3 + 4) * 3);
-        // Three consecutive servers, or three discovery steps.
-        prop_assert!(result.took <= Duration::from_millis(1760 * 6));
+        let result = run(&mut network, &servers, true);
+        // Each server and one alternate address, with three transmissions.
+        prop_assert!(result.sent <= (servers.len() + 1) * 3);
+        prop_assert!(result.took <= Duration::from_millis(1760 * 2));
         prop_assert_eq!(result.round.report().results.len(), servers.len());
     }
 }
@@ -383,10 +288,7 @@ async fn server(responder: Arc<Responder>) -> SocketAddr {
 }
 
 fn valid_responder() -> Arc<Responder> {
-    Arc::new(|bytes, from| {
-        let (id, _) = read_request(bytes).unwrap();
-        vec![success(id, Some(from), None)]
-    })
+    Arc::new(|bytes, from| vec![success(request_id(bytes), Some(from), None)])
 }
 
 struct TestWorker {
@@ -478,31 +380,19 @@ async fn invalid_responses_close_the_socket() {
     let from_other_socket: Arc<Responder> = {
         let other_socket = other_socket.clone();
         Arc::new(move |bytes, from| {
-            let (id, _) = read_request(bytes).unwrap();
-            other_socket.send_to(&success(id, Some(from), None), from).unwrap();
+            other_socket.send_to(&success(request_id(bytes), Some(from), None), from).unwrap();
             vec![]
         })
     };
-    let own_addr = Arc::new(std::sync::OnceLock::<SocketAddr>::new());
-    let redirector: Arc<Responder> = {
-        let own_addr = own_addr.clone();
-        Arc::new(move |bytes, _| {
-            let (id, _) = read_request(bytes).unwrap();
-            vec![refusal(id, 300, own_addr.get().copied())]
-        })
-    };
-    let truncated: Arc<Responder> = Arc::new(|bytes, from| {
-        let (id, _) = read_request(bytes).unwrap();
-        vec![success(id, Some(from), None)[..25].to_vec()]
-    });
+    let redirector: Arc<Responder> = Arc::new(|bytes, _| vec![refusal(request_id(bytes), 300)]);
+    let truncated: Arc<Responder> =
+        Arc::new(|bytes, from| vec![success(request_id(bytes), Some(from), None)[..25].to_vec()]);
     let oversized: Arc<Responder> = Arc::new(|_, _| vec![vec![0; 9000]]);
     let wrong_id: Arc<Responder> = Arc::new(|_, from| vec![success([1; 12], Some(from), None)]);
     let flood: Arc<Responder> = Arc::new(|_, _| vec![vec![0xff; 100]; 200]);
-    let redirecting_server = server(redirector).await;
-    own_addr.set(redirecting_server).unwrap();
     let servers = [
         server(from_other_socket).await,
-        redirecting_server,
+        server(redirector).await,
         server(truncated).await,
         server(oversized).await,
         server(wrong_id).await,
@@ -575,9 +465,9 @@ async fn unresolved_name_is_reported() {
 }
 
 /// Uses coturn, which supports all of RFC 5780 if it has two addresses. There is no NAT on
-/// loopback, so both behaviours are endpoint-independent.
+/// loopback, so the mapping is endpoint-independent.
 #[tokio::test]
-async fn coturn_reveals_mapping_and_filtering() {
+async fn coturn_reveals_the_mapping() {
     let (port, other) = (free_port(), free_port());
     let folder = tempfile::tempdir().unwrap();
     let coturn = tokio::process::Command::new("turnserver")
@@ -604,14 +494,13 @@ async fn coturn_reveals_mapping_and_filtering() {
     // The server needs a moment to start.
     let report = loop {
         let report = running.run_round(true).await.report;
-        if report.filtering.is_some() && report.mapping.is_some() {
+        if report.mapping.is_some() {
             break report;
         }
         assert!(began.elapsed() < Duration::from_secs(20), "{report:?}");
     };
     assert_eq!(report.results[0].result.unwrap().ip(), at("127.0.0.1:1").ip());
     assert_eq!(report.mapping, Some(MappingBehaviour::Independent));
-    assert_eq!(report.filtering, Some(FilteringBehaviour::Independent));
     running.stop().await;
 }
 

@@ -103,7 +103,7 @@ impl Worker {
         self.outcomes.with_label_values(&[outcome.label()]).inc();
     }
 
-    /// Queries all servers once. Takes at most the time to resolve names plus five request
+    /// Queries all servers once. Takes at most the time to resolve names plus two request
     /// timeouts.
     async fn round(&mut self, StunRequest { discover }: StunRequest) -> RoundResult {
         let mut result = RoundResult::default();
@@ -147,10 +147,9 @@ impl Worker {
         };
         let rules = StunRules {
             retransmit: self.config.retransmit.iter().map(|wait| **wait).collect(),
-            redirects: self.config.redirects,
             policy: self.policy,
         };
-        let round = StunRound::new(rules, &servers, discover, rand::random(), Instant::now());
+        let round = StunRound::new(rules, &servers, discover, Instant::now());
         result.report = self.exchange(&socket, round).await;
         // If there was no response at all, the socket may be the cause, so it is not reused.
         if result.report.results.iter().any(|server| server.result.is_ok()) {

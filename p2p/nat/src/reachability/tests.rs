@@ -5,9 +5,7 @@ mod uplink;
 
 use super::*;
 use crate::identity::peer_id_of;
-use nsn_mapping::{
-    FilteringBehaviour, MappingBehaviour, NatType, StunOutcome, StunServerResult, infer_mapping,
-};
+use nsn_mapping::{MappingBehaviour, NatType, StunOutcome, StunServerResult, infer_mapping};
 use std::{
     collections::BTreeSet,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -56,7 +54,7 @@ fn report(responses: &[Option<&str>]) -> StunReport {
     let addrs = results.iter().filter_map(|result| result.result.ok());
     let mapping = infer_mapping(addrs);
     let has_response = responses.iter().any(Option::is_some);
-    StunReport { mapping, filtering: None, results, has_response }
+    StunReport { mapping, results, has_response }
 }
 
 /// The state machine with its clock and the advertised addresses.
@@ -424,13 +422,9 @@ fn stun_reveals_the_nat_type() {
         (scene.verdict().state, scene.verdict().nat),
         (ReachabilityState::Cone, NatType::Cone)
     );
-    let filtering = Some(FilteringBehaviour::PortDependent);
-    let discovered = report(&[Some("8.8.8.1:5"), Some("8.8.8.1:5")]);
-    scene.on_event(Event::Stun(StunReport { filtering, ..discovered }));
-    assert_eq!(scene.verdict().nat, NatType::PortRestrictedCone);
     // A round without discovery keeps the previous result.
     scene.on_event(Event::Stun(StunReport { mapping: None, ..report(&[Some("8.8.8.1:5"), None]) }));
-    assert_eq!(scene.verdict().nat, NatType::PortRestrictedCone);
+    assert_eq!(scene.verdict().nat, NatType::Cone);
     scene.on_event(Event::Stun(report(&[Some("8.8.8.2:5"), Some("8.8.8.2:6")])));
     assert_eq!(
         (scene.verdict().state, scene.verdict().nat),

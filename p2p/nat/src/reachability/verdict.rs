@@ -76,7 +76,7 @@ pub struct ReachabilityStatus {
     pub nat: NatType,
     /// Mapping behaviour; null if unknown.
     pub mapping: Option<MappingBehaviour>,
-    /// Filtering behaviour; null if unknown.
+    /// Filtering behaviour; always null, since it is not detected.
     pub filtering: Option<FilteringBehaviour>,
     /// Public IP address, as observed by STUN servers or peers.
     pub public_ip: Option<IpAddr>,
@@ -91,7 +91,6 @@ pub(super) struct Evidence {
     /// Number of servers that agree on `stun_ip`.
     stun_reports: usize,
     stun_mapping: Option<MappingBehaviour>,
-    stun_filtering: Option<FilteringBehaviour>,
     /// Whether any server has reported an address in the last round.
     has_stun_report: bool,
     /// Consecutive rounds without any response, not even an error.
@@ -109,7 +108,6 @@ impl Evidence {
             stun_ip: None,
             stun_reports: 0,
             stun_mapping: None,
-            stun_filtering: None,
             has_stun_report: false,
             silent_rounds: 0,
             open: 0,
@@ -170,7 +168,6 @@ impl Evidence {
         self.silent_rounds =
             if report.has_response { 0 } else { self.silent_rounds.saturating_add(1) };
         self.stun_mapping = report.mapping.or(self.stun_mapping);
-        self.stun_filtering = report.filtering.or(self.stun_filtering);
         let highest = reports.values().copied().max()?;
         let mut with_highest = reports.iter().filter(|(_, count)| **count == highest);
         let (public, is_unique) = (*with_highest.next()?.0, with_highest.next().is_none());
@@ -180,7 +177,6 @@ impl Evidence {
         if self.stun_ip.is_some_and(|before| before != public) {
             // The previous results belong to another network.
             self.stun_mapping = report.mapping;
-            self.stun_filtering = report.filtering;
         }
         self.stun_ip = Some(public);
         self.stun_reports = highest;
@@ -213,7 +209,6 @@ impl Evidence {
         // Peers observe the overlay's own port, so their reports take precedence over STUN servers.
         let peer_mapping = infer_mapping(observed_addrs.iter().copied());
         let mapping = peer_mapping.or(self.stun_mapping);
-        let filtering = self.stun_filtering;
         let untranslated = public_ip.is_some_and(|ip| local.contains_key(&ip));
         let translated = public_ip.is_some() && !untranslated;
         let blocked = self.silent_rounds > 0 && self.udp == 0 && self.open > 0;
@@ -222,14 +217,14 @@ impl Evidence {
         } else if untranslated {
             NatType::None
         } else {
-            NatType::classify(mapping, filtering)
+            NatType::classify(mapping)
         };
         let status = |state, confidence| ReachabilityStatus {
             state,
             confidence,
             nat,
             mapping,
-            filtering,
+            filtering: None,
             public_ip,
         };
         let is_offline = self

@@ -93,7 +93,7 @@ fn why_no_stun(last: &str) -> &str {
     match last {
         "timeout" => "no answer",
         "refused" => "the server returned an error",
-        "redirect" => "redirect loop",
+        "redirect" => "it redirects to another server",
         "impossible" => "it reports an impossible address",
         "malformed" | "oversized" | "wrong_address" | "wrong_transaction" => "invalid responses",
         "unresolved" => "its name cannot be resolved",
