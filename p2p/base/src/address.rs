@@ -200,6 +200,11 @@ pub fn is_udp(addr: &Multiaddr) -> bool {
     addr.iter().any(|part| matches!(part, Protocol::Udp(_))) && !is_circuit(addr)
 }
 
+/// The address to bind for sending to `to`: any address of its family, and any port.
+pub fn any_port_towards(to: SocketAddr) -> SocketAddr {
+    SocketAddr::new(if to.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() }, 0)
+}
+
 /// The address of QUIC on a socket: `/ip4/../udp/../quic-v1`.
 pub fn quic_addr(socket: SocketAddr) -> Multiaddr {
     Multiaddr::from(socket.ip()).with(Protocol::Udp(socket.port())).with(Protocol::QuicV1)

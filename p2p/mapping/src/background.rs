@@ -4,8 +4,8 @@
 use crate::{
     Identity, Multiaddr, Settings,
     metrics::MappingMetrics,
-    router::{self, MappingAskView, MappingCommand, MappingEvent, MappingState, MappingView, Port},
-    stun::{self, RoundResult, StunReport, StunRequest, StunServers, StunView},
+    router::{self, MappingAskView, MappingCommand, MappingState, MappingView, Port},
+    stun::{self, RoundResult, StunReport, StunServers, StunView},
 };
 use nsn_base::{
     Tasks,
@@ -38,14 +38,15 @@ pub enum Event {
 
 /// Channels to the STUN worker.
 struct StunChannels {
-    requests: mpsc::Sender<StunRequest>,
+    /// Whether the round is to discover.
+    requests: mpsc::Sender<bool>,
     results: mpsc::Receiver<RoundResult>,
 }
 
 /// Channels to the mapping worker.
 struct MappingChannels {
     commands: mpsc::Sender<MappingCommand>,
-    events: mpsc::Receiver<MappingEvent>,
+    events: mpsc::Receiver<Event>,
     state: watch::Receiver<MappingState>,
 }
 
@@ -53,8 +54,8 @@ struct MappingChannels {
 pub struct BackgroundTasks {
     stun: Option<StunChannels>,
     stun_servers: StunServers,
-    /// The next STUN round, until the worker accepts it.
-    next_stun_round: Option<StunRequest>,
+    /// Whether the next STUN round is to discover, until the worker accepts it.
+    next_stun_round: Option<bool>,
     mapping: Option<MappingChannels>,
     /// A change of the uplink, until the worker accepts it.
     next_uplink: Option<UplinkChange>,
@@ -78,8 +79,8 @@ impl BackgroundTasks {
             let (request_sender, request_receiver) = mpsc::channel(1);
             let (result_sender, results) = mpsc::channel(1);
             let outcomes = metrics.stun_answers.clone();
-            let worker = stun::Worker::new(stun, policy, request_receiver, result_sender, outcomes);
-            tasks.spawn(worker.run());
+            let worker = stun::Worker::new(stun, policy, outcomes);
+            tasks.spawn(worker.run(request_receiver, result_sender));
             StunChannels { requests: request_sender, results }
         });
         let mapping = (has_network && mapping.enabled.is_enabled(policy)).then(|| {
@@ -122,10 +123,7 @@ impl BackgroundTasks {
                 let RoundResult { report, is_new_socket, .. } = round;
                 Event::StunRound { report, is_new_socket }
             }
-            Some(event) = mapping => match event {
-                MappingEvent::Mapped(port, addr) => Event::Mapped(port, addr),
-                MappingEvent::Lost(port, addr) => Event::Unmapped(port, addr),
-            },
+            Some(event) = mapping => event,
             else => std::future::pending().await,
         }
     }
@@ -133,8 +131,7 @@ impl BackgroundTasks {
     /// Requests a STUN round, which includes the discovery of the NAT's behaviour if this or a
     /// pending request asks for it.
     pub fn start_stun_round(&mut self, discover: bool) {
-        let discover = discover || self.next_stun_round.is_some_and(|request| request.discover);
-        self.next_stun_round = Some(StunRequest { discover });
+        *self.next_stun_round.get_or_insert(false) |= discover;
     }
 
     /// Sets the listen ports to map.

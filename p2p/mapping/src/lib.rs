@@ -29,8 +29,8 @@ pub use metrics::MappingMetrics;
 pub use nat_type::{FilteringBehaviour, MappingBehaviour, NatType, infer_mapping};
 pub use nsn_base::AutoSwitch;
 use nsn_base::{AddressPolicy, BuildError, Identity, Multiaddr, human_duration, metrics_builder};
-pub use probe::{Probe, RouterView, probe};
-pub use router::{MappingAskView, MappingProtocol, MappingView, Port, Transport};
+pub use probe::{Probe, probe};
+pub use router::{MappingAskView, MappingProtocol, MappingView, Port, RouterView, Transport};
 pub use stun::{StunOutcome, StunReport, StunServerResult, StunView};
 
 /// The settings that the tasks need.

@@ -7,16 +7,13 @@ use crate::{
     metrics::MappingMetrics,
     metrics_builder::MetricsBuilder,
     nat_type::NatType,
-    router::{MappingError, MappingProtocol, RouterInfo, discover_routers},
-    stun::{StunRequest, StunServers, StunView, Worker},
+    router::{RouterView, discover_routers},
+    stun::{StunServers, StunView, Worker},
 };
 use prometheus_endpoint::PrometheusError;
 use serde::Serialize;
-use std::{
-    net::{IpAddr, SocketAddr},
-    time::Instant,
-};
-use tokio::{net::UdpSocket, sync::mpsc};
+use std::{net::SocketAddr, time::Instant};
+use tokio::net::UdpSocket;
 
 /// Result of the check.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -29,18 +26,6 @@ pub struct Probe {
     pub routers: Vec<RouterView>,
 }
 
-/// Result of one mapping protocol.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct RouterView {
-    /// The protocol.
-    pub protocol: MappingProtocol,
-    /// Public address reported by the router; null if it reported none.
-    pub external_ip: Option<IpAddr>,
-    /// Reason of a failure: `no_router`, `timeout`, `refused`, `malformed`, `io` or `impossible`;
-    /// null after an answer.
-    pub failed: Option<&'static str>,
-}
-
 /// Queries the STUN servers and the router once. Takes at most the longer of `mapping.timeout` and
 /// `stun.resolve_timeout` plus twice the sum of `stun.retransmit`.
 ///
@@ -50,18 +35,12 @@ pub async fn probe(
     Settings { stun, mapping, policy }: Settings<'_>,
 ) -> Result<Probe, PrometheusError> {
     let outcomes = MappingMetrics::make(&MetricsBuilder(None))?.stun_answers;
-    let (requests, request_receiver) = mpsc::channel(1);
-    let (result_sender, mut result_receiver) = mpsc::channel(1);
-    // The channel is new and therefore has capacity; the worker ends after one round.
-    let _ = requests.try_send(StunRequest { discover: true });
-    drop(requests);
-    let worker = Worker::new(stun, policy, request_receiver, result_sender, outcomes);
+    let mut worker = Worker::new(stun, policy, outcomes);
     let routers = async {
         let is_enabled = mapping.enabled.is_enabled(policy);
         if is_enabled { discover_routers(mapping, policy).await } else { Vec::new() }
     };
-    let ((), round, routers) = tokio::join!(worker.run(), result_receiver.recv(), routers);
-    let round = round.unwrap_or_default();
+    let (round, routers) = tokio::join!(worker.round(true), routers);
     let mut servers = StunServers::new(&stun.servers);
     let now = Instant::now();
     servers.on_round(&round, now);
@@ -70,12 +49,7 @@ pub async fn probe(
         Some(addr) if is_local(addr).await => NatType::None,
         _ => NatType::classify(round.report.mapping),
     };
-    let router = |found: RouterInfo| RouterView {
-        protocol: found.protocol,
-        external_ip: found.result.ok().flatten(),
-        failed: found.result.err().map(MappingError::label),
-    };
-    Ok(Probe { stun, nat, routers: routers.into_iter().map(router).collect() })
+    Ok(Probe { stun, nat, routers })
 }
 
 /// Whether the address belongs to this machine: only those can be bound.

@@ -5,38 +5,42 @@ use super::{
     pcp, upnp,
 };
 use crate::{AddressPolicy, config::MappingConfig as Config};
+use serde::Serialize;
 use std::net::IpAddr;
 use tokio::time::timeout;
 
-/// Result of one protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RouterInfo {
-    /// The queried protocol, or the one that the router reported instead.
-    pub(crate) protocol: MappingProtocol,
-    /// The public address, if the router reported one, or the reason of the failure.
-    pub(crate) result: Result<Option<IpAddr>, MappingError>,
+/// Result of one mapping protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RouterView {
+    /// The protocol.
+    pub protocol: MappingProtocol,
+    /// Public address reported by the router; null if it reported none.
+    pub external_ip: Option<IpAddr>,
+    /// Reason of a failure: `no_router`, `timeout`, `refused`, `malformed`, `io` or `impossible`;
+    /// null after an answer.
+    pub failed: Option<&'static str>,
 }
 
 /// Queries the router by all enabled protocols in parallel. Takes at most the configured `timeout`.
-pub(crate) async fn discover_routers(config: &Config, policy: AddressPolicy) -> Vec<RouterInfo> {
+pub(crate) async fn discover_routers(config: &Config, policy: AddressPolicy) -> Vec<RouterView> {
     let limit = config.timeout;
-    let check_policy = |result: Result<Option<IpAddr>, MappingError>| match result {
-        Ok(Some(ip)) if !policy.allows_ip(ip) => Err(MappingError::Impossible),
-        result => result,
+    let view = |protocol, result: Result<Option<IpAddr>, MappingError>| {
+        let result = match result {
+            Ok(Some(ip)) if !policy.allows_ip(ip) => Err(MappingError::Impossible),
+            result => result,
+        };
+        let failed = result.err().map(MappingError::label);
+        RouterView { protocol, external_ip: result.ok().flatten(), failed }
     };
     let upnp = async {
-        let address = timeout(limit, upnp::external_address(config))
-            .await
-            .unwrap_or(Err(MappingError::Timeout));
-        RouterInfo { protocol: MappingProtocol::Upnp, result: check_policy(address.map(Some)) }
+        let address = timeout(limit, upnp::external_address(config)).await;
+        view(MappingProtocol::Upnp, address.unwrap_or(Err(MappingError::Timeout)).map(Some))
     };
     let pcp = async {
-        match timeout(limit, pcp::external_address(config))
-            .await
-            .unwrap_or(Err(MappingError::Timeout))
-        {
-            Ok((protocol, ip)) => RouterInfo { protocol, result: check_policy(Ok(ip)) },
-            Err(error) => RouterInfo { protocol: MappingProtocol::NatPmp, result: Err(error) },
+        let answer = timeout(limit, pcp::external_address(config)).await;
+        match answer.unwrap_or(Err(MappingError::Timeout)) {
+            Ok((protocol, ip)) => view(protocol, Ok(ip)),
+            Err(error) => view(MappingProtocol::NatPmp, Err(error)),
         }
     };
     let (upnp, pcp) = futures::join!(

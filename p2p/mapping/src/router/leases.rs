@@ -4,6 +4,7 @@
 //! mapping is renewed after half of its lease; if that fails, the request is repeated until the
 //! lease ends.
 
+use super::MappingAskView;
 use crate::config::MappingConfig as Config;
 use nsn_base::{
     backoff::backoff,
@@ -173,18 +174,8 @@ struct Lease {
     pending: bool,
     next_request: Instant,
     failures: u32,
-    /// Result of the last request.
-    last: Option<Result<MappingProtocol, MappingError>>,
-}
-
-/// Last request for one port by one method.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LastAttempt {
-    pub(super) method: MappingMethod,
-    pub(super) port: Port,
-    /// The protocol that mapped the port, or the reason of the failure; `None` before the first
-    /// result.
-    pub(super) last: Option<Result<MappingProtocol, MappingError>>,
+    /// Label of the last request's result.
+    last: Option<&'static str>,
 }
 
 /// State of all mappings: up to three entries of each kind per port, 150 bytes a pair.
@@ -193,7 +184,7 @@ pub(crate) struct MappingState {
     /// Active mappings.
     pub(crate) active: Vec<ActiveMapping>,
     /// Last request for each port and method.
-    pub(super) attempts: Vec<LastAttempt>,
+    pub(super) attempts: Vec<MappingAskView>,
 }
 
 /// All leases: up to three per port, 300 bytes each.
@@ -323,7 +314,7 @@ impl Leases {
     ) -> bool {
         let Some(lease) = self.leases.get_mut(&key) else { return false };
         lease.pending = false;
-        lease.last = Some(result.map(|granted| granted.protocol));
+        lease.last = Some(result.err().map_or("mapped", MappingError::label));
         let outdated = lease.outdated.take();
         let Ok(Granted { external, lease: duration, protocol }) = result else {
             self.unwanted.extend(outdated.map(|mapping| (key, mapping)));
@@ -385,9 +376,10 @@ impl Leases {
 
     /// Snapshot for the NAT status.
     pub(super) fn state(&self) -> MappingState {
-        let attempt = |(key, lease): (&LeaseKey, &Lease)| LastAttempt {
-            method: key.method,
-            port: key.port,
+        let attempt = |(key, lease): (&LeaseKey, &Lease)| MappingAskView {
+            way: key.method.label(),
+            transport: key.port.transport,
+            port: key.port.port,
             last: lease.last,
         };
         MappingState {
@@ -477,32 +469,17 @@ mod tests {
         let now = Instant::now();
         let mut leases = leases();
         leases.set_ports(&[UDP], now);
-        let last = |leases: &Leases| {
-            leases
-                .state()
-                .attempts
-                .iter()
-                .map(|attempt| (attempt.method, attempt.last))
-                .collect::<Vec<_>>()
+        let last = |leases: &Leases| -> Vec<_> {
+            leases.state().attempts.iter().map(|attempt| (attempt.way, attempt.last)).collect()
         };
-        assert_eq!(last(&leases), [(MappingMethod::Upnp, None), (MappingMethod::Pcp, None)]);
+        assert_eq!(last(&leases), [("upnp", None), ("pcp", None)]);
         let keys: Vec<LeaseKey> = leases.due(now).iter().map(|(key, _)| *key).collect();
         leases.on_result(keys[0], granted(1000, HOUR), now);
         leases.on_result(keys[1], Err(MappingError::Timeout), now);
-        assert_eq!(
-            last(&leases),
-            [
-                (MappingMethod::Upnp, Some(Ok(MappingProtocol::Upnp))),
-                (MappingMethod::Pcp, Some(Err(MappingError::Timeout)))
-            ]
-        );
+        assert_eq!(last(&leases), [("upnp", Some("mapped")), ("pcp", Some("timeout"))]);
         leases.due(now + HOUR / 2);
         leases.on_result(keys[0], Err(MappingError::Refused), now + HOUR / 2);
-        assert_eq!(
-            last(&leases)[0],
-            (MappingMethod::Upnp, Some(Err(MappingError::Refused))),
-            "the renewal failed"
-        );
+        assert_eq!(last(&leases)[0], ("upnp", Some("refused")), "the renewal failed");
         assert_eq!(leases.state().active.len(), 1, "the mapping stays until its lease ends");
     }
 

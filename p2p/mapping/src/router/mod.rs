@@ -18,12 +18,13 @@ mod upnp_service;
 mod view;
 mod worker;
 
-pub(crate) use self::{
-    discover::{RouterInfo, discover_routers},
-    leases::{ActiveMapping, MappingError, MappingState},
-    worker::{MappingCommand, MappingEvent, Worker},
-};
 pub use self::{
+    discover::RouterView,
     leases::{MappingProtocol, Port, Transport},
     view::{MappingAskView, MappingView},
+};
+pub(crate) use self::{
+    discover::discover_routers,
+    leases::{ActiveMapping, MappingError, MappingState},
+    worker::{MappingCommand, Worker},
 };

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::config::MappingConfig as Config;
 use crab_nat::{
-    InternetProtocol, MappingFailure, PortMapping, PortMappingOptions, PortMappingType,
-    TimeoutConfig, VersionCode, natpmp, pcp,
+    InternetProtocol, PortMapping, PortMappingOptions, PortMappingType, TimeoutConfig, VersionCode,
+    natpmp, pcp,
 };
 use nsn_base::uplink::Uplink;
 use std::{
@@ -143,18 +143,6 @@ pub(super) fn nonce(key: &[u8; 32], router: IpAddr, port: Port) -> pcp::Nonce {
         *to = u32::from_be_bytes(*from);
     }
     nonce
-}
-
-/// Removes a mapping.
-pub(super) async fn remove(mapping: PortMapping) -> Result<(), MappingError> {
-    mapping.try_drop().await.map_err(|(error, _)| mapping_error(&error))
-}
-
-fn mapping_error(error: &MappingFailure) -> MappingError {
-    match error {
-        MappingFailure::NatPmp(error) => natpmp_error(error),
-        MappingFailure::Pcp(error) => pcp_failure(error).error,
-    }
 }
 
 fn pcp_failure(error: &pcp::Failure) -> PcpFailure {

@@ -55,13 +55,10 @@ pub(super) async fn request(
 }
 
 /// Closes the port again.
-pub(super) async fn remove(
-    config: &Config,
-    nonce_key: &[u8; 32],
-    active: ActiveMapping,
-) -> Result<(), MappingError> {
-    let IpAddr::V6(own) = active.external.ip() else { return Ok(()) };
-    request(config, nonce_key, own, active.port, Duration::ZERO).await.map(drop)
+pub(super) async fn remove(config: &Config, nonce_key: &[u8; 32], active: ActiveMapping) {
+    if let IpAddr::V6(own) = active.external.ip() {
+        let _ = request(config, nonce_key, own, active.port, Duration::ZERO).await;
+    }
 }
 
 fn encode(own: Ipv6Addr, nonce: [u32; 3], port: Port, lease: Duration) -> Vec<u8> {

@@ -8,11 +8,11 @@ use self::{
     upnp_router::{RouterBehaviour, upnp},
 };
 use super::{
-    ActiveMapping, MappingCommand, MappingError, MappingEvent, MappingProtocol, MappingState, Port,
-    RouterInfo, Transport, Worker, discover_routers,
+    ActiveMapping, MappingCommand, MappingError, MappingProtocol, MappingState, Port, RouterView,
+    Transport, Worker, discover_routers,
 };
 use crate::{
-    AddressPolicy, AutoSwitch, MappingConfig as Config, MappingMetrics,
+    AddressPolicy, AutoSwitch, Event, MappingConfig as Config, MappingMetrics,
     metrics_builder::MetricsBuilder,
 };
 use prometheus_endpoint::{CounterVec, U64};
@@ -36,7 +36,7 @@ type Calls = Arc<Mutex<Vec<String>>>;
 
 struct TestWorker {
     commands: Option<mpsc::Sender<MappingCommand>>,
-    events: mpsc::Receiver<MappingEvent>,
+    events: mpsc::Receiver<Event>,
     state: watch::Receiver<MappingState>,
     outcomes: CounterVec<U64>,
     task: JoinHandle<()>,
@@ -81,7 +81,7 @@ impl TestWorker {
         self.state.wait_for(|state| !state.active.is_empty()).await.unwrap().active[0]
     }
 
-    async fn next_event(&mut self) -> MappingEvent {
+    async fn next_event(&mut self) -> Event {
         timeout(TIMEOUT, self.events.recv()).await.unwrap().unwrap()
     }
 
@@ -113,8 +113,8 @@ fn calls(calls: &Calls) -> Vec<String> {
     calls.lock().unwrap().clone()
 }
 
-fn mapped(port: u16) -> MappingEvent {
-    MappingEvent::Mapped(UDP, format!("/ip4/8.8.8.8/udp/{port}/quic-v1").parse().unwrap())
+fn mapped(port: u16) -> Event {
+    Event::Mapped(UDP, format!("/ip4/8.8.8.8/udp/{port}/quic-v1").parse().unwrap())
 }
 
 #[tokio::test]
@@ -171,8 +171,8 @@ async fn taken_port_and_permanent_lease_combine() {
         let (search, _) = upnp(behaviour).await;
         let mut running = TestWorker::upnp(search);
         running.send(MappingCommand::MapPorts(vec![UDP])).await;
-        let MappingEvent::Mapped(port, addr) = running.next_event().await else { panic!() };
-        assert_ne!(MappingEvent::Mapped(port, addr), mapped(9000), "{behaviour:?}");
+        let Event::Mapped(port, addr) = running.next_event().await else { panic!() };
+        assert_ne!(Event::Mapped(port, addr), mapped(9000), "{behaviour:?}");
         running.stop().await;
     }
 }
@@ -281,7 +281,7 @@ async fn closed_listen_port_is_unmapped() {
     running.send(MappingCommand::MapPorts(vec![])).await;
     assert_eq!(
         running.next_event().await,
-        MappingEvent::Lost(UDP, "/ip4/8.8.8.8/udp/9000/quic-v1".parse().unwrap())
+        Event::Unmapped(UDP, "/ip4/8.8.8.8/udp/9000/quic-v1".parse().unwrap())
     );
     running.stop().await;
     assert!(calls(&requests).contains(&"DeletePortMapping 9000".to_owned()));
@@ -308,14 +308,13 @@ async fn discovery_reports_protocols_without_mapping() {
     let (search, upnp_calls) = upnp(RouterBehaviour::Honest).await;
     let (router, pcp_calls) = gateway(Gateway::NatPmp).await;
     let config = Config { upnp_search: search, gateway: Some(router), ..config() };
-    let public = Ok(Some(IpAddr::from([8, 8, 8, 8])));
-    assert_eq!(
-        discover_routers(&config, AddressPolicy::Global).await,
-        [
-            RouterInfo { protocol: MappingProtocol::Upnp, result: public },
-            RouterInfo { protocol: MappingProtocol::NatPmp, result: public }
-        ]
-    );
+    let external_ip = Some(IpAddr::from([8, 8, 8, 8]));
+    let expected = [MappingProtocol::Upnp, MappingProtocol::NatPmp].map(|protocol| RouterView {
+        protocol,
+        external_ip,
+        failed: None,
+    });
+    assert_eq!(discover_routers(&config, AddressPolicy::Global).await, expected);
     assert_eq!(calls(&upnp_calls), ["GetExternalIPAddress"]);
     assert_eq!(calls(&pcp_calls), Vec::<String>::new());
 }
@@ -326,8 +325,8 @@ async fn discovery_reports_failures_in_time() {
     let (router, _) = gateway(Gateway::Silent).await;
     let config = Config { upnp_search: search, gateway: Some(router), ..config() };
     let found = discover_routers(&config, AddressPolicy::Global).await;
-    let errors: Vec<_> = found.iter().map(|found| found.result.unwrap_err()).collect();
-    assert_eq!(errors, [MappingError::Impossible, MappingError::Timeout]);
+    let errors: Vec<_> = found.iter().map(|found| found.failed.unwrap()).collect();
+    assert_eq!(errors, ["impossible", "timeout"]);
     let off = Config { upnp: false, pcp: false, ..config };
     assert_eq!(discover_routers(&off, AddressPolicy::Global).await, []);
 }
@@ -337,6 +336,9 @@ async fn pcp_only_router_is_detected_by_its_version() {
     let (router, requests) = gateway(Gateway::PcpOnly).await;
     let config = Config { upnp: false, gateway: Some(router), ..config() };
     let found = discover_routers(&config, AddressPolicy::Global).await;
-    assert_eq!(found, [RouterInfo { protocol: MappingProtocol::Pcp, result: Ok(None) }]);
+    assert_eq!(
+        found,
+        [RouterView { protocol: MappingProtocol::Pcp, external_ip: None, failed: None }]
+    );
     assert_eq!(calls(&requests), Vec::<String>::new());
 }

@@ -62,15 +62,12 @@ pub(super) async fn external_address(config: &Config) -> Result<IpAddr, MappingE
 }
 
 /// Removes a mapping. It may belong to any of the router's services.
-pub(super) async fn remove(config: &Config, mapping: ActiveMapping) -> Result<(), MappingError> {
-    let mut removed = Err(MappingError::NoRouter);
-    for service in find_services(config).await? {
-        removed = service.remove(mapping.port.transport, mapping.external.port()).await;
-        if removed.is_ok() {
-            break;
+pub(super) async fn remove(config: &Config, mapping: ActiveMapping) {
+    for service in find_services(config).await.unwrap_or_default() {
+        if service.remove(mapping.port.transport, mapping.external.port()).await {
+            return;
         }
     }
-    removed
 }
 
 /// Selects the service through which the router is connected, with the public address that it

@@ -166,10 +166,9 @@ impl Service {
         Err(MappingError::Refused)
     }
 
-    /// Removes a mapping.
-    pub(super) async fn remove(&self, transport: Transport, port: u16) -> Result<(), MappingError> {
-        let removed = self.gateway.remove_port(protocol(transport), port).await;
-        removed.map_err(|_| MappingError::Refused)
+    /// Removes a mapping. Returns whether the router has done so.
+    pub(super) async fn remove(&self, transport: Transport, port: u16) -> bool {
+        self.gateway.remove_port(protocol(transport), port).await.is_ok()
     }
 }
 

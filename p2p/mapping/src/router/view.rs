@@ -1,8 +1,6 @@
 //! State of the port mappings in the NAT status.
 
-use super::{
-    ActiveMapping, MappingError, MappingProtocol, MappingState, Transport, leases::LastAttempt,
-};
+use super::{ActiveMapping, MappingProtocol, MappingState, Transport};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{net::SocketAddr, time::Instant};
@@ -47,12 +45,6 @@ impl MappingState {
             external: active.external,
             lease_left_secs: active.ends.saturating_duration_since(now).as_secs(),
         };
-        let attempt = |attempt: &LastAttempt| MappingAskView {
-            way: attempt.method.label(),
-            transport: attempt.port.transport,
-            port: attempt.port.port,
-            last: attempt.last.map(|last| last.map_or_else(MappingError::label, |_| "mapped")),
-        };
-        (self.active.iter().map(mapping).collect(), self.attempts.iter().map(attempt).collect())
+        (self.active.iter().map(mapping).collect(), self.attempts.clone())
     }
 }

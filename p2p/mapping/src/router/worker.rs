@@ -9,17 +9,13 @@ use super::{
     pcp::{self, PcpFailure},
     pinhole, upnp,
 };
-use crate::{AddressPolicy, Multiaddr, config::MappingConfig as Config};
+use crate::{AddressPolicy, Event, Multiaddr, config::MappingConfig as Config};
 use crab_nat::PortMapping;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use libp2p::multiaddr::Protocol;
 use nsn_base::{address::quic_addr, clock::sleep_until, uplink::UplinkChange};
 use prometheus_endpoint::{CounterVec, U64};
-use std::{
-    collections::HashMap,
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, net::SocketAddr, time::Instant};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
@@ -36,21 +32,8 @@ pub(crate) enum MappingCommand {
     Uplink(UplinkChange),
 }
 
-/// Event from the worker. The mappings are not verified by a dial-back.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MappingEvent {
-    Mapped(Port, Multiaddr),
-    Lost(Port, Multiaddr),
-}
-
-/// Result of a request.
-struct RequestResult {
-    key: LeaseKey,
-    result: Result<Granted, MappingError>,
-    /// How long the router will refuse the request, if it says so.
-    refused_for: Option<Duration>,
-    mapping: Option<PortMapping>,
-}
+/// Result of a request. A mapping by PCP or NAT-PMP comes with what is needed to remove it.
+type RequestResult = Result<(Granted, Option<PortMapping>), PcpFailure>;
 
 /// The worker. Keeps up to three leases and as many pending requests per port, see
 /// `nat.mapping.max_ports`.
@@ -60,13 +43,13 @@ pub(crate) struct Worker {
     /// Secret from which PCP's nonces are derived.
     nonce_key: [u8; 32],
     commands: mpsc::Receiver<MappingCommand>,
-    events: mpsc::Sender<MappingEvent>,
+    events: mpsc::Sender<Event>,
     state: watch::Sender<MappingState>,
     outcomes: CounterVec<U64>,
     leases: Leases,
     /// Mappings by PCP and NAT-PMP, which are needed to remove them.
     mappings: HashMap<LeaseKey, PortMapping>,
-    requests: FuturesUnordered<BoxFuture<'static, RequestResult>>,
+    requests: FuturesUnordered<BoxFuture<'static, (LeaseKey, RequestResult)>>,
     removals: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
@@ -77,7 +60,7 @@ impl Worker {
         policy: AddressPolicy,
         nonce_key: [u8; 32],
         commands: mpsc::Receiver<MappingCommand>,
-        events: mpsc::Sender<MappingEvent>,
+        events: mpsc::Sender<Event>,
         state: watch::Sender<MappingState>,
         outcomes: CounterVec<U64>,
     ) -> Self {
@@ -108,7 +91,7 @@ impl Worker {
                     Some(MappingCommand::Uplink(change)) => self.leases.on_uplink_change(&change, Instant::now()),
                     None => break,
                 },
-                Some(result) = self.requests.next() => self.on_result(result),
+                Some((key, answer)) = self.requests.next() => self.on_result(key, answer),
                 Some(()) = self.removals.next() => {}
                 () = sleep_until(wakes_at) => {}
             }
@@ -116,15 +99,15 @@ impl Worker {
                 self.start_request(key, active);
             }
             for (key, active) in self.leases.unwanted() {
-                self.remove(key, Some(active));
+                self.remove(key, active);
             }
             for change in self.leases.changes() {
                 let event = match change {
                     Change::Mapped(port, addr) => {
-                        MappingEvent::Mapped(port, multiaddr(port.transport, addr))
+                        Event::Mapped(port, multiaddr(port.transport, addr))
                     }
                     Change::Lost(port, addr) => {
-                        MappingEvent::Lost(port, multiaddr(port.transport, addr))
+                        Event::Unmapped(port, multiaddr(port.transport, addr))
                     }
                 };
                 // The receiver is gone, so the command channel is closed too.
@@ -132,24 +115,18 @@ impl Worker {
                     break;
                 }
             }
-            let current = self.leases.state();
-            self.state.send_if_modified(|state| {
-                let changed = *state != current;
-                *state = current;
-                changed
-            });
+            self.state.send_replace(self.leases.state());
         }
         let limit = self.config.remove_timeout;
-        let active = self.leases.active();
         let removed = async {
-            for (key, active) in &active {
-                self.remove(*key, Some(*active));
+            for (key, active) in self.leases.active() {
+                self.remove(key, active);
             }
             // The last requests may have been granted meanwhile.
             self.leases.set_ports(&[], Instant::now());
             loop {
                 tokio::select! {
-                    Some(result) = self.requests.next() => self.on_result(result),
+                    Some((key, answer)) = self.requests.next() => self.on_result(key, answer),
                     Some(()) = self.removals.next() => {}
                     else => break,
                 }
@@ -185,21 +162,19 @@ impl Worker {
                 }
             };
             let answer = timeout(config.timeout, attempt).await;
-            let (result, refused_for, mapping) =
-                match answer.unwrap_or_else(|_| Err(MappingError::Timeout.into())) {
-                    Ok((granted, mapping)) => (Ok(granted), None, mapping),
-                    Err(PcpFailure { error, lasts }) => (Err(error), lasts, None),
-                };
-            RequestResult { key, result, refused_for, mapping }
+            (key, answer.unwrap_or_else(|_| Err(MappingError::Timeout.into())))
         };
         self.requests.push(request.boxed());
     }
 
-    fn on_result(&mut self, request: RequestResult) {
-        let RequestResult { key, mut result, refused_for, mapping } = request;
-        if let Some(mapping) = mapping {
-            self.mappings.insert(key, mapping);
-        }
+    fn on_result(&mut self, key: LeaseKey, answer: RequestResult) {
+        let (mut result, refused_for) = match answer {
+            Ok((granted, mapping)) => {
+                self.mappings.extend(mapping.map(|mapping| (key, mapping)));
+                (Ok(granted), None)
+            }
+            Err(PcpFailure { error, lasts }) => (Err(error), lasts),
+        };
         let granted = result.ok();
         if granted.is_some_and(|granted| !self.policy.allows_ip(granted.external.ip())) {
             result = Err(MappingError::Impossible);
@@ -215,22 +190,22 @@ impl Worker {
         {
             // The mapping is not needed or not usable.
             let ends = Instant::now() + lease;
-            self.remove(key, Some(ActiveMapping { port: key.port, external, protocol, ends }));
+            self.remove(key, ActiveMapping { port: key.port, external, protocol, ends });
         }
     }
 
-    fn remove(&mut self, key: LeaseKey, active: Option<ActiveMapping>) {
+    fn remove(&mut self, key: LeaseKey, active: ActiveMapping) {
         let (config, mapping) = (self.config.clone(), self.mappings.remove(&key));
         let nonce_key = self.nonce_key;
         let removal = async move {
             let removed = async {
-                match (key.method, mapping, active) {
-                    (MappingMethod::Pcp, Some(mapping), _) => pcp::remove(mapping).await,
-                    (MappingMethod::Upnp, _, Some(active)) => upnp::remove(&config, active).await,
-                    (MappingMethod::Pinhole, _, Some(active)) => {
+                match (key.method, mapping) {
+                    (MappingMethod::Pcp, Some(mapping)) => drop(mapping.try_drop().await),
+                    (MappingMethod::Pcp, None) => {}
+                    (MappingMethod::Upnp, _) => upnp::remove(&config, active).await,
+                    (MappingMethod::Pinhole, _) => {
                         pinhole::remove(&config, &nonce_key, active).await
                     }
-                    _ => Ok(()),
                 }
             };
             // A mapping that cannot be removed expires with its lease.

@@ -17,5 +17,5 @@ pub use self::{
 };
 pub(crate) use self::{
     servers::StunServers,
-    worker::{RoundResult, StunRequest, Worker},
+    worker::{RoundResult, Worker},
 };

@@ -3,11 +3,7 @@
 use super::{RoundResult, StunOutcome};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::{
-    collections::HashMap,
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Instant};
 
 /// STUN server.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
@@ -24,53 +20,50 @@ pub struct StunView {
     pub ago_secs: Option<u64>,
 }
 
-/// Last result of a server.
-struct LastResult {
-    result: Result<SocketAddr, StunOutcome>,
-    took: Duration,
-    at: Instant,
-}
-
 /// The servers. Takes 300 bytes per server.
 pub(crate) struct StunServers {
     /// In the order of the configuration.
     names: Vec<String>,
-    /// By server name.
-    results: HashMap<String, LastResult>,
+    /// The last round, with the time of its end.
+    last: Option<(RoundResult, Instant)>,
 }
 
 impl StunServers {
     pub(crate) fn new(names: &[String]) -> Self {
-        Self { names: names.to_vec(), results: HashMap::new() }
+        Self { names: names.to_vec(), last: None }
     }
 
     /// Stores the results of a round.
     pub(crate) fn on_round(&mut self, round: &RoundResult, now: Instant) {
-        for (name, result, took) in round.by_name() {
-            self.results.insert(name.to_owned(), LastResult { result, took, at: now });
-        }
+        self.last = Some((round.clone(), now));
     }
 
     /// Returns the reflexive address in the last response of each server.
     pub(crate) fn reflexive_addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        self.results.values().filter_map(|last| last.result.ok())
+        let results = self.last.iter().flat_map(|(round, _)| &round.report.results);
+        results.filter_map(|server| server.result.ok())
     }
 
     /// Returns the results for the NAT status.
     pub(crate) fn views(&self, now: Instant) -> Vec<StunView> {
-        let view = |name: &String| {
-            let last = self.results.get(name);
-            let mapped = last.and_then(|last| last.result.ok());
+        let view = |(index, name): (usize, &String)| {
+            let last = self.last.as_ref();
+            let result = last.map(|(round, _)| {
+                let addr =
+                    round.addrs.get(index).copied().flatten().ok_or(StunOutcome::Unresolved)?;
+                let entry = round.report.results.iter().find(|entry| entry.server == addr);
+                let entry = entry.ok_or(StunOutcome::Unsent)?;
+                entry.result.map(|mapped| (mapped, entry.took))
+            });
+            let (mapped, took) = result.and_then(Result::ok).unzip();
             StunView {
                 server: name.clone(),
-                last: last.map(|last| last.result.err().unwrap_or(StunOutcome::Answered)),
+                last: result.map(|result| result.err().unwrap_or(StunOutcome::Answered)),
                 mapped,
-                took_ms: last
-                    .filter(|_| mapped.is_some())
-                    .map(|last| u64::try_from(last.took.as_millis()).unwrap_or(u64::MAX)),
-                ago_secs: last.map(|last| now.saturating_duration_since(last.at).as_secs()),
+                took_ms: took.map(|took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX)),
+                ago_secs: last.map(|(_, at)| now.saturating_duration_since(*at).as_secs()),
             }
         };
-        self.names.iter().map(view).collect()
+        self.names.iter().enumerate().map(view).collect()
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     message::testing::{refusal, request_id, success},
     round::{StunOutcome, StunRound, StunRules, Transmit},
-    worker::{RoundResult, StunRequest, Worker},
+    worker::Worker,
 };
 use crate::{
     AddressPolicy, AutoSwitch, MappingBehaviour, MappingConfig, MappingMetrics, NatType, Settings,
@@ -291,47 +291,16 @@ fn valid_responder() -> Arc<Responder> {
     Arc::new(|bytes, from| vec![success(request_id(bytes), Some(from), None)])
 }
 
-struct TestWorker {
-    requests: Option<mpsc::Sender<StunRequest>>,
-    results: mpsc::Receiver<RoundResult>,
-    outcomes: CounterVec<U64>,
-    task: tokio::task::JoinHandle<()>,
+/// A worker with these retransmission timeouts in milliseconds, and its counters.
+fn worker(servers: Vec<String>, waits: &[u64]) -> (Worker, CounterVec<U64>) {
+    let retransmit = waits.iter().map(|ms| HumanDuration(Duration::from_millis(*ms))).collect();
+    let config = StunConfig { servers, retransmit, ..StunConfig::default() };
+    let outcomes = MappingMetrics::make(&MetricsBuilder(None)).unwrap().stun_answers;
+    (Worker::new(&config, AddressPolicy::Any, outcomes.clone()), outcomes)
 }
 
-impl TestWorker {
-    fn start(servers: Vec<String>, waits: &[u64]) -> Self {
-        let config = StunConfig {
-            servers,
-            retransmit: waits.iter().map(|ms| HumanDuration(Duration::from_millis(*ms))).collect(),
-            ..StunConfig::default()
-        };
-        let outcomes = MappingMetrics::make(&MetricsBuilder(None)).unwrap().stun_answers;
-        let ((requests, request_receiver), (result_sender, results)) =
-            (mpsc::channel(1), mpsc::channel(1));
-        let worker = Worker::new(
-            &config,
-            AddressPolicy::Any,
-            request_receiver,
-            result_sender,
-            outcomes.clone(),
-        );
-        Self { requests: Some(requests), results, outcomes, task: tokio::spawn(worker.run()) }
-    }
-
-    async fn run_round(&mut self, discover: bool) -> RoundResult {
-        self.requests.as_ref().unwrap().send(StunRequest { discover }).await.unwrap();
-        self.results.recv().await.unwrap()
-    }
-
-    fn count(&self, outcome: StunOutcome) -> u64 {
-        self.outcomes.with_label_values(&[outcome.label()]).get()
-    }
-
-    async fn stop(mut self) {
-        self.requests = None;
-        self.results.close();
-        self.task.await.unwrap();
-    }
+fn count(outcomes: &CounterVec<U64>, outcome: StunOutcome) -> u64 {
+    outcomes.with_label_values(&[outcome.label()]).get()
 }
 
 /// Number of open UDP sockets of this process.
@@ -359,18 +328,18 @@ fn udp_sockets() -> usize {
 async fn socket_is_reused_until_the_next_discovery() {
     let servers = [server(valid_responder()).await, server(valid_responder()).await];
     let before = udp_sockets();
-    let mut running = TestWorker::start(servers.map(|at| at.to_string()).to_vec(), &[500]);
-    let first = running.run_round(true).await;
+    let (mut worker, _) = worker(servers.map(|at| at.to_string()).to_vec(), &[500]);
+    let first = worker.round(true).await;
     let addrs: BTreeSet<_> =
         first.report.results.iter().map(|server| server.result.unwrap()).collect();
     assert_eq!(addrs.len(), 1, "both servers are queried from one socket");
     assert_eq!(udp_sockets(), before + 1);
-    let again = running.run_round(false).await;
+    let again = worker.round(false).await;
     assert_eq!(again.report.results[0].result, first.report.results[0].result, "the same socket");
-    let anew = running.run_round(true).await;
+    let anew = worker.round(true).await;
     assert_ne!(anew.report.results[0].result, first.report.results[0].result, "a new socket");
     assert_eq!(udp_sockets(), before + 1, "it replaces the first one");
-    running.stop().await;
+    drop(worker);
     assert_eq!(udp_sockets(), before);
 }
 
@@ -399,8 +368,8 @@ async fn invalid_responses_close_the_socket() {
         server(flood).await,
     ];
     let before = udp_sockets();
-    let mut running = TestWorker::start(servers.map(|at| at.to_string()).to_vec(), &[300]);
-    let round = running.run_round(true).await;
+    let (mut worker, outcomes) = worker(servers.map(|at| at.to_string()).to_vec(), &[300]);
+    let round = worker.round(true).await;
     assert!(round.report.results.iter().all(|server| server.result.is_err()));
     for (outcome, min) in [
         (StunOutcome::WrongAddress, 1),
@@ -410,10 +379,10 @@ async fn invalid_responses_close_the_socket() {
         (StunOutcome::WrongTransaction, 1),
         (StunOutcome::Timeout, 5),
     ] {
-        assert!(running.count(outcome) >= min, "{outcome:?}: {}", running.count(outcome));
+        assert!(count(&outcomes, outcome) >= min, "{outcome:?}: {}", count(&outcomes, outcome));
     }
     assert_eq!(udp_sockets(), before, "a socket without valid responses is closed");
-    running.stop().await;
+    drop(worker);
     assert_eq!(udp_sockets(), before);
 }
 
@@ -430,12 +399,12 @@ async fn repeated_failing_rounds_leak_no_sockets() {
         .map(|at| at.to_string())
         .to_vec();
     let before = udp_sockets();
-    let mut running = TestWorker::start(servers, &[2]);
+    let (mut worker, _) = worker(servers, &[2]);
     for round in 0..200 {
-        running.run_round(round % 3 == 0).await;
+        worker.round(round % 3 == 0).await;
         assert!(udp_sockets() <= before + 1);
     }
-    running.stop().await;
+    drop(worker);
     assert_eq!(udp_sockets(), before);
 }
 
@@ -444,10 +413,13 @@ async fn round_ends_when_its_channels_close() {
     let silent: Arc<Responder> = Arc::new(|_, _| vec![]);
     let before = udp_sockets();
     let addr = server(silent).await.to_string();
-    let running = TestWorker::start(vec![addr], &[10_000]);
-    running.requests.as_ref().unwrap().send(StunRequest { discover: true }).await.unwrap();
+    let ((requests, request_receiver), (result_sender, results)) =
+        (mpsc::channel(1), mpsc::channel(1));
+    let task = tokio::spawn(worker(vec![addr], &[10_000]).0.run(request_receiver, result_sender));
+    requests.send(true).await.unwrap();
     let began = Instant::now();
-    running.stop().await;
+    drop((requests, results));
+    task.await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(5));
     assert_eq!(udp_sockets(), before + 1, "only the server's socket remains");
 }
@@ -456,12 +428,11 @@ async fn round_ends_when_its_channels_close() {
 async fn unresolved_name_is_reported() {
     let addr = server(valid_responder()).await;
     let servers = vec!["nobody.invalid:3478".to_owned(), addr.to_string()];
-    let mut running = TestWorker::start(servers, &[500]);
-    let round = running.run_round(true).await;
-    assert_eq!(round.unresolved, ["nobody.invalid:3478"]);
-    assert_eq!(running.count(StunOutcome::Unresolved), 1);
+    let (mut worker, outcomes) = worker(servers, &[500]);
+    let round = worker.round(true).await;
+    assert_eq!(round.addrs, [None, Some(addr)]);
+    assert_eq!(count(&outcomes, StunOutcome::Unresolved), 1);
     assert!(round.report.results[0].result.is_ok());
-    running.stop().await;
 }
 
 /// Uses coturn, which supports all of RFC 5780 if it has two addresses. There is no NAT on
@@ -489,11 +460,11 @@ async fn coturn_reveals_the_mapping() {
             return;
         }
     };
-    let mut running = TestWorker::start(vec![format!("127.0.0.1:{port}")], &[100, 200]);
+    let (mut worker, _) = worker(vec![format!("127.0.0.1:{port}")], &[100, 200]);
     let began = Instant::now();
     // The server needs a moment to start.
     let report = loop {
-        let report = running.run_round(true).await.report;
+        let report = worker.round(true).await.report;
         if report.mapping.is_some() {
             break report;
         }
@@ -501,7 +472,6 @@ async fn coturn_reveals_the_mapping() {
     };
     assert_eq!(report.results[0].result.unwrap().ip(), at("127.0.0.1:1").ip());
     assert_eq!(report.mapping, Some(MappingBehaviour::Independent));
-    running.stop().await;
 }
 
 #[tokio::test]

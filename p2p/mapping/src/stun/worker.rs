@@ -6,12 +6,10 @@ use super::{
     round::{StunOutcome, StunReport, StunRound, StunRules, Transmit},
 };
 use crate::{AddressPolicy, config::StunConfig};
+use futures::future::join_all;
+use nsn_base::address::any_port_towards;
 use prometheus_endpoint::{CounterVec, U64};
-use std::{
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Instant};
 use tokio::{
     net::{UdpSocket, lookup_host},
     sync::mpsc,
@@ -21,55 +19,20 @@ use tokio::{
 /// Datagrams read before the round is polled again, so that a flood cannot keep it from ending.
 const MAX_READS: usize = 64;
 
-/// Command to start a round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StunRequest {
-    /// Detect the NAT behaviour with a new socket; otherwise only query the address with the
-    /// existing one.
-    pub(crate) discover: bool,
-}
-
-/// Result of a round, with the configured server names.
+/// Result of a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoundResult {
     pub(crate) report: StunReport,
-    /// Server name for each address in the report; names that could not be resolved are in
-    /// `unresolved`.
-    pub(crate) names: Vec<(SocketAddr, String)>,
-    pub(crate) unresolved: Vec<String>,
+    /// Address of each configured server, in their order; `None` if its name could not be resolved.
+    pub(crate) addrs: Vec<Option<SocketAddr>>,
     /// Whether the round used a new socket.
     pub(crate) is_new_socket: bool,
-}
-
-impl RoundResult {
-    /// Returns the reflexive address or the failure of each server, with the response time, by
-    /// server name.
-    pub(super) fn by_name(
-        &self,
-    ) -> impl Iterator<Item = (&str, Result<SocketAddr, StunOutcome>, Duration)> {
-        let unresolved = self.unresolved.iter();
-        let unresolved =
-            unresolved.map(|name| (name.as_str(), Err(StunOutcome::Unresolved), Duration::ZERO));
-        let queried = self.names.iter().map(|(addr, name)| {
-            let entry = self.report.results.iter().find(|entry| entry.server == *addr);
-            let (result, took) = entry
-                .map_or((Err(StunOutcome::Unsent), Duration::ZERO), |entry| {
-                    (entry.result, entry.took)
-                });
-            (name.as_str(), result, took)
-        });
-        unresolved.chain(queried)
-    }
 }
 
 /// The STUN worker. Holds at most one socket, a buffer of 1.3 KB and the state of one round.
 pub(crate) struct Worker {
     config: StunConfig,
     policy: AddressPolicy,
-    /// Capacity 1: requests sent meanwhile are merged into the next one.
-    requests: mpsc::Receiver<StunRequest>,
-    /// The next round starts after the result was received.
-    results: mpsc::Sender<RoundResult>,
     outcomes: CounterVec<U64>,
     socket: Option<UdpSocket>,
 }
@@ -78,19 +41,21 @@ impl Worker {
     pub(crate) fn new(
         config: &StunConfig,
         policy: AddressPolicy,
-        requests: mpsc::Receiver<StunRequest>,
-        results: mpsc::Sender<RoundResult>,
         outcomes: CounterVec<U64>,
     ) -> Self {
-        Self { config: config.clone(), policy, requests, results, outcomes, socket: None }
+        Self { config: config.clone(), policy, outcomes, socket: None }
     }
 
-    /// Runs until either channel closes, even during a round, and then closes the socket.
-    pub(crate) async fn run(mut self) {
-        let results = self.results.clone();
-        while let Some(request) = self.requests.recv().await {
+    /// Runs a round for each request, which says whether to discover. Ends when either channel
+    /// closes, even during a round.
+    pub(crate) async fn run(
+        mut self,
+        mut requests: mpsc::Receiver<bool>,
+        results: mpsc::Sender<RoundResult>,
+    ) {
+        while let Some(discover) = requests.recv().await {
             let result = tokio::select! {
-                result = self.round(request) => result,
+                result = self.round(discover) => result,
                 () = results.closed() => return,
             };
             if results.send(result).await.is_err() {
@@ -104,11 +69,11 @@ impl Worker {
     }
 
     /// Queries all servers once. Takes at most the time to resolve names plus two request
-    /// timeouts.
-    async fn round(&mut self, StunRequest { discover }: StunRequest) -> RoundResult {
+    /// timeouts. With `discover` it uses a new socket, and detects the NAT's mapping behaviour.
+    pub(crate) async fn round(&mut self, discover: bool) -> RoundResult {
         let mut result = RoundResult::default();
         let mut servers = Vec::new();
-        for (name, resolved) in self.resolve().await {
+        for resolved in join_all(self.config.servers.iter().map(|name| self.resolve(name))).await {
             // A socket has one address family, which the first server determines.
             let family = servers.first().map(SocketAddr::is_ipv4);
             let is_suitable = |addr: &SocketAddr| {
@@ -116,18 +81,13 @@ impl Worker {
                     && self.policy.allows_ip(addr.ip())
                     && addr.port() != 0
             };
-            match resolved.into_iter().find(is_suitable) {
-                Some(addr) => {
-                    if !servers.contains(&addr) {
-                        servers.push(addr);
-                    }
-                    result.names.push((addr, name));
-                }
-                None => {
-                    self.count(StunOutcome::Unresolved);
-                    result.unresolved.push(name);
-                }
+            let addr = resolved.into_iter().find(is_suitable);
+            match addr {
+                Some(addr) if servers.contains(&addr) => {}
+                Some(addr) => servers.push(addr),
+                None => self.count(StunOutcome::Unresolved),
             }
+            result.addrs.push(addr);
         }
         if discover {
             // Close the old socket before opening a new one.
@@ -137,7 +97,7 @@ impl Worker {
         result.is_new_socket = self.socket.is_none();
         let socket = match self.socket.take() {
             Some(socket) => socket,
-            None => match bind(*first).await {
+            None => match UdpSocket::bind(any_port_towards(*first)).await {
                 Ok(socket) => socket,
                 Err(error) => {
                     tracing::debug!(target: "nsn::nat", %error, "cannot open STUN socket");
@@ -192,28 +152,11 @@ impl Worker {
         }
     }
 
-    /// Resolves the names of all servers.
-    async fn resolve(&self) -> Vec<(String, Vec<SocketAddr>)> {
-        let limit = self.config.resolve_timeout;
-        let resolve_one = |name: &String| {
-            let name = name.clone();
-            async move {
-                let addrs = timeout(limit, lookup_host(name.clone())).await;
-                let addrs = addrs.ok().and_then(Result::ok);
-                // Prefer IPv4, where NATs are common.
-                let mut addrs: Vec<SocketAddr> = addrs.into_iter().flatten().take(16).collect();
-                addrs.sort_by_key(|at| !at.is_ipv4());
-                (name, addrs)
-            }
-        };
-        futures::future::join_all(self.config.servers.iter().map(resolve_one)).await
-    }
-}
-
-/// Opens a socket of the same address family as `to`, with any port.
-async fn bind(to: SocketAddr) -> io::Result<UdpSocket> {
-    match to {
-        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await,
-        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await,
+    /// Resolves the name of a server. IPv4 comes first, where NATs are common.
+    async fn resolve(&self, name: &str) -> Vec<SocketAddr> {
+        let found = timeout(self.config.resolve_timeout, lookup_host(name)).await;
+        let mut addrs: Vec<SocketAddr> = found.into_iter().flatten().flatten().take(16).collect();
+        addrs.sort_by_key(|at| !at.is_ipv4());
+        addrs
     }
 }
