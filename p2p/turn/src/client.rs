@@ -1,5 +1,5 @@
-//! State machine of one allocation at one server, from the first request to its end. It has no I/O,
-//! clock or randomness.
+//! State machine of one allocation at one server, from the first request to its end. It has no I/O
+//! or clock.
 //!
 //! The first request is not authenticated. The server responds with a challenge, and the request is
 //! repeated with long-term credentials (RFC 8489, 9.2). From then on, a response counts only if its
@@ -8,11 +8,13 @@
 use super::{
     config::MIN_LIFETIME,
     credentials::{Credentials, RequestAuth},
-    event::{Allocation, AllocationEnd, AllocationRules, Event, PeerData, SendError},
-    frame::{self, Frame, FrameError},
+    event::{Allocation, AllocationEnd, AllocationRules, Event},
+    frame::{self, Frame},
     message::{self, Request, ServerMessage, TurnResponse, TurnTransactionId},
+    metrics::DatagramDrop,
     outcome::{RequestKind, TurnMessageError, TurnOutcome},
-    permissions::{DueRequest, PermissionTable, Route},
+    permissions::{PermissionTable, Route},
+    socket::Datagram,
 };
 use std::{
     collections::VecDeque,
@@ -35,6 +37,7 @@ enum Phase {
 /// A request without a response yet: 200 bytes and the message, at most 1 KiB.
 #[derive(Debug)]
 struct Transaction {
+    /// Random, so that an off-path attacker cannot guess it.
     id: TurnTransactionId,
     request: Request,
     auth: Option<RequestAuth>,
@@ -50,10 +53,6 @@ struct Transaction {
 pub(super) struct Client {
     rules: AllocationRules,
     credentials: Option<Credentials>,
-    /// Secret from which transaction ids are derived, so that an off-path attacker cannot guess
-    /// them.
-    seed: [u8; 32],
-    request_count: u64,
     phase: Phase,
     auth: Option<RequestAuth>,
     pending: Vec<Transaction>,
@@ -69,7 +68,6 @@ impl Client {
     pub(super) fn new(
         rules: AllocationRules,
         credentials: Option<Credentials>,
-        seed: [u8; 32],
         now: Instant,
     ) -> Self {
         let permissions = PermissionTable::new(rules.max_peers, rules.idle);
@@ -77,8 +75,6 @@ impl Client {
         let mut client = Self {
             rules,
             credentials,
-            seed,
-            request_count: 0,
             phase: Phase::Allocating,
             auth: None,
             pending: Vec::new(),
@@ -91,18 +87,8 @@ impl Client {
         client
     }
 
-    fn id(&mut self) -> TurnTransactionId {
-        let hash = blake3::keyed_hash(&self.seed, &self.request_count.to_be_bytes());
-        self.request_count += 1;
-        let mut id = TurnTransactionId::default();
-        for (to, from) in id.iter_mut().zip(hash.as_bytes()) {
-            *to = *from;
-        }
-        id
-    }
-
     fn send_request(&mut self, request: Request, stale: u8, now: Instant) {
-        let (id, auth) = (self.id(), self.auth.clone());
+        let (id, auth) = (rand::random(), self.auth.clone());
         match message::encode_request(id, &request, auth.as_ref()) {
             Some(bytes) => {
                 let transaction =
@@ -132,19 +118,19 @@ impl Client {
         to: SocketAddr,
         payload: &[u8],
         now: Instant,
-    ) -> Result<Vec<u8>, SendError> {
+    ) -> Result<Vec<u8>, DatagramDrop> {
         if !matches!(self.phase, Phase::Open(_)) {
-            return Err(SendError::NotPermitted);
+            return Err(DatagramDrop::NotPermitted);
         }
         let bytes = match self.permissions.route(to, now) {
             Route::Channel(number) => {
                 frame::encode_channel_data(number, payload, self.rules.stream)
             }
-            Route::Indication => message::encode_send_indication(self.id(), to, payload),
-            Route::NotPermitted => return Err(SendError::NotPermitted),
+            Route::Indication => message::encode_send_indication(rand::random(), to, payload),
+            Route::NotPermitted => return Err(DatagramDrop::NotPermitted),
         };
         self.last_sent = now;
-        bytes.ok_or(SendError::TooLong)
+        bytes.ok_or(DatagramDrop::TooLong)
     }
 
     /// Returns the messages to send now, and fails requests that have timed out.
@@ -177,7 +163,7 @@ impl Client {
             self.last_sent = now;
         } else if self.keep_alive_at().is_some_and(|at| at <= now) {
             self.last_sent = now;
-            messages.extend(message::encode_binding_indication(self.id()));
+            messages.extend(message::encode_binding_indication(rand::random()));
         }
         messages
     }
@@ -199,11 +185,7 @@ impl Client {
             self.send_request(Request::Refresh { lifetime: seconds(self.rules.lifetime) }, 0, now);
         }
         self.permissions.expire(now);
-        for due in self.permissions.due_requests(now) {
-            let request = match due {
-                DueRequest::Permit(ip) => Request::CreatePermission(ip),
-                DueRequest::Bind { number, peer } => Request::ChannelBind { number, peer },
-            };
+        for request in self.permissions.due_requests(now) {
             self.send_request(request, 0, now);
         }
     }
@@ -231,42 +213,28 @@ impl Client {
 
     /// Processes a datagram from the server, or a frame of its stream, and returns data from a
     /// peer.
-    pub(super) fn on_bytes(&mut self, bytes: &[u8], now: Instant) -> Option<PeerData> {
-        let read = match frame::read(bytes) {
-            Ok(Frame::ChannelData(number, payload)) => {
-                let from = self.permissions.peer_of_channel(number, now);
-                if from.is_none() {
-                    self.push_dropped(TurnMessageError::Unexpected);
-                }
-                return Some(PeerData { from: from?, payload: payload.to_vec() });
-            }
-            Ok(Frame::Stun(bytes)) => message::decode_message(bytes),
-            Err(FrameError::Malformed) => Err(TurnMessageError::Malformed),
-            Err(FrameError::Oversized) => Err(TurnMessageError::Oversized),
-        };
-        match read {
-            Ok(ServerMessage::Data { from, payload }) => {
-                if self.permissions.accepts_from(from, now) {
-                    return Some(PeerData { from, payload });
-                }
-                self.push_dropped(TurnMessageError::Unexpected);
-            }
-            Ok(ServerMessage::Response { id, kind, response }) => {
-                self.on_response(bytes, id, kind, response, now)
-            }
-            Err(error) => self.push_dropped(error),
+    pub(super) fn on_bytes(&mut self, bytes: &[u8], now: Instant) -> Option<Datagram> {
+        self.read(bytes, now).unwrap_or_else(|error| {
+            self.events.push_back(Event::Dropped(error));
+            None
+        })
+    }
+
+    fn read(&mut self, bytes: &[u8], now: Instant) -> Result<Option<Datagram>, TurnMessageError> {
+        if let Frame::ChannelData(number, payload) = frame::read(bytes)? {
+            let peer = self.permissions.peer_of_channel(number, now);
+            let peer = peer.ok_or(TurnMessageError::Unexpected)?;
+            return Ok(Some(Datagram { peer, payload: payload.to_vec() }));
         }
-        None
-    }
-
-    /// Records a datagram that did not come from the server.
-    pub(super) fn on_unknown_sender(&mut self) {
-        self.push_dropped(TurnMessageError::WrongAddress);
-    }
-
-    /// Records a frame of the stream that was too long and therefore skipped.
-    pub(super) fn on_oversized_frame(&mut self) {
-        self.push_dropped(TurnMessageError::Oversized);
+        match message::decode_message(bytes)? {
+            ServerMessage::Data(data) if self.permissions.accepts_from(data.peer, now) => {
+                Ok(Some(data))
+            }
+            ServerMessage::Data(_) => Err(TurnMessageError::Unexpected),
+            ServerMessage::Response { id, kind, response } => {
+                self.on_response(bytes, id, kind, response, now).map(|()| None)
+            }
+        }
     }
 
     fn on_response(
@@ -276,18 +244,15 @@ impl Client {
         kind: RequestKind,
         response: TurnResponse,
         now: Instant,
-    ) {
+    ) -> Result<(), TurnMessageError> {
         let matches = |known: &Transaction| known.id == id && known.request.kind() == kind;
-        let Some(index) = self.pending.iter().position(matches) else {
-            self.push_dropped(TurnMessageError::WrongTransaction);
-            return;
-        };
+        let index =
+            self.pending.iter().position(matches).ok_or(TurnMessageError::WrongTransaction)?;
         let auth = self.pending.get(index).and_then(|known| known.auth.as_ref());
         // These errors have no integrity if the server no longer knows the nonce (RFC 8489, 9.2.5).
         let refused = matches!(response, TurnResponse::Refused { code: 401 | 438, .. });
         if auth.is_some_and(|auth| !refused && !message::is_authentic(bytes, auth)) {
-            self.push_dropped(TurnMessageError::Unauthentic);
-            return;
+            return Err(TurnMessageError::Unauthentic);
         }
         let Transaction { request, auth, stale, .. } = self.pending.swap_remove(index);
         match response {
@@ -320,6 +285,7 @@ impl Client {
                 }
             }
         }
+        Ok(())
     }
 
     fn on_success(
@@ -407,10 +373,6 @@ impl Client {
 
     fn push_outcome(&mut self, kind: RequestKind, outcome: TurnOutcome) {
         self.events.push_back(Event::RequestEnded(kind, outcome));
-    }
-
-    fn push_dropped(&mut self, error: TurnMessageError) {
-        self.events.push_back(Event::Dropped(error));
     }
 
     fn end(&mut self, end: AllocationEnd) {

@@ -57,19 +57,3 @@ pub(super) enum AllocationEnd {
     /// The server redirects to another one.
     Redirect(SocketAddr),
 }
-
-/// Data that a peer sent to the relayed address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PeerData {
-    pub(super) from: SocketAddr,
-    pub(super) payload: Vec<u8>,
-}
-
-/// Why a datagram was not sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SendError {
-    /// The address has no permission.
-    NotPermitted,
-    /// It exceeds the maximum length.
-    TooLong,
-}

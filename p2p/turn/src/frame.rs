@@ -4,7 +4,10 @@
 //! datagram. Over TCP, both start with their length, and ChannelData is padded to a multiple of
 //! four bytes.
 
-use super::message::{MAX_BYTES, MAX_PAYLOAD};
+use super::{
+    message::{MAX_BYTES, MAX_PAYLOAD},
+    outcome::TurnMessageError,
+};
 
 /// Valid channel numbers (RFC 8656, 12).
 pub(super) const CHANNELS: std::ops::RangeInclusive<u16> = 0x4000..=0x4fff;
@@ -24,15 +27,6 @@ pub(super) enum Frame<'a> {
     ChannelData(u16, &'a [u8]),
 }
 
-/// Why bytes are not a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FrameError {
-    /// Neither STUN nor ChannelData, or truncated.
-    Malformed,
-    /// Above the maximum length.
-    Oversized,
-}
-
 /// Length of a frame without and with padding, from its first four bytes. `None` if they are
 /// invalid.
 fn length(head: [u8; 4]) -> Option<(usize, usize)> {
@@ -49,22 +43,22 @@ fn length(head: [u8; 4]) -> Option<(usize, usize)> {
 }
 
 /// Parses the frame at the start of `bytes`. ChannelData may be followed by padding.
-pub(super) fn read(bytes: &[u8]) -> Result<Frame<'_>, FrameError> {
+pub(super) fn read(bytes: &[u8]) -> Result<Frame<'_>, TurnMessageError> {
     if bytes.len() > MAX_BYTES {
-        return Err(FrameError::Oversized);
+        return Err(TurnMessageError::Oversized);
     }
-    let (head, body) = bytes.split_first_chunk::<4>().ok_or(FrameError::Malformed)?;
-    let (total, _) = length(*head).ok_or(FrameError::Malformed)?;
+    let (head, body) = bytes.split_first_chunk::<4>().ok_or(TurnMessageError::Malformed)?;
+    let (total, _) = length(*head).ok_or(TurnMessageError::Malformed)?;
     let [first, second, ..] = *head;
     if first & 0xc0 == 0 {
         // A datagram longer than its STUN message is invalid (RFC 8489, 6.3).
         return if total == bytes.len() {
             Ok(Frame::Stun(bytes))
         } else {
-            Err(FrameError::Malformed)
+            Err(TurnMessageError::Malformed)
         };
     }
-    let data = body.get(..total - CHANNEL_HEADER).ok_or(FrameError::Malformed)?;
+    let data = body.get(..total - CHANNEL_HEADER).ok_or(TurnMessageError::Malformed)?;
     Ok(Frame::ChannelData(u16::from_be_bytes([first, second]), data))
 }
 
@@ -108,15 +102,15 @@ impl FrameDecoder {
     /// oversized frame is skipped, and the next call returns the one after it: any host at a
     /// permitted address can make the server send one. After another error, the stream cannot be
     /// used any more.
-    pub(super) fn take(&mut self) -> Result<Option<&[u8]>, FrameError> {
+    pub(super) fn take(&mut self) -> Result<Option<&[u8]>, TurnMessageError> {
         let remaining = self.bytes.get(self.taken..).unwrap_or_default();
         let Some(head) = remaining.first_chunk::<4>() else { return Ok(None) };
-        let (_, padded) = length(*head).ok_or(FrameError::Malformed)?;
+        let (_, padded) = length(*head).ok_or(TurnMessageError::Malformed)?;
         if padded > MAX_BYTES {
             let received = remaining.len().min(padded);
             self.taken += received;
             self.skipped = padded - received;
-            return Err(FrameError::Oversized);
+            return Err(TurnMessageError::Oversized);
         }
         let Some(frame) = remaining.get(..padded) else { return Ok(None) };
         self.taken += padded;
@@ -143,18 +137,18 @@ mod tests {
 
     #[test]
     fn invalid_frames_are_distinguished() {
-        assert_eq!(read(b""), Err(FrameError::Malformed));
-        assert_eq!(read(b"\x40\x01\x00\x05hell"), Err(FrameError::Malformed), "cut short");
+        assert_eq!(read(b""), Err(TurnMessageError::Malformed));
+        assert_eq!(read(b"\x40\x01\x00\x05hell"), Err(TurnMessageError::Malformed), "cut short");
         for first in [0x50, 0x7f, 0x80, 0xff] {
             assert_eq!(
                 read(&[first, 0, 0, 0]),
-                Err(FrameError::Malformed),
+                Err(TurnMessageError::Malformed),
                 "{first:#x} is reserved"
             );
         }
-        assert_eq!(read(&[0; MAX_BYTES + 1]), Err(FrameError::Oversized));
+        assert_eq!(read(&[0; MAX_BYTES + 1]), Err(TurnMessageError::Oversized));
         let mut message = [0; 24];
-        assert_eq!(read(&message), Err(FrameError::Malformed), "four bytes too many");
+        assert_eq!(read(&message), Err(TurnMessageError::Malformed), "four bytes too many");
         message[3] = 4;
         assert_eq!(read(&message), Ok(Frame::Stun(&message[..])));
     }
@@ -175,8 +169,8 @@ mod tests {
                         match decoder.take() {
                             Ok(Some(frame)) => frames.push(frame.to_vec()),
                             Ok(None) => break,
-                            Err(FrameError::Oversized) => oversized += 1,
-                            Err(FrameError::Malformed) => panic!("{length} bytes by {read_size}"),
+                            Err(TurnMessageError::Oversized) => oversized += 1,
+                            Err(_) => panic!("{length} bytes by {read_size}"),
                         }
                     }
                 }
@@ -185,7 +179,7 @@ mod tests {
         }
         let mut decoder = FrameDecoder::default();
         decoder.put(&[0, 1, 0, 3]);
-        assert_eq!(decoder.take(), Err(FrameError::Malformed), "no multiple of four");
+        assert_eq!(decoder.take(), Err(TurnMessageError::Malformed), "no multiple of four");
     }
 
     proptest! {
@@ -229,8 +223,8 @@ mod tests {
                     match decoder.take() {
                         Ok(Some(bytes)) => drop(read(bytes)),
                         Ok(None) => break,
-                        Err(FrameError::Oversized) => {}
-                        Err(FrameError::Malformed) => break 'stream,
+                        Err(TurnMessageError::Oversized) => {}
+                        Err(_) => break 'stream,
                     }
                 }
                 prop_assert!(decoder.bytes.len() <= MAX_BYTES + 300);

@@ -3,6 +3,7 @@
 use super::{
     credentials::RequestAuth,
     outcome::{RequestKind, TurnMessageError},
+    socket::Datagram,
 };
 use std::net::{IpAddr, SocketAddr};
 use stun_rs::{
@@ -83,8 +84,8 @@ pub(super) enum TurnResponse {
 pub(super) enum ServerMessage {
     /// Response to a request.
     Response { id: TurnTransactionId, kind: RequestKind, response: TurnResponse },
-    /// Data that this address sent to the relayed address.
-    Data { from: SocketAddr, payload: Vec<u8> },
+    /// Data that a peer sent to the relayed address.
+    Data(Datagram),
 }
 
 fn method(kind: RequestKind) -> MessageMethod {
@@ -211,9 +212,9 @@ pub(super) fn decode_message(bytes: &[u8]) -> Result<ServerMessage, TurnMessageE
 }
 
 fn parse_data(message: &StunMessage) -> Option<ServerMessage> {
-    let from = *message.get::<XorPeerAddress>()?.as_xor_peer_address().ok()?.socket_address();
+    let peer = *message.get::<XorPeerAddress>()?.as_xor_peer_address().ok()?.socket_address();
     let payload = message.get::<Data>()?.as_data().ok()?.as_bytes().to_vec();
-    Some(ServerMessage::Data { from, payload })
+    Some(ServerMessage::Data(Datagram { peer, payload }))
 }
 
 fn parse_success(message: &StunMessage) -> TurnResponse {
@@ -261,13 +262,9 @@ pub(super) fn is_authentic(bytes: &[u8], auth: &RequestAuth) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::credentials::Credentials;
+    use crate::{credentials::Credentials, tests::at};
 
     const ID: TurnTransactionId = *b"abcdefghijkl";
-
-    fn at(text: &str) -> SocketAddr {
-        text.parse().unwrap()
-    }
 
     /// The attributes of a message: type and value.
     fn attributes(bytes: &[u8]) -> Vec<(u16, Vec<u8>)> {

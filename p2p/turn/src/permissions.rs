@@ -4,7 +4,7 @@
 //! server drops data from and to that address (RFC 8656, 9). A channel is for an address with port,
 //! lasts ten minutes and saves 32 bytes per datagram (12). Both are renewed while they are used.
 
-use super::frame::CHANNELS;
+use super::{frame::CHANNELS, message::Request};
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
@@ -27,13 +27,6 @@ const CHANNEL_RETRY: Duration = Duration::from_secs(60);
 
 /// Channels for each permission: several peers may share an IP address and differ by port.
 const CHANNELS_PER_PEER: usize = 2;
-
-/// A request that is due at the server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DueRequest {
-    Permit(IpAddr),
-    Bind { number: u16, peer: SocketAddr },
-}
 
 /// How data is sent to an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +102,7 @@ impl PermissionTable {
     }
 
     /// Returns the requests that are due, and marks them as sent.
-    pub(super) fn due_requests(&mut self, now: Instant) -> Vec<DueRequest> {
+    pub(super) fn due_requests(&mut self, now: Instant) -> Vec<Request> {
         let idle = self.idle;
         let due = |ends: Option<Instant>, pending: bool, last_used: Instant| {
             !pending
@@ -120,13 +113,13 @@ impl PermissionTable {
         for (ip, entry) in &mut self.permissions {
             if due(entry.ends, entry.pending, entry.last_used) {
                 entry.pending = true;
-                requests.push(DueRequest::Permit(*ip));
+                requests.push(Request::CreatePermission(*ip));
             }
         }
         for (number, entry) in &mut self.channels {
             if due(entry.ends, entry.pending, entry.last_used) && entry.not_before <= now {
                 entry.pending = true;
-                requests.push(DueRequest::Bind { number: *number, peer: entry.peer });
+                requests.push(Request::ChannelBind { number: *number, peer: entry.peer });
             }
         }
         requests
@@ -273,25 +266,19 @@ impl PermissionTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{at, secs};
     use proptest::prelude::*;
 
     const IDLE: Duration = Duration::from_secs(300);
 
-    fn secs(secs: u64) -> Duration {
-        Duration::from_secs(secs)
-    }
-
-    fn at(text: &str) -> SocketAddr {
-        text.parse().unwrap()
-    }
-
     /// Answers all due requests with success.
-    fn grant(peers: &mut PermissionTable, now: Instant) -> Vec<DueRequest> {
+    fn grant(peers: &mut PermissionTable, now: Instant) -> Vec<Request> {
         let requests = peers.due_requests(now);
         for request in &requests {
             match *request {
-                DueRequest::Permit(ip) => peers.on_permission_result(ip, true, now),
-                DueRequest::Bind { number, .. } => peers.on_channel_result(number, true, now),
+                Request::CreatePermission(ip) => peers.on_permission_result(ip, true, now),
+                Request::ChannelBind { number, .. } => peers.on_channel_result(number, true, now),
+                _ => panic!("{request:?}"),
             }
         }
         requests
@@ -304,10 +291,10 @@ mod tests {
         assert_eq!(peers.route(peer, now), Route::NotPermitted);
         assert_eq!(peers.permit(peer.ip(), now), Some(false));
         assert_eq!(peers.route(peer, now), Route::NotPermitted, "not granted yet");
-        assert_eq!(grant(&mut peers, now), [DueRequest::Permit(peer.ip())]);
+        assert_eq!(grant(&mut peers, now), [Request::CreatePermission(peer.ip())]);
         assert_eq!(peers.permit(peer.ip(), now), Some(true));
         assert_eq!(peers.route(peer, now), Route::Indication);
-        assert_eq!(grant(&mut peers, now), [DueRequest::Bind { number: 0x4000, peer }]);
+        assert_eq!(grant(&mut peers, now), [Request::ChannelBind { number: 0x4000, peer }]);
         assert_eq!(peers.route(peer, now), Route::Channel(0x4000));
         assert_eq!(peers.peer_of_channel(0x4000, now), Some(peer));
         assert_eq!(peers.peer_of_channel(0x4001, now), None);
@@ -330,7 +317,7 @@ mod tests {
             peers.expire(now);
             assert!(matches!(peers.route(peer, now), Route::Channel(_)), "{:?}", now - began);
             for request in grant(&mut peers, now) {
-                renewed[usize::from(matches!(request, DueRequest::Bind { .. }))] += 1;
+                renewed[usize::from(matches!(request, Request::ChannelBind { .. }))] += 1;
             }
         }
         assert!((6..=8).contains(&renewed[0]) && (3..=4).contains(&renewed[1]), "{renewed:?}");

@@ -111,15 +111,12 @@ impl ServerRotation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::secs;
     use proptest::prelude::*;
 
     fn rotation(servers: usize) -> ServerRotation {
         let server = "turn:9.9.9.9".parse().unwrap();
         ServerRotation::new(&TurnConfig { servers: vec![server; servers], ..TurnConfig::default() })
-    }
-
-    fn secs(secs: u64) -> Duration {
-        Duration::from_secs(secs)
     }
 
     /// Pauses of a single server after these failures in a row.

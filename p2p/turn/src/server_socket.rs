@@ -2,16 +2,12 @@
 
 use super::{
     config::TurnTransport,
-    frame::{FrameDecoder, FrameError},
+    frame::FrameDecoder,
     message::MAX_BYTES,
-    outcome::TurnOutcome,
+    outcome::{TurnMessageError, TurnOutcome},
 };
-use std::{
-    collections::VecDeque,
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    time::Duration,
-};
+use nsn_base::address::any_port_towards;
+use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};
 use tokio::{
     io::Interest,
     net::{TcpStream, UdpSocket},
@@ -32,16 +28,6 @@ pub(super) enum ServerSocket {
     Tcp { stream: TcpStream, decoder: FrameDecoder, queued: VecDeque<u8> },
 }
 
-/// Received data.
-pub(super) enum Received<'a> {
-    /// A datagram from the server, or a frame of its stream.
-    Bytes(&'a [u8]),
-    /// A datagram from another address.
-    UnknownSender,
-    /// A frame of the stream that is longer than any message for this node.
-    OversizedFrame,
-}
-
 impl ServerSocket {
     /// Binds a UDP socket, or connects over TCP.
     pub(super) async fn open(
@@ -50,7 +36,7 @@ impl ServerSocket {
         limit: Duration,
     ) -> Result<Self, TurnOutcome> {
         let opened = match transport {
-            TurnTransport::Udp => match bind(server).await {
+            TurnTransport::Udp => match UdpSocket::bind(any_port_towards(server)).await {
                 // Nothing can be sent before.
                 Ok(socket) => socket.writable().await.map(|()| Self::Udp { socket, server }),
                 Err(error) => Err(error),
@@ -124,10 +110,11 @@ impl ServerSocket {
         Ok(())
     }
 
-    /// Passes received data to `on_received`. Fails if nothing more can be received.
+    /// Passes each datagram from the server or frame of its stream to `on_received`, or why one was
+    /// dropped. Fails if nothing more can be received.
     pub(super) fn read(
         &mut self,
-        mut on_received: impl FnMut(Received<'_>),
+        mut on_received: impl FnMut(Result<&[u8], TurnMessageError>),
     ) -> Result<(), TurnOutcome> {
         // The additional byte detects datagrams that are too long.
         let mut buffer = [0; MAX_BYTES + 1];
@@ -136,9 +123,9 @@ impl ServerSocket {
                 // An error is an ICMP message, or means that no data is left.
                 Self::Udp { socket, server } => match socket.try_recv_from(&mut buffer) {
                     Ok((length, from)) if from == *server => {
-                        on_received(Received::Bytes(buffer.get(..length).unwrap_or_default()));
+                        on_received(Ok(buffer.get(..length).unwrap_or_default()));
                     }
-                    Ok(_) => on_received(Received::UnknownSender),
+                    Ok(_) => on_received(Err(TurnMessageError::WrongAddress)),
                     Err(_) => return Ok(()),
                 },
                 Self::Tcp { stream, decoder, .. } => match stream.try_read(&mut buffer) {
@@ -147,10 +134,10 @@ impl ServerSocket {
                         decoder.put(buffer.get(..length).unwrap_or_default());
                         loop {
                             match decoder.take() {
-                                Ok(Some(frame)) => on_received(Received::Bytes(frame)),
+                                Ok(Some(frame)) => on_received(Ok(frame)),
                                 Ok(None) => break,
-                                Err(FrameError::Oversized) => on_received(Received::OversizedFrame),
-                                Err(FrameError::Malformed) => return Err(TurnOutcome::Malformed),
+                                Err(error @ TurnMessageError::Oversized) => on_received(Err(error)),
+                                Err(_) => return Err(TurnOutcome::Malformed),
                             }
                         }
                     }
@@ -160,13 +147,5 @@ impl ServerSocket {
             }
         }
         Ok(())
-    }
-}
-
-/// Binds a socket of the address family of `to` to any port.
-async fn bind(to: SocketAddr) -> io::Result<UdpSocket> {
-    match to {
-        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await,
-        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await,
     }
 }

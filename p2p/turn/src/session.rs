@@ -2,17 +2,17 @@
 
 use super::{
     client::Client,
-    event::{Allocation, AllocationEnd, Event, PeerData, SendError},
-    metrics::{DatagramDrop, TurnMetrics},
+    event::{Allocation, AllocationEnd, Event},
+    metrics::DatagramDrop,
     outcome::TurnOutcome,
     permission_waiters::PermissionWaiters,
-    server_socket::{Received, ServerSocket},
+    server_socket::ServerSocket,
     socket::{Datagram, RelayedSocket, SocketChannels},
     worker::{StopReason, TurnCommand, TurnEvent, Worker},
 };
 use crate::metrics_builder::gauge;
+use nsn_base::clock::sleep_until;
 use std::{net::SocketAddr, time::Instant};
-use tokio::time::sleep_until;
 
 /// Maximum number of consecutive datagrams to send before other work is polled.
 const MAX_SENDS: usize = 64;
@@ -77,7 +77,7 @@ impl<'a> Session<'a> {
                 command = self.worker.channels.commands.recv(), if self.closing.is_none() => {
                     self.on_command(command);
                 }
-                () = until(wakes_at) => {
+                () = sleep_until(wakes_at) => {
                     // Data that has already arrived counts even if its timeout passes at the same
                     // moment. Also, entries may have expired.
                     lost = self.read().err();
@@ -158,29 +158,20 @@ impl<'a> Session<'a> {
 
     /// Sends the first datagram and others that are queued.
     fn send(&mut self, first: Datagram) {
-        let mut next = Some(first);
+        self.send_datagram(first);
         for _ in 0..MAX_SENDS {
-            let Some(Datagram { to, payload }) = next else { return };
-            self.send_datagram(to, &payload);
-            next = match &mut self.socket_channels {
-                Some(socket_channels) if self.socket.has_capacity() => {
-                    socket_channels.outgoing.try_recv().ok()
-                }
-                _ => None,
-            };
-        }
-        if let Some(Datagram { to, payload }) = next {
-            self.send_datagram(to, &payload);
+            let channels = self.socket_channels.as_mut().filter(|_| self.socket.has_capacity());
+            let Some(next) = channels.and_then(|it| it.outgoing.try_recv().ok()) else { return };
+            self.send_datagram(next);
         }
     }
 
-    fn send_datagram(&mut self, to: SocketAddr, payload: &[u8]) {
+    fn send_datagram(&mut self, Datagram { peer, payload }: Datagram) {
         let metrics = &self.worker.metrics;
-        match self.client.send(to, payload, Instant::now()) {
-            Ok(bytes) if self.socket.send(&bytes) => metrics.bytes_sent.inc_by(length(payload)),
+        match self.client.send(peer, &payload, Instant::now()) {
+            Ok(bytes) if self.socket.send(&bytes) => metrics.bytes_sent.inc_by(length(&payload)),
             Ok(_) => metrics.count_dropped(DatagramDrop::LinkFull),
-            Err(SendError::NotPermitted) => metrics.count_dropped(DatagramDrop::NotPermitted),
-            Err(SendError::TooLong) => metrics.count_dropped(DatagramDrop::TooLong),
+            Err(reason) => metrics.count_dropped(reason),
         }
     }
 
@@ -190,18 +181,16 @@ impl<'a> Session<'a> {
         let (now, metrics) = (Instant::now(), &worker.metrics);
         socket.read(|received| {
             let data = match received {
-                Received::Bytes(bytes) => client.on_bytes(bytes, now),
-                Received::UnknownSender => {
-                    client.on_unknown_sender();
-                    None
-                }
-                Received::OversizedFrame => {
-                    client.on_oversized_frame();
-                    None
-                }
+                Ok(bytes) => client.on_bytes(bytes, now),
+                Err(error) => return metrics.count_invalid_message(error),
             };
             let Some((data, socket_channels)) = data.zip(socket_channels.as_ref()) else { return };
-            deliver(data, socket_channels, metrics);
+            let length = length(&data.payload);
+            match socket_channels.incoming.try_send(data) {
+                Ok(()) => metrics.bytes_received.inc_by(length),
+                // Dropped, as by a full socket buffer, or because the transport has closed the socket.
+                Err(_) => metrics.count_dropped(DatagramDrop::QueueFull),
+            }
         })
     }
 
@@ -229,32 +218,12 @@ impl<'a> Session<'a> {
     }
 }
 
-fn deliver(data: PeerData, socket_channels: &SocketChannels, metrics: &TurnMetrics) {
-    let length = length(&data.payload);
-    match socket_channels.incoming.try_send(data) {
-        Ok(()) => metrics.bytes_received.inc_by(length),
-        // Dropped, as by a full socket buffer, or because the transport has closed the socket.
-        Err(_) => metrics.count_dropped(DatagramDrop::QueueFull),
-    }
-}
-
 fn length(bytes: &[u8]) -> u64 {
     u64::try_from(bytes.len()).unwrap_or(u64::MAX)
 }
 
-/// The next datagram to send. Never resolves without an allocation. Cancel safe.
+/// The next datagram to send; `None` without an allocation, and once the transport has closed its
+/// socket. Cancel safe.
 async fn outgoing(socket_channels: &mut Option<SocketChannels>) -> Option<Datagram> {
-    match socket_channels {
-        // `None` once the transport has closed its socket.
-        Some(socket_channels) => socket_channels.outgoing.recv().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Waits until a time, or forever if there is none.
-async fn until(at: Option<Instant>) {
-    match at {
-        Some(at) => sleep_until(at.into()).await,
-        None => std::future::pending::<()>().await,
-    }
+    socket_channels.as_mut()?.outgoing.recv().await
 }

@@ -12,7 +12,6 @@ use quinn::{
 };
 use std::{
     collections::VecDeque,
-    fmt,
     io::{self, IoSliceMut},
     net::SocketAddr,
     pin::Pin,
@@ -22,37 +21,30 @@ use std::{
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio_util::sync::PollSender;
 
-use super::event::PeerData;
-
 /// Maximum number of addresses that are dialled from the relayed one, 32 bytes each. The oldest is
 /// evicted.
 const MAX_ROUTES: usize = 64;
 
-/// A datagram and its destination.
-#[derive(Debug)]
+/// A datagram from or to a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Datagram {
-    pub(super) to: SocketAddr,
+    pub(super) peer: SocketAddr,
     pub(super) payload: Vec<u8>,
 }
 
 /// The worker's ends of a relayed socket.
 pub(super) struct SocketChannels {
     pub(super) outgoing: mpsc::Receiver<Datagram>,
-    pub(super) incoming: mpsc::Sender<PeerData>,
+    pub(super) incoming: mpsc::Sender<Datagram>,
 }
 
 /// The relayed address as a socket: two queues of the configured length. After the end of the
 /// allocation, nothing is received and sent datagrams are dropped, as on any broken path.
+#[derive(Debug)]
 pub struct RelayedSocket {
     local: SocketAddr,
     outgoing: mpsc::Sender<Datagram>,
-    incoming: Mutex<mpsc::Receiver<PeerData>>,
-}
-
-impl fmt::Debug for RelayedSocket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RelayedSocket").field("local", &self.local).finish_non_exhaustive()
-    }
+    incoming: Mutex<mpsc::Receiver<Datagram>>,
 }
 
 impl RelayedSocket {
@@ -74,7 +66,7 @@ impl AsyncUdpSocket for RelayedSocket {
         match self.outgoing.try_reserve() {
             Ok(permit) => {
                 permit.send(Datagram {
-                    to: transmit.destination,
+                    peer: transmit.destination,
                     payload: transmit.contents.to_vec(),
                 });
                 Ok(())
@@ -95,7 +87,7 @@ impl AsyncUdpSocket for RelayedSocket {
         let mut slots = bufs.iter_mut().zip(meta);
         let Some(mut slot) = slots.next() else { return Poll::Ready(Ok(0)) };
         loop {
-            let PeerData { from, payload } = match incoming.poll_recv(cx) {
+            let Datagram { peer, payload } = match incoming.poll_recv(cx) {
                 Poll::Ready(Some(data)) => data,
                 // The allocation has ended. The transport then closes the endpoint.
                 Poll::Ready(None) | Poll::Pending if count == 0 => return Poll::Pending,
@@ -105,7 +97,7 @@ impl AsyncUdpSocket for RelayedSocket {
             // Longer than QUIC's buffer, so it is not a QUIC datagram.
             let Some(buffer) = slot.0.get_mut(..length) else { continue };
             buffer.copy_from_slice(&payload);
-            *slot.1 = RecvMeta { addr: from, len: length, stride: length, ecn: None, dst_ip: None };
+            *slot.1 = RecvMeta { addr: peer, len: length, stride: length, ecn: None, dst_ip: None };
             count += 1;
             match slots.next() {
                 Some(next) => slot = next,
@@ -119,13 +111,8 @@ impl AsyncUdpSocket for RelayedSocket {
     }
 }
 
+#[derive(Debug)]
 struct Poller(PollSender<Datagram>);
-
-impl fmt::Debug for Poller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Poller")
-    }
-}
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

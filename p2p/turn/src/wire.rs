@@ -213,15 +213,12 @@ impl request_response::Codec for Codec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::at;
     use futures::{executor::block_on, io::Cursor};
     use libp2p::request_response::Codec as _;
     use proptest::prelude::*;
 
     const PROTOCOL: StreamProtocol = StreamProtocol::new("/test");
-
-    fn at(text: &str) -> SocketAddr {
-        text.parse().unwrap()
-    }
 
     #[test]
     fn longest_messages_round_trip() {

@@ -240,7 +240,7 @@ impl Worker {
                 Err(outcome) => return StopReason::Failed(outcome, false),
             };
             let rules = self.rules(server.transport, addr);
-            let client = Client::new(rules, credentials.clone(), rand::random(), Instant::now());
+            let client = Client::new(rules, credentials.clone(), Instant::now());
             match Session::new(self, client, socket).run().await {
                 Ok(reason) => return reason,
                 Err(next) => {

@@ -1,27 +1,23 @@
 //! The state machine of an allocation against simulated servers.
 
-use super::server::{PASSWORD, Server, ServerBehaviour, USER};
+use super::{
+    SECRET, at, secs,
+    server::{Server, ServerBehaviour},
+};
 use crate::{
     AddressPolicy,
     client::Client,
     credentials::Credentials,
-    event::{Allocation, AllocationEnd, AllocationRules, Event, PeerData, SendError},
+    event::{Allocation, AllocationEnd, AllocationRules, Event},
+    metrics::DatagramDrop,
     outcome::{RequestKind, TurnMessageError, TurnOutcome},
+    socket::Datagram,
 };
 use proptest::prelude::*;
 use std::{
     collections::VecDeque,
-    net::SocketAddr,
     time::{Duration, Instant},
 };
-
-fn at(text: &str) -> SocketAddr {
-    text.parse().unwrap()
-}
-
-fn secs(secs: u64) -> Duration {
-    Duration::from_secs(secs)
-}
 
 fn rules() -> AllocationRules {
     AllocationRules {
@@ -37,7 +33,7 @@ fn rules() -> AllocationRules {
 }
 
 fn credentials() -> Option<Credentials> {
-    Credentials::parse(&format!("{USER}\n{PASSWORD}")).ok()
+    Credentials::parse(SECRET).ok()
 }
 
 /// A client and its server, with a round trip of 10 ms.
@@ -61,7 +57,7 @@ impl Scene {
     ) -> Self {
         let now = Instant::now();
         Self {
-            client: Client::new(rules, credentials, [7; 32], now),
+            client: Client::new(rules, credentials, now),
             server: Server::new(behaviour),
             now,
             began: now,
@@ -119,7 +115,7 @@ impl Scene {
         self.events.contains(&Event::Permitted(ip, true))
     }
 
-    fn send(&mut self, to: &str, payload: &[u8]) -> Result<(), SendError> {
+    fn send(&mut self, to: &str, payload: &[u8]) -> Result<(), DatagramDrop> {
         let bytes = self.client.send(at(to), payload, self.now)?;
         assert_eq!(self.server.respond(&bytes), None);
         Ok(())
@@ -172,7 +168,7 @@ fn lost_requests_are_retransmitted_until_the_timeout() {
 #[test]
 fn data_needs_a_permission_and_gets_a_channel() {
     let mut scene = Scene::open(ServerBehaviour::default());
-    assert_eq!(scene.send("7.7.7.7:1", b"early"), Err(SendError::NotPermitted));
+    assert_eq!(scene.send("7.7.7.7:1", b"early"), Err(DatagramDrop::NotPermitted));
     assert!(scene.permit("7.7.7.7:1"));
     scene.send("7.7.7.7:1", b"first").unwrap();
     scene.run(secs(1));
@@ -186,13 +182,13 @@ fn data_needs_a_permission_and_gets_a_channel() {
     let expected = expected.map(|(peer, data)| (at(peer), data.to_vec()));
     assert_eq!(scene.server.relayed, expected);
     let long = vec![0; 3000];
-    assert_eq!(scene.send("7.7.7.7:1", &long), Err(SendError::TooLong));
+    assert_eq!(scene.send("7.7.7.7:1", &long), Err(DatagramDrop::TooLong));
 }
 
 #[test]
 fn data_is_accepted_from_permitted_addresses_only() {
     let mut scene = Scene::open(ServerBehaviour::default());
-    let from = |text, payload: &[u8]| Some(PeerData { from: at(text), payload: payload.to_vec() });
+    let from = |text, payload: &[u8]| Some(Datagram { peer: at(text), payload: payload.to_vec() });
     let receive = |scene: &mut Scene, bytes: &[u8]| scene.client.on_bytes(bytes, scene.now);
     let data = Server::data(at("7.7.7.7:1"), b"hello");
     assert_eq!(receive(&mut scene, &data), None, "no permission");
@@ -257,80 +253,28 @@ fn keep_alives_are_sent_over_udp_only() {
 
 #[test]
 fn failed_allocation_reports_its_reason() {
-    for (behaviour, credentials, expected) in [
-        (
-            ServerBehaviour { refuses: Some(486), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Quota,
-        ),
-        (
-            ServerBehaviour { refuses: Some(508), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Quota,
-        ),
-        (
-            ServerBehaviour { refuses: Some(403), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Forbidden,
-        ),
-        (
-            ServerBehaviour { refuses: Some(437), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Mismatch,
-        ),
-        (
-            ServerBehaviour { refuses: Some(440), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Unsupported,
-        ),
-        (
-            ServerBehaviour { refuses: Some(500), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Refused,
-        ),
-        (ServerBehaviour::default(), None, TurnOutcome::Credentials),
-        (
-            ServerBehaviour::default(),
-            Credentials::parse("user\nwrong").ok(),
-            TurnOutcome::Unauthorized,
-        ),
-        (
-            ServerBehaviour::default(),
-            Credentials::parse("other\npass").ok(),
-            TurnOutcome::Unauthorized,
-        ),
-        (
-            ServerBehaviour { lifetime: 59, ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Impossible,
-        ),
-        (
-            ServerBehaviour { relayed: at("10.0.0.1:1"), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Impossible,
-        ),
-        (
-            ServerBehaviour { relayed: at("9.9.9.9:0"), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Impossible,
-        ),
-        (
-            ServerBehaviour { relayed: at("[2606::1]:1"), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Impossible,
-        ),
-        (
-            ServerBehaviour { redirects_to: Some(at("9.9.9.1:1")), ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Redirect,
-        ),
-        (
-            ServerBehaviour { forges_integrity: true, ..ServerBehaviour::default() },
-            credentials(),
-            TurnOutcome::Timeout,
-        ),
+    let plain = ServerBehaviour::default;
+    let refuses = |code| ServerBehaviour { refuses: Some(code), ..plain() };
+    let assigns = |relayed| ServerBehaviour { relayed: at(relayed), ..plain() };
+    let redirects = ServerBehaviour { redirects_to: Some(at("9.9.9.1:1")), ..plain() };
+    for (behaviour, secret, expected) in [
+        (refuses(486), SECRET, TurnOutcome::Quota),
+        (refuses(508), SECRET, TurnOutcome::Quota),
+        (refuses(403), SECRET, TurnOutcome::Forbidden),
+        (refuses(437), SECRET, TurnOutcome::Mismatch),
+        (refuses(440), SECRET, TurnOutcome::Unsupported),
+        (refuses(500), SECRET, TurnOutcome::Refused),
+        (plain(), "", TurnOutcome::Credentials),
+        (plain(), "user\nwrong", TurnOutcome::Unauthorized),
+        (plain(), "other\npass", TurnOutcome::Unauthorized),
+        (ServerBehaviour { lifetime: 59, ..plain() }, SECRET, TurnOutcome::Impossible),
+        (assigns("10.0.0.1:1"), SECRET, TurnOutcome::Impossible),
+        (assigns("9.9.9.9:0"), SECRET, TurnOutcome::Impossible),
+        (assigns("[2606::1]:1"), SECRET, TurnOutcome::Impossible),
+        (redirects, SECRET, TurnOutcome::Redirect),
+        (ServerBehaviour { forges_integrity: true, ..plain() }, SECRET, TurnOutcome::Timeout),
     ] {
-        let mut scene = Scene::with(behaviour.clone(), rules(), credentials);
+        let mut scene = Scene::with(behaviour.clone(), rules(), Credentials::parse(secret).ok());
         scene.run(secs(60));
         assert_eq!(scene.end_outcome(), Some(expected), "{behaviour:?}");
         assert!(
@@ -372,7 +316,7 @@ fn unanswered_renewal_keeps_the_permission() {
         let _ = scene.send("7.7.7.7:1", b"x");
         scene.run(secs(10));
     }
-    assert_eq!(scene.send("7.7.7.7:1", b"expired"), Err(SendError::NotPermitted));
+    assert_eq!(scene.send("7.7.7.7:1", b"expired"), Err(DatagramDrop::NotPermitted));
 }
 
 #[test]
@@ -438,30 +382,23 @@ fn responses_must_match_a_request_and_be_authentic() {
     scene.client.create_permission(at("7.7.7.7:1").ip(), scene.now);
     let request = scene.client.poll(scene.now).pop().unwrap();
     let response = scene.server.respond(&request).unwrap();
-    for (change, error) in [
+    type Change = fn(&mut Vec<u8>);
+    let without_integrity: Change = |bytes| {
+        bytes.truncate(20);
+        bytes[3] = 0;
+    };
+    let changes: [(Change, _); 6] = [
         // The transaction id.
-        (
-            Box::new(|bytes: &mut Vec<u8>| bytes[8] ^= 1) as Box<dyn Fn(&mut Vec<u8>)>,
-            TurnMessageError::WrongTransaction,
-        ),
+        (|bytes| bytes[8] ^= 1, TurnMessageError::WrongTransaction),
         // The method: success of another request.
-        (Box::new(|bytes: &mut Vec<u8>| bytes[1] ^= 1), TurnMessageError::WrongTransaction),
+        (|bytes| bytes[1] ^= 1, TurnMessageError::WrongTransaction),
         // The integrity value.
-        (
-            Box::new(|bytes: &mut Vec<u8>| *bytes.last_mut().unwrap() ^= 1),
-            TurnMessageError::Unauthentic,
-        ),
-        // No integrity.
-        (
-            Box::new(|bytes: &mut Vec<u8>| {
-                bytes.truncate(20);
-                bytes[3] = 0;
-            }),
-            TurnMessageError::Unauthentic,
-        ),
-        (Box::new(|bytes: &mut Vec<u8>| bytes.truncate(30)), TurnMessageError::Malformed),
-        (Box::new(|bytes: &mut Vec<u8>| bytes.resize(5000, 0)), TurnMessageError::Oversized),
-    ] {
+        (|bytes| *bytes.last_mut().unwrap() ^= 1, TurnMessageError::Unauthentic),
+        (without_integrity, TurnMessageError::Unauthentic),
+        (|bytes| bytes.truncate(30), TurnMessageError::Malformed),
+        (|bytes| bytes.resize(5000, 0), TurnMessageError::Oversized),
+    ];
+    for (change, error) in changes {
         let mut bytes = response.clone();
         change(&mut bytes);
         assert_eq!(scene.client.on_bytes(&bytes, scene.now), None);

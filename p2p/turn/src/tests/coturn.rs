@@ -1,6 +1,7 @@
 //! Tests against coturn, an independent TURN server, on loopback.
 
 use super::{
+    SECRET,
     coturn_process::Coturn,
     running::{TIMEOUT, TestWorker, receive, send},
 };
@@ -17,8 +18,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{net::UdpSocket, time::timeout};
-
-const SECRET: &str = "user\npass\n";
 
 /// Sends until a datagram arrives, since UDP may lose some.
 async fn send_until_received(socket: &UdpSocket, mut send: impl FnMut()) -> (Vec<u8>, SocketAddr) {
@@ -139,7 +138,7 @@ impl SimulatedClient {
         Self {
             socket: UdpSocket::bind("127.0.0.1:0").await.unwrap(),
             server: SocketAddr::from(([127, 0, 0, 1], coturn.port)),
-            client: Client::new(rules, Credentials::parse(SECRET).ok(), [5; 32], now),
+            client: Client::new(rules, Credentials::parse(SECRET).ok(), now),
             now,
             completed: Vec::new(),
         }

@@ -8,3 +8,16 @@ mod coturn_process;
 mod running;
 mod server;
 mod worker;
+
+use std::{net::SocketAddr, time::Duration};
+
+/// A credentials file that the servers of the tests accept.
+const SECRET: &str = "user\npass\n";
+
+pub(crate) fn at(text: &str) -> SocketAddr {
+    text.parse().unwrap()
+}
+
+pub(crate) fn secs(secs: u64) -> Duration {
+    Duration::from_secs(secs)
+}

@@ -19,8 +19,8 @@ use stun_rs::{
     methods::{ALLOCATE, CHANNEL_BIND, CREATE_PERMMISSION, DATA, REFRESH, SEND},
 };
 
-pub(super) const USER: &str = "user";
-pub(super) const PASSWORD: &str = "pass";
+const USER: &str = "user";
+const PASSWORD: &str = "pass";
 const REALM: &str = "nsn";
 
 /// Behaviour of the server.
@@ -65,7 +65,6 @@ impl Default for ServerBehaviour {
 #[derive(Debug, Default)]
 pub(super) struct Server {
     pub(super) behaviour: ServerBehaviour,
-    pub(super) mapped: Option<SocketAddr>,
     pub(super) allocated: bool,
     pub(super) permissions: Vec<IpAddr>,
     pub(super) channels: BTreeMap<u16, SocketAddr>,
@@ -172,7 +171,7 @@ impl Server {
                 self.allocated = true;
                 attributes.push(XorRelayedAddress::from(self.behaviour.relayed).into());
                 attributes.push(LifeTime::from(self.behaviour.lifetime).into());
-                let mapped = self.mapped.unwrap_or("8.8.8.8:1000".parse().unwrap());
+                let mapped = super::at("8.8.8.8:1000");
                 attributes.push(XorMappedAddress::from(mapped).into());
             }
             _ if !self.allocated => return self.error(id, method, 437, vec![], true),

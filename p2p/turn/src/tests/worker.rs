@@ -1,6 +1,7 @@
 //! Tests of the worker over real sockets, against correct, dead, slow and faulty servers.
 
 use super::{
+    SECRET, at as peer,
     running::{TIMEOUT, TestWorker, descriptors, receive, send},
     server::{Server, ServerBehaviour},
 };
@@ -20,8 +21,6 @@ use tokio::{
     net::{TcpListener, TcpStream, UdpSocket},
     time::timeout,
 };
-
-const SECRET: &str = "user\npass\n";
 
 type SharedServer = Arc<Mutex<Server>>;
 
@@ -92,10 +91,6 @@ async fn tcp_of(server: &SharedServer, before: &'static [u8]) -> SocketAddr {
         }
     })
     .await
-}
-
-fn peer(text: &str) -> SocketAddr {
-    text.parse().unwrap()
 }
 
 /// Waits until the simulated server's state fulfils a condition.
