@@ -21,6 +21,7 @@ pub mod region;
 pub mod relay_error;
 pub mod reputation;
 pub mod reset_secrets;
+pub mod setting_checks;
 pub mod simulated_chain;
 pub mod sync;
 mod tasks;

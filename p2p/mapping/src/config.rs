@@ -1,6 +1,7 @@
 //! Settings of STUN and of port mapping.
 
 use crate::{AutoSwitch, BuildError, human_duration::HumanDuration};
+use nsn_base::setting_checks::{above_zero, require, retransmissions};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -135,62 +136,36 @@ impl Default for MappingConfig {
 impl StunConfig {
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
-        check_not_zero([
-            ("nat.stun.every", self.every),
-            ("nat.stun.resolve_timeout", self.resolve_timeout),
-        ])?;
-        let fail = |setting, problem: String| Err(BuildError::Setting { setting, problem });
-        if self.servers.len() > MAX_SERVERS {
-            return fail("nat.stun.servers", format!("must contain at most {MAX_SERVERS} servers"));
-        }
-        let is_invalid = |name: &&String| {
+        above_zero(self.every, "nat.stun.every")?;
+        above_zero(self.resolve_timeout, "nat.stun.resolve_timeout")?;
+        let problem = format!("must contain at most {MAX_SERVERS} servers");
+        require(self.servers.len() <= MAX_SERVERS, "nat.stun.servers", &problem)?;
+        for name in &self.servers {
             let port = name.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-            name.len() > MAX_SERVER_NAME || port.is_none_or(|port| port == 0)
-        };
-        if let Some(bad) = self.servers.iter().find(is_invalid) {
-            return fail("nat.stun.servers", format!("{bad:?} is not host:port"));
+            let is_valid = name.len() <= MAX_SERVER_NAME && port.is_some_and(|port| port != 0);
+            require(is_valid, "nat.stun.servers", &format!("{name:?} is not host:port"))?;
         }
-        let waits = &self.retransmit;
-        let is_valid = |wait: &HumanDuration| !wait.is_zero() && **wait <= Duration::from_secs(10);
-        if waits.is_empty() || waits.len() > 8 || !waits.iter().all(is_valid) {
-            return fail("nat.stun.retransmit", "must be 1 to 8 waits of at most 10 s".to_owned());
-        }
-        if self.discover_every < self.every {
-            let problem = "must be at least nat.stun.every".to_owned();
-            return fail("nat.stun.discover_every", problem);
-        }
-        Ok(())
+        retransmissions(&self.retransmit, "nat.stun.retransmit")?;
+        let problem = "must be at least nat.stun.every";
+        require(self.discover_every >= self.every, "nat.stun.discover_every", problem)
     }
 }
 
 impl MappingConfig {
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
-        check_not_zero([
-            ("nat.mapping.timeout", self.timeout),
-            ("nat.mapping.retry", self.retry),
-            ("nat.mapping.remove_timeout", self.remove_timeout),
-        ])?;
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        if self.max_ports == 0 {
-            return fail("nat.mapping.max_ports", "must be above zero");
-        }
-        if self.lease < MIN_LEASE || self.lease > MAX_LEASE {
-            return fail("nat.mapping.lease", "must be 2 minutes to 7 days");
-        }
-        if self.retry_max < self.retry {
-            return fail("nat.mapping.retry_max", "must be at least nat.mapping.retry");
-        }
-        if self.pcp && (self.pcp_wait.is_zero() || self.max_pcp_time() > self.timeout) {
-            let problem = "must be above zero, and short enough that all PCP and NAT-PMP retries fit into nat.mapping.timeout";
-            return fail("nat.mapping.pcp_wait", problem);
-        }
-        if self.max_ports > 64 {
-            return fail("nat.mapping.max_ports", "must be at most 64");
-        }
-        Ok(())
+        above_zero(self.timeout, "nat.mapping.timeout")?;
+        above_zero(self.retry, "nat.mapping.retry")?;
+        above_zero(self.remove_timeout, "nat.mapping.remove_timeout")?;
+        above_zero(self.max_ports, "nat.mapping.max_ports")?;
+        let is_valid = (MIN_LEASE..=MAX_LEASE).contains(&self.lease);
+        require(is_valid, "nat.mapping.lease", "must be 2 minutes to 7 days")?;
+        let problem = "must be at least nat.mapping.retry";
+        require(self.retry_max >= self.retry, "nat.mapping.retry_max", problem)?;
+        let fits = !self.pcp_wait.is_zero() && self.max_pcp_time() <= self.timeout;
+        let problem = "must be above zero, and short enough that all PCP and NAT-PMP retries fit into nat.mapping.timeout";
+        require(!self.pcp || fits, "nat.mapping.pcp_wait", problem)?;
+        require(self.max_ports <= 64, "nat.mapping.max_ports", "must be at most 64")
     }
 
     /// Time until both PCP and NAT-PMP have failed on a router that answers neither.
@@ -199,18 +174,6 @@ impl MappingConfig {
         let factor =
             power_of_two(u32::try_from(self.pcp_retries).unwrap_or(u32::MAX).saturating_add(1));
         self.pcp_wait.saturating_mul(factor - 1).saturating_mul(2)
-    }
-}
-
-/// Returns an error for the first of these settings that is zero.
-fn check_not_zero<const N: usize>(
-    settings: [(&'static str, Duration); N],
-) -> Result<(), BuildError> {
-    match settings.into_iter().find(|(_, value)| value.is_zero()) {
-        Some((setting, _)) => {
-            Err(BuildError::Setting { setting, problem: "must be above zero".to_owned() })
-        }
-        None => Ok(()),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{TurnConfig, relay, strategies};
 use crate::{AddressPolicy, BuildError};
+use nsn_base::setting_checks::{above_zero, require};
 use nsn_mapping::{MappingConfig, StunConfig};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -139,49 +140,25 @@ impl Config {
     /// # Errors
     /// Names the first invalid setting and the valid range.
     pub fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        for (setting, value) in [
-            ("nat.retest", self.retest),
-            ("nat.retry", self.retry),
-            ("nat.test_timeout", self.test_timeout),
-            ("nat.prove_within", self.prove_within),
-            ("nat.observed_lasts", self.observed_lasts),
-            ("nat.seen_lasts", self.seen_lasts),
-            ("nat.seen_retry", self.seen_retry),
-        ] {
-            if value.is_zero() {
-                return fail(setting, "must be above zero");
-            }
-        }
-        for (setting, value) in [
-            ("nat.max_tests", self.max_tests),
-            ("nat.server.max_peers", self.server.max_peers),
-            ("nat.server.max_dials", self.server.max_dials),
-        ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
-        if self.max_candidates == 0 || self.max_candidates > MAX_CANDIDATES {
-            return fail("nat.max_candidates", "must be 1 to 1024");
-        }
-        if self.withdraw_after == 0 {
-            return fail("nat.withdraw_after", "must be above zero");
-        }
-        if self.server.per_minute == 0 || self.server.peer_per_minute == 0 {
-            return fail(
-                "nat.server.per_minute",
-                "must be above zero; set enabled = false to turn dial-backs off",
-            );
-        }
-        if self.server.max_dials > 128 {
-            return fail("nat.server.max_dials", "must be at most 128");
-        }
-        if self.proof_lasts <= self.retest {
-            return fail("nat.proof_lasts", "must be more than nat.retest");
-        }
+        let server = &self.server;
+        above_zero(self.retest, "nat.retest")?;
+        above_zero(self.retry, "nat.retry")?;
+        above_zero(self.test_timeout, "nat.test_timeout")?;
+        above_zero(self.prove_within, "nat.prove_within")?;
+        above_zero(self.observed_lasts, "nat.observed_lasts")?;
+        above_zero(self.seen_lasts, "nat.seen_lasts")?;
+        above_zero(self.seen_retry, "nat.seen_retry")?;
+        above_zero(self.max_tests, "nat.max_tests")?;
+        above_zero(self.withdraw_after, "nat.withdraw_after")?;
+        above_zero(server.max_peers, "nat.server.max_peers")?;
+        above_zero(server.max_dials, "nat.server.max_dials")?;
+        let is_valid = (1..=MAX_CANDIDATES).contains(&self.max_candidates);
+        require(is_valid, "nat.max_candidates", "must be 1 to 1024")?;
+        let problem = "must be above zero; set enabled = false to turn dial-backs off";
+        require(server.per_minute > 0, "nat.server.per_minute", problem)?;
+        require(server.peer_per_minute > 0, "nat.server.peer_per_minute", problem)?;
+        require(server.max_dials <= 128, "nat.server.max_dials", "must be at most 128")?;
+        require(self.proof_lasts > self.retest, "nat.proof_lasts", "must be more than nat.retest")?;
         self.stun.validate()?;
         self.mapping.validate()?;
         self.strategies.validate()?;

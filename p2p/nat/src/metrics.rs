@@ -216,11 +216,8 @@ impl NatMetrics {
     /// Updates the gauges of the reachability.
     pub(super) fn update(&self, reachability: &Reachability, verdict: &ReachabilityStatus) {
         self.verdict(verdict);
-        let counts = reachability.counts();
         for (status, label) in STATUSES {
-            let count = counts.iter().find(|(known, _)| *known == status);
-            let count = count.map_or(0, |(_, count)| *count);
-            self.addresses.with_label_values(&[label]).set(gauge(count));
+            self.addresses.with_label_values(&[label]).set(gauge(reachability.count(status)));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Settings of TURN.
 
 use crate::{BuildError, human_duration::HumanDuration};
+use nsn_base::setting_checks::{above_zero, require, retransmissions};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
@@ -309,62 +310,33 @@ impl Default for TurnUpgrade {
 impl TurnConfig {
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        for (setting, value) in [
-            ("nat.turn.timeout", self.timeout),
-            ("nat.turn.resolve_timeout", self.resolve_timeout),
-            ("nat.turn.keep_alive", self.keep_alive),
-            ("nat.turn.retry", self.retry),
-            ("nat.turn.release_timeout", self.release_timeout),
-            ("nat.turn.idle", self.idle),
-            ("nat.turn.upgrade.timeout", self.upgrade.timeout),
-            ("nat.turn.upgrade.retry", self.upgrade.retry),
-        ] {
-            if value.is_zero() {
-                return fail(setting, "must be above zero");
-            }
-        }
-        if self.servers.len() > MAX_SERVERS {
-            return fail("nat.turn.servers", "must be at most 8");
-        }
-        let is_valid = |wait: &HumanDuration| !wait.is_zero() && **wait <= Duration::from_secs(10);
-        if self.retransmit.is_empty()
-            || self.retransmit.len() > 8
-            || !self.retransmit.iter().all(is_valid)
-        {
-            return fail("nat.turn.retransmit", "must be 1 to 8 waits of at most 10 s");
-        }
-        if self.redirects > 8 {
-            return fail("nat.turn.redirects", "must be at most 8");
-        }
-        if self.lifetime < MIN_LIFETIME || self.lifetime > MAX_LIFETIME {
-            return fail("nat.turn.lifetime", "must be 1 minute to 1 hour");
-        }
-        if self.retry_max < self.retry {
-            return fail("nat.turn.retry_max", "must be at least nat.turn.retry");
-        }
-        if self.max_peers == 0 || self.max_peers > MAX_PEERS {
-            return fail("nat.turn.max_peers", "must be 1 to 512");
-        }
-        if self.queue == 0 || self.queue > MAX_QUEUE {
-            return fail("nat.turn.queue", "must be 1 to 4096");
-        }
-        if self.upgrade.retry_max < self.upgrade.retry {
-            return fail("nat.turn.upgrade.retry_max", "must be at least nat.turn.upgrade.retry");
-        }
-        if self.upgrade.max_attempts == 0 || self.upgrade.max_attempts > self.max_peers {
-            return fail("nat.turn.upgrade.max_attempts", "must be 1 to nat.turn.max_peers");
-        }
-        if self.upgrade.max_peers < self.upgrade.max_attempts {
-            let problem = "must be at least nat.turn.upgrade.max_attempts";
-            return fail("nat.turn.upgrade.max_peers", problem);
-        }
-        if self.upgrade.per_minute == 0 || self.upgrade.peer_per_minute == 0 {
-            return fail("nat.turn.upgrade.per_minute", "must be above zero");
-        }
-        Ok(())
+        let upgrade = &self.upgrade;
+        above_zero(self.timeout, "nat.turn.timeout")?;
+        above_zero(self.resolve_timeout, "nat.turn.resolve_timeout")?;
+        above_zero(self.keep_alive, "nat.turn.keep_alive")?;
+        above_zero(self.retry, "nat.turn.retry")?;
+        above_zero(self.release_timeout, "nat.turn.release_timeout")?;
+        above_zero(self.idle, "nat.turn.idle")?;
+        above_zero(upgrade.timeout, "nat.turn.upgrade.timeout")?;
+        above_zero(upgrade.retry, "nat.turn.upgrade.retry")?;
+        above_zero(upgrade.per_minute, "nat.turn.upgrade.per_minute")?;
+        above_zero(upgrade.peer_per_minute, "nat.turn.upgrade.peer_per_minute")?;
+        require(self.servers.len() <= MAX_SERVERS, "nat.turn.servers", "must be at most 8")?;
+        retransmissions(&self.retransmit, "nat.turn.retransmit")?;
+        require(self.redirects <= 8, "nat.turn.redirects", "must be at most 8")?;
+        let is_valid = (MIN_LIFETIME..=MAX_LIFETIME).contains(&self.lifetime);
+        require(is_valid, "nat.turn.lifetime", "must be 1 minute to 1 hour")?;
+        let problem = "must be at least nat.turn.retry";
+        require(self.retry_max >= self.retry, "nat.turn.retry_max", problem)?;
+        let is_valid = (1..=MAX_PEERS).contains(&self.max_peers);
+        require(is_valid, "nat.turn.max_peers", "must be 1 to 512")?;
+        require((1..=MAX_QUEUE).contains(&self.queue), "nat.turn.queue", "must be 1 to 4096")?;
+        let problem = "must be at least nat.turn.upgrade.retry";
+        require(upgrade.retry_max >= upgrade.retry, "nat.turn.upgrade.retry_max", problem)?;
+        let is_valid = (1..=self.max_peers).contains(&upgrade.max_attempts);
+        require(is_valid, "nat.turn.upgrade.max_attempts", "must be 1 to nat.turn.max_peers")?;
+        let problem = "must be at least nat.turn.upgrade.max_attempts";
+        require(upgrade.max_peers >= upgrade.max_attempts, "nat.turn.upgrade.max_peers", problem)
     }
 }
 

@@ -506,19 +506,9 @@ impl Reachability {
         addresses
     }
 
-    /// Number of addresses by status.
-    pub(crate) fn counts(&self) -> [(AddressStatus, usize); 5] {
-        [
-            AddressStatus::Trusted,
-            AddressStatus::Candidate,
-            AddressStatus::Confirmed,
-            AddressStatus::Failing,
-            AddressStatus::Withdrawn,
-        ]
-        .map(|status| {
-            let count = self.entries.values().filter(|entry| entry.status == status).count();
-            (status, count)
-        })
+    /// Number of addresses with this status.
+    pub(crate) fn count(&self, status: AddressStatus) -> usize {
+        self.entries.values().filter(|entry| entry.status == status).count()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Settings of circuit relays.
 
 use crate::BuildError;
+use nsn_base::setting_checks::{above_zero, require};
 use nsn_mapping::AutoSwitch;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -156,59 +157,34 @@ impl Default for RelayClientConfig {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
         let Self { server, client } = self;
-        for (setting, value) in [
-            ("nat.relay.server.max_circuits_per_peer", server.max_circuits_per_peer),
-            ("nat.relay.server.max_remembered", server.max_remembered),
-            ("nat.relay.client.max_relays", client.max_relays),
-        ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
+        above_zero(server.max_circuits_per_peer, "nat.relay.server.max_circuits_per_peer")?;
+        above_zero(server.max_remembered, "nat.relay.server.max_remembered")?;
+        above_zero(server.max_circuit_bytes, "nat.relay.server.max_circuit_bytes")?;
+        above_zero(client.max_relays, "nat.relay.client.max_relays")?;
+        above_zero(client.timeout, "nat.relay.client.timeout")?;
+        above_zero(client.retry, "nat.relay.client.retry")?;
         for (setting, value) in [
             ("nat.relay.server.source_per_minute", server.source_per_minute),
             ("nat.relay.server.peer_per_minute", server.peer_per_minute),
             ("nat.relay.server.reservations_per_minute", server.reservations_per_minute),
         ] {
-            if value == 0 {
-                return fail(
-                    setting,
-                    "must be above zero; set enabled = false to turn the relay service off",
-                );
-            }
+            let problem = "must be above zero; set enabled = false to turn the relay service off";
+            require(value > 0, setting, problem)?;
         }
         for (setting, value) in [
             ("nat.relay.server.reservation_lasts", server.reservation_lasts),
             ("nat.relay.server.max_circuit_lasts", server.max_circuit_lasts),
         ] {
-            if value < Duration::from_secs(60) || value > MAX_DURATION {
-                return fail(setting, "must be 1 minute to 7 days");
-            }
+            let is_valid = (Duration::from_secs(60)..=MAX_DURATION).contains(&value);
+            require(is_valid, setting, "must be 1 minute to 7 days")?;
         }
-        if server.max_circuit_bytes == 0 {
-            return fail("nat.relay.server.max_circuit_bytes", "must be above zero");
-        }
-        if !(1..=4).contains(&client.reservations) {
-            return fail("nat.relay.client.reservations", "must be 1 to 4");
-        }
-        for (setting, value) in
-            [("nat.relay.client.timeout", client.timeout), ("nat.relay.client.retry", client.retry)]
-        {
-            if value.is_zero() {
-                return fail(setting, "must be above zero");
-            }
-        }
-        if client.silence.is_zero() || client.silence > Duration::from_secs(3600) {
-            return fail("nat.relay.client.silence", "must be above zero and at most 1 hour");
-        }
-        if client.retry_max < client.retry {
-            return fail("nat.relay.client.retry_max", "must be at least nat.relay.client.retry");
-        }
-        Ok(())
+        let is_valid = (1..=4).contains(&client.reservations);
+        require(is_valid, "nat.relay.client.reservations", "must be 1 to 4")?;
+        let is_valid = !client.silence.is_zero() && client.silence <= Duration::from_secs(3600);
+        require(is_valid, "nat.relay.client.silence", "must be above zero and at most 1 hour")?;
+        let problem = "must be at least nat.relay.client.retry";
+        require(client.retry_max >= client.retry, "nat.relay.client.retry_max", problem)
     }
 }
 

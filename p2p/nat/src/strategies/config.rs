@@ -2,9 +2,10 @@
 
 use super::Strategy;
 use crate::{BuildError, backoff};
+use nsn_base::setting_checks::{above_zero, require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 /// Strategies for reaching peers. Durations are written like `300ms` or `10s`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -115,26 +116,13 @@ impl Default for Config {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        let mut strategies = Vec::new();
-        for strategy in &self.order {
-            if strategies.contains(strategy) {
-                return fail("nat.strategies.order", "contains a strategy twice");
-            }
-            strategies.push(*strategy);
-        }
-        if !strategies.contains(&Strategy::Direct) {
-            return fail(
-                "nat.strategies.order",
-                "must contain direct, which is also needed to connect to relays",
-            );
-        }
-        let needs_relay = strategies.iter().any(|s| matches!(s, Strategy::Punch | Strategy::Turn));
-        if needs_relay && !strategies.contains(&Strategy::Relay) {
-            return fail("nat.strategies.order", "punch and turn require relay");
-        }
+        let (order, listed) = ("nat.strategies.order", self.order.iter().collect::<HashSet<_>>());
+        require(listed.len() == self.order.len(), order, "contains a strategy twice")?;
+        let problem = "must contain direct, which is also needed to connect to relays";
+        require(listed.contains(&Strategy::Direct), order, problem)?;
+        let needs_relay = listed.contains(&Strategy::Punch) || listed.contains(&Strategy::Turn);
+        let problem = "punch and turn require relay";
+        require(!needs_relay || listed.contains(&Strategy::Relay), order, problem)?;
         for (setting, value) in [
             ("nat.strategies.direct_timeout", self.direct_timeout),
             ("nat.strategies.punch_timeout", self.punch_timeout),
@@ -143,27 +131,16 @@ impl Config {
             ("nat.strategies.turn_timeout", self.turn_timeout),
             ("nat.strategies.retry", self.retry),
         ] {
-            if value.is_zero() || value > Duration::from_secs(120) {
-                return fail(setting, "must be above zero and at most 2 minutes");
-            }
+            let is_valid = !value.is_zero() && value <= Duration::from_secs(120);
+            require(is_valid, setting, "must be above zero and at most 2 minutes")?;
         }
-        for (setting, value) in [
-            ("nat.strategies.punch_tries", self.punch_tries.into()),
-            ("nat.strategies.max_attempts", self.max_attempts),
-            ("nat.strategies.max_punched_addresses", self.max_punched_addresses),
-            ("nat.strategies.max_peers", self.max_peers),
-        ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
-        if self.max_attempts > 64 {
-            return fail("nat.strategies.max_attempts", "must be at most 64");
-        }
-        if self.retry_max < self.retry {
-            return fail("nat.strategies.retry_max", "must be at least nat.strategies.retry");
-        }
-        Ok(())
+        above_zero(self.punch_tries, "nat.strategies.punch_tries")?;
+        above_zero(self.max_attempts, "nat.strategies.max_attempts")?;
+        above_zero(self.max_punched_addresses, "nat.strategies.max_punched_addresses")?;
+        above_zero(self.max_peers, "nat.strategies.max_peers")?;
+        require(self.max_attempts <= 64, "nat.strategies.max_attempts", "must be at most 64")?;
+        let problem = "must be at least nat.strategies.retry";
+        require(self.retry_max >= self.retry, "nat.strategies.retry_max", problem)
     }
 
     /// Position in `order`; `None` if the strategy is disabled.
