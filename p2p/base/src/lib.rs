@@ -6,6 +6,7 @@ pub mod arrivals;
 mod auto_switch;
 pub mod backoff;
 pub mod clock;
+pub mod coturn;
 pub mod dial_error;
 pub mod error;
 pub mod host;

@@ -1,19 +1,11 @@
 //! Tests of the overlay's transport over coturn, with QUIC at a relayed address.
 
-#[path = "../../turn/src/tests/coturn_process.rs"]
-mod coturn_process;
-// The tests of `nsn-turn` use the rest of it.
-#[allow(dead_code)]
-#[path = "../../turn/src/tests/running.rs"]
-mod running;
-
 use crate::{
     Config, Identity, Metrics, Multiaddr, PeerId, Protocols,
     connections::ConnectionGate,
     nat::{RelayedSockets, SharedPaths},
     testnet, transport,
 };
-use coturn_process::Coturn;
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
 use libp2p::{
     Swarm,
@@ -22,16 +14,26 @@ use libp2p::{
         muxing::{StreamMuxer, StreamMuxerBox},
         transport::{Boxed, DialOpts, ListenerId, PortUse, Transport, TransportEvent},
     },
-    multiaddr::Protocol,
     ping,
     swarm::{self, SwarmEvent},
 };
-use nsn_turn::worker::TurnEvent;
-use running::{TIMEOUT, TestWorker};
+use nsn_base::{
+    AddressPolicy, address::quic_addr, coturn::Coturn, human_duration::HumanDuration,
+    metrics_builder::MetricsBuilder,
+};
+use nsn_turn::{
+    config::TurnConfig,
+    metrics::TurnMetrics,
+    worker::{AllocationState, TurnCommand, TurnEvent, Worker, WorkerChannels},
+};
 use std::{future::poll_fn, net::SocketAddr, pin::Pin, time::Duration};
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
 
-const SECRET: &str = "user\npass\n";
+/// Timeout of each wait.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Large enough to involve flow control, retransmissions and both kinds of framing.
 const BYTES: usize = 1 << 20;
@@ -68,18 +70,40 @@ fn network(n: u8, sockets: &RelayedSockets) -> (PeerId, Network) {
     (identity.peer_id(), built.unwrap().0)
 }
 
-fn quic(at: SocketAddr) -> Multiaddr {
-    Multiaddr::from(at.ip()).with(Protocol::Udp(at.port())).with(Protocol::QuicV1)
+/// A worker of TURN, which releases its allocation when this is dropped.
+struct TestWorker {
+    sockets: RelayedSockets,
+    metrics: TurnMetrics,
+    _channels: (mpsc::Sender<TurnCommand>, mpsc::Receiver<TurnEvent>),
 }
 
 /// A worker with an allocation that accepts data from loopback. The transport does not listen on it
 /// yet.
 async fn allocation(coturn: &Coturn, transport: &str) -> (TestWorker, SocketAddr) {
-    let mut running = TestWorker::start(&[coturn.uri(transport)], SECRET, |_| {}).await;
-    let event = running.next().await;
+    let config = TurnConfig {
+        servers: vec![coturn.uri(transport).parse().unwrap()],
+        credentials: Some(coturn.credentials()),
+        retransmit: [50, 100, 200].map(|ms| HumanDuration(Duration::from_millis(ms))).to_vec(),
+        timeout: Duration::from_secs(2),
+        retry: Duration::from_millis(50),
+        ..TurnConfig::default()
+    };
+    let (sender, commands) = mpsc::channel(8);
+    let (events, mut receiver) = mpsc::channel(8);
+    let (state, _) = watch::channel(AllocationState::default());
+    let sockets = RelayedSockets::default();
+    let metrics = TurnMetrics::make(&MetricsBuilder(None)).unwrap();
+    let channels = WorkerChannels { commands, events, state, sockets: sockets.clone() };
+    tokio::spawn(Worker::new(&config, AddressPolicy::Any, channels, metrics.clone()).run());
+    let mut call = async |command| {
+        sender.send(command).await.unwrap();
+        timeout(TIMEOUT, receiver.recv()).await.expect("an event").unwrap()
+    };
+    let event = call(TurnCommand::SetWanted(true)).await;
     let TurnEvent::Opened { relayed, .. } = event else { panic!("{event:?}") };
-    assert!(running.permit(&[[127, 0, 0, 1].into()]).await);
-    (running, relayed)
+    let permit = TurnCommand::Permit { token: 9, ips: vec![[127, 0, 0, 1].into()] };
+    assert_eq!(call(permit).await, TurnEvent::Permitted { token: 9, any: true });
+    (TestWorker { sockets, metrics, _channels: (sender, receiver) }, relayed)
 }
 
 /// Polls a transport, so that its connections make progress.
@@ -98,7 +122,7 @@ async fn connect(
     at: SocketAddr,
 ) -> ((PeerId, StreamMuxerBox), (PeerId, StreamMuxerBox), Multiaddr) {
     let opts = DialOpts { role: Endpoint::Dialer, port_use: PortUse::Reuse };
-    let dial = dialler.dial(quic(at), opts).unwrap();
+    let dial = dialler.dial(quic_addr(at), opts).unwrap();
     let listen = async {
         loop {
             if let TransportEvent::Incoming { upgrade, send_back_addr, .. } =
@@ -146,15 +170,15 @@ async fn exchange(mut one: StreamMuxerBox, mut other: StreamMuxerBox) {
 
 #[tokio::test]
 async fn quic_transfers_data_over_a_relayed_address() {
-    let Some(coturn) = Coturn::start(&[]).await else { return };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
     for transport in ["udp", "tcp"] {
         let (running, relayed) = allocation(&coturn, transport).await;
         let (id, mut listener) = network(1, &running.sockets);
-        listener.listen_on(ListenerId::next(), quic(relayed)).unwrap();
+        listener.listen_on(ListenerId::next(), quic_addr(relayed)).unwrap();
         let (other, mut dialler) = network(2, &RelayedSockets::default());
         let (inbound, outbound, from) = connect(&mut listener, &mut dialler, relayed).await;
         assert_eq!((inbound.0, outbound.0), (other, id), "both have authenticated");
-        assert_ne!(from, quic(relayed), "the dialler's own address is visible");
+        assert_ne!(from, quic_addr(relayed), "the dialler's own address is visible");
         drive(listener);
         drive(dialler);
         let began = std::time::Instant::now();
@@ -163,34 +187,31 @@ async fn quic_transfers_data_over_a_relayed_address() {
         eprintln!("{transport}: {BYTES} bytes each way in {duration:?}");
         assert!(running.metrics.bytes_sent.get() > BYTES as u64);
         assert!(running.metrics.bytes_received.get() > BYTES as u64);
-        running.stop().await;
     }
 }
 
 /// If UDP is blocked for both, each uses TCP to its server.
 #[tokio::test]
 async fn two_relayed_addresses_reach_each_other() {
-    let Some(coturn) = Coturn::start(&[]).await else { return };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
     let (one, one_addr) = allocation(&coturn, "tcp").await;
     let (two, two_addr) = allocation(&coturn, "tcp").await;
     let (_, mut listener) = network(1, &one.sockets);
-    listener.listen_on(ListenerId::next(), quic(one_addr)).unwrap();
+    listener.listen_on(ListenerId::next(), quic_addr(one_addr)).unwrap();
     let (_, mut dialler) = network(2, &two.sockets);
-    dialler.listen_on(ListenerId::next(), quic(two_addr)).unwrap();
+    dialler.listen_on(ListenerId::next(), quic_addr(two_addr)).unwrap();
     two.sockets.route_via_relay(one_addr);
     let (inbound, outbound, from) = connect(&mut listener, &mut dialler, one_addr).await;
-    assert_eq!(from, quic(two_addr), "it dialled from its own relayed address");
+    assert_eq!(from, quic_addr(two_addr), "it dialled from its own relayed address");
     drive(listener);
     drive(dialler);
     exchange(inbound.1, outbound.1).await;
     assert!(two.metrics.bytes_sent.get() > BYTES as u64);
-    one.stop().await;
-    two.stop().await;
 }
 
 #[tokio::test]
 async fn swarms_connect_over_an_unadvertised_relayed_address() {
-    let Some(coturn) = Coturn::start(&[]).await else { return };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
     let (running, relayed) = allocation(&coturn, "udp").await;
     let swarm = |(id, network)| {
         let ping = ping::Config::new().with_interval(Duration::from_millis(50));
@@ -198,8 +219,8 @@ async fn swarms_connect_over_an_unadvertised_relayed_address() {
     };
     let mut listener = swarm(network(1, &running.sockets));
     let mut dialler = swarm(network(2, &RelayedSockets::default()));
-    let at = listener.listen_on(quic(relayed)).unwrap();
-    dialler.dial(quic(relayed)).unwrap();
+    let at = listener.listen_on(quic_addr(relayed)).unwrap();
+    dialler.dial(quic_addr(relayed)).unwrap();
     let (mut pings, mut closed) = (0, false);
     let both = async {
         while pings < 5 || !closed {
@@ -225,5 +246,4 @@ async fn swarms_connect_over_an_unadvertised_relayed_address() {
     };
     timeout(TIMEOUT, both).await.expect("pings, and then a close");
     assert_eq!(listener.listeners().count(), 0);
-    running.stop().await;
 }

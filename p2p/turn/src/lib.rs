@@ -35,9 +35,5 @@ mod tests;
 pub mod wire;
 pub mod worker;
 
-// `nsn-p2p` includes a file of the tests, so that file names this crate.
-#[cfg(test)]
-extern crate self as nsn_turn;
-
 pub use credentials::CredentialsError;
 use nsn_base::{AddressPolicy, BuildError, human_duration, metrics_builder};

@@ -9,7 +9,7 @@ use crate::{
     AddressPolicy, AutoSwitch, MappingBehaviour, MappingConfig, MappingMetrics, NatType, Settings,
     StunConfig, human_duration::HumanDuration, metrics_builder::MetricsBuilder, probe,
 };
-use nsn_base::host::free_port;
+use nsn_base::{coturn::Coturn, host::free_port};
 use prometheus_endpoint::{CounterVec, U64};
 use proptest::prelude::*;
 use std::{
@@ -439,28 +439,9 @@ async fn unresolved_name_is_reported() {
 /// loopback, so the mapping is endpoint-independent.
 #[tokio::test]
 async fn coturn_reveals_the_mapping() {
-    let (port, other) = (free_port(), free_port());
-    let folder = tempfile::tempdir().unwrap();
-    let coturn = tokio::process::Command::new("turnserver")
-        .args(["-n", "--stun-only", "--no-tls", "--no-dtls", "--no-cli", "--log-file", "stdout"])
-        .args(["-L", "127.0.0.1", "-L", "127.0.0.2"])
-        .args(["--listening-port", &port.to_string(), "--alt-listening-port", &other.to_string()])
-        .arg("--pidfile")
-        .arg(folder.path().join("pid"))
-        .stdout(std::process::Stdio::null())
-        .stderr(std::process::Stdio::null())
-        .kill_on_drop(true)
-        .spawn();
-    let _coturn = match coturn {
-        Ok(running) => running,
-        Err(error) => {
-            let required = std::env::var("NSN_REQUIRE_NATLAB").is_ok_and(|value| value == "1");
-            assert!(!required, "cannot start turnserver (Debian package coturn): {error}");
-            eprintln!("test skipped: cannot start turnserver (Debian package coturn): {error}");
-            return;
-        }
-    };
-    let (mut worker, _) = worker(vec![format!("127.0.0.1:{port}")], &[100, 200]);
+    let args = ["-L", "127.0.0.2", "--alt-listening-port", &free_port().to_string()];
+    let Some(coturn) = Coturn::start(&args).await.unwrap() else { return };
+    let (mut worker, _) = worker(vec![format!("127.0.0.1:{}", coturn.port)], &[100, 200]);
     let began = Instant::now();
     // The server needs a moment to start.
     let report = loop {

@@ -2,68 +2,14 @@
 
 use crate::nat::{method, status};
 use libp2p::multiaddr::Protocol;
+use nsn_base::coturn::Coturn;
 use nsn_p2p::{
     Config, Identity, Multiaddr,
     connections::BanTarget,
     nat::{Method, ReservationMode, Strategy, TurnCarrier, TurnEnabled},
 };
 use nsn_testnet::{self as testnet, Node};
-use std::{
-    io::{Write as _, stderr},
-    process::Stdio,
-    sync::Arc,
-    time::Duration,
-};
-use tokio::{
-    net::TcpStream,
-    process::{Child, Command},
-    time::{sleep, timeout},
-};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Starts coturn on a free port, with a temporary folder. `None` if it is neither installed nor
-/// required.
-async fn coturn() -> Option<(Child, u16, tempfile::TempDir)> {
-    let port = {
-        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        socket.local_addr().unwrap().port()
-    };
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("secret"), "user\npass\n").unwrap();
-    let child = Command::new("turnserver")
-        .args(["-n", "--no-tls", "--no-dtls", "--no-cli", "--log-file", "stdout"])
-        .args(["-L", "127.0.0.1", "-E", "127.0.0.1", "--allow-loopback-peers"])
-        .args(["--lt-cred-mech", "--user", "user:pass", "--realm", "nsn"])
-        .args(["--listening-port", &port.to_string()])
-        .arg("--pidfile")
-        .arg(folder.path().join("pid"))
-        .arg("--userdb")
-        .arg(folder.path().join("turn.db"))
-        .current_dir(folder.path())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn();
-    let child = match child {
-        Ok(child) => child,
-        Err(error) => {
-            let required = std::env::var("NSN_REQUIRE_NATLAB").is_ok_and(|value| value == "1");
-            assert!(!required, "turnserver (Debian package coturn) does not run: {error}");
-            let missing = "turnserver (Debian package coturn) does not run";
-            let _ = writeln!(stderr(), "SKIPPED, nothing was tested: {missing}: {error}");
-            return None;
-        }
-    };
-    // coturn gives no notification when it listens.
-    let listens = async {
-        while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    assert!(timeout(TIMEOUT, listens).await.is_ok(), "turnserver does not listen");
-    Some((child, port, folder))
-}
+use std::{sync::Arc, time::Duration};
 
 /// A node without hole punching, which would succeed on loopback.
 fn start(n: u8, listen: &str, bootnodes: Vec<Multiaddr>, tweak: impl FnOnce(&mut Config)) -> Node {
@@ -87,15 +33,12 @@ fn start(n: u8, listen: &str, bootnodes: Vec<Multiaddr>, tweak: impl FnOnce(&mut
 /// because one of them has banned the other's address. The banned one has the TURN server: the
 /// server reveals the address of its clients, and bans apply there too.
 async fn meet(transport: TurnCarrier, home_has_turn: bool) {
-    let Some((_coturn, port, folder)) = coturn().await else { return };
-    let uri = match transport {
-        TurnCarrier::Udp => format!("turn:127.0.0.1:{port}?transport=udp"),
-        TurnCarrier::Tcp => format!("turn:127.0.0.1:{port}?transport=tcp"),
-    };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
+    let uri = coturn.uri(if transport == TurnCarrier::Udp { "udp" } else { "tcp" });
     let with_turn = |config: &mut Config| {
         config.nat.turn.enabled = TurnEnabled::Always;
         config.nat.turn.servers = vec![uri.parse().unwrap()];
-        config.nat.turn.credentials = Some(folder.path().join("secret"));
+        config.nat.turn.credentials = Some(coturn.credentials());
     };
     let relay = start(1, "/ip4/127.0.0.1/udp/0/quic-v1", vec![], |_| {});
     let bootnode = relay.address().await.unwrap();

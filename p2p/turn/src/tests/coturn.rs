@@ -2,7 +2,6 @@
 
 use super::{
     SECRET,
-    coturn_process::Coturn,
     running::{TIMEOUT, TestWorker, receive, send},
 };
 use crate::{
@@ -13,6 +12,7 @@ use crate::{
     outcome::{RequestKind, TurnOutcome},
     worker::{AllocationState, TurnEvent},
 };
+use nsn_base::coturn::Coturn;
 use std::{
     net::SocketAddr,
     time::{Duration, Instant},
@@ -37,7 +37,7 @@ async fn send_until_received(socket: &UdpSocket, mut send: impl FnMut()) -> (Vec
 
 #[tokio::test]
 async fn coturn_relays_data_over_udp_and_tcp() {
-    let Some(coturn) = Coturn::start(&[]).await else { return };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
     for transport in ["udp", "tcp"] {
         let mut running = TestWorker::start(&[coturn.uri(transport)], SECRET, |_| {}).await;
         let (relayed, socket) = running.wait_for_allocation().await;
@@ -65,7 +65,7 @@ async fn coturn_relays_data_over_udp_and_tcp() {
 
 #[tokio::test]
 async fn coturn_drops_data_without_permission() {
-    let Some(coturn) = Coturn::start(&[]).await else { return };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
     let mut running = TestWorker::start(&[coturn.uri("udp")], SECRET, |_| {}).await;
     let (relayed, socket) = running.wait_for_allocation().await;
     let stranger = UdpSocket::bind("127.0.0.2:0").await.unwrap();
@@ -83,7 +83,7 @@ async fn coturn_drops_data_without_permission() {
 #[tokio::test]
 async fn coturn_releases_the_allocation() {
     // With a quota of one allocation per user, a second one shows whether the first is released.
-    let Some(coturn) = Coturn::start(&["--user-quota", "1"]).await else { return };
+    let Some(coturn) = Coturn::start(&["--user-quota", "1"]).await.unwrap() else { return };
     let mut running = TestWorker::start(&[coturn.uri("udp")], SECRET, |_| {}).await;
     let (relayed, _socket) = running.wait_for_allocation().await;
     let mut second = TestWorker::start(&[coturn.uri("udp")], SECRET, |_| {}).await;
@@ -172,7 +172,7 @@ impl SimulatedClient {
 
 #[tokio::test]
 async fn coturn_renews_allocation_permission_and_channel() {
-    let Some(coturn) = Coturn::start(&[]).await else { return };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
     let mut machine = SimulatedClient::start(&coturn).await;
     machine.wait_for_success(RequestKind::Allocate, 1).await;
     let peer = SocketAddr::from(([127, 0, 0, 1], 9));
@@ -195,7 +195,7 @@ async fn coturn_renews_allocation_permission_and_channel() {
 
 #[tokio::test]
 async fn coturn_refuses_a_wrong_password() {
-    let Some(coturn) = Coturn::start(&[]).await else { return };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
     for transport in ["udp", "tcp"] {
         let wrong = "user\nwrong\n";
         let mut running = TestWorker::start(&[coturn.uri(transport)], wrong, |_| {}).await;
@@ -206,7 +206,7 @@ async fn coturn_refuses_a_wrong_password() {
 
 #[tokio::test]
 async fn coturn_exit_is_detected_over_tcp() {
-    let Some(coturn) = Coturn::start(&[]).await else { return };
+    let Some(coturn) = Coturn::start(&[]).await.unwrap() else { return };
     let mut running = TestWorker::start(&[coturn.uri("tcp")], SECRET, |_| {}).await;
     let (relayed, _socket) = running.wait_for_allocation().await;
     drop(coturn);

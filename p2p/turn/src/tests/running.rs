@@ -1,12 +1,12 @@
-//! A running worker and its socket, for tests. Two crates include this file.
+//! A running worker and its socket, for tests.
 
-use nsn_base::{AddressPolicy, human_duration::HumanDuration, metrics_builder::MetricsBuilder};
-use nsn_turn::{
+use crate::{
     config::TurnConfig,
     metrics::TurnMetrics,
     socket::{RelayedSocket, RelayedSockets},
     worker::{AllocationState, TurnCommand, TurnEvent, Worker, WorkerChannels},
 };
+use nsn_base::{AddressPolicy, human_duration::HumanDuration, metrics_builder::MetricsBuilder};
 use quinn::{
     AsyncUdpSocket,
     udp::{RecvMeta, Transmit},
