@@ -1,10 +1,10 @@
 //! The network behaviours of the overlay's swarm.
 
 use crate::{
-    Config, Identity, Metrics, PeerId, Protocols, Reputation, RunError,
+    Config, Deps, PeerId, Protocols, RunError,
     connections::{self, ConnectionGate},
     dht, gossip, nat,
-    peers::{Codec, dial_breaker},
+    peers::Codec,
     poll_on_wake::PollOnWake,
     shards,
 };
@@ -13,17 +13,14 @@ use libp2p::{
     request_response::{self, ProtocolSupport},
     swarm::{NetworkBehaviour, behaviour::toggle::Toggle},
 };
-use std::sync::Arc;
 
-/// The behaviours of the swarm. `connection_limits` comes first, so that connections it refuses
+/// The behaviours of the swarm. `gate` comes first, so that connections it refuses
 /// cost the others nothing. Behaviours whose handlers do work on connections are wrapped in
 /// [`PollOnWake`]. gossipsub's handler relies on being polled along with others while it has no
 /// outbound stream; the instrumented gossipsub wakes it in that case.
 #[derive(NetworkBehaviour)]
 pub(crate) struct Behaviour {
-    connection_limits: connections::Behaviour,
-    /// After `connection_limits`, so that a dial refused there does not use up a breaker's trial.
-    pub(crate) dial_breakers: dial_breaker::Behaviour,
+    pub(crate) gate: connections::Behaviour,
     pub(crate) path_selection: nat::PathSelection,
     identify: PollOnWake<identify::Behaviour>,
     ping: PollOnWake<ping::Behaviour>,
@@ -37,25 +34,17 @@ pub(crate) struct Behaviour {
     pub(crate) nat: nat::Behaviour,
 }
 
-/// Dependencies of the behaviours, some of them shared with the transport.
-pub(crate) struct BehaviourDeps {
-    pub(crate) reputation: Arc<dyn Reputation>,
-    pub(crate) gate: ConnectionGate,
-    pub(crate) paths: nat::SharedPaths,
-    /// Accepts the shard streams that peers open.
-    pub(crate) acceptor: shards::StreamAcceptor,
-    pub(crate) nat: nat::Behaviour,
-}
-
 impl Behaviour {
     pub(crate) fn new(
         config: &Config,
-        identity: &Identity,
-        protocols: &Protocols,
-        deps: BehaviourDeps,
-        metrics: &Metrics,
+        deps: &Deps,
+        gate: ConnectionGate,
+        paths: nat::SharedPaths,
+        acceptor: shards::StreamAcceptor,
+        nat: nat::Behaviour,
     ) -> Result<Self, RunError> {
-        let BehaviourDeps { reputation, gate, paths, acceptor, nat } = deps;
+        let Deps { identity, genesis_hash, reputation, metrics, .. } = deps;
+        let protocols = &Protocols::new(genesis_hash);
         let local = identity.peer_id();
         let policy = config.address_policy;
         let gossip = |channel| {
@@ -88,12 +77,11 @@ impl Behaviour {
         };
         Ok(Self {
             path_selection: nat::PathSelection::new(paths, gate.clone()),
-            dial_breakers: dial_breaker::Behaviour::new(
-                &config.peers.breaker,
+            gate: connections::Behaviour::new(
                 gate.clone(),
-                metrics.gate.clone(),
+                &config.peers.breaker,
+                reputation.clone(),
             ),
-            connection_limits: connections::Behaviour::new(gate.clone(), reputation),
             identify: PollOnWake(identify::Behaviour::new(identify)),
             ping: PollOnWake(ping::Behaviour::new(ping::Config::new())),
             kad: PollOnWake(dht::KadServer::new(

@@ -1,12 +1,15 @@
 //! Builds the handles and the driver from the configuration, without I/O.
 
 use crate::{
-    BuildError, Config, Driver, Identity, Metrics, Overlay, Reputation, dht, gossip, nat, peers,
+    BuildError, Config, Driver, Identity, Metrics, Overlay, PeersHandle, Reputation, dht,
+    driver::{DomainChannels, Inputs},
+    gossip, nat,
+    peers::Changes,
     shards,
 };
 use nsn_base::{Problems, Tasks};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// Dependencies that the node passes to the overlay.
 pub struct Deps {
@@ -33,18 +36,30 @@ pub fn build(config: Config, deps: Deps) -> Result<(Overlay, Driver), BuildError
     // Each caller that may wait for a lookup can also have a command in the queue.
     let dht_queue = config.command_queue.max(config.dht.max_waiting);
     let (dht, dht_ends) = dht::channel(dht_queue, &metrics.dht);
-    let (peers, peer_ends) = peers::channel(config.command_queue, deps.identity.peer_id(), metrics);
+    let (calls, peer_calls) = mpsc::channel(config.command_queue);
+    let (change_sender, changes) = watch::channel(Changes::default());
+    let peers =
+        PeersHandle { calls, changes, local: deps.identity.peer_id(), metrics: metrics.clone() };
     let (nat, nat_ends) = nat::channel(config.command_queue, metrics.commands_refused.clone());
-    let (shards, shard_ends) = shards::channel(&config.shards, config.command_queue, metrics);
+    let (shards, shard_requests) = shards::channel(&config.shards, config.command_queue, metrics);
+    let reputation = deps.reputation_changed.clone();
     let banned = Arc::new(OnceLock::new());
     let driver = Driver {
         config,
         deps,
-        gossip: gossip_ends,
-        dht: dht_ends,
-        peers: peer_ends,
-        nat: nat_ends,
-        shards: shard_ends,
+        inputs: Inputs {
+            gossip: gossip_ends.commands,
+            dht: dht_ends,
+            peers: peer_calls,
+            nat: nat_ends,
+            shards: shard_requests,
+            reputation,
+        },
+        channels: DomainChannels {
+            topics: gossip_ends.topics,
+            changes: change_sender,
+            acceptor: shards.acceptor.clone(),
+        },
         banned: banned.clone(),
         tasks: Tasks::default(),
     };

@@ -2,7 +2,9 @@
 
 use crate::{
     AddressPolicy, BuildError, IdleTimeouts, Multiaddr, bootstrap, connections, dht, gossip, nat,
-    peers, shards,
+    peers,
+    settings_check::{POSITIVE, require},
+    shards,
 };
 use libp2p::multiaddr::Protocol;
 use schemars::JsonSchema;
@@ -122,21 +124,9 @@ impl Config {
     /// # Errors
     /// Names the first invalid setting and the valid range.
     pub fn validate(&self) -> Result<(), BuildError> {
-        let positive = |setting, value: usize| {
-            if value == 0 {
-                Err(BuildError::Setting { setting, problem: "must be above zero".to_owned() })
-            } else {
-                Ok(())
-            }
-        };
-        positive("listen", self.listen.len())?;
-        positive("command_queue", self.command_queue)?;
-        if self.tick.is_zero() {
-            return Err(BuildError::Setting {
-                setting: "tick",
-                problem: "must be above zero".to_owned(),
-            });
-        }
+        require(!self.listen.is_empty(), "listen", POSITIVE)?;
+        require(self.command_queue > 0, "command_queue", POSITIVE)?;
+        require(!self.tick.is_zero(), "tick", POSITIVE)?;
         if let Some(bad) = self.public_addrs.iter().find(|a| !self.address_policy.allows(a)) {
             return Err(BuildError::Setting {
                 setting: "public_addrs",
@@ -152,13 +142,11 @@ impl Config {
         self.silence.validate()?;
         self.nat.validate()?;
         // A shorter handshake timeout would abort the attempts of `nat.strategies`.
-        if self.peers.handshake_timeout < self.nat.strategies.longest() {
-            return Err(BuildError::Setting {
-                setting: "peers.handshake_timeout",
-                problem: "must be at least each timeout of nat.strategies".to_owned(),
-            });
-        }
-        Ok(())
+        require(
+            self.peers.handshake_timeout >= self.nat.strategies.longest(),
+            "peers.handshake_timeout",
+            "must be at least each timeout of nat.strategies",
+        )
     }
 }
 

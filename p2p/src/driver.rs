@@ -8,35 +8,37 @@ mod events;
 mod inputs;
 mod listen;
 mod lookup_eviction;
+mod peers_handle;
 #[cfg(test)]
 mod tests;
 
 use crate::{
     AddressPolicy, Config, Deps, Metrics, Multiaddr, PeerId, Protocols, Reputation, RunError,
     address::{ip_of, is_circuit},
-    behaviour::{self, Behaviour},
-    bootstrap::Bootstrap,
+    behaviour::Behaviour,
+    bootstrap::{self, Bootstrap},
     clock::{sleep_until, unix_ms},
-    connections::{self, BannedPeers, ConnectionGate},
+    connections::{self, BannedPeers, ConnectionGate, breaker::DialBreakers},
     dht::{self, Dht},
     duplicate_key::DuplicateKeyDetector,
     gossip::{self, Gossip},
     identity::key_of,
-    nat::{self, BackgroundEvent, Nat},
+    nat::{self, Nat},
     peers::{self, Book, BookWriter, Changes, Context, MovedPeers, Peers},
     shards, transport,
 };
 use futures::StreamExt;
-use inputs::InputReceivers;
+pub(crate) use inputs::Inputs;
 use libp2p::swarm::{self, Swarm};
 use nsn_base::{Tasks, uplink::Uplink};
+pub use peers_handle::PeersHandle;
 use std::{
     num::NonZeroU8,
     sync::{Arc, OnceLock},
     time::Instant,
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::watch,
     time::{MissedTickBehavior, interval, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
@@ -49,11 +51,8 @@ const DIAL_CONCURRENCY: NonZeroU8 = NonZeroU8::new(32).unwrap();
 pub struct Driver {
     pub(crate) config: Config,
     pub(crate) deps: Deps,
-    pub(crate) gossip: gossip::DriverEnds,
-    pub(crate) dht: mpsc::Receiver<dht::Command>,
-    pub(crate) peers: peers::DriverEnds,
-    pub(crate) nat: mpsc::Receiver<nat::StatusRequest>,
-    pub(crate) shards: shards::DriverEnds,
+    pub(crate) inputs: Inputs,
+    pub(crate) channels: DomainChannels,
     /// Set when the bans are loaded.
     pub(crate) banned: Arc<OnceLock<BannedPeers>>,
     pub(crate) tasks: Tasks,
@@ -65,19 +64,11 @@ impl Driver {
     /// runtime. Returns an error at once if a configured address cannot be listened on, or
     /// when one of its tasks panics.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), RunError> {
-        let Self { config, deps, gossip, dht, peers, nat, shards, banned, tasks } = self;
+        let Self { config, deps, mut inputs, channels, banned, tasks } = self;
         // Dropped last, after everything that could still set the gauges.
         let _gauge_reset = GaugeResetGuard(deps.metrics.clone());
         let close_timeout = config.close_timeout;
         let tick = config.tick;
-        let mut inputs = InputReceivers {
-            gossip: gossip.commands,
-            dht,
-            peers: peers.commands,
-            nat,
-            shards: shards.commands,
-            reputation: Some(deps.reputation_changed.clone()),
-        };
         let saved_bans = connections::load(config.dir.clone()).await;
         let (ban_sender, ban_changes) = watch::channel(Vec::new());
         // Ends when the gate, which reports changed bans, is dropped.
@@ -99,11 +90,6 @@ impl Driver {
             None => None,
         };
         let book = open_book(&config, &deps).await;
-        let channels = DomainChannels {
-            topics: gossip.topics,
-            changes: peers.changes,
-            acceptor: shards.acceptor,
-        };
         let start = RunningOverlay::start(config, deps, gate, channels, book, &tasks);
         // Boxed to keep this future small.
         let mut overlay = Box::new(start?);
@@ -130,7 +116,9 @@ impl Driver {
                     None => break Err(RunError::Panicked),
                 },
                 () = tasks.panicked() => break Err(RunError::Panicked),
-                event = overlay.nat.next_background_event() => overlay.on_background_event(event),
+                event = overlay.nat.next_background_event() => {
+                    overlay.nat.on_background_event(event, Instant::now());
+                }
                 _ = ticks.tick() => overlay.on_tick(),
                 () = sleep_until(wakes_at) => {}
             }
@@ -175,14 +163,14 @@ impl Drop for GaugeResetGuard {
 }
 
 /// The driver's ends of channels that domains and behaviours need.
-struct DomainChannels {
-    topics: Vec<(gossip::Topic, tokio::sync::broadcast::Sender<gossip::Message>)>,
-    changes: watch::Sender<Changes>,
-    acceptor: shards::StreamAcceptor,
+pub(crate) struct DomainChannels {
+    pub(crate) topics: gossip::Subscribers,
+    pub(crate) changes: watch::Sender<Changes>,
+    pub(crate) acceptor: shards::StreamAcceptor,
 }
 
 /// The swarm and the state of each domain.
-struct RunningOverlay {
+pub(crate) struct RunningOverlay {
     swarm: Swarm<Behaviour>,
     gossip: Gossip,
     dht: Dht,
@@ -209,19 +197,14 @@ impl RunningOverlay {
         (book, book_writer): (Book, Option<BookWriter>),
         tasks: &Tasks,
     ) -> Result<Self, RunError> {
-        let Deps { identity, genesis_hash, reputation, metrics, problems, .. } = deps;
-        let protocols = Protocols::new(&genesis_hash);
+        let Deps { identity, genesis_hash, reputation, metrics, .. } = &deps;
+        let protocols = Protocols::new(genesis_hash);
         let policy = config.address_policy;
         let paths = nat::SharedPaths::new(&config.nat.strategies, metrics.nat.clone());
         let sockets = nat::RelayedSockets::default();
-        let shared = transport::Deps {
-            gate: &gate,
-            paths: &paths,
-            sockets: &sockets,
-            metrics: &metrics,
-            tasks,
-        };
-        let (transport, relay_client) = transport::build(&config, &identity, &protocols, shared)?;
+        let shared =
+            transport::Deps { gate: &gate, paths: &paths, sockets: &sockets, metrics, tasks };
+        let (transport, relay_client) = transport::build(&config, identity, &protocols, shared)?;
         let nat_deps = nat::NatDeps {
             identity: identity.clone(),
             protocols: protocols.clone(),
@@ -235,19 +218,13 @@ impl RunningOverlay {
             shared: paths.clone(),
             sockets,
         };
-        let behaviour_deps = behaviour::BehaviourDeps {
-            reputation: reputation.clone(),
-            gate: gate.clone(),
-            paths,
-            acceptor,
-            nat: nat::Behaviour::new(&config.nat, &nat_deps, relay_client, &metrics.nat),
-        };
-        let behaviour = Behaviour::new(&config, &identity, &protocols, behaviour_deps, &metrics)?;
+        let nat = nat::Behaviour::new(&config.nat, &nat_deps, relay_client, &metrics.nat);
+        let behaviour = Behaviour::new(&config, &deps, gate.clone(), paths, acceptor, nat)?;
         let (gossip, validation) = Gossip::new(
             config.gossip.clone(),
             gossip::GossipDeps {
                 policy,
-                identity: &identity,
+                identity,
                 chain: &protocols,
                 reputation: reputation.clone(),
                 metrics: metrics.gossip.clone(),
@@ -258,15 +235,7 @@ impl RunningOverlay {
         // Ends when `gossip` is dropped.
         tasks.spawn(validation.run());
         let nat = Nat::start(&config.nat, nat_deps, metrics.nat.clone(), tasks, Instant::now());
-        let duplicate_key = DuplicateKeyDetector::new(
-            config.clone(),
-            protocols.clone(),
-            identity.peer_id(),
-            gate.clone(),
-            tasks.clone(),
-            problems.clone(),
-            Instant::now(),
-        );
+        let duplicate_key = DuplicateKeyDetector::new(&config, &deps, &gate, tasks, Instant::now());
         let tasks = tasks.clone();
         let settings = swarm::Config::with_executor(move |task| tasks.spawn(task))
             .with_idle_connection_timeout(config.peers.idle_timeout)
@@ -285,20 +254,7 @@ impl RunningOverlay {
                 reputation.clone(),
                 metrics.dht.clone(),
             ),
-            peers: Peers::new(
-                &config.peers,
-                peers::PeersDeps {
-                    policy,
-                    identity: identity.clone(),
-                    protocols,
-                    reputation: reputation.clone(),
-                    metrics,
-                    problems,
-                    gate: gate.clone(),
-                    book,
-                    book_writer,
-                },
-            ),
+            peers: Peers::new(&config, &deps, gate.clone(), book, book_writer),
             bootstrap: Bootstrap::new(&config.bootstrap, identity.peer_id(), Instant::now()),
             moved_peers: MovedPeers::new(config.nat.strategies.direct_timeout),
             duplicate_key,
@@ -307,7 +263,7 @@ impl RunningOverlay {
             has_new_listeners: true,
             public_addrs: config.public_addrs,
             gate,
-            reputation,
+            reputation: deps.reputation,
         })
     }
 
@@ -315,6 +271,10 @@ impl RunningOverlay {
     async fn save(&mut self) {
         let directory = self.dht.finish(&mut self.swarm.behaviour_mut().kad, unix_ms());
         futures::join!(directory, self.peers.save(unix_ms()));
+    }
+
+    fn breakers(&self) -> &DialBreakers {
+        &self.swarm.behaviour().gate.backoff.breakers
     }
 
     /// The peers and the context that their methods need.
@@ -329,7 +289,7 @@ impl RunningOverlay {
         let behaviour = self.swarm.behaviour_mut();
         let cx = Context {
             services: &mut behaviour.services,
-            breakers: &behaviour.dial_breakers,
+            backoff: &behaviour.gate.backoff,
             shard_addrs,
             now: Instant::now(),
             now_ms: unix_ms(),
@@ -342,30 +302,26 @@ impl RunningOverlay {
         self.gossip.on_results(batch, behaviours, Instant::now(), unix_ms());
     }
 
-    fn on_background_event(&mut self, event: BackgroundEvent) {
-        self.nat.on_background_event(event, Instant::now());
-    }
-
     fn on_tick(&mut self) {
         let now = Instant::now();
         if self.nat.on_tick(now) {
             // Failures through the previous uplink say nothing about the peers.
-            self.swarm.behaviour_mut().dial_breakers.clear();
+            self.swarm.behaviour_mut().gate.backoff.breakers.clear();
             self.bootstrap.restart(now);
         }
         self.dht.on_tick(self.swarm.behaviour_mut().dht(), now, unix_ms());
         let (peers, cx) = self.peers();
         peers.on_tick(&cx);
         self.search_duplicate_key(now);
-        self.swarm.behaviour_mut().dial_breakers.on_tick(now);
+        self.swarm.behaviour_mut().gate.backoff.on_tick(now);
         self.swarm.behaviour_mut().path_selection.on_tick(now);
         self.gate.on_tick(|peer| key_of(peer).and_then(|key| self.reputation.standing(&key)));
         self.gossip.on_tick(self.swarm.behaviour_mut().gossip(), now);
         self.swarm.behaviour_mut().shards.expire(now);
         self.dial_moved_peers(now);
         let connected = |peer: &PeerId| self.peers.is_connected(peer);
-        for opts in self.bootstrap.due(self.peers.connected_count(), connected, now) {
-            self.dial(opts);
+        for (peer, addrs) in self.bootstrap.due(self.peers.connected_count(), connected, now) {
+            self.dial(bootstrap::dial(peer, addrs));
         }
         self.dial_from_book();
         if self.bootstrap.should_find_peers(self.peers.connected_count(), now) {
@@ -379,9 +335,9 @@ impl RunningOverlay {
         let changed = self.swarm.behaviour_mut().kad_client.take_changed_providers();
         if !changed.is_empty() {
             let now = Instant::now();
-            let breakers = &self.swarm.behaviour().dial_breakers;
+            let backoff = &self.swarm.behaviour().gate.backoff;
             // Later dials use the new addresses anyway.
-            for contact in changed.into_iter().filter(|contact| breakers.is_dialling(&contact.peer))
+            for contact in changed.into_iter().filter(|contact| backoff.is_dialling(&contact.peer))
             {
                 self.moved_peers.record(contact.peer, contact.addresses, now);
             }

@@ -32,8 +32,7 @@
 //! the next event or command, passes it to the domain that owns the state, and applies the results.
 //! Decisions are made by synchronous code that gets `now` as an argument and uses no clock, socket
 //! or randomness: [`gossip::score`], [`gossip::validate`], [`gossip::fault_ledger`],
-//! [`dht::Store`], [`peers::ServiceRecord`], [`bootstrap::DialSchedule`] and the directory's
-//! lookups.
+//! [`dht::Store`], [`peers::ServiceRecord`], [`bootstrap`] and the directory's lookups.
 //!
 //! # Bounds
 //!
@@ -56,13 +55,14 @@ mod duplicate_key;
 mod metrics;
 mod overlay;
 pub mod peers;
+mod settings_check;
 pub mod shards;
 pub mod testnet;
 mod transport;
 
 pub use builder::{Deps, build};
 pub use config::Config;
-pub use driver::Driver;
+pub use driver::{Driver, PeersHandle};
 pub use metrics::Metrics;
 pub use nsn_base::{
     AddressPolicy, BuildError, Closed, GRAYLIST_BELOW, Identity, Multiaddr, OverlayKey, PeerId,
@@ -77,6 +77,5 @@ pub use nsn_kad::DhtHandle;
 pub use nsn_nat as nat;
 pub use nsn_nat::NatHandle;
 pub use overlay::Overlay;
-pub use peers::PeersHandle;
 pub use shards::ShardsHandle;
 pub use transport::IdleTimeouts;

@@ -29,3 +29,25 @@ pub fn config() -> Config {
     config.gossip.heartbeat = Duration::from_millis(200);
     config
 }
+
+/// Dependencies of a node whose secret key consists of the byte `n`.
+#[cfg(test)]
+pub(crate) fn deps(n: u8) -> crate::Deps {
+    let chain = std::sync::Arc::new(StaticReputation::default());
+    crate::Deps {
+        identity: crate::Identity::from_secret([n; 32]).unwrap(),
+        genesis_hash: GENESIS,
+        reputation_changed: chain.changed(),
+        reputation: chain,
+        metrics: crate::Metrics::unregistered().unwrap(),
+        problems: nsn_base::Problems::default(),
+    }
+}
+
+/// A connection gate without bans.
+#[cfg(test)]
+pub(crate) fn gate(config: &Config, deps: &crate::Deps) -> nsn_gate::ConnectionGate {
+    let (local, metrics) = (deps.identity.peer_id(), deps.metrics.gate.clone());
+    let (ban_sender, _) = tokio::sync::watch::channel(Vec::new());
+    nsn_gate::ConnectionGate::new(config.gate(), local, Vec::new(), ban_sender, metrics)
+}

@@ -2,7 +2,7 @@
 //! reputation are passed in.
 
 use super::{
-    Ban, BanError, BanTarget, ConnectionRefusal, Direction, Settings, Status,
+    Ban, BanError, BanTarget, Config, ConnectionRefusal, Direction, Settings, Status,
     bans::BanList,
     counts::{ConnectionCounts, EstablishedConnection},
     known_sources::KnownSources,
@@ -44,34 +44,22 @@ pub(crate) struct Timestamp {
     pub(crate) unix_ms: u64,
 }
 
-/// Connection limits.
-#[derive(Clone, Copy, Debug)]
-struct ConnectionLimits {
-    total: usize,
-    inbound: usize,
-    per_peer: usize,
-    /// Additional connections of a peer after [`Admission::allow_extra_connection`].
-    extra_per_peer: usize,
-    pending_inbound: usize,
-    pending_outbound: usize,
-    pending_per_source: usize,
-    /// Limits per source and per IP group, if enabled.
-    by_address: Option<(usize, usize)>,
-}
-
 #[derive(Debug)]
 pub(crate) struct Admission {
-    limits: ConnectionLimits,
+    config: Config,
+    max_connections: usize,
+    max_inbound: usize,
+    max_per_peer: usize,
+    max_pending_inbound: usize,
+    /// Whether the limits per source and per IP group apply.
+    is_capped_by_address: bool,
     local: PeerId,
-    known_after: Duration,
-    burst: u32,
-    rate_limiter: ConnectionRateLimiter,
+    pub(super) rate_limiter: ConnectionRateLimiter,
     pub(super) counts: ConnectionCounts,
-    known_sources: KnownSources,
-    bans: BanList,
+    pub(super) known_sources: KnownSources,
+    pub(super) bans: BanList,
     /// Evicted connections that are still closing. Bounded by [`MAX_EVICTIONS`].
     evicted: HashSet<ConnectionId>,
-    extra_for: Duration,
     /// Peers that may temporarily exceed their limit, with the end of that time. Bounded by
     /// [`MAX_EXTRA_ALLOWED`].
     extra_allowed: HashMap<PeerId, Instant>,
@@ -93,28 +81,19 @@ impl Admission {
         now: Timestamp,
     ) -> Self {
         let admission = settings.admission;
-        let is_limited = admission.caps_by_address.is_enabled(settings.policy);
         Self {
-            limits: ConnectionLimits {
-                total: settings.max_connections,
-                inbound: admission.inbound_of(settings.max_connections),
-                per_peer: settings.max_per_peer,
-                extra_per_peer: admission.extra_per_peer,
-                pending_inbound: settings.max_pending_inbound,
-                pending_outbound: admission.max_pending_outbound,
-                pending_per_source: admission.max_pending_per_source,
-                by_address: is_limited
-                    .then_some((admission.max_per_ip, admission.max_per_ip_group)),
-            },
+            config: admission.clone(),
+            max_connections: settings.max_connections,
+            max_inbound: admission.inbound_of(settings.max_connections),
+            max_per_peer: settings.max_per_peer,
+            max_pending_inbound: settings.max_pending_inbound,
+            is_capped_by_address: admission.caps_by_address.is_enabled(settings.policy),
             local,
-            known_after: admission.known_after,
-            burst: admission.burst,
             rate_limiter: ConnectionRateLimiter::new(admission),
             counts: ConnectionCounts::default(),
             known_sources: KnownSources::new(admission.max_known, admission.known_lifetime),
             bans: BanList::new(admission.max_bans, saved_bans, now.unix_ms),
             evicted: HashSet::new(),
-            extra_for: admission.extra_for,
             extra_allowed: HashMap::new(),
             address_probes: VecDeque::new(),
         }
@@ -125,7 +104,7 @@ impl Admission {
     pub(crate) fn allow_extra_connection(&mut self, peer: &PeerId, now: Instant) {
         self.extra_allowed.retain(|_, until| *until > now);
         if self.extra_allowed.len() < MAX_EXTRA_ALLOWED || self.extra_allowed.contains_key(peer) {
-            self.extra_allowed.insert(*peer, now + self.extra_for);
+            self.extra_allowed.insert(*peer, now + self.config.extra_for);
         }
     }
 
@@ -144,8 +123,8 @@ impl Admission {
     /// Current connection limit of a peer.
     fn peer_limit(&self, peer: &PeerId, now: Instant) -> usize {
         let allowed = self.extra_allowed.get(peer).is_some_and(|until| *until > now);
-        let extra = if allowed { self.limits.extra_per_peer } else { 0 };
-        self.limits.per_peer.saturating_add(extra)
+        let extra = if allowed { self.config.extra_per_peer } else { 0 };
+        self.max_per_peer.saturating_add(extra)
     }
 
     /// Decides on a new inbound connection by its IP address, which is `None` for in-process
@@ -159,9 +138,7 @@ impl Admission {
     ) -> Result<InboundDecision, ConnectionRefusal> {
         let known =
             from.and_then(|ip| self.known_sources.standing(SourcePrefix::from_ip(ip), now.instant));
-        if from.is_some_and(|ip| self.bans.is_ip_banned(ip, now.unix_ms)) {
-            return Err(ConnectionRefusal::Banned);
-        }
+        self.check_address(from, now)?;
         if let Some(reason) = self.reached_limit() {
             known
                 .and_then(|bound| self.select_eviction_victim(bound, now.instant))
@@ -170,14 +147,14 @@ impl Admission {
         self.check_pending_limit(known.is_some() || from.is_none())?;
         let Some(ip) = from else { return Ok(InboundDecision::Accept) };
         let (pending, source_total) = self.counts.of_ip(ip);
-        if pending >= self.limits.pending_per_source {
+        if pending >= self.config.max_pending_per_source {
             return Err(ConnectionRefusal::Pending);
         }
-        if let Some((per_ip, per_group)) = self.limits.by_address {
-            if source_total >= per_ip {
+        if self.is_capped_by_address {
+            if source_total >= self.config.max_per_ip {
                 return Err(ConnectionRefusal::Ip);
             }
-            if self.counts.of_group(ip) >= per_group {
+            if self.counts.of_group(ip) >= self.config.max_per_ip_group {
                 return Err(ConnectionRefusal::IpGroup);
             }
         }
@@ -188,8 +165,8 @@ impl Admission {
         // from using up the tokens and handshake slots of the spoofed source and of unknown
         // clients.
         let is_under_load = self.rate_limiter.is_under_load(source, now.instant)
-            || pending * 4 >= self.limits.pending_per_source
-            || self.counts.pending_inbound() * 4 >= self.limits.pending_inbound;
+            || pending * 4 >= self.config.max_pending_per_source
+            || self.counts.pending_inbound() * 4 >= self.max_pending_inbound;
         if !is_validated && is_under_load {
             return Ok(InboundDecision::ValidateAddress);
         }
@@ -214,16 +191,16 @@ impl Admission {
     /// Checks the limit of pending handshakes. Half of it is reserved for known sources, since an
     /// unknown client may occupy a slot until the handshake times out.
     fn check_pending_limit(&self, known: bool) -> Result<(), ConnectionRefusal> {
-        let total = self.limits.pending_inbound;
+        let total = self.max_pending_inbound;
         let limit = if known { total } else { total.div_ceil(2) };
         if self.counts.pending_inbound() < limit { Ok(()) } else { Err(ConnectionRefusal::Pending) }
     }
 
     /// Returns the limit that prevents another inbound connection, if one is reached.
     fn reached_limit(&self) -> Option<ConnectionRefusal> {
-        if self.counts.open() >= self.limits.total {
+        if self.counts.open() >= self.max_connections {
             Some(ConnectionRefusal::Total)
-        } else if self.counts.inbound() >= self.limits.inbound {
+        } else if self.counts.inbound() >= self.max_inbound {
             Some(ConnectionRefusal::OutboundReserve)
         } else {
             None
@@ -244,7 +221,7 @@ impl Admission {
         let is_evictable = |(id, connection): &(ConnectionId, &EstablishedConnection)| {
             let source = connection.remote.map(SourcePrefix::from_ip);
             let standing = source.and_then(|source| self.known_sources.standing(source, now));
-            let young = now.saturating_duration_since(connection.since) < self.known_after;
+            let young = now.saturating_duration_since(connection.since) < self.config.known_after;
             connection.direction == Direction::Inbound
                 && !self.evicted.contains(id)
                 && match standing {
@@ -272,8 +249,8 @@ impl Admission {
     /// Number of dials that are possible now, and after the evicted connections have closed.
     pub(super) fn free(&self) -> (usize, usize) {
         let taken = self.counts.open() + self.counts.pending_outbound();
-        let soon = (self.limits.total + self.evicted.len()).saturating_sub(taken);
-        (self.limits.total.saturating_sub(taken), soon)
+        let soon = (self.max_connections + self.evicted.len()).saturating_sub(taken);
+        (self.max_connections.saturating_sub(taken), soon)
     }
 
     /// Number of further connections that may be evicted now.
@@ -302,7 +279,7 @@ impl Admission {
         if key_of(peer).is_none() {
             return Err(ConnectionRefusal::KeyType);
         }
-        if self.bans.is_peer_banned(peer, now.unix_ms) {
+        if self.bans.is_banned(BanTarget::Peer(*peer), now.unix_ms) {
             return Err(ConnectionRefusal::Banned);
         }
         if standing.is_some_and(|s| s.graylisted()) {
@@ -315,9 +292,14 @@ impl Admission {
         Ok(())
     }
 
-    /// Checks the address again, as it may have been banned during the handshake.
-    fn check_address(&self, at: Option<IpAddr>, now: Timestamp) -> Result<(), ConnectionRefusal> {
-        if at.is_some_and(|ip| self.bans.is_ip_banned(ip, now.unix_ms)) {
+    /// Refuses a banned address. It is checked again after the handshake, during which it may have
+    /// been banned.
+    pub(super) fn check_address(
+        &self,
+        at: Option<IpAddr>,
+        now: Timestamp,
+    ) -> Result<(), ConnectionRefusal> {
+        if at.is_some_and(|ip| self.bans.is_banned(BanTarget::Ip(ip), now.unix_ms)) {
             return Err(ConnectionRefusal::Banned);
         }
         Ok(())
@@ -356,10 +338,10 @@ impl Admission {
         if let Some(peer) = peer {
             self.check_peer(peer, Direction::Outbound, standing, now)?;
         }
-        if self.counts.open() >= self.limits.total {
+        if self.counts.open() >= self.max_connections {
             return Err(ConnectionRefusal::Total);
         }
-        if self.counts.pending_outbound() >= self.limits.pending_outbound {
+        if self.counts.pending_outbound() >= self.config.max_pending_outbound {
             return Err(ConnectionRefusal::Pending);
         }
         Ok(())
@@ -375,20 +357,10 @@ impl Admission {
     ) -> Result<(), ConnectionRefusal> {
         self.check_peer(peer, Direction::Outbound, standing, now)?;
         self.check_address(at, now)?;
-        if self.counts.open() >= self.limits.total {
+        if self.counts.open() >= self.max_connections {
             return Err(ConnectionRefusal::Total);
         }
         Ok(())
-    }
-
-    /// Whether no ban forbids dialling this IP address.
-    pub(crate) fn may_dial_ip(&self, ip: IpAddr, now: Timestamp) -> bool {
-        !self.bans.is_ip_banned(ip, now.unix_ms)
-    }
-
-    /// Whether the peer itself is banned, at any address.
-    pub(crate) fn is_peer_banned(&self, peer: &PeerId, now: Timestamp) -> bool {
-        self.bans.is_peer_banned(peer, now.unix_ms)
     }
 
     pub(crate) fn opened(
@@ -423,30 +395,15 @@ impl Admission {
         }
         let ban = Ban::new(target, duration, reason, now.unix_ms)?;
         self.bans.set(ban.clone(), now.unix_ms)?;
-        let to_disconnect = match ban.target {
-            BanTarget::Peer(peer) => {
-                (self.counts.of_peer(&peer) > 0).then_some(peer).into_iter().collect()
-            }
-            BanTarget::Ip(ip) => {
-                let source = SourcePrefix::from_ip(ip);
-                self.known_sources.forget(source);
-                let is_affected = |connection: &EstablishedConnection| {
-                    connection.remote.map(SourcePrefix::from_ip) == Some(source)
-                };
-                self.counts.iter().filter(|(_, o)| is_affected(o)).map(|(_, o)| o.peer).collect()
-            }
-        };
+        if let BanTarget::Ip(ip) = ban.target {
+            self.known_sources.forget(SourcePrefix::from_ip(ip));
+        }
+        let affected = self.counts.iter().filter(|(_, open)| {
+            ban.target == BanTarget::Peer(open.peer)
+                || open.remote.is_some_and(|ip| ban.target == BanTarget::Ip(ip).canonical())
+        });
+        let to_disconnect = affected.map(|(_, open)| open.peer).collect();
         Ok((ban, to_disconnect))
-    }
-
-    /// Removes a ban. Returns it if it was active.
-    pub(crate) fn unban(&mut self, target: &BanTarget, now: Timestamp) -> Option<Ban> {
-        self.bans.lift(target, now.unix_ms)
-    }
-
-    /// Returns the active bans, the oldest first.
-    pub(crate) fn bans(&self, now: Timestamp) -> Vec<Ban> {
-        self.bans.list(now.unix_ms)
     }
 
     /// Updates the known sources and removes expired entries. Returns whether any ban has expired.
@@ -459,14 +416,11 @@ impl Admission {
             let Some(ip) = connection.remote else { continue };
             let standing = standing(&connection.peer);
             let lasted =
-                now.instant.saturating_duration_since(connection.since) >= self.known_after;
+                now.instant.saturating_duration_since(connection.since) >= self.config.known_after;
             let good = !standing.is_some_and(|s| s.graylisted());
-            if good && (lasted || is_bound_in_good_standing(standing)) {
-                self.known_sources.record(
-                    SourcePrefix::from_ip(ip),
-                    is_bound_in_good_standing(standing),
-                    now.instant,
-                );
+            let is_bound = is_bound_in_good_standing(standing);
+            if good && (lasted || is_bound) {
+                self.known_sources.record(SourcePrefix::from_ip(ip), is_bound, now.instant);
             }
         }
         self.rate_limiter.expire(now.instant);
@@ -482,19 +436,20 @@ impl Admission {
 
     pub(crate) fn status(&self, now: Timestamp) -> Status {
         let (open, inbound) = (self.counts.open(), self.counts.inbound());
+        let (banned_peers, banned_sources) = self.bans.counts();
         Status {
             inbound,
-            inbound_limit: self.limits.inbound,
+            inbound_limit: self.max_inbound,
             outbound: open.saturating_sub(inbound),
             pending_inbound: self.counts.pending_inbound(),
             pending_outbound: self.counts.pending_outbound(),
-            capped_by_address: self.limits.by_address.is_some(),
+            capped_by_address: self.is_capped_by_address,
             tokens: self.rate_limiter.level(now.instant).into(),
-            tokens_limit: self.burst,
+            tokens_limit: self.config.burst,
             recent_sources: self.rate_limiter.sources(),
             known_sources: self.known_sources.len(),
-            banned_peers: self.bans.peers(),
-            banned_sources: self.bans.sources(),
+            banned_peers,
+            banned_sources,
         }
     }
 }

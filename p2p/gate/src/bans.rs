@@ -1,6 +1,6 @@
 //! Bans of peers and IP addresses, set by the operator, temporary or permanent.
 
-use crate::{Closed, PeerId, address::SourcePrefix};
+use crate::{Closed, PeerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -45,7 +45,7 @@ mod peer_text {
 impl BanTarget {
     /// Normalises the target: an IPv6 address becomes its /64, and an IPv4-mapped address becomes
     /// IPv4.
-    fn canonical(self) -> Self {
+    pub(super) fn canonical(self) -> Self {
         match self {
             Self::Peer(_) => self,
             Self::Ip(ip) => Self::Ip(match ip.to_canonical() {
@@ -172,15 +172,15 @@ pub enum UnbanError {
 /// All bans. Bounded by `admission.max_bans`.
 #[derive(Debug)]
 pub(super) struct BanList {
-    peers: HashMap<PeerId, Ban>,
-    sources: HashMap<SourcePrefix, Ban>,
+    /// By canonical target.
+    bans: HashMap<BanTarget, Ban>,
     max: usize,
 }
 
 impl BanList {
     /// Creates the list from saved bans, without invalid and expired ones.
     pub(super) fn new(max: usize, saved_bans: Vec<Ban>, now_ms: u64) -> Self {
-        let mut bans = Self { peers: HashMap::new(), sources: HashMap::new(), max };
+        let mut bans = Self { bans: HashMap::new(), max };
         for ban in saved_bans
             .into_iter()
             .filter(|ban| is_valid_reason(&ban.reason) && !ban.is_expired(now_ms))
@@ -199,74 +199,48 @@ impl BanList {
 
     /// Adds a ban, or replaces the one of the same target.
     pub(super) fn set(&mut self, ban: Ban, now_ms: u64) -> Result<(), BanError> {
-        if self.len() >= self.max && !self.contains(&ban.target) {
+        if self.len() >= self.max && !self.bans.contains_key(&ban.target) {
             self.expire(now_ms);
             if self.len() >= self.max {
                 return Err(BanError::Full);
             }
         }
-        match ban.target {
-            BanTarget::Peer(peer) => self.peers.insert(peer, ban),
-            BanTarget::Ip(ip) => self.sources.insert(SourcePrefix::from_ip(ip), ban),
-        };
+        self.bans.insert(ban.target, ban);
         Ok(())
-    }
-
-    fn contains(&self, target: &BanTarget) -> bool {
-        match target {
-            BanTarget::Peer(peer) => self.peers.contains_key(peer),
-            BanTarget::Ip(ip) => self.sources.contains_key(&SourcePrefix::from_ip(*ip)),
-        }
     }
 
     /// Removes a ban. Returns it if it was active.
     pub(super) fn lift(&mut self, target: &BanTarget, now_ms: u64) -> Option<Ban> {
-        let removed = match target {
-            BanTarget::Peer(peer) => self.peers.remove(peer),
-            BanTarget::Ip(ip) => self.sources.remove(&SourcePrefix::from_ip(*ip)),
-        };
-        removed.filter(|ban| !ban.is_expired(now_ms))
+        self.bans.remove(&target.canonical()).filter(|ban| !ban.is_expired(now_ms))
     }
 
-    pub(super) fn is_peer_banned(&self, peer: &PeerId, now_ms: u64) -> bool {
-        self.peers.get(peer).is_some_and(|ban| !ban.is_expired(now_ms))
-    }
-
-    pub(super) fn is_ip_banned(&self, ip: IpAddr, now_ms: u64) -> bool {
-        // This runs for each inbound connection, and there are usually no bans.
-        !self.sources.is_empty()
-            && self
-                .sources
-                .get(&SourcePrefix::from_ip(ip))
-                .is_some_and(|ban| !ban.is_expired(now_ms))
+    pub(super) fn is_banned(&self, target: BanTarget, now_ms: u64) -> bool {
+        self.bans.get(&target.canonical()).is_some_and(|ban| !ban.is_expired(now_ms))
     }
 
     /// Removes expired bans. Returns whether there were any.
     pub(super) fn expire(&mut self, now_ms: u64) -> bool {
         let before = self.len();
-        self.peers.retain(|_, ban| !ban.is_expired(now_ms));
-        self.sources.retain(|_, ban| !ban.is_expired(now_ms));
+        self.bans.retain(|_, ban| !ban.is_expired(now_ms));
         self.len() != before
     }
 
     /// Returns the active bans, the oldest first.
     pub(super) fn list(&self, now_ms: u64) -> Vec<Ban> {
-        let all = self.peers.values().chain(self.sources.values());
+        let all = self.bans.values();
         let mut bans: Vec<Ban> = all.filter(|ban| !ban.is_expired(now_ms)).cloned().collect();
         bans.sort_by_cached_key(|ban| (ban.since_ms, ban.target.to_string()));
         bans
     }
 
-    pub(super) fn peers(&self) -> usize {
-        self.peers.len()
-    }
-
-    pub(super) fn sources(&self) -> usize {
-        self.sources.len()
+    /// Number of banned peers, and of banned addresses. It reads the whole list.
+    pub(super) fn counts(&self) -> (usize, usize) {
+        let peers = self.bans.keys().filter(|target| matches!(target, BanTarget::Peer(_))).count();
+        (peers, self.len() - peers)
     }
 
     fn len(&self) -> usize {
-        self.peers.len() + self.sources.len()
+        self.bans.len()
     }
 }
 
@@ -291,15 +265,14 @@ mod tests {
     #[test]
     fn ban_ends_by_expiry_or_removal() {
         let mut bans = BanList::new(10, vec![], 0);
-        let BanTarget::Peer(one) = peer(1) else { unreachable!() };
         bans.set(ban(peer(1), Some(10), 1000), 1000).unwrap();
         bans.set(ban(ip("2001:db8::1"), None, 1000), 1000).unwrap();
-        assert!(bans.is_peer_banned(&one, 10_999) && !bans.is_peer_banned(&one, 11_000));
+        assert!(bans.is_banned(peer(1), 10_999) && !bans.is_banned(peer(1), 11_000));
         assert!(
-            bans.is_ip_banned("2001:db8::ffff".parse().unwrap(), u64::MAX),
+            bans.is_banned(BanTarget::Ip("2001:db8::ffff".parse().unwrap()), u64::MAX),
             "the whole /64, permanently"
         );
-        assert!(!bans.is_ip_banned("2001:db8:0:1::".parse().unwrap(), 0));
+        assert!(!bans.is_banned(BanTarget::Ip("2001:db8:0:1::".parse().unwrap()), 0));
         assert_eq!(bans.list(11_000).len(), 1);
         assert!(!bans.expire(10_999));
         assert!(bans.expire(11_000));

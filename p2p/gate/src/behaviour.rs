@@ -1,7 +1,10 @@
-//! Network behaviour that counts connections and applies admission control by peer. The transport
-//! has applied the rules by address already.
+//! Network behaviour that counts connections and applies admission control by peer, and the dial
+//! backoff. The transport has applied the rules by address already.
 
-use super::{ConnectionGate, ConnectionRefusal, Direction, EstablishedConnection, gate::now};
+use super::{
+    ConnectionGate, ConnectionRefusal, Direction, EstablishedConnection, breaker,
+    dial_breaker::DialBackoff, gate::now,
+};
 use crate::{Multiaddr, PeerId, Reputation, Standing, address::ip_of, identity::key_of};
 use libp2p::{
     core::{ConnectedPoint, Endpoint, transport::PortUse},
@@ -19,6 +22,8 @@ use std::{
 
 /// Counts connections and refuses those that admission control does not allow.
 pub struct Behaviour {
+    /// The dial backoff.
+    pub backoff: DialBackoff,
     gate: ConnectionGate,
     reputation: Arc<dyn Reputation>,
     /// Evicted connections to close. Bounded by the limit of evictions.
@@ -28,8 +33,13 @@ pub struct Behaviour {
 
 impl Behaviour {
     /// The behaviour, which shares `gate` with the transport.
-    pub fn new(gate: ConnectionGate, reputation: Arc<dyn Reputation>) -> Self {
-        Self { gate, reputation, evicted: VecDeque::new(), waker: None }
+    pub fn new(
+        gate: ConnectionGate,
+        backoff: &breaker::Config,
+        reputation: Arc<dyn Reputation>,
+    ) -> Self {
+        let backoff = DialBackoff::new(backoff, gate.clone());
+        Self { backoff, gate, reputation, evicted: VecDeque::new(), waker: None }
     }
 
     fn standing(&self, peer: &PeerId) -> Option<Standing> {
@@ -44,6 +54,44 @@ impl Behaviour {
             self.gate.count_refusal(reason);
             ConnectionDenied::new(reason)
         })
+    }
+
+    /// Updates the table of connections.
+    fn count(&self, event: FromSwarm<'_>) {
+        let mut admission = self.gate.lock();
+        match event {
+            FromSwarm::ConnectionEstablished(opened) => {
+                let direction = match opened.endpoint {
+                    ConnectedPoint::Dialer { .. } => Direction::Outbound,
+                    ConnectedPoint::Listener { .. } => Direction::Inbound,
+                };
+                let connection = EstablishedConnection {
+                    peer: opened.peer_id,
+                    direction,
+                    is_relayed: opened.endpoint.is_relayed(),
+                    remote: ip_of(opened.endpoint.get_remote_address()),
+                    since: now().instant,
+                };
+                let standing = self.standing(&opened.peer_id);
+                admission.opened(opened.connection_id, connection, standing);
+                self.gate.metrics.connections_established.inc();
+            }
+            FromSwarm::ConnectionClosed(closed) => {
+                self.gate.metrics.connections_closed.inc();
+                if let Some(connection) = admission.closed(closed.connection_id) {
+                    let duration = connection.since.elapsed().as_secs_f64();
+                    self.gate.metrics.connection_duration.observe(duration);
+                }
+            }
+            FromSwarm::ListenFailure(failure) => {
+                admission.counts.on_pending_ended(failure.connection_id);
+            }
+            FromSwarm::DialFailure(failure) => {
+                admission.counts.on_pending_ended(failure.connection_id)
+            }
+            _ => return,
+        }
+        self.gate.update_gauges(&admission);
     }
 }
 
@@ -79,7 +127,7 @@ impl NetworkBehaviour for Behaviour {
         self.deny_if_refused(decision)?;
         if let Some((peer, id)) = evicted {
             tracing::debug!(target: "nsn::overlay", %peer, "closing connection of an unknown peer to accept a known one");
-            self.gate.count_eviction();
+            self.gate.metrics.connections_displaced.inc();
             self.evicted.push_back((peer, id));
             if let Some(waker) = self.waker.take() {
                 waker.wake();
@@ -105,6 +153,8 @@ impl NetworkBehaviour for Behaviour {
             decision
         };
         self.deny_if_refused(decision)?;
+        // After the limits, so that a dial refused by them does not use up a breaker's trial.
+        self.backoff.on_dial(id, peer)?;
         Ok(Vec::new())
     }
 
@@ -123,40 +173,9 @@ impl NetworkBehaviour for Behaviour {
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
-        let mut admission = self.gate.lock();
-        match event {
-            FromSwarm::ConnectionEstablished(opened) => {
-                let direction = match opened.endpoint {
-                    ConnectedPoint::Dialer { .. } => Direction::Outbound,
-                    ConnectedPoint::Listener { .. } => Direction::Inbound,
-                };
-                let connection = EstablishedConnection {
-                    peer: opened.peer_id,
-                    direction,
-                    is_relayed: opened.endpoint.is_relayed(),
-                    remote: ip_of(opened.endpoint.get_remote_address()),
-                    since: now().instant,
-                };
-                let standing = self.standing(&opened.peer_id);
-                admission.opened(opened.connection_id, connection, standing);
-                self.gate.metrics.connections_established.inc();
-            }
-            FromSwarm::ConnectionClosed(closed) => {
-                self.gate.metrics.connections_closed.inc();
-                if let Some(connection) = admission.closed(closed.connection_id) {
-                    let duration = connection.since.elapsed().as_secs_f64();
-                    self.gate.metrics.connection_duration.observe(duration);
-                }
-            }
-            FromSwarm::ListenFailure(failure) => {
-                admission.counts.on_pending_ended(failure.connection_id);
-            }
-            FromSwarm::DialFailure(failure) => {
-                admission.counts.on_pending_ended(failure.connection_id)
-            }
-            _ => return,
-        }
-        self.gate.update_gauges(&admission);
+        // First, since the backoff asks whether any connection is left.
+        self.count(event);
+        self.backoff.on_swarm_event(event);
     }
 
     fn on_connection_handler_event(

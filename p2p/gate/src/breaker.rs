@@ -19,11 +19,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// An open breaker, with its number of failures and the remaining wait.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OpenBreaker {
-    pub(crate) failures: u32,
-    pub(crate) wait: Duration,
+/// The dial backoff of a peer has not passed yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("peer in backoff after {failures} failed dials; next attempt in {} ms", wait.as_millis())]
+pub struct OpenBreaker {
+    failures: u32,
+    wait: Duration,
 }
 
 /// The breaker of one peer.
@@ -58,7 +59,7 @@ struct Entry {
 
 /// Breakers of all peers that failed recently.
 #[derive(Debug)]
-pub(crate) struct DialBreakers {
+pub struct DialBreakers {
     config: Config,
     /// Ordered by the last failure, newest first: no other operation moves an entry to the front.
     peers: LruCache<PeerId, Entry>,
@@ -152,7 +153,7 @@ impl DialBreakers {
     }
 
     /// Forgets all failures.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.peers.clear();
     }
 
@@ -176,12 +177,12 @@ impl DialBreakers {
     }
 
     /// The breaker of one peer.
-    pub(crate) fn view(&self, peer: &PeerId, now: Instant) -> Option<BreakerView> {
+    pub fn view(&self, peer: &PeerId, now: Instant) -> Option<BreakerView> {
         self.peers.peek(peer).map(|entry| entry.view(peer, now))
     }
 
     /// All breakers, the latest failure first.
-    pub(crate) fn views(&self, now: Instant) -> Vec<BreakerView> {
+    pub fn views(&self, now: Instant) -> Vec<BreakerView> {
         self.peers.iter().map(|(peer, entry)| entry.view(peer, now)).collect()
     }
 }

@@ -115,25 +115,19 @@ impl Config {
         let fail = |setting, problem: &str| {
             Err(BuildError::Setting { setting, problem: problem.to_owned() })
         };
-        for (setting, value) in [
-            ("admission.rate", self.rate),
-            ("admission.source_rate", self.source_rate),
-            ("admission.source_burst", self.source_burst),
+        for (setting, is_zero) in [
+            ("admission.rate", self.rate == 0),
+            ("admission.source_rate", self.source_rate == 0),
+            ("admission.source_burst", self.source_burst == 0),
+            ("admission.max_sources", self.max_sources == 0),
+            ("admission.max_pending_per_source", self.max_pending_per_source == 0),
+            ("admission.max_pending_outbound", self.max_pending_outbound == 0),
+            ("admission.max_per_ip", self.max_per_ip == 0),
+            ("admission.max_per_ip_group", self.max_per_ip_group == 0),
+            ("admission.max_known", self.max_known == 0),
+            ("admission.max_bans", self.max_bans == 0),
         ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
-        for (setting, value) in [
-            ("admission.max_sources", self.max_sources),
-            ("admission.max_pending_per_source", self.max_pending_per_source),
-            ("admission.max_pending_outbound", self.max_pending_outbound),
-            ("admission.max_per_ip", self.max_per_ip),
-            ("admission.max_per_ip_group", self.max_per_ip_group),
-            ("admission.max_known", self.max_known),
-            ("admission.max_bans", self.max_bans),
-        ] {
-            if value == 0 {
+            if is_zero {
                 return fail(setting, "must be above zero");
             }
         }

@@ -29,13 +29,6 @@ pub struct EstablishedConnection {
     pub since: Instant,
 }
 
-/// Number of inbound connections of one source.
-#[derive(Clone, Copy, Debug, Default)]
-struct SourceCounts {
-    pending: usize,
-    open: usize,
-}
-
 /// Bounded by the limits of established and pending connections: about 300 bytes each, 173 KB with
 /// the default limits.
 #[derive(Debug, Default)]
@@ -46,7 +39,8 @@ pub(super) struct ConnectionCounts {
     pending_outbound: HashSet<ConnectionId>,
     /// The connections to each peer, the oldest first.
     per_peer: HashMap<PeerId, Vec<ConnectionId>>,
-    per_source: HashMap<SourcePrefix, SourceCounts>,
+    pending_per_source: HashMap<SourcePrefix, usize>,
+    open_per_source: HashMap<SourcePrefix, usize>,
     per_group: HashMap<IpGroup, usize>,
 }
 
@@ -67,7 +61,7 @@ impl ConnectionCounts {
         }
         self.pending_inbound.insert(id, remote);
         if let Some(ip) = remote {
-            self.per_source.entry(SourcePrefix::from_ip(ip)).or_default().pending += 1;
+            *self.pending_per_source.entry(SourcePrefix::from_ip(ip)).or_default() += 1;
             *self.per_group.entry(IpGroup::from_ip(ip)).or_default() += 1;
         }
     }
@@ -81,17 +75,8 @@ impl ConnectionCounts {
     pub(super) fn on_pending_ended(&mut self, id: ConnectionId) {
         self.pending_outbound.remove(&id);
         if let Some(Some(ip)) = self.pending_inbound.remove(&id) {
-            self.update_source(ip, |counts| counts.pending = counts.pending.saturating_sub(1));
+            decrement(&mut self.pending_per_source, SourcePrefix::from_ip(ip));
             decrement(&mut self.per_group, IpGroup::from_ip(ip));
-        }
-    }
-
-    fn update_source(&mut self, ip: IpAddr, change: impl FnOnce(&mut SourceCounts)) {
-        if let Entry::Occupied(mut entry) = self.per_source.entry(SourcePrefix::from_ip(ip)) {
-            change(entry.get_mut());
-            if entry.get().pending == 0 && entry.get().open == 0 {
-                entry.remove();
-            }
         }
     }
 
@@ -105,7 +90,7 @@ impl ConnectionCounts {
         if connection.direction == Direction::Inbound {
             self.inbound += 1;
             if let Some(ip) = connection.remote {
-                self.per_source.entry(SourcePrefix::from_ip(ip)).or_default().open += 1;
+                *self.open_per_source.entry(SourcePrefix::from_ip(ip)).or_default() += 1;
                 *self.per_group.entry(IpGroup::from_ip(ip)).or_default() += 1;
             }
         }
@@ -122,7 +107,7 @@ impl ConnectionCounts {
         if connection.direction == Direction::Inbound {
             self.inbound = self.inbound.saturating_sub(1);
             if let Some(ip) = connection.remote {
-                self.update_source(ip, |counts| counts.open = counts.open.saturating_sub(1));
+                decrement(&mut self.open_per_source, SourcePrefix::from_ip(ip));
                 decrement(&mut self.per_group, IpGroup::from_ip(ip));
             }
         }
@@ -175,8 +160,9 @@ impl ConnectionCounts {
 
     /// Number of inbound connections of a source: pending ones, and all.
     pub(super) fn of_ip(&self, ip: IpAddr) -> (usize, usize) {
-        let counts = self.per_source.get(&SourcePrefix::from_ip(ip)).copied().unwrap_or_default();
-        (counts.pending, counts.pending + counts.open)
+        let source = SourcePrefix::from_ip(ip);
+        let pending = self.pending_per_source.get(&source).copied().unwrap_or_default();
+        (pending, pending + self.open_per_source.get(&source).copied().unwrap_or_default())
     }
 
     /// Number of inbound connections of an IP group, including pending ones.
@@ -196,7 +182,8 @@ impl ConnectionCounts {
             && self.pending_inbound.is_empty()
             && self.pending_outbound.is_empty()
             && self.per_peer.is_empty()
-            && self.per_source.is_empty()
+            && self.pending_per_source.is_empty()
+            && self.open_per_source.is_empty()
             && self.per_group.is_empty()
     }
 }
@@ -240,8 +227,8 @@ mod tests {
                 prop_assert_eq!(per_peer.sum::<usize>(), counts.open());
                 let with_address = inbound.filter(|o| o.remote.is_some()).count();
                 let pending = counts.pending_inbound.values().flatten().count();
-                let by_source: usize = counts.per_source.values().map(|t| t.open + t.pending).sum();
-                prop_assert_eq!(by_source, with_address + pending);
+                prop_assert_eq!(counts.open_per_source.values().sum::<usize>(), with_address);
+                prop_assert_eq!(counts.pending_per_source.values().sum::<usize>(), pending);
                 prop_assert_eq!(counts.per_group.values().sum::<usize>(), with_address + pending);
             }
             for n in 0..30 {

@@ -1,42 +1,21 @@
-//! Dial backoff as a network behaviour: tracks the result of all dials, and refuses dials to peers
-//! whose breaker is open ([`DialBreakers`]).
+//! Dial backoff of the swarm: tracks the result of all dials, and refuses dials to peers whose
+//! breaker is open ([`DialBreakers`]).
 
-use super::breaker::{BreakerView, Config, DialBreakers, OpenBreaker};
+use super::breaker::{Config, DialBreakers};
 use crate::{
-    ConnectionGate, GateMetrics, Multiaddr, PeerId,
+    ConnectionGate, PeerId,
     dial_error::{DialBudgetExceeded, FailureKind, classify_dial_error},
     metrics_builder::gauge,
 };
-use libp2p::{
-    core::{Endpoint, transport::PortUse},
-    swarm::{
-        ConnectionClosed, ConnectionDenied, ConnectionError, ConnectionId, FromSwarm,
-        NetworkBehaviour, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm, dummy,
-    },
-};
+use libp2p::swarm::{ConnectionClosed, ConnectionDenied, ConnectionError, ConnectionId, FromSwarm};
 use std::{
     collections::HashMap,
-    convert::Infallible,
-    task::{Context, Poll},
     time::{Duration, Instant},
 };
-use thiserror::Error;
 
+const BREAKER_OPEN: &str = "breaker_open";
 /// Labels of refused dials, exported as metric labels from the start.
-pub(crate) const DENIALS: [&str; 2] = [BreakerOpen::LABEL, DialBudgetExceeded::LABEL];
-
-/// The dial backoff of a peer has not passed yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("peer in backoff after {failures} failed dials; next attempt in {} ms", wait.as_millis())]
-pub struct BreakerOpen {
-    failures: u32,
-    wait: Duration,
-}
-
-impl BreakerOpen {
-    /// The metric label.
-    const LABEL: &str = "breaker_open";
-}
+pub(crate) const DENIALS: [&str; 2] = [BREAKER_OPEN, DialBudgetExceeded::LABEL];
 
 /// A recent connection, which does not count as a success yet.
 #[derive(Debug)]
@@ -46,9 +25,10 @@ struct UnsettledConnection {
     since: Instant,
 }
 
-/// The behaviour.
-pub struct Behaviour {
-    breakers: DialBreakers,
+/// The dial backoff, a part of the gate's [`Behaviour`](crate::Behaviour).
+pub struct DialBackoff {
+    /// The recent failures of peers.
+    pub breakers: DialBreakers,
     /// Identifies address probes, which are neither refused nor counted as failures, and knows
     /// whether any peer is connected.
     gate: ConnectionGate,
@@ -57,19 +37,16 @@ pub struct Behaviour {
     unsettled: HashMap<ConnectionId, UnsettledConnection>,
     /// Pending dials. Bounded by the limit of pending connections.
     dials: HashMap<ConnectionId, PeerId>,
-    metrics: GateMetrics,
 }
 
-impl Behaviour {
-    /// The behaviour, without any failure. `gate` identifies address probes.
-    pub fn new(config: &Config, gate: ConnectionGate, metrics: GateMetrics) -> Self {
+impl DialBackoff {
+    pub(super) fn new(config: &Config, gate: ConnectionGate) -> Self {
         Self {
             breakers: DialBreakers::new(config),
             gate,
             settle: config.settle,
             unsettled: HashMap::new(),
             dials: HashMap::new(),
-            metrics,
         }
     }
 
@@ -83,21 +60,6 @@ impl Behaviour {
         self.dials.values().any(|dialled| dialled == peer)
     }
 
-    /// Recent failures of a peer.
-    pub fn view(&self, peer: &PeerId, now: Instant) -> Option<BreakerView> {
-        self.breakers.view(peer, now)
-    }
-
-    /// Recent failures of all peers, the latest first.
-    pub fn views(&self, now: Instant) -> Vec<BreakerView> {
-        self.breakers.views(now)
-    }
-
-    /// Forgets all failures.
-    pub fn clear(&mut self) {
-        self.breakers.clear();
-    }
-
     /// Counts connections that have lasted long enough as successes, and removes expired entries.
     pub fn on_tick(&mut self, now: Instant) {
         let (breakers, settle) = (&mut self.breakers, self.settle);
@@ -109,14 +71,14 @@ impl Behaviour {
             !settled
         });
         breakers.expire(now);
-        self.metrics.breakers_open.set(gauge(breakers.count_open(now)));
+        self.gate.metrics.breakers_open.set(gauge(breakers.count_open(now)));
     }
 
     fn failed(&mut self, peer: &PeerId, id: ConnectionId, kind: FailureKind, now: Instant) {
         let alone = self.gate.lock().counts.open() == 0;
         if self.breakers.failed(peer, id, kind, alone, rand::random(), now) {
             tracing::debug!(target: "nsn::overlay", %peer, reason = kind.label(), "dial backoff started");
-            self.metrics.breakers_opened.inc();
+            self.gate.metrics.breakers_opened.inc();
         }
     }
 
@@ -131,55 +93,26 @@ impl Behaviour {
             self.breakers.abandoned(&connection.peer, closed.connection_id);
         }
     }
-}
 
-impl NetworkBehaviour for Behaviour {
-    type ConnectionHandler = dummy::ConnectionHandler;
-    type ToSwarm = Infallible;
-
-    fn handle_pending_outbound_connection(
+    /// Refuses a dial if the peer's breaker is open.
+    pub(super) fn on_dial(
         &mut self,
         id: ConnectionId,
         peer: Option<PeerId>,
-        _: &[Multiaddr],
-        _: Endpoint,
-    ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
+    ) -> Result<(), ConnectionDenied> {
         // Failures are tracked only for known peers.
         let Some(peer) = peer.filter(|_| !self.gate.is_address_probe(id)) else {
-            return Ok(Vec::new());
+            return Ok(());
         };
-        self.breakers.try_dial(&peer, id, Instant::now()).map_err(
-            |OpenBreaker { failures, wait }| {
-                self.metrics.dials_denied.with_label_values(&[BreakerOpen::LABEL]).inc();
-                ConnectionDenied::new(BreakerOpen { failures, wait })
-            },
-        )?;
+        self.breakers.try_dial(&peer, id, Instant::now()).map_err(|open| {
+            self.gate.metrics.dials_denied.with_label_values(&[BREAKER_OPEN]).inc();
+            ConnectionDenied::new(open)
+        })?;
         self.dials.insert(id, peer);
-        Ok(Vec::new())
+        Ok(())
     }
 
-    fn handle_established_inbound_connection(
-        &mut self,
-        _: ConnectionId,
-        _: PeerId,
-        _: &Multiaddr,
-        _: &Multiaddr,
-    ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(dummy::ConnectionHandler)
-    }
-
-    fn handle_established_outbound_connection(
-        &mut self,
-        _: ConnectionId,
-        _: PeerId,
-        _: &Multiaddr,
-        _: Endpoint,
-        _: PortUse,
-    ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(dummy::ConnectionHandler)
-    }
-
-    fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
+    pub(super) fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         let now = Instant::now();
         match event {
             FromSwarm::NewExternalAddrOfPeer(new) => self.breakers.on_address_changed(&new.peer_id),
@@ -203,18 +136,5 @@ impl NetworkBehaviour for Behaviour {
             FromSwarm::ConnectionClosed(closed) => self.closed(&closed, now),
             _ => {}
         }
-    }
-
-    fn on_connection_handler_event(
-        &mut self,
-        _: PeerId,
-        _: ConnectionId,
-        event: THandlerOutEvent<Self>,
-    ) {
-        match event {}
-    }
-
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Infallible, THandlerInEvent<Self>>> {
-        Poll::Pending
     }
 }

@@ -6,10 +6,11 @@ use super::{
 };
 use crate::{PeerId, Standing, clock::unix_ms, metrics_builder::gauge};
 use libp2p::swarm::ConnectionId;
+use nsn_base::sync::lock;
 use std::{
     collections::{BTreeMap, HashSet},
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
@@ -32,13 +33,8 @@ pub struct BannedPeers(Arc<Mutex<Admission>>);
 impl BannedPeers {
     /// Whether a ban of this peer is in force. Bans of IP addresses do not count.
     pub fn contains(&self, peer: &PeerId) -> bool {
-        lock(&self.0).is_peer_banned(peer, now())
+        lock(&self.0).bans.is_banned(BanTarget::Peer(*peer), unix_ms())
     }
-}
-
-fn lock(admission: &Mutex<Admission>) -> MutexGuard<'_, Admission> {
-    // Nothing panics while holding the lock; after a panic the counters would still be usable.
-    admission.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) fn now() -> Timestamp {
@@ -57,7 +53,7 @@ impl ConnectionGate {
         metrics.connection_limit.set(gauge(settings.max_connections));
         let admission = Admission::new(settings, local, saved_bans, now());
         let gate = Self { admission: Arc::new(Mutex::new(admission)), ban_sender, metrics };
-        gate.update_gauges(&gate.lock());
+        gate.update_ban_gauges(&gate.lock());
         gate
     }
 
@@ -67,10 +63,6 @@ impl ConnectionGate {
 
     pub(super) fn count_refusal(&self, reason: ConnectionRefusal) {
         self.metrics.connections_refused.with_label_values(&[reason.label()]).inc();
-    }
-
-    pub(super) fn count_eviction(&self) {
-        self.metrics.connections_displaced.inc();
     }
 
     /// Decides on an inbound connection; `None` if it is refused. `is_validated` states whether its
@@ -143,14 +135,14 @@ impl ConnectionGate {
     pub fn mark_evicted(&self, id: ConnectionId) -> bool {
         let is_evicted = self.lock().mark_evicted(id);
         if is_evicted {
-            self.count_eviction();
+            self.metrics.connections_displaced.inc();
         }
         is_evicted
     }
 
     /// Whether no ban forbids dialling this IP address.
     pub fn may_dial_ip(&self, ip: IpAddr) -> bool {
-        let is_allowed = self.lock().may_dial_ip(ip, now());
+        let is_allowed = self.lock().check_address(Some(ip), now()).is_ok();
         if !is_allowed {
             self.count_refusal(ConnectionRefusal::Banned);
         }
@@ -178,14 +170,14 @@ impl ConnectionGate {
     /// Removes a ban. Returns `None` if there was none.
     pub fn unban(&self, target: &BanTarget) -> Option<Ban> {
         let mut admission = self.lock();
-        let ban = admission.unban(target, now())?;
+        let ban = admission.bans.lift(target, unix_ms())?;
         self.bans_changed(&admission);
         Some(ban)
     }
 
     /// Returns the active bans, the oldest first.
     pub fn bans(&self) -> Vec<Ban> {
-        self.lock().bans(now())
+        self.lock().bans.list(unix_ms())
     }
 
     /// Runs the periodic updates.
@@ -193,13 +185,19 @@ impl ConnectionGate {
         let mut admission = self.lock();
         if admission.tick(standing, now()) {
             self.bans_changed(&admission);
-        } else {
-            self.update_gauges(&admission);
         }
+        self.update_gauges(&admission);
     }
 
     fn bans_changed(&self, admission: &Admission) {
-        self.ban_sender.send_replace(admission.bans(now()));
+        self.ban_sender.send_replace(admission.bans.list(unix_ms()));
+        self.update_ban_gauges(admission);
+    }
+
+    fn update_ban_gauges(&self, admission: &Admission) {
+        let (peers, sources) = admission.bans.counts();
+        self.metrics.bans.with_label_values(&["peer"]).set(gauge(peers));
+        self.metrics.bans.with_label_values(&["ip"]).set(gauge(sources));
         self.update_gauges(admission);
     }
 
@@ -219,23 +217,19 @@ impl ConnectionGate {
         counted.filter(|(_, times)| *times > 0).collect()
     }
 
-    /// Updates the gauges.
+    /// Updates all gauges but those of bans, which take longer to count.
     pub(super) fn update_gauges(&self, admission: &Admission) {
-        let (status, metrics) = (admission.status(now()), &self.metrics);
-        let counts = &admission.counts;
+        let (counts, metrics) = (&admission.counts, &self.metrics);
         metrics.active_connections.set(gauge(counts.open()));
         metrics.connected_peers.set(gauge(counts.peers()));
         for (label, open, pending) in [
-            ("inbound", status.inbound, status.pending_inbound),
-            ("outbound", status.outbound, status.pending_outbound),
+            ("inbound", counts.inbound(), counts.pending_inbound()),
+            ("outbound", counts.open().saturating_sub(counts.inbound()), counts.pending_outbound()),
         ] {
             metrics.connections_open.with_label_values(&[label]).set(gauge(open));
             metrics.connections_pending.with_label_values(&[label]).set(gauge(pending));
         }
-        metrics.admission_recent_sources.set(gauge(status.recent_sources));
-        metrics.admission_known_sources.set(gauge(status.known_sources));
-        for (label, bans) in [("peer", status.banned_peers), ("ip", status.banned_sources)] {
-            metrics.bans.with_label_values(&[label]).set(gauge(bans));
-        }
+        metrics.admission_recent_sources.set(gauge(admission.rate_limiter.sources()));
+        metrics.admission_known_sources.set(gauge(admission.known_sources.len()));
     }
 }

@@ -3,7 +3,10 @@
 
 use crate::address::SourcePrefix;
 use lru::LruCache;
-use std::time::{Duration, Instant};
+use std::{
+    num::NonZeroUsize,
+    time::{Duration, Instant},
+};
 
 #[derive(Clone, Copy, Debug)]
 struct LastSeen {
@@ -17,14 +20,14 @@ struct LastSeen {
 pub(super) struct KnownSources {
     /// The least recently seen first.
     sources: LruCache<SourcePrefix, LastSeen>,
-    max: usize,
     lifetime: Duration,
 }
 
 impl KnownSources {
     pub(super) fn new(max: usize, lifetime: Duration) -> Self {
         // `LruCache::new` would allocate the full capacity at once.
-        Self { sources: LruCache::unbounded(), max, lifetime }
+        let max = NonZeroUsize::new(max).unwrap_or(NonZeroUsize::MIN);
+        Self { sources: LruCache::sparse(max), lifetime }
     }
 
     /// Records a peer at this source; `bound` tells whether it is bound to an account in good
@@ -32,9 +35,6 @@ impl KnownSources {
     pub(super) fn record(&mut self, source: SourcePrefix, bound: bool, now: Instant) {
         let before = self.standing(source, now).unwrap_or(false);
         self.sources.put(source, LastSeen { at: now, bound: bound || before });
-        if self.sources.len() > self.max {
-            self.sources.pop_lru();
-        }
     }
 
     /// `None` if the source is unknown; otherwise whether a bound peer was seen there.

@@ -292,7 +292,7 @@ fn ban_applies_to_existing_and_new_connections() {
     assert_eq!(ban(&mut scene, BanTarget::Peer(peer(9))), [].into());
     assert_eq!(ban(&mut scene, BanTarget::Ip(ip(2))), [peer(2), peer(3)].into());
     assert_eq!(scene.start_handshake(ip(2)), Err(ConnectionRefusal::Banned));
-    assert!(!scene.admission.may_dial_ip(ip(2), scene.now));
+    assert!(scene.admission.check_address(Some(ip(2)), scene.now).is_err());
     assert_eq!(scene.connect(peer(1), ip(7), None), Err(ConnectionRefusal::Banned));
     assert_eq!(
         scene.admission.check_dial(Some(&peer(9)), None, scene.now),

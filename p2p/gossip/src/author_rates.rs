@@ -8,51 +8,44 @@
 use super::{Config, Topic};
 use crate::OverlayKey;
 use lru::LruCache;
-use std::{
-    num::NonZeroUsize,
-    time::{Duration, Instant},
-};
+use nsn_base::token_bucket::{TokenBucket, TokenRate};
+use std::{num::NonZeroUsize, time::Instant};
 
-/// Refill rate and burst of a token bucket.
+/// Rate limits of messages and of bytes of payload.
 #[derive(Clone, Copy, Debug)]
 struct Rate {
-    /// Messages a second.
-    messages: f64,
-    /// Bytes of payload a second.
-    bytes: f64,
-    /// Time for which unused tokens accumulate.
-    saved: Duration,
+    messages: TokenRate,
+    bytes: TokenRate,
 }
 
-/// A token bucket for messages and bytes.
-#[derive(Clone, Copy, Debug)]
+impl Rate {
+    /// A multiple of the limits of an unbound author.
+    fn times(factor: u32, config: &Config) -> Self {
+        let [messages, bytes] = [config.unbound_messages, config.unbound_bytes].map(|rate| {
+            let rate = rate.saturating_mul(factor);
+            let burst = config.unbound_saved.saturating_mul(rate).as_secs();
+            TokenRate::per_second(rate, u32::try_from(burst).unwrap_or(u32::MAX))
+        });
+        Self { messages, bytes }
+    }
+}
+
+/// Token buckets for messages and bytes.
+#[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
-    messages: f64,
-    bytes: f64,
-    at: Instant,
+    messages: TokenBucket,
+    bytes: TokenBucket,
 }
 
 impl Bucket {
-    fn full(rate: Rate, now: Instant) -> Self {
-        let saved = rate.saved.as_secs_f64();
-        Self { messages: rate.messages * saved, bytes: rate.bytes * saved, at: now }
+    fn can_take(&self, rate: Rate, bytes: u32, now: Instant) -> bool {
+        self.messages.available(rate.messages, now) > 0
+            && self.bytes.available(rate.bytes, now) >= bytes
     }
 
-    fn refill(&mut self, rate: Rate, now: Instant) {
-        let full = Self::full(rate, now);
-        let passed = now.saturating_duration_since(self.at).as_secs_f64();
-        self.messages = (self.messages + passed * rate.messages).min(full.messages);
-        self.bytes = (self.bytes + passed * rate.bytes).min(full.bytes);
-        self.at = self.at.max(now);
-    }
-
-    fn can_take(&self, bytes: f64) -> bool {
-        self.messages >= 1.0 && self.bytes >= bytes
-    }
-
-    fn take(&mut self, bytes: f64) {
-        self.messages -= 1.0;
-        self.bytes -= bytes;
+    fn take(&mut self, rate: Rate, bytes: u32, now: Instant) {
+        self.messages.take(rate.messages, 1, now);
+        self.bytes.take(rate.bytes, bytes, now);
     }
 }
 
@@ -63,30 +56,20 @@ pub(crate) struct AuthorRateLimiter {
     all: Rate,
     authors: LruCache<(OverlayKey, Topic), Bucket>,
     /// Common bucket of all unbound authors.
-    shared: Option<Bucket>,
+    shared: Bucket,
 }
 
 impl AuthorRateLimiter {
     pub(crate) fn new(config: &Config) -> Self {
-        let unbound = Rate {
-            messages: config.unbound_messages.into(),
-            bytes: config.unbound_bytes.into(),
-            saved: config.unbound_saved,
-        };
-        let multiply_rate = |factor: u32| Rate {
-            messages: unbound.messages * f64::from(factor),
-            bytes: unbound.bytes * f64::from(factor),
-            ..unbound
-        };
         Self {
-            unbound,
-            bound: multiply_rate(config.bound_times),
-            all: multiply_rate(config.unbound_authors),
+            unbound: Rate::times(1, config),
+            bound: Rate::times(config.bound_times, config),
+            all: Rate::times(config.unbound_authors, config),
             // An evicted author returns with a full bucket, which a new key would have as well.
             authors: LruCache::new(
                 NonZeroUsize::new(config.unbound_table).unwrap_or(NonZeroUsize::MIN),
             ),
-            shared: None,
+            shared: Bucket::default(),
         }
     }
 
@@ -100,23 +83,16 @@ impl AuthorRateLimiter {
         bytes: usize,
         now: Instant,
     ) -> bool {
-        let bytes = u32::try_from(bytes).map_or(f64::INFINITY, f64::from);
-        let (rate, all) = (if bound { self.bound } else { self.unbound }, self.all);
-        let bucket = self.authors.get_or_insert_mut((author, topic), || Bucket::full(rate, now));
-        bucket.refill(rate, now);
-        if bound {
-            let allowed = bucket.can_take(bytes);
-            if allowed {
-                bucket.take(bytes);
-            }
-            return allowed;
-        }
-        let shared = self.shared.get_or_insert_with(|| Bucket::full(all, now));
-        shared.refill(all, now);
-        let allowed = bucket.can_take(bytes) && shared.can_take(bytes);
+        let Ok(bytes) = u32::try_from(bytes) else { return false };
+        let rate = if bound { self.bound } else { self.unbound };
+        let bucket = self.authors.get_or_insert_mut((author, topic), Bucket::default);
+        let allowed = bucket.can_take(rate, bytes, now)
+            && (bound || self.shared.can_take(self.all, bytes, now));
         if allowed {
-            bucket.take(bytes);
-            shared.take(bytes);
+            bucket.take(rate, bytes, now);
+            if !bound {
+                self.shared.take(self.all, bytes, now);
+            }
         }
         allowed
     }
@@ -126,6 +102,7 @@ impl AuthorRateLimiter {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::time::Duration;
 
     fn config() -> Config {
         Config {

@@ -2,7 +2,8 @@
 
 use super::{
     Channel, Config, GossipEvent, GossipMetrics, InstrumentedGossipsub, Topic,
-    control_limits_tests::over_quic, params,
+    control_limits_tests::{listen, over_quic},
+    params,
 };
 use crate::{Identity, Protocols, poll_on_wake::PollOnWake, simulated_chain::GENESIS};
 use futures::StreamExt;
@@ -32,6 +33,10 @@ fn node(n: u8) -> Node {
     over_quic(&identity, PollOnWake(behaviour.unwrap()))
 }
 
+fn subscribed(event: &SwarmEvent<GossipEvent>) -> bool {
+    matches!(event, SwarmEvent::Behaviour(GossipEvent::Event(Event::Subscribed { .. })))
+}
+
 /// Runs both nodes until each has seen `count` of the wanted events.
 async fn until(
     nodes: &mut [Node; 2],
@@ -51,10 +56,7 @@ async fn until(
 #[tokio::test]
 async fn replacement_connection_carries_messages_both_ways() {
     let mut nodes = [node(1), node(2)];
-    nodes[1].listen_on("/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()).unwrap();
-    let SwarmEvent::NewListenAddr { address, .. } = nodes[1].select_next_some().await else {
-        panic!("no address");
-    };
+    let address = listen(&mut nodes[1]).await;
     let peer = *nodes[1].local_peer_id();
     let dial = |nodes: &mut [Node; 2]| {
         let opts = DialOpts::peer_id(peer).condition(PeerCondition::Always);
@@ -65,9 +67,6 @@ async fn replacement_connection_carries_messages_both_ways() {
     };
     let first = dial(&mut nodes);
     let topics = Topic::ALL.into_iter().filter(|t| t.channel() == Channel::Control).count();
-    let subscribed = |event: &SwarmEvent<GossipEvent>| {
-        matches!(event, SwarmEvent::Behaviour(GossipEvent::Event(Event::Subscribed { .. })))
-    };
     until(&mut nodes, topics, subscribed).await;
     dial(&mut nodes);
     until(&mut nodes, 1, |event: &SwarmEvent<GossipEvent>| {
@@ -94,15 +93,9 @@ async fn replacement_connection_carries_messages_both_ways() {
 #[tokio::test]
 async fn restarted_peer_gets_the_subscriptions() {
     let mut nodes = [node(1), node(2)];
-    nodes[0].listen_on("/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()).unwrap();
-    let SwarmEvent::NewListenAddr { address, .. } = nodes[0].select_next_some().await else {
-        panic!("no address");
-    };
+    let address = listen(&mut nodes[0]).await;
     nodes[1].dial(address.clone()).unwrap();
     let topics = Topic::ALL.into_iter().filter(|t| t.channel() == Channel::Control).count();
-    let subscribed = |event: &SwarmEvent<GossipEvent>| {
-        matches!(event, SwarmEvent::Behaviour(GossipEvent::Event(Event::Subscribed { .. })))
-    };
     let first = Cell::new(None);
     until(&mut nodes, topics, |event| {
         if let SwarmEvent::ConnectionEstablished { connection_id, endpoint, .. } = event

@@ -90,6 +90,15 @@ pub(super) fn over_quic<B: NetworkBehaviour>(identity: &Identity, behaviour: B) 
     Swarm::new(transport, behaviour, identity.peer_id(), settings)
 }
 
+/// Listens on loopback, and returns the address.
+pub(super) async fn listen<B: NetworkBehaviour>(swarm: &mut Swarm<B>) -> Multiaddr {
+    swarm.listen_on("/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()).unwrap();
+    let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await else {
+        panic!("no address");
+    };
+    address
+}
+
 async fn node(
     mut swarm: Swarm<InstrumentedGossipsub>,
     mut publish: mpsc::Receiver<Vec<u8>>,
@@ -132,11 +141,7 @@ impl Network {
         let mut swarms: Vec<_> = (0..NODES).map(|n| swarm(n, limits)).collect();
         let mut addrs: Vec<Multiaddr> = Vec::new();
         for swarm in &mut swarms {
-            swarm.listen_on("/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()).unwrap();
-            let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await else {
-                panic!("no address");
-            };
-            addrs.push(address);
+            addrs.push(listen(swarm).await);
         }
         let (sender, mut seen) = watch::channel(Seen::default());
         let sender = Arc::new(sender);

@@ -1,7 +1,7 @@
 //! Explains a peer's gossip score.
 
 use super::{
-    Config, Topic,
+    Config,
     score::{self, ApplicationScore, Thresholds},
     validate::Reason,
 };
@@ -61,21 +61,11 @@ pub struct PeerScore {
     pub words: Vec<String>,
 }
 
-/// Input of [`words`].
-pub(super) struct Facts<'a> {
-    pub(super) score: f64,
-    pub(super) behaviours: &'a [BehaviourScore],
-    pub(super) application: &'a ApplicationScore,
-    pub(super) standing: Option<Standing>,
-    pub(super) guilt: f64,
-    pub(super) meshes: &'a [&'static str],
-    pub(super) refused: &'a [(Reason, u64)],
-}
-
 /// Points below which a component is not mentioned.
 const MIN_POINTS: f64 = 0.05;
 
-pub(super) fn words(facts: &Facts<'_>, config: &Config) -> Vec<String> {
+/// Explains a score in sentences. `refused` are the peer's refused messages, by reason.
+pub(super) fn words(facts: &PeerScore, refused: &[(Reason, u64)], config: &Config) -> Vec<String> {
     let mut words =
         vec![format!("Score {:.1}. The peer {}.", facts.score, score::effect(facts.score))];
     words.push(reputation(facts));
@@ -87,7 +77,7 @@ pub(super) fn words(facts: &Facts<'_>, config: &Config) -> Vec<String> {
             behaviour.measured.abs()
         ));
     }
-    for (reason, count) in facts.refused {
+    for (reason, count) in refused {
         words.push(match count {
             1 => format!("1 message not accepted since it connected: {}.", reason.description()),
             n => format!("{n} messages not accepted since it connected: {}.", reason.description()),
@@ -115,14 +105,14 @@ pub(super) fn words(facts: &Facts<'_>, config: &Config) -> Vec<String> {
         }
         .to_owned());
     }
-    words.push(match facts.meshes {
+    words.push(match facts.meshes.as_slice() {
         [] => "It is in no mesh of this node.".to_owned(),
         topics => format!("It is in this node's mesh for {}.", topics.join(", ")),
     });
     words
 }
 
-fn reputation(facts: &Facts<'_>) -> String {
+fn reputation(facts: &PeerScore) -> String {
     let points = facts.application.reputation;
     match facts.standing {
         None => "It is not bound to an account and has no on-chain reputation.".to_owned(),
@@ -143,36 +133,36 @@ fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// Short names of topics.
-pub(super) fn labels(topics: impl Iterator<Item = Topic>) -> Vec<&'static str> {
-    topics.map(Topic::label).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::MeshRefusal;
 
-    fn explain(application: ApplicationScore, facts: Facts<'_>) -> String {
-        words(&Facts { application: &application, ..facts }, &Config::default()).join("\n")
+    fn unbound(application: ApplicationScore) -> PeerScore {
+        PeerScore {
+            peer_id: String::new(),
+            connected: true,
+            score: application.total,
+            behaviours: Vec::new(),
+            application,
+            standing: None,
+            guilt: 0.0,
+            thresholds: score::THRESHOLDS,
+            meshes: Vec::new(),
+            topics: Vec::new(),
+            refused: Vec::new(),
+            words: Vec::new(),
+        }
     }
 
     #[test]
     fn garbage_from_a_peer_is_explained() {
         let application = ApplicationScore::new(None, 3.0, None);
-        let behaviours = [BehaviourScore { channel: "control", score: -180.0, measured: -90.0 }];
-        let text = explain(
-            application,
-            Facts {
-                score: -180.0,
-                behaviours: &behaviours,
-                application: &application,
-                standing: None,
-                guilt: 3.0,
-                meshes: &[],
-                refused: &[(Reason::Malformed, 3), (Reason::Expired, 1)],
-            },
-        );
+        let behaviours =
+            vec![BehaviourScore { channel: "control", score: -180.0, measured: -90.0 }];
+        let peer = PeerScore { score: -180.0, behaviours, guilt: 3.0, ..unbound(application) };
+        let refused = [(Reason::Malformed, 3), (Reason::Expired, 1)];
+        let text = words(&peer, &refused, &Config::default()).join("\n");
         assert_eq!(
             text,
             "Score -180.0. The peer is graylisted: all its messages are ignored.\n\
@@ -195,18 +185,9 @@ mod tests {
             (Some(MeshRefusal::Source), "misbehaved from its IP address"),
         ] {
             let application = ApplicationScore::new(Some(Standing::NEUTRAL), 0.0, not_admitted);
-            let text = explain(
-                application,
-                Facts {
-                    score: application.total,
-                    behaviours: &[],
-                    application: &application,
-                    standing: Some(Standing::NEUTRAL),
-                    guilt: 0.0,
-                    meshes: &["video", "tasks"],
-                    refused: &[],
-                },
-            );
+            let (standing, meshes) = (Some(Standing::NEUTRAL), vec!["video", "tasks"]);
+            let peer = PeerScore { standing, meshes, ..unbound(application) };
+            let text = words(&peer, &[], &Config::default()).join("\n");
             assert!(text.contains(wanted), "{text}");
             assert!(text.contains("500 of 1000: +1.0 points"), "{text}");
             assert!(text.contains("this node's mesh for video, tasks."), "{text}");

@@ -1,6 +1,6 @@
 //! The handle for publishing, subscribing and explaining scores.
 
-use super::{Config, GossipMetrics, PeerScore, Topic};
+use super::{Config, GossipMetrics, PeerScore, Topic, topic::ByTopic};
 use crate::{Closed, OverlayKey, PeerId};
 use libp2p::bytes::Bytes;
 use prometheus_endpoint::{Counter, U64};
@@ -12,7 +12,7 @@ use tokio::sync::{
 };
 
 /// A message that passed validation.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Message {
     /// The topic on which it arrived.
     pub topic: Topic,
@@ -99,7 +99,7 @@ pub enum Command {
 pub struct GossipHandle {
     commands: mpsc::Sender<Command>,
     // Weak references, so that subscriptions end with the driver, which holds the strong ones.
-    topics: Arc<Vec<(Topic, broadcast::WeakSender<Message>)>>,
+    topics: Arc<ByTopic<broadcast::WeakSender<Message>>>,
     metrics: GossipMetrics,
 }
 
@@ -107,27 +107,24 @@ pub struct GossipHandle {
 pub struct DriverEnds {
     /// Commands of the handles.
     pub commands: mpsc::Receiver<Command>,
-    /// The strong references to the channels of subscribers. Subscriptions end with them.
-    pub topics: Vec<(Topic, broadcast::Sender<Message>)>,
+    /// The channels to subscribers.
+    pub topics: Subscribers,
 }
+
+/// The strong references to the channels of local subscribers. Subscriptions end with them.
+pub struct Subscribers(pub(crate) ByTopic<broadcast::Sender<Message>>);
 
 /// Creates the handle and the driver's ends of its channels.
 pub fn channels(config: &Config, metrics: &GossipMetrics) -> (GossipHandle, DriverEnds) {
     let (sender, commands) = mpsc::channel(config.publish_queue);
-    let topics: Vec<_> = Topic::ALL
-        .into_iter()
-        .map(|topic| {
-            let backlog = match topic.channel() {
-                super::Channel::Control => config.control_backlog,
-                super::Channel::Bulk => config.bulk_backlog,
-            };
-            (topic, broadcast::Sender::new(backlog))
-        })
-        .collect();
-    let weak = topics.iter().map(|(topic, sender)| (*topic, sender.downgrade())).collect();
+    let topics = ByTopic::new(|topic| match topic.channel() {
+        super::Channel::Control => broadcast::Sender::new(config.control_backlog),
+        super::Channel::Bulk => broadcast::Sender::new(config.bulk_backlog),
+    });
+    let weak = ByTopic::new(|topic| topics.of(topic).downgrade());
     let handle =
         GossipHandle { commands: sender, topics: Arc::new(weak), metrics: metrics.clone() };
-    (handle, DriverEnds { commands, topics })
+    (handle, DriverEnds { commands, topics: Subscribers(topics) })
 }
 
 impl GossipHandle {
@@ -168,8 +165,7 @@ impl GossipHandle {
 
     /// Subscribes to new messages of a topic. A slow subscriber misses the oldest messages first.
     pub fn subscribe(&self, topic: Topic) -> Result<Subscription, Closed> {
-        let (_, weak) = self.topics.iter().find(|(t, _)| *t == topic).ok_or(Closed)?;
-        let receiver = weak.upgrade().ok_or(Closed)?.subscribe();
+        let receiver = self.topics.of(topic).upgrade().ok_or(Closed)?.subscribe();
         let missed = self.metrics.topics.of(topic).missed.clone();
         Ok(Subscription { receiver, missed, missed_count: 0 })
     }
@@ -222,7 +218,7 @@ mod tests {
         let config = Config { control_backlog: 4, ..Config::default() };
         let (handle, ends) = channels(&config, &GossipMetrics::unregistered());
         let mut subscription = handle.subscribe(Topic::Tasks).unwrap();
-        let (_, sender) = ends.topics.iter().find(|(t, _)| *t == Topic::Tasks).unwrap();
+        let sender = ends.topics.0.of(Topic::Tasks);
         for n in 0..10 {
             sender.send(message(n)).unwrap();
         }

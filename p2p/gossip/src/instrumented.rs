@@ -174,25 +174,21 @@ impl InstrumentedGossipsub {
             self.reports.push_back(GossipEvent::Refused { from, topic, reason });
         }
         rpc.messages.retain(|message| {
-            let Some(topic) = topic_of(&message.topic) else {
-                let reason = Reason::UnknownTopic;
-                self.reports.push_back(GossipEvent::Refused { from, topic: None, reason });
-                return false;
+            let topic = topic_of(&message.topic);
+            if let Some(topic) = topic {
+                self.metrics.topics.of(topic).bytes_received.inc_by(gauge(message.data.len()));
+            }
+            let reason = match topic {
+                None => Reason::UnknownTopic,
+                Some(_) if message.data.len() > self.largest => Reason::Oversized,
+                Some(_) if message.source.is_none() => Reason::WronglySigned,
+                Some(topic) => {
+                    *self.unreported.of_mut(topic) += 1;
+                    return true;
+                }
             };
-            let metrics = self.metrics.topics.of(topic);
-            metrics.bytes_received.inc_by(gauge(message.data.len()));
-            if message.data.len() > self.largest {
-                let reason = Reason::Oversized;
-                self.reports.push_back(GossipEvent::Refused { from, topic: Some(topic), reason });
-                return false;
-            }
-            if message.source.is_none() {
-                let reason = Reason::WronglySigned;
-                self.reports.push_back(GossipEvent::Refused { from, topic: Some(topic), reason });
-                return false;
-            }
-            *self.unreported.of_mut(topic) += 1;
-            true
+            self.reports.push_back(GossipEvent::Refused { from, topic, reason });
+            false
         });
     }
 

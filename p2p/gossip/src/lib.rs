@@ -40,7 +40,8 @@ pub use config::Config;
 pub use envelope::{Envelope, EnvelopeError, EnvelopeRef};
 pub use explain::{BehaviourScore, PeerScore, RefusedCount};
 pub use handle::{
-    Command, DriverEnds, ExplainError, GossipHandle, Message, PublishError, Subscription, channels,
+    Command, DriverEnds, ExplainError, GossipHandle, Message, PublishError, Subscribers,
+    Subscription, channels,
 };
 pub use instrumented::{GossipEvent, InstrumentedGossipsub};
 pub use mesh_admission::MeshRefusal;

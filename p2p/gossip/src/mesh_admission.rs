@@ -11,10 +11,7 @@
 //! two would, and the meshes would be empty.)
 
 use super::Topic;
-use crate::{
-    PeerId,
-    address::{IpGroup, SourcePrefix},
-};
+use crate::{PeerId, address::IpGroup};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap};
@@ -51,14 +48,7 @@ pub(crate) struct Topics(u8);
 
 impl Topics {
     fn bit(topic: Topic) -> u8 {
-        match topic {
-            Topic::Recipes => 1,
-            Topic::Video => 2,
-            Topic::Bft => 4,
-            Topic::Attestations => 8,
-            Topic::Challenges => 16,
-            Topic::Tasks => 32,
-        }
+        1 << topic as u8
     }
 
     pub(crate) fn add(&mut self, topic: Topic) {
@@ -179,19 +169,6 @@ fn admit_enough(
                 missing -= 1;
             }
         }
-    }
-}
-
-/// Network and address prefix from which a peer connects.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
-    pub(crate) source: SourcePrefix,
-    pub(crate) group: IpGroup,
-}
-
-impl Origin {
-    pub(crate) fn of(ip: std::net::IpAddr) -> Self {
-        Self { source: SourcePrefix::from_ip(ip), group: IpGroup::from_ip(ip) }
     }
 }
 

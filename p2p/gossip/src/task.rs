@@ -4,19 +4,17 @@
 mod peers;
 
 use super::{
-    Channel, Command, Config, Envelope, GossipEvent, GossipMetrics, MeshRefusal, Message,
-    PublishError, Topic,
+    Channel, Command, Config, Envelope, GossipEvent, GossipMetrics, MeshRefusal, PublishError,
+    Subscribers, Topic,
     fault_ledger::{FaultLedger, guilt_of},
     forward_queue::{ForwardQueue, PendingForward},
     instrumented::InstrumentedGossipsub,
-    mesh_admission::{Origin, Topics},
+    mesh_admission::Topics,
     params::{self, as_f64},
+    topic::ByTopic,
     unwanted_messages::UnwantedRate,
-    validate::Reason,
-    validation_queue::{
-        ValidatedMessage, ValidationJob, ValidationOutcome, ValidationQueue, ValidationWorker,
-        millis, validation_queue,
-    },
+    validate::{Reason, ValidationJob, Verdict, millis},
+    validation_queue::{ValidatedMessage, ValidationQueue, ValidationWorker, validation_queue},
 };
 use crate::{
     AddressPolicy, Identity, OverlayKey, PeerId, Protocols, Reputation, address::SourcePrefix,
@@ -29,11 +27,11 @@ use libp2p::{
 use lru::LruCache;
 use std::{
     collections::{BTreeMap, HashMap},
+    net::IpAddr,
     num::NonZeroUsize,
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
-use tokio::sync::broadcast;
 
 /// Maximum number of mesh members from one network if only global addresses are used, see
 /// [`Config::mesh_per_group`]. Less than half of a mesh.
@@ -111,7 +109,7 @@ pub struct GossipDeps<'a> {
 struct GossipPeer {
     since: Instant,
     /// `None` over the in-process transport.
-    origin: Option<Origin>,
+    ip: Option<IpAddr>,
     subscribed: Topics,
     not_admitted: Option<MeshRefusal>,
     /// The application score last set in gossipsub.
@@ -129,12 +127,12 @@ pub struct Gossip {
     per_group: Option<usize>,
     reputation: Arc<dyn Reputation>,
     metrics: GossipMetrics,
-    topics: HashMap<Topic, broadcast::Sender<Message>>,
+    topics: Subscribers,
     validation: ValidationQueue,
     /// Connected peers, bounded by the connection limit.
     peers: HashMap<PeerId, GossipPeer>,
     /// Number of connected subscribers of each topic.
-    subscribers: HashMap<Topic, usize>,
+    subscribers: ByTopic<usize>,
     forward_queue: ForwardQueue,
     /// When a message was last accepted, and when a vote.
     last_accepted: Option<Instant>,
@@ -151,7 +149,7 @@ impl Gossip {
     pub fn new(
         config: Config,
         deps: GossipDeps<'_>,
-        topics: Vec<(Topic, broadcast::Sender<Message>)>,
+        topics: Subscribers,
         now: Instant,
     ) -> (Self, ValidationWorker) {
         let GossipDeps { policy, identity, chain, reputation, metrics } = deps;
@@ -168,10 +166,10 @@ impl Gossip {
             }),
             reputation,
             metrics,
-            topics: topics.into_iter().collect(),
+            topics,
             validation,
             peers: HashMap::new(),
-            subscribers: HashMap::new(),
+            subscribers: ByTopic::new(|_| 0),
             forward_queue: ForwardQueue::new(
                 config.forward_within,
                 config.forward_together,
@@ -268,14 +266,14 @@ impl Gossip {
         &mut self,
         channel: Channel,
         event: GossipEvent,
-        behaviours: Behaviours<'_>,
+        mut behaviours: Behaviours<'_>,
         now: Instant,
     ) {
         let event = match event {
             GossipEvent::Event(event) => event,
             GossipEvent::Refused { from, topic, reason } => {
                 self.refused(topic, reason, &from);
-                self.record_fault(&from, behaviours, now);
+                self.record_fault(&from, &mut behaviours, now);
                 return;
             }
             GossipEvent::Disabled(peer) => {
@@ -376,7 +374,7 @@ impl Gossip {
                 behaviour.report_message_validation_result(&job.id, &job.from, acceptance);
             };
             match outcome {
-                ValidationOutcome::Accept(message) => {
+                Verdict::Accept(message) => {
                     self.last_accepted = Some(now);
                     if job.topic == Topic::Bft {
                         self.last_accepted_vote = Some(now);
@@ -386,11 +384,12 @@ impl Gossip {
                         forward(&due, &mut behaviours);
                     }
                     let age_ms = now_ms.saturating_sub(message.created_ms);
-                    metrics.propagation.observe(seconds(age_ms));
+                    metrics.propagation.observe(Duration::from_millis(age_ms).as_secs_f64());
                     self.count_sent(job.topic, job.data.len());
-                    self.deliver(message);
+                    // Sending fails only without subscribers, which is no error.
+                    let _ = self.topics.0.of(job.topic).send(message);
                 }
-                ValidationOutcome::Ignore(reason) => {
+                Verdict::Ignore(reason) => {
                     report(MessageAcceptance::Ignore);
                     self.refused(Some(job.topic), reason, &job.from);
                     // The sender cannot know how much of their rate limits others have used. It can
@@ -403,23 +402,19 @@ impl Gossip {
                         _ => self.last_accepted,
                     };
                     // Only peers with such messages get an entry.
-                    let is_fault = is_detectable && {
-                        let unwanted = || UnwantedRate::new(now);
-                        let unwanted = self.unwanted.get_or_insert_mut(job.from, unwanted);
-                        unwanted.record(last_accepted, now)
-                    };
-                    if is_fault {
-                        let behaviours =
-                            Behaviours { control: behaviours.control, bulk: behaviours.bulk };
-                        self.record_fault(&job.from, behaviours, now);
+                    if is_detectable
+                        && self
+                            .unwanted
+                            .get_or_insert_mut(job.from, UnwantedRate::default)
+                            .record(last_accepted, now)
+                    {
+                        self.record_fault(&job.from, &mut behaviours, now);
                     }
                 }
-                ValidationOutcome::Reject(reason) => {
+                Verdict::Reject(reason) => {
                     report(MessageAcceptance::Reject);
                     self.refused(Some(job.topic), reason, &job.from);
-                    let behaviours =
-                        Behaviours { control: behaviours.control, bulk: behaviours.bulk };
-                    self.record_fault(&job.from, behaviours, now);
+                    self.record_fault(&job.from, &mut behaviours, now);
                 }
             }
         }
@@ -435,13 +430,6 @@ impl Gossip {
     /// When to call [`Self::advance`] next, if a message waits.
     pub fn wakes_at(&self) -> Option<Instant> {
         self.forward_queue.wakes_at()
-    }
-
-    fn deliver(&self, message: Message) {
-        if let Some(sender) = self.topics.get(&message.topic) {
-            // Sending fails only without subscribers, which is no error.
-            let _ = sender.send(message);
-        }
     }
 
     fn refused(&mut self, topic: Option<Topic>, reason: Reason, from: &PeerId) {
@@ -467,8 +455,7 @@ impl Gossip {
             let metrics = self.metrics.topics.of(topic);
             let behaviour = behaviours.of(topic.channel()).inner();
             metrics.mesh_size.set(gauge(behaviour.mesh_peers(&topic.hash()).count()));
-            let backlog = self.topics.get(&topic).map_or(0, broadcast::Sender::len);
-            metrics.backlog.set(gauge(backlog));
+            metrics.backlog.set(gauge(self.topics.0.of(topic).len()));
         }
         self.apply_scores(behaviours, now);
     }
@@ -479,8 +466,4 @@ fn forward(pending: &PendingForward, behaviours: &mut Behaviours<'_>) {
     let behaviour = behaviours.of(pending.channel).inner_mut();
     let accept = MessageAcceptance::Accept;
     behaviour.report_message_validation_result(&pending.id, &pending.from, accept);
-}
-
-fn seconds(ms: u64) -> f64 {
-    u32::try_from(ms).map_or(f64::MAX, f64::from) / 1000.0
 }

@@ -49,7 +49,7 @@ pub enum Topic {
 pub struct UnknownTopic(String);
 
 impl Topic {
-    /// All topics.
+    /// All topics, in the order of their declaration.
     pub const ALL: [Self; 6] =
         [Self::Recipes, Self::Video, Self::Bft, Self::Attestations, Self::Challenges, Self::Tasks];
 
@@ -115,48 +115,21 @@ impl Topic {
 
 /// One value for each topic.
 #[derive(Clone, Debug)]
-pub(crate) struct ByTopic<T> {
-    recipes: T,
-    video: T,
-    bft: T,
-    attestations: T,
-    challenges: T,
-    tasks: T,
-}
+pub(crate) struct ByTopic<T>([T; Topic::ALL.len()]);
 
+#[expect(clippy::indexing_slicing, reason = "the array has an element for each variant")]
 impl<T> ByTopic<T> {
     /// Makes the value of each topic.
-    pub(crate) fn new(mut make: impl FnMut(Topic) -> T) -> Self {
-        Self {
-            recipes: make(Topic::Recipes),
-            video: make(Topic::Video),
-            bft: make(Topic::Bft),
-            attestations: make(Topic::Attestations),
-            challenges: make(Topic::Challenges),
-            tasks: make(Topic::Tasks),
-        }
+    pub(crate) fn new(make: impl FnMut(Topic) -> T) -> Self {
+        Self(Topic::ALL.map(make))
     }
 
     pub(crate) fn of(&self, topic: Topic) -> &T {
-        match topic {
-            Topic::Recipes => &self.recipes,
-            Topic::Video => &self.video,
-            Topic::Bft => &self.bft,
-            Topic::Attestations => &self.attestations,
-            Topic::Challenges => &self.challenges,
-            Topic::Tasks => &self.tasks,
-        }
+        &self.0[topic as usize]
     }
 
     pub(crate) fn of_mut(&mut self, topic: Topic) -> &mut T {
-        match topic {
-            Topic::Recipes => &mut self.recipes,
-            Topic::Video => &mut self.video,
-            Topic::Bft => &mut self.bft,
-            Topic::Attestations => &mut self.attestations,
-            Topic::Challenges => &mut self.challenges,
-            Topic::Tasks => &mut self.tasks,
-        }
+        &mut self.0[topic as usize]
     }
 }
 

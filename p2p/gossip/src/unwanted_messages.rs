@@ -6,34 +6,28 @@
 //! messages cost nothing. But gossipsub remembers each for minutes, and honest peers forward only
 //! what they accept themselves, so thousands of them are an attack.
 
+use nsn_base::token_bucket::{TokenBucket, TokenRate};
 use std::time::{Duration, Instant};
 
 /// Unwanted messages that are tolerated: a rate, and a burst.
-const PER_SECOND: f64 = 10.0;
-const BURST: f64 = 500.0;
+const PER_SECOND: u32 = 10;
+const BURST: u32 = 500;
 
 /// If no message from any peer was accepted for this long, this node's own clock may be wrong.
 const CLOCK_TRUST: Duration = Duration::from_secs(60);
 
-/// Leaky bucket of one peer's unwanted messages.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct UnwantedRate {
-    count: f64,
-    at: Instant,
-}
+/// Rate of one peer's unwanted messages. Those above the burst count too.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct UnwantedRate(TokenBucket);
 
 impl UnwantedRate {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { count: 0.0, at: now }
-    }
-
     /// Counts a message and returns whether it is a fault. `accepted` is when this node last
     /// accepted a message from any peer.
     pub(super) fn record(&mut self, accepted: Option<Instant>, now: Instant) -> bool {
-        let elapsed = |at| now.saturating_duration_since(at);
-        self.count = (self.count - elapsed(self.at).as_secs_f64() * PER_SECOND).max(0.0) + 1.0;
-        self.at = now;
-        self.count > BURST && accepted.is_some_and(|at| elapsed(at) < CLOCK_TRUST)
+        let rate = TokenRate::per_second(PER_SECOND, BURST);
+        let is_excess = self.0.available(rate, now) == 0;
+        self.0.take(rate, 1, now);
+        is_excess && accepted.is_some_and(|at| now.saturating_duration_since(at) < CLOCK_TRUST)
     }
 }
 
@@ -44,7 +38,7 @@ mod tests {
     #[test]
     fn unwanted_messages_become_faults_above_the_burst() {
         let start = Instant::now();
-        let mut rate = UnwantedRate::new(start);
+        let mut rate = UnwantedRate::default();
         let mut faults =
             |count, accepted, now| (0..count).filter(|_| rate.record(accepted, now)).count();
         assert_eq!(faults(500, Some(start), start), 0);

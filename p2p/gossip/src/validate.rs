@@ -2,20 +2,39 @@
 //!
 //! gossipsub has already checked that the message is new. The remaining checks are whether the
 //! author may publish on the topic, the envelope's format and age, and last, because it takes
-//! longest, the author's signature. Rejecting lowers the score of the peer that forwarded the
-//! message, so it is for faults that every honest peer detects, such as a malformed envelope.
+//! longest, the author's signature. Only valid messages count towards the author's rate limit.
+//!
+//! Rejecting lowers the score of the peer that forwarded the message, so it is for faults that
+//! every honest peer detects, such as a malformed envelope.
 //! Honest peers may disagree on the time and on the current validators; such messages are only
 //! ignored.
 
-use super::{EnvelopeError, EnvelopeRef, Topic};
-use crate::{OverlayKey, Protocols, Reputation};
-use serde::Serialize;
+use super::{Config, EnvelopeError, EnvelopeRef, Message, Topic, author_rates::AuthorRateLimiter};
+use crate::{OverlayKey, PeerId, Protocols, Reputation, identity::key_of};
+use libp2p::{bytes::Bytes, gossipsub::MessageId};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// A message to validate.
+#[derive(Debug)]
+pub(crate) struct ValidationJob {
+    pub(crate) topic: Topic,
+    /// The peer that forwarded it.
+    pub(crate) from: PeerId,
+    pub(crate) author: PeerId,
+    pub(crate) id: MessageId,
+    /// The signed envelope.
+    pub(crate) data: Bytes,
+    pub(crate) received: Instant,
+}
 
 /// Result of validating a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict<'a> {
+#[derive(Debug, PartialEq)]
+pub(crate) enum Verdict {
     /// Deliver and forward.
-    Accept(EnvelopeRef<'a>),
+    Accept(Message),
     /// Drop without a penalty.
     Ignore(Reason),
     /// Drop and penalise the peer that forwarded it.
@@ -23,8 +42,7 @@ pub enum Verdict<'a> {
 }
 
 /// Why a message is dropped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Reason {
     /// No valid envelope, or a payload that is invalid for the topic.
     Malformed,
@@ -102,67 +120,87 @@ impl Reason {
     }
 }
 
-/// Limits on a message's age.
-#[derive(Clone, Copy, Debug)]
-pub struct AgeLimits {
-    /// Maximum lifetime in milliseconds; longer ones are reduced to it.
-    pub max_ttl_ms: u32,
-    /// Tolerated clock difference in milliseconds.
-    pub max_skew_ms: u32,
+/// Validates single messages. The caller passes the time.
+pub(crate) struct MessageValidator {
+    config: Config,
+    chain: Protocols,
+    own_key: OverlayKey,
+    reputation: Arc<dyn Reputation>,
+    rate_limiter: AuthorRateLimiter,
 }
 
-/// A message as received from gossipsub.
-#[derive(Clone, Copy, Debug)]
-pub struct Received<'a> {
-    /// The topic on which it arrived.
-    pub topic: Topic,
-    /// Key of the stated author; `None` if it is not an ed25519 key.
-    pub author: Option<OverlayKey>,
-    /// Bytes of the signed envelope.
-    pub data: &'a [u8],
+impl MessageValidator {
+    pub(crate) fn new(
+        config: &Config,
+        chain: Protocols,
+        own_key: OverlayKey,
+        reputation: Arc<dyn Reputation>,
+    ) -> Self {
+        let rate_limiter = AuthorRateLimiter::new(config);
+        Self { config: config.clone(), chain, own_key, reputation, rate_limiter }
+    }
+
+    /// Validates a message. `now_ms` is in milliseconds since the Unix epoch.
+    pub(crate) fn validate(&mut self, job: &ValidationJob, now: Instant, now_ms: u64) -> Verdict {
+        let Some(author) = key_of(&job.author) else {
+            return Verdict::Reject(Reason::AuthorKeyType);
+        };
+        // Cheap checks of the author come first, so that a refused message is not parsed.
+        let standing = self.reputation.standing(&author);
+        if standing.is_some_and(|s| s.graylisted()) {
+            return Verdict::Ignore(Reason::AuthorGraylisted);
+        }
+        if job.topic == Topic::Bft && !self.reputation.is_validator(&author) {
+            // Not rejected: a node that is behind has an outdated list of validators.
+            return Verdict::Ignore(Reason::NotValidator);
+        }
+        let envelope = match EnvelopeRef::parse(&job.data) {
+            Ok(envelope) => envelope,
+            Err(EnvelopeError::Malformed) => return Verdict::Reject(Reason::Malformed),
+            Err(EnvelopeError::Version(_)) => return Verdict::Ignore(Reason::UnknownVersion),
+        };
+        if envelope.created_ms > now_ms.saturating_add(millis(self.config.max_skew).into()) {
+            return Verdict::Ignore(Reason::Future);
+        }
+        if envelope.expires_ms(millis(self.config.max_ttl)) < now_ms {
+            return Verdict::Ignore(Reason::Expired);
+        }
+        if !job.topic.accepts_payload(envelope.payload) {
+            return Verdict::Reject(Reason::Malformed);
+        }
+        if !envelope.is_signed_by(&author, &self.chain, job.topic.name()) {
+            return Verdict::Reject(Reason::WronglySigned);
+        }
+        // After the signature, so that forging such a message is penalised.
+        if author == self.own_key {
+            return Verdict::Ignore(Reason::OwnMessage);
+        }
+        if !self.rate_limiter.take(
+            author,
+            standing.is_some(),
+            job.topic,
+            envelope.payload.len(),
+            now,
+        ) {
+            return Verdict::Ignore(Reason::Allowance);
+        }
+        Verdict::Accept(Message {
+            topic: job.topic,
+            author: job.author,
+            author_key: author,
+            created_ms: envelope.created_ms,
+            payload: job.data.slice_ref(envelope.payload),
+        })
+    }
 }
 
-/// Validates a message on a topic of `chain`. `now_ms` is in milliseconds since the Unix epoch.
-pub fn validate<'a>(
-    message: Received<'a>,
-    chain: &Protocols,
-    reputation: &dyn Reputation,
-    limits: AgeLimits,
-    now_ms: u64,
-) -> Verdict<'a> {
-    let Some(author) = message.author else {
-        return Verdict::Reject(Reason::AuthorKeyType);
-    };
-    // Cheap checks of the author come first, so that a refused message is not parsed.
-    if reputation.standing(&author).is_some_and(|s| s.graylisted()) {
-        return Verdict::Ignore(Reason::AuthorGraylisted);
-    }
-    if message.topic == Topic::Bft && !reputation.is_validator(&author) {
-        // Not rejected: a node that is behind has an outdated list of validators.
-        return Verdict::Ignore(Reason::NotValidator);
-    }
-    let envelope = match EnvelopeRef::parse(message.data) {
-        Ok(envelope) => envelope,
-        Err(EnvelopeError::Malformed) => return Verdict::Reject(Reason::Malformed),
-        Err(EnvelopeError::Version(_)) => return Verdict::Ignore(Reason::UnknownVersion),
-    };
-    if envelope.created_ms > now_ms.saturating_add(limits.max_skew_ms.into()) {
-        return Verdict::Ignore(Reason::Future);
-    }
-    if envelope.expires_ms(limits.max_ttl_ms) < now_ms {
-        return Verdict::Ignore(Reason::Expired);
-    }
-    if !message.topic.accepts_payload(envelope.payload) {
-        return Verdict::Reject(Reason::Malformed);
-    }
-    if !envelope.is_signed_by(&author, chain, message.topic.name()) {
-        return Verdict::Reject(Reason::WronglySigned);
-    }
-    Verdict::Accept(envelope)
+/// Converts a duration to an envelope's milliseconds.
+pub(super) fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::{
         ContentAnnouncement, Envelope, Identity, Standing,
@@ -171,40 +209,70 @@ mod tests {
     use proptest::prelude::*;
 
     const NOW: u64 = 1_800_000_000_000;
-    const LIMITS: AgeLimits = AgeLimits { max_ttl_ms: 120_000, max_skew_ms: 10_000 };
 
-    fn author() -> Identity {
-        Identity::from_secret([1; 32]).unwrap()
+    pub(crate) fn identity(author: u8) -> Identity {
+        Identity::from_secret([author; 32]).unwrap()
     }
 
-    fn chain() -> Protocols {
-        Protocols::new(&GENESIS)
+    pub(crate) fn key(author: u8) -> OverlayKey {
+        identity(author).key()
+    }
+
+    pub(crate) fn job(author: u8, data: Vec<u8>) -> ValidationJob {
+        let author = identity(author).peer_id();
+        ValidationJob {
+            topic: Topic::Tasks,
+            from: author,
+            author,
+            id: MessageId::new(b"id"),
+            data: data.into(),
+            received: Instant::now(),
+        }
+    }
+
+    pub(crate) fn signed_job(
+        author: u8,
+        payload: Vec<u8>,
+        created_ms: u64,
+        ttl_ms: u32,
+    ) -> ValidationJob {
+        let (envelope, chain) =
+            (Envelope::new(payload, created_ms, ttl_ms), Protocols::new(&GENESIS));
+        job(author, envelope.sign(&chain, Topic::Tasks.name(), identity(author).keypair()).unwrap())
+    }
+
+    fn envelope(author: u8, n: u32) -> ValidationJob {
+        signed_job(author, n.to_be_bytes().to_vec(), NOW, 1000)
+    }
+
+    fn validator(config: &Config, chain: &Arc<StaticReputation>) -> MessageValidator {
+        MessageValidator::new(config, Protocols::new(&GENESIS), key(9), chain.clone())
     }
 
     fn signed_envelope(topic: Topic, payload: Vec<u8>, created_ms: u64, ttl_ms: u32) -> Vec<u8> {
         let envelope = Envelope::new(payload, created_ms, ttl_ms);
-        envelope.sign(&chain(), topic.name(), author().keypair()).unwrap()
+        envelope.sign(&Protocols::new(&GENESIS), topic.name(), identity(1).keypair()).unwrap()
     }
 
-    fn message(topic: Topic, data: &[u8]) -> Received<'_> {
-        Received { topic, author: Some(author().key()), data }
+    fn message(topic: Topic, data: &[u8]) -> ValidationJob {
+        ValidationJob { topic, ..job(1, data.to_vec()) }
     }
 
-    fn validate_now<'a>(message: Received<'a>, reputation: &StaticReputation) -> Verdict<'a> {
-        validate(message, &chain(), reputation, LIMITS, NOW)
+    fn validate_now(job: ValidationJob, chain: &Arc<StaticReputation>) -> Verdict {
+        validator(&Config::default(), chain).validate(&job, Instant::now(), NOW)
     }
 
     #[test]
     fn fresh_envelope_is_accepted() {
         let bytes = signed_envelope(Topic::Video, vec![2, 1], NOW - 5, 1000);
-        let verdict = validate_now(message(Topic::Video, &bytes), &StaticReputation::default());
+        let verdict = validate_now(message(Topic::Video, &bytes), &Arc::default());
         let Verdict::Accept(view) = verdict else { panic!("{verdict:?}") };
-        assert_eq!((view.created_ms, view.payload), (NOW - 5, &[2, 1][..]));
+        assert_eq!((view.created_ms, &view.payload[..]), (NOW - 5, &[2, 1][..]));
     }
 
     #[test]
     fn garbage_is_rejected_and_other_versions_ignored() {
-        let reputation = StaticReputation::default();
+        let reputation = Arc::new(StaticReputation::default());
         assert_eq!(
             validate_now(message(Topic::Tasks, &[1, 2, 3]), &reputation),
             Verdict::Reject(Reason::Malformed)
@@ -217,7 +285,7 @@ mod tests {
 
     #[test]
     fn truncated_announcement_is_rejected_on_video_only() {
-        let reputation = StaticReputation::default();
+        let reputation = Arc::new(StaticReputation::default());
         let truncated = ContentAnnouncement::new([7; 32], 1, 1).to_bytes()[..9].to_vec();
         let on = |topic| {
             let bytes = signed_envelope(topic, truncated.clone(), NOW, 1000);
@@ -232,7 +300,7 @@ mod tests {
 
     #[test]
     fn age_limits_override_the_stated_lifetime() {
-        let reputation = StaticReputation::default();
+        let reputation = Arc::new(StaticReputation::default());
         let at = |created_ms, ttl_ms| {
             let bytes = signed_envelope(Topic::Tasks, vec![], created_ms, ttl_ms);
             match validate_now(message(Topic::Tasks, &bytes), &reputation) {
@@ -252,18 +320,18 @@ mod tests {
     #[test]
     fn votes_need_a_validator() {
         let bytes = signed_envelope(Topic::Bft, vec![], NOW, 1000);
-        let reputation = StaticReputation::default();
-        let vote = message(Topic::Bft, &bytes);
-        assert_eq!(validate_now(vote, &reputation), Verdict::Ignore(Reason::NotValidator));
-        reputation.set_validator(author().key(), true);
-        assert!(matches!(validate_now(vote, &reputation), Verdict::Accept(_)));
+        let reputation = Arc::new(StaticReputation::default());
+        let vote = || message(Topic::Bft, &bytes);
+        assert_eq!(validate_now(vote(), &reputation), Verdict::Ignore(Reason::NotValidator));
+        reputation.set_validator(key(1), true);
+        assert!(matches!(validate_now(vote(), &reputation), Verdict::Accept(_)));
     }
 
     #[test]
     fn graylisted_author_is_ignored_without_penalty() {
         let bytes = signed_envelope(Topic::Video, vec![], NOW, 1000);
-        let reputation = StaticReputation::default();
-        reputation.set(author().key(), Some(Standing { seeder: 0, ..Standing::NEUTRAL }));
+        let reputation = Arc::new(StaticReputation::default());
+        reputation.set(key(1), Some(Standing { seeder: 0, ..Standing::NEUTRAL }));
         assert_eq!(
             validate_now(message(Topic::Video, &bytes), &reputation),
             Verdict::Ignore(Reason::AuthorGraylisted)
@@ -272,13 +340,13 @@ mod tests {
 
     #[test]
     fn invalid_signature_is_rejected() {
-        let reputation = StaticReputation::default();
+        let reputation = Arc::new(StaticReputation::default());
         let bytes = signed_envelope(Topic::Video, vec![2], NOW, 1000);
         let rejected = Verdict::Reject(Reason::WronglySigned);
         let on_other_topic = message(Topic::Tasks, &bytes);
         assert_eq!(validate_now(on_other_topic, &reputation), rejected);
-        let other = Identity::from_secret([2; 32]).unwrap().key();
-        let by_other_author = Received { author: Some(other), ..message(Topic::Video, &bytes) };
+        let other = identity(2).peer_id();
+        let by_other_author = ValidationJob { author: other, ..message(Topic::Video, &bytes) };
         assert_eq!(validate_now(by_other_author, &reputation), rejected);
         let mut changed = bytes.clone();
         changed[14] ^= 1;
@@ -288,19 +356,66 @@ mod tests {
     #[test]
     fn other_key_types_are_rejected() {
         let bytes = signed_envelope(Topic::Video, vec![], NOW, 1000);
-        let message = Received { author: None, ..message(Topic::Video, &bytes) };
-        assert_eq!(
-            validate_now(message, &StaticReputation::default()),
-            Verdict::Reject(Reason::AuthorKeyType)
+        let rsa = libp2p::multihash::Multihash::wrap(0x12, &[1; 32]).unwrap();
+        let author = PeerId::from_multihash(rsa).unwrap();
+        let message = ValidationJob { author, ..message(Topic::Video, &bytes) };
+        assert_eq!(validate_now(message, &Arc::default()), Verdict::Reject(Reason::AuthorKeyType));
+    }
+
+    #[test]
+    fn bound_authors_have_a_higher_rate_limit() {
+        let chain = Arc::new(StaticReputation::default());
+        let config = Config { unbound_messages: 1, ..Config::default() };
+        let mut validator = validator(&config, &chain);
+        let now = Instant::now();
+        let mut accepted = |author| {
+            (0..600)
+                .map(|n| validator.validate(&envelope(author, n), now, NOW))
+                .filter(|verdict| matches!(verdict, Verdict::Accept(_)))
+                .count()
+        };
+        assert_eq!(accepted(1), 16);
+        chain.set(key(2), Some(Standing::NEUTRAL));
+        assert_eq!(accepted(2), 512);
+        let beyond = validator.validate(&envelope(1, 1000), now, NOW);
+        assert!(matches!(beyond, Verdict::Ignore(Reason::Allowance)), "{beyond:?}");
+    }
+
+    #[test]
+    fn forged_messages_are_rejected_and_own_ones_ignored() {
+        let mut validator =
+            validator(&Config { unbound_messages: 1, ..Config::default() }, &Arc::default());
+        let now = Instant::now();
+        let forged = |n| ValidationJob { author: identity(1).peer_id(), ..envelope(2, n) };
+        for n in 0..100 {
+            let outcome = validator.validate(&forged(n), now, NOW);
+            assert_eq!(outcome, Verdict::Reject(Reason::WronglySigned));
+        }
+        let outcome = validator.validate(&envelope(1, 1), now, NOW);
+        assert!(
+            matches!(outcome, Verdict::Accept(_)),
+            "forged messages use no rate limit of the author"
         );
+        let own = validator.validate(&envelope(9, 1), now, NOW);
+        assert!(matches!(own, Verdict::Ignore(Reason::OwnMessage)), "{own:?}");
+    }
+
+    #[test]
+    fn payload_borrows_from_the_message() {
+        let mut validator = validator(&Config::default(), &Arc::default());
+        let job = signed_job(1, vec![7; 1000], NOW, 1000);
+        let Verdict::Accept(message) = validator.validate(&job, Instant::now(), NOW) else {
+            panic!()
+        };
+        assert_eq!(message.payload, [7; 1000][..]);
+        assert!(job.data.as_ptr_range().contains(&message.payload.as_ptr()));
     }
 
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(data: Vec<u8>, now: u64) {
-            let _ = validate(
-                message(Topic::Challenges, &data), &chain(), &StaticReputation::default(), LIMITS, now,
-            );
+            let job = message(Topic::Challenges, &data);
+            validator(&Config::default(), &Arc::default()).validate(&job, Instant::now(), now);
         }
     }
 }

@@ -16,16 +16,14 @@
 //! for shared-memory packet switches", 1998, with a factor of 1).
 
 use super::{
-    Config, Message, Topic,
-    author_rates::AuthorRateLimiter,
-    validate::{self, AgeLimits, Reason, Received, Verdict},
+    Config,
+    validate::{MessageValidator, ValidationJob, Verdict},
 };
-use crate::{OverlayKey, PeerId, Protocols, Reputation, clock::unix_ms, identity::key_of};
-use libp2p::{bytes::Bytes, gossipsub::MessageId};
+use crate::{OverlayKey, PeerId, Protocols, Reputation, clock::unix_ms};
 use std::{
     collections::{HashMap, hash_map::Entry},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 use tokio::sync::mpsc;
 
@@ -33,35 +31,11 @@ use tokio::sync::mpsc;
 /// takes at most 3 ms.
 const BATCH: usize = 64;
 
-/// A message to validate.
-#[derive(Debug)]
-pub(crate) struct ValidationJob {
-    pub(crate) topic: Topic,
-    /// The peer that forwarded it.
-    pub(crate) from: PeerId,
-    pub(crate) author: PeerId,
-    pub(crate) id: MessageId,
-    /// The signed envelope.
-    pub(crate) data: Bytes,
-    pub(crate) received: Instant,
-}
-
-/// Result of validating a message.
-#[derive(Debug)]
-pub(crate) enum ValidationOutcome {
-    /// Deliver and forward.
-    Accept(Message),
-    /// Drop without a penalty.
-    Ignore(Reason),
-    /// Drop and penalise the peer that forwarded it.
-    Reject(Reason),
-}
-
 /// A validated message. It keeps the envelope until the driver has counted its bytes as done.
 #[derive(Debug)]
 pub struct ValidatedMessage {
     pub(crate) job: ValidationJob,
-    pub(crate) outcome: ValidationOutcome,
+    pub(crate) outcome: Verdict,
 }
 
 /// The driver's end of the validation queue.
@@ -121,14 +95,8 @@ pub(crate) fn validation_queue(
         all: InFlight::default(),
         senders: HashMap::new(),
     };
-    (
-        queue,
-        ValidationWorker {
-            jobs,
-            results,
-            validator: MessageValidator::new(config, chain, own_key, reputation),
-        },
-    )
+    let validator = MessageValidator::new(config, chain, own_key, reputation);
+    (queue, ValidationWorker { jobs, results, validator })
 }
 
 impl ValidationQueue {
@@ -189,178 +157,17 @@ impl ValidationWorker {
     }
 }
 
-/// Validates single messages. The caller passes the time.
-struct MessageValidator {
-    chain: Protocols,
-    own_key: OverlayKey,
-    reputation: Arc<dyn Reputation>,
-    limits: AgeLimits,
-    rate_limiter: AuthorRateLimiter,
-}
-
-impl MessageValidator {
-    fn new(
-        config: &Config,
-        chain: Protocols,
-        own_key: OverlayKey,
-        reputation: Arc<dyn Reputation>,
-    ) -> Self {
-        Self {
-            chain,
-            own_key,
-            reputation,
-            limits: AgeLimits {
-                max_ttl_ms: millis(config.max_ttl),
-                max_skew_ms: millis(config.max_skew),
-            },
-            rate_limiter: AuthorRateLimiter::new(config),
-        }
-    }
-
-    fn validate(&mut self, job: &ValidationJob, now: Instant, now_ms: u64) -> ValidationOutcome {
-        let author = key_of(&job.author);
-        let received = Received { topic: job.topic, author, data: &job.data };
-        let verdict =
-            validate::validate(received, &self.chain, &*self.reputation, self.limits, now_ms);
-        let view = match verdict {
-            Verdict::Accept(view) => view,
-            Verdict::Ignore(reason) => return ValidationOutcome::Ignore(reason),
-            Verdict::Reject(reason) => return ValidationOutcome::Reject(reason),
-        };
-        // Unreachable: validation rejects messages without an ed25519 key.
-        let Some(author_key) = author else {
-            return ValidationOutcome::Reject(Reason::AuthorKeyType);
-        };
-        // Checked after validation, so that forging such a message is penalised.
-        if author_key == self.own_key {
-            return ValidationOutcome::Ignore(Reason::OwnMessage);
-        }
-        let bound = self.reputation.standing(&author_key).is_some();
-        if !self.rate_limiter.take(author_key, bound, job.topic, view.payload.len(), now) {
-            return ValidationOutcome::Ignore(Reason::Allowance);
-        }
-        ValidationOutcome::Accept(Message {
-            topic: job.topic,
-            author: job.author,
-            author_key,
-            created_ms: view.created_ms,
-            payload: job.data.slice_ref(view.payload),
-        })
-    }
-}
-
-/// Converts a duration to an envelope's milliseconds.
-pub(super) fn millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        Envelope, Identity, Standing,
         simulated_chain::{GENESIS, StaticReputation},
+        validate::tests::{identity, job, key, signed_job},
     };
-
-    const NOW: u64 = 1_800_000_000_000;
-
-    fn identity(author: u8) -> Identity {
-        Identity::from_secret([author; 32]).unwrap()
-    }
-
-    fn key(author: u8) -> OverlayKey {
-        identity(author).key()
-    }
-
-    fn job(author: u8, data: Vec<u8>) -> ValidationJob {
-        let author = identity(author).peer_id();
-        ValidationJob {
-            topic: Topic::Tasks,
-            from: author,
-            author,
-            id: MessageId::new(b"id"),
-            data: data.into(),
-            received: Instant::now(),
-        }
-    }
-
-    fn signed_job(author: u8, payload: Vec<u8>, created_ms: u64, ttl_ms: u32) -> ValidationJob {
-        let envelope = Envelope::new(payload, created_ms, ttl_ms);
-        let chain = Protocols::new(&GENESIS);
-        let topic = Topic::Tasks.name();
-        job(author, envelope.sign(&chain, topic, identity(author).keypair()).unwrap())
-    }
-
-    fn envelope(author: u8, n: u32) -> ValidationJob {
-        signed_job(author, n.to_be_bytes().to_vec(), NOW, 1000)
-    }
 
     /// A message with the current time, since the worker uses the system clock.
     fn current_job(n: u32) -> ValidationJob {
         signed_job(1, n.to_be_bytes().to_vec(), unix_ms(), 60_000)
-    }
-
-    fn validator(config: &Config, chain: &Arc<StaticReputation>) -> MessageValidator {
-        MessageValidator::new(config, Protocols::new(&GENESIS), key(9), chain.clone())
-    }
-
-    fn reason(outcome: ValidationOutcome) -> Option<Reason> {
-        match outcome {
-            ValidationOutcome::Accept(_) => None,
-            ValidationOutcome::Ignore(reason) | ValidationOutcome::Reject(reason) => Some(reason),
-        }
-    }
-
-    #[test]
-    fn bound_authors_have_a_higher_rate_limit() {
-        let chain = Arc::new(StaticReputation::default());
-        let config = Config { unbound_messages: 1, ..Config::default() };
-        let mut validator = validator(&config, &chain);
-        let now = Instant::now();
-        let mut accepted = |author| {
-            (0..600)
-                .filter(|n| reason(validator.validate(&envelope(author, *n), now, NOW)).is_none())
-                .count()
-        };
-        assert_eq!(accepted(1), 16);
-        chain.set(key(2), Some(Standing::NEUTRAL));
-        assert_eq!(accepted(2), 512);
-        let beyond = validator.validate(&envelope(1, 1000), now, NOW);
-        assert!(matches!(beyond, ValidationOutcome::Ignore(Reason::Allowance)), "{beyond:?}");
-    }
-
-    #[test]
-    fn forged_messages_are_rejected_and_own_ones_ignored() {
-        let mut validator =
-            validator(&Config { unbound_messages: 1, ..Config::default() }, &Arc::default());
-        let now = Instant::now();
-        let forged = |n| ValidationJob { author: identity(1).peer_id(), ..envelope(2, n) };
-        for n in 0..100 {
-            let outcome = validator.validate(&forged(n), now, NOW);
-            assert!(
-                matches!(outcome, ValidationOutcome::Reject(Reason::WronglySigned)),
-                "{outcome:?}"
-            );
-        }
-        let outcome = validator.validate(&envelope(1, 1), now, NOW);
-        assert!(
-            matches!(outcome, ValidationOutcome::Accept(_)),
-            "forged messages use no rate limit of the author"
-        );
-        let own = validator.validate(&envelope(9, 1), now, NOW);
-        assert!(matches!(own, ValidationOutcome::Ignore(Reason::OwnMessage)), "{own:?}");
-    }
-
-    #[test]
-    fn payload_borrows_from_the_message() {
-        let mut validator = validator(&Config::default(), &Arc::default());
-        let job = signed_job(1, vec![7; 1000], NOW, 1000);
-        let ValidationOutcome::Accept(message) = validator.validate(&job, Instant::now(), NOW)
-        else {
-            panic!()
-        };
-        assert_eq!(message.payload, [7; 1000][..]);
-        assert!(job.data.as_ptr_range().contains(&message.payload.as_ptr()));
     }
 
     #[tokio::test]
@@ -381,7 +188,7 @@ mod tests {
         let mut seen = Vec::new();
         while seen.len() < 8 {
             for validated in queue.next_results().await.unwrap() {
-                let ValidationOutcome::Accept(message) = validated.outcome else { panic!() };
+                let Verdict::Accept(message) = validated.outcome else { panic!() };
                 seen.push(u32::from_be_bytes(message.payload[..].try_into().unwrap()));
             }
         }

@@ -1,6 +1,10 @@
 //! Settings for finding the first peers.
 
-use crate::{BuildError, Multiaddr, PeerId, address::peer_of};
+use crate::{
+    BuildError, Multiaddr, PeerId,
+    address::peer_of,
+    settings_check::{POSITIVE, require},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -64,27 +68,17 @@ impl Default for Config {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: String| Err(BuildError::Setting { setting, problem });
         if let Some(bad) = self.bootnodes.iter().find(|a| peer_of(a).is_none()) {
             let problem = format!("{bad} does not end in /p2p/<PeerId>");
-            return fail("bootstrap.bootnodes", problem);
+            return Err(BuildError::Setting { setting: "bootstrap.bootnodes", problem });
         }
-        if self.bootnodes.len() > MAX_BOOTNODES {
-            let problem = format!("must have at most {MAX_BOOTNODES} addresses");
-            return fail("bootstrap.bootnodes", problem);
-        }
-        if self.book_dials > MAX_BOOK_DIALS {
-            let problem = format!("must be at most {MAX_BOOK_DIALS}");
-            return fail("bootstrap.book_dials", problem);
-        }
-        if self.ask_every.is_zero() {
-            return fail("bootstrap.ask_every", "must be above zero".to_owned());
-        }
-        if self.retry_base.is_zero() || self.retry_base > self.retry_max {
-            let problem = "must be above zero and at most retry_max".to_owned();
-            return fail("bootstrap.retry_base", problem);
-        }
-        Ok(())
+        let problem = format!("must have at most {MAX_BOOTNODES} addresses");
+        require(self.bootnodes.len() <= MAX_BOOTNODES, "bootstrap.bootnodes", &problem)?;
+        let problem = format!("must be at most {MAX_BOOK_DIALS}");
+        require(self.book_dials <= MAX_BOOK_DIALS, "bootstrap.book_dials", &problem)?;
+        require(!self.ask_every.is_zero(), "bootstrap.ask_every", POSITIVE)?;
+        let is_valid = !self.retry_base.is_zero() && self.retry_base <= self.retry_max;
+        require(is_valid, "bootstrap.retry_base", "must be above zero and at most retry_max")
     }
 
     /// The bootnodes with all their addresses, in the configured order.

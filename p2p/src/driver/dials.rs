@@ -45,13 +45,12 @@ impl RunningOverlay {
 
     /// Dials peers whose addresses have changed, if requests wait for them.
     pub(super) fn dial_moved_peers(&mut self, now: Instant) {
-        let Behaviour { kad_client: client, shards, dial_breakers: breakers, .. } =
-            self.swarm.behaviour();
+        let Behaviour { kad_client: client, shards, gate, .. } = self.swarm.behaviour();
         let peers = &self.peers;
         let awaited = |peer: &PeerId| {
             let awaited =
                 client.is_awaited(peer) || shards.is_awaited(peer) || peers.is_awaited(peer);
-            awaited && !breakers.is_refused(peer, now)
+            awaited && !gate.backoff.is_refused(peer, now)
         };
         for (peer, addresses) in self.moved_peers.take_awaited(awaited, now) {
             tracing::debug!(target: "nsn::overlay", %peer, "dialling a peer at its new addresses");

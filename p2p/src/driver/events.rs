@@ -180,8 +180,8 @@ impl RunningOverlay {
             BehaviourEvent::Ping(event) => {
                 if let Ok(rtt) = event.result {
                     self.nat.on_ping(&event.peer, rtt);
+                    self.peers.on_ping(&event.peer, rtt);
                 }
-                self.peers.on_ping(event);
             }
             BehaviourEvent::Mdns(mdns::Event::Discovered(found)) => {
                 for (peer, addr) in found {
@@ -190,9 +190,7 @@ impl RunningOverlay {
             }
             BehaviourEvent::Mdns(mdns::Event::Expired(_)) => {}
             BehaviourEvent::Nat(event) => self.nat.on_behaviour(event, now),
-            BehaviourEvent::ConnectionLimits(never)
-            | BehaviourEvent::DialBreakers(never)
-            | BehaviourEvent::PathSelection(never) => match never {},
+            BehaviourEvent::Gate(never) | BehaviourEvent::PathSelection(never) => match never {},
         }
     }
 
@@ -232,7 +230,7 @@ impl RunningOverlay {
 
     /// Closes all connections to a peer and removes it from the routing table and the peer book.
     pub(super) fn disconnect(&mut self, peer: &PeerId, now: Instant) {
-        self.peers.forget(peer);
+        self.peers.book.forget(peer);
         self.dht.forget_peer(peer, &mut self.swarm.behaviour_mut().kad, now);
         // Fails only if the peer is not connected, which is the desired state.
         let _ = self.swarm.disconnect_peer_id(*peer);

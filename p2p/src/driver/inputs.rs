@@ -1,52 +1,40 @@
 //! The inputs of the overlay's task other than network events: commands from handles, and changes of
 //! the reputation.
 
-use crate::{dht, gossip, nat, peers, shards};
+use super::peers_handle::Call;
+use crate::{dht, gossip, nat, shards};
 use tokio::sync::{mpsc, watch};
 
 /// A command from a handle, or a change on the chain.
 pub(super) enum Input {
     Gossip(gossip::Command),
     Dht(dht::Command),
-    Peers(peers::Command),
+    Peers(Call),
     Nat(nat::StatusRequest),
     Shards(shards::Command),
     ReputationChanged,
 }
 
-pub(super) struct InputReceivers {
-    pub(super) gossip: mpsc::Receiver<gossip::Command>,
-    pub(super) dht: mpsc::Receiver<dht::Command>,
-    pub(super) peers: mpsc::Receiver<peers::Command>,
-    pub(super) nat: mpsc::Receiver<nat::StatusRequest>,
-    pub(super) shards: mpsc::Receiver<shards::Command>,
-    /// `None` once the sender is dropped.
-    pub(super) reputation: Option<watch::Receiver<u64>>,
+pub(crate) struct Inputs {
+    pub(crate) gossip: mpsc::Receiver<gossip::Command>,
+    pub(crate) dht: mpsc::Receiver<dht::Command>,
+    pub(crate) peers: mpsc::Receiver<Call>,
+    pub(crate) nat: mpsc::Receiver<nat::StatusRequest>,
+    pub(crate) shards: mpsc::Receiver<shards::Command>,
+    pub(crate) reputation: watch::Receiver<u64>,
 }
 
-impl InputReceivers {
+impl Inputs {
     /// The next input. Waits forever if all senders are dropped. Cancel safe.
     pub(super) async fn next(&mut self) -> Input {
-        loop {
-            let reputation_changed = async {
-                match &mut self.reputation {
-                    Some(changed) => changed.changed().await.is_ok(),
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                Some(command) = self.gossip.recv() => return Input::Gossip(command),
-                Some(command) = self.dht.recv() => return Input::Dht(command),
-                Some(command) = self.peers.recv() => return Input::Peers(command),
-                Some(request) = self.nat.recv() => return Input::Nat(request),
-                Some(command) = self.shards.recv() => return Input::Shards(command),
-                changed = reputation_changed => {
-                    if changed {
-                        return Input::ReputationChanged;
-                    }
-                    self.reputation = None;
-                }
-            }
+        tokio::select! {
+            Some(command) = self.gossip.recv() => Input::Gossip(command),
+            Some(command) = self.dht.recv() => Input::Dht(command),
+            Some(command) = self.peers.recv() => Input::Peers(command),
+            Some(request) = self.nat.recv() => Input::Nat(request),
+            Some(command) = self.shards.recv() => Input::Shards(command),
+            Ok(()) = self.reputation.changed() => Input::ReputationChanged,
+            else => std::future::pending().await,
         }
     }
 }

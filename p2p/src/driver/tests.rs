@@ -1,18 +1,6 @@
 use super::*;
-use crate::{Identity, Multiaddr, testnet};
+use crate::{Multiaddr, testnet};
 use libp2p::{core::transport::ListenerId, kad::Mode, swarm::SwarmEvent};
-
-fn deps() -> Deps {
-    let chain = Arc::new(testnet::StaticReputation::default());
-    Deps {
-        identity: Identity::from_secret([1; 32]).unwrap(),
-        genesis_hash: testnet::GENESIS,
-        reputation_changed: chain.changed(),
-        reputation: chain,
-        metrics: Metrics::unregistered().unwrap(),
-        problems: nsn_base::Problems::default(),
-    }
-}
 
 /// A node of a public network with the given `public_addrs`.
 fn start_overlay(public: &[Multiaddr]) -> RunningOverlay {
@@ -21,20 +9,10 @@ fn start_overlay(public: &[Multiaddr]) -> RunningOverlay {
         public_addrs: public.to_vec(),
         ..testnet::config()
     };
-    let deps = deps();
-    let (changes, _) = watch::channel(Changes::default());
-    let (ban_sender, _) = watch::channel(Vec::new());
-    let gate = ConnectionGate::new(
-        config.gate(),
-        deps.identity.peer_id(),
-        vec![],
-        ban_sender,
-        deps.metrics.gate.clone(),
-    );
-    let book = Book::new(&config.peers.book, config.address_policy);
-    let book = (book, None);
-    let channels =
-        DomainChannels { topics: Vec::new(), changes, acceptor: shards::StreamAcceptor::default() };
+    let (_, Driver { config, deps, channels, .. }) =
+        crate::build(config, testnet::deps(1)).unwrap();
+    let gate = testnet::gate(&config, &deps);
+    let book = (Book::new(&config.peers.book, config.address_policy), None);
     RunningOverlay::start(config, deps, gate, channels, book, &Tasks::default()).unwrap()
 }
 
@@ -111,14 +89,14 @@ async fn refused_dial_does_not_free_a_book_slot() {
     // Nothing is sent, as the test does not yield to the task of the dial.
     overlay.dial(opts);
     // Fails at once: the peer is being dialled.
-    overlay.dial(crate::bootstrap::dial(peer, addrs));
+    overlay.dial(bootstrap::dial(peer, addrs));
     assert_eq!(quota(&overlay), before - 1);
 }
 
 #[tokio::test]
 async fn panic_in_any_task_ends_the_driver_with_an_error() {
     for is_detached in [false, true] {
-        let (overlay, driver) = crate::build(testnet::config(), deps()).unwrap();
+        let (overlay, driver) = crate::build(testnet::config(), testnet::deps(1)).unwrap();
         let tasks = driver.tasks.clone();
         let running = tokio::spawn(driver.run(CancellationToken::new()));
         overlay.peers.status().await.unwrap();

@@ -14,11 +14,10 @@
 mod search;
 
 use crate::{
-    Config, Multiaddr, PeerId, Protocols, address::strip_peer_id, connections::ConnectionGate,
-    dht::rpc::Contact,
+    Config, Deps, Multiaddr, PeerId, Protocols, address::strip_peer_id,
+    connections::ConnectionGate, dht::rpc::Contact,
 };
-use nsn_base::Problems;
-use nsn_base::Tasks;
+use nsn_base::{Problems, Tasks};
 use search::Search;
 use std::{
     sync::{
@@ -75,28 +74,25 @@ pub(crate) struct DuplicateKeyDetector {
 impl DuplicateKeyDetector {
     /// `tasks` runs the searches, which end when the detector is dropped.
     pub(crate) fn new(
-        config: Config,
-        protocols: Protocols,
-        local: PeerId,
-        gate: ConnectionGate,
-        tasks: Tasks,
-        problems: Problems,
+        config: &Config,
+        deps: &Deps,
+        gate: &ConnectionGate,
+        tasks: &Tasks,
         now: Instant,
     ) -> Self {
         let pause = config.peers.duplicate_key_search.min(MIN_PAUSE);
-        let (hints, running, found) = (Vec::new(), None, None);
         Self {
-            config,
-            protocols,
-            local,
-            gate,
-            tasks,
-            problems,
+            config: config.clone(),
+            protocols: Protocols::new(&deps.genesis_hash),
+            local: deps.identity.peer_id(),
+            gate: gate.clone(),
+            tasks: tasks.clone(),
+            problems: deps.problems.clone(),
             next: now + pause,
             pause,
-            hints,
-            running,
-            found,
+            hints: Vec::new(),
+            running: None,
+            found: None,
         }
     }
 
@@ -198,18 +194,14 @@ impl DuplicateKeyDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Metrics, identity::peer_id_of, testnet};
-    use tokio::sync::watch;
+    use crate::testnet;
 
     fn detector(every: Duration, now: Instant) -> DuplicateKeyDetector {
         let mut config = testnet::config();
         config.peers.duplicate_key_search = every;
-        let local = peer_id_of(&[1; 32]).unwrap();
-        let metrics = Metrics::unregistered().unwrap().gate;
-        let (bans, _) = watch::channel(Vec::new());
-        let gate = ConnectionGate::new(config.gate(), local, Vec::new(), bans, metrics);
-        let (protocols, tasks) = (Protocols::new(&testnet::GENESIS), Tasks::default());
-        DuplicateKeyDetector::new(config, protocols, local, gate, tasks, Problems::default(), now)
+        let deps = testnet::deps(1);
+        let gate = testnet::gate(&config, &deps);
+        DuplicateKeyDetector::new(&config, &deps, &gate, &Tasks::default(), now)
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! Settings of connections, dials and service records.
 
 use super::{book, breaker};
-use crate::BuildError;
+use crate::{
+    BuildError,
+    settings_check::{POSITIVE, require},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -106,32 +109,18 @@ impl Default for Config {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        for (setting, value) in [
-            ("peers.max_connections", self.max_connections),
-            ("peers.max_per_peer", self.max_per_peer),
-            ("peers.max_pending_inbound", self.max_pending_inbound),
-            ("peers.service_cache", self.service_cache),
-            ("peers.max_service_lookups", self.max_service_lookups),
-            ("peers.max_service_waiting", self.max_service_waiting),
-            ("peers.max_connecting", self.max_connecting),
-        ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
+        require(self.max_connections > 0, "peers.max_connections", POSITIVE)?;
+        require(self.max_per_peer > 0, "peers.max_per_peer", POSITIVE)?;
+        require(self.max_pending_inbound > 0, "peers.max_pending_inbound", POSITIVE)?;
+        require(self.service_cache > 0, "peers.service_cache", POSITIVE)?;
+        require(self.max_service_lookups > 0, "peers.max_service_lookups", POSITIVE)?;
+        require(self.max_service_waiting > 0, "peers.max_service_waiting", POSITIVE)?;
+        require(self.max_connecting > 0, "peers.max_connecting", POSITIVE)?;
         let max = super::record::MAX_LIFETIME;
-        if self.service_lifetime < Duration::from_secs(2) || self.service_lifetime > max {
-            return fail("peers.service_lifetime", "must be 2s to 24h");
-        }
-        if self.service_max_age > max {
-            return fail("peers.service_max_age", "must be at most 24h");
-        }
-        if self.dials_per_ip == Some(0) {
-            return fail("peers.dials_per_ip", "must be above zero");
-        }
+        let is_lifetime_valid = (Duration::from_secs(2)..=max).contains(&self.service_lifetime);
+        require(is_lifetime_valid, "peers.service_lifetime", "must be 2s to 24h")?;
+        require(self.service_max_age <= max, "peers.service_max_age", "must be at most 24h")?;
+        require(self.dials_per_ip != Some(0), "peers.dials_per_ip", POSITIVE)?;
         self.breaker.validate()?;
         self.book.validate()
     }

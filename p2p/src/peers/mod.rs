@@ -11,27 +11,23 @@
 mod book;
 mod codec;
 mod config;
-mod handle;
+mod connected;
 mod moved_peers;
 mod own_record;
 mod record;
 mod record_lookups;
-mod table;
 mod task;
+mod views;
 
 pub(crate) use self::codec::Codec;
 pub(crate) use book::{Book, BookWriter, DROPPED};
 pub use book::{BookView, Config as BookConfig};
 pub use config::Config;
-pub use handle::{
-    Changes, ConnectError, KnownPeer, PeerView, PeersHandle, ServiceError, Status, StatusError,
-};
-pub(crate) use handle::{Command, DriverEnds, channel};
 pub(crate) use moved_peers::MovedPeers;
 pub use nsn_base::region::{ParseRegionError, Region};
 use nsn_gate::breaker;
 pub use nsn_gate::breaker::{BreakerView, Config as BreakerConfig};
-pub(crate) use nsn_gate::{dial_breaker, dial_budget};
 pub(crate) use own_record::{ShardAddrs, host_ips};
 pub use record::{LocalServices, RecordError, Roles, ServiceRecord, Validity};
-pub(crate) use task::{Context, FAILURES, Peers, PeersDeps};
+pub(crate) use task::{Context, FAILURES, Peers};
+pub use views::{Changes, ConnectError, KnownPeer, PeerView, ServiceError, Status, StatusError};

@@ -151,21 +151,23 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000_000;
 
-    fn at(hosts: &[IpAddr]) -> ShardAddrs {
-        ShardAddrs { hosts: hosts.to_vec(), found: Vec::new() }
+    /// The current record at these hosts. Checks that a peer would accept it unchanged.
+    fn current(own: &mut OwnRecord, hosts: &[IpAddr], now_ms: u64) -> Option<ServiceRecord> {
+        let (identity, chain) = (Identity::from_secret([1; 32]).unwrap(), Protocols::new(&[1; 32]));
+        let addrs = ShardAddrs { hosts: hosts.to_vec(), found: Vec::new() };
+        let (record, bytes) = own.current(&addrs, &identity, &chain, now_ms).unwrap()?.clone();
+        let peer = identity.peer_id();
+        let verified = ServiceRecord::verify(&bytes, &peer, &chain, own.policy, None, now_ms);
+        assert_eq!(verified, Ok(record.clone()));
+        Some(record)
     }
 
     #[test]
     fn record_is_signed_again_only_when_needed() {
-        let identity = Identity::from_secret([1; 32]).unwrap();
-        let protocols = Protocols::new(&[1; 32]);
         let mut own_record = OwnRecord::new(Duration::from_secs(600), AddressPolicy::Any);
         let first_addrs: Vec<IpAddr> = vec!["127.0.0.1".parse().unwrap()];
         let second_addrs: Vec<IpAddr> = vec!["127.0.0.2".parse().unwrap()];
-        assert_eq!(
-            own_record.current(&at(&first_addrs), &identity, &protocols, NOW).unwrap(),
-            None
-        );
+        assert_eq!(current(&mut own_record, &first_addrs, NOW), None);
 
         let services = LocalServices {
             roles: Roles { super_node: true, relay: true },
@@ -173,21 +175,7 @@ mod tests {
             ..LocalServices::default()
         };
         let sequence = |own_record: &mut OwnRecord, overlay: &[IpAddr], now_ms| {
-            let (record, bytes) = own_record
-                .current(&at(overlay), &identity, &protocols, now_ms)
-                .unwrap()
-                .unwrap()
-                .clone();
-            let verified = ServiceRecord::verify(
-                &bytes,
-                &identity.peer_id(),
-                &protocols,
-                AddressPolicy::Any,
-                None,
-                now_ms,
-            );
-            assert_eq!(verified, Ok(record.clone()));
-            record.sequence
+            current(own_record, overlay, now_ms).unwrap().sequence
         };
         own_record.set(services.clone());
         let first = sequence(&mut own_record, &first_addrs, NOW);
@@ -204,17 +192,11 @@ mod tests {
         );
 
         own_record.set(LocalServices { roles: Roles::default(), ..services });
-        assert_eq!(
-            own_record.current(&at(&first_addrs), &identity, &protocols, NOW).unwrap(),
-            None,
-            "no role"
-        );
+        assert_eq!(current(&mut own_record, &first_addrs, NOW), None, "no role");
     }
 
     #[test]
     fn https_addresses_keep_their_place() {
-        let identity = Identity::from_secret([1; 32]).unwrap();
-        let protocols = Protocols::new(&[1; 32]);
         let mut own_record = OwnRecord::new(Duration::from_secs(600), AddressPolicy::Global);
         let https: Multiaddr = "/dns4/films.example/tcp/443/tls/http".parse().unwrap();
         own_record.set(LocalServices {
@@ -224,13 +206,8 @@ mod tests {
             ..LocalServices::default()
         });
         let hosts: Vec<IpAddr> = (1..=20).map(|n| [8, 8, 8, n].into()).collect();
-        let (record, bytes) =
-            own_record.current(&at(&hosts), &identity, &protocols, NOW).unwrap().unwrap().clone();
+        let record = current(&mut own_record, &hosts, NOW).unwrap();
         assert_eq!((record.shard_addrs.len(), &record.https_addrs), (7, &vec![https]));
-        let policy = AddressPolicy::Global;
-        let peer = identity.peer_id();
-        let verified = ServiceRecord::verify(&bytes, &peer, &protocols, policy, None, NOW);
-        assert_eq!(verified, Ok(record));
     }
 
     #[test]
@@ -249,8 +226,6 @@ mod tests {
 
     #[test]
     fn lasting_lack_of_addresses_is_reported() {
-        let identity = Identity::from_secret([1; 32]).unwrap();
-        let protocols = Protocols::new(&[1; 32]);
         let mut own_record = OwnRecord::new(Duration::from_secs(600), AddressPolicy::Global);
         let start = Instant::now();
         let mut port_after = |ip: &str, seconds| {
@@ -260,7 +235,7 @@ mod tests {
                 shard_listen: vec!["[::]:9003".parse().unwrap()],
                 ..LocalServices::default()
             });
-            own_record.current(&at(&hosts), &identity, &protocols, NOW).unwrap();
+            current(&mut own_record, &hosts, NOW);
             own_record.port_without_address(start + Duration::from_secs(seconds))
         };
         assert_eq!(port_after("192.168.1.7", 0), None);

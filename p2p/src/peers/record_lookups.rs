@@ -7,11 +7,7 @@
 use super::{Config, ServiceRecord};
 use crate::{OverlayKey, PeerId};
 use lru::LruCache;
-use std::{
-    collections::HashMap,
-    num::NonZeroUsize,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, num::NonZeroUsize, time::Instant};
 
 /// Result of asking for a record.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,15 +20,6 @@ pub(crate) enum RecordLookup<W> {
     Joined,
     /// Too many lookups are in progress, or too many callers wait.
     Refused(W),
-}
-
-/// What to do after a peer could not be dialled.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Unreachable<W> {
-    /// Search the directory for the peer's addresses, then send the request again.
-    Locate,
-    /// The directory was searched already, so the lookup has failed for these callers.
-    GiveUp(Vec<W>),
 }
 
 struct PendingLookup<W> {
@@ -50,11 +37,7 @@ struct CachedRecord {
 }
 
 pub(crate) struct RecordLookups<W> {
-    max_lookups: usize,
-    max_waiting: usize,
-    timeout: Duration,
-    max_age: Duration,
-    max_age_without_address: Duration,
+    config: Config,
     /// Records that are no longer used stay until they are evicted, because their sequence numbers
     /// are still needed to reject older records.
     cache: LruCache<OverlayKey, CachedRecord>,
@@ -66,13 +49,7 @@ impl<W> RecordLookups<W> {
     pub(crate) fn new(config: &Config) -> Self {
         let capacity = NonZeroUsize::new(config.service_cache).unwrap_or(NonZeroUsize::MIN);
         Self {
-            max_lookups: config.max_service_lookups,
-            max_waiting: config.max_service_waiting,
-            timeout: config.service_timeout,
-            max_age: config.service_max_age,
-            max_age_without_address: config
-                .service_max_age_without_address
-                .min(config.service_max_age),
+            config: config.clone(),
             cache: LruCache::sparse(capacity),
             pending: HashMap::new(),
             waiter_count: 0,
@@ -103,7 +80,7 @@ impl<W> RecordLookups<W> {
         waiter: W,
         now: Instant,
     ) -> RecordLookup<W> {
-        if self.waiter_count >= self.max_waiting {
+        if self.waiter_count >= self.config.max_service_waiting {
             return RecordLookup::Refused(waiter);
         }
         if let Some(lookup) = self.pending.get_mut(&peer) {
@@ -111,11 +88,11 @@ impl<W> RecordLookups<W> {
             lookup.waiters.push(waiter);
             return RecordLookup::Joined;
         }
-        if self.pending.len() >= self.max_lookups {
+        if self.pending.len() >= self.config.max_service_lookups {
             return RecordLookup::Refused(waiter);
         }
         self.waiter_count += 1;
-        let deadline = now + self.timeout;
+        let deadline = now + self.config.service_timeout;
         let (located, repeated, waiters) = (false, false, vec![waiter]);
         self.pending.insert(peer, PendingLookup { deadline, located, repeated, waiters });
         RecordLookup::Start
@@ -142,8 +119,8 @@ impl<W> RecordLookups<W> {
         now: Instant,
     ) -> Vec<W> {
         let age = match record.shard_addrs.is_empty() {
-            true => self.max_age_without_address,
-            false => self.max_age,
+            true => self.config.service_max_age_without_address.min(self.config.service_max_age),
+            false => self.config.service_max_age,
         };
         self.cache.push(record.key, CachedRecord { record, usable_until: now + age });
         self.failed(peer)
@@ -163,15 +140,12 @@ impl<W> RecordLookups<W> {
         waiters
     }
 
-    /// Handles an unreachable peer.
-    pub(crate) fn on_unreachable(&mut self, peer: &PeerId) -> Unreachable<W> {
-        match self.pending.get_mut(peer) {
-            Some(lookup) if !lookup.located => {
-                lookup.located = true;
-                Unreachable::Locate
-            }
-            _ => Unreachable::GiveUp(self.failed(peer)),
-        }
+    /// Records that the peer could not be dialled. Returns whether to search the directory for its
+    /// addresses, which happens once.
+    pub(crate) fn on_unreachable(&mut self, peer: &PeerId) -> bool {
+        self.pending
+            .get_mut(peer)
+            .is_some_and(|lookup| !std::mem::replace(&mut lookup.located, true))
     }
 
     /// Records that the connection of a request has broken. Returns whether to repeat the request,
@@ -207,6 +181,7 @@ mod tests {
         identity::peer_id_of,
         peers::{Roles, Validity},
     };
+    use std::time::Duration;
 
     const NOW: u64 = 1_000_000;
 
@@ -323,9 +298,10 @@ mod tests {
         let now = Instant::now();
         let mut lookups = lookups();
         lookups.look_up(peer(1), &key(1), 1, now, NOW);
-        assert_eq!(lookups.on_unreachable(&peer(1)), Unreachable::Locate);
-        assert_eq!(lookups.on_unreachable(&peer(1)), Unreachable::GiveUp(vec![1]));
-        assert_eq!(lookups.on_unreachable(&peer(1)), Unreachable::GiveUp(vec![]));
+        assert!(lookups.on_unreachable(&peer(1)));
+        assert!(!lookups.on_unreachable(&peer(1)));
+        assert_eq!(lookups.failed(&peer(1)), [1]);
+        assert!(!lookups.on_unreachable(&peer(1)), "no lookup is in progress");
     }
 
     #[test]

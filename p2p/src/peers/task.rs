@@ -4,17 +4,16 @@ mod book;
 mod records;
 
 use super::{
-    Book, BookView, BookWriter, Codec, Config, ConnectError, LocalServices, PeerView, ServiceError,
+    Book, BookWriter, Codec, Config, ConnectError, PeerView, ServiceError,
     book::ConnectedPeerInfo,
-    dial_breaker,
-    handle::{ConnectSender, RecordSender},
+    connected::Peer,
     own_record::OwnRecord,
     record_lookups::RecordLookups,
-    table::PeerTable,
+    views::{ConnectSender, RecordSender},
 };
 use crate::{
-    AddressPolicy, Identity, Metrics, Multiaddr, PeerId, Protocols, Reputation, Standing,
-    connections::{ConnectionGate, ConnectionRefusal, OTHER_CHAIN},
+    AddressPolicy, Deps, Identity, Metrics, Multiaddr, PeerId, Protocols, Reputation, Standing,
+    connections::{ConnectionGate, OTHER_CHAIN, dial_breaker::DialBackoff},
     dht::IdentifiedPeer,
     dial_error::classify_dial_error,
     gossip,
@@ -23,19 +22,24 @@ use crate::{
 };
 use libp2p::{
     core::ConnectedPoint,
-    identify, ping,
+    identify,
     request_response::{self, OutboundRequestId},
-    swarm::{ConnectionDenied, ConnectionId, DialError, ListenError, dial_opts::DialOpts},
+    swarm::{ConnectionId, DialError, ListenError, dial_opts::DialOpts},
 };
 use nsn_base::Problems;
 use records::answer_all;
-use std::{collections::HashMap, sync::Arc, time::Instant};
+use std::{
+    collections::HashMap,
+    error::Error,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// What the methods for service records and the peer book need from the rest of the overlay.
 pub(crate) struct Context<'a> {
     /// Sends and answers requests for service records.
     pub(crate) services: &'a mut request_response::Behaviour<Codec>,
-    pub(crate) breakers: &'a dial_breaker::Behaviour,
+    pub(crate) backoff: &'a DialBackoff,
     pub(crate) shard_addrs: super::ShardAddrs,
     pub(crate) now: Instant,
     pub(crate) now_ms: u64,
@@ -49,20 +53,6 @@ pub(crate) struct Identified<'a> {
     pub(crate) has_moved: bool,
 }
 
-/// Dependencies of [`Peers`].
-pub(crate) struct PeersDeps {
-    pub(crate) policy: AddressPolicy,
-    pub(crate) identity: Identity,
-    pub(crate) protocols: Protocols,
-    pub(crate) reputation: Arc<dyn Reputation>,
-    pub(crate) metrics: Metrics,
-    pub(crate) problems: Problems,
-    pub(crate) gate: ConnectionGate,
-    pub(crate) book: Book,
-    /// `None` if the peer book is not saved.
-    pub(crate) book_writer: Option<BookWriter>,
-}
-
 pub(crate) struct Peers {
     pub(crate) config: Config,
     pub(crate) policy: AddressPolicy,
@@ -73,43 +63,40 @@ pub(crate) struct Peers {
     problems: Problems,
     /// Has the connections of the peers.
     gate: ConnectionGate,
-    table: PeerTable,
-    own_record: OwnRecord,
+    /// The connected peers, bounded by the connection limit.
+    table: HashMap<PeerId, Peer>,
+    pub(crate) own_record: OwnRecord,
     lookups: RecordLookups<RecordSender>,
     /// Requests in progress: one per lookup, and those whose lookup has timed out before the
     /// request itself.
     requests: HashMap<OutboundRequestId, PeerId>,
     /// Pending calls to connect, bounded by `max_connecting`.
     connecting: HashMap<ConnectionId, ConnectSender>,
-    book: Book,
+    pub(crate) book: Book,
     /// `None` if the peer book is not saved.
     book_writer: Option<BookWriter>,
 }
 
 impl Peers {
-    pub(crate) fn new(config: &Config, deps: PeersDeps) -> Self {
-        let PeersDeps {
-            policy,
-            identity,
-            protocols,
-            reputation,
-            metrics,
-            problems,
-            gate,
-            book,
-            book_writer,
-        } = deps;
-        metrics.book_peers.set(gauge(book.len()));
+    pub(crate) fn new(
+        config: &crate::Config,
+        deps: &Deps,
+        gate: ConnectionGate,
+        book: Book,
+        book_writer: Option<BookWriter>,
+    ) -> Self {
+        let (config, policy) = (&config.peers, config.address_policy);
+        deps.metrics.book_peers.set(gauge(book.len()));
         Self {
             config: config.clone(),
             policy,
-            identity,
-            protocols,
-            reputation,
-            metrics,
-            problems,
+            identity: deps.identity.clone(),
+            protocols: Protocols::new(&deps.genesis_hash),
+            reputation: deps.reputation.clone(),
+            metrics: deps.metrics.clone(),
+            problems: deps.problems.clone(),
             gate,
-            table: PeerTable::default(),
+            table: HashMap::new(),
             own_record: OwnRecord::new(config.service_lifetime, policy),
             lookups: RecordLookups::new(config),
             requests: HashMap::new(),
@@ -144,10 +131,6 @@ impl Peers {
         peers
     }
 
-    pub(crate) fn set_services(&mut self, services: LocalServices) {
-        self.own_record.set(services);
-    }
-
     // Connections.
 
     /// Handles a call to connect. Returns the dial to start, unless the call is answered at once.
@@ -158,7 +141,7 @@ impl Peers {
             Err(ConnectError::Busy)
         } else {
             let opts = DialOpts::from(addr);
-            match opts.get_peer_id().filter(|peer| self.table.contains(peer)) {
+            match opts.get_peer_id().filter(|peer| self.table.contains_key(peer)) {
                 Some(peer) => Ok(peer),
                 None => {
                     self.connecting.insert(opts.connection_id(), answer);
@@ -179,7 +162,7 @@ impl Peers {
         endpoint: &ConnectedPoint,
         over_turn: bool,
     ) {
-        let entry = self.table.connected(peer);
+        let entry = self.table.entry(peer).or_default();
         if endpoint.is_dialer() && !endpoint.is_relayed() && !over_turn {
             entry.dialled = Some(endpoint.get_remote_address().clone());
         }
@@ -190,7 +173,7 @@ impl Peers {
 
     /// The last connection to a peer has closed.
     pub(crate) fn on_disconnected(&mut self, peer: &PeerId, now_ms: u64) {
-        self.table.disconnected(peer);
+        self.table.remove(peer);
         self.book.seen(peer, now_ms);
     }
 
@@ -257,7 +240,9 @@ impl Peers {
             self.metrics.gate.connections_refused.with_label_values(&[OTHER_CHAIN]).inc();
             return None;
         }
-        let change = self.table.identified(peer, &info.agent_version, &info.listen_addrs);
+        let entry = self.table.get_mut(peer);
+        let change = entry.map(|entry| entry.identified(&info.agent_version, &info.listen_addrs));
+        let change = change.unwrap_or_default();
         if change.moved {
             // Its cached service record may contain the old addresses.
             self.on_peer_unreachable(peer, now);
@@ -275,15 +260,10 @@ impl Peers {
         Some(Identified { server, has_moved: change.moved })
     }
 
-    pub(crate) fn on_ping(&mut self, event: ping::Event) {
-        if let Ok(rtt) = event.result {
-            self.table.pinged(&event.peer, rtt);
+    pub(crate) fn on_ping(&mut self, peer: &PeerId, rtt: Duration) {
+        if let Some(entry) = self.table.get_mut(peer) {
+            entry.ping = Some(rtt);
         }
-    }
-
-    /// Removes a peer from the peer book.
-    pub(crate) fn forget(&mut self, peer: &PeerId) {
-        self.book.forget(peer);
     }
 
     /// Applies a change of reputation to the peer book. Returns the connected peers that are
@@ -294,7 +274,7 @@ impl Peers {
             standing(reputation, peer).is_some_and(|standing| standing.graylisted())
         };
         self.book.retain(|peer| !is_graylisted(peer));
-        let connected = self.table.iter().map(|(peer, _)| *peer);
+        let connected = self.table.keys().copied();
         let refused = self.metrics.gate.connections_refused.with_label_values(&["graylisted"]);
         connected.filter(is_graylisted).inspect(|_| refused.inc()).collect()
     }
@@ -314,7 +294,7 @@ impl Peers {
     // Queries of other domains.
 
     pub(crate) fn is_connected(&self, peer: &PeerId) -> bool {
-        self.table.contains(peer)
+        self.table.contains_key(peer)
     }
 
     /// Whether callers wait for the peer's service record.
@@ -324,11 +304,6 @@ impl Peers {
 
     pub(crate) fn connected_count(&self) -> usize {
         self.table.len()
-    }
-
-    /// The peer's entry in the peer book.
-    pub(crate) fn book_view(&self, peer: &PeerId) -> Option<BookView> {
-        self.book.view(peer)
     }
 }
 
@@ -341,15 +316,12 @@ fn standing(reputation: &dyn Reputation, peer: &PeerId) -> Option<Standing> {
 pub(crate) const FAILURES: [&str; 5] =
     ["aborted", "no_addresses", "own_key", "transport", "wrong_peer"];
 
-fn denied(cause: &ConnectionDenied) -> String {
-    let limit = cause.downcast_ref::<ConnectionRefusal>().map(ToString::to_string);
-    let breaker = || cause.downcast_ref::<dial_breaker::BreakerOpen>().map(ToString::to_string);
-    limit.or_else(breaker).unwrap_or_else(|| cause.to_string())
-}
-
 fn connect_error(error: &DialError) -> ConnectError {
     match error {
-        DialError::Denied { cause } => ConnectError::Refused(denied(cause)),
+        // libp2p's own text omits the reason, which is the source of the error.
+        DialError::Denied { cause } => {
+            ConnectError::Refused(cause.source().unwrap_or(cause).to_string())
+        }
         other => ConnectError::Failed(other.to_string()),
     }
 }

@@ -7,10 +7,12 @@ use super::{
     reason,
     stream_limit::{StreamLimiter, StreamPermit},
 };
-use crate::{Metrics, Multiaddr, PeerId, Protocols, connections::ConnectionGate};
+use crate::{
+    Metrics, Multiaddr, PeerId, Protocols, address::is_circuit, bootstrap,
+    connections::ConnectionGate,
+};
 use libp2p::{
     core::{Endpoint, transport::PortUse},
-    multiaddr::Protocol,
     swarm::{
         ConnectionDenied, ConnectionId, DialError, DialFailure, FromSwarm, NetworkBehaviour,
         NotifyHandler, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
@@ -74,8 +76,6 @@ pub(crate) struct Behaviour {
     gate: ConnectionGate,
     /// Peers to connect to. Each has at least one request, so `max_waiting` bounds them.
     unconnected: HashMap<PeerId, UnconnectedPeer>,
-    /// Number of requests in `unconnected`.
-    waiting: usize,
     /// At most two per request.
     events: VecDeque<ToSwarm<Event, OpenRequest>>,
     waker: Option<Waker>,
@@ -110,7 +110,6 @@ impl Behaviour {
             open_timeout: config.open_timeout,
             gate,
             unconnected: HashMap::new(),
-            waiting: 0,
             events: VecDeque::new(),
             waker: None,
         }
@@ -129,7 +128,8 @@ impl Behaviour {
             return refused(reason::LIMIT, OpenError::Busy, answer);
         };
         let connection = self.gate.best_connection(&peer);
-        if connection.is_none() && self.waiting >= self.max_waiting {
+        let waiting = self.unconnected.values().map(|unconnected| unconnected.requests.len());
+        if connection.is_none() && waiting.sum::<usize>() >= self.max_waiting {
             return refused(reason::LIMIT, OpenError::Busy, answer);
         }
         let request = OpenRequest { answer, permit, deadline: now + self.open_timeout };
@@ -151,14 +151,7 @@ impl Behaviour {
             Some(Stage::Locating) if addresses.is_empty() => self.fail_requests(&peer),
             // The lookup may have been requested by another behaviour.
             None | Some(Stage::Ours(_) | Stage::Others) => {}
-            Some(Stage::Locating) => {
-                let dial = DialOpts::peer_id(peer)
-                    .condition(PeerCondition::DisconnectedAndNotDialing)
-                    .addresses(addresses)
-                    .extend_addresses_through_behaviour()
-                    .build();
-                self.dial(peer, dial);
-            }
+            Some(Stage::Locating) => self.dial(peer, bootstrap::dial(peer, addresses)),
         }
         self.wake();
     }
@@ -170,7 +163,6 @@ impl Behaviour {
 
     /// Drops waiting requests that have timed out or whose callers have gone.
     pub(crate) fn expire(&mut self, now: Instant) {
-        let mut remaining = 0;
         self.unconnected.retain(|_, unconnected| {
             let expired = unconnected
                 .requests
@@ -179,10 +171,8 @@ impl Behaviour {
                 self.shared.failed(reason::TIMEOUT);
                 let _ = request.answer.send(Err(OpenError::Timeout));
             }
-            remaining += unconnected.requests.len();
             !unconnected.requests.is_empty()
         });
-        self.waiting = remaining;
     }
 
     fn send_to_handler(&mut self, peer_id: PeerId, id: ConnectionId, request: OpenRequest) {
@@ -191,7 +181,6 @@ impl Behaviour {
     }
 
     fn wait(&mut self, peer: PeerId, request: OpenRequest) {
-        self.waiting += 1;
         if let Some(unconnected) = self.unconnected.get_mut(&peer) {
             return unconnected.requests.push(request);
         }
@@ -218,13 +207,7 @@ impl Behaviour {
     }
 
     fn take(&mut self, peer: &PeerId) -> Vec<OpenRequest> {
-        let requests = self
-            .unconnected
-            .remove(peer)
-            .map(|unconnected| unconnected.requests)
-            .unwrap_or_default();
-        self.waiting = self.waiting.saturating_sub(requests.len());
-        requests
+        self.unconnected.remove(peer).map(|unconnected| unconnected.requests).unwrap_or_default()
     }
 
     fn established(&mut self, opened: &ConnectionEstablished<'_>) {
@@ -264,10 +247,6 @@ impl Behaviour {
     }
 }
 
-fn is_relayed(address: &Multiaddr) -> bool {
-    address.iter().any(|part| part == Protocol::P2pCircuit)
-}
-
 impl NetworkBehaviour for Behaviour {
     type ConnectionHandler = Handler;
     type ToSwarm = Event;
@@ -279,7 +258,7 @@ impl NetworkBehaviour for Behaviour {
         local: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(Handler::new(self.shared.clone(), peer, is_relayed(local)))
+        Ok(Handler::new(self.shared.clone(), peer, is_circuit(local)))
     }
 
     fn handle_established_outbound_connection(
@@ -290,7 +269,7 @@ impl NetworkBehaviour for Behaviour {
         _: Endpoint,
         _: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(Handler::new(self.shared.clone(), peer, is_relayed(address)))
+        Ok(Handler::new(self.shared.clone(), peer, is_circuit(address)))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

@@ -1,6 +1,9 @@
 //! Settings of shard streams.
 
-use crate::BuildError;
+use crate::{
+    BuildError,
+    settings_check::{POSITIVE, require},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -59,29 +62,13 @@ impl Default for Config {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting| {
-            Err(BuildError::Setting { setting, problem: "must be above zero".to_owned() })
-        };
-        for (setting, value) in [
-            ("shards.inbound_per_peer", self.inbound_per_peer),
-            ("shards.inbound", self.inbound),
-            ("shards.outbound_per_peer", self.outbound_per_peer),
-            ("shards.outbound", self.outbound),
-            ("shards.queue", self.queue),
-            ("shards.max_waiting", self.max_waiting),
-        ] {
-            if value == 0 {
-                return fail(setting);
-            }
-        }
-        for (setting, value) in [
-            ("shards.open_timeout", self.open_timeout),
-            ("shards.negotiation_timeout", self.negotiation_timeout),
-        ] {
-            if value.is_zero() {
-                return fail(setting);
-            }
-        }
-        Ok(())
+        require(self.inbound_per_peer > 0, "shards.inbound_per_peer", POSITIVE)?;
+        require(self.inbound > 0, "shards.inbound", POSITIVE)?;
+        require(self.outbound_per_peer > 0, "shards.outbound_per_peer", POSITIVE)?;
+        require(self.outbound > 0, "shards.outbound", POSITIVE)?;
+        require(self.queue > 0, "shards.queue", POSITIVE)?;
+        require(self.max_waiting > 0, "shards.max_waiting", POSITIVE)?;
+        require(!self.open_timeout.is_zero(), "shards.open_timeout", POSITIVE)?;
+        require(!self.negotiation_timeout.is_zero(), "shards.negotiation_timeout", POSITIVE)
     }
 }

@@ -4,11 +4,12 @@ use super::{Config, reason, stream_limit::StreamPermit};
 use crate::{Closed, Metrics, PeerId};
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::Stream;
+use nsn_base::sync::lock;
 use prometheus_endpoint::{Counter, U64};
 use std::{
     fmt, io,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll},
     time::Duration,
 };
@@ -24,15 +25,9 @@ pub struct Substream {
     pub peer: PeerId,
     /// Whether the connection goes through a circuit relay.
     pub relayed: bool,
-    stream: Stream,
+    pub(super) stream: Stream,
     /// Counts towards the stream limits until it is dropped.
-    _permit: StreamPermit,
-}
-
-impl Substream {
-    pub(super) fn new(peer: PeerId, relayed: bool, stream: Stream, permit: StreamPermit) -> Self {
-        Self { peer, relayed, stream, _permit: permit }
-    }
+    pub(super) _permit: StreamPermit,
 }
 
 impl fmt::Debug for Substream {
@@ -95,9 +90,10 @@ pub enum OpenError {
 
 pub(crate) type Answer = oneshot::Sender<Result<Substream, OpenError>>;
 
-/// Commands from the handle to the driver.
-pub(crate) enum Command {
-    Open { peer: PeerId, answer: Answer },
+/// A call of [`ShardsHandle::open`], sent to the driver.
+pub(crate) struct Command {
+    pub(crate) peer: PeerId,
+    pub(crate) answer: Answer,
 }
 
 /// Passes inbound streams to the shard service, if one accepts them.
@@ -105,28 +101,17 @@ pub(crate) enum Command {
 pub(crate) struct StreamAcceptor(Arc<Mutex<Option<mpsc::Sender<Substream>>>>);
 
 impl StreamAcceptor {
-    fn set(&self, sender: mpsc::Sender<Substream>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
-    }
-
     /// The current receiver of inbound streams.
     pub(super) fn sender(&self) -> Option<mpsc::Sender<Substream>> {
-        let sender = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        sender.filter(|sender| !sender.is_closed())
+        lock(&self.0).clone().filter(|sender| !sender.is_closed())
     }
-}
-
-/// The driver's ends of the handle's channels.
-pub(crate) struct DriverEnds {
-    pub(crate) commands: mpsc::Receiver<Command>,
-    pub(crate) acceptor: StreamAcceptor,
 }
 
 /// Opens and accepts streams for the shard service. Cheap to clone.
 #[derive(Clone)]
 pub struct ShardsHandle {
     commands: mpsc::Sender<Command>,
-    acceptor: StreamAcceptor,
+    pub(crate) acceptor: StreamAcceptor,
     queue: usize,
     open_timeout: Duration,
     refused: Counter<U64>,
@@ -137,18 +122,17 @@ pub(crate) fn channel(
     config: &Config,
     commands: usize,
     metrics: &Metrics,
-) -> (ShardsHandle, DriverEnds) {
+) -> (ShardsHandle, mpsc::Receiver<Command>) {
     let (sender, receiver) = mpsc::channel(commands);
-    let acceptor = StreamAcceptor::default();
     let handle = ShardsHandle {
         commands: sender,
-        acceptor: acceptor.clone(),
+        acceptor: StreamAcceptor::default(),
         queue: config.queue,
         open_timeout: config.open_timeout,
         refused: metrics.commands_refused.with_label_values(&["shards"]),
         broken: metrics.shard_streams_failed.with_label_values(&[reason::BROKEN]),
     };
-    (handle, DriverEnds { commands: receiver, acceptor })
+    (handle, receiver)
 }
 
 impl ShardsHandle {
@@ -158,7 +142,7 @@ impl ShardsHandle {
     /// See [`OpenError`]. Returns within `shards.open_timeout`.
     pub async fn open(&self, peer: PeerId) -> Result<Substream, OpenError> {
         let (answer, answered) = oneshot::channel();
-        self.commands.try_send(Command::Open { peer, answer }).map_err(|error| match error {
+        self.commands.try_send(Command { peer, answer }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
                 self.refused.inc();
                 OpenError::Busy
@@ -182,7 +166,7 @@ impl ShardsHandle {
     /// exists.
     pub fn accept_streams(&self) -> mpsc::Receiver<Substream> {
         let (sender, receiver) = mpsc::channel(self.queue);
-        self.acceptor.set(sender);
+        *lock(&self.acceptor.0) = Some(sender);
         receiver
     }
 }

@@ -68,7 +68,8 @@ impl Handler {
         self.last_stream_at = Some(Instant::now());
         // If the caller has gone, the stream is closed.
         if let Some(OpenRequest { answer, permit, .. }) = self.opening.pop_front() {
-            let substream = Substream::new(self.peer, self.relayed, stream, permit);
+            let substream =
+                Substream { peer: self.peer, relayed: self.relayed, stream, _permit: permit };
             if answer.send(Ok(substream)).is_ok() {
                 self.shared.opened.with_label_values(&["outbound"]).inc();
             }
@@ -97,7 +98,8 @@ impl Handler {
         let Some(sender) = self.shared.acceptor.sender() else {
             return self.shared.failed(reason::NOT_OFFERED);
         };
-        let substream = Substream::new(self.peer, self.relayed, stream, permit);
+        let substream =
+            Substream { peer: self.peer, relayed: self.relayed, stream, _permit: permit };
         match sender.try_send(substream) {
             Ok(()) => {
                 // Refused streams do not keep the connection open.

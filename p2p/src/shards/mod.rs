@@ -23,7 +23,7 @@ mod stream_limit;
 
 pub(crate) use behaviour::{Behaviour, Event};
 pub use config::Config;
-pub(crate) use handle::{Command, DriverEnds, StreamAcceptor, channel};
+pub(crate) use handle::{Command, StreamAcceptor, channel};
 pub use handle::{OpenError, ShardsHandle, Substream};
 
 /// Values of the metric label `reason` for streams that were not opened or not accepted.

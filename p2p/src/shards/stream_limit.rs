@@ -1,10 +1,11 @@
 //! Limits open streams in total and per peer.
 
 use crate::{PeerId, metrics_builder::gauge};
+use nsn_base::sync::lock;
 use prometheus_endpoint::{Gauge, U64};
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 /// Limits the open streams of one direction. Clones share their counts.
@@ -36,7 +37,7 @@ impl StreamLimiter {
 
     /// Acquires a permit for one more stream; `None` if a limit is reached.
     pub(super) fn try_acquire(&self, peer: PeerId) -> Option<StreamPermit> {
-        let mut open = self.open();
+        let mut open = lock(&self.open);
         let peer_count = open.peers.get(&peer).copied().unwrap_or(0);
         if peer_count >= self.per_peer || open.all >= self.max {
             return None;
@@ -49,18 +50,13 @@ impl StreamLimiter {
 
     /// Whether the peer has open streams.
     pub(super) fn has(&self, peer: &PeerId) -> bool {
-        self.open().peers.contains_key(peer)
-    }
-
-    /// Ignores poisoning: no panic can interrupt a change.
-    fn open(&self) -> MutexGuard<'_, OpenStreams> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.open).peers.contains_key(peer)
     }
 }
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
-        let mut open = self.limiter.open();
+        let mut open = lock(&self.limiter.open);
         open.all = open.all.saturating_sub(1);
         if let Some(peer_count) = open.peers.get_mut(&self.peer) {
             *peer_count = peer_count.saturating_sub(1);
@@ -91,6 +87,6 @@ mod tests {
         drop(first);
         assert_eq!(gauge.get(), 2);
         let _again = limiter.try_acquire(b).unwrap();
-        assert_eq!(limiter.open().peers.len(), 2);
+        assert_eq!(lock(&limiter.open).peers.len(), 2);
     }
 }

@@ -2,6 +2,7 @@
 //! messages, and bounds the time to close a connection.
 
 use super::receive_budget::{Incoming, ReceiveBudget};
+use crate::metrics_builder::gauge;
 use futures::{AsyncRead, AsyncWrite, ready};
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent, SubstreamBox};
 use prometheus_endpoint::{Counter, U64};
@@ -54,6 +55,11 @@ impl CountedMuxer {
     ) -> Self {
         Self { inner, counters, budget, close_timeout, closing: None }
     }
+
+    fn count(&self, inner: SubstreamBox, incoming: Option<Incoming>) -> CountedStream {
+        let (counters, prefix) = (self.counters.clone(), incoming.is_none().then(Vec::new));
+        CountedStream { inner, counters, incoming, prefix, is_circuit: false }
+    }
 }
 
 impl StreamMuxer for CountedMuxer {
@@ -65,15 +71,7 @@ impl StreamMuxer for CountedMuxer {
         cx: &mut Context<'_>,
     ) -> Poll<Result<CountedStream, io::Error>> {
         let stream = ready!(Pin::new(&mut self.inner).poll_inbound(cx))?;
-        let incoming = Some(Incoming::new(&self.budget));
-        let counters = self.counters.clone();
-        Poll::Ready(Ok(CountedStream {
-            inner: stream,
-            counters,
-            incoming,
-            prefix: None,
-            is_circuit: false,
-        }))
+        Poll::Ready(Ok(self.count(stream, Some(Incoming::new(&self.budget)))))
     }
 
     fn poll_outbound(
@@ -81,14 +79,7 @@ impl StreamMuxer for CountedMuxer {
         cx: &mut Context<'_>,
     ) -> Poll<Result<CountedStream, io::Error>> {
         let stream = ready!(Pin::new(&mut self.inner).poll_outbound(cx))?;
-        let (counters, prefix) = (self.counters.clone(), Some(Vec::new()));
-        Poll::Ready(Ok(CountedStream {
-            inner: stream,
-            counters,
-            incoming: None,
-            prefix,
-            is_circuit: false,
-        }))
+        Poll::Ready(Ok(self.count(stream, None)))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), io::Error>> {
@@ -121,16 +112,16 @@ pub(super) struct CountedStream {
 
 impl CountedStream {
     fn on_read(&self, bytes: usize) {
-        count(&self.counters.received, bytes);
+        self.counters.received.inc_by(gauge(bytes));
         if self.is_circuit {
-            count(&self.counters.relayed, bytes);
+            self.counters.relayed.inc_by(gauge(bytes));
         }
     }
 
     fn on_written<'a>(&mut self, bytes: usize, written: impl Iterator<Item = &'a [u8]>) {
-        count(&self.counters.sent, bytes);
+        self.counters.sent.inc_by(gauge(bytes));
         if self.is_circuit {
-            count(&self.counters.relayed, bytes);
+            self.counters.relayed.inc_by(gauge(bytes));
         }
         if let Some(incoming) = &mut self.incoming {
             return incoming.on_written(written.flatten().take(bytes));
@@ -143,10 +134,6 @@ impl CountedStream {
             self.prefix = None;
         }
     }
-}
-
-fn count(counter: &Counter<U64>, bytes: usize) {
-    counter.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
 }
 
 impl AsyncRead for CountedStream {

@@ -4,7 +4,7 @@
 //! brings name servers of its own, so here that transport is built again from time to time.
 
 use super::{Connection, DialFilter};
-use crate::{Multiaddr, address::strip_peer_id, dial_error::AttemptSkipped};
+use crate::{Multiaddr, dial_error::AttemptSkipped};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use libp2p::{
     Transport,
@@ -15,7 +15,6 @@ use libp2p::{
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -25,71 +24,26 @@ const RESOLVER_LIFETIME: Duration = Duration::from_secs(5);
 
 type Upgrade = <DialFilter as Transport>::ListenerUpgrade;
 
-/// A handle of the transport below, through which resolvers dial.
-#[derive(Clone)]
-struct Shared {
-    inner: Arc<Mutex<DialFilter>>,
-    /// Whether its addresses belong to the name of a bootnode, to which the policy does not apply.
-    is_exempt: bool,
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, DialFilter> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Transport for Shared {
-    type Output = Connection;
-    type Error = io::Error;
-    type ListenerUpgrade = Upgrade;
-    type Dial = <DialFilter as Transport>::Dial;
-
-    fn listen_on(
-        &mut self,
-        _: ListenerId,
-        addr: Multiaddr,
-    ) -> Result<(), TransportError<io::Error>> {
-        Err(TransportError::MultiaddrNotSupported(addr))
-    }
-
-    fn remove_listener(&mut self, _: ListenerId) -> bool {
-        false
-    }
-
-    fn dial(
-        &mut self,
-        addr: Multiaddr,
-        opts: DialOpts,
-    ) -> Result<Self::Dial, TransportError<io::Error>> {
-        self.lock().dial_as(addr, opts, self.is_exempt)
-    }
-
-    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<TransportEvent<Upgrade, io::Error>> {
-        Poll::Pending
-    }
-}
-
 /// A transport that resolves names, and passes all else on.
 pub(super) struct Dns {
-    shared: Shared,
+    filter: DialFilter,
     /// The resolvers for peers and for bootnodes, with the time at which they were built.
-    resolvers: [Option<(dns::tokio::Transport<Shared>, Instant)>; 2],
+    resolvers: [Option<(dns::tokio::Transport<DialFilter>, Instant)>; 2],
     has_warned: bool,
 }
 
 impl Dns {
-    pub(super) fn new(inner: DialFilter) -> Self {
-        let shared = Shared { inner: Arc::new(Mutex::new(inner)), is_exempt: false };
-        Self { shared, resolvers: [None, None], has_warned: false }
+    pub(super) fn new(filter: DialFilter) -> Self {
+        Self { filter, resolvers: [None, None], has_warned: false }
     }
 
-    fn resolver(&mut self, is_exempt: bool) -> Option<&mut dns::tokio::Transport<Shared>> {
+    fn resolver(&mut self, is_exempt: bool) -> Option<&mut dns::tokio::Transport<DialFilter>> {
         let [of_peers, of_bootnodes] = &mut self.resolvers;
         let resolver = if is_exempt { of_bootnodes } else { of_peers };
         resolver.take_if(|(_, built)| built.elapsed() >= RESOLVER_LIFETIME);
         if resolver.is_none() {
-            match dns::tokio::Transport::system(Shared { is_exempt, ..self.shared.clone() }) {
+            let filter = DialFilter { is_exempt: Some(is_exempt), ..self.filter.clone() };
+            match dns::tokio::Transport::system(filter) {
                 Ok(built) => (*resolver, self.has_warned) = (Some((built, Instant::now())), false),
                 Err(error) if !std::mem::replace(&mut self.has_warned, true) => {
                     tracing::warn!(target: "nsn::overlay", %error, "cannot read the system's DNS configuration: addresses with names are skipped until it is there");
@@ -112,11 +66,11 @@ impl Transport for Dns {
         id: ListenerId,
         addr: Multiaddr,
     ) -> Result<(), TransportError<io::Error>> {
-        self.shared.lock().listen_on(id, addr)
+        self.filter.listen_on(id, addr)
     }
 
     fn remove_listener(&mut self, id: ListenerId) -> bool {
-        self.shared.lock().remove_listener(id)
+        self.filter.remove_listener(id)
     }
 
     fn dial(
@@ -124,7 +78,6 @@ impl Transport for Dns {
         addr: Multiaddr,
         opts: DialOpts,
     ) -> Result<Self::Dial, TransportError<io::Error>> {
-        let is_exempt = self.shared.lock().exempt.contains(&strip_peer_id(&addr));
         let is_name = |part| {
             matches!(
                 part,
@@ -132,11 +85,11 @@ impl Transport for Dns {
             )
         };
         if !addr.iter().any(is_name) {
-            self.shared.lock().check_route(&addr)?;
-            let mut shared = Shared { is_exempt, ..self.shared.clone() };
+            self.filter.check_route(&addr)?;
+            let mut filter = self.filter.clone();
             // Deferred, so that an attempt that never starts takes no socket and no dial budget.
             return Ok(async move {
-                match shared.dial(addr, opts) {
+                match filter.dial(addr, opts) {
                     Ok(dial) => dial.await,
                     Err(TransportError::Other(error)) => Err(error),
                     Err(TransportError::MultiaddrNotSupported(_)) => Err(skipped()),
@@ -144,16 +97,17 @@ impl Transport for Dns {
             }
             .boxed());
         }
+        let is_exempt = self.filter.is_bootnode(&addr);
         let resolver = self.resolver(is_exempt).ok_or_else(|| TransportError::Other(skipped()))?;
         let dial = resolver.dial(addr, opts).map_err(|error| error.map(io::Error::other))?;
         Ok(dial.map_err(last_error).boxed())
     }
 
     fn poll(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<TransportEvent<Upgrade, io::Error>> {
-        Pin::new(&mut *self.shared.lock()).poll(cx)
+        Pin::new(&mut self.filter).poll(cx)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Timeouts of connections over which nothing is received.
 
-use crate::BuildError;
+use crate::{BuildError, settings_check::require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -53,9 +53,6 @@ impl Default for IdleTimeouts {
 
 impl IdleTimeouts {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
         for (setting, value) in [
             ("silence.quic_idle", self.quic_idle),
             ("silence.quic_keep_alive", self.quic_keep_alive),
@@ -66,14 +63,11 @@ impl IdleTimeouts {
             // The kernel takes keep-alive times in whole seconds, and QUIC in milliseconds of 62
             // bits.
             let min = if setting == "silence.tcp_keep_alive" { 1000 } else { 1 };
-            if value < Duration::from_millis(min) || value > Duration::from_secs(3600) {
-                return fail(setting, &format!("must be {min}ms to 1h"));
-            }
+            let range = Duration::from_millis(min)..=Duration::from_secs(3600);
+            require(range.contains(&value), setting, &format!("must be {min}ms to 1h"))?;
         }
-        if self.quic_keep_alive * 2 > self.quic_idle {
-            return fail("silence.quic_keep_alive", "must be at most half of silence.quic_idle");
-        }
-        Ok(())
+        let is_frequent = self.quic_keep_alive * 2 <= self.quic_idle;
+        require(is_frequent, "silence.quic_keep_alive", "must be at most half of silence.quic_idle")
     }
 }
 

@@ -28,10 +28,9 @@ use self::{
 use crate::{
     AddressPolicy, Config, Identity, Metrics, Multiaddr, PeerId, Protocols, RunError,
     address::{ip_of, quic_socket, strip_peer_id},
-    connections::ConnectionGate,
+    connections::{ConnectionGate, dial_budget::DialBudget},
     dial_error::{AddressBanned, AttemptSkipped, DialBudgetExceeded},
     nat::{CircuitTransport, HappyEyeballs, RelayedSockets, SharedPaths},
-    peers::dial_budget::DialBudget,
 };
 use libp2p::{
     Transport as _,
@@ -42,12 +41,13 @@ use libp2p::{
     },
     noise, relay, tcp,
 };
-use nsn_base::{Tasks, uplink::has_route};
+use nsn_base::{Tasks, sync::lock, uplink::has_route};
 use prometheus_endpoint::{Counter, U64};
 use std::{
     collections::HashSet,
     io,
     pin::Pin,
+    sync::{Arc, Mutex},
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -81,12 +81,16 @@ pub(crate) fn build(
     let noise = noise::Config::new(identity.keypair())
         .map_err(|source| RunError::Setup { what: "encryption", source: Box::new(source) })?;
     let with_filter = |inner| DialFilter {
-        inner,
+        inner: Arc::new(Mutex::new(inner)),
         policy: config.address_policy,
         gate: gate.clone(),
         sockets: sockets.clone(),
-        exempt: config.bootstrap.bootnodes.iter().map(strip_peer_id).collect(),
-        budget: DialBudget::new(config.peers.dials_per_ip, config.address_policy),
+        bootnodes: Arc::new(config.bootstrap.bootnodes.iter().map(strip_peer_id).collect()),
+        is_exempt: None,
+        budget: Arc::new(Mutex::new(DialBudget::new(
+            config.peers.dials_per_ip,
+            config.address_policy,
+        ))),
         denied: metrics.gate.dials_denied.with_label_values(&[DialBudgetExceeded::LABEL]),
     };
     let handshake_timeout = config.peers.handshake_timeout;
@@ -134,20 +138,10 @@ pub(crate) fn build(
         let quic = Quic::new(identity, limits, gate.clone(), sockets.clone(), tasks)?
             .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
             .map_err(io::Error::from);
-        let network = quic
-            .or_transport(tcp)
-            .map(|either, _| match either {
-                futures::future::Either::Left(connection)
-                | futures::future::Either::Right(connection) => connection,
-            })
-            .boxed();
+        let network = quic.or_transport(tcp).map(|either, _| either.into_inner()).boxed();
         Dns::new(with_filter(network)).boxed()
     };
-    let transport = circuits.or_transport(transport).map(|either, _| match either {
-        futures::future::Either::Left(connection) | futures::future::Either::Right(connection) => {
-            connection
-        }
-    });
+    let transport = circuits.or_transport(transport).map(|either, _| either.into_inner());
     let transport = HappyEyeballs::new(transport.boxed(), paths.clone());
     let counters = Counters {
         sent: metrics.bytes_sent.clone(),
@@ -187,14 +181,17 @@ fn set_tcp_keep_alive(stream: &tokio::net::TcpStream, idle_timeouts: IdleTimeout
 
 /// Refuses to dial addresses that the policy does not allow, IP addresses that were dialled too
 /// often recently, banned ones, and those without a route. Bootnodes are exempt from the first two
-/// checks.
+/// checks. Clones share the transport and the budget, so that resolvers can dial through them.
+#[derive(Clone)]
 struct DialFilter {
-    inner: Boxed<Connection>,
+    inner: Arc<Mutex<Boxed<Connection>>>,
     policy: AddressPolicy,
     gate: ConnectionGate,
     sockets: RelayedSockets,
-    exempt: HashSet<Multiaddr>,
-    budget: DialBudget,
+    bootnodes: Arc<HashSet<Multiaddr>>,
+    /// Set for a resolver: whether its addresses belong to the name of a bootnode.
+    is_exempt: Option<bool>,
+    budget: Arc<Mutex<DialBudget>>,
     denied: Counter<U64>,
 }
 
@@ -209,24 +206,8 @@ impl DialFilter {
         Err(TransportError::Other(io::Error::other(AttemptSkipped)))
     }
 
-    fn dial_as(
-        &mut self,
-        addr: Multiaddr,
-        opts: DialOpts,
-        is_exempt: bool,
-    ) -> Result<<Self as libp2p::Transport>::Dial, TransportError<io::Error>> {
-        if !is_exempt && !self.policy.allows(&addr) {
-            return Err(TransportError::MultiaddrNotSupported(addr));
-        }
-        self.check_route(&addr)?;
-        if !is_exempt && let Err(error) = self.budget.take(&addr, Instant::now()) {
-            self.denied.inc();
-            return Err(TransportError::Other(io::Error::other(error)));
-        }
-        if ip_of(&addr).is_some_and(|ip| !self.gate.may_dial_ip(ip)) {
-            return Err(TransportError::Other(io::Error::other(AddressBanned)));
-        }
-        self.inner.dial(addr, opts)
+    fn is_bootnode(&self, addr: &Multiaddr) -> bool {
+        self.bootnodes.contains(&strip_peer_id(addr))
     }
 }
 
@@ -241,11 +222,11 @@ impl libp2p::Transport for DialFilter {
         id: ListenerId,
         addr: Multiaddr,
     ) -> Result<(), TransportError<io::Error>> {
-        self.inner.listen_on(id, addr)
+        lock(&self.inner).listen_on(id, addr)
     }
 
     fn remove_listener(&mut self, id: ListenerId) -> bool {
-        self.inner.remove_listener(id)
+        lock(&self.inner).remove_listener(id)
     }
 
     fn dial(
@@ -253,14 +234,25 @@ impl libp2p::Transport for DialFilter {
         addr: Multiaddr,
         opts: DialOpts,
     ) -> Result<Self::Dial, TransportError<io::Error>> {
-        let is_exempt = self.exempt.contains(&strip_peer_id(&addr));
-        self.dial_as(addr, opts, is_exempt)
+        let is_exempt = self.is_exempt.unwrap_or_else(|| self.is_bootnode(&addr));
+        if !is_exempt && !self.policy.allows(&addr) {
+            return Err(TransportError::MultiaddrNotSupported(addr));
+        }
+        self.check_route(&addr)?;
+        if !is_exempt && let Err(error) = lock(&self.budget).take(&addr, Instant::now()) {
+            self.denied.inc();
+            return Err(TransportError::Other(io::Error::other(error)));
+        }
+        if ip_of(&addr).is_some_and(|ip| !self.gate.may_dial_ip(ip)) {
+            return Err(TransportError::Other(io::Error::other(AddressBanned)));
+        }
+        lock(&self.inner).dial(addr, opts)
     }
 
     fn poll(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
-        Pin::new(&mut self.inner).poll(cx)
+        Pin::new(&mut *lock(&self.inner)).poll(cx)
     }
 }

@@ -2,9 +2,12 @@
 
 use super::{Behaviours, Gossip, GossipPeer};
 use crate::{
-    BehaviourScore, MeshRefusal, PeerId, PeerScore, RefusedCount, Topic, TopicStatus, explain,
+    BehaviourScore, MeshRefusal, PeerId, PeerScore, RefusedCount, Topic, TopicStatus,
+    address::{IpGroup, SourcePrefix},
+    explain,
     identity::key_of,
-    mesh_admission::{self, MeshCandidate, MeshLimits, Origin, Topics},
+    mesh_admission::{self, MeshCandidate, MeshLimits, Topics},
+    metrics_builder::gauge,
     score::{ApplicationScore, THRESHOLDS},
     validate::Reason,
 };
@@ -16,15 +19,15 @@ impl Gossip {
     pub(super) fn record_fault(
         &mut self,
         peer: &PeerId,
-        mut behaviours: Behaviours<'_>,
+        behaviours: &mut Behaviours<'_>,
         now: Instant,
     ) {
         let Some(key) = key_of(peer) else { return };
         self.faults.record_fault(key, now);
-        if let Some(origin) = self.peers.get(peer).and_then(|state| state.origin) {
-            self.bad_sources.record_fault(origin.source, now);
+        if let Some(ip) = self.peers.get(peer).and_then(|state| state.ip) {
+            self.bad_sources.record_fault(SourcePrefix::from_ip(ip), now);
         }
-        self.update_application_score(peer, &mut behaviours, now);
+        self.update_application_score(peer, behaviours, now);
     }
 
     /// The application score of a peer, connected or not.
@@ -47,18 +50,17 @@ impl Gossip {
         mut behaviours: Behaviours<'_>,
         now: Instant,
     ) {
-        let origin = ip.map(Origin::of);
         let state = self.peers.entry(peer).or_insert_with(|| GossipPeer {
             since: now,
-            origin,
+            ip,
             subscribed: Topics::default(),
             not_admitted: None,
             applied_score: 0.0,
             refused: BTreeMap::new(),
         });
-        // A peer that connected through a circuit relay gets its origin from its first direct
+        // A peer that connected through a circuit relay gets its IP from its first direct
         // connection.
-        state.origin = state.origin.or(origin);
+        state.ip = state.ip.or(ip);
         // gossipsub forgets the application score on disconnect, and accepts one only once
         // connected.
         self.update_application_score(&peer, &mut behaviours, now);
@@ -107,20 +109,16 @@ impl Gossip {
     }
 
     fn count_subscriber(&mut self, topic: Topic, is_subscribed: bool) {
-        let count = self.subscribers.entry(topic).or_default();
+        let count = self.subscribers.of_mut(topic);
         *count = if is_subscribed { *count + 1 } else { count.saturating_sub(1) };
     }
 
     /// Updates mesh admission and the application scores of all peers.
     pub fn apply_scores(&mut self, mut behaviours: Behaviours<'_>, now: Instant) {
         let refused = self.select_refused(&behaviours, now);
-        let mut counts: BTreeMap<MeshRefusal, u64> = BTreeMap::new();
-        for reason in refused.values() {
-            *counts.entry(*reason).or_default() += 1;
-        }
         for reason in MeshRefusal::ALL {
-            let count = counts.get(&reason).copied().unwrap_or_default();
-            self.metrics.not_admitted(reason, count);
+            let count = refused.values().filter(|refusal| **refusal == reason).count();
+            self.metrics.not_admitted(reason, gauge(count));
         }
         let peers: Vec<PeerId> = self.peers.keys().copied().collect();
         for peer in peers {
@@ -137,9 +135,10 @@ impl Gossip {
         now: Instant,
     ) -> BTreeMap<PeerId, MeshRefusal> {
         let meshes = behaviours.meshes();
-        let mut candidates: Vec<(Instant, MeshCandidate)> = self
-            .peers
-            .iter()
+        let mut peers: Vec<_> = self.peers.iter().collect();
+        peers.sort_by_key(|(peer, state)| (state.since, **peer));
+        let candidates: Vec<MeshCandidate> = peers
+            .into_iter()
             .filter_map(|(peer, state)| {
                 let (standing, guilt) = self.standing_and_guilt(peer, now);
                 // A peer with a negative score is in no mesh and holds no slot.
@@ -151,19 +150,16 @@ impl Gossip {
                     let guilt = self.bad_sources.guilt(&source, now);
                     ApplicationScore::new(None, guilt, None).total < THRESHOLDS.graylist
                 };
-                let candidate = MeshCandidate {
+                Some(MeshCandidate {
                     peer: *peer,
                     bound: standing.is_some(),
-                    group: state.origin.map(|origin| origin.group),
-                    bad_source: state.origin.is_some_and(|origin| is_bad(origin.source)),
+                    group: state.ip.map(IpGroup::from_ip),
+                    bad_source: state.ip.map(SourcePrefix::from_ip).is_some_and(is_bad),
                     subscribed: state.subscribed,
                     meshes: meshes.get(peer).copied().unwrap_or_default(),
-                };
-                Some((state.since, candidate))
+                })
             })
             .collect();
-        candidates.sort_by_key(|(since, candidate)| (*since, candidate.peer));
-        let candidates: Vec<MeshCandidate> = candidates.into_iter().map(|(_, c)| c).collect();
         let is_bound = self.reputation.standing(&self.key).is_some();
         let limits = MeshLimits {
             mesh: self.config.mesh,
@@ -176,11 +172,7 @@ impl Gossip {
 
     /// The number of subscribers of the topic that has the fewest.
     pub fn min_subscribers(&self) -> usize {
-        Topic::ALL.iter().map(|topic| self.subscribers_of(*topic)).min().unwrap_or_default()
-    }
-
-    fn subscribers_of(&self, topic: Topic) -> usize {
-        self.subscribers.get(&topic).copied().unwrap_or_default()
+        Topic::ALL.iter().map(|topic| *self.subscribers.of(*topic)).min().unwrap_or_default()
     }
 
     /// Mesh and subscriber counts of each topic.
@@ -190,7 +182,7 @@ impl Gossip {
             .map(|topic| TopicStatus {
                 topic: topic.label(),
                 mesh: behaviours.of(topic.channel()).inner().mesh_peers(&topic.hash()).count(),
-                subscribers: self.subscribers_of(topic),
+                subscribers: *self.subscribers.of(topic),
             })
             .collect()
     }
@@ -216,18 +208,8 @@ impl Gossip {
         let meshes = behaviours.meshes().get(peer).copied().unwrap_or_default();
         let refused: Vec<(Reason, u64)> =
             state.iter().flat_map(|k| &k.refused).map(|(reason, n)| (*reason, *n)).collect();
-        let meshes = explain::labels(meshes.iter());
-        let facts = explain::Facts {
-            score,
-            behaviours: &scores,
-            application: &application,
-            standing,
-            guilt,
-            meshes: &meshes,
-            refused: &refused,
-        };
-        PeerScore {
-            words: explain::words(&facts, &self.config),
+        let mut explained = PeerScore {
+            words: Vec::new(),
             peer_id: peer.to_string(),
             connected: state.is_some(),
             score,
@@ -236,12 +218,14 @@ impl Gossip {
             standing,
             guilt,
             thresholds: THRESHOLDS,
-            topics: state.map(|k| explain::labels(k.subscribed.iter())).unwrap_or_default(),
-            meshes,
+            topics: state.iter().flat_map(|k| k.subscribed.iter()).map(Topic::label).collect(),
+            meshes: meshes.iter().map(Topic::label).collect(),
             refused: refused
-                .into_iter()
-                .map(|(reason, count)| RefusedCount { reason: reason.label(), count })
+                .iter()
+                .map(|&(reason, count)| RefusedCount { reason: reason.label(), count })
                 .collect(),
-        }
+        };
+        explained.words = explain::words(&explained, &refused, &self.config);
+        explained
     }
 }

@@ -1,6 +1,9 @@
 //! Settings of the peer book.
 
-use crate::BuildError;
+use crate::{
+    BuildError,
+    settings_check::{POSITIVE, require},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -48,26 +51,14 @@ impl Default for Config {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
         // 4,000 peers with addresses of maximum length fit into the 16 MiB that are read at most.
-        if !(1..=4000).contains(&self.peers) {
-            return fail("peers.book.peers", "must be 1 to 4000");
-        }
-        if !(1..=8).contains(&self.addresses) {
-            return fail("peers.book.addresses", "must be 1 to 8");
-        }
-        if !(1..=100).contains(&self.group_percent) {
-            return fail("peers.book.group_percent", "must be 1 to 100");
-        }
-        if self.max_failures == 0 {
-            return fail("peers.book.max_failures", "must be above zero");
-        }
-        if self.save_every.is_zero() || self.save_every > Duration::from_secs(86_400) {
-            return fail("peers.book.save_every", "must be above zero and at most 24h");
-        }
-        Ok(())
+        require((1..=4000).contains(&self.peers), "peers.book.peers", "must be 1 to 4000")?;
+        require((1..=8).contains(&self.addresses), "peers.book.addresses", "must be 1 to 8")?;
+        let is_percentage = (1..=100).contains(&self.group_percent);
+        require(is_percentage, "peers.book.group_percent", "must be 1 to 100")?;
+        require(self.max_failures > 0, "peers.book.max_failures", POSITIVE)?;
+        let is_valid = !self.save_every.is_zero() && self.save_every <= Duration::from_secs(86_400);
+        require(is_valid, "peers.book.save_every", "must be above zero and at most 24h")
     }
 
     /// Maximum number of peers of one network in a full book; at least one.

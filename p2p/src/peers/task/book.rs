@@ -7,7 +7,7 @@ use std::time::Duration;
 impl Peers {
     /// Updates the time of the last connection of all connected peers.
     pub(super) fn refresh_book(&mut self, now_ms: u64) {
-        for (peer, _) in self.table.iter() {
+        for peer in self.table.keys() {
             self.book.seen(peer, now_ms);
         }
     }
@@ -21,7 +21,7 @@ impl Peers {
     ) -> Vec<(PeerId, Vec<Multiaddr>)> {
         let (table, reputation) = (&self.table, &*self.reputation);
         let priority = |peer: &PeerId| {
-            if table.contains(peer) || cx.breakers.is_refused(peer, cx.now) {
+            if table.contains_key(peer) || cx.backoff.is_refused(peer, cx.now) {
                 return DialPriority::No;
             }
             match standing(reputation, peer) {

@@ -7,8 +7,8 @@ use crate::{
     peers::{
         ServiceError, ServiceRecord,
         codec::{Request, Response},
-        handle::RecordSender,
-        record_lookups::{RecordLookup, Unreachable},
+        record_lookups::RecordLookup,
+        views::RecordSender,
     },
 };
 use libp2p::request_response::{self, Message, OutboundFailure};
@@ -57,15 +57,11 @@ impl Peers {
 
     /// Whether the peer is not connected and the dial backoff refuses to dial it.
     fn is_in_backoff(&self, peer: &PeerId, cx: &Context<'_>) -> bool {
-        !self.table.contains(peer) && cx.breakers.is_refused(peer, cx.now)
+        !self.table.contains_key(peer) && cx.backoff.is_refused(peer, cx.now)
     }
 
     fn request(&mut self, peer: PeerId, addrs: Vec<Multiaddr>, cx: &mut Context<'_>) {
-        let id = if addrs.is_empty() {
-            cx.services.send_request(&peer, Request::CURRENT)
-        } else {
-            cx.services.send_request_with_addresses(&peer, Request::CURRENT, addrs)
-        };
+        let id = cx.services.send_request_with_addresses(&peer, Request::CURRENT, addrs);
         self.requests.insert(id, peer);
     }
 
@@ -76,7 +72,7 @@ impl Peers {
             return;
         }
         // The peer may have connected meanwhile.
-        if addrs.is_empty() && !self.table.contains(&peer) {
+        if addrs.is_empty() && !self.table.contains_key(&peer) {
             answer_all(self.lookups.failed(&peer), Err(ServiceError::Unreachable));
         } else {
             self.request(peer, addrs, cx);
@@ -167,16 +163,12 @@ impl Peers {
         cx: &mut Context<'_>,
     ) -> Option<PeerId> {
         let answer = match error {
-            OutboundFailure::DialFailure if self.is_in_backoff(&peer, cx) => {
+            OutboundFailure::DialFailure => {
+                if !self.is_in_backoff(&peer, cx) && self.lookups.on_unreachable(&peer) {
+                    return Some(peer);
+                }
                 ServiceError::Unreachable
             }
-            OutboundFailure::DialFailure => match self.lookups.on_unreachable(&peer) {
-                Unreachable::Locate => return Some(peer),
-                Unreachable::GiveUp(waiters) => {
-                    answer_all(waiters, Err(ServiceError::Unreachable));
-                    return None;
-                }
-            },
             // For example if the request used a connection that had silently broken.
             OutboundFailure::ConnectionClosed if self.lookups.on_connection_lost(&peer) => {
                 self.request(peer, Vec::new(), cx);

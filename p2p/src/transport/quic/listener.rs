@@ -37,11 +37,11 @@ enum State {
 }
 
 pub(super) struct Listener {
-    id: ListenerId,
-    endpoint: Endpoint,
+    pub(super) id: ListenerId,
+    pub(super) endpoint: Endpoint,
     /// The endpoint's socket, for packets that are not QUIC. `None` for a relayed address at a TURN
     /// server, which is not advertised because it only accepts peers with a permission.
-    socket: Option<Arc<UdpSocket>>,
+    pub(super) socket: Option<Arc<UdpSocket>>,
     local_addr: SocketAddr,
     accept: BoxFuture<'static, Option<Incoming>>,
     /// Reports the machine's addresses, if the socket listens on all of them, and its pause.
@@ -57,32 +57,18 @@ fn accept_next(endpoint: &Endpoint) -> BoxFuture<'static, Option<Incoming>> {
 }
 
 impl Listener {
-    pub(super) fn new(id: ListenerId, endpoint: Endpoint, socket: UdpSocket) -> io::Result<Self> {
+    pub(super) fn new(
+        id: ListenerId,
+        endpoint: Endpoint,
+        socket: Option<UdpSocket>,
+    ) -> io::Result<Self> {
         let local_addr = endpoint.local_addr()?;
-        let watcher = local_addr.ip().is_unspecified().then(IfWatcher::new).transpose()?;
+        let is_on_all = socket.is_some() && local_addr.ip().is_unspecified();
+        let watcher = is_on_all.then(IfWatcher::new).transpose()?;
         let watcher = watcher.map(|watcher| (watcher, None));
         let (accept, reported) = (accept_next(&endpoint), HashSet::new());
-        let socket = Some(Arc::new(socket));
+        let socket = socket.map(Arc::new);
         Ok(Self { id, endpoint, socket, local_addr, accept, watcher, reported, state: State::Open })
-    }
-
-    /// Creates a listener on a relayed address at a TURN server.
-    pub(super) fn relayed(id: ListenerId, endpoint: Endpoint) -> io::Result<Self> {
-        let (local_addr, accept) = (endpoint.local_addr()?, accept_next(&endpoint));
-        let (socket, watcher, reported) = (None, None, HashSet::new());
-        Ok(Self { id, endpoint, socket, local_addr, accept, watcher, reported, state: State::Open })
-    }
-
-    pub(super) fn id(&self) -> ListenerId {
-        self.id
-    }
-
-    pub(super) fn endpoint(&self) -> &Endpoint {
-        &self.endpoint
-    }
-
-    pub(super) fn socket(&self) -> Option<&Arc<UdpSocket>> {
-        self.socket.as_ref()
     }
 
     pub(super) fn is_finished(&self) -> bool {

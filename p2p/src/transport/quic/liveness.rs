@@ -31,8 +31,9 @@ pub(super) enum Verdict {
 
 /// Checks the connection from the opening of a stream until something is received.
 pub(super) struct LivenessCheck {
-    /// Whether another stream was opened since. What is received may concern only the first one.
-    has_later_stream: bool,
+    /// Whether another stream was opened since. What is received may concern only the first one,
+    /// so another check must follow.
+    pub(super) has_later_stream: bool,
     interval: Duration,
     next_check: Pin<Box<Sleep>>,
     /// Datagrams sent and received when the check began.
@@ -55,16 +56,6 @@ impl LivenessCheck {
             received,
             checks: 0,
         }
-    }
-
-    /// Records that another stream was opened.
-    pub(super) fn on_stream_opened(&mut self) {
-        self.has_later_stream = true;
-    }
-
-    /// Whether a later stream needs a check of its own when this one succeeds.
-    pub(super) fn needs_restart(&self) -> bool {
-        self.has_later_stream
     }
 
     pub(super) fn poll(&mut self, connection: &Connection, cx: &mut Context<'_>) -> Poll<Verdict> {

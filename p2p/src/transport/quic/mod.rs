@@ -68,10 +68,8 @@ impl From<Error> for io::Error {
     }
 }
 
-impl From<Error> for TransportError<Error> {
-    fn from(error: Error) -> Self {
-        Self::Other(error)
-    }
+fn failed(error: io::Error) -> TransportError<Error> {
+    TransportError::Other(error.into())
 }
 
 type Upgrade = BoxFuture<'static, Result<(PeerId, Muxer), Error>>;
@@ -129,10 +127,10 @@ impl Quic {
     }
 
     /// Starts hole punching from a listening socket, whose address the peer was sent.
-    fn punch(&mut self, to: SocketAddr) -> Result<Upgrade, Error> {
+    fn punch(&mut self, to: SocketAddr) -> io::Result<Upgrade> {
         let listener = self.listeners.iter().find(|listener| listener.reaches(to));
-        let socket = listener.and_then(Listener::socket).cloned();
-        let socket = socket.ok_or(io::ErrorKind::AddrNotAvailable).map_err(io::Error::from)?;
+        let socket = listener.and_then(|listener| listener.socket.clone());
+        let socket = socket.ok_or(io::ErrorKind::AddrNotAvailable)?;
         let receiver = self.punches.begin(to)?;
         Ok(punch::punch(socket, to, receiver, self.limits).boxed())
     }
@@ -143,13 +141,13 @@ impl Quic {
         if self.sockets.is_routed_via_relay(to) {
             let relayed = self.listeners.iter().find(|listener| listener.is_relayed_to(to));
             let listener = relayed.ok_or(io::ErrorKind::AddrNotAvailable)?;
-            return Ok(listener.endpoint().clone());
+            return Ok(listener.endpoint.clone());
         }
         if !reuse {
             return self.settings.dialling(to);
         }
         if let Some(listener) = self.listeners.iter().find(|listener| listener.reaches(to)) {
-            return Ok(listener.endpoint().clone());
+            return Ok(listener.endpoint.clone());
         }
         let [v4, v6] = &mut self.dialers;
         let dialer = if to.is_ipv4() { v4 } else { v6 };
@@ -174,23 +172,20 @@ impl Transport for Quic {
         let Some(socket) = quic_socket(&addr) else {
             return Err(TransportError::MultiaddrNotSupported(addr));
         };
-        let listener = match self.sockets.take(socket) {
-            Some(relayed) => {
-                let endpoint = self.settings.relayed(relayed).map_err(Error::Io)?;
-                Listener::relayed(id, endpoint).map_err(Error::Io)?
-            }
+        let (endpoint, socket) = match self.sockets.take(socket) {
+            Some(relayed) => self.settings.relayed(relayed).map(|endpoint| (endpoint, None)),
             None => {
-                let (endpoint, socket) = self.settings.listening(socket).map_err(Error::Io)?;
-                Listener::new(id, endpoint, socket).map_err(Error::Io)?
+                self.settings.listening(socket).map(|(endpoint, socket)| (endpoint, Some(socket)))
             }
-        };
-        self.listeners.push(listener);
+        }
+        .map_err(failed)?;
+        self.listeners.push(Listener::new(id, endpoint, socket).map_err(failed)?);
         self.wake();
         Ok(())
     }
 
     fn remove_listener(&mut self, id: ListenerId) -> bool {
-        let Some(listener) = self.listeners.iter_mut().find(|l| l.id() == id) else { return false };
+        let Some(listener) = self.listeners.iter_mut().find(|l| l.id == id) else { return false };
         listener.close();
         self.wake();
         true
@@ -204,9 +199,9 @@ impl Transport for Quic {
         let to = quic_socket(&addr).filter(|to| to.port() != 0 && !to.ip().is_unspecified());
         let Some(to) = to else { return Err(TransportError::MultiaddrNotSupported(addr)) };
         if opts.role == Role::Listener {
-            return Ok(self.punch(to)?);
+            return self.punch(to).map_err(failed);
         }
-        let endpoint = self.endpoint_to(to, opts.port_use == PortUse::Reuse).map_err(Error::Io)?;
+        let endpoint = self.endpoint_to(to, opts.port_use == PortUse::Reuse).map_err(failed)?;
         let (client, limits) = (self.settings.client(), self.limits);
         // The first packet is sent when the future is polled.
         Ok(async move { handshake(endpoint.connect_with(client, to, SERVER_NAME)?, limits).await }
@@ -262,7 +257,7 @@ fn unspecified(addr: SocketAddr) -> SocketAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Metrics, address::quic_addr, testnet};
+    use crate::{address::quic_addr, testnet};
     use futures::{
         AsyncWriteExt,
         future::{join, poll_fn},
@@ -282,16 +277,9 @@ mod tests {
     }
 
     async fn listening_with(n: u8, limits: Limits) -> (Quic, PeerId, Multiaddr) {
-        let identity = Identity::from_secret([n; 32]).unwrap();
-        let (ban_sender, _) = tokio::sync::watch::channel(Vec::new());
-        let metrics = Metrics::unregistered().unwrap();
-        let gate = ConnectionGate::new(
-            testnet::config().gate(),
-            identity.peer_id(),
-            vec![],
-            ban_sender,
-            metrics.gate,
-        );
+        let deps = testnet::deps(n);
+        let gate = testnet::gate(&testnet::config(), &deps);
+        let identity = deps.identity;
         let mut quic =
             Quic::new(&identity, limits, gate, RelayedSockets::default(), &Tasks::default())
                 .unwrap();

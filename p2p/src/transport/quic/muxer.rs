@@ -71,7 +71,7 @@ impl StreamMuxer for Muxer {
         };
         let stream = ready!(poll_opening(outbound, begin, cx))?;
         match liveness {
-            Some(liveness) => liveness.on_stream_opened(),
+            Some(liveness) => liveness.has_later_stream = true,
             None => *liveness = Some(LivenessCheck::new(connection, *response_timeout)),
         }
         Poll::Ready(Ok(stream))
@@ -99,7 +99,7 @@ impl StreamMuxer for Muxer {
         let Self { connection, response_timeout, liveness, .. } = &mut *self;
         while let Some(check) = liveness {
             match ready!(check.poll(connection, cx)) {
-                Verdict::Alive if check.needs_restart() => {
+                Verdict::Alive if check.has_later_stream => {
                     *liveness = Some(LivenessCheck::new(connection, *response_timeout));
                 }
                 Verdict::Alive => *liveness = None,
