@@ -22,7 +22,7 @@ const STUN_HEADER: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame<'a> {
     /// A STUN message.
-    Stun(&'a [u8]),
+    Stun,
     /// Data of the peer to which this channel is bound.
     ChannelData(u16, &'a [u8]),
 }
@@ -53,7 +53,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Frame<'_>, TurnMessageError> {
     if first & 0xc0 == 0 {
         // A datagram longer than its STUN message is invalid (RFC 8489, 6.3).
         return if total == bytes.len() {
-            Ok(Frame::Stun(bytes))
+            Ok(Frame::Stun)
         } else {
             Err(TurnMessageError::Malformed)
         };
@@ -150,7 +150,7 @@ mod tests {
         let mut message = [0; 24];
         assert_eq!(read(&message), Err(TurnMessageError::Malformed), "four bytes too many");
         message[3] = 4;
-        assert_eq!(read(&message), Ok(Frame::Stun(&message[..])));
+        assert_eq!(read(&message), Ok(Frame::Stun));
     }
 
     #[test]
