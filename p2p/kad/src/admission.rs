@@ -186,12 +186,8 @@ pub(super) fn select_slot(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
+    use crate::fixtures::peer;
     use proptest::prelude::*;
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&[n; 32]).unwrap()
-    }
 
     fn entry(n: u8, bound: bool) -> BucketEntry {
         BucketEntry { peer: peer(n), bound }

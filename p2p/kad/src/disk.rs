@@ -14,6 +14,10 @@ use std::{
     error::Error,
     fs::{self, File},
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 use tokio::{sync::mpsc, task::spawn_blocking};
@@ -75,6 +79,8 @@ pub struct DiskHandle {
     states: mpsc::Sender<PersistedState>,
     interval: Duration,
     next_write: Instant,
+    /// Set by the writer after a failed write, so that the state is passed to it again.
+    has_failed: Arc<AtomicBool>,
 }
 
 /// Reads the file in `folder`. Also returns the writer's task, which ends after the handle.
@@ -103,7 +109,9 @@ pub async fn open_persisted_state(
     };
     let (states, queue) = mpsc::channel(1);
     let (interval, next_write) = (config.save_every, Instant::now() + config.save_every);
-    (state, DiskHandle { states, interval, next_write }, run_writer(path, queue, metrics.clone()))
+    let has_failed = Arc::<AtomicBool>::default();
+    let writer = run_writer(path, queue, has_failed.clone(), metrics.clone());
+    (state, DiskHandle { states, interval, next_write, has_failed }, writer)
 }
 
 /// Runs `work` on a blocking thread. redb may panic on a damaged file, which is an error here.
@@ -115,7 +123,12 @@ async fn blocking<T: Send + 'static>(
     spawn_blocking(move || work(&path)).await?
 }
 
-async fn run_writer(path: PathBuf, mut queue: mpsc::Receiver<PersistedState>, metrics: DhtMetrics) {
+async fn run_writer(
+    path: PathBuf,
+    mut queue: mpsc::Receiver<PersistedState>,
+    has_failed: Arc<AtomicBool>,
+    metrics: DhtMetrics,
+) {
     let mut is_failing = false;
     while let Some(state) = queue.recv().await {
         let failure = blocking(&path, move |path| write(path, state)).await.err();
@@ -127,6 +140,7 @@ async fn run_writer(path: PathBuf, mut queue: mpsc::Receiver<PersistedState>, me
             );
         }
         is_failing = failure.is_some();
+        has_failed.store(is_failing, Relaxed);
     }
 }
 
@@ -242,20 +256,23 @@ impl Dht {
 
     /// Passes the last state to the writer, which then ends.
     pub async fn finish(&mut self, kad: &mut Behaviour, now_ms: u64) {
+        let state = self.changed_state(kad, Instant::now(), now_ms);
         if let Some(disk) = self.disk.take()
-            && let Some(state) = self.changed_state(kad, Instant::now(), now_ms)
+            && let Some(state) = state
         {
             // Fails only if the writer has panicked.
             let _ = disk.states.send(state).await;
         }
     }
 
+    /// The state, if it has changed or its last write has failed.
     fn changed_state(
         &mut self,
         kad: &mut Behaviour,
         now: Instant,
         now_ms: u64,
     ) -> Option<PersistedState> {
+        self.has_changed |= self.disk.as_ref()?.has_failed.swap(false, Relaxed);
         let has_new_contacts = std::mem::take(&mut self.routing.maintenance.changed);
         (std::mem::take(&mut self.has_changed) || has_new_contacts).then(|| PersistedState {
             announced: self.announcer.announced(now_ms),
@@ -268,7 +285,9 @@ impl Dht {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{AddressPolicy, Store, identity::peer_id_of};
     use proptest::prelude::*;
+    use std::process::Command;
 
     fn state() -> PersistedState {
         let addresses: Vec<Multiaddr> = vec!["/ip4/8.8.8.8/tcp/1".parse().unwrap()];
@@ -277,6 +296,34 @@ mod tests {
             providers: vec![([1; 32], addresses.clone())],
             announced: vec![(Key::test(2), 7)],
             contacts: vec![PersistedContact { peer: [2; 32], addresses, seen_ms: 9 }],
+        }
+    }
+
+    #[test]
+    fn records_of_released_versions_are_restored() {
+        // Each relay has its super-node's records, which expire ten hours after `now_ms`.
+        for (version, now_ms, count) in
+            [("2c9b1cb", 1_798_000_000_000, 6), ("6e46441", 1_798_161_000_000, 20)]
+        {
+            let (dir, file) = (tempfile::tempdir().unwrap(), "r/overlay/directory.redb");
+            let archive = format!(
+                "{}/../../node/tests/released/{version}/data.tar.xz",
+                env!("CARGO_MANIFEST_DIR")
+            );
+            let tar = Command::new("tar").args(["xJf", &archive, file]).current_dir(&dir).status();
+            assert!(tar.unwrap().success());
+            let (config, now) = (Config::default(), Instant::now());
+            let mut state = read(&dir.path().join(file), &config).unwrap();
+            let records = state.records.clone();
+            assert_eq!(records.len(), count, "{version}");
+            let local = peer_id_of(&[1; 32]).unwrap();
+            let mut store =
+                Store::new(local, config.store, AddressPolicy::Any, config.record_ttl, now);
+            store.restore(&mut state, |_| ProviderRank::Unbound, now, now_ms);
+            for PersistedRecord { key, provider, .. } in records {
+                let found = store.providers_at(&key, now).pop().map(|record| record.provider);
+                assert_eq!(found, Some(peer_id_of(&provider).unwrap()), "{version}");
+            }
         }
     }
 

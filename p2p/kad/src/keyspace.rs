@@ -22,13 +22,8 @@ pub struct Distance([u8; 32]);
 impl Point {
     /// The point of a byte string.
     pub fn of_bytes(bytes: &[u8]) -> Self {
-        let hashed = KBucketKey::new(bytes.to_vec());
-        let mut point = [0; 32];
-        // Both are 32 bytes; unlike `copy_from_slice`, a zip cannot panic.
-        for (to, from) in point.iter_mut().zip(hashed.hashed_bytes()) {
-            *to = *from;
-        }
-        Self(point)
+        // The hash is SHA-256, so it has 32 bytes.
+        Self(KBucketKey::new(bytes.to_vec()).hashed_bytes().try_into().unwrap_or_default())
     }
 
     /// The point of a key, which is where its records are stored.

@@ -258,14 +258,10 @@ impl<P> LookupPool<P> {
 mod tests {
     use super::*;
     use crate::{
-        identity::peer_id_of,
+        fixtures::peer,
         keyspace::Point,
         lookup::{End, Goal, Settings},
     };
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&[n; 32]).unwrap()
-    }
 
     fn contact(n: u8) -> Contact {
         Contact { peer: peer(n), addresses: vec!["/memory/1".parse().unwrap()] }

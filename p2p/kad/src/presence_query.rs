@@ -47,16 +47,8 @@ impl PresenceQuery {
 
 /// Encodes a response: one bit per key, starting at the lowest bit of the first byte.
 pub(crate) fn to_bits(present: impl Iterator<Item = bool>) -> Vec<u8> {
-    let mut bits = Vec::new();
-    for (index, present) in present.enumerate() {
-        if index % 8 == 0 {
-            bits.push(0);
-        }
-        if let Some(last) = bits.last_mut() {
-            *last |= u8::from(present) << (index % 8);
-        }
-    }
-    bits
+    let byte = |bits: &[bool]| bits.iter().rev().fold(0, |byte, bit| byte << 1 | u8::from(*bit));
+    present.collect::<Vec<_>>().chunks(8).map(byte).collect()
 }
 
 #[cfg(test)]

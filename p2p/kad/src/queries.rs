@@ -214,7 +214,7 @@ fn first_peers(found: &[PeerId], limit: usize) -> Vec<PeerId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
+    use crate::fixtures::peer;
     use proptest::prelude::*;
     use std::time::Duration;
 
@@ -225,10 +225,6 @@ mod tests {
             max_providers: 3,
             ..Config::default()
         })
-    }
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&[n; 32]).unwrap()
     }
 
     #[test]

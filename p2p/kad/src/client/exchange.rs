@@ -84,54 +84,17 @@ mod tests {
     use super::*;
     use crate::{Key, identity::peer_id_of};
     use futures::executor::block_on;
-    use std::{
-        pin::Pin,
-        sync::Arc,
-        task::{Context, Poll},
-    };
+    use std::sync::Arc;
+    use tokio_util::compat::TokioAsyncReadCompatExt;
 
-    /// The remote side: the bytes written to it, and its prepared response.
-    struct Wire {
-        written: Vec<u8>,
-        response: futures::io::Cursor<Vec<u8>>,
-    }
-
-    impl AsyncRead for Wire {
-        fn poll_read(
-            mut self: Pin<&mut Self>,
-            cx: &mut Context<'_>,
-            buf: &mut [u8],
-        ) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.response).poll_read(cx, buf)
-        }
-    }
-
-    impl AsyncWrite for Wire {
-        fn poll_write(
-            mut self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-            buf: &[u8],
-        ) -> Poll<io::Result<usize>> {
-            self.written.extend_from_slice(buf);
-            Poll::Ready(Ok(buf.len()))
-        }
-
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-    }
-
+    /// The result of an exchange with a peer that sends `response`, and the bytes written to it.
     fn run_exchange(
         request: &Request,
         response: Vec<u8>,
     ) -> (Result<Reply, ExchangeError>, Vec<u8>) {
-        let mut wire = Wire { written: Vec::new(), response: futures::io::Cursor::new(response) };
+        let mut wire = tokio::io::join(io::Cursor::new(response), Vec::new()).compat();
         let reply = block_on(exchange(&mut wire, request, AddressPolicy::Any, |_, _| {}));
-        (reply, wire.written)
+        (reply, wire.into_inner().into_inner().1)
     }
 
     #[test]

@@ -15,7 +15,6 @@
 
 mod exchange;
 mod handler;
-mod lookup_connections;
 mod provider_addresses;
 #[cfg(test)]
 mod tests;
@@ -42,7 +41,7 @@ use libp2p::{
         dial_opts::{DialOpts, PeerCondition},
     },
 };
-use lookup_connections::LookupConnections;
+use lru::LruCache;
 use prometheus_endpoint::{CounterVec, U64};
 use provider_addresses::ProviderAddresses;
 use std::{
@@ -190,7 +189,9 @@ pub struct Behaviour {
     dialling: usize,
     /// Number of dials that may start until the next call of [`Behaviour::set_dial_capacity`].
     dial_capacity: usize,
-    lookup_connections: LookupConnections,
+    /// Connections opened for directory requests, in order of last use. At most as many as may be
+    /// open, 100 bytes each.
+    lookup_connections: LruCache<ConnectionId, PeerId>,
     external: ExternalAddresses,
     provider_addresses: ProviderAddresses,
     /// Providers for which a new address was reported, with all addresses of that report. The
@@ -227,7 +228,7 @@ impl Behaviour {
             to_dial: VecDeque::new(),
             dialling: 0,
             dial_capacity: usize::MAX,
-            lookup_connections: LookupConnections::default(),
+            lookup_connections: LruCache::unbounded(),
             external: ExternalAddresses::default(),
             provider_addresses: ProviderAddresses::new(config.whereabouts),
             changed_providers: Vec::new(),
@@ -276,13 +277,14 @@ impl Behaviour {
 
     /// Marks a connection that was opened for a directory request as evictable.
     pub fn mark_evictable(&mut self, peer: PeerId, id: ConnectionId) {
-        self.lookup_connections.opened(id, peer);
+        self.lookup_connections.put(id, peer);
     }
 
     /// Evictable connections without a request in flight, least recently used first.
     pub fn evictable_connections(&self) -> impl Iterator<Item = (PeerId, ConnectionId)> {
         let busy: HashSet<ConnectionId> = self.sent.values().map(|sent| sent.connection).collect();
-        self.lookup_connections.iter().filter(move |(_, id)| !busy.contains(id))
+        let oldest_first = self.lookup_connections.iter().rev().map(|(id, peer)| (*peer, *id));
+        oldest_first.filter(move |(_, id)| !busy.contains(id))
     }
 
     /// The circuit relays of the current connections.
@@ -365,7 +367,7 @@ impl Behaviour {
             Request::AddProviders { .. } => None,
         };
         self.sent.insert(job.id, SentRequest { connection: connection.id, retry });
-        self.lookup_connections.used(connection.id);
+        self.lookup_connections.promote(&connection.id);
         let handler = NotifyHandler::One(connection.id);
         self.events.push_back(ToSwarm::NotifyHandler { peer_id, handler, event: job });
     }
@@ -473,7 +475,7 @@ impl Behaviour {
     }
 
     fn closed(&mut self, closed: &ConnectionClosed<'_>) {
-        self.lookup_connections.closed(closed.connection_id);
+        self.lookup_connections.pop(&closed.connection_id);
         if let Some(connections) = self.connections.get_mut(&closed.peer_id) {
             connections.retain(|connection| connection.id != closed.connection_id);
             if connections.is_empty() {
@@ -641,7 +643,7 @@ impl NetworkBehaviour for Behaviour {
                 }
             }
         }
-        self.lookup_connections.used(connection);
+        self.lookup_connections.promote(&connection);
         if self.sent.remove(&id).is_some() {
             let connections = self.connections.get(&peer).into_iter().flatten();
             let matching = connections.copied().find(|known| known.id == connection);

@@ -2,17 +2,13 @@
 //! directory request.
 
 use super::*;
-use crate::{identity::peer_id_of, simulated_chain::GENESIS};
+use crate::{fixtures::peer, simulated_chain::GENESIS};
 use futures::task::noop_waker_ref;
 use libp2p::{core::ConnectedPoint, multiaddr::Protocol};
 use proptest::prelude::*;
 
 const QUERY: Request = Request::Query(KadQuery::FindNode(Vec::new()));
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-fn peer(n: u8) -> PeerId {
-    peer_id_of(&[n; 32]).unwrap()
-}
 
 fn tcp(n: u8) -> Multiaddr {
     Multiaddr::from(std::net::Ipv4Addr::new(8, n, 8, 8)).with(Protocol::Tcp(1))

@@ -50,8 +50,6 @@ struct Message {
 struct Record {
     #[prost(bytes = "vec", tag = "1")]
     key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -204,16 +202,12 @@ fn address(peer: &PeerId, bytes: &[u8], policy: AddressPolicy, relayed: bool) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
+    use crate::fixtures::peer;
     use futures::{executor::block_on, io::Cursor};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
     const ANY: AddressPolicy = AddressPolicy::Any;
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&[n; 32]).unwrap()
-    }
 
     fn tcp(ip: [u8; 4], port: u16) -> Multiaddr {
         Multiaddr::from(std::net::Ipv4Addr::from(ip)).with(Protocol::Tcp(port))
@@ -320,7 +314,7 @@ mod tests {
         let key = Key::test(1);
         let query = KadQuery::HasProviderRecord(key, [1; 32]);
         let has_record = |record: Option<Vec<u8>>| {
-            let record = record.map(|key| Record { key, ..Record::default() });
+            let record = record.map(|key| Record { key });
             let message = Message { kind: kind::GET_VALUE, record, ..Message::default() };
             decode_message(&query, &message, ANY).0.unwrap().held
         };

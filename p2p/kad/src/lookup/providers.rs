@@ -136,12 +136,8 @@ impl Providers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
+    use crate::fixtures::peer;
     use proptest::prelude::*;
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&[n; 32]).unwrap()
-    }
 
     #[test]
     fn path_counts_only_for_its_share() {

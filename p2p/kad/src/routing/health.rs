@@ -100,11 +100,7 @@ impl PeerLiveness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&[n; 32]).unwrap()
-    }
+    use crate::fixtures::peer;
 
     fn minutes(n: u64) -> Duration {
         Duration::from_secs(60 * n)

@@ -240,7 +240,10 @@ pub(super) fn closest_contacts(kad: &mut Behaviour, target: &[u8], local: &PeerI
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Protocols, Standing, identity::peer_id_of, simulated_chain::StaticReputation};
+    use crate::{
+        Protocols, Standing, fixtures::peer, identity::peer_id_of,
+        simulated_chain::StaticReputation,
+    };
     use libp2p::{
         core::{ConnectedPoint, Endpoint, transport::PortUse},
         multiaddr::Protocol,
@@ -250,10 +253,6 @@ mod tests {
 
     fn key(n: u8) -> [u8; 32] {
         [n; 32]
-    }
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&key(n)).unwrap()
     }
 
     fn tcp(port: u16) -> Multiaddr {

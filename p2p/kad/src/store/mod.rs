@@ -43,7 +43,6 @@ use std::{
     collections::HashSet,
     iter::Empty,
     time::{Duration, Instant},
-    vec,
 };
 
 /// Rank of a provider for eviction, lowest first.
@@ -93,14 +92,13 @@ pub(crate) struct RemovedCounts {
 
 impl RemovedCounts {
     /// Evicted records by metric label.
-    pub(crate) fn displaced(&self) -> [(&'static str, u64); 4] {
-        let [per_key, providers, total, graylisted] = DISPLACED;
-        [
-            (per_key, self.for_key),
-            (providers, self.for_provider),
-            (total, self.for_total),
-            (graylisted, self.graylisted),
-        ]
+    pub(crate) fn displaced(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        DISPLACED.into_iter().zip([
+            self.for_key,
+            self.for_provider,
+            self.for_total,
+            self.graylisted,
+        ])
     }
 
     /// Omitted addresses by metric label.
@@ -351,7 +349,11 @@ impl Store {
 
     /// The unexpired providers of a key, with this node first if it is one.
     pub fn providers_at(&self, key: &Key, now: Instant) -> Vec<ProviderRecord> {
-        let own = self.own.contains(key).then(|| self.own_record(key));
+        // kad adds this node's addresses to its responses.
+        let own = self
+            .own
+            .contains(key)
+            .then(|| ProviderRecord::new(key.record_key(), self.local, Vec::new()));
         let at = self.tenths_at(now);
         let others = self.records.of_key(key).filter(|(_, slot)| slot.expires() > at);
         let others = others.filter_map(|(_, slot)| {
@@ -378,11 +380,6 @@ impl Store {
             of_key.any(|(_, slot)| Some(slot.provider()) == number && slot.expires() >= since)
         };
         presence_query::to_bits(query.keys.iter().map(is_present))
-    }
-
-    /// kad adds this node's addresses to its responses.
-    fn own_record(&self, key: &Key) -> ProviderRecord {
-        ProviderRecord::new(key.record_key(), self.local, Vec::new())
     }
 
     /// Removes expired records and those of graylisted providers, at most `max` per call so that
@@ -498,7 +495,7 @@ fn tenths(duration: Duration) -> u32 {
 
 impl RecordStore for Store {
     type RecordsIter<'a> = Empty<Cow<'a, Record>>;
-    type ProvidedIter<'a> = vec::IntoIter<Cow<'a, ProviderRecord>>;
+    type ProvidedIter<'a> = Empty<Cow<'a, ProviderRecord>>;
 
     /// There are no value records. The name is either that of a provider's record, see
     /// [`Key::presence_name`], for which an empty value with the record's expiry is returned; or a
@@ -531,13 +528,9 @@ impl RecordStore for Store {
         std::iter::empty()
     }
 
-    /// kad calls this only for the local node; records of other peers use [`Store::add`].
-    fn add_provider(&mut self, record: ProviderRecord) -> StoreResult<()> {
-        if record.provider == self.local {
-            let key = Key::from_record_key(&record.key).ok_or(Error::ValueTooLarge)?;
-            self.provide(key);
-            return Ok(());
-        }
+    /// kad does not call this: it passes records of other peers on for [`Store::add`], and the
+    /// announcer publishes this node's keys.
+    fn add_provider(&mut self, _: ProviderRecord) -> StoreResult<()> {
         Err(Error::MaxProvidedKeys)
     }
 
@@ -555,17 +548,13 @@ impl RecordStore for Store {
         providers
     }
 
+    /// Only republishing by kad reads this, which is disabled.
     fn provided(&self) -> Self::ProvidedIter<'_> {
-        let own: Vec<_> = self.own.iter().map(|key| Cow::Owned(self.own_record(key))).collect();
-        own.into_iter()
+        std::iter::empty()
     }
 
     fn remove_provider(&mut self, key: &RecordKey, provider: &PeerId) {
         let Some(key) = Key::from_record_key(key) else { return };
-        if *provider == self.local {
-            self.stop_providing(&key);
-            return;
-        }
         let number = key_of(provider).and_then(|provider| self.providers.number(&provider));
         let id = self
             .records

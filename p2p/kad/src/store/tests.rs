@@ -1,11 +1,8 @@
 use super::*;
+use crate::fixtures::peer;
 use proptest::prelude::*;
 
 const TTL: Duration = Duration::from_secs(100);
-
-fn peer(n: u8) -> PeerId {
-    peer_id_of(&[n; 32]).unwrap()
-}
 
 fn limits() -> StoreLimits {
     StoreLimits { per_key: 3, per_provider: 4, providers: 5, total: 10, ..StoreLimits::default() }
@@ -192,10 +189,9 @@ fn flood_leaves_own_keys_intact() {
     }
     assert!(store.len() <= 10);
     assert_eq!(providers(&store, 1, now).first(), Some(&peer(0)));
-    store.add_provider(ProviderRecord::new(key(99), peer(0), vec![])).unwrap();
+    store.provide(Key::test(99));
     assert_eq!(providers(&store, 99, now), [peer(0)]);
-    assert_eq!(store.provided().count(), 2);
-    store.remove_provider(&key(99), &peer(0));
+    store.stop_providing(&Key::test(99));
     assert!(providers(&store, 99, now).is_empty());
 }
 

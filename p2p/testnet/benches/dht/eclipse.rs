@@ -1,7 +1,7 @@
 //! `dht.eclipse`: whether a provider is found although Sybils surround its key, and the attacker's
 //! cost.
 
-use crate::{Failure, Outcome, Outcomes, stats::rounded};
+use crate::{Failure, Outcome, Outcomes, net::numbered_bytes, stats::rounded};
 use libp2p::kad::KBucketKey;
 use nsn_p2p::Identity;
 use nsn_testnet::sim::{EclipseReport, Scenario, SybilBehaviour, Sybils, eclipse};
@@ -102,15 +102,11 @@ fn defended(conduct: SybilBehaviour) -> Scenario {
 /// Keys that an attacker can try per second on one core: an ed25519 key, and the hash that
 /// determines its point.
 fn keys_a_second() -> Result<f64, Failure> {
-    let (started, mut count) = (Instant::now(), 0_u64);
+    let (started, mut count) = (Instant::now(), 0);
     while started.elapsed() < GRINDING {
         for _ in 0..100 {
             count += 1;
-            let mut secret = [0; 32];
-            for (to, from) in secret.iter_mut().zip(count.to_be_bytes()) {
-                *to = from;
-            }
-            let identity = Identity::from_secret(secret)?;
+            let identity = Identity::from_secret(numbered_bytes(0, count))?;
             black_box(KBucketKey::from(identity.peer_id()));
         }
     }

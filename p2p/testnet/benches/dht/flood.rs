@@ -3,16 +3,24 @@
 use crate::{
     Failure, Outcome, Outcomes,
     memory::{Peak, live},
-    net::{block_on, found, key, provide},
-    raw,
+    net::{block_on, found, key, numbered_bytes, provide},
     stats::{real, rounded},
 };
 use futures::{StreamExt, stream};
+use libp2p::{
+    identity::Keypair,
+    request_response::{Event, Message, ProtocolSupport},
+    swarm::SwarmEvent,
+};
 use nsn_p2p::{
     Identity, Multiaddr, Standing,
     dht::{Key, StoreLimits},
 };
-use nsn_testnet::{GENESIS, Node, StaticReputation, config, numbered};
+use nsn_testnet::{
+    GENESIS, Node, StaticReputation, config, numbered,
+    stock::{protocol, streams, swarm},
+    wire::{Bytes, providers_request, record},
+};
 use serde_json::json;
 use std::{
     io::{Write as _, stderr},
@@ -31,7 +39,7 @@ const OF_EACH: usize = 900;
 const QUICK_PEERS: usize = 200;
 /// Peers that send at the same time.
 const AT_ONCE: usize = 50;
-/// Timeout for closing connections.
+/// Timeout for a response, and for closing connections.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum memory of a full store, as documented at [`StoreLimits`].
 const BOUND_MB: f64 = 89.0;
@@ -80,12 +88,37 @@ impl TargetNode {
         Ok(Self { before: live()?, peak: Peak::begin()?, ..flooded })
     }
 
+    /// Connects as the peer with this secret key, stores provider records for `keys`, and
+    /// disconnects. Returns whether the node has read all of them.
     async fn store_records(
         &self,
         secret: [u8; 32],
         keys: impl Iterator<Item = Key>,
     ) -> Result<bool, Failure> {
-        raw::store_records(secret, self.node.peer_id(), self.address.clone(), keys, key(0)).await
+        let keypair = Keypair::ed25519_from_bytes(secret)?;
+        let (own, at) = (keypair.public().to_peer_id(), ["/memory/7".parse()?]);
+        let mut messages: Vec<u8> = keys.flat_map(|key| record(key.as_bytes(), own, &at)).collect();
+        // The response to this request confirms that the node has read everything before.
+        messages.extend(providers_request(key(0).as_bytes()));
+        let mut peer = swarm(
+            &keypair,
+            streams(Bytes::Whole, protocol("kad/1"), ProtocolSupport::Outbound, TIMEOUT),
+        );
+        peer.behaviour_mut().send_request_with_addresses(
+            &self.node.peer_id(),
+            messages,
+            vec![self.address.clone()],
+        );
+        loop {
+            match peer.select_next_some().await {
+                SwarmEvent::Behaviour(Event::Message {
+                    message: Message::Response { response, .. },
+                    ..
+                }) => return Ok(!response.is_empty()),
+                SwarmEvent::Behaviour(Event::OutboundFailure { .. }) => return Ok(false),
+                _ => {}
+            }
+        }
     }
 
     /// Floods the node from `peers` peers with `of_each` records each. Returns how many were read
@@ -217,9 +250,5 @@ async fn flood(quick: bool) -> Outcomes {
 
 /// The secret key of the `n`th flooding peer.
 fn secret(n: usize) -> [u8; 32] {
-    let mut secret = [0xf1; 32];
-    for (to, from) in secret.iter_mut().zip(n.to_be_bytes()) {
-        *to = from;
-    }
-    secret
+    numbered_bytes(0xf1, n)
 }

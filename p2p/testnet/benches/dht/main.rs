@@ -14,7 +14,7 @@
 //! | `provide.rs` | `dht.provide10k.found`, `dht.provide10k.n1000`, `.n10000` |
 //! | `lookups.rs` | `dht.lookup.n10`, `.n100`, `.n1000`, their simulations, `dht.lookup.growth` |
 //! | `many.rs` | `dht.lookup.5000` |
-//! | `flood.rs`, `raw.rs` | `dht.flood`, and the flooding peers |
+//! | `flood.rs` | `dht.flood` |
 //! | `eclipse.rs` | `dht.eclipse` |
 
 mod eclipse;
@@ -22,7 +22,6 @@ mod flood;
 mod lookups;
 mod many;
 mod provide;
-mod raw;
 
 use nsn_testnet::bench::{memory, net, report, stats};
 use report::Bench;

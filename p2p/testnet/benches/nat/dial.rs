@@ -3,7 +3,7 @@
 use crate::{Failure, Outcome, Outcomes, block_on};
 use futures::future::join_all;
 use nsn_p2p::{Config, Multiaddr};
-use nsn_testnet::{GENESIS, Node, StaticReputation, config, numbered};
+use nsn_testnet::{GENESIS, Node, StaticReputation, bench::net::quiet, config, numbered};
 use serde_json::json;
 use std::{
     io::{Write as _, stderr},
@@ -27,9 +27,8 @@ pub(crate) fn run(_: bool) -> Outcomes {
 
 fn settings() -> Result<Config, Failure> {
     let listen = vec!["/ip4/127.0.0.1/udp/0/quic-v1".parse()?];
-    let mut config = Config { listen, tick: Config::default().tick, ..config() };
-    // Gossip is not needed here.
-    config.gossip.heartbeat = Duration::from_secs(30);
+    let mut config = Config { listen, ..config() };
+    quiet(&mut config);
     Ok(config)
 }
 

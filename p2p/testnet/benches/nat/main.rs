@@ -15,10 +15,9 @@ mod dial;
 mod leak;
 mod liars;
 
-use nsn_testnet::bench::{memory, report};
+use nsn_testnet::bench::{memory, net::block_on, report};
 use report::Bench;
 pub(crate) use report::{Failure, Outcome, Outcomes};
-use std::future::Future;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -28,9 +27,4 @@ const BENCHES: [Bench; 2] =
 
 fn main() -> Result<(), Failure> {
     report::run(&BENCHES, std::env::args().skip(1))
-}
-
-/// Runs a future on all cores.
-fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(work)
 }

@@ -22,7 +22,7 @@ use libp2p::{
     tcp, yamux,
 };
 use nsn_p2p::{Config, Protocols, gossip::EnvelopeRef, identity::key_of};
-use nsn_testnet::GENESIS;
+use nsn_testnet::{GENESIS, stock::listen};
 use std::{
     sync::{
         Arc,
@@ -34,12 +34,7 @@ use std::{
 /// Runs the baseline until standard input is closed.
 pub(crate) async fn serve(setup: &Setup) -> Result<(), Failure> {
     let mut swarm = build(setup)?;
-    swarm.listen_on(setup.listen.clone())?;
-    let address = loop {
-        if let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await {
-            break address.with(Protocol::P2p(*swarm.local_peer_id()));
-        }
-    };
+    let address = listen(&mut swarm, &setup.listen.to_string()).await;
     let (received, connected) = (ReceivedMessages::new()?, Arc::new(AtomicUsize::new(0)));
     let (sink, connected_count) = (received.clone(), connected.clone());
     let chain = Protocols::new(&GENESIS);

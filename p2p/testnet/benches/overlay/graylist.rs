@@ -2,15 +2,18 @@
 //! peer remains graylisted.
 
 use crate::{
-    Failure, Outcome, Outcomes, keys,
+    Failure, Outcome, Outcomes,
+    node::local_config,
     process::Load,
     stats::{real, rounded},
 };
 use nsn_p2p::{
-    AddressPolicy, Config, Identity, Multiaddr, PeerId, Standing,
+    Config, Identity, Multiaddr, PeerId, Standing,
     gossip::{Subscription, Topic, score::THRESHOLDS},
 };
-use nsn_testnet::{GENESIS, Node, StaticReputation};
+use nsn_testnet::{
+    GENESIS, Node, StaticReputation, bench::net::block_on, stock::light_peer_secret,
+};
 use serde_json::json;
 use std::{
     sync::{
@@ -37,14 +40,14 @@ const MALFORMED: &str =
 /// Two real nodes. The second one is connected to honest peers only through the first one, which
 /// the attacker floods.
 pub(crate) fn run(quick: bool) -> Outcomes {
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(graylist(quick))
+    block_on(graylist(quick))
 }
 
 async fn graylist(quick: bool) -> Outcomes {
     let seconds = if quick { 6 } else { 30 };
     let reputation = Arc::new(StaticReputation::default());
     for index in 0..HONEST {
-        let identity = Identity::from_secret(keys::secret(0, "honest", index))?;
+        let identity = Identity::from_secret(light_peer_secret(0, "honest", index))?;
         reputation.set(identity.key(), Some(Standing::NEUTRAL));
     }
     let first = start(1, &reputation, vec![])?;
@@ -65,7 +68,7 @@ async fn graylist(quick: bool) -> Outcomes {
     )?;
     sleep(Duration::from_secs(2)).await;
 
-    let attacker = Identity::from_secret(keys::secret(SEED, "bad", 0))?.peer_id();
+    let attacker = Identity::from_secret(light_peer_secret(SEED, "bad", 0))?.peer_id();
     let attack = |rate, time| {
         format!(
             "--peers 0 --misbehave malformed --bad-rate {rate} --topic tasks --seed {SEED} \
@@ -139,11 +142,7 @@ fn start(
     reputation: &Arc<StaticReputation>,
     bootnodes: Vec<Multiaddr>,
 ) -> Result<Node, Failure> {
-    let mut config = Config {
-        listen: vec!["/ip4/127.0.0.1/tcp/0".parse()?],
-        address_policy: AddressPolicy::Any,
-        ..Config::default()
-    };
+    let mut config = local_config("/ip4/127.0.0.1/tcp/0".parse()?);
     config.bootstrap.bootnodes = bootnodes;
     Ok(Node::start(config, Identity::from_secret([n; 32])?, GENESIS, reputation)?)
 }

@@ -22,8 +22,6 @@
 mod bare;
 mod connections;
 mod graylist;
-#[path = "../../src/bin/nsn-swarm/keys.rs"]
-mod keys;
 mod messages;
 mod net100;
 mod node;

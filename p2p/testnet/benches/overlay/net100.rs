@@ -2,14 +2,14 @@
 
 use crate::{
     Failure, Outcome, Outcomes,
-    node::cpu_us,
+    node::local_config,
     stats::{quantile, real, rounded},
 };
 use nsn_p2p::{
-    AddressPolicy, Config, Identity, Standing,
+    Identity, Standing,
     gossip::{Subscription, Topic},
 };
-use nsn_testnet::{GENESIS, Node, StaticReputation};
+use nsn_testnet::{GENESIS, Node, StaticReputation, bench::net::cpu_us};
 use serde_json::json;
 use std::{
     io::{Write as _, stderr},
@@ -260,11 +260,7 @@ impl Net {
         let mut net = Self { nodes: Vec::new(), received: Arc::new(ReceivedMessages::new()) };
         let mut bootnodes = Vec::new();
         for n in 0..count {
-            let mut config = Config {
-                listen: vec![listen.parse()?],
-                address_policy: AddressPolicy::Any,
-                ..Config::default()
-            };
+            let mut config = local_config(listen.parse()?);
             config.bootstrap.bootnodes = bootnodes.clone();
             let identity = Identity::from_secret([n + 1; 32])?;
             // Validators may publish on all topics.

@@ -2,20 +2,20 @@
 //! JSON object per line on standard output, its address first.
 
 use crate::{
-    Failure, bare, keys,
+    Failure, bare,
     memory::{Peak, live},
     stats::quantile,
-};
-use nix::sys::{
-    resource::{UsageWho, getrusage},
-    time::TimeVal,
 };
 use nsn_p2p::{
     AddressPolicy, Config, Identity, Multiaddr, Standing,
     connections::AutoSwitch,
     gossip::{Channel, Subscription, Topic},
 };
-use nsn_testnet::{GENESIS, Node, StaticReputation};
+use nsn_testnet::{
+    GENESIS, Node, StaticReputation,
+    bench::net::{block_on, cpu_us},
+    stock::light_peer_secret,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{
@@ -152,13 +152,6 @@ impl ReceivedMessages {
     }
 }
 
-/// CPU time of this process so far, in microseconds.
-pub(crate) fn cpu_us() -> Result<u64, Failure> {
-    let usage = getrusage(UsageWho::RUSAGE_SELF)?;
-    let us = |time: TimeVal| time.tv_sec() * 1_000_000 + time.tv_usec();
-    Ok((us(usage.user_time()) + us(usage.system_time())).try_into()?)
-}
-
 /// The control topics on which any peer may publish; light peers use them.
 pub(crate) fn topics() -> impl Iterator<Item = Topic> {
     let open = |topic: &Topic| topic.channel() == Channel::Control && *topic != Topic::Bft;
@@ -169,15 +162,13 @@ pub(crate) fn topics() -> impl Iterator<Item = Topic> {
 pub(crate) fn serve(setup: &str) -> Result<(), Failure> {
     let setup: Setup = serde_json::from_str(setup)?;
     // One thread per core that the process may use.
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(async {
-        if setup.bare { bare::serve(&setup).await } else { overlay(&setup).await }
-    })
+    block_on(async { if setup.bare { bare::serve(&setup).await } else { overlay(&setup).await } })
 }
 
 async fn overlay(setup: &Setup) -> Result<(), Failure> {
     let reputation = Arc::new(StaticReputation::default());
     for index in 0..setup.bound {
-        let identity = Identity::from_secret(keys::secret(setup.seed, "honest", index))?;
+        let identity = Identity::from_secret(light_peer_secret(setup.seed, "honest", index))?;
         reputation.set(identity.key(), Some(Standing::NEUTRAL));
     }
     let identity = Identity::from_secret([1; 32])?;
@@ -190,12 +181,13 @@ async fn overlay(setup: &Setup) -> Result<(), Failure> {
     answer(&node.address().await?, &received, || changes.borrow().connected).await
 }
 
+/// The default configuration, with this listen address and with loopback addresses allowed.
+pub(crate) fn local_config(listen: Multiaddr) -> Config {
+    Config { listen: vec![listen], address_policy: AddressPolicy::Any, ..Config::default() }
+}
+
 fn config(setup: &Setup) -> Config {
-    let mut config = Config {
-        listen: vec![setup.listen.clone()],
-        address_policy: AddressPolicy::Any,
-        ..Config::default()
-    };
+    let mut config = local_config(setup.listen.clone());
     // Light peers use their connections for gossip only, and not all of them are in a mesh.
     config.peers.idle_timeout = Duration::from_secs(3600);
     if setup.limited {

@@ -5,7 +5,7 @@ use crate::Node;
 use futures::{StreamExt, stream};
 use nix::sys::{
     resource::{UsageWho, getrusage},
-    time::TimeVal,
+    time::TimeValLike,
 };
 use nsn_p2p::{
     Config, PeerId,
@@ -41,29 +41,29 @@ pub async fn at_rest() -> Result<(Duration, f64), Failure> {
     let cores = real(std::thread::available_parallelism()?.get().try_into()?);
     let started = Instant::now();
     loop {
-        let (before, since) = (processor_time()?, Instant::now());
+        let (before, since) = (cpu_us()?, Instant::now());
         sleep(WINDOW).await;
-        let cores_in_use = (processor_time()? - before) / since.elapsed().as_secs_f64();
+        let cores_in_use = real(cpu_us()? - before) / 1e6 / since.elapsed().as_secs_f64();
         if cores_in_use < cores * 0.75 || started.elapsed() >= LONGEST_REST {
             return Ok((started.elapsed(), cores_in_use));
         }
     }
 }
 
-/// CPU time of this process, in seconds.
-fn processor_time() -> Result<f64, Failure> {
+/// CPU time of this process so far, in microseconds.
+pub fn cpu_us() -> Result<u64, Failure> {
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
-    let seconds = |time: TimeVal| time.tv_sec() as f64 + time.tv_usec() as f64 / 1e6;
-    Ok(seconds(usage.user_time()) + seconds(usage.system_time()))
+    Ok((usage.user_time() + usage.system_time()).num_microseconds().try_into()?)
 }
 
 /// The `n`th key of a benchmark.
 pub fn key(n: usize) -> Key {
-    let mut id = [0xbe; 32];
-    for (to, from) in id.iter_mut().zip(n.to_be_bytes()) {
-        *to = from;
-    }
-    Key::shard(&id)
+    Key::shard(&numbered_bytes(0xbe, n))
+}
+
+/// 32 bytes that begin with `n`; the others are `fill`.
+pub fn numbered_bytes(fill: u8, n: usize) -> [u8; 32] {
+    std::array::from_fn(|at| n.to_be_bytes().get(at).copied().unwrap_or(fill))
 }
 
 /// Runs a future on all cores.

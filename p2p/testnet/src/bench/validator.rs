@@ -154,7 +154,5 @@ fn slot(item: &str) -> Option<u64> {
 
 /// The bytes that `0x` and hexadecimal digits stand for.
 fn decoded(text: &str) -> Option<Vec<u8>> {
-    let pairs = text.strip_prefix("0x")?.as_bytes().chunks(2);
-    let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    pairs.map(byte).collect()
+    hex::decode(text.strip_prefix("0x")?).ok()
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// Result of lookups for surrounded keys.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct EclipseReport {
     /// Number of simulated networks, each with another surrounded key.
     pub networks: usize,
@@ -51,15 +51,7 @@ pub fn eclipse(
     limit: usize,
 ) -> EclipseReport {
     let mut seeds = StdRng::seed_from_u64(scenario.seed);
-    let mut report = EclipseReport {
-        networks: 0,
-        lookups: 0,
-        found: 0,
-        kept_by: Spread::default(),
-        tries_an_id: Spread::default(),
-        providers: Spread::default(),
-        millis: Spread::default(),
-    };
+    let mut report = EclipseReport::default();
     let (mut kept_by, mut tries) = (Vec::new(), Vec::new());
     let (mut providers, mut millis) = (Vec::new(), Vec::new());
     for _ in 0..networks.saturating_mul(DRAWN) {

@@ -15,8 +15,7 @@ use crate::{
     },
 };
 use std::{
-    cmp::Ordering,
-    collections::{BinaryHeap, HashSet},
+    collections::{BTreeMap, HashSet},
     time::{Duration, Instant},
 };
 
@@ -24,48 +23,12 @@ use std::{
 /// negotiating the stream's protocol.
 const ROUND_TRIPS_TO_CONNECT: u32 = 2;
 
-/// Number of Kademlia messages that the node has sent and received.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Messages {
-    /// FIND_NODE and GET_PROVIDERS requests.
-    pub(super) questions: u64,
-    pub(super) answers: u64,
-}
-
 enum EngineEvent<T> {
     Answered { search: LookupId, question: KadQuery, peer: Index, asked: Instant, connected: bool },
     Silent { search: LookupId, peer: PeerId },
     Wake,
     Own(T),
 }
-
-struct ScheduledEvent<T> {
-    at: Instant,
-    /// Orders events of the same time by insertion.
-    order: u64,
-    event: EngineEvent<T>,
-}
-
-impl<T> Ord for ScheduledEvent<T> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        // Reversed, because `BinaryHeap` is a max-heap.
-        (other.at, other.order).cmp(&(self.at, self.order))
-    }
-}
-
-impl<T> PartialOrd for ScheduledEvent<T> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<T> PartialEq for ScheduledEvent<T> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl<T> Eq for ScheduledEvent<T> {}
 
 /// Result of [`Engine::step`].
 pub(super) enum Step<T> {
@@ -86,7 +49,8 @@ pub(super) struct Engine<'w, T> {
     /// Start of the simulation, and the current virtual time.
     epoch: Instant,
     pub(super) now: Instant,
-    scheduled: BinaryHeap<ScheduledEvent<T>>,
+    /// Pending events by time, and by order of insertion.
+    scheduled: BTreeMap<(Instant, u64), EngineEvent<T>>,
     order: u64,
     /// Time of the earliest scheduled wake-up of the lookups.
     next_wake: Option<Instant>,
@@ -94,7 +58,8 @@ pub(super) struct Engine<'w, T> {
     connected: HashSet<PeerId>,
     searches: LookupPool<()>,
     in_flight: usize,
-    pub(super) messages: Messages,
+    /// Requests of lookups that the node has sent, and responses that it has received.
+    pub(super) messages: u32,
 }
 
 impl<'w, T> Engine<'w, T> {
@@ -123,13 +88,13 @@ impl<'w, T> Engine<'w, T> {
             max_questions: config.max_questions,
             epoch,
             now: epoch + after,
-            scheduled: BinaryHeap::new(),
+            scheduled: BTreeMap::new(),
             order: 0,
             next_wake: None,
             connected: HashSet::new(),
             searches: LookupPool::new(config.min_patience, config.peer_timeout),
             in_flight: 0,
-            messages: Messages::default(),
+            messages: 0,
         }
     }
 
@@ -140,7 +105,7 @@ impl<'w, T> Engine<'w, T> {
 
     fn put(&mut self, at: Instant, event: EngineEvent<T>) {
         self.order += 1;
-        self.scheduled.push(ScheduledEvent { at, order: self.order, event });
+        self.scheduled.insert((at, self.order), event);
     }
 
     /// Starts a lookup with the closest peers of the node's routing table.
@@ -168,7 +133,7 @@ impl<'w, T> Engine<'w, T> {
             if let Some(ended) = self.run_lookups() {
                 return Some(ended);
             }
-            let ScheduledEvent { at, event, .. } = self.scheduled.pop()?;
+            let ((at, _), event) = self.scheduled.pop_first()?;
             self.now = self.now.max(at);
             match event {
                 EngineEvent::Own(event) => return Some(Step::Own(event)),
@@ -187,7 +152,7 @@ impl<'w, T> Engine<'w, T> {
     }
 
     fn answered(&mut self, search: LookupId, question: &KadQuery, peer: Index) {
-        self.messages.answers += 1;
+        self.messages += 1;
         let answer = self.world.answer(peer, self.local, question);
         let Some(Contact { peer, addresses }) = self.world.contact(peer) else { return };
         self.connected.insert(*peer);
@@ -220,7 +185,7 @@ impl<'w, T> Engine<'w, T> {
     }
 
     fn ask(&mut self, search: LookupId, to: &PeerId, question: KadQuery) {
-        self.messages.questions += 1;
+        self.messages += 1;
         self.in_flight += 1;
         let (asked, connected) = (self.now, self.connected.contains(to));
         // `None` for a peer that Sybils have invented; it never responds.

@@ -106,8 +106,7 @@ pub(super) fn announce(
     let question = KadQuery::FindNode(key.as_bytes().to_vec());
     let ended = alone(world, scenario, provider, Goal::Closest, question, Duration::ZERO)?;
     let own = world.contact(provider)?.peer;
-    let nearest =
-        world.truly_nearest(&Point::of_key(&key), scenario.dht.replication + 1, Duration::ZERO);
+    let nearest = world.truly_nearest(&Point::of_key(&key), scenario.dht.replication + 1);
     let nearest = nearest.into_iter().map(|contact| contact.peer).filter(|peer| *peer != own);
     let nearest: Vec<PeerId> = nearest.take(scenario.dht.replication).collect();
     let found: Vec<PeerId> = ended.outcome.closest.iter().map(|contact| contact.peer).collect();
@@ -160,6 +159,5 @@ fn alone(
     };
     // Requests still in flight count towards the messages, although the lookup has ended.
     while engine.step().is_some() {}
-    let messages = (engine.messages.questions + engine.messages.answers) as f64;
-    Some(CompletedLookup { outcome, took, messages })
+    Some(CompletedLookup { outcome, took, messages: engine.messages.into() })
 }

@@ -210,10 +210,6 @@ impl World {
             let providers = providers.into_iter().flatten().take(PROVIDERS);
             answer.providers = providers.filter_map(|n| self.contact(*n).cloned()).collect();
         }
-        if let KadQuery::HasProviderRecord(key, _) = question {
-            answer.held =
-                node.records.get(key).is_some_and(|providers| providers.contains(&sender));
-        }
         answer
     }
 
@@ -232,16 +228,10 @@ impl World {
         has_room
     }
 
-    /// Whether a node stores a record of this provider.
-    pub(super) fn holds(&self, index: Index, key: &Key, provider: Index) -> bool {
-        let node = self.node(index);
-        node.and_then(|node| node.records.get(key))
-            .is_some_and(|providers| providers.contains(&provider))
-    }
-
     /// Number of nodes that store a record of this provider.
     pub(super) fn count_holders(&self, key: &Key, provider: Index) -> usize {
-        (0..).zip(&self.nodes).filter(|(n, _)| self.holds(*n, key, provider)).count()
+        let providers = self.nodes.iter().filter_map(|node| node.records.get(key));
+        providers.filter(|providers| providers.contains(&provider)).count()
     }
 
     /// The providers of a key in a node's own record store.
@@ -251,10 +241,9 @@ impl World {
         providers.filter_map(|n| self.contact(*n)).map(|contact| contact.peer).collect()
     }
 
-    /// The `count` nodes closest to a point among all that are present.
-    pub(super) fn truly_nearest(&self, target: &Point, count: usize, at: Duration) -> Vec<Contact> {
-        let all = (0..).zip(&self.nodes).map(|(n, _)| n).filter(|n| self.is_present(*n, at));
-        self.nearest(all, target, count)
+    /// The `count` nodes closest to a point.
+    pub(super) fn truly_nearest(&self, target: &Point, count: usize) -> Vec<Contact> {
+        self.nearest((0..).take(self.nodes.len()), target, count)
     }
 
     /// Fills the routing tables. A full bucket gets random peers from all its candidates. A bucket
@@ -455,7 +444,7 @@ mod tests {
         let scenario = Scenario { nodes: 200, sybils: Some(sybils), ..Scenario::default() };
         let mut world = world(&scenario);
         let node = world.pick().unwrap();
-        let nearest = world.truly_nearest(&target(), 8, Duration::ZERO);
+        let nearest = world.truly_nearest(&target(), 8);
         let sybil = |contact: &Contact| world.is_sybil(world.index_of(&contact.peer).unwrap());
         assert_eq!(nearest.iter().filter(|contact| sybil(contact)).count(), 7);
         assert!(!sybil(&nearest[7]));

@@ -3,15 +3,15 @@
 
 use crate::{
     bare::{Bare, until_closed},
-    stock::rsa,
+    nodes::{identity, stop_all},
 };
 use libp2p::multiaddr::Protocol;
 use nsn_p2p::{
-    Config, Identity, Multiaddr, Standing,
+    Config, Multiaddr, Standing,
     connections::{AutoSwitch, BanError, BanTarget, UnbanError},
     peers::{Changes, ConnectError},
 };
-use nsn_testnet::{self as testnet, Node, StaticReputation};
+use nsn_testnet::{self as testnet, Node, StaticReputation, stock::rsa};
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -27,8 +27,7 @@ type Chain = Arc<StaticReputation>;
 fn start(n: u8, listen: &str, chain: &Chain, tweak: impl FnOnce(&mut Config)) -> Node {
     let mut config = Config { listen: vec![listen.parse().unwrap()], ..testnet::config() };
     tweak(&mut config);
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, chain).unwrap()
+    Node::start(config, identity(n), testnet::GENESIS, chain).unwrap()
 }
 
 const TCP: &str = "/ip4/127.0.0.1/tcp/0";
@@ -186,9 +185,7 @@ async fn slots_are_reserved_for_outbound_connections() {
         matches!(&full, ConnectError::Refused(why) if why.contains("peers.max_connections")),
         "{full}"
     );
-    for node in peers.into_iter().chain([node]) {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(peers.into_iter().chain([node])).await;
 }
 
 #[tokio::test]
@@ -203,9 +200,7 @@ async fn one_peer_is_limited_in_its_connections() {
     let _ = twins[1].overlay.peers.connect(addr).await;
     node.wait_for_metric(refused("per_peer"), 1.0).await.unwrap();
     twins[1].wait_for("to be hung up on", |c| c.connected == 0).await.unwrap();
-    for node in twins.into_iter().chain([node]) {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(twins.into_iter().chain([node])).await;
 }
 
 #[tokio::test]
@@ -390,7 +385,5 @@ async fn known_peer_evicts_an_unknown_one() {
     strangers[0].wait_for_metric("nsn_p2p_connections_closed_total", 1.0).await.unwrap();
     let peers = node.overlay.peers.connected_peers().await.unwrap();
     assert!(peers.iter().any(|peer| peer.peer_id == known.peer_id().to_string()));
-    for node in strangers.into_iter().chain([node, known]) {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(strangers.into_iter().chain([node, known])).await;
 }

@@ -1,12 +1,13 @@
 //! Announcing over the network: peers receive a node's provider records in batches.
 
+use crate::nodes::{identity, start_with, stop_all};
 use futures::future::join_all;
 use nsn_p2p::{
-    Config, Identity,
+    Config,
     dht::{AnnounceStatus, Key, ProvideClass, ProvideError},
 };
-use nsn_testnet::{self as testnet, Node, StaticReputation, Testnet};
-use std::{sync::Arc, time::Duration};
+use nsn_testnet::{self as testnet, Node, Testnet};
+use std::time::Duration;
 
 const PUBLISHED: &str = "nsn_p2p_kademlia_provider_records_published";
 const RECORDS: &str = "nsn_p2p_kademlia_sweep_records_total";
@@ -84,11 +85,7 @@ async fn five_hundred_keys_are_announced_in_batches() {
 
 #[tokio::test]
 async fn peer_that_drops_records_is_detected() {
-    let chain = Arc::new(StaticReputation::default());
-    let start = |n: u8, config: Config| {
-        Node::start(config, Identity::from_secret([n; 32]).unwrap(), testnet::GENESIS, &chain)
-    };
-    let publisher = start(1, testnet::config()).unwrap();
+    let publisher = start_with(1, testnet::config());
     let mut nodes = Vec::new();
     for n in 2..6 {
         let mut config = testnet::config();
@@ -98,7 +95,7 @@ async fn peer_that_drops_records_is_detected() {
         if n == 2 {
             config.dht.store.per_provider = 1;
         }
-        nodes.push(start(n, config).unwrap());
+        nodes.push(start_with(n, config));
     }
     publisher.wait_for("all peers", |c| c.routing_table == 4).await.unwrap();
     let keys = keys(100);
@@ -110,9 +107,7 @@ async fn peer_that_drops_records_is_detected() {
     assert_eq!(records, 1);
     nodes[0].wait_for("all peers", |c| c.routing_table == 4).await.unwrap();
     assert_eq!(found(&nodes[0], &keys, &publisher).await, 100);
-    for node in nodes {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(nodes).await;
     publisher.stop().await.unwrap().unwrap();
 }
 
@@ -123,8 +118,7 @@ async fn restart_keeps_the_times_of_announcements() {
     for status in [AnnounceStatus::Pending, AnnounceStatus::Confirmed] {
         let mut config = Config { dir: Some(folder.path().to_owned()), ..testnet::config() };
         config.bootstrap.bootnodes = vec![net.nodes[0].address().await.unwrap()];
-        let identity = Identity::from_secret([99; 32]).unwrap();
-        let node = Node::start(config, identity, testnet::GENESIS, &net.reputation).unwrap();
+        let node = Node::start(config, identity(99), testnet::GENESIS, &net.reputation).unwrap();
         assert_eq!(node.overlay.dht.provide(keys[0], ProvideClass::Kept).await, Ok(status));
         announce(&node, &keys).await;
         node.stop().await.unwrap().unwrap();

@@ -1,6 +1,7 @@
 //! The peer book: a restarted node finds the network from its saved peers.
 
-use nsn_p2p::{Config, Identity, Multiaddr, Standing};
+use crate::nodes::{identity, start_with};
+use nsn_p2p::{Config, Multiaddr, Standing};
 use nsn_testnet::{self as testnet, Node, Testnet};
 use std::{
     cell::Cell,
@@ -8,10 +9,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-
-fn identity(n: u8) -> Identity {
-    Identity::from_secret([n; 32]).unwrap()
-}
 
 /// A configuration that saves state in this folder.
 fn config_with_folder(folder: &Path) -> Config {
@@ -110,7 +107,7 @@ async fn invalid_entries_of_the_file_are_dropped_and_counted() {
         .unwrap();
     let mut config = config_with_folder(dir.path());
     config.peers.book.peers = 1;
-    let node = Node::start(config, identity(2), testnet::GENESIS, &Arc::default()).unwrap();
+    let node = start_with(2, config);
     wait_for_book(&node, 1.0).await;
     for reason in ["malformed", "key_type", "own_key", "no_address", "surplus"] {
         let sample = format!("nsn_p2p_book_dropped_total{{reason=\"{reason}\"}}");

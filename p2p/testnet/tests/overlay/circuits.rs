@@ -1,19 +1,23 @@
 //! Circuit relays: reservations, connections through them, and their limits.
 
 use crate::{
-    hidden::{Hidden, PeerEvent, refusing_peer, silent_relay},
+    hidden::{Hidden, PeerEvent, refusing_peer},
     nat::{method, status},
-    teller::{RecordSender, contains_bytes, providers_request},
+    nodes::{identity, start_with, stop_all},
+    raw::Raw,
 };
-use libp2p::multiaddr::Protocol;
+use libp2p::{multiaddr::Protocol, relay::HOP_PROTOCOL_NAME};
 use nsn_p2p::{
-    Config, Identity, Multiaddr, PeerId,
+    Config, Multiaddr, PeerId,
     dht::{Key, ProvideClass},
     nat::{Method, ReservationMode, Status, Strategy},
     peers::ConnectError,
 };
-use nsn_testnet::{self as testnet, Node};
-use std::{sync::Arc, time::Duration};
+use nsn_testnet::{
+    self as testnet, Node,
+    wire::{contains_bytes, providers_request},
+};
+use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -25,8 +29,7 @@ fn start(n: u8, bootnodes: Vec<Multiaddr>, tweak: impl FnOnce(&mut Config)) -> N
     config.nat.relay.client.retry = Duration::from_millis(200);
     config.dht.cache = 0;
     tweak(&mut config);
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+    start_with(n, config)
 }
 
 /// Waits until the node finds a provider in the directory.
@@ -102,9 +105,7 @@ async fn node_with_reservations_is_reached_through_relays() {
 
     drop(stranger);
     status(&relays[0], "its end", |status| status.circuits.carried == 0).await;
-    for node in relays.into_iter().chain([node]) {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(relays.into_iter().chain([node])).await;
 }
 
 /// When the relay of a reservation stops, its address is withdrawn and another relay is used.
@@ -136,9 +137,7 @@ async fn lost_relay_is_replaced_by_another() {
     node.wait_for_metric("nsn_p2p_nat_reservations_ended_total{reason=\"lost\"}", 1.0)
         .await
         .unwrap();
-    for node in [node, other] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, other]).await;
 }
 
 /// When a provider changes its relay, stored provider records get the new address.
@@ -160,7 +159,7 @@ async fn records_follow_a_provider_to_its_next_relay() {
     let address: Multiaddr = node_status.reservations[0].address.parse().unwrap();
     let key = Key::content(&[5; 32]);
     node.overlay.dht.provide(key, ProvideClass::Kept).await.unwrap();
-    let mut client = RecordSender::connect(9, directory_node.address().await.unwrap()).await;
+    let mut client = Raw::connect(9, directory_node.address().await.unwrap()).await;
     wait_for_address(&mut client, key, &address).await;
 
     let first = node_status.reservations[0].relay.clone();
@@ -175,16 +174,14 @@ async fn records_follow_a_provider_to_its_next_relay() {
     .await;
     let second: Multiaddr = moved.reservations[0].address.parse().unwrap();
     wait_for_address(&mut client, key, &second).await;
-    for node in [node, other, directory_node] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, other, directory_node]).await;
 }
 
 /// Waits until a provider record contains an address.
-async fn wait_for_address(client: &mut RecordSender, key: Key, address: &Multiaddr) {
+async fn wait_for_address(client: &mut Raw, key: Key, address: &Multiaddr) {
     let wait = async {
         while !contains_bytes(
-            &client.send(providers_request(key.as_bytes())).await,
+            &client.ask(providers_request(key.as_bytes())).await,
             &address.to_vec(),
         ) {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -225,9 +222,7 @@ async fn relay_limits_bytes_and_circuits_per_peer() {
     stranger.dial(circuit_addr).await;
     stranger.until(PeerEvent::Failed).await;
     relay.wait_for_metric(circuits("full"), 1.0).await.unwrap();
-    for node in [node, relay] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, relay]).await;
 }
 
 /// With all circuits in use, the relay refuses the next one and gives the reason. The client then
@@ -269,9 +264,7 @@ async fn relay_that_is_full_refuses_and_next_is_tried() {
     let outcomes: Vec<_> = known.attempts.iter().map(|attempt| attempt.outcome).collect();
     assert_eq!(outcomes, ["relay_full", "relay_full", "connected"]);
     assert!(known.attempts.iter().all(|attempt| attempt.strategy == Strategy::Relay));
-    for node in [node, free, full] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, free, full]).await;
 }
 
 #[tokio::test]
@@ -279,7 +272,7 @@ async fn relay_reports_why_a_circuit_failed() {
     let relay = start(1, vec![], |_| {});
     let at_relay = relay.address().await.unwrap();
     let node = start(2, vec![], |_| {});
-    let absent = Identity::from_secret([6; 32]).unwrap().peer_id();
+    let absent = identity(6).peer_id();
     let (silent, _task) = refusing_peer(7, &at_relay, &[]).await;
     // Status 202 in a STOP response: permission denied.
     let (refuses, _task) = refusing_peer(8, &at_relay, &[5, 0x08, 1, 0x20, 0xca, 1]).await;
@@ -294,15 +287,14 @@ async fn relay_reports_why_a_circuit_failed() {
         relay.wait_for_metric(circuits(outcome), 1.0).await.unwrap();
         node.wait_for_metric(failures("relay", reason), 1.0).await.unwrap();
     }
-    for node in [node, relay] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, relay]).await;
 }
 
 /// An unresponsive relay costs a bounded time, both for a circuit and for a reservation.
 #[tokio::test]
 async fn unresponsive_relay_times_out() {
-    let (silent, _task) = silent_relay(6).await;
+    let silent_relay = Raw::silent(6, HOP_PROTOCOL_NAME).await;
+    let silent = silent_relay.addr.clone();
     let limit = Duration::from_millis(300);
     let node = start(1, vec![silent.clone()], |config| {
         config.nat.relay.client.enabled = ReservationMode::Always;
@@ -324,9 +316,7 @@ async fn unresponsive_relay_times_out() {
         status.reservations.iter().any(|reservation| reservation.relay == wanted)
     })
     .await;
-    for node in [node, relay] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, relay]).await;
 }
 
 /// Neither side sends requests over the connection, so only the keep-alive detects the loss.
@@ -344,9 +334,7 @@ async fn silent_circuit_is_closed_and_counted() {
     let known = node.overlay.peers.known_peer(provider.peer_id).await.unwrap();
     assert_eq!(known.attempts.last().unwrap().outcome, "silent");
     assert!(!known.connected);
-    for node in [node, relay] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, relay]).await;
 }
 
 /// Over QUIC on loopback, both sides punch a hole, and the circuit is closed.
@@ -380,15 +368,14 @@ async fn circuit_becomes_a_connection_through_a_hole() {
     node.wait_for_metric(attempts, 1.0).await.unwrap();
     let after = status(&node, "one connection of each", |s| s.connections.len() == 2).await;
     assert_eq!(method(&after, other.peer_id), Some(Method::Punched));
-    for node in [node, relay] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, relay]).await;
 }
 
 /// False circuit addresses in a record cost little time.
 #[tokio::test]
 async fn record_with_a_dead_relay_delays_little() {
-    let (silent, _task) = silent_relay(6).await;
+    let silent_relay = Raw::silent(6, HOP_PROTOCOL_NAME).await;
+    let silent = silent_relay.addr.clone();
     let relay = start(1, vec![], |_| {});
     let at_relay = relay.address().await.unwrap();
     let mut provider = Hidden::start(7);
@@ -405,7 +392,5 @@ async fn record_with_a_dead_relay_delays_little() {
     let reached = |s: &Status| method(s, provider.peer_id) == Some(Method::Relayed);
     status(&node, "the provider", reached).await;
     node.wait_for_metric(failures("relay", "timeout"), 1.0).await.unwrap();
-    for node in [node, relay] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, relay]).await;
 }

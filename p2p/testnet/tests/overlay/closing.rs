@@ -1,12 +1,12 @@
 //! Shutdown closes all connections quickly, whatever the peers do.
 
-use crate::bare::{Bare, until_closed};
-use nsn_p2p::{Config, Identity};
-use nsn_testnet::{self as testnet, Node};
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
+use crate::{
+    bare::{Bare, until_closed},
+    nodes::start_with,
 };
+use nsn_p2p::Config;
+use nsn_testnet as testnet;
+use std::time::{Duration, Instant};
 
 #[tokio::test]
 async fn fifty_connections_close_within_two_seconds() {
@@ -18,8 +18,7 @@ async fn fifty_connections_close_within_two_seconds() {
     };
     config.admission.burst = 200;
     config.admission.source_burst = 200;
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    let node = Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap();
+    let node = start_with(1, config);
     let listen = node.wait_for("both addresses", |c| c.listen.len() == 2).await.unwrap().listen;
 
     let (mut answering, mut silent) = (Vec::new(), Vec::new());

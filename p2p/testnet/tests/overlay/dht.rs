@@ -1,11 +1,8 @@
 //! The directory between honest nodes.
 
-use nsn_p2p::{
-    Identity,
-    dht::{AnnounceStatus, Key, ProvideClass},
-};
-use nsn_testnet::{self as testnet, Node, Testnet};
-use std::sync::Arc;
+use crate::nodes::start;
+use nsn_p2p::dht::{AnnounceStatus, Key, ProvideClass};
+use nsn_testnet::{Node, Testnet};
 
 #[tokio::test]
 async fn provider_is_found_even_after_it_has_left() {
@@ -49,9 +46,7 @@ async fn many_providers_are_found_and_unknown_keys_have_none() {
 
 #[tokio::test]
 async fn early_key_is_announced_when_peers_appear() {
-    let chain = Arc::default();
-    let identity = |n| Identity::from_secret([n; 32]).unwrap();
-    let first = Node::start(testnet::config(), identity(1), testnet::GENESIS, &chain).unwrap();
+    let first = start(1, vec![], |_| {});
     let key = Key::shard(&[3; 32]);
     assert_eq!(
         first.overlay.dht.provide(key, ProvideClass::Kept).await,
@@ -60,9 +55,7 @@ async fn early_key_is_announced_when_peers_appear() {
     assert_eq!(first.overlay.dht.find_providers(key, 1).await, Ok(vec![first.peer_id()]));
     assert_eq!(first.overlay.dht.status().await.unwrap().unannounced, 1);
 
-    let mut config = testnet::config();
-    config.bootstrap.bootnodes = vec![first.address().await.unwrap()];
-    let second = Node::start(config, identity(2), testnet::GENESIS, &chain).unwrap();
+    let second = start(2, vec![first.address().await.unwrap()], |_| {});
     first.wait_for_metric("nsn_p2p_kademlia_provider_records_published", 1.0).await.unwrap();
     second.wait_for_metric("nsn_p2p_kademlia_records_held", 1.0).await.unwrap();
     assert_eq!(first.overlay.dht.status().await.unwrap().unannounced, 0);

@@ -1,22 +1,19 @@
 //! Dial backoff for unreachable peers.
 
+use crate::nodes::{identity, start_with, stop_all};
 use libp2p::multiaddr::Protocol;
 use nsn_base::host::free_port;
 use nsn_p2p::{
-    Config, Identity, Multiaddr, PeerId,
+    Config, Multiaddr, PeerId,
     peers::{BreakerView, ConnectError, ServiceError},
 };
 use nsn_testnet::{self as testnet, Node};
-use std::{net::UdpSocket, sync::Arc, time::Duration};
-
-fn identity(n: u8) -> Identity {
-    Identity::from_secret([n; 32]).unwrap()
-}
+use std::{net::UdpSocket, time::Duration};
 
 fn start(n: u8, listen: &str, tweak: impl Fn(&mut Config)) -> Node {
     let mut config = Config { listen: vec![listen.parse().unwrap()], ..testnet::config() };
     tweak(&mut config);
-    Node::start(config, identity(n), testnet::GENESIS, &Arc::default()).unwrap()
+    start_with(n, config)
 }
 
 async fn breaker(node: &Node, peer: PeerId) -> Option<BreakerView> {
@@ -80,9 +77,7 @@ async fn unreachable_peer_is_retried_after_backoff_and_recovers() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert!(node.overlay.peers.breakers().await.unwrap().is_empty());
-    for node in [node, restarted] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, restarted]).await;
 }
 
 #[tokio::test]
@@ -104,9 +99,7 @@ async fn wrong_peer_at_an_address_counts_as_failure() {
     // The peer that responded has no failures.
     assert_eq!(breaker(&node, other.peer_id()).await, None);
     assert_eq!(node.overlay.peers.connect(addr).await, Ok(other.peer_id()));
-    for node in [node, other] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, other]).await;
 }
 
 #[tokio::test]
@@ -175,7 +168,5 @@ async fn bootnode_added_at_runtime_is_dialled() {
     let own = first.address().await.unwrap();
     first.overlay.add_bootnodes(vec!["/ip4/127.0.0.1/tcp/9".parse().unwrap(), own, address]);
     first.wait_for("the bootnode", |c| c.connected == 1).await.unwrap();
-    for node in [first, second] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([first, second]).await;
 }

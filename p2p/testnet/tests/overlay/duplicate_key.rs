@@ -1,8 +1,9 @@
 //! Two nodes with one key.
 
-use nsn_p2p::{Config, Identity, Multiaddr};
+use crate::nodes::{start_with, stop_all};
+use nsn_p2p::{Config, Multiaddr};
 use nsn_testnet::{self as testnet, Node};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tokio::time::timeout;
 
 fn start(n: u8, bootnodes: Vec<Multiaddr>) -> Node {
@@ -10,8 +11,7 @@ fn start(n: u8, bootnodes: Vec<Multiaddr>) -> Node {
     let mut config = Config { listen, ..testnet::config() };
     config.bootstrap.bootnodes = bootnodes;
     config.peers.duplicate_key_search = Duration::from_millis(500);
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+    start_with(n, config)
 }
 
 /// The message about a duplicate key. There is no notification, so this polls every 10 ms.
@@ -51,9 +51,7 @@ async fn both_nodes_with_one_key_report_it() {
     let twins = [original, start(2, bootnodes)];
     assert_reported(&twins).await;
     assert!(other.problems.list().is_empty());
-    for node in twins.into_iter().chain([other]) {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(twins.into_iter().chain([other])).await;
 }
 
 #[tokio::test]
@@ -62,7 +60,5 @@ async fn nodes_that_start_together_report_their_key() {
     let bootnodes = vec![other.address().await.unwrap()];
     let twins = [start(2, bootnodes.clone()), start(2, bootnodes)];
     assert_reported(&twins).await;
-    for node in twins.into_iter().chain([other]) {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(twins.into_iter().chain([other])).await;
 }

@@ -2,30 +2,24 @@
 //! to work.
 
 use crate::{
-    raw::{Forged, Raw, field, framed},
-    stock::{keypair, run_until, swarm},
-    teller::RecordSender,
+    nodes::{identity, start},
+    raw::{Forged, Raw},
 };
 use libp2p::{identify, identity::Keypair};
 use nsn_p2p::{
-    Identity, Multiaddr, Protocols, Standing,
+    Multiaddr, Protocols, Standing,
     gossip::{Envelope, Topic},
 };
-use nsn_testnet::{self as testnet, Node, Testnet};
+use nsn_testnet::{
+    self as testnet, Testnet,
+    stock::{keypair, run_until, swarm},
+    wire::{framed, nest},
+};
 use proptest::{prelude::*, sample::Index};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tokio::runtime::Runtime;
 
 const TASKS: &str = "/nsn/tasks/1.0.0";
-
-/// Nests bytes in protobuf fields with these tags.
-fn nest(tags: &[u8], bytes: &[u8]) -> Vec<u8> {
-    tags.iter().rev().fold(bytes.to_vec(), |inner, tag| {
-        let mut outer = Vec::new();
-        field(*tag, &inner, &mut outer);
-        outer
-    })
-}
 
 /// Sequences of valid messages, some modified, truncated or without a length prefix, and random
 /// bytes.
@@ -48,11 +42,6 @@ fn mutated_messages(parts: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
             if whole { framed(&message) } else { message }
         },
     )
-}
-
-fn node() -> Node {
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    Node::start(testnet::config(), identity, testnet::GENESIS, &Arc::default()).unwrap()
 }
 
 #[test]
@@ -79,8 +68,7 @@ fn invalid_gossip_does_not_block_other_peers() {
         // ignored.
         let mut raw = Raw::start(&Keypair::generate_ed25519()).await;
         node.overlay.peers.connect(raw.addr.clone()).await.unwrap();
-        raw.write(node.peer_id(), bytes).await;
-        raw.until_read().await;
+        raw.request(node.peer_id(), bytes).await;
         let mut subscription = node.overlay.gossip.subscribe(Topic::Tasks).unwrap();
         let payload = raw.peer_id.to_bytes();
         honest.overlay.gossip.publish(Topic::Tasks, payload.clone()).await.unwrap();
@@ -94,7 +82,7 @@ fn invalid_gossip_does_not_block_other_peers() {
 
 #[test]
 fn invalid_messages_do_not_stop_the_directory() {
-    let peer = Identity::from_secret([2; 32]).unwrap().peer_id().to_bytes();
+    let peer = identity(2).peer_id().to_bytes();
     let address: Multiaddr = "/memory/7".parse().unwrap();
     let mut parts: Vec<Vec<u8>> = (0..7).map(|kind| vec![0x08, kind]).collect();
     parts.extend([
@@ -106,12 +94,12 @@ fn invalid_messages_do_not_stop_the_directory() {
     ]);
     let runtime = Runtime::new().unwrap();
     let _guard = runtime.enter();
-    let node = node();
+    let node = start(1, vec![], |_| {});
     let at = runtime.block_on(node.address()).unwrap();
-    let sender = tokio::sync::Mutex::new(runtime.block_on(RecordSender::connect(2, at)));
+    let sender = tokio::sync::Mutex::new(runtime.block_on(Raw::connect(2, at)));
     let check = async |bytes: Vec<u8>| {
         let mut sender = sender.lock().await;
-        sender.send(bytes).await;
+        sender.ask(bytes).await;
         sender.send_records(&[], &[7; 32]).await;
     };
     proptest!(|(bytes in mutated_messages(parts))| runtime.block_on(check(bytes)));
@@ -122,7 +110,7 @@ fn invalid_messages_do_not_stop_the_directory() {
 fn identify_data_is_bounded_and_printable() {
     let runtime = Runtime::new().unwrap();
     let _guard = runtime.enter();
-    let node = node();
+    let node = start(1, vec![], |_| {});
     let at = runtime.block_on(node.address()).unwrap();
     let chain = Protocols::new(&testnet::GENESIS).chain().to_owned();
     let check = async |agent: String, ports: Vec<u64>| {

@@ -1,15 +1,9 @@
 //! A peer that is reachable only through circuit relays (standard libp2p with its relay client),
-//! and misbehaving relays.
+//! and one that refuses circuits.
 
-use crate::{
-    liar::Framed,
-    stock::{keypair, listen, protocol, swarm},
-    stranger::Bytes,
-    teller,
-};
 use futures::StreamExt;
 use libp2p::{
-    StreamProtocol, Swarm, Transport,
+    Swarm, Transport,
     core::{
         muxing::StreamMuxerBox,
         transport::{Boxed, MemoryTransport},
@@ -24,9 +18,14 @@ use libp2p::{
     yamux,
 };
 use nsn_p2p::{Multiaddr, PeerId, Protocols, dht::Key};
-use nsn_testnet as testnet;
+use nsn_testnet::{
+    self as testnet,
+    stock::{keypair, protocol, streams, swarm},
+    wire::{self, Bytes},
+};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -71,13 +70,7 @@ pub(crate) struct Hidden {
     pub(crate) peer_id: PeerId,
     commands: mpsc::Sender<PeerCommand>,
     events: mpsc::Receiver<PeerEvent>,
-    task: JoinHandle<()>,
-}
-
-impl Drop for Hidden {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Hidden {
@@ -88,7 +81,6 @@ impl Hidden {
             .upgrade(Version::V1)
             .authenticate(noise::Config::new(&keypair).unwrap())
             .multiplex(yamux::Config::default())
-            .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
             .boxed();
         Self::with(&keypair, memory, false)
     }
@@ -118,11 +110,7 @@ impl Hidden {
             .map(|either, _| either.into_inner())
             .boxed();
         let chain = Protocols::new(&testnet::GENESIS).chain().to_owned();
-        let records = request_response::Behaviour::with_codec(
-            Bytes,
-            [(protocol("kad/1"), ProtocolSupport::Outbound)],
-            request_response::Config::default().with_request_timeout(TIMEOUT),
-        );
+        let records = streams(Bytes::Whole, protocol("kad/1"), ProtocolSupport::Outbound, TIMEOUT);
         // Like a node behind a NAT, it advertises observed addresses.
         let identify =
             identify::Config::new(chain, keypair.public()).with_hide_listen_addrs(with_punching);
@@ -151,7 +139,7 @@ impl Hidden {
                 }
             }
         });
-        Self { peer_id, commands, events, task }
+        Self { peer_id, commands, events, _task: AbortOnDropHandle::new(task) }
     }
 
     /// The next event.
@@ -179,9 +167,9 @@ impl Hidden {
     /// Stores a provider record on a connected node: this peer provides `key`, at the addresses
     /// `addrs`.
     pub(crate) async fn provide(&mut self, key: Key, node: PeerId, addrs: &[Multiaddr]) {
-        let record = teller::record(key.as_bytes(), self.peer_id, addrs);
+        let record = wire::record(key.as_bytes(), self.peer_id, addrs);
         // The response to this request confirms that the record was read.
-        let question = teller::providers_request(key.as_bytes());
+        let question = wire::providers_request(key.as_bytes());
         self.send_command(PeerCommand::Send(node, [record, question].concat())).await;
         self.until(PeerEvent::RecordRead).await;
     }
@@ -238,44 +226,9 @@ fn peer_event(event: SwarmEvent<BehaviourEvent>) -> Option<PeerEvent> {
 }
 
 #[derive(NetworkBehaviour)]
-struct Silence {
-    identify: identify::Behaviour,
-    requests: request_response::Behaviour<Bytes>,
-}
-
-/// Starts a relay that accepts all streams and never responds. Returns its address.
-pub(crate) async fn silent_relay(secret: u8) -> (Multiaddr, JoinHandle<()>) {
-    silent(secret, relay::HOP_PROTOCOL_NAME).await
-}
-
-/// Starts a peer that accepts streams of this protocol and never responds. Returns its address.
-pub(crate) async fn silent(secret: u8, protocol: StreamProtocol) -> (Multiaddr, JoinHandle<()>) {
-    let keypair = keypair(secret);
-    let chain = Protocols::new(&testnet::GENESIS).chain().to_owned();
-    let behaviour = Silence {
-        identify: identify::Behaviour::new(identify::Config::new(chain, keypair.public())),
-        // A request ends when the sender closes its side, which a client that waits for a response
-        // does not do.
-        requests: request_response::Behaviour::with_codec(
-            Bytes,
-            [(protocol, ProtocolSupport::Inbound)],
-            request_response::Config::default().with_request_timeout(TIMEOUT),
-        ),
-    };
-    let mut swarm = swarm(&keypair, behaviour);
-    let address = listen(&mut swarm, "/memory/0").await;
-    let task = tokio::spawn(async move {
-        loop {
-            swarm.select_next_some().await;
-        }
-    });
-    (address, task)
-}
-
-#[derive(NetworkBehaviour)]
 struct Refusing {
     requests: request_response::Behaviour<Bytes>,
-    responses: request_response::Behaviour<Framed>,
+    responses: request_response::Behaviour<Bytes>,
 }
 
 /// Starts a peer with a reservation at a relay. It sends `response` to the relay whenever another
@@ -289,8 +242,8 @@ pub(crate) async fn refusing_peer(
     let hop = [(relay::HOP_PROTOCOL_NAME, ProtocolSupport::Outbound)];
     let stop = [(relay::STOP_PROTOCOL_NAME, ProtocolSupport::Inbound)];
     let behaviour = Refusing {
-        requests: request_response::Behaviour::with_codec(Bytes, hop, config.clone()),
-        responses: request_response::Behaviour::with_codec(Framed, stop, config),
+        requests: request_response::Behaviour::with_codec(Bytes::Whole, hop, config.clone()),
+        responses: request_response::Behaviour::with_codec(Bytes::Framed, stop, config),
     };
     let mut swarm = swarm(&keypair, behaviour);
     swarm.dial(relay.clone()).unwrap();

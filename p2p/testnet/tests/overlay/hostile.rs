@@ -1,28 +1,26 @@
 //! Hostile messages are refused with their reason, and never cause a panic.
 
-use crate::{stock::keypair, stranger::Stranger};
+use crate::{
+    nodes::{identity, start},
+    raw::Raw,
+    refusals::refused,
+};
 use codec::Encode;
 use nsn_base::clock::unix_ms;
 use nsn_p2p::{
-    Identity, OverlayKey, Protocols,
+    OverlayKey, Protocols,
     gossip::{Envelope, Topic},
     peers::{RecordError, Roles, ServiceError, ServiceRecord, Validity},
 };
-use nsn_testnet::{self as testnet, Node};
-use std::sync::Arc;
+use nsn_testnet::{self as testnet, Node, stock::keypair};
 
 const TASKS: &str = "/nsn/tasks/1.0.0";
 const BFT: &str = "/nsn/bft/1.0.0";
 
-fn node() -> Node {
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    Node::start(testnet::config(), identity, testnet::GENESIS, &Arc::default()).unwrap()
-}
-
 /// A node that is connected to a stranger, which subscribes to its topics.
-async fn node_and_stranger(record: Vec<u8>) -> (Node, Stranger) {
-    let node = node();
-    let stranger = Stranger::start(keypair(2), record).await;
+async fn node_and_stranger(record: Vec<u8>) -> (Node, Raw) {
+    let node = start(1, vec![], |_| {});
+    let stranger = Raw::stranger(2, record).await;
     assert_eq!(node.overlay.peers.connect(stranger.addr.clone()).await, Ok(stranger.peer_id));
     let subscribed = || async {
         let topics = node.overlay.peers.status().await.unwrap().topics;
@@ -34,11 +32,6 @@ async fn node_and_stranger(record: Vec<u8>) -> (Node, Stranger) {
     (node, stranger)
 }
 
-fn refused(topic: &str, reason: &str) -> &'static str {
-    let metric = "nsn_p2p_gossipsub_messages_refused_total";
-    format!("{metric}{{reason=\"{reason}\",topic=\"{topic}\"}}").leak()
-}
-
 #[tokio::test]
 async fn bad_messages_are_refused_and_good_ones_accepted() {
     let (node, stranger) = node_and_stranger(vec![]).await;
@@ -48,7 +41,7 @@ async fn bad_messages_are_refused_and_good_ones_accepted() {
     let chain = Protocols::new(&testnet::GENESIS);
     let signed = |topic, created_ms| {
         let envelope = Envelope::new(b"hello".to_vec(), created_ms, 1000);
-        envelope.sign(&chain, topic, &stranger.keypair).unwrap()
+        envelope.sign(&chain, topic, &keypair(2)).unwrap()
     };
 
     stranger.publish(TASKS, signed(TASKS, now - 60_000)).await;
@@ -102,7 +95,7 @@ async fn flood_of_garbage_leads_to_graylisting() {
     // The data has arrived, and the driver has run since; no message was processed.
     node.wait_for_metric(bytes, bytes_before + 200_000.0).await.unwrap();
     let mut stranger = stranger;
-    assert_eq!(stranger.request(node.peer_id(), vec![1]).await, Some(vec![0]));
+    assert_eq!(stranger.request(node.peer_id(), vec![1]).await, [0]);
     assert_eq!(node.metric(received), messages_before);
     node.stop().await.unwrap().unwrap();
 }
@@ -112,11 +105,11 @@ async fn garbage_on_the_service_protocol_gets_no_response() {
     let (node, mut stranger) = node_and_stranger(vec![]).await;
     for garbage in [vec![], vec![0], vec![2], vec![1, 1], vec![255; 4096], vec![1; 1 << 16]] {
         // The stream is closed or reset without data.
-        let answer = stranger.request(node.peer_id(), garbage).await.unwrap_or_default();
+        let answer = stranger.request(node.peer_id(), garbage).await;
         assert!(answer.is_empty(), "{answer:?}");
     }
     // A valid request still gets a response: no services are offered.
-    assert_eq!(stranger.request(node.peer_id(), vec![1]).await, Some(vec![0]));
+    assert_eq!(stranger.request(node.peer_id(), vec![1]).await, [0]);
     node.stop().await.unwrap().unwrap();
 }
 
@@ -142,8 +135,7 @@ fn records_refused(reason: RecordError) -> String {
 async fn foreign_or_expired_service_record_is_refused() {
     let (chain, now) = (Protocols::new(&testnet::GENESIS), unix_ms());
     let record = |key| record(key, now);
-    let (peer, other) =
-        (Identity::from_secret([2; 32]).unwrap(), Identity::from_secret([3; 32]).unwrap());
+    let (peer, other) = (identity(2), identity(3));
     let expired = Validity { issued_ms: now - 2000, expires_ms: now - 1000 };
     let not_yet = Validity { issued_ms: now + 120_000, expires_ms: now + 600_000 };
     let for_years = Validity { issued_ms: now - 1000, expires_ms: u64::MAX };
@@ -196,7 +188,7 @@ async fn foreign_or_expired_service_record_is_refused() {
 #[tokio::test]
 async fn outdated_service_record_is_refused() {
     let (chain, now) = (Protocols::new(&testnet::GENESIS), unix_ms());
-    let peer = Identity::from_secret([2; 32]).unwrap();
+    let peer = identity(2);
     let numbered = |sequence| {
         let record = ServiceRecord { sequence, ..record(peer.key(), now) };
         Some(record.sign(&peer, &chain).unwrap()).encode()
@@ -206,7 +198,7 @@ async fn outdated_service_record_is_refused() {
     assert_eq!(peers.service_record(peer.peer_id()).await.unwrap().sequence, 5);
     drop(stranger);
     node.wait_for("it to leave", |c| c.connected == 0).await.unwrap();
-    let stranger = Stranger::start(keypair(2), numbered(4)).await;
+    let stranger = Raw::stranger(2, numbered(4)).await;
     assert_eq!(peers.connect(stranger.addr.clone()).await, Ok(peer.peer_id()));
     let older = RecordError::Sequence;
     let fresh = peers.fresh_service_record(peer.peer_id()).await;

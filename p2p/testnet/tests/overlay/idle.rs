@@ -5,14 +5,17 @@
 //! would be closed too.
 
 use crate::{
-    hidden::{Hidden, PeerEvent, silent},
-    liar::{GET_PROVIDERS, ScriptedServer, answer},
+    hidden::{Hidden, PeerEvent},
     nat::method,
-    stranger::Stranger,
+    nodes::{self, stop_all},
+    raw::Raw,
 };
-use libp2p::{StreamProtocol, identity::Keypair, multiaddr::Protocol};
-use nsn_p2p::{Config, Identity, Protocols, Standing, dht::Key, nat::Strategy};
-use nsn_testnet::{self as testnet, Node, StaticReputation};
+use nsn_p2p::{Config, Standing, dht::Key, nat::Strategy};
+use nsn_testnet::{
+    Node, StaticReputation,
+    stock::protocol,
+    wire::{GET_PROVIDERS, answer},
+};
 use std::{sync::Arc, time::Duration};
 
 const IDLE: Duration = Duration::from_secs(1);
@@ -22,13 +25,12 @@ fn start(n: u8, tweak: impl FnOnce(&mut Config)) -> Node {
 }
 
 fn start_on(chain: &Arc<StaticReputation>, n: u8, tweak: impl FnOnce(&mut Config)) -> Node {
-    let mut config = testnet::config();
-    config.bootstrap.min_peers = 0;
-    config.peers.idle_timeout = IDLE;
-    config.shards.kept_for = Duration::ZERO;
-    tweak(&mut config);
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, chain).unwrap()
+    nodes::start_on(chain, n, vec![], |config| {
+        config.bootstrap.min_peers = 0;
+        config.peers.idle_timeout = IDLE;
+        config.shards.kept_for = Duration::ZERO;
+        tweak(config);
+    })
 }
 
 fn closed(node: &Node) -> f64 {
@@ -93,15 +95,13 @@ async fn idle_circuit_is_closed_despite_hole_punching() {
     hidden_peer.until(PeerEvent::Closed { peer: node.peer_id(), relayed: true }).await;
     let status = node.overlay.nat.status().await.unwrap();
     assert_eq!(method(&status, hidden_peer.peer_id), None);
-    for node in [node, relay] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, relay]).await;
 }
 
 #[tokio::test]
 async fn pending_request_keeps_its_connection() {
     let (sender, mut requests) = tokio::sync::mpsc::unbounded_channel();
-    let silent = ScriptedServer::start(100, move |question| {
+    let silent = Raw::server(100, move |question| {
         if question[1] != GET_PROVIDERS {
             return Some(answer(question[1], &[]));
         }
@@ -125,12 +125,9 @@ async fn pending_request_keeps_its_connection() {
 
 #[tokio::test]
 async fn open_shard_stream_keeps_its_connection() {
-    let chain = Protocols::new(&testnet::GENESIS).chain().to_owned();
-    let protocol = StreamProtocol::try_from_owned(format!("{chain}/shard/1")).unwrap();
-    let (addr, _task) = silent(6, protocol).await;
+    let silent = Raw::silent(6, protocol("shard/1")).await;
     let node = start(1, |_| {});
-    node.overlay.peers.connect(addr.clone()).await.unwrap();
-    let Some(Protocol::P2p(peer)) = addr.iter().last() else { panic!() };
+    let peer = node.overlay.peers.connect(silent.addr.clone()).await.unwrap();
     let stream = node.overlay.shards.open(peer).await.unwrap();
     let_two_peers_time_out(&node).await;
     drop(stream);
@@ -140,12 +137,9 @@ async fn open_shard_stream_keeps_its_connection() {
 
 #[tokio::test]
 async fn connection_is_kept_after_a_shard_stream() {
-    let chain = Protocols::new(&testnet::GENESIS).chain().to_owned();
-    let protocol = StreamProtocol::try_from_owned(format!("{chain}/shard/1")).unwrap();
-    let (addr, _task) = silent(6, protocol).await;
+    let silent = Raw::silent(6, protocol("shard/1")).await;
     let node = start(1, |config| config.shards.kept_for = Duration::from_secs(300));
-    node.overlay.peers.connect(addr.clone()).await.unwrap();
-    let Some(Protocol::P2p(peer)) = addr.iter().last() else { panic!() };
+    let peer = node.overlay.peers.connect(silent.addr.clone()).await.unwrap();
     drop(node.overlay.shards.open(peer).await.unwrap());
     let_two_peers_time_out(&node).await;
     node.overlay.shards.open(peer).await.unwrap();
@@ -155,7 +149,7 @@ async fn connection_is_kept_after_a_shard_stream() {
 
 #[tokio::test]
 async fn mesh_membership_keeps_its_connection() {
-    let stranger = Stranger::start(Keypair::ed25519_from_bytes([5; 32]).unwrap(), vec![]).await;
+    let stranger = Raw::stranger(5, vec![]).await;
     let node = start(1, |config| config.gossip.heartbeat = Duration::from_millis(100));
     node.overlay.peers.connect(stranger.addr.clone()).await.unwrap();
     let mesh = "nsn_p2p_gossipsub_mesh_size{topic=\"tasks\"}";
@@ -179,7 +173,5 @@ async fn gossip_without_mesh_keeps_no_connection() {
     for node in &nodes {
         wait_until_disconnected(node).await;
     }
-    for node in nodes {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(nodes).await;
 }

@@ -1,9 +1,12 @@
 //! State of the directory that survives a restart.
 
-use crate::teller::{RecordSender, contains_bytes};
-use nsn_p2p::{Config, Identity};
-use nsn_testnet::{self as testnet, Node};
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use crate::{
+    nodes::{start_with, stop_all},
+    raw::Raw,
+};
+use nsn_p2p::Config;
+use nsn_testnet::{self as testnet, Node, wire::contains_bytes};
+use std::{fs, path::Path, time::Duration};
 
 const WRITTEN: &str = "nsn_p2p_kademlia_disk_batches_total";
 
@@ -11,8 +14,7 @@ fn start(secret: u8, folder: &Path, tweak: impl Fn(&mut Config)) -> Node {
     let mut config = Config { dir: Some(folder.to_owned()), ..testnet::config() };
     config.dht.save_every = Duration::from_millis(100);
     tweak(&mut config);
-    let identity = Identity::from_secret([secret; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+    start_with(secret, config)
 }
 
 fn keys(n: u8) -> impl Iterator<Item = [u8; 32]> {
@@ -20,8 +22,8 @@ fn keys(n: u8) -> impl Iterator<Item = [u8; 32]> {
 }
 
 /// Whether a node returns the provider of a key to another peer.
-async fn returns_provider(node: &Node, key: [u8; 32], provider: &RecordSender) -> bool {
-    let mut client = RecordSender::connect(99, node.address().await.unwrap()).await;
+async fn returns_provider(node: &Node, key: [u8; 32], provider: &Raw) -> bool {
+    let mut client = Raw::connect(99, node.address().await.unwrap()).await;
     contains_bytes(&client.send_records(&[], &key).await, &provider.peer_id.to_bytes())
 }
 
@@ -29,7 +31,7 @@ async fn returns_provider(node: &Node, key: [u8; 32], provider: &RecordSender) -
 async fn records_of_others_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(1, dir.path(), |_| {});
-    let mut sender = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let mut sender = Raw::connect(2, node.address().await.unwrap()).await;
     sender.provide(keys(50)).await;
     node.wait_for_metric(WRITTEN, 1.0).await.unwrap();
     // Records after the last batch are written at shutdown.
@@ -46,12 +48,26 @@ async fn records_of_others_survive_a_restart() {
 }
 
 #[tokio::test]
+async fn failed_write_is_repeated_without_a_change() {
+    let dir = tempfile::tempdir().unwrap();
+    // A folder in the place of the temporary file makes each write fail.
+    let obstacle = dir.path().join("directory.new");
+    fs::create_dir(&obstacle).unwrap();
+    let node = start(1, dir.path(), |_| {});
+    Raw::connect(2, node.address().await.unwrap()).await.provide(keys(1)).await;
+    node.wait_for_metric("nsn_p2p_kademlia_disk_failures_total", 2.0).await.unwrap();
+    fs::remove_dir(obstacle).unwrap();
+    node.wait_for_metric(WRITTEN, 1.0).await.unwrap();
+    node.stop().await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn garbage_file_is_quarantined_and_the_node_runs() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("directory.redb");
     fs::write(&path, [0xa5; 10_000]).unwrap();
     let node = start(1, dir.path(), |_| {});
-    let mut sender = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let mut sender = Raw::connect(2, node.address().await.unwrap()).await;
     assert!(path.with_extension("bad").exists());
     sender.provide(keys(5)).await;
     node.stop().await.unwrap().unwrap();
@@ -62,12 +78,8 @@ async fn garbage_file_is_quarantined_and_the_node_runs() {
 
 #[tokio::test]
 async fn table_peers_are_found_without_bootnode_and_book() {
-    let (dir, chain) = (tempfile::tempdir().unwrap(), Arc::default());
-    let other = |secret| {
-        let identity = Identity::from_secret([secret; 32]).unwrap();
-        Node::start(testnet::config(), identity, testnet::GENESIS, &chain).unwrap()
-    };
-    let others = [other(2), other(3)];
+    let dir = tempfile::tempdir().unwrap();
+    let others = [2, 3].map(|n| start_with(n, testnet::config()));
     let bootnodes = [others[0].address().await.unwrap(), others[1].address().await.unwrap()];
     let node = start(1, dir.path(), |config| config.bootstrap.bootnodes = bootnodes.to_vec());
     for node in others.iter().chain([&node]) {
@@ -84,7 +96,5 @@ async fn table_peers_are_found_without_bootnode_and_book() {
     let reached = "nsn_p2p_kademlia_routing_checks_total{kind=\"kept\",outcome=\"reached\"}";
     assert!(node.metric(reached) >= 1.0, "the second peer may have been learned from the first");
     node.stop().await.unwrap().unwrap();
-    for other in others {
-        other.stop().await.unwrap().unwrap();
-    }
+    stop_all(others).await;
 }

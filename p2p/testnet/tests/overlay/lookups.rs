@@ -1,28 +1,23 @@
 //! Lookups over the network, between honest nodes and among misbehaving ones.
 
-use crate::liar::{FIND_NODE, GET_PROVIDERS, GET_VALUE, ScriptedServer, answer, encode_peer};
+use crate::{
+    nodes::{identity, start, stop_all},
+    raw::Raw,
+};
 use futures::StreamExt;
 use nsn_p2p::{
     Config, Identity, Multiaddr,
     dht::{FindError, Key, ProvideClass},
 };
-use nsn_testnet::{self as testnet, Node, Testnet};
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
+use nsn_testnet::{
+    Node, Testnet,
+    wire::{FIND_NODE, GET_PROVIDERS, GET_VALUE, answer, encode_peer},
 };
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 pub(crate) fn key(n: u32) -> Key {
     Key::shard(&[&n.to_le_bytes()[..], &[0; 28]].concat().try_into().unwrap())
-}
-
-pub(crate) fn start(n: u8, bootnodes: Vec<Multiaddr>, tweak: impl Fn(&mut Config)) -> Node {
-    let mut config = testnet::config();
-    tweak(&mut config);
-    config.bootstrap.bootnodes = bootnodes;
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
 }
 
 /// A node with these peers in its routing table.
@@ -90,7 +85,7 @@ async fn provider_is_found_through_unknown_peers() {
         let respond = move |question: &[u8]| {
             Some(answer(message_type(question), std::slice::from_ref(&names)))
         };
-        let signpost = ScriptedServer::start(n, respond).await;
+        let signpost = Raw::server(n, respond).await;
         next = (signpost.peer_id, signpost.addr.clone());
         signposts.push(signpost);
     }
@@ -100,9 +95,7 @@ async fn provider_is_found_through_unknown_peers() {
     assert_eq!(found, Ok(vec![publisher.peer_id()]));
     assert_eq!(reader.metric("nsn_p2p_kademlia_query_hops_sum{kind=\"find\"}"), 4.0);
     assert_eq!(reader.metric("nsn_p2p_kademlia_query_questions_sum{kind=\"find\"}"), 4.0);
-    for node in [reader, storing_node, publisher] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([reader, storing_node, publisher]).await;
 }
 
 #[tokio::test]
@@ -119,7 +112,7 @@ async fn surplus_lookups_are_queued_and_completed() {
 
 #[tokio::test]
 async fn surplus_callers_get_busy() {
-    let silent = ScriptedServer::start(100, |_| None).await;
+    let silent = Raw::server(100, |_| None).await;
     let few = |config: &mut Config| {
         config.dht.max_waiting = 1;
         config.dht.query_timeout = Duration::from_secs(1);
@@ -140,7 +133,7 @@ async fn surplus_callers_get_busy() {
 
 #[tokio::test]
 async fn providers_are_returned_as_soon_as_found() {
-    let silent = ScriptedServer::start(100, |_| None).await;
+    let silent = Raw::server(100, |_| None).await;
     let node = start_with_peers(vec![silent.addr.clone()], |_| {}).await;
     let dht = &node.overlay.dht;
     dht.provide(key(1), ProvideClass::Kept).await.unwrap();
@@ -156,7 +149,7 @@ async fn providers_are_returned_as_soon_as_found() {
 
 #[tokio::test]
 async fn lookup_without_responses_fails() {
-    let silent = ScriptedServer::start(100, |_| None).await;
+    let silent = Raw::server(100, |_| None).await;
     let patient = |config: &mut Config| config.dht.peer_timeout = Duration::from_millis(500);
     let node = start_with_peers(vec![silent.addr.clone()], patient).await;
     let started = Instant::now();
@@ -171,7 +164,7 @@ async fn lookup_without_responses_fails() {
 
 #[tokio::test]
 async fn lookup_ends_at_its_timeout() {
-    let silent = ScriptedServer::start(100, |_| None).await;
+    let silent = Raw::server(100, |_| None).await;
     let hasty = |config: &mut Config| {
         config.dht.peer_timeout = Duration::from_millis(300);
         config.dht.query_timeout = Duration::from_millis(300);
@@ -186,7 +179,7 @@ async fn lookup_ends_at_its_timeout() {
 #[tokio::test]
 async fn unresponsive_peer_is_skipped_by_adaptive_timeout() {
     let net = Testnet::start(5, |_| {}).await.unwrap();
-    let silent = ScriptedServer::start(100, |_| None).await;
+    let silent = Raw::server(100, |_| None).await;
     let reader = &net.nodes[0];
     let dht = &reader.overlay.dht;
     for n in 0..30 {
@@ -216,7 +209,7 @@ async fn garbage_is_counted_and_the_lookup_continues() {
     ];
     let mut liars = Vec::new();
     for (n, respond) in (100..).zip(garbage) {
-        let liar = ScriptedServer::start(n, respond).await;
+        let liar = Raw::server(n, respond).await;
         reader.overlay.peers.connect(liar.addr.clone()).await.unwrap();
         liars.push(liar);
     }
@@ -235,14 +228,14 @@ async fn invalid_peers_in_responses_are_dropped_by_reason() {
     let local = node.peer_id();
     let somewhere: Multiaddr = "/memory/1".parse().unwrap();
     let nowhere: Multiaddr = "/ip4/0.0.0.0/tcp/1".parse().unwrap();
-    let liar_id = Identity::from_secret([100; 32]).unwrap().peer_id();
+    let liar_id = identity(100).peer_id();
     let rsa = [&[0x12, 0x20][..], &[7; 32]].concat();
     let nearer = [
         encode_peer(&local.to_bytes(), std::slice::from_ref(&somewhere)),
         encode_peer(&liar_id.to_bytes(), std::slice::from_ref(&somewhere)),
         encode_peer(&[1, 2, 3], std::slice::from_ref(&somewhere)),
         encode_peer(&rsa, std::slice::from_ref(&somewhere)),
-        encode_peer(&Identity::from_secret([101; 32]).unwrap().peer_id().to_bytes(), &[nowhere]),
+        encode_peer(&identity(101).peer_id().to_bytes(), &[nowhere]),
     ];
     let respond = move |question: &[u8]| {
         // Hundreds more that do not exist.
@@ -253,7 +246,7 @@ async fn invalid_peers_in_responses_are_dropped_by_reason() {
         let all: Vec<Vec<u8>> = nearer.iter().cloned().chain(more).collect();
         Some(answer(message_type(question), &all))
     };
-    let liar = ScriptedServer::start(100, respond).await;
+    let liar = Raw::server(100, respond).await;
     assert_eq!(liar.peer_id, liar_id);
     node.overlay.peers.connect(liar.addr.clone()).await.unwrap();
     node.wait_for("the liar", |c| c.routing_table == 1).await.unwrap();
@@ -290,7 +283,7 @@ async fn invented_peers_end_the_lookup_not_the_node() {
             .collect();
         Some(answer(message_type(question), &invented))
     };
-    let liar = ScriptedServer::start(100, respond).await;
+    let liar = Raw::server(100, respond).await;
     let node = start_with_peers(vec![liar.addr.clone()], |_| {}).await;
     // A server that returns only invented peers may hide others.
     let found = node.overlay.dht.find_providers(key(1), 1).await;
@@ -311,7 +304,7 @@ async fn unstored_record_does_not_count_as_announced() {
         GET_PROVIDERS => Some(answer(GET_PROVIDERS, &[])),
         _ => Some(answer(GET_VALUE, &[])),
     };
-    let liar = ScriptedServer::start(100, respond).await;
+    let liar = Raw::server(100, respond).await;
     let node = start_with_peers(vec![liar.addr.clone()], |_| {}).await;
     node.overlay.dht.provide(key(1), ProvideClass::Kept).await.unwrap();
     node.wait_for_metric("nsn_p2p_kademlia_sweep_failed_total", 1.0).await.unwrap();
@@ -320,9 +313,7 @@ async fn unstored_record_does_not_count_as_announced() {
     let address = node.address().await.unwrap();
     let others = [2, 3].map(|n| start(n, vec![address.clone()], |_| {}));
     node.wait_for_metric("nsn_p2p_kademlia_provider_records_published", 1.0).await.unwrap();
-    for other in others {
-        other.stop().await.unwrap().unwrap();
-    }
+    stop_all(others).await;
     node.stop().await.unwrap().unwrap();
 }
 
@@ -330,7 +321,7 @@ async fn unstored_record_does_not_count_as_announced() {
 async fn requests_per_peer_are_limited() {
     let (sender, mut requests) = mpsc::unbounded_channel();
     // It never responds, so all requests that it has received are in progress.
-    let silent = ScriptedServer::start(100, move |question| {
+    let silent = Raw::server(100, move |question| {
         // Requests for filling the routing table do not occupy a stream for long.
         if message_type(question) != GET_PROVIDERS {
             return Some(answer(FIND_NODE, &[]));
@@ -365,8 +356,7 @@ async fn requests_per_peer_are_limited() {
 async fn closed_stream_is_replaced_and_idle_connection_closed() {
     // It closes each stream after its response, although the node keeps the stream for the next
     // request.
-    let server =
-        ScriptedServer::start(100, |question| Some(answer(message_type(question), &[]))).await;
+    let server = Raw::server(100, |question| Some(answer(message_type(question), &[]))).await;
     let keeps = |config: &mut Config| {
         config.bootstrap.min_peers = 0;
         config.dht.stream_idle = Duration::from_secs(600);

@@ -1,27 +1,22 @@
 //! A peer whose addresses have changed.
 
-use crate::teller::{RecordSender, record};
+use crate::{
+    nodes::{start, stop_all},
+    raw::Raw,
+};
 use futures::future::poll_fn;
 use libp2p::{
     Transport,
     core::transport::{ListenerId, MemoryTransport, TransportEvent},
     multiaddr::Protocol,
 };
-use nsn_p2p::{Config, Identity, Multiaddr, dht::Key};
-use nsn_testnet::{self as testnet, Node};
-use std::{pin::Pin, sync::Arc, time::Duration};
+use nsn_p2p::{Multiaddr, dht::Key};
+use nsn_testnet::wire::record;
+use std::{pin::Pin, time::Duration};
 
 const ATTEMPTS: &str = "nsn_p2p_nat_traversal_attempts_total{strategy=\"direct\"}";
 const TIMEOUTS: &str =
     "nsn_p2p_nat_traversal_failures_total{reason=\"timeout\",strategy=\"direct\"}";
-
-fn start(n: u8, bootnodes: Vec<Multiaddr>, tweak: impl Fn(&mut Config)) -> Node {
-    let mut config = testnet::config();
-    config.bootstrap.bootnodes = bootnodes;
-    tweak(&mut config);
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
-}
 
 /// An address that accepts connections, but never sends data while the transport lives.
 pub(crate) async fn black_hole() -> (MemoryTransport, Multiaddr) {
@@ -47,7 +42,7 @@ async fn new_address_is_dialled_during_a_stalled_dial() {
         moved.wait_for("its address", |c| !c.listen.is_empty()).await.unwrap().listen;
     let (_hole, stalled_addr) = black_hole().await;
     // Announces the peer's new address in its name.
-    let mut sender = RecordSender::connect(2, boot_addr.clone()).await;
+    let mut sender = Raw::connect(2, boot_addr.clone()).await;
     let [before, after] = [3, 4].map(|n| Key::shard(&[n; 32]));
     sender.send_records(&[record(before.as_bytes(), peer, &[stalled_addr])], &[0; 32]).await;
 
@@ -69,9 +64,7 @@ async fn new_address_is_dialled_during_a_stalled_dial() {
     assert_eq!(stream.peer, peer);
     assert_eq!(client.metric(TIMEOUTS), 0.0, "the first dial is still in progress");
     drop((stream, sender));
-    for node in [client, moved, boot] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([client, moved, boot]).await;
 }
 
 #[tokio::test]
@@ -93,12 +86,10 @@ async fn book_peer_is_dialled_at_its_new_address() {
     let listen_addrs =
         after.wait_for("its address", |c| !c.listen.is_empty()).await.unwrap().listen;
     let key = Key::shard(&[3; 32]);
-    let mut sender = RecordSender::connect(2, boot_addr).await;
+    let mut sender = Raw::connect(2, boot_addr).await;
     sender.send_records(&[record(key.as_bytes(), peer, &listen_addrs)], &[0; 32]).await;
     drop(sender);
     assert_eq!(client.overlay.dht.find_providers(key, 1).await.unwrap(), [peer]);
     client.wait_for("it to be found", |c| c.connected == 2).await.unwrap();
-    for node in [client, after, boot] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([client, after, boot]).await;
 }

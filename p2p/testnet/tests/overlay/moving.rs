@@ -3,13 +3,13 @@
 //! The test runs a NAT between the two nodes: the client uses one socket of it, the server sees
 //! another, which is replaced during the connection.
 
+use crate::nodes::{start_with, stop_all};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use libp2p::multiaddr::Protocol;
-use nsn_p2p::{Config, Identity, Multiaddr, gossip::Topic, shards::Substream};
+use nsn_p2p::{Config, Multiaddr, gossip::Topic, shards::Substream};
 use nsn_testnet::{self as testnet, Node};
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -109,8 +109,7 @@ fn start(n: u8) -> Node {
     let mut config = Config { listen, ..testnet::config() };
     config.bootstrap.min_peers = 0;
     config.nat.server.enabled = false;
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+    start_with(n, config)
 }
 
 /// Listen address of a node.
@@ -178,9 +177,7 @@ async fn check_after_move(ip: Ipv4Addr, server_is_first: bool) {
     gossip(&client, &server).await;
     gossip(&server, &client).await;
     assert_eq!(counts(), before);
-    for node in [client, server] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([client, server]).await;
 }
 
 #[tokio::test]

@@ -1,18 +1,17 @@
 //! Reachability of whole nodes on loopback: dial-backs, observed addresses, STUN and port mapping.
 
-use crate::{
-    moved::black_hole,
-    raw::{field, framed},
-    teller::{RecordSender, contains_bytes},
-};
+use crate::{moved::black_hole, nodes::start_with, raw::Raw};
 use libp2p::StreamProtocol;
 use nsn_base::host::free_port;
 use nsn_p2p::{
-    Config, Identity, Multiaddr, PeerId,
+    Config, Multiaddr, PeerId,
     nat::{AddressStatus, Method, ReachabilityState, Status, StunOutcome},
 };
-use nsn_testnet::{self as testnet, Node};
-use std::{sync::Arc, time::Duration};
+use nsn_testnet::{
+    self as testnet, Node,
+    wire::{contains_bytes, field, framed, nest},
+};
+use std::time::Duration;
 use tokio::net::UdpSocket;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,8 +22,7 @@ fn start(n: u8, bootnodes: Vec<Multiaddr>, tweak: impl FnOnce(&mut Config)) -> N
     let mut config = Config { listen, ..testnet::config() };
     config.bootstrap.bootnodes = bootnodes;
     tweak(&mut config);
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+    start_with(n, config)
 }
 
 /// Waits until the NAT status fulfils a condition. It has no notifications, so this polls.
@@ -226,16 +224,8 @@ pub(crate) const DIALLED: [u8; 3] = [0x08, 0xc8, 1];
 /// A request for a dial-back to this address, with the maximum amount of data that a server may
 /// require first.
 pub(crate) fn dial_request(address: &Multiaddr) -> Vec<u8> {
-    let (mut request, mut piece) = (Vec::new(), Vec::new());
-    field(1, &address.to_vec(), &mut request);
-    request.extend_from_slice(&[0x11, 1, 2, 3, 4, 5, 6, 7, 8]);
-    field(1, &[0; 4000], &mut piece);
-    let message = |kind, body: &[u8]| {
-        let mut message = Vec::new();
-        field(kind, body, &mut message);
-        framed(&message)
-    };
-    [message(1, &request), message(4, &piece).repeat(25)].concat()
+    let request = [field(1, &address.to_vec()), vec![0x11, 1, 2, 3, 4, 5, 6, 7, 8]].concat();
+    [framed(&field(1, &request)), framed(&nest(&[4, 1], &[0; 4000])).repeat(25)].concat()
 }
 
 fn served(outcome: &str) -> &'static str {
@@ -248,10 +238,10 @@ async fn dial_backs_are_rate_limited_per_peer() {
         config.listen = testnet::config().listen;
         config.nat.server.peer_per_minute = 1;
     });
-    let mut peer = RecordSender::connect_with(DIAL_REQUEST, 2, node.address().await.unwrap()).await;
+    let mut peer = Raw::connect_with(DIAL_REQUEST, 2, node.address().await.unwrap()).await;
     let nowhere = dial_request(&"/memory/987654321987".parse().unwrap());
-    assert!(contains_bytes(&peer.send(nowhere.clone()).await, &DIALLED));
-    let refused = peer.send(nowhere).await;
+    assert!(contains_bytes(&peer.ask(nowhere.clone()).await, &DIALLED));
+    let refused = peer.ask(nowhere).await;
     assert!(!refused.is_empty() && !contains_bytes(&refused, &DIALLED), "{refused:?}");
     assert_eq!([node.metric(served("dialled")), node.metric(served("refused_rate"))], [1.0; 2]);
     node.stop().await.unwrap().unwrap();
@@ -265,15 +255,15 @@ async fn simultaneous_dial_backs_are_limited() {
     });
     let at = node.address().await.unwrap();
     let (_transport, silent) = black_hole().await;
-    let mut first = RecordSender::connect_with(DIAL_REQUEST, 2, at.clone()).await;
-    let mut second = RecordSender::connect_with(DIAL_REQUEST, 3, at).await;
+    let mut first = Raw::connect_with(DIAL_REQUEST, 2, at.clone()).await;
+    let mut second = Raw::connect_with(DIAL_REQUEST, 3, at).await;
     let request = dial_request(&silent);
     let pending = tokio::spawn({
         let request = request.clone();
-        async move { first.send(request).await }
+        async move { first.ask(request).await }
     });
     node.wait_for_metric(served("dialled"), 1.0).await.unwrap();
-    let refused = second.send(request).await;
+    let refused = second.ask(request).await;
     assert!(!refused.is_empty() && !contains_bytes(&refused, &DIALLED), "{refused:?}");
     assert_eq!(node.metric(served("refused_busy")), 1.0);
     pending.abort();

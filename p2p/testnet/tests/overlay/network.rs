@@ -1,16 +1,16 @@
 //! Nodes on real sockets.
 
+use crate::nodes::{start_with, stop_all};
 use nsn_base::host::free_port;
-use nsn_p2p::{Config, Identity, Multiaddr, RunError, gossip::Topic};
+use nsn_p2p::{Config, Multiaddr, RunError, gossip::Topic};
 use nsn_testnet::{self as testnet, Node};
-use std::{collections::HashSet, net::TcpListener, sync::Arc};
+use std::{collections::HashSet, net::TcpListener};
 
 fn start(n: u8, listen: &[&str], bootnodes: Vec<Multiaddr>) -> Node {
     let mut config =
         Config { listen: listen.iter().map(|a| a.parse().unwrap()).collect(), ..testnet::config() };
     config.bootstrap.bootnodes = bootnodes;
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+    start_with(n, config)
 }
 
 async fn connect_and_talk(listen: &[&str]) {
@@ -107,8 +107,7 @@ async fn free_port_replaces_taken_one() {
         let listen = kinds.each_ref().map(|kind| format!("/ip4/127.0.0.1/{kind}").parse().unwrap());
         let config =
             Config { listen: listen.to_vec(), free_port_if_taken: true, ..testnet::config() };
-        let identity = Identity::from_secret([n; 32]).unwrap();
-        Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+        start_with(n, config)
     };
     let nodes = [start(1), start(2)];
     let mut addresses = HashSet::new();
@@ -117,9 +116,7 @@ async fn free_port_replaces_taken_one() {
         addresses.extend(listening.listen);
     }
     assert_eq!(addresses.len(), 4, "{addresses:?}");
-    for node in nodes {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test]
@@ -136,8 +133,7 @@ async fn mdns_connects_nodes_of_a_local_network() {
         let mut config =
             Config { listen: vec!["/ip4/0.0.0.0/tcp/0".parse().unwrap()], ..testnet::config() };
         config.bootstrap.mdns = true;
-        let identity = Identity::from_secret([n; 32]).unwrap();
-        Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+        start_with(n, config)
     };
     let (first, second) = (start(1), start(2));
     first.wait_for("the other node", |c| c.connected == 1).await.unwrap();

@@ -1,7 +1,8 @@
 //! Connections and service records between honest nodes.
 
+use crate::nodes::{identity, start_on, stop_all};
 use nsn_p2p::{
-    Closed, Identity, Standing,
+    Closed, Standing,
     gossip::{PublishError, Topic},
     peers::{ConnectError, LocalServices, Roles, ServiceError, StatusError},
 };
@@ -59,10 +60,7 @@ async fn service_record_is_fetched_verified_and_cached() {
 async fn new_node_reaches_a_peer_it_never_met() {
     let net = Testnet::start(3, |_| {}).await.unwrap();
     net.nodes[2].overlay.peers.set_services(services()).await.unwrap();
-    let mut config = testnet::config();
-    config.bootstrap.bootnodes = vec![net.nodes[0].address().await.unwrap()];
-    let identity = Identity::from_secret([99; 32]).unwrap();
-    let late = Node::start(config, identity, testnet::GENESIS, &net.reputation).unwrap();
+    let late = start_on(&net.reputation, 99, vec![net.nodes[0].address().await.unwrap()], |_| {});
     late.wait_for("the bootnode", |c| c.routing_table >= 1).await.unwrap();
     let record = late.overlay.peers.service_record(net.nodes[2].peer_id()).await.unwrap();
     assert_eq!(record.key, net.nodes[2].identity.key());
@@ -108,7 +106,7 @@ async fn gauges_are_zero_after_the_overlay_ends() {
 #[tokio::test]
 async fn unknown_peer_is_unreachable() {
     let net = Testnet::start(2, |_| {}).await.unwrap();
-    let unknown = Identity::from_secret([77; 32]).unwrap().peer_id();
+    let unknown = identity(77).peer_id();
     assert_eq!(
         net.nodes[0].overlay.peers.service_record(unknown).await,
         Err(ServiceError::Unreachable)
@@ -192,8 +190,7 @@ async fn full_node_refuses_and_counts_connections() {
         let mut config = testnet::config();
         config.peers.max_connections = max;
         config.bootstrap.bootnodes = bootnodes;
-        let identity = Identity::from_secret([n; 32]).unwrap();
-        Node::start(config, identity, testnet::GENESIS, &chain).unwrap()
+        Node::start(config, identity(n), testnet::GENESIS, &chain).unwrap()
     };
     // One outbound and one inbound connection: the other slot is reserved for outbound ones.
     let dialled = start(4, 8, vec![]);
@@ -209,18 +206,13 @@ async fn full_node_refuses_and_counts_connections() {
         .wait_for_metric("nsn_p2p_connections_failed_total{reason=\"transport\"}", 1.0)
         .await
         .unwrap();
-    for node in [full, dialled, first, second] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([full, dialled, first, second]).await;
 }
 
 #[tokio::test]
 async fn peers_of_different_chains_disconnect() {
     let chain = Arc::default();
-    let start = |n, genesis| {
-        let identity = Identity::from_secret([n; 32]).unwrap();
-        Node::start(testnet::config(), identity, genesis, &chain).unwrap()
-    };
+    let start = |n, genesis| Node::start(testnet::config(), identity(n), genesis, &chain).unwrap();
     let (ours, theirs) = (start(1, [1; 32]), start(2, [2; 32]));
     let addr = theirs.address().await.unwrap();
     assert_eq!(ours.overlay.peers.connect(addr).await, Ok(theirs.peer_id()));
@@ -257,7 +249,7 @@ async fn shutdown_closes_connections_and_handles() {
 
 #[tokio::test]
 async fn dropped_driver_closes_its_handles() {
-    let identity = Identity::from_secret([1; 32]).unwrap();
+    let identity = identity(1);
     let chain = testnet::StaticReputation::default();
     let deps = nsn_p2p::Deps {
         identity,

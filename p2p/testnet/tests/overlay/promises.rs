@@ -1,35 +1,25 @@
 //! Peers that offer messages that they do not have.
 
-use crate::raw::{Raw, field, length};
-use libp2p::identity::Keypair;
-use nsn_p2p::Identity;
-use nsn_testnet::{self as testnet, Node};
-use std::{ops::Range, sync::Arc, time::Duration};
+use crate::{nodes::start, raw::Raw};
+use nsn_testnet::{
+    stock::keypair,
+    wire::{field, framed, nest},
+};
+use std::{ops::Range, time::Duration};
 use tokio::time::sleep;
 
 /// An RPC message with an IHAVE for these ids.
 pub(crate) fn offer(ids: Range<u32>) -> Vec<u8> {
-    let mut ihave = Vec::new();
-    field(1, b"/nsn/tasks/1.0.0", &mut ihave);
-    for id in ids {
-        field(2, &[&[7; 16][..], &id.to_be_bytes()].concat(), &mut ihave);
-    }
-    let (mut control, mut body, mut rpc) = (Vec::new(), Vec::new(), Vec::new());
-    field(1, &ihave, &mut control);
-    field(3, &control, &mut body);
-    length(body.len(), &mut rpc);
-    rpc.extend_from_slice(&body);
-    rpc
+    let mut ihave = field(1, b"/nsn/tasks/1.0.0");
+    ihave.extend(ids.flat_map(|id| field(2, &[&[7; 16][..], &id.to_be_bytes()].concat())));
+    framed(&nest(&[3, 1], &ihave))
 }
 
 #[tokio::test]
 async fn broken_promises_count_after_a_reconnect() {
     let heartbeat = Duration::from_millis(200);
-    let mut config = testnet::config();
-    config.gossip.heartbeat = heartbeat;
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    let node = Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap();
-    let keypair = Keypair::ed25519_from_bytes([2; 32]).unwrap();
+    let node = start(1, vec![], |config| config.gossip.heartbeat = heartbeat);
+    let keypair = keypair(2);
     let liar = Raw::start(&keypair).await;
     let peer = liar.peer_id;
     assert_eq!(node.overlay.peers.connect(liar.addr.clone()).await, Ok(peer));

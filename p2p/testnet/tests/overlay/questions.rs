@@ -1,17 +1,19 @@
 //! Failed requests to peers, and responses that are ignored in part.
 
 use crate::{
-    liar::{GET_PROVIDERS, ScriptedServer, answer, encode_peer},
-    lookups::{key, message_type, start, start_with_peers},
-    stock::keypair,
-    stranger::Stranger,
+    lookups::{key, message_type, start_with_peers},
+    nodes::{start, stop_all},
+    raw::Raw,
 };
 use futures::StreamExt;
 use nsn_p2p::{
     Multiaddr,
     dht::{FindError, ProvideClass},
 };
-use nsn_testnet as testnet;
+use nsn_testnet::{
+    self as testnet,
+    wire::{GET_PROVIDERS, answer, encode_peer},
+};
 use std::slice::from_ref;
 
 fn failed(reason: &str) -> &'static str {
@@ -24,7 +26,7 @@ async fn closed_stream_counts_as_a_broken_request() {
         GET_PROVIDERS => Some(Vec::new()),
         kind => Some(answer(kind, &[])),
     };
-    let liar = ScriptedServer::start(100, closes).await;
+    let liar = Raw::server(100, closes).await;
     let node = start_with_peers(vec![liar.addr.clone()], |_| {}).await;
     let found = node.overlay.dht.find_providers(key(1), 1).await;
     assert_eq!(found, Err(FindError::Unanswered));
@@ -34,10 +36,10 @@ async fn closed_stream_counts_as_a_broken_request() {
 
 #[tokio::test]
 async fn peer_without_directory_costs_one_request() {
-    let stranger = Stranger::start(keypair(101), vec![]).await;
+    let stranger = Raw::stranger(101, vec![]).await;
     let encoded = encode_peer(&stranger.peer_id.to_bytes(), from_ref(&stranger.addr));
     let respond = move |question: &[u8]| Some(answer(message_type(question), from_ref(&encoded)));
-    let liar = ScriptedServer::start(100, respond).await;
+    let liar = Raw::server(100, respond).await;
     let node = start_with_peers(vec![liar.addr.clone()], |_| {}).await;
     assert_eq!(node.overlay.dht.find_providers(key(1), 1).await, Ok(vec![]));
     assert!(node.metric(failed("unsupported")) >= 1.0);
@@ -52,9 +54,7 @@ async fn farthest_of_many_returned_peers_are_ignored() {
             encode_peer(&testnet::numbered(n).unwrap().peer_id().to_bytes(), from_ref(&nowhere))
         })
         .collect();
-    let liar =
-        ScriptedServer::start(100, move |question| Some(answer(message_type(question), &many)))
-            .await;
+    let liar = Raw::server(100, move |question| Some(answer(message_type(question), &many))).await;
     let node = start_with_peers(vec![liar.addr.clone()], |config| config.dht.replication = 1).await;
     let _ = node.overlay.dht.find_providers(key(1), 1).await;
     assert!(node.metric("nsn_p2p_kademlia_answers_dropped_total{reason=\"far\"}") >= 1.0);
@@ -79,7 +79,5 @@ async fn key_is_announced_despite_a_request_limit() {
         busy = node.wait_for_metric(failed("busy"), 1.0) => busy.unwrap(),
     }
     node.wait_for_metric("nsn_p2p_kademlia_provider_records_published", 1.0).await.unwrap();
-    for node in [node, storing_node] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([node, storing_node]).await;
 }

@@ -1,22 +1,21 @@
 //! Only reachable peers are in the routing table.
 
-use crate::stock::{keypair, protocol, swarm};
+use crate::{
+    nodes::{start, stop_all},
+    upgrade::kad_server,
+};
 use futures::StreamExt;
 use libp2p::{
     Swarm, identify, kad,
     swarm::{NetworkBehaviour, SwarmEvent},
 };
-use nsn_p2p::{Config, Identity, Multiaddr, PeerId, Protocols};
-use nsn_testnet::{self as testnet, Node, Testnet};
-use std::{sync::Arc, time::Duration};
+use nsn_p2p::{Multiaddr, PeerId, Protocols};
+use nsn_testnet::{
+    self as testnet, Node, Testnet,
+    stock::{keypair, swarm},
+};
+use std::time::Duration;
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
-
-fn start(secret: u8, tweak: impl Fn(&mut Config)) -> Node {
-    let mut config = testnet::config();
-    tweak(&mut config);
-    let identity = Identity::from_secret([secret; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
-}
 
 fn checks(kind: &str, outcome: &str) -> &'static str {
     let metric = "nsn_p2p_kademlia_routing_checks_total";
@@ -34,12 +33,7 @@ pub(crate) fn claims(secret: u8) -> Swarm<Claims> {
     let keypair = keypair(secret);
     let peer = keypair.public().to_peer_id();
     let chain = Protocols::new(&testnet::GENESIS).chain().to_owned();
-    let mut kad = kad::Behaviour::with_config(
-        peer,
-        kad::store::MemoryStore::new(peer),
-        kad::Config::new(protocol("kad/1")),
-    );
-    kad.set_mode(Some(kad::Mode::Server));
+    let kad = kad_server(peer);
     let identify = identify::Config::new(chain, keypair.public()).with_hide_listen_addrs(true);
     let behaviour = Claims { identify: identify::Behaviour::new(identify), kad };
     swarm(&keypair, behaviour)
@@ -59,7 +53,7 @@ fn claim(secret: u8, address: Multiaddr, node: Multiaddr) -> JoinHandle<()> {
 
 #[tokio::test]
 async fn unreachable_peer_never_enters_the_table() {
-    let (node, elsewhere) = (start(1, |_| {}), start(9, |_| {}));
+    let (node, elsewhere) = (start(1, vec![], |_| {}), start(9, vec![], |_| {}));
     let address = node.address().await.unwrap();
     // At one address nothing listens, at the other another peer.
     let nowhere: Multiaddr = "/memory/987654321987".parse().unwrap();
@@ -99,7 +93,7 @@ async fn wait_for_returned_addresses(node: &Node, peer: PeerId, wanted: &[&Multi
 
 #[tokio::test]
 async fn old_addresses_are_dropped_once_behind_a_nat() {
-    let node = start(1, |_| {});
+    let node = start(1, vec![], |_| {});
     let mut swarm = claims(2);
     let peer = *swarm.local_peer_id();
     swarm.listen_on("/memory/0".parse().unwrap()).unwrap();
@@ -138,7 +132,7 @@ async fn old_addresses_are_dropped_once_behind_a_nat() {
 
 #[tokio::test]
 async fn inbound_peer_is_dialled_once_and_added() {
-    let (node, other) = (start(1, |_| {}), start(2, |_| {}));
+    let (node, other) = (start(1, vec![], |_| {}), start(2, vec![], |_| {}));
     other.overlay.peers.connect(node.address().await.unwrap()).await.unwrap();
     node.wait_for("the other", |c| c.routing_table == 1).await.unwrap();
     other.wait_for("the node", |c| c.routing_table == 1).await.unwrap();
@@ -154,33 +148,31 @@ async fn inbound_peer_is_dialled_once_and_added() {
 
 #[tokio::test]
 async fn simultaneous_reachability_checks_are_limited() {
-    let node = start(1, |config| {
+    let node = start(1, vec![], |config| {
         config.dht.table.check_burst = 1;
         config.dht.table.check_rate = 1;
         config.dht.table.check_queue = 1;
     });
     let mut others = Vec::new();
     for secret in 2..6 {
-        let other = start(secret, |_| {});
+        let other = start(secret, vec![], |_| {});
         other.overlay.peers.connect(node.address().await.unwrap()).await.unwrap();
         others.push(other);
     }
     let refused = "nsn_p2p_kademlia_routing_refused_total{reason=\"unchecked\"}";
     node.wait_for_metric(refused, 1.0).await.unwrap();
-    for node in others.into_iter().chain([node]) {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(others.into_iter().chain([node])).await;
 }
 
 #[tokio::test]
 async fn dead_peer_is_removed_from_the_table() {
-    let node = start(1, |config| {
+    let node = start(1, vec![], |config| {
         config.dht.table.stale_after = Duration::from_millis(200);
         config.dht.table.stale_retry = Duration::from_millis(200);
         // One peer is enough, so the node dials the other one only for reachability checks.
         config.bootstrap.min_peers = 1;
     });
-    let (other, remaining) = (start(2, |_| {}), start(3, |_| {}));
+    let (other, remaining) = (start(2, vec![], |_| {}), start(3, vec![], |_| {}));
     for other in [&other, &remaining] {
         other.overlay.peers.connect(node.address().await.unwrap()).await.unwrap();
     }

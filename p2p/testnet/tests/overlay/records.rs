@@ -1,24 +1,21 @@
 //! Which provider records of other peers a node stores, and which it refuses.
 
 use crate::{
-    stock::rsa,
-    teller::{RecordSender, contains_bytes, providers_request, record, value},
+    nodes::{identity, start, start_on},
+    raw::Raw,
 };
 use nsn_p2p::{
-    AddressPolicy, Config, Identity, Multiaddr, Standing,
+    AddressPolicy, Multiaddr, Standing,
     dht::{AnnounceStatus, Key, ProvideClass},
 };
-use nsn_testnet::{self as testnet, Node, StaticReputation};
+use nsn_testnet::{
+    StaticReputation,
+    stock::rsa,
+    wire::{PUT_VALUE, contains_bytes, field, kad_message, providers_request, record},
+};
 use std::{sync::Arc, time::Duration};
 
 const HELD: &str = "nsn_p2p_kademlia_records_held";
-
-fn start(chain: &Arc<StaticReputation>, tweak: impl Fn(&mut Config)) -> Node {
-    let mut config = testnet::config();
-    tweak(&mut config);
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, chain).unwrap()
-}
 
 fn refused(reason: &str) -> &'static str {
     format!("nsn_p2p_kademlia_records_refused_total{{reason=\"{reason}\"}}").leak()
@@ -35,14 +32,14 @@ fn key(n: u16) -> [u8; 32] {
 }
 
 fn bind(chain: &StaticReputation, secret: u8) {
-    let key = Identity::from_secret([secret; 32]).unwrap().key();
+    let key = identity(secret).key();
     chain.set(key, Some(Standing::NEUTRAL));
 }
 
 #[tokio::test]
 async fn flood_from_one_peer_is_limited() {
     let chain = Arc::default();
-    let node = start(&chain, |config| {
+    let node = start_on(&chain, 1, vec![], |config| {
         config.dht.store.per_provider = 300;
         config.dht.store.burst = 500;
         config.dht.store.rate = 1;
@@ -52,7 +49,7 @@ async fn flood_from_one_peer_is_limited() {
         node.overlay.dht.provide(own, ProvideClass::Kept).await,
         Ok(AnnounceStatus::Pending)
     );
-    let mut flood = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let mut flood = Raw::connect(2, node.address().await.unwrap()).await;
     flood.provide((0..1000).map(key)).await;
     node.wait_for_metric(HELD, 300.0).await.unwrap();
     // 500 of a thousand are within the burst, and a few more arrive later.
@@ -71,29 +68,29 @@ async fn flood_from_one_peer_is_limited() {
 async fn flood_of_unbound_peers_evicts_only_unbound_records() {
     let chain = Arc::default();
     bind(&chain, 50);
-    let node = start(&chain, |config| {
+    let node = start_on(&chain, 1, vec![], |config| {
         config.dht.store.total = 100;
         config.dht.store.providers = 12;
     });
     let address = node.address().await.unwrap();
-    let mut bound = RecordSender::connect(50, address.clone()).await;
+    let mut bound = Raw::connect(50, address.clone()).await;
     bound.provide((0..20).map(key)).await;
     for secret in 2..22 {
-        let mut flood = RecordSender::connect(secret, address.clone()).await;
+        let mut flood = Raw::connect(secret, address.clone()).await;
         flood.provide((0..100).map(|n| key(u16::from(secret) * 100 + n))).await;
     }
     assert_eq!(node.overlay.dht.status().await.unwrap().records, 100);
     assert!(node.metric(refused("total")) > 0.0);
     assert!(node.metric(refused("providers")) > 0.0, "eleven of them were enough");
     node.wait_for_metric(displaced("total"), 1.0).await.unwrap();
-    let mut client = RecordSender::connect(60, address).await;
+    let mut client = Raw::connect(60, address).await;
     for n in 0..20 {
         let answer = client.send_records(&[], &key(n)).await;
         assert!(contains_bytes(&answer, &bound.peer_id.to_bytes()), "{n}");
     }
     // A new bound peer still gets a slot, which evicts an unbound one.
     bind(&chain, 51);
-    let mut late = RecordSender::connect(51, node.address().await.unwrap()).await;
+    let mut late = Raw::connect(51, node.address().await.unwrap()).await;
     late.provide([key(9999)]).await;
     node.wait_for_metric(displaced("providers"), 1.0).await.unwrap();
     assert!(contains_bytes(&client.send_records(&[], &key(9999)).await, &late.peer_id.to_bytes()));
@@ -103,17 +100,17 @@ async fn flood_of_unbound_peers_evicts_only_unbound_records() {
 #[tokio::test]
 async fn bound_provider_evicts_an_unbound_one() {
     let chain = Arc::default();
-    let node = start(&chain, |config| config.dht.store.per_key = 2);
+    let node = start_on(&chain, 1, vec![], |config| config.dht.store.per_key = 2);
     let address = node.address().await.unwrap();
     let mut senders = Vec::new();
     for secret in 2..5 {
-        let mut sender = RecordSender::connect(secret, address.clone()).await;
+        let mut sender = Raw::connect(secret, address.clone()).await;
         sender.provide([key(1)]).await;
         senders.push(sender);
     }
     node.wait_for_metric(refused("per_key"), 1.0).await.unwrap();
     bind(&chain, 9);
-    let mut bound = RecordSender::connect(9, address).await;
+    let mut bound = Raw::connect(9, address).await;
     bound.provide([key(1)]).await;
     node.wait_for_metric(displaced("per_key"), 1.0).await.unwrap();
     let answer = senders[2].send_records(&[], &key(1)).await;
@@ -124,8 +121,8 @@ async fn bound_provider_evicts_an_unbound_one() {
 
 #[tokio::test]
 async fn keys_of_invalid_length_are_refused() {
-    let node = start(&Arc::default(), |_| {});
-    let mut sender = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let node = start(1, vec![], |_| {});
+    let mut sender = Raw::connect(2, node.address().await.unwrap()).await;
     let own = sender.peer_id;
     let sizes = [0, 1, 31, 33, 64, 8000];
     let records: Vec<_> = sizes.iter().map(|size| record(&vec![1; *size], own, &[])).collect();
@@ -137,10 +134,11 @@ async fn keys_of_invalid_length_are_refused() {
 
 #[tokio::test]
 async fn value_records_are_refused() {
-    let node = start(&Arc::default(), |_| {});
-    let mut sender = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let node = start(1, vec![], |_| {});
+    let mut sender = Raw::connect(2, node.address().await.unwrap()).await;
+    let value = [field(1, &key(1)), field(2, b"text")].concat();
     // libp2p's Kademlia responds as if the value was stored.
-    assert!(!sender.send(value(&key(1), b"text")).await.is_empty());
+    assert!(!sender.ask(kad_message(PUT_VALUE, &[field(3, &value)])).await.is_empty());
     assert_eq!(node.metric(refused("value")), 1.0);
     sender.provide([key(2)]).await;
     assert_eq!(node.overlay.dht.status().await.unwrap().records, 1);
@@ -149,10 +147,10 @@ async fn value_records_are_refused() {
 
 #[tokio::test]
 async fn requests_with_invalid_keys_are_counted() {
-    let node = start(&Arc::default(), |_| {});
-    let mut sender = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let node = start(1, vec![], |_| {});
+    let mut sender = Raw::connect(2, node.address().await.unwrap()).await;
     for (size, count) in [(31, 1.0), (32, 1.0), (33, 2.0)] {
-        assert!(!sender.send(providers_request(&vec![1; size])).await.is_empty());
+        assert!(!sender.ask(providers_request(&vec![1; size])).await.is_empty());
         assert_eq!(node.metric(refused("question")), count);
     }
     node.stop().await.unwrap().unwrap();
@@ -160,10 +158,10 @@ async fn requests_with_invalid_keys_are_counted() {
 
 #[tokio::test]
 async fn records_for_another_provider_are_refused() {
-    let node = start(&Arc::default(), |_| {});
+    let node = start(1, vec![], |_| {});
     let address = node.address().await.unwrap();
-    let mut liar = RecordSender::connect(2, address.clone()).await;
-    let other = Identity::from_secret([3; 32]).unwrap().peer_id();
+    let mut liar = Raw::connect(2, address.clone()).await;
+    let other = identity(3).peer_id();
     for (other, count) in [(other, 1.0), (rsa(), 2.0)] {
         let answer = liar.send_records(&[record(&key(1), other, &[])], &key(1)).await;
         assert!(!contains_bytes(&answer, &other.to_bytes()));
@@ -172,7 +170,7 @@ async fn records_for_another_provider_are_refused() {
     // The next record confirms that this one was read.
     liar.provide([key(2)]).await;
     assert_eq!(node.overlay.dht.status().await.unwrap().records, 1);
-    let mut client = RecordSender::connect(4, address).await;
+    let mut client = Raw::connect(4, address).await;
     assert!(!contains_bytes(&client.send_records(&[], &key(1)).await, &other.to_bytes()));
     assert!(contains_bytes(&client.send_records(&[], &key(2)).await, &liar.peer_id.to_bytes()));
     node.stop().await.unwrap().unwrap();
@@ -180,7 +178,7 @@ async fn records_for_another_provider_are_refused() {
 
 #[tokio::test]
 async fn private_and_surplus_addresses_are_not_returned() {
-    let node = start(&Arc::default(), |config| {
+    let node = start(1, vec![], |config| {
         config.address_policy = AddressPolicy::Global;
         config.public_addrs = vec!["/ip4/8.8.8.8/tcp/9000".parse().unwrap()];
     });
@@ -190,13 +188,13 @@ async fn private_and_surplus_addresses_are_not_returned() {
         [addr("/ip4/127.0.0.1/tcp/77"), addr("/ip4/10.1.2.3/tcp/77"), addr("/ip6/::1/tcp/77")];
     let public: Vec<Multiaddr> =
         (1..=900u16).map(|port| addr(&format!("/ip4/9.9.9.9/tcp/{port}"))).collect();
-    let mut sender = RecordSender::connect(2, address.clone()).await;
+    let mut sender = Raw::connect(2, address.clone()).await;
     let own = sender.peer_id;
     let advertised: Vec<_> = private.iter().chain(&public).cloned().collect();
     let message = record(&key(1), own, &advertised);
     assert!(message.len() > 9000, "{}", message.len());
     sender.send_records(&[message], &key(1)).await;
-    let answer = RecordSender::connect(3, address).await.send_records(&[], &key(1)).await;
+    let answer = Raw::connect(3, address).await.send_records(&[], &key(1)).await;
     assert!(contains_bytes(&answer, &own.to_bytes()));
     for address in &private {
         assert!(!contains_bytes(&answer, &address.to_vec()), "{address}");
@@ -216,14 +214,14 @@ async fn private_and_surplus_addresses_are_not_returned() {
 #[tokio::test]
 async fn own_records_reveal_no_private_address() {
     let public: Multiaddr = "/ip4/8.8.8.8/tcp/9000".parse().unwrap();
-    let node = start(&Arc::default(), |config| {
+    let node = start(1, vec![], |config| {
         config.address_policy = AddressPolicy::Global;
         config.public_addrs = vec![public.clone()];
     });
     let own = Key::shard(&[1; 32]);
     node.overlay.dht.provide(own, ProvideClass::Kept).await.unwrap();
     let listen = node.wait_for("the listener", |c| !c.listen.is_empty()).await.unwrap().listen;
-    let mut client = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let mut client = Raw::connect(2, node.address().await.unwrap()).await;
     let answer = client.send_records(&[], own.as_bytes()).await;
     assert!(contains_bytes(&answer, &public.to_vec()));
     assert!(!contains_bytes(&answer, &listen[0].to_vec()), "{}", listen[0]);
@@ -232,12 +230,12 @@ async fn own_records_reveal_no_private_address() {
 
 #[tokio::test]
 async fn invalid_messages_end_only_their_stream() {
-    let node = start(&Arc::default(), |_| {});
-    let mut sender = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let node = start(1, vec![], |_| {});
+    let mut sender = Raw::connect(2, node.address().await.unwrap()).await;
     let own = sender.peer_id;
     let long = record(&vec![1; 20_000], own, &[]);
     for bytes in [vec![0xff; 100], vec![5, 1, 2, 3, 4, 5], long, vec![3, 8, 99, 0]] {
-        assert!(sender.send(bytes).await.is_empty());
+        assert!(sender.ask(bytes).await.is_empty());
     }
     sender.provide([key(1)]).await;
     assert_eq!(node.overlay.dht.status().await.unwrap().records, 1);
@@ -246,11 +244,11 @@ async fn invalid_messages_end_only_their_stream() {
 
 #[tokio::test]
 async fn expired_records_are_counted() {
-    let node = start(&Arc::default(), |config| {
+    let node = start(1, vec![], |config| {
         config.dht.record_ttl = Duration::from_millis(300);
         config.dht.renew_after = Duration::from_millis(200);
     });
-    let mut sender = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let mut sender = Raw::connect(2, node.address().await.unwrap()).await;
     sender.provide([key(1), key(2)]).await;
     node.wait_for_metric("nsn_p2p_kademlia_records_expired_total", 2.0).await.unwrap();
     assert_eq!(node.overlay.dht.status().await.unwrap().records, 0);
@@ -260,14 +258,14 @@ async fn expired_records_are_counted() {
 #[tokio::test]
 async fn graylisted_provider_loses_its_records() {
     let chain: Arc<StaticReputation> = Arc::default();
-    let node = start(&chain, |_| {});
+    let node = start_on(&chain, 1, vec![], |_| {});
     let address = node.address().await.unwrap();
-    let mut sender = RecordSender::connect(2, address.clone()).await;
+    let mut sender = Raw::connect(2, address.clone()).await;
     sender.provide([key(1)]).await;
     let bad = Standing { seeder: 0, ..Standing::NEUTRAL };
-    chain.set(Identity::from_secret([2; 32]).unwrap().key(), Some(bad));
+    chain.set(identity(2).key(), Some(bad));
     node.wait_for_metric(displaced("graylisted"), 1.0).await.unwrap();
-    let answer = RecordSender::connect(3, address).await.send_records(&[], &key(1)).await;
+    let answer = Raw::connect(3, address).await.send_records(&[], &key(1)).await;
     assert!(!contains_bytes(&answer, &sender.peer_id.to_bytes()));
     node.stop().await.unwrap().unwrap();
 }
@@ -277,11 +275,11 @@ async fn graylisted_provider_loses_its_records() {
 #[tokio::test]
 async fn graylisted_peer_cannot_store_records() {
     let chain: Arc<StaticReputation> = Arc::default();
-    let node = start(&chain, |_| {});
-    let mut sender = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let node = start_on(&chain, 1, vec![], |_| {});
+    let mut sender = Raw::connect(2, node.address().await.unwrap()).await;
     node.wait_for("the peer", |c| c.connected == 1).await.unwrap();
     let bad = Standing { seeder: 0, ..Standing::NEUTRAL };
-    chain.set_silently(Identity::from_secret([2; 32]).unwrap().key(), Some(bad));
+    chain.set_silently(identity(2).key(), Some(bad));
     let own = sender.peer_id;
     let answer = sender.send_records(&[record(&key(1), own, &[])], &key(1)).await;
     assert!(!contains_bytes(&answer, &own.to_bytes()));
@@ -292,12 +290,12 @@ async fn graylisted_peer_cannot_store_records() {
 
 #[tokio::test]
 async fn provider_without_addresses_is_still_returned() {
-    let node = start(&Arc::default(), |_| {});
+    let node = start(1, vec![], |_| {});
     let address = node.address().await.unwrap();
-    let mut hidden = RecordSender::connect(2, address.clone()).await;
+    let mut hidden = Raw::connect(2, address.clone()).await;
     let own = hidden.peer_id;
     hidden.send_records(&[record(&key(1), own, &[])], &key(9)).await;
-    let answer = RecordSender::connect(3, address).await.send_records(&[], &key(1)).await;
+    let answer = Raw::connect(3, address).await.send_records(&[], &key(1)).await;
     assert!(contains_bytes(&answer, &own.to_bytes()));
     node.stop().await.unwrap().unwrap();
 }

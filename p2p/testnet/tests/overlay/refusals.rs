@@ -1,15 +1,19 @@
 //! Every reason for refusing gossip, tested over the network, and its effect on the sender's score.
 
 use crate::{
-    raw::{Forged, Raw, framed},
-    stock::{keypair, rsa},
+    nodes::{identity, start_on},
+    raw::{Forged, Raw},
 };
 use nsn_base::clock::unix_ms;
 use nsn_p2p::{
-    Config, Identity, Standing,
+    Config, Standing,
     gossip::{Envelope, MeshRefusal, Topic},
 };
-use nsn_testnet::{self as testnet, Node, StaticReputation, Testnet};
+use nsn_testnet::{
+    Node, StaticReputation, Testnet,
+    stock::{keypair, rsa},
+    wire::framed,
+};
 use std::{
     cell::Cell,
     sync::Arc,
@@ -21,7 +25,7 @@ const DUPLICATES: &str = "nsn_p2p_gossipsub_duplicates_total{topic=\"tasks\"}";
 const DELIVERED: &str = "nsn_p2p_gossipsub_messages_sent_total{topic=\"tasks\"}";
 
 fn key(secret: u8) -> nsn_p2p::OverlayKey {
-    Identity::from_secret([secret; 32]).unwrap().key()
+    identity(secret).key()
 }
 
 /// A valid message; each number yields a different one.
@@ -34,7 +38,7 @@ fn on(topic: &'static str, author: u8, number: u64) -> Forged {
     Forged::new(&keypair(author), topic, number, &envelope)
 }
 
-fn refused(topic: &str, reason: &str) -> &'static str {
+pub(crate) fn refused(topic: &str, reason: &str) -> &'static str {
     let metric = "nsn_p2p_gossipsub_messages_refused_total";
     format!("{metric}{{reason=\"{reason}\",topic=\"{topic}\"}}").leak()
 }
@@ -46,11 +50,8 @@ fn not_admitted(reason: &str) -> &'static str {
 
 /// A node with key 1 that is connected to a peer with key 2.
 async fn node_and_raw(tweak: impl Fn(&mut Config)) -> (Node, Raw, Arc<StaticReputation>) {
-    let mut config = testnet::config();
-    tweak(&mut config);
-    let chain = Arc::new(StaticReputation::default());
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    let node = Node::start(config, identity, testnet::GENESIS, &chain).unwrap();
+    let chain = Arc::default();
+    let node = start_on(&chain, 1, vec![], tweak);
     let raw = Raw::start(&keypair(2)).await;
     assert_eq!(node.overlay.peers.connect(raw.addr.clone()).await, Ok(raw.peer_id));
     (node, raw, chain)

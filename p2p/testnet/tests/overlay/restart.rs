@@ -1,8 +1,9 @@
 //! A node that is killed and started again within seconds.
 
-use nsn_p2p::{Config, Identity, Multiaddr, gossip::Topic};
+use crate::nodes::{start_with, stop_all};
+use nsn_p2p::{Config, Multiaddr, gossip::Topic};
 use nsn_testnet::{self as testnet, Node};
-use std::{net::UdpSocket, sync::Arc, time::Duration};
+use std::{net::UdpSocket, time::Duration};
 use tokio::{runtime, time::timeout};
 
 /// Longer than the restarted node needs: its peer notices the dead connection with the next
@@ -13,8 +14,7 @@ const LIMIT: Duration = Duration::from_secs(8);
 fn start(n: u8, listen: &str, bootnodes: Vec<Multiaddr>) -> Node {
     let mut config = Config { listen: vec![listen.parse().unwrap()], ..testnet::config() };
     config.bootstrap.bootnodes = bootnodes;
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+    start_with(n, config)
 }
 
 async fn until_connected(node: &Node) {
@@ -51,7 +51,5 @@ async fn killed_node_publishes_soon_after_restart() {
     restarted.overlay.gossip.publish(Topic::Tasks, vec![7]).await.unwrap();
     let message = timeout(LIMIT, subscription.recv()).await.unwrap().unwrap();
     assert_eq!((message.author, message.payload.to_vec()), (restarted.peer_id(), vec![7]));
-    for node in [restarted, survivor] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([restarted, survivor]).await;
 }

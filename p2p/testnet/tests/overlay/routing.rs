@@ -1,13 +1,13 @@
 //! Admission to the routing table.
 
 use crate::{
+    nodes::{identity, stop_all},
     reachable::{ClaimsEvent, claims},
-    stock::run_until,
 };
 use futures::StreamExt;
 use libp2p::{identify, kad::Mode, swarm::SwarmEvent};
-use nsn_p2p::{AddressPolicy, Config, Identity, Standing};
-use nsn_testnet::{self as testnet, Node, StaticReputation};
+use nsn_p2p::{AddressPolicy, Config, Standing};
+use nsn_testnet::{self as testnet, Node, StaticReputation, stock::run_until};
 use std::{sync::Arc, time::Duration};
 
 fn start(n: u8, chain: &Arc<StaticReputation>, tweak: impl Fn(&mut Config)) -> Node {
@@ -16,8 +16,7 @@ fn start(n: u8, chain: &Arc<StaticReputation>, tweak: impl Fn(&mut Config)) -> N
         ..testnet::config()
     };
     tweak(&mut config);
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, chain).unwrap()
+    Node::start(config, identity(n), testnet::GENESIS, chain).unwrap()
 }
 
 /// Starts a node with `tweak`, to which `count` nodes connect. Waits until one is refused for
@@ -35,9 +34,7 @@ async fn table_size_after_refusal(count: u8, reason: &str, tweak: impl Fn(&mut C
     let sample = format!("nsn_p2p_kademlia_routing_refused_total{{reason=\"{reason}\"}}").leak();
     node.wait_for_metric(sample, 1.0).await.unwrap();
     let table_size = node.overlay.dht.status().await.unwrap().routing_table;
-    for node in others.into_iter().chain([node]) {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all(others.into_iter().chain([node])).await;
     table_size
 }
 
@@ -77,9 +74,7 @@ async fn peer_without_free_connections_is_still_checked() {
     let other = start(2, &chain, |_| {});
     other.overlay.peers.connect(node.address().await.unwrap()).await.unwrap();
     node.wait_for("the peer in the routing table", |c| c.routing_table == 1).await.unwrap();
-    for node in [other, node] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([other, node]).await;
 }
 
 /// A node may read new reputation before its notification arrives, and disconnects the peer only
@@ -111,7 +106,7 @@ async fn graylisted_peer_is_not_added() {
     };
     run_until(&mut peer, identified).await;
     let bad = Standing { seeder: 0, ..Standing::NEUTRAL };
-    chain.set_silently(Identity::from_secret([2; 32]).unwrap().key(), Some(bad));
+    chain.set_silently(identity(2).key(), Some(bad));
     peer.behaviour_mut().kad.set_mode(Some(Mode::Server));
     let refused = "nsn_p2p_kademlia_routing_refused_total{reason=\"graylisted\"}";
     run_until(&mut peer, node.wait_for_metric(refused, 1.0)).await.unwrap();

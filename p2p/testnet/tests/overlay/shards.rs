@@ -2,16 +2,17 @@
 
 use crate::{
     bare::{Bare, each_stream, until_closed},
-    teller::{RecordSender, record},
+    nodes::{identity, start_on, start_with, stop_all},
+    raw::Raw,
 };
 use futures::{AsyncReadExt, AsyncWriteExt};
 use libp2p::core::muxing::StreamMuxerBox;
 use nsn_p2p::{
-    Config, Identity, Multiaddr, PeerId,
+    Config, PeerId,
     dht::Key,
     shards::{OpenError, Substream},
 };
-use nsn_testnet::{self as testnet, Node, StaticReputation, Testnet};
+use nsn_testnet::{self as testnet, Node, StaticReputation, Testnet, wire::record};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
@@ -109,14 +110,11 @@ async fn streams_are_limited_on_both_sides() {
 async fn unconnected_peer_is_found_and_dialled() {
     let net = Testnet::start(3, |_| {}).await.unwrap();
     let mut streams = net.nodes[2].overlay.shards.accept_streams();
-    let mut config = testnet::config();
-    config.bootstrap.bootnodes = vec![net.nodes[0].address().await.unwrap()];
-    let identity = Identity::from_secret([99; 32]).unwrap();
-    let new = Node::start(config, identity, testnet::GENESIS, &net.reputation).unwrap();
+    let new = start_on(&net.reputation, 99, vec![net.nodes[0].address().await.unwrap()], |_| {});
     new.wait_for("the bootnode", |c| c.routing_table >= 1).await.unwrap();
     let outbound = new.overlay.shards.open(net.nodes[2].peer_id()).await.unwrap();
     assert_eq!(next_stream(&mut streams).await.peer, new.peer_id());
-    let nobody = Identity::from_secret([98; 32]).unwrap().peer_id();
+    let nobody = identity(98).peer_id();
     let error = new.overlay.shards.open(nobody).await.err();
     assert_eq!(error, Some(OpenError::Unreachable));
     let own = new.overlay.shards.open(new.peer_id()).await.err();
@@ -132,19 +130,14 @@ async fn unconnected_peer_is_found_and_dialled() {
 #[tokio::test]
 async fn provider_is_dialled_at_its_recorded_address() {
     let chain: Arc<StaticReputation> = Arc::default();
-    let start = |n: u8, bootnodes: Vec<Multiaddr>| {
-        let mut config = testnet::config();
-        config.bootstrap.bootnodes = bootnodes;
-        let identity = Identity::from_secret([n; 32]).unwrap();
-        Node::start(config, identity, testnet::GENESIS, &chain).unwrap()
-    };
+    let start = |n, bootnodes| start_on(&chain, n, bootnodes, |_| {});
     let boot = start(1, vec![]);
     let boot_addr = boot.address().await.unwrap();
     let hidden = start(2, vec![]);
     let mut streams = hidden.overlay.shards.accept_streams();
     let changes = hidden.wait_for("its address", |c| !c.listen.is_empty()).await.unwrap();
     // Stores the record in the provider's name, and disconnects.
-    let mut sender = RecordSender::connect(2, boot_addr.clone()).await;
+    let mut sender = Raw::connect(2, boot_addr.clone()).await;
     assert_eq!(sender.peer_id, hidden.peer_id());
     let key = Key::shard(&[3; 32]);
     let records = [key, Key::shard(&[4; 32])]
@@ -159,9 +152,7 @@ async fn provider_is_dialled_at_its_recorded_address() {
     let outbound = client.overlay.shards.open(hidden.peer_id()).await.unwrap();
     assert_eq!(next_stream(&mut streams).await.peer, client.peer_id());
     drop(outbound);
-    for node in [client, hidden, boot] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([client, hidden, boot]).await;
 }
 
 #[tokio::test]
@@ -188,12 +179,11 @@ async fn node_and_bare(tweak: impl Fn(&mut Config)) -> (Node, PeerId, StreamMuxe
     let mut config = testnet::config();
     config.listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
     tweak(&mut config);
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    let node = Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap();
+    let node = start_with(1, config);
     let addr = node.address().await.unwrap();
     let (_, muxer) = Bare::new([2; 32]).dial(&addr).await.unwrap();
     node.wait_for("the peer", |c| c.connected == 1).await.unwrap();
-    (node, Identity::from_secret([2; 32]).unwrap().peer_id(), muxer)
+    (node, identity(2).peer_id(), muxer)
 }
 
 #[tokio::test]

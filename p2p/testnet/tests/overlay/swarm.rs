@@ -1,9 +1,10 @@
 //! `nsn-swarm` as its users run it: a process with arguments and output.
 
-use nsn_p2p::{Config, Identity, gossip::Topic};
-use nsn_testnet::{self as testnet, Node};
+use crate::{nodes::start_with, refusals::refused};
+use nsn_p2p::{Config, gossip::Topic};
+use nsn_testnet as testnet;
 use serde_json::Value;
-use std::{process::Stdio, sync::Arc};
+use std::process::Stdio;
 use tokio::process::Command;
 
 const SWARM: &str = env!("CARGO_BIN_EXE_nsn-swarm");
@@ -17,8 +18,7 @@ async fn swarm(args: &[&str]) -> (bool, Vec<Value>, String) {
 
 async fn load_and_compare(listen: &str, topic: Topic) {
     let config = Config { listen: vec![listen.parse().unwrap()], ..testnet::config() };
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    let node = Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap();
+    let node = start_with(1, config);
     let address = node.address().await.unwrap().to_string();
     let mut subscription = node.overlay.gossip.subscribe(topic).unwrap();
     let receiver = tokio::spawn(async move {
@@ -51,9 +51,7 @@ async fn load_and_compare(listen: &str, topic: Topic) {
     ];
     let (success, lines, stderr) = swarm(&args).await;
     assert!(success, "{stderr}");
-    let refused = "nsn_p2p_gossipsub_messages_refused_total";
-    let malformed = format!("{refused}{{reason=\"malformed\",topic=\"{}\"}}", topic.label());
-    assert!(node.metric(&malformed) >= 1.0);
+    assert!(node.metric(refused(topic.label(), "malformed")) >= 1.0);
     node.stop().await.unwrap().unwrap();
     let authors = receiver.await.unwrap();
 
@@ -94,13 +92,8 @@ type MisbehaviourCase = (&'static str, &'static str, &'static [(&'static str, u6
 async fn misbehaviour_is_counted_by_the_node() {
     let config =
         Config { listen: vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()], ..testnet::config() };
-    let identity = Identity::from_secret([1; 32]).unwrap();
-    let node = Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap();
+    let node = start_with(1, config);
     let address = node.address().await.unwrap().to_string();
-    let refused = |topic: &str, reason: &str| -> &'static str {
-        let metric = "nsn_p2p_gossipsub_messages_refused_total";
-        format!("{metric}{{reason=\"{reason}\",topic=\"{topic}\"}}").leak()
-    };
     let established = "nsn_p2p_connections_established_total";
     let kinds: [MisbehaviourCase; 12] = [
         ("bad-signature", refused("tasks", "wrongly_signed"), &[("/abuse", 5)]),

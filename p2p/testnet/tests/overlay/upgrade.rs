@@ -6,13 +6,11 @@
 
 use crate::{
     hidden::{Hidden, PeerEvent},
-    liar::GET_VALUE,
-    lookups::{key, start},
+    lookups::key,
     nat::{DIAL_REQUEST, DIALLED, dial_request, status},
+    nodes::{identity, start, stop_all},
     promises::offer,
-    raw::{Raw, field, framed},
-    stock::{keypair, listen, protocol, run_until, swarm},
-    teller::{RecordSender, contains_bytes, record},
+    raw::Raw,
 };
 use futures::{StreamExt, future::join};
 use libp2p::{
@@ -30,8 +28,12 @@ use libp2p::{
         THandlerInEvent, THandlerOutEvent, ToSwarm,
     },
 };
-use nsn_p2p::{Identity, Multiaddr, PeerId, Protocols, nat::ReservationMode, peers::ServiceError};
-use nsn_testnet as testnet;
+use nsn_p2p::{Multiaddr, PeerId, Protocols, nat::ReservationMode, peers::ServiceError};
+use nsn_testnet::{
+    self as testnet,
+    stock::{keypair, listen, protocol, run_until, swarm},
+    wire::{GET_VALUE, contains_bytes, field, framed, kad_message, record},
+};
 use std::{
     future::Pending,
     io,
@@ -65,7 +67,7 @@ async fn until<B: NetworkBehaviour>(
 // Kademlia.
 
 /// A Kademlia server with libp2p's own record store.
-fn kad_server(local: PeerId) -> Kad {
+pub(crate) fn kad_server(local: PeerId) -> Kad {
     let config = kad::Config::new(protocol("kad/1"));
     let mut kad = Kad::with_config(local, MemoryStore::new(local), config);
     kad.set_mode(Some(kad::Mode::Server));
@@ -75,16 +77,14 @@ fn kad_server(local: PeerId) -> Kad {
 #[tokio::test]
 async fn kad_stores_a_batch_before_it_answers() {
     let node = start(1, vec![], |_| {});
-    let mut peer = RecordSender::connect(2, node.address().await.unwrap()).await;
+    let mut peer = Raw::connect(2, node.address().await.unwrap()).await;
     let mut messages: Vec<_> =
         (0..400).map(|n| record(key(n).as_bytes(), peer.peer_id, &[])).collect();
     // Asks whether the node stores the last record, as `dht/client/exchange.rs` does.
-    let provider = Identity::from_secret([2; 32]).unwrap().key();
+    let provider = identity(2).key();
     let name = [*key(399).as_bytes(), provider].concat();
-    let mut question = vec![0x08, GET_VALUE];
-    field(2, &name, &mut question);
-    messages.push(framed(&question));
-    let answer = timeout(LIMIT, peer.send(messages.concat())).await.unwrap_or_default();
+    messages.push(kad_message(GET_VALUE, &[field(2, &name)]));
+    let answer = timeout(LIMIT, peer.ask(messages.concat())).await.unwrap_or_default();
     assert!(
         contains_bytes(&answer, &name),
         "kad no longer reads 400 records from one stream and stores them before it answers: change \
@@ -99,8 +99,8 @@ async fn kad_omits_asker_and_providers_without_address() {
     let mut server = swarm(&keypair, kad_server(keypair.public().to_peer_id()));
     let address = listen(&mut server, "/memory/0").await;
     let answers = async {
-        let mut provider = RecordSender::connect(2, address.clone()).await;
-        let mut other = RecordSender::connect(3, address).await;
+        let mut provider = Raw::connect(2, address.clone()).await;
+        let mut other = Raw::connect(3, address).await;
         let id = provider.peer_id;
         let with_address = record(&[1; 32], id, &["/memory/7".parse().unwrap()]);
         let records = [with_address, record(&[2; 32], id, &[])];
@@ -171,11 +171,8 @@ async fn fifth_gossip_stream_disables_the_handler() {
     let local = *node.local_peer_id();
     let streams = async {
         for topic in b'a'..=b'f' {
-            let (mut subscription, mut rpc) = (vec![0x08, 1], Vec::new());
-            field(2, &[topic], &mut subscription);
-            field(1, &subscription, &mut rpc);
-            peer.write(local, framed(&rpc)).await;
-            peer.until_read().await;
+            let subscription = [vec![0x08, 1], field(2, &[topic])].concat();
+            peer.request(local, framed(&field(1, &subscription))).await;
         }
     };
     timeout(LIMIT, run_until(&mut node, streams)).await.unwrap();
@@ -324,13 +321,11 @@ async fn handlers_need_no_polls_without_a_wake() {
     let reserved = status(&client, "a reservation", |status| !status.reservations.is_empty());
     exchange("relay_server, relay_client", reserved).await;
     let dial_back = async {
-        let mut peer = RecordSender::connect_with(DIAL_REQUEST, 3, address).await;
-        peer.send(dial_request(&"/memory/987654321987".parse().unwrap())).await
+        let mut peer = Raw::connect_with(DIAL_REQUEST, 3, address).await;
+        peer.ask(dial_request(&"/memory/987654321987".parse().unwrap())).await
     };
     assert!(contains_bytes(&exchange("autonat_server", dial_back).await, &DIALLED));
-    for node in [client, server] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([client, server]).await;
 }
 
 /// A call by the swarm.
@@ -431,7 +426,7 @@ async fn behaviour_is_drained_before_each_connection_event() {
     let mut server = swarm(&keypair, behaviour);
     let address = listen(&mut server, "/memory/0").await;
     let records = async {
-        let mut peer = RecordSender::connect(2, address).await;
+        let mut peer = Raw::connect(2, address).await;
         peer.provide((0..400).map(|n| *key(n).as_bytes())).await;
     };
     timeout(LIMIT, run_until(&mut server, records)).await.unwrap();

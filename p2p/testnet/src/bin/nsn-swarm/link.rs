@@ -14,6 +14,7 @@ use futures::{
 };
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt, SubstreamBox};
 use nsn_p2p::gossip::Envelope;
+use nsn_testnet::wire::read_framed;
 use std::{
     future::{Future, poll_fn},
     io,
@@ -155,11 +156,9 @@ async fn listen(stream: SubstreamBox, inbound: InboundConfig) {
 }
 
 async fn read_gossip(stream: &mut BufReader<SubstreamBox>, tally: &Tally) -> io::Result<()> {
-    let mut body = Vec::new();
-    while let Some(len) = negotiate::read_length(stream, MAX_FRAME).await? {
-        body.resize(len, 0);
-        stream.read_exact(&mut body).await?;
-        tally.add(Count::Received, u64::try_from(len).unwrap_or(u64::MAX));
+    loop {
+        let body = read_framed(stream, MAX_FRAME).await?;
+        tally.add(Count::Received, body.len() as u64);
         let received = Received::read(&body)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "no gossip"))?;
         tally.add(Count::Grafts, received.grafts);
@@ -173,7 +172,6 @@ async fn read_gossip(stream: &mut BufReader<SubstreamBox>, tally: &Tally) -> io:
             }
         }
     }
-    Ok(())
 }
 
 pub(crate) fn unix_now() -> Duration {

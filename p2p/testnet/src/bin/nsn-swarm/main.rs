@@ -8,7 +8,6 @@
 //! | file | content |
 //! | --- | --- |
 //! | `args.rs` | command line |
-//! | `keys.rs` | keys derived from a seed |
 //! | `wire.rs`, `negotiate.rs` | wire formats |
 //! | `dial.rs`, `link.rs` | a connection |
 //! | `misbehaviour.rs`, `peer.rs` | what a peer sends, and when |
@@ -17,7 +16,6 @@
 
 mod args;
 mod dial;
-mod keys;
 mod link;
 mod misbehaviour;
 mod negotiate;

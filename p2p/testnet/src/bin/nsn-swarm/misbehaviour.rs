@@ -3,10 +3,11 @@
 use crate::{
     args::Misbehaviour,
     link::stamped,
-    wire::{Message, Part, frame, length_prefix},
+    wire::{Message, Part, frame},
 };
 use libp2p::identity::{Keypair, SigningError};
 use nsn_p2p::{Protocols, gossip::Envelope};
+use nsn_testnet::wire::varint;
 use std::time::Duration;
 
 /// Length that an oversized frame declares. The limit on the control channel is slightly above 1
@@ -122,7 +123,7 @@ impl Frames {
                 frame(&self.topics.iter().map(part).collect::<Vec<_>>())
             }
             Misbehaviour::Oversized => {
-                let mut bytes = length_prefix(OVERSIZED);
+                let mut bytes = varint(OVERSIZED);
                 bytes.resize(bytes.len() + OVERSIZED_START, 0);
                 bytes
             }

@@ -2,7 +2,6 @@
 
 use crate::{
     args::{Args, Misbehaviour, Target},
-    keys::secret,
     misbehaviour::due,
     peer::{Peer, Script, Shared},
     tally::{Numbers, Tally},
@@ -12,6 +11,7 @@ use nsn_p2p::{
     Protocols,
     gossip::{Channel, Topic},
 };
+use nsn_testnet::stock::light_peer_secret;
 use serde_json::json;
 use std::{
     io::{self, Write},
@@ -76,7 +76,7 @@ pub(crate) async fn run(
 
 impl Swarm {
     fn peer(&self, role: &str, index: u32) -> io::Result<Peer> {
-        let secret = secret(self.args.seed, role, index);
+        let secret = light_peer_secret(self.args.seed, role, index);
         let keypair = Keypair::ed25519_from_bytes(secret).map_err(io::Error::other)?;
         let source = self.args.source(self.shared.target.ip, role == "honest", index);
         Ok(Peer { keypair, source, shared: self.shared.clone() })
@@ -151,7 +151,7 @@ impl Swarm {
         let mut peers = (0..u32::MAX).map_while({
             let (args, shared) = (self.args.clone(), self.shared.clone());
             move |index| {
-                let secret = secret(args.seed, "churn", index);
+                let secret = light_peer_secret(args.seed, "churn", index);
                 let keypair = Keypair::ed25519_from_bytes(secret).ok()?;
                 let source = args.source(shared.target.ip, false, index);
                 Some(Peer { keypair, source, shared: shared.clone() })

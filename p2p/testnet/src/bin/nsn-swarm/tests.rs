@@ -8,27 +8,23 @@ use crate::{
 use clap::Parser;
 use futures::StreamExt;
 use libp2p::{
-    Swarm, Transport,
-    core::upgrade::Version,
+    Swarm,
     gossipsub::{self, IdentTopic, MessageAuthenticity, ValidationMode},
-    identity::Keypair,
-    noise, swarm as libp2p_swarm,
     swarm::SwarmEvent,
-    tcp, yamux,
 };
 use nsn_p2p::{
     Protocols,
     gossip::{Envelope, EnvelopeRef, Topic},
     identity::key_of,
 };
-use nsn_testnet as testnet;
+use nsn_testnet::{self as testnet, stock};
 use serde_json::Value;
 use std::{collections::HashSet, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 /// Starts a bare gossipsub node; also returns its address.
 async fn gossipsub() -> (Swarm<gossipsub::Behaviour>, Target) {
-    let keypair = Keypair::ed25519_from_bytes([9; 32]).unwrap();
+    let keypair = stock::keypair(9);
     let peer = keypair.public().to_peer_id();
     let config = gossipsub::ConfigBuilder::default()
         .protocol_id_prefix(chain().control())
@@ -43,21 +39,9 @@ async fn gossipsub() -> (Swarm<gossipsub::Behaviour>, Target) {
     let mut behaviour =
         gossipsub::Behaviour::new(MessageAuthenticity::Author(peer), config).unwrap();
     behaviour.subscribe(&IdentTopic::new(Topic::Tasks.name())).unwrap();
-    let transport = tcp::tokio::Transport::new(tcp::Config::default())
-        .upgrade(Version::V1Lazy)
-        .authenticate(noise::Config::new(&keypair).unwrap())
-        .multiplex(yamux::Config::default())
-        .boxed();
-    let config = libp2p_swarm::Config::with_tokio_executor()
-        .with_idle_connection_timeout(Duration::from_secs(60));
-    let mut swarm = Swarm::new(transport, behaviour, peer, config);
-    swarm.listen_on("/ip4/127.0.0.1/tcp/0".parse().unwrap()).unwrap();
-    loop {
-        if let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await {
-            let target = address.with_p2p(peer).unwrap().to_string().parse().unwrap();
-            return (swarm, target);
-        }
-    }
+    let mut swarm = stock::swarm(&keypair, behaviour);
+    let address = stock::listen(&mut swarm, "/ip4/127.0.0.1/tcp/0").await;
+    (swarm, address.to_string().parse().unwrap())
 }
 
 fn chain() -> Protocols {
@@ -117,7 +101,7 @@ async fn gossipsub_accepts_honest_peers_and_reaches_them() {
                     // The node publishes a message to all peers.
                     let now = crate::link::unix_now();
                     let ms = u64::try_from(now.as_millis()).unwrap();
-                    let key = Keypair::ed25519_from_bytes([9; 32]).unwrap();
+                    let key = stock::keypair(9);
                     let envelope = Envelope::new(stamped(now, 64), ms, 1000);
                     let bytes = envelope.sign(&chain(), message.topic.as_str(), &key).unwrap();
                     node.behaviour_mut().publish(message.topic, bytes).unwrap();

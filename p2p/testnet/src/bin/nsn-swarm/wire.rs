@@ -4,6 +4,7 @@
 //! Field numbers are those of `rpc.proto` in the gossipsub specification (libp2p/specs, pubsub).
 
 use libp2p::PeerId;
+use nsn_testnet::wire::{field, framed, nest, publication};
 
 /// Maximum size of a received frame, in bytes: the largest control message with some reserve.
 pub(crate) const MAX_FRAME: usize = 2 << 20;
@@ -27,15 +28,6 @@ pub(crate) struct Message {
     pub(crate) topic: String,
 }
 
-impl Message {
-    fn encode(&self, out: &mut Vec<u8>) {
-        put_bytes(out, 1, &self.author.to_bytes());
-        put_bytes(out, 2, &self.data);
-        put_bytes(out, 3, &self.sequence.to_be_bytes());
-        put_bytes(out, 4, self.topic.as_bytes());
-    }
-}
-
 /// A part of an `RPC` message.
 #[derive(Clone, Debug)]
 pub(crate) enum Part<'a> {
@@ -53,81 +45,29 @@ pub(crate) enum Part<'a> {
 
 /// Encodes an `RPC` message of these parts, with its length.
 pub(crate) fn frame(parts: &[Part<'_>]) -> Vec<u8> {
-    let mut body = Vec::new();
-    let mut control = Vec::new();
+    let (mut body, mut control) = (Vec::new(), Vec::new());
     for part in parts {
         match part {
             Part::Subscribe(topic) => {
-                let mut subscription = Vec::new();
-                put_number(&mut subscription, 1, 1);
-                put_bytes(&mut subscription, 2, topic.as_bytes());
-                put_bytes(&mut body, 1, &subscription);
+                body.extend(field(1, &[vec![0x08, 1], field(2, topic.as_bytes())].concat()));
             }
-            Part::Publish(message) => {
-                let mut bytes = Vec::with_capacity(message.data.len() + 256);
-                message.encode(&mut bytes);
-                put_bytes(&mut body, 2, &bytes);
+            Part::Publish(Message { author, data, sequence, topic }) => {
+                let (author, sequence) = (author.to_bytes(), sequence.to_be_bytes());
+                body.extend(publication(&author, data, &sequence, topic));
             }
             Part::IHave(topic, ids) => {
-                let mut have = Vec::with_capacity(topic.len() + 8 + ids.len() * 22);
-                put_bytes(&mut have, 1, topic.as_bytes());
-                for id in *ids {
-                    put_bytes(&mut have, 2, id);
-                }
-                put_bytes(&mut control, 1, &have);
+                let mut have = field(1, topic.as_bytes());
+                have.extend(ids.iter().flat_map(|id| field(2, id)));
+                control.extend(field(1, &have));
             }
-            Part::Graft(topic) => put_topic(&mut control, 3, topic),
-            Part::Prune(topic) => put_topic(&mut control, 4, topic),
+            Part::Graft(topic) => control.extend(nest(&[3, 1], topic.as_bytes())),
+            Part::Prune(topic) => control.extend(nest(&[4, 1], topic.as_bytes())),
         }
     }
     if !control.is_empty() {
-        put_bytes(&mut body, 3, &control);
+        body.extend(field(3, &control));
     }
-    let mut frame = Vec::with_capacity(body.len() + 5);
-    put_varint(&mut frame, len(&body));
-    frame.extend_from_slice(&body);
-    frame
-}
-
-/// Encodes the length of a frame, for frames that are sent only in part.
-pub(crate) fn length_prefix(bytes: u64) -> Vec<u8> {
-    let mut prefix = Vec::new();
-    put_varint(&mut prefix, bytes);
-    prefix
-}
-
-fn put_topic(out: &mut Vec<u8>, field: u64, topic: &str) {
-    let mut inner = Vec::new();
-    put_bytes(&mut inner, 1, topic.as_bytes());
-    put_bytes(out, field, &inner);
-}
-
-fn put_number(out: &mut Vec<u8>, field: u64, value: u64) {
-    put_varint(out, (field << 3) | VARINT);
-    put_varint(out, value);
-}
-
-fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
-    put_varint(out, (field << 3) | BYTES);
-    put_varint(out, len(bytes));
-    out.extend_from_slice(bytes);
-}
-
-/// Appends a varint, as protobuf and multistream use it: seven bits per byte, lowest bits first.
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(0x80 | low_bits(value));
-        value >>= 7;
-    }
-    out.push(low_bits(value));
-}
-
-fn low_bits(value: u64) -> u8 {
-    u8::try_from(value & 0x7f).unwrap_or_default()
-}
-
-fn len(bytes: &[u8]) -> u64 {
-    u64::try_from(bytes.len()).unwrap_or(u64::MAX)
+    framed(&body)
 }
 
 /// The bytes are not a valid `RPC` message.
@@ -151,117 +91,51 @@ impl<'a> Received<'a> {
     /// memory.
     pub(crate) fn read(body: &'a [u8]) -> Result<Self, Malformed> {
         let mut this = Self::default();
-        let mut fields = Fields(body);
-        while let Some((field, value)) = fields.next()? {
-            match (field, value) {
-                (2, Value::Bytes(message)) => {
-                    let mut fields = Fields(message);
-                    while let Some((field, value)) = fields.next()? {
-                        if let (2, Value::Bytes(data)) = (field, value) {
-                            this.data.push(data);
-                        }
-                    }
-                }
-                (3, Value::Bytes(control)) => this.control(control)?,
-                _ => {}
+        for message in fields(body, 2)? {
+            this.data.extend(fields(message, 2)?);
+        }
+        for control in fields(body, 3)? {
+            for want in fields(control, 2)? {
+                this.wanted += fields(want, 1)?.len() as u64;
             }
+            this.grafts += fields(control, 3)?.len() as u64;
+            this.prunes += fields(control, 4)?.len() as u64;
         }
         Ok(this)
     }
-
-    fn control(&mut self, control: &[u8]) -> Result<(), Malformed> {
-        let mut fields = Fields(control);
-        while let Some((field, value)) = fields.next()? {
-            match (field, value) {
-                (2, Value::Bytes(want)) => {
-                    let mut ids = Fields(want);
-                    while ids.next()?.is_some() {
-                        self.wanted = self.wanted.saturating_add(1);
-                    }
-                }
-                (3, Value::Bytes(_)) => self.grafts = self.grafts.saturating_add(1),
-                (4, Value::Bytes(_)) => self.prunes = self.prunes.saturating_add(1),
-                _ => {}
-            }
-        }
-        Ok(())
-    }
 }
 
-enum Value<'a> {
-    Bytes(&'a [u8]),
-    /// A number; its value is not needed.
-    Number,
-}
-
-/// Iterates over the fields of a protobuf message.
-struct Fields<'a>(&'a [u8]);
-
-impl<'a> Fields<'a> {
-    fn next(&mut self) -> Result<Option<(u64, Value<'a>)>, Malformed> {
-        if self.0.is_empty() {
-            return Ok(None);
-        }
-        let tag = self.varint()?;
-        let value = match tag & 7 {
-            VARINT => {
-                self.varint()?;
-                Value::Number
-            }
-            FIXED64 => {
-                self.take(8)?;
-                Value::Number
-            }
-            FIXED32 => {
-                self.take(4)?;
-                Value::Number
-            }
-            BYTES => {
-                let len = usize::try_from(self.varint()?).map_err(|_| Malformed)?;
-                Value::Bytes(self.take(len)?)
-            }
+/// The values of a field of bytes in a protobuf message.
+fn fields(mut message: &[u8], number: u64) -> Result<Vec<&[u8]>, Malformed> {
+    let mut values = Vec::new();
+    while !message.is_empty() {
+        let tag = take_varint(&mut message)?;
+        let len = match tag & 7 {
+            VARINT => take_varint(&mut message).and(Ok(0))?,
+            FIXED64 => 8,
+            FIXED32 => 4,
+            BYTES => usize::try_from(take_varint(&mut message)?).map_err(|_| Malformed)?,
             _ => return Err(Malformed),
         };
-        Ok(Some((tag >> 3, value)))
-    }
-
-    fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(Malformed)?;
-        self.0 = rest;
-        Ok(taken)
-    }
-
-    fn varint(&mut self) -> Result<u64, Malformed> {
-        let mut reader = Varint::default();
-        loop {
-            let (byte, rest) = self.0.split_first().ok_or(Malformed)?;
-            self.0 = rest;
-            if let Some(value) = reader.push(*byte)? {
-                return Ok(value);
-            }
+        let value = message.split_off(..len).ok_or(Malformed)?;
+        if tag == number << 3 | BYTES {
+            values.push(value);
         }
     }
+    Ok(values)
 }
 
-/// Decodes a varint byte by byte.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Varint {
-    value: u64,
-    bytes: u32,
-}
-
-impl Varint {
-    /// Returns the value after its last byte. Ten bytes hold 64 bits; longer varints are malformed.
-    pub(crate) fn push(&mut self, byte: u8) -> Result<Option<u64>, Malformed> {
-        let bits = u64::from(byte & 0x7f);
-        let shift = self.bytes * 7;
-        if shift > 63 || bits << shift >> shift != bits {
-            return Err(Malformed);
+/// Removes a varint from the front. Ten bytes hold 64 bits; longer varints are malformed.
+fn take_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = bytes.split_off_first().ok_or(Malformed)?;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Ok(value);
         }
-        self.value |= bits << shift;
-        self.bytes += 1;
-        Ok((byte & 0x80 == 0).then_some(self.value))
     }
+    Err(Malformed)
 }
 
 #[cfg(test)]
@@ -274,11 +148,9 @@ mod tests {
         Message { author, data, sequence, topic: topic.to_owned() }
     }
 
-    fn body(frame: &[u8]) -> &[u8] {
-        let mut fields = Fields(frame);
-        let len = fields.varint().unwrap();
-        assert_eq!(usize::try_from(len).unwrap(), fields.0.len());
-        fields.0
+    fn body(mut frame: &[u8]) -> &[u8] {
+        assert_eq!(take_varint(&mut frame), Ok(frame.len() as u64));
+        frame
     }
 
     #[test]
@@ -307,11 +179,10 @@ mod tests {
     proptest! {
         #[test]
         fn varints_round_trip(value: u64) {
-            let mut bytes = Vec::new();
-            put_varint(&mut bytes, value);
-            let mut fields = Fields(&bytes);
-            prop_assert_eq!(fields.varint(), Ok(value));
-            prop_assert!(fields.0.is_empty());
+            let bytes = nsn_testnet::wire::varint(value);
+            let mut rest = bytes.as_slice();
+            prop_assert_eq!(take_varint(&mut rest), Ok(value));
+            prop_assert!(rest.is_empty());
         }
 
         #[test]

@@ -1,5 +1,8 @@
-//! Common parts of the test peers: standard libp2p, in process and over TCP.
+//! Common parts of the peers in tests and benchmarks: standard libp2p, in process and over TCP.
 
+#![allow(clippy::unwrap_used, reason = "a failure here is a mistake in the calling test")]
+
+use crate::wire::Bytes;
 use futures::StreamExt;
 use libp2p::{
     StreamProtocol, Swarm, Transport,
@@ -7,31 +10,41 @@ use libp2p::{
     identity::Keypair,
     multihash::Multihash,
     noise,
+    request_response::{self, ProtocolSupport},
     swarm::{self, NetworkBehaviour, SwarmEvent},
     tcp, yamux,
 };
 use nsn_p2p::{Multiaddr, PeerId, Protocols};
-use nsn_testnet as testnet;
 use std::{pin::pin, time::Duration};
 
 /// The key pair whose secret key consists of this byte, 32 times.
-pub(crate) fn keypair(secret: u8) -> Keypair {
+pub fn keypair(secret: u8) -> Keypair {
     Keypair::ed25519_from_bytes([secret; 32]).unwrap()
 }
 
+/// The secret key of a light peer of `nsn-swarm`; `role` is the peer's purpose. It is derived from
+/// a seed, so that a benchmark can compute it in advance.
+pub fn light_peer_secret(seed: u64, role: &str, index: u32) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new_derive_key("nsn-swarm light peer 1");
+    hasher.update(&seed.to_be_bytes());
+    hasher.update(&index.to_be_bytes());
+    hasher.update(role.as_bytes());
+    hasher.finalize().into()
+}
+
 /// The PeerId of an RSA key, which is a SHA-256 hash.
-pub(crate) fn rsa() -> PeerId {
+pub fn rsa() -> PeerId {
     PeerId::from_multihash(Multihash::wrap(0x12, &[1; 32]).unwrap()).unwrap()
 }
 
 /// A protocol name of the testnet's chain.
-pub(crate) fn protocol(name: &str) -> StreamProtocol {
-    let chain = Protocols::new(&testnet::GENESIS).chain().to_owned();
+pub fn protocol(name: &str) -> StreamProtocol {
+    let chain = Protocols::new(&crate::GENESIS).chain().to_owned();
     StreamProtocol::try_from_owned(format!("{chain}/{name}")).unwrap()
 }
 
 /// A swarm that does not close idle connections.
-pub(crate) fn swarm<B: NetworkBehaviour>(keypair: &Keypair, behaviour: B) -> Swarm<B> {
+pub fn swarm<B: NetworkBehaviour>(keypair: &Keypair, behaviour: B) -> Swarm<B> {
     let transport = MemoryTransport::new()
         .or_transport(tcp::tokio::Transport::new(tcp::Config::default()))
         .upgrade(Version::V1)
@@ -43,8 +56,19 @@ pub(crate) fn swarm<B: NetworkBehaviour>(keypair: &Keypair, behaviour: B) -> Swa
     Swarm::new(transport, behaviour, keypair.public().to_peer_id(), settings)
 }
 
+/// A behaviour that exchanges raw bytes on streams of one protocol.
+pub fn streams(
+    codec: Bytes,
+    protocol: StreamProtocol,
+    support: ProtocolSupport,
+    timeout: Duration,
+) -> request_response::Behaviour<Bytes> {
+    let config = request_response::Config::default().with_request_timeout(timeout);
+    request_response::Behaviour::with_codec(codec, [(protocol, support)], config)
+}
+
 /// Listens on an address, and returns it with the PeerId.
-pub(crate) async fn listen<B: NetworkBehaviour>(swarm: &mut Swarm<B>, at: &str) -> Multiaddr {
+pub async fn listen<B: NetworkBehaviour>(swarm: &mut Swarm<B>, at: &str) -> Multiaddr {
     swarm.listen_on(at.parse().unwrap()).unwrap();
     loop {
         if let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await {
@@ -54,7 +78,7 @@ pub(crate) async fn listen<B: NetworkBehaviour>(swarm: &mut Swarm<B>, at: &str) 
 }
 
 /// Runs the swarm until another future completes.
-pub(crate) async fn run_until<B: NetworkBehaviour, T>(
+pub async fn run_until<B: NetworkBehaviour, T>(
     swarm: &mut Swarm<B>,
     other: impl Future<Output = T>,
 ) -> T {
