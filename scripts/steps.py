@@ -57,6 +57,7 @@ NATS = ("open", "full_cone", "port_restricted", "symmetric", "double", "udp_bloc
 DATA = {
     "nsn-client": ["scripts/media"],
     "nsn-http": ["scripts/media"],
+    "nsn-kad": ["node/tests/released"],
     "nsn-node": ["docs/settings.md", "docs/settings-expert.md", "docs/json-rpc.md", "node/js"],
     "nsn-relay": ["relay/corpus"],
     "nsn-e2e": ["node/js", "node/tests/released", "relay/web/package.json", "relay/web/src"],

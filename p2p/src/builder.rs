@@ -1,31 +1,15 @@
 //! Builds the handles and the driver from the configuration, without I/O.
 
 use crate::{
-    BuildError, Config, Driver, Identity, Metrics, Overlay, PeersHandle, Reputation, dht,
+    BuildError, Config, Deps, Driver, Overlay, PeersHandle, dht,
     driver::{DomainChannels, Inputs},
     gossip, nat,
     peers::Changes,
     shards,
 };
-use nsn_base::{Problems, Tasks};
+use nsn_base::Tasks;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, watch};
-
-/// Dependencies that the node passes to the overlay.
-pub struct Deps {
-    /// Network key of the node.
-    pub identity: Identity,
-    /// Hash of the chain's genesis block.
-    pub genesis_hash: [u8; 32],
-    /// Reputation from the chain.
-    pub reputation: Arc<dyn Reputation>,
-    /// Changes whenever the answers of `reputation` may have changed.
-    pub reputation_changed: watch::Receiver<u64>,
-    /// Metrics, registered once and shared by every overlay that the process builds.
-    pub metrics: Metrics,
-    /// Receives the problems that the operator can fix: `duplicate_key` and `no_shard_address`.
-    pub problems: Problems,
-}
 
 /// Builds the handles and the driver. Nothing runs before [`Driver::run`]; commands are queued
 /// until then.

@@ -3,7 +3,7 @@
 use crate::{
     AddressPolicy, BuildError, IdleTimeouts, Multiaddr, bootstrap, connections, dht, gossip, nat,
     peers,
-    settings_check::{POSITIVE, require},
+    setting_checks::{above_zero, require},
     shards,
 };
 use libp2p::multiaddr::Protocol;
@@ -124,9 +124,9 @@ impl Config {
     /// # Errors
     /// Names the first invalid setting and the valid range.
     pub fn validate(&self) -> Result<(), BuildError> {
-        require(!self.listen.is_empty(), "listen", POSITIVE)?;
-        require(self.command_queue > 0, "command_queue", POSITIVE)?;
-        require(!self.tick.is_zero(), "tick", POSITIVE)?;
+        above_zero(self.listen.len(), "listen")?;
+        above_zero(self.command_queue, "command_queue")?;
+        above_zero(self.tick, "tick")?;
         if let Some(bad) = self.public_addrs.iter().find(|a| !self.address_policy.allows(a)) {
             return Err(BuildError::Setting {
                 setting: "public_addrs",

@@ -50,25 +50,28 @@ mod behaviour;
 pub mod bootstrap;
 mod builder;
 mod config;
+mod deps;
 mod driver;
 mod duplicate_key;
 mod metrics;
 mod overlay;
 pub mod peers;
-mod settings_check;
 pub mod shards;
 pub mod testnet;
 mod transport;
 
-pub use builder::{Deps, build};
+pub use builder::build;
 pub use config::Config;
+pub use deps::Deps;
 pub use driver::{Driver, PeersHandle};
 pub use metrics::Metrics;
 pub use nsn_base::{
     AddressPolicy, BuildError, Closed, GRAYLIST_BELOW, Identity, Multiaddr, OverlayKey, PeerId,
     Protocols, Reputation, RunError, Standing, identity,
 };
-use nsn_base::{address, clock, dial_error, json_file, metrics_builder, poll_on_wake};
+use nsn_base::{
+    address, clock, dial_error, json_file, metrics_builder, poll_on_wake, setting_checks,
+};
 pub use nsn_gate as connections;
 pub use nsn_gossip as gossip;
 pub use nsn_gossip::GossipHandle;

@@ -1,6 +1,7 @@
 //! Settings of admission control for connections.
 
 use crate::{AddressPolicy, AutoSwitch, BuildError};
+use nsn_base::setting_checks::{above_zero, require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -112,42 +113,33 @@ impl Default for Config {
 impl Config {
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        for (setting, is_zero) in [
-            ("admission.rate", self.rate == 0),
-            ("admission.source_rate", self.source_rate == 0),
-            ("admission.source_burst", self.source_burst == 0),
-            ("admission.max_sources", self.max_sources == 0),
-            ("admission.max_pending_per_source", self.max_pending_per_source == 0),
-            ("admission.max_pending_outbound", self.max_pending_outbound == 0),
-            ("admission.max_per_ip", self.max_per_ip == 0),
-            ("admission.max_per_ip_group", self.max_per_ip_group == 0),
-            ("admission.max_known", self.max_known == 0),
-            ("admission.max_bans", self.max_bans == 0),
-        ] {
-            if is_zero {
-                return fail(setting, "must be above zero");
-            }
-        }
-        if self.burst < 2 {
-            return fail(
-                "admission.burst",
-                "must be at least 2, as half of it is reserved for known sources",
-            );
-        }
+        above_zero(self.rate, "admission.rate")?;
+        above_zero(self.source_rate, "admission.source_rate")?;
+        above_zero(self.source_burst, "admission.source_burst")?;
+        above_zero(self.max_sources, "admission.max_sources")?;
+        above_zero(self.max_pending_per_source, "admission.max_pending_per_source")?;
+        above_zero(self.max_pending_outbound, "admission.max_pending_outbound")?;
+        above_zero(self.max_per_ip, "admission.max_per_ip")?;
+        above_zero(self.max_per_ip_group, "admission.max_per_ip_group")?;
+        above_zero(self.max_known, "admission.max_known")?;
+        above_zero(self.max_bans, "admission.max_bans")?;
+        require(
+            self.burst >= 2,
+            "admission.burst",
+            "must be at least 2, as half of it is reserved for known sources",
+        )?;
         // Files of up to 16 MiB can be read back, and a ban takes at most 700 bytes.
-        if self.max_bans > 20_000 {
-            return fail("admission.max_bans", "must be at most 20000");
-        }
-        if !(20..=90).contains(&self.outbound_reserve) {
-            return fail("admission.outbound_reserve", "must be 20 to 90 percent");
-        }
-        if self.known_lifetime > MAX_KNOWN_LIFETIME {
-            return fail("admission.known_lifetime", "must be at most 30 days");
-        }
-        Ok(())
+        require(self.max_bans <= 20_000, "admission.max_bans", "must be at most 20000")?;
+        require(
+            (20..=90).contains(&self.outbound_reserve),
+            "admission.outbound_reserve",
+            "must be 20 to 90 percent",
+        )?;
+        require(
+            self.known_lifetime <= MAX_KNOWN_LIFETIME,
+            "admission.known_lifetime",
+            "must be at most 30 days",
+        )
     }
 
     /// Maximum number of inbound connections, with `total` connections allowed.

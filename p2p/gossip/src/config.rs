@@ -1,6 +1,7 @@
 //! Settings of gossip.
 
 use crate::BuildError;
+use nsn_base::setting_checks::{above_zero, require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -169,57 +170,59 @@ impl Config {
 
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
         // A smaller mesh does not survive the loss of a few peers.
-        if !(4..=self.mesh).contains(&self.mesh_low) || self.mesh > self.mesh_high {
-            return fail("gossip.mesh", "mesh_low (4 or more) <= mesh <= mesh_high must hold");
-        }
-        for (setting, value) in [
-            ("gossip.control_queue", self.control_queue),
-            ("gossip.bulk_queue", self.bulk_queue),
-            ("gossip.publish_queue", self.publish_queue),
-            ("gossip.control_backlog", self.control_backlog),
-            ("gossip.bulk_backlog", self.bulk_backlog),
-            ("gossip.control_max_payload", self.control_max_payload),
-            ("gossip.bulk_max_payload", self.bulk_max_payload),
-            ("gossip.validations", self.validations),
-            ("gossip.forward_together", self.forward_together),
-            ("gossip.unbound_table", self.unbound_table),
-            ("gossip.ledger_size", self.ledger_size),
-            ("gossip.mesh_per_group", self.mesh_per_group.unwrap_or(1)),
-        ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
+        require(
+            (4..=self.mesh).contains(&self.mesh_low) && self.mesh <= self.mesh_high,
+            "gossip.mesh",
+            "mesh_low (4 or more) <= mesh <= mesh_high must hold",
+        )?;
+        above_zero(self.control_queue, "gossip.control_queue")?;
+        above_zero(self.bulk_queue, "gossip.bulk_queue")?;
+        above_zero(self.publish_queue, "gossip.publish_queue")?;
+        above_zero(self.control_backlog, "gossip.control_backlog")?;
+        above_zero(self.bulk_backlog, "gossip.bulk_backlog")?;
+        above_zero(self.control_max_payload, "gossip.control_max_payload")?;
+        above_zero(self.bulk_max_payload, "gossip.bulk_max_payload")?;
+        above_zero(self.validations, "gossip.validations")?;
+        above_zero(self.forward_together, "gossip.forward_together")?;
+        above_zero(self.unbound_table, "gossip.unbound_table")?;
+        above_zero(self.ledger_size, "gossip.ledger_size")?;
+        above_zero(self.mesh_per_group.unwrap_or(1), "gossip.mesh_per_group")?;
         let largest = self.control_max_payload.max(self.bulk_max_payload);
-        if self.validation_bytes < largest + super::envelope::OVERHEAD {
-            return fail("gossip.validation_bytes", "the largest message must fit");
-        }
+        require(
+            self.validation_bytes >= largest + super::envelope::OVERHEAD,
+            "gossip.validation_bytes",
+            "the largest message must fit",
+        )?;
         // Author, sequence number and topic add to the payload.
-        if self.unfinished_bytes < 2 * largest.max(64 << 10) {
-            return fail("gossip.unfinished_bytes", "two of the largest messages must fit");
-        }
-        if !(Duration::from_millis(100)..=Duration::from_secs(60)).contains(&self.heartbeat) {
-            return fail("gossip.heartbeat", "must be between 100ms and 60s");
-        }
+        require(
+            self.unfinished_bytes >= 2 * largest.max(64 << 10),
+            "gossip.unfinished_bytes",
+            "two of the largest messages must fit",
+        )?;
+        require(
+            (Duration::from_millis(100)..=Duration::from_secs(60)).contains(&self.heartbeat),
+            "gossip.heartbeat",
+            "must be between 100ms and 60s",
+        )?;
         // gossipsub caches a message for five heartbeats, and validation may take some of them.
-        if self.forward_within > Duration::from_secs(1).min(self.heartbeat * 2) {
-            return fail("gossip.forward_within", "must be at most 1s and two heartbeats");
-        }
+        require(
+            self.forward_within <= Duration::from_secs(1).min(self.heartbeat * 2),
+            "gossip.forward_within",
+            "must be at most 1s and two heartbeats",
+        )?;
         // The decay is computed in half-lives, so zero is invalid.
-        if self.ledger_half_life < Duration::from_secs(1) {
-            return fail("gossip.ledger_half_life", "must be at least 1s");
-        }
+        require(
+            self.ledger_half_life >= Duration::from_secs(1),
+            "gossip.ledger_half_life",
+            "must be at least 1s",
+        )?;
         // An envelope stores its lifetime in milliseconds as a u32.
-        if self.ttl > self.max_ttl || self.max_ttl > Duration::from_secs(24 * 3600) {
-            return fail("gossip.max_ttl", "ttl <= max_ttl <= 24h must hold");
-        }
-        if self.max_skew > self.max_ttl {
-            return fail("gossip.max_skew", "must be at most max_ttl");
-        }
-        Ok(())
+        require(
+            self.ttl <= self.max_ttl && self.max_ttl <= Duration::from_secs(24 * 3600),
+            "gossip.max_ttl",
+            "ttl <= max_ttl <= 24h must hold",
+        )?;
+        require(self.max_skew <= self.max_ttl, "gossip.max_skew", "must be at most max_ttl")
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{announce, lookup::MAX_PATHS, routing, store::StoreLimits};
 use crate::BuildError;
+use nsn_base::setting_checks::{above_zero, require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -163,64 +164,53 @@ impl Default for Config {
 impl Config {
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        for (setting, value) in [
-            ("dht.parallelism", self.parallelism),
-            ("dht.max_questions", self.max_questions),
-            ("dht.max_dials", self.max_dials),
-            ("dht.max_queries", self.max_queries),
-            ("dht.max_waiting", self.max_waiting),
-            ("dht.max_providers", self.max_providers),
-            ("dht.whereabouts", self.whereabouts),
-            ("dht.max_kept", self.max_kept),
-            ("dht.max_cached", self.max_cached),
-        ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
-        if !(1..=MAX_PATHS).contains(&self.lookup_paths) {
-            return fail("dht.lookup_paths", "must be 1 to 8");
-        }
-        if !(1..=32).contains(&self.streams_per_connection) {
-            return fail("dht.streams_per_connection", "must be 1 to 32");
-        }
-        if self.max_group_in_lookup == Some(0) {
-            return fail("dht.max_group_in_lookup", "must be above zero");
-        }
-        if self.min_patience > self.peer_timeout {
-            return fail("dht.min_patience", "must be at most peer_timeout");
-        }
-        if !(1..=20).contains(&self.replication) {
-            return fail("dht.replication", "must be 1 to 20");
-        }
-        if self.max_group_in_bucket == Some(0) {
-            return fail("dht.max_group_in_bucket", "must be above zero");
-        }
-        if self.max_group_in_table == Some(0) {
-            return fail("dht.max_group_in_table", "must be above zero");
-        }
-        if self.renew_after >= self.record_ttl || self.renew_after.is_zero() {
-            return fail("dht.renew_after", "must be above zero and below record_ttl");
-        }
-        if self.retry_base.is_zero() || self.retry_base > self.retry_max {
-            return fail("dht.retry_base", "must be above zero and at most retry_max");
-        }
-        if self.peer_timeout > self.query_timeout {
-            return fail("dht.peer_timeout", "must be at most query_timeout");
-        }
-        if self.save_every.is_zero() {
-            return fail("dht.save_every", "must be above zero");
-        }
-        if self.refresh.is_zero() {
-            return fail("dht.refresh", "must be above zero");
-        }
+        above_zero(self.parallelism, "dht.parallelism")?;
+        above_zero(self.max_questions, "dht.max_questions")?;
+        above_zero(self.max_dials, "dht.max_dials")?;
+        above_zero(self.max_queries, "dht.max_queries")?;
+        above_zero(self.max_waiting, "dht.max_waiting")?;
+        above_zero(self.max_providers, "dht.max_providers")?;
+        above_zero(self.whereabouts, "dht.whereabouts")?;
+        above_zero(self.max_kept, "dht.max_kept")?;
+        above_zero(self.max_cached, "dht.max_cached")?;
+        require(
+            (1..=MAX_PATHS).contains(&self.lookup_paths),
+            "dht.lookup_paths",
+            "must be 1 to 8",
+        )?;
+        require(
+            (1..=32).contains(&self.streams_per_connection),
+            "dht.streams_per_connection",
+            "must be 1 to 32",
+        )?;
+        above_zero(self.max_group_in_lookup.unwrap_or(1), "dht.max_group_in_lookup")?;
+        require(
+            self.min_patience <= self.peer_timeout,
+            "dht.min_patience",
+            "must be at most peer_timeout",
+        )?;
+        require((1..=20).contains(&self.replication), "dht.replication", "must be 1 to 20")?;
+        above_zero(self.max_group_in_bucket.unwrap_or(1), "dht.max_group_in_bucket")?;
+        above_zero(self.max_group_in_table.unwrap_or(1), "dht.max_group_in_table")?;
+        require(
+            self.renew_after < self.record_ttl && !self.renew_after.is_zero(),
+            "dht.renew_after",
+            "must be above zero and below record_ttl",
+        )?;
+        require(
+            !self.retry_base.is_zero() && self.retry_base <= self.retry_max,
+            "dht.retry_base",
+            "must be above zero and at most retry_max",
+        )?;
+        require(
+            self.peer_timeout <= self.query_timeout,
+            "dht.peer_timeout",
+            "must be at most query_timeout",
+        )?;
+        above_zero(self.save_every, "dht.save_every")?;
+        above_zero(self.refresh, "dht.refresh")?;
         self.table.validate()?;
-        if self.sweep.rate == 0 {
-            return fail("dht.sweep.rate", "must be above zero");
-        }
+        above_zero(self.sweep.rate, "dht.sweep.rate")?;
         self.store.validate()
     }
 }

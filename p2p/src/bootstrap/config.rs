@@ -3,7 +3,7 @@
 use crate::{
     BuildError, Multiaddr, PeerId,
     address::peer_of,
-    settings_check::{POSITIVE, require},
+    setting_checks::{above_zero, require},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ impl Config {
         require(self.bootnodes.len() <= MAX_BOOTNODES, "bootstrap.bootnodes", &problem)?;
         let problem = format!("must be at most {MAX_BOOK_DIALS}");
         require(self.book_dials <= MAX_BOOK_DIALS, "bootstrap.book_dials", &problem)?;
-        require(!self.ask_every.is_zero(), "bootstrap.ask_every", POSITIVE)?;
+        above_zero(self.ask_every, "bootstrap.ask_every")?;
         let is_valid = !self.retry_base.is_zero() && self.retry_base <= self.retry_max;
         require(is_valid, "bootstrap.retry_base", "must be above zero and at most retry_max")
     }

@@ -3,7 +3,7 @@
 use super::{book, breaker};
 use crate::{
     BuildError,
-    settings_check::{POSITIVE, require},
+    setting_checks::{above_zero, require},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -109,18 +109,18 @@ impl Default for Config {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        require(self.max_connections > 0, "peers.max_connections", POSITIVE)?;
-        require(self.max_per_peer > 0, "peers.max_per_peer", POSITIVE)?;
-        require(self.max_pending_inbound > 0, "peers.max_pending_inbound", POSITIVE)?;
-        require(self.service_cache > 0, "peers.service_cache", POSITIVE)?;
-        require(self.max_service_lookups > 0, "peers.max_service_lookups", POSITIVE)?;
-        require(self.max_service_waiting > 0, "peers.max_service_waiting", POSITIVE)?;
-        require(self.max_connecting > 0, "peers.max_connecting", POSITIVE)?;
+        above_zero(self.max_connections, "peers.max_connections")?;
+        above_zero(self.max_per_peer, "peers.max_per_peer")?;
+        above_zero(self.max_pending_inbound, "peers.max_pending_inbound")?;
+        above_zero(self.service_cache, "peers.service_cache")?;
+        above_zero(self.max_service_lookups, "peers.max_service_lookups")?;
+        above_zero(self.max_service_waiting, "peers.max_service_waiting")?;
+        above_zero(self.max_connecting, "peers.max_connecting")?;
         let max = super::record::MAX_LIFETIME;
         let is_lifetime_valid = (Duration::from_secs(2)..=max).contains(&self.service_lifetime);
         require(is_lifetime_valid, "peers.service_lifetime", "must be 2s to 24h")?;
         require(self.service_max_age <= max, "peers.service_max_age", "must be at most 24h")?;
-        require(self.dials_per_ip != Some(0), "peers.dials_per_ip", POSITIVE)?;
+        above_zero(self.dials_per_ip.unwrap_or(1), "peers.dials_per_ip")?;
         self.breaker.validate()?;
         self.book.validate()
     }

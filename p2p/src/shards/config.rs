@@ -1,9 +1,6 @@
 //! Settings of shard streams.
 
-use crate::{
-    BuildError,
-    settings_check::{POSITIVE, require},
-};
+use crate::{BuildError, setting_checks::above_zero};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -62,13 +59,13 @@ impl Default for Config {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        require(self.inbound_per_peer > 0, "shards.inbound_per_peer", POSITIVE)?;
-        require(self.inbound > 0, "shards.inbound", POSITIVE)?;
-        require(self.outbound_per_peer > 0, "shards.outbound_per_peer", POSITIVE)?;
-        require(self.outbound > 0, "shards.outbound", POSITIVE)?;
-        require(self.queue > 0, "shards.queue", POSITIVE)?;
-        require(self.max_waiting > 0, "shards.max_waiting", POSITIVE)?;
-        require(!self.open_timeout.is_zero(), "shards.open_timeout", POSITIVE)?;
-        require(!self.negotiation_timeout.is_zero(), "shards.negotiation_timeout", POSITIVE)
+        above_zero(self.inbound_per_peer, "shards.inbound_per_peer")?;
+        above_zero(self.inbound, "shards.inbound")?;
+        above_zero(self.outbound_per_peer, "shards.outbound_per_peer")?;
+        above_zero(self.outbound, "shards.outbound")?;
+        above_zero(self.queue, "shards.queue")?;
+        above_zero(self.max_waiting, "shards.max_waiting")?;
+        above_zero(self.open_timeout, "shards.open_timeout")?;
+        above_zero(self.negotiation_timeout, "shards.negotiation_timeout")
     }
 }

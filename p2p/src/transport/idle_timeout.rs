@@ -1,6 +1,6 @@
 //! Timeouts of connections over which nothing is received.
 
-use crate::{BuildError, settings_check::require};
+use crate::{BuildError, setting_checks::require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

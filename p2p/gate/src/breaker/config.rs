@@ -2,6 +2,7 @@
 
 use crate::BuildError;
 use nsn_base::backoff::backoff;
+use nsn_base::setting_checks::{above_zero, require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -58,25 +59,18 @@ impl Default for Config {
 impl Config {
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        if self.failures == 0 {
-            return fail("peers.breaker.failures", "must be above zero");
-        }
-        if self.peers == 0 {
-            return fail("peers.breaker.peers", "must be above zero");
-        }
-        if self.base.is_zero() || self.base > self.max_alone || self.max_alone > self.max {
-            return fail(
-                "peers.breaker.base",
-                "must be above zero; base <= max_alone <= max must hold",
-            );
-        }
-        if self.forget_after <= self.max || self.forget_after > Duration::from_secs(7 * 86_400) {
-            return fail("peers.breaker.forget_after", "must be above max and at most 7days");
-        }
-        Ok(())
+        above_zero(self.failures, "peers.breaker.failures")?;
+        above_zero(self.peers, "peers.breaker.peers")?;
+        require(
+            !self.base.is_zero() && self.base <= self.max_alone && self.max_alone <= self.max,
+            "peers.breaker.base",
+            "must be above zero; base <= max_alone <= max must hold",
+        )?;
+        require(
+            self.forget_after > self.max && self.forget_after <= Duration::from_secs(7 * 86_400),
+            "peers.breaker.forget_after",
+            "must be above max and at most 7days",
+        )
     }
 
     /// The wait after this many failures; `None` while the breaker stays closed.

@@ -1,6 +1,7 @@
 //! Settings for the maintenance of the routing table.
 
 use crate::BuildError;
+use nsn_base::setting_checks::{above_zero, require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -62,32 +63,14 @@ impl Default for Config {
 
 impl Config {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
-        for (setting, value) in [
-            ("dht.table.checks", self.checks),
-            ("dht.table.check_queue", self.check_queue),
-            ("dht.table.check_rate", usize::try_from(self.check_rate).unwrap_or(usize::MAX)),
-            ("dht.table.check_burst", usize::try_from(self.check_burst).unwrap_or(usize::MAX)),
-            ("dht.table.max_failures", usize::try_from(self.max_failures).unwrap_or(usize::MAX)),
-        ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
-        for (setting, value) in [
-            ("dht.table.stale_after", self.stale_after),
-            ("dht.table.stale_retry", self.stale_retry),
-        ] {
-            if value.is_zero() {
-                return fail(setting, "must be above zero");
-            }
-        }
-        if self.replacements > 20 {
-            return fail("dht.table.replacements", "must be at most 20");
-        }
-        Ok(())
+        above_zero(self.checks, "dht.table.checks")?;
+        above_zero(self.check_queue, "dht.table.check_queue")?;
+        above_zero(self.check_rate, "dht.table.check_rate")?;
+        above_zero(self.check_burst, "dht.table.check_burst")?;
+        above_zero(self.max_failures, "dht.table.max_failures")?;
+        above_zero(self.stale_after, "dht.table.stale_after")?;
+        above_zero(self.stale_retry, "dht.table.stale_retry")?;
+        require(self.replacements <= 20, "dht.table.replacements", "must be at most 20")
     }
 }
 

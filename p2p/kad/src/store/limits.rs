@@ -1,6 +1,7 @@
 //! Limits of the records stored for other peers, and the reasons for refusing one.
 
 use crate::BuildError;
+use nsn_base::setting_checks::{above_zero, require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -73,37 +74,21 @@ impl Default for StoreLimits {
 
 impl StoreLimits {
     pub(crate) fn validate(&self) -> Result<(), BuildError> {
-        let fail = |setting, problem: &str| {
-            Err(BuildError::Setting { setting, problem: problem.to_owned() })
-        };
         for (setting, value) in [
             ("dht.store.per_provider", self.per_provider),
             ("dht.store.providers", self.providers),
             ("dht.store.total", self.total),
             ("dht.store.rates", self.rates),
         ] {
-            if !(1..=MAX_TOTAL).contains(&value) {
-                return fail(setting, "must be 1 to 10,000,000");
-            }
+            require((1..=MAX_TOTAL).contains(&value), setting, "must be 1 to 10,000,000")?;
         }
         // A response contains all providers of a key.
-        if !(1..=20).contains(&self.per_key) {
-            return fail("dht.store.per_key", "must be 1 to 20");
-        }
-        if self.addresses > MAX_ADDRESSES {
-            return fail("dht.store.addresses", "must be at most 2");
-        }
-        for (setting, value) in [
-            ("dht.store.rate", self.rate),
-            ("dht.store.burst", self.burst),
-            ("dht.store.bound_rate", self.bound_rate),
-            ("dht.store.bound_burst", self.bound_burst),
-        ] {
-            if value == 0 {
-                return fail(setting, "must be above zero");
-            }
-        }
-        Ok(())
+        require((1..=20).contains(&self.per_key), "dht.store.per_key", "must be 1 to 20")?;
+        require(self.addresses <= MAX_ADDRESSES, "dht.store.addresses", "must be at most 2")?;
+        above_zero(self.rate, "dht.store.rate")?;
+        above_zero(self.burst, "dht.store.burst")?;
+        above_zero(self.bound_rate, "dht.store.bound_rate")?;
+        above_zero(self.bound_burst, "dht.store.bound_burst")
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     BuildError,
-    settings_check::{POSITIVE, require},
+    setting_checks::{above_zero, require},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl Config {
         require((1..=8).contains(&self.addresses), "peers.book.addresses", "must be 1 to 8")?;
         let is_percentage = (1..=100).contains(&self.group_percent);
         require(is_percentage, "peers.book.group_percent", "must be 1 to 100")?;
-        require(self.max_failures > 0, "peers.book.max_failures", POSITIVE)?;
+        above_zero(self.max_failures, "peers.book.max_failures")?;
         let is_valid = !self.save_every.is_zero() && self.save_every <= Duration::from_secs(86_400);
         require(is_valid, "peers.book.save_every", "must be above zero and at most 24h")
     }
