@@ -13,7 +13,8 @@ use toml::{
 
 #[derive(Default, Deserialize)]
 struct Retired {
-    fields: Vec<String>,
+    labels: Vec<String>,
+    fields: BTreeMap<String, Vec<String>>,
     metrics: BTreeMap<String, Vec<String>>,
     settings: BTreeMap<String, Value>,
 }
@@ -80,11 +81,18 @@ pub(crate) fn register_metrics(registry: &Registry) -> Result<(), PrometheusErro
 pub(crate) fn to_markdown() -> String {
     let list =
         |names: Vec<&String>| names.iter().map(|it| format!("- `{it}`\n")).collect::<String>();
+    let fields = RETIRED.fields.iter().map(|(method, fields)| {
+        format!(
+            "\nThese fields of `{method}` are always 0 or null:\n\n{}",
+            list(fields.iter().collect())
+        )
+    });
     format!(
         "\n## Retired\n\nThese settings are accepted and have no effect:\n\n{}\nThese metrics are always 0:\n\n{}\n\
-         These fields of `p2p_v1_dhtStatus` are always 0:\n\n{}",
+         These values of a label no longer occur:\n\n{}{}",
         list(RETIRED.settings.keys().collect()),
         list(RETIRED.metrics.keys().collect()),
-        list(RETIRED.fields.iter().collect()),
+        list(RETIRED.labels.iter().collect()),
+        fields.collect::<String>(),
     )
 }
