@@ -37,11 +37,11 @@ pub(crate) fn run(quick: bool) -> Outcomes {
             let simulate =
                 |scenario: Scenario| move || eclipse(&scenario, networks, lookups, limit);
             // In parallel, on two cores.
-            let (with_defences, without_defences) = thread::scope(|scope| {
-                let without_defences = scope.spawn(simulate(open(conduct)));
-                (simulate(defended(conduct))(), without_defences.join())
+            let (with_defences, without_limit) = thread::scope(|scope| {
+                let without_limit = scope.spawn(simulate(open(conduct)));
+                (simulate(defended(conduct))(), without_limit.join())
             });
-            let without_defences = without_defences.map_err(|_| "a simulation has panicked")?;
+            let without_limit = without_limit.map_err(|_| "a simulation has panicked")?;
             if limit == WANTED {
                 min_found = min_found.min(with_defences.success());
             }
@@ -50,7 +50,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
                 "sybils": format!("{conduct:?}").to_lowercase(),
                 "wanted": limit,
                 "with_defences": to_json(&with_defences),
-                "without": to_json(&without_defences),
+                "without_lookup_limit": to_json(&without_limit),
             }));
         }
     }
@@ -89,14 +89,17 @@ fn to_json(report: &EclipseReport) -> Value {
     })
 }
 
+/// The defences that libp2p's own queries allow: all but the limit per network within a lookup.
 fn open(conduct: SybilBehaviour) -> Scenario {
-    let sybils = Sybils { count: SYBILS, networks: SYBIL_NETWORKS, conduct };
-    Scenario { nodes: HONEST, networks: NETWORKS, sybils: Some(sybils), ..Scenario::default() }
-        .undefended()
+    let mut scenario = defended(conduct);
+    scenario.dht.max_group_in_lookup = None;
+    scenario
 }
 
 fn defended(conduct: SybilBehaviour) -> Scenario {
-    open(conduct).defended()
+    let sybils = Sybils { count: SYBILS, networks: SYBIL_NETWORKS, conduct };
+    Scenario { nodes: HONEST, networks: NETWORKS, sybils: Some(sybils), ..Scenario::default() }
+        .defended()
 }
 
 /// Keys that an attacker can try per second on one core: an ed25519 key, and the hash that
