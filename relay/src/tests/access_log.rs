@@ -2,14 +2,16 @@
 
 use super::{
     mesh::{Mesh, OverlayClient},
-    world::{Node, Role, TIMEOUTS, blob, config, noise, raw, raw_with_windows, until},
+    world::{
+        Node, Role, TIMEOUTS, blob, config, get_raw, noise, raw, raw_with_windows, read_blob, until,
+    },
 };
 use crate::{
     BlobId, Config,
     gateway::{BytesBySource, Gateway},
     server::{LogFormat, LogLines},
     transport::{self, Windows},
-    wire::{Encoding, Request, RequestTransport, get_blob, send_request},
+    wire::{get_blob, send_request},
 };
 use libp2p::identity::Keypair;
 use serde_json::Value;
@@ -23,11 +25,6 @@ fn logging(path: &Path, format: LogFormat) -> Config {
     // Manifests are found there at once.
     settings.cache.memory = 1 << 20;
     settings
-}
-
-async fn fetch(client: &impl RequestTransport, id: BlobId) {
-    let blob = get_blob(client, id, true, TIMEOUTS).await.unwrap();
-    blob.verified(TIMEOUTS.stall).await.unwrap();
 }
 
 fn gateway(node: &Node) -> Gateway {
@@ -51,17 +48,17 @@ async fn requests_have_lines_with_their_content() {
     let film = origin.publish(&noise(100_000, 90)).await;
     let shard = BlobId::from(film.shards()[0].id);
     let viewer = raw(&relay).await;
-    fetch(&viewer, film.id().into()).await;
+    read_blob(&viewer, film.id().into()).await.unwrap();
     log_with(&path, 1).await;
-    fetch(&viewer, shard).await;
+    read_blob(&viewer, shard).await.unwrap();
     log_with(&path, 2).await;
-    fetch(&OverlayClient::of(&mesh, &relay), shard).await;
+    read_blob(&OverlayClient::of(&mesh, &relay), shard).await.unwrap();
     log_with(&path, 3).await;
     let (absent, _) = blob(10, 91);
     get_blob(&viewer, absent, true, TIMEOUTS).await.unwrap_err();
     log_with(&path, 4).await;
     let range = Some((1 << 20, 1 << 21));
-    let beyond = Request::Get { id: shard, range, encoding: Encoding::Raw, fill: true };
+    let beyond = get_raw(shard, range);
     send_request(&viewer, &beyond, TIMEOUTS).await.unwrap_err();
 
     let log = log_with(&path, 5).await;
@@ -101,13 +98,13 @@ async fn restarted_relay_knows_the_content_of_cached_shards() {
     relay.directory.add_everywhere(origin.source());
     let viewer = raw(&relay).await;
     for id in [film.id().into(), shard] {
-        fetch(&viewer, id).await;
+        read_blob(&viewer, id).await.unwrap();
     }
-    until(|| relay.relay.status().relay.unwrap().cache.entries == 2).await;
+    until(|| relay.status().cache.entries == 2).await;
     relay.stop().await.unwrap();
     // A viewer that continues does not request the manifest again.
     let relay = start().await;
-    fetch(&raw(&relay).await, shard).await;
+    read_blob(&raw(&relay).await, shard).await.unwrap();
     let log = log_with(&path, 3).await;
     let last: Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
     assert_eq!(last["content"], film.id().to_string());
@@ -146,7 +143,7 @@ async fn viewer_that_leaves_at_the_last_byte_was_served() {
     let film = origin.publish(&noise(60_000, 94)).await;
     for _ in 0..50 {
         let viewer = raw(&origin).await;
-        fetch(&viewer, film.shards()[0].id.into()).await;
+        read_blob(&viewer, film.shards()[0].id.into()).await.unwrap();
         viewer.close(0_u32.into(), b"");
     }
     until(|| origin.metrics.viewer_connections.get() == 0).await;
@@ -162,9 +159,9 @@ async fn summary_of_an_unfinished_minute_is_written_at_the_end() {
     let origin = Node::start(Role::Origin, settings).await;
     let film = origin.publish(&noise(60_000, 93)).await;
     let viewer = raw(&origin).await;
-    fetch(&viewer, film.id().into()).await;
+    read_blob(&viewer, film.id().into()).await.unwrap();
     until(|| gateway(&origin).recent().requests == 1).await;
-    fetch(&viewer, film.shards()[0].id.into()).await;
+    read_blob(&viewer, film.shards()[0].id.into()).await.unwrap();
     until(|| gateway(&origin).recent().requests == 2).await;
     let recent = gateway(&origin).recent();
     let manifest_len = u64::try_from(film.encode().len()).unwrap();

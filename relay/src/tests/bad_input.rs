@@ -1,10 +1,11 @@
 //! Invalid requests, misbehaving viewers, and damaged or failing disks.
 
 use super::{
-    fetching::serving,
+    scripted::gated,
     world::{
-        Node, Role, TIMEOUTS, admitted, blob, config, noise, other_relay, raw, raw_from,
-        raw_from_host, raw_with_key, raw_with_windows, until,
+        Node, Role, TIMEOUTS, admitted, blob, config, endpoint_at, get_raw, memory_of, noise,
+        origin_and_relay, other_relay, raw, raw_from, raw_from_host, raw_with_key,
+        raw_with_windows, read_blob, shards_of, until,
     },
 };
 use crate::{
@@ -25,7 +26,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// Sends bytes as a request and returns the response code.
 async fn send_raw(connection: &Connection, bytes: &[u8], finish: bool) -> Code {
@@ -46,13 +47,9 @@ async fn invalid_request_gets_code_2() {
     settings.server.request_timeout = Duration::from_millis(200);
     let node = Node::start(Role::Relay, settings).await;
     let connection = raw(&node).await;
-    let get = encode_frame(&Request::Get {
-        id: BlobId([1; 32]),
-        range: None,
-        encoding: Encoding::Raw,
-        fill: false,
-    })
-    .unwrap();
+    let id = BlobId([1; 32]);
+    let request = Request::Get { id, range: None, encoding: Encoding::Raw, fill: false };
+    let get = encode_frame(&request).unwrap();
     let mut unknown_encoding = get.clone();
     let at = unknown_encoding.len() - 2;
     unknown_encoding[at] = 2;
@@ -89,17 +86,13 @@ async fn too_many_ids_get_code_3() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_cache_file_is_quarantined_and_fetched_again() {
-    let origin = Node::start(Role::Origin, config()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(config()).await;
     let manifest = origin.publish(&noise(200_000, 20)).await;
     let viewer = relay.viewer().await;
     for (part, truncate) in manifest.shards().iter().zip([false, true]) {
         let id = BlobId::from(part.id);
         let bytes = viewer.fetch(id).await.unwrap().0;
-        while relay.relay.status().relay.unwrap().fills_in_flight > 0 {
-            tokio::task::yield_now().await;
-        }
+        relay.wait_for_fills().await;
         let mut damaged = bytes.to_vec();
         damaged[100] ^= 1;
         if truncate {
@@ -110,30 +103,22 @@ async fn damaged_cache_file_is_quarantined_and_fetched_again() {
         assert!(relay.path().join("relay/quarantine").join(id.to_string()).exists());
     }
     assert_eq!(relay.metrics.store.corrupt_blobs_total.with_label_values(&["cache"]).get(), 2);
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 4);
+    assert_eq!(relay.fetches(), 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_origin_file_is_never_served() {
     let origin = Node::start(Role::Origin, config()).await;
-    let manifest = origin.publish(&noise(1000, 21)).await;
-    let id = BlobId::from(manifest.shards()[0].id);
+    let id = origin.publish_shard(&noise(1000, 21)).await;
     fs::write(origin.file("shards", id), noise(1000, 22)).unwrap();
     let connection = raw(&origin).await;
     let error = get_blob(&connection, id, true, TIMEOUTS).await.unwrap_err();
     assert!(matches!(error, ExchangeError::Refused { code: Code::NotFound, .. }), "{error}");
     assert_eq!(origin.metrics.store.corrupt_blobs_total.with_label_values(&["origin"]).get(), 1);
     // The record is withdrawn, and publishing again repairs the file.
-    let mut provided = origin.directory.provided();
-    let record = crate::ProviderRecord::Shard(manifest.shards()[0].id);
-    provided.wait_for(|provided| !provided.contains_key(&record)).await.unwrap();
+    origin.wait_for_record(id, false).await;
     origin.publish(&noise(1000, 21)).await;
-    get_blob(&connection, id, true, TIMEOUTS)
-        .await
-        .unwrap()
-        .verified(TIMEOUTS.stall)
-        .await
-        .unwrap();
+    read_blob(&connection, id).await.unwrap();
 }
 
 /// Replaces a file by a link to itself, which cannot be opened, even by root. In one step, since the
@@ -147,8 +132,7 @@ fn make_unreadable(file: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn unreadable_origin_file_gets_code_10() {
     let origin = Node::start(Role::Origin, config()).await;
-    let manifest = origin.publish(&noise(1000, 27)).await;
-    let id = BlobId::from(manifest.shards()[0].id);
+    let id = origin.publish_shard(&noise(1000, 27)).await;
     let file = origin.file("shards", id);
     make_unreadable(&file);
     let connection = raw(&origin).await;
@@ -162,8 +146,7 @@ async fn unreadable_origin_file_gets_code_10() {
     let restored = file.with_extension("restored");
     fs::write(&restored, noise(1000, 27)).unwrap();
     fs::rename(&restored, &file).unwrap();
-    let bytes = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
-    assert_eq!(bytes.verified(TIMEOUTS.stall).await.unwrap(), noise(1000, 27));
+    assert_eq!(read_blob(&connection, id).await.unwrap(), noise(1000, 27));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,7 +154,7 @@ async fn unreadable_origin_file_is_fetched_from_upstream() {
     let other = Node::start(Role::Origin, config()).await;
     let both = Node::start(Role::Both, config()).await;
     both.directory.add_everywhere(other.source());
-    let id = BlobId::from(other.publish(&noise(1000, 27)).await.shards()[0].id);
+    let id = other.publish_shard(&noise(1000, 27)).await;
     both.publish(&noise(1000, 27)).await;
     let file = both.file("shards", id);
     make_unreadable(&file);
@@ -181,18 +164,13 @@ async fn unreadable_origin_file_is_fetched_from_upstream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_or_missing_cache_file_is_withdrawn() {
-    let origin = Node::start(Role::Origin, config()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(config()).await;
     let manifest = origin.publish(&noise(100_000, 28)).await;
     let connection = raw(&relay).await;
-    let mut provided = relay.directory.provided();
     let [damaged, gone] = manifest.shards() else { panic!() };
     for part in [damaged, gone] {
-        let pending = get_blob(&connection, part.id.into(), true, TIMEOUTS).await.unwrap();
-        pending.verified(TIMEOUTS.stall).await.unwrap();
-        let record = crate::ProviderRecord::Shard(part.id);
-        provided.wait_for(|provided| provided.contains_key(&record)).await.unwrap();
+        read_blob(&connection, part.id.into()).await.unwrap();
+        relay.wait_for_record(part.id.into(), true).await;
     }
     fs::write(relay.file("relay", damaged.id.into()), b"x").unwrap();
     fs::remove_file(relay.file("relay", gone.id.into())).unwrap();
@@ -201,39 +179,15 @@ async fn damaged_or_missing_cache_file_is_withdrawn() {
         let error = get_blob(&connection, part.id.into(), false, TIMEOUTS).await.unwrap_err();
         assert!(matches!(error, ExchangeError::Refused { code: Code::NotFound, .. }), "{error}");
     }
-    provided.wait_for(|provided| provided.is_empty()).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn viewer_that_stops_reading_is_reset() {
-    let mut settings = config();
-    settings.server.stall_timeout = Duration::from_millis(200);
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings).await;
-    let manifest = origin.publish(&noise(16 * 1024 * 1024, 23)).await;
-    let request = Request::Get {
-        id: manifest.shards()[0].id.into(),
-        range: None,
-        encoding: Encoding::Raw,
-        fill: true,
-    };
-    let connection = raw(&origin).await;
-    let (mut send, mut receive) = connection.open_bi().await.unwrap();
-    send.write_all(&encode_frame(&request).unwrap()).await.unwrap();
-    // The receive window is 4 MiB; the rest waits for this side to read.
-    let reset = receive.received_reset().await.unwrap();
-    assert_eq!(reset, Some(Code::Limited.into()));
-    assert_eq!(origin.refusals("slow_reader"), 1);
-    assert_eq!(origin.metrics.bytes_served_total.get(), 0);
+    relay.directory.provided().wait_for(|provided| provided.is_empty()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exhausted_memory_preempts_the_largest_holder() {
     const MIB: usize = 1024 * 1024;
-    let mut settings = config();
+    let mut settings = shards_of(1 << 20);
     settings.server.stall_timeout = Duration::from_secs(100);
     settings.server.body_memory = 16 << 20;
-    settings.publish.shard_len = 1 << 20;
     let origin = Node::start(Role::Origin, settings).await;
     let manifest = origin.publish(&noise(15 * MIB + 1, 27)).await;
     let Some((small, shards)) = manifest.shards().split_last() else { panic!() };
@@ -241,7 +195,7 @@ async fn exhausted_memory_preempts_the_largest_holder() {
     let mut responses = Vec::new();
     for (n, shard) in (0u8..).zip(shards) {
         let host = [10 + n, 2][usize::from(n < 9)];
-        let endpoint = quinn::Endpoint::client(([127, 0, 0, host], 0).into()).unwrap();
+        let endpoint = endpoint_at(host);
         let windows = Windows { stream: 64 * 1024, connection: 64 * 1024 };
         let slow = Keypair::generate_ed25519();
         let slow = raw_with_windows(windows, &slow, &endpoint, &origin, origin.addr).await.unwrap();
@@ -269,11 +223,7 @@ async fn exhausted_memory_preempts_the_largest_holder() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_beyond_memory_or_limit_are_busy() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    settings.server.body_memory = 16 * 1024 * 1024;
-    settings.server.send_window = 16 * 1024 * 1024;
-    settings.server.stall_timeout = Duration::from_secs(100);
+    let mut settings = memory_of(16);
     settings.server.memory_wait = Duration::from_millis(50);
     settings.server.max_requests = 2;
     settings.server.shed_viewers_above = 0;
@@ -302,12 +252,7 @@ async fn requests_beyond_memory_or_limit_are_busy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_address_leaves_memory_to_others() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    settings.server.body_memory = 40 * 1024 * 1024;
-    settings.server.send_window = 16 * 1024 * 1024;
-    settings.server.stall_timeout = Duration::from_secs(100);
-    let origin = Node::start(Role::Origin, settings).await;
+    let origin = Node::start(Role::Origin, memory_of(40)).await;
     let manifest = origin.publish(&noise(33 * 1024 * 1024, 30)).await;
     let [one, two, small] = manifest.shards() else { panic!() };
     // Over two connections, without reading.
@@ -320,8 +265,7 @@ async fn slow_address_leaves_memory_to_others() {
     let ExchangeError::Refused { code: Code::Busy, busy: Some(_) } = error else { panic!() };
     assert_eq!(origin.refusals("memory_per_source"), 1);
     let other = raw_from_host(3, &origin).await;
-    let pending = get_blob(&other, small.id.into(), true, TIMEOUTS).await.unwrap();
-    pending.verified(TIMEOUTS.stall).await.unwrap();
+    read_blob(&other, small.id.into()).await.unwrap();
     drop(responses);
 }
 
@@ -343,7 +287,7 @@ async fn refused_connection_says_when_and_where_to_retry() {
     let expected = Busy { retry_after_ms: 7000, others: vec![other.addr.to_vec()] };
     assert_eq!((busy, node.refusals("connections")), (Some(expected), 1));
     // After the budget of 25 a second, clients at this address learn only that they are refused.
-    let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+    let endpoint = endpoint_at(1);
     let refusals = stream::iter(0..500).map(|_| raw_from(&endpoint, &node)).buffer_unordered(100);
     let plain = refusals.any(async |result| {
         matches!(result, Err(ConnectionError::ConnectionClosed(close)) if
@@ -358,7 +302,7 @@ async fn refused_viewer_uses_another_known_relay() {
     settings.server.max_connections = 1;
     let (full, other) =
         (Node::start(Role::Relay, settings).await, Node::start(Role::Origin, config()).await);
-    let id = other.publish(&noise(1000, 31)).await.shards()[0].id.into();
+    let id = other.publish_shard(&noise(1000, 31)).await;
     let _open = raw(&full).await;
     let viewer = Viewer::connect(full.address(), None, client::Config::default()).await.unwrap();
     viewer.set_alternatives(vec![other.address()]);
@@ -371,7 +315,7 @@ async fn banned_peer_is_disconnected() {
     let node = Node::start(Role::Relay, config()).await;
     let banned = Keypair::generate_ed25519();
     node.scores.ban(banned.public().to_peer_id());
-    let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+    let endpoint = endpoint_at(1);
     let connection = raw_with_key(&banned, &endpoint, &node, node.addr).await.unwrap();
     let ConnectionError::ApplicationClosed(close) = connection.closed().await else { panic!() };
     assert_eq!((close.error_code, &*close.reason), (Code::Limited.into(), &b"banned"[..]));
@@ -386,7 +330,7 @@ async fn connection_rate_holds_for_many_addresses() {
     let node = Node::start(Role::Relay, settings).await;
     let (began, mut accepted) = (Instant::now(), 0);
     for host in 2..50 {
-        let endpoint = quinn::Endpoint::client(([127, 0, 0, host], 0).into()).unwrap();
+        let endpoint = endpoint_at(host);
         accepted += u32::from(admitted(&endpoint, &node).await.is_some());
     }
     // A burst of three, and three more per second.
@@ -400,9 +344,8 @@ async fn connections_per_address_are_limited() {
     let mut settings = config();
     settings.server.connections_per_source = 2;
     let node = Node::start(Role::Relay, settings).await;
-    let from = |host| quinn::Endpoint::client(([127, 0, 0, host], 0).into()).unwrap();
     // Another port does not make another address.
-    let (one, same, other) = (from(1), from(1), from(2));
+    let (one, same, other) = (endpoint_at(1), endpoint_at(1), endpoint_at(2));
     let first = admitted(&one, &node).await.unwrap();
     let _second = admitted(&same, &node).await.unwrap();
     assert!(admitted(&same, &node).await.is_none());
@@ -420,8 +363,7 @@ async fn requests_per_address_are_limited() {
     let mut settings = config();
     settings.server.requests_per_source = 2;
     let node = Node::start(Role::Relay, settings).await;
-    let from = |host| quinn::Endpoint::client(([127, 0, 0, host], 0).into()).unwrap();
-    let (loud, quiet) = (from(1), from(2));
+    let loud = endpoint_at(1);
     // Unfinished requests over two connections.
     let mut begun = Vec::new();
     for _ in 0..2 {
@@ -437,9 +379,7 @@ async fn requests_per_address_are_limited() {
             Err(error) => assert!(matches!(error, ExchangeError::Reset(Code::Busy)), "{error}"),
         }
     }
-    send_request(&raw_from(&quiet, &node).await.unwrap(), &Request::Status, TIMEOUTS)
-        .await
-        .unwrap();
+    send_request(&raw_from_host(2, &node).await, &Request::Status, TIMEOUTS).await.unwrap();
     begun.clear();
     while send_request(&third, &Request::Status, TIMEOUTS).await.is_err() {
         tokio::task::yield_now().await;
@@ -462,13 +402,10 @@ async fn fetch_despite_missing_blobs(addresses: u8) -> Node {
     for part in manifest.shards() {
         relay.directory.add(part.id.into(), origin.source());
     }
-    let from = |host| quinn::Endpoint::client(([127, 0, 0, host], 0).into()).unwrap();
-    let quiet = from(1);
-    let quiet = raw_from(&quiet, &relay).await.unwrap();
-    let endpoints: Vec<_> = (0..addresses).map(|n| from(2 + n)).collect();
+    let quiet = raw_from_host(1, &relay).await;
     let mut loud = Vec::new();
-    for endpoint in &endpoints {
-        loud.push(raw_from(endpoint, &relay).await.unwrap());
+    for n in 0..addresses {
+        loud.push(raw_from_host(2 + n, &relay).await);
     }
 
     let requests = watch::Sender::new(0);
@@ -486,8 +423,7 @@ async fn fetch_despite_missing_blobs(addresses: u8) -> Node {
         for (n, part) in manifest.shards().iter().enumerate() {
             // Spread over the whole run.
             seen.wait_for(|requests| *requests >= n * REQUESTS_PER_FETCH).await.unwrap();
-            let pending = get_blob(&quiet, part.id.into(), true, TIMEOUTS).await.unwrap();
-            pending.verified(TIMEOUTS.stall).await.unwrap();
+            read_blob(&quiet, part.id.into()).await.unwrap();
         }
     };
     futures::join!(requesting, reading);
@@ -520,18 +456,13 @@ async fn client_with_another_alpn_is_refused() {
     let config = quinn::ClientConfig::new(Arc::new(crypto));
     let connecting = endpoint.connect_with(config, node.addr, "x").unwrap();
     assert!(matches!(connecting.await, Err(ConnectionError::ConnectionClosed(_))));
-    while node.refusals("handshake") == 0 {
-        tokio::task::yield_now().await;
-    }
+    until(|| node.refusals("handshake") > 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_server_leaves_no_clean_end() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings).await;
-    let manifest = origin.publish(&noise(16 * 1024 * 1024, 25)).await;
-    let id = BlobId::from(manifest.shards()[0].id);
+    let origin = Node::start(Role::Origin, shards_of(16 * 1024 * 1024)).await;
+    let id = origin.publish_shard(&noise(16 * 1024 * 1024, 25)).await;
     let connection = raw(&origin).await;
     let pending = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
     origin.kill().await;
@@ -543,17 +474,13 @@ async fn killed_server_leaves_no_clean_end() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_request_ends_before_its_fill() {
     let (id, bytes) = blob(1000, 26);
-    let upstream = serving(vec![(id, bytes)], Arc::new(Semaphore::new(0)));
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add(id, upstream.source.clone());
+    let (upstream, _gate) = gated(&[(id, bytes)]);
+    let relay = Node::relay_of([upstream.source.clone()], config()).await;
     let connection = raw(&relay).await;
-    let request =
-        encode_frame(&Request::Get { id, range: None, encoding: Encoding::Raw, fill: true });
+    let request = encode_frame(&get_raw(id, None));
     let (mut send, mut receive) = connection.open_bi().await.unwrap();
     send.write_all(&request.unwrap()).await.unwrap();
-    while upstream.requests() == 0 {
-        tokio::task::yield_now().await;
-    }
+    until(|| upstream.requests() > 0).await;
     receive.stop(Code::Ok.into()).unwrap();
     // The server's side of the stream ends too, long before the fill.
     assert!(send.stopped().await.is_ok());

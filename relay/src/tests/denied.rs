@@ -2,7 +2,7 @@
 
 use super::{
     chain::{Chain, PUBLISHER},
-    world::{Node, Options, Role, blob, config, noise, until},
+    world::{Node, Role, blob, config, noise, until},
 };
 use crate::{BlobId, Config, ContentId, DenyError, ProviderRecord};
 use std::{
@@ -22,8 +22,7 @@ async fn denied_content_is_neither_served_nor_fetched() {
 
     let mut settings = config();
     settings.deny_list = Some(list.clone());
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let relay = Node::relay_of([origin.source()], settings).await;
     let viewer = relay.viewer().await;
     assert!(viewer.manifest(denied.id()).await.is_err());
     assert_eq!(relay.refusals("denied"), 1);
@@ -58,8 +57,7 @@ async fn contents_of_a_denied_account_are_not_served() {
     chain.publish(registered.id(), registered.total_len(), 2);
 
     let settings = Config { deny_list: Some(list.clone()), ..config() };
-    let options = Options { chain: Some(&chain), ..Options::default() };
-    let relay = Node::start_with(Role::Relay, settings, options).await;
+    let relay = Node::start_on_chain(&chain, Role::Relay, settings).await;
     relay.directory.add_everywhere(origin.source());
     let viewer = relay.viewer().await;
     viewer.fetch(shard(&registered)).await.unwrap();
@@ -95,7 +93,7 @@ async fn new_entry_does_not_wait_for_missing_contents() {
     // No node answers for these, each for half a minute.
     let missing: Vec<_> = (0..12).map(|n| blob(10, 100 + n).0.to_string()).collect();
     fs::write(&list, missing.join("\n")).unwrap();
-    until(|| relay.relay.status().relay.unwrap().fills_in_flight >= 4).await;
+    until(|| relay.status().fills_in_flight >= 4).await;
     relay.relay.deny(&film.id().to_string(), "").await.unwrap();
     until(|| relay.relay.shared.deny.contains(shard)).await;
 }
@@ -109,8 +107,7 @@ async fn removed_account_ends_the_problem_of_its_contents() {
     chain.publish(ContentId(blob(10, 86).0), 10, 1);
     chain.set_unreadable(true);
     let settings = Config { deny_list: Some(list.clone()), ..config() };
-    let options = Options { chain: Some(&chain), ..Options::default() };
-    let relay = Node::start_with(Role::Relay, settings, options).await;
+    let relay = Node::start_on_chain(&chain, Role::Relay, settings).await;
     let is_reported =
         || relay.problems.list().iter().any(|problem| problem.kind == "denied_accounts");
     until(is_reported).await;

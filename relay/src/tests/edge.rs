@@ -1,15 +1,19 @@
 //! Load shedding, fairness between viewers, seeks, and closing connections.
 
-use super::world::{
-    Node, Role, ScriptedServer, TIMEOUTS, blob, config, noise, other_relay, raw, raw_from,
-    raw_from_host, raw_via, raw_with_key, until,
+use super::{
+    scripted::{Reply, Step},
+    world::{
+        Node, Role, ScriptedServer, TIMEOUTS, blob, config, endpoint_at, get_as, get_raw,
+        memory_of, noise, other_relay, raw, raw_from_host, raw_via, raw_with_key, read_blob,
+        shards_of, until,
+    },
 };
 use crate::{
     BlobId, SiblingRelay,
     delay_proxy::{DelayProxy, LinkProfile},
     wire::{
-        Busy, Code, Cost, Encoding, ExchangeError, GroupSpan, Outboard, Priority, Request,
-        Response, ServedFrom, decode_close_reason, encode, encode_frame, get_blob, send_request,
+        Busy, Code, Cost, ExchangeError, Priority, Request, ServedFrom, decode_close_reason,
+        encode_frame, get_blob, send_request,
     },
 };
 use quinn::{Connection, ConnectionError};
@@ -18,10 +22,6 @@ use tokio::{sync::watch, task::JoinSet};
 
 const MIB: usize = 1024 * 1024;
 
-fn get_as(priority: Priority, id: BlobId, range: Option<(u64, u64)>) -> Request {
-    Request::GetAs { priority, id, range, encoding: Encoding::Raw, fill: true }
-}
-
 /// As by default on a machine with many cores.
 #[tokio::test(flavor = "multi_thread")]
 async fn sixteen_sockets_serve_all_viewers() {
@@ -29,7 +29,7 @@ async fn sixteen_sockets_serve_all_viewers() {
     settings.server.sockets = 16;
     let origin = Node::start(Role::Origin, settings).await;
     let bytes = noise(60_000, 95);
-    let id = origin.publish(&bytes).await.shards()[0].id.into();
+    let id = origin.publish_shard(&bytes).await;
     for _ in 0..64 {
         assert!(origin.viewer().await.fetch(id).await.unwrap().0 == bytes);
     }
@@ -59,11 +59,7 @@ fn sibling_addrs() -> Vec<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sheds_prefetches_then_new_viewers() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    settings.server.body_memory = 32 * 1024 * 1024;
-    settings.server.send_window = 16 * 1024 * 1024;
-    settings.server.stall_timeout = Duration::from_secs(100);
+    let mut settings = memory_of(32);
     settings.server.shed_prefetch_above = 40;
     settings.server.shed_viewers_above = 90;
     settings.server.shed_retry_after = Duration::from_secs(7);
@@ -118,12 +114,7 @@ async fn scheduling_delay_redirects_new_viewers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn returning_viewer_is_not_new() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    settings.server.body_memory = 34 * 1024 * 1024;
-    settings.server.send_window = 16 * 1024 * 1024;
-    settings.server.stall_timeout = Duration::from_secs(100);
-    let origin = Node::start(Role::Origin, settings).await;
+    let origin = Node::start(Role::Origin, memory_of(34)).await;
     let manifest = origin.publish(&noise(33 * MIB, 47)).await;
     let [one, two, small] = manifest.shards() else { panic!() };
     let get = get_as(Priority::Play, small.id.into(), None);
@@ -165,12 +156,10 @@ async fn connection_without_requests_is_closed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn seek_overtakes_a_prefetch() {
-    let mut settings = config();
-    settings.publish.shard_len = 4 * 1024 * 1024;
+    let mut settings = shards_of(4 * 1024 * 1024);
     settings.server.bytes_per_second = 4_000_000;
     let origin = Node::start(Role::Origin, settings).await;
-    let manifest = origin.publish(&noise(4 * MIB, 41)).await;
-    let id = BlobId::from(manifest.shards()[0].id);
+    let id = origin.publish_shard(&noise(4 * MIB, 41)).await;
     let connection = raw(&origin).await;
     // Takes one second on its own.
     let prefetch =
@@ -190,7 +179,7 @@ async fn crowded_server_closes_idle_connections_early() {
     settings.server.max_connections = 4;
     settings.server.idle_timeout = Duration::from_secs(20);
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(1000, 51)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(1000, 51)).await;
     let served = raw(&origin).await;
     assert_eq!(body(&served, &get_as(Priority::Play, id, None)).await, 1000);
     let silent = raw(&origin).await;
@@ -201,13 +190,12 @@ async fn crowded_server_closes_idle_connections_early() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn file_reader_reserves_only_data_in_flight() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
+    let mut settings = shards_of(16 * 1024 * 1024);
     settings.server.body_memory = 32 * 1024 * 1024;
     settings.server.send_window = 1024 * 1024;
     settings.server.stall_timeout = Duration::from_secs(100);
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(16 * MIB, 52)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(16 * MIB, 52)).await;
     let mut reading = Vec::new();
     for host in 2..10 {
         let connection = raw_from_host(host, &origin).await;
@@ -224,7 +212,7 @@ async fn check_seek_over_slow_link(node: &Node, id: BlobId, expected_source: Ser
     let (delay, rate) = (Duration::from_millis(10), Some(2 * 1024 * 1024));
     let proxy =
         DelayProxy::start(node.addr, LinkProfile { delay, rate, queue: 256 * 1024 }).unwrap();
-    let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+    let endpoint = endpoint_at(1);
     let connection = raw_via(&endpoint, node, proxy.addr()).await.unwrap();
     let prefetch =
         send_request(&connection, &get_as(Priority::Prefetch, id, None), TIMEOUTS).await.unwrap();
@@ -248,17 +236,15 @@ async fn check_seek_over_slow_link(node: &Node, id: BlobId, expected_source: Ser
 
 #[tokio::test(flavor = "multi_thread")]
 async fn seek_overtakes_a_prefetch_over_a_slow_link() {
-    let mut settings = config();
-    settings.publish.shard_len = 8 * 1024 * 1024;
+    let mut settings = shards_of(8 * 1024 * 1024);
     settings.server.send_window = 1024 * 1024;
     let origin = Node::start(Role::Origin, settings.clone()).await;
-    let id = BlobId::from(origin.publish(&noise(8 * MIB, 43)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(8 * MIB, 43)).await;
     check_seek_over_slow_link(&origin, id, ServedFrom::Disk).await;
     // From memory the whole blob is written at once.
     settings.cache.memory = 64 * 1024 * 1024;
     settings.cache.memory_blob = 8 * 1024 * 1024;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let relay = Node::relay_of([origin.source()], settings).await;
     for _ in 0..2 {
         relay.viewer().await.fetch(id).await.unwrap();
     }
@@ -267,11 +253,10 @@ async fn seek_overtakes_a_prefetch_over_a_slow_link() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn viewers_share_the_rate_equally() {
-    let mut settings = config();
-    settings.publish.shard_len = 1024 * 1024;
+    let mut settings = shards_of(1024 * 1024);
     settings.server.bytes_per_second = 3_000_000;
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(MIB, 42)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(MIB, 42)).await;
     let (modest, greedy) = (raw(&origin).await, raw(&origin).await);
     // Four concurrent requests get one share too.
     let mut greedy_requests = JoinSet::new();
@@ -290,11 +275,10 @@ async fn viewers_share_the_rate_equally() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn top_score_doubles_the_bandwidth_share() {
-    let mut settings = config();
-    settings.publish.shard_len = 1024 * 1024;
+    let mut settings = shards_of(1024 * 1024);
     settings.server.bytes_per_second = 3_000_000;
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(MIB, 46)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(MIB, 46)).await;
     let identity = libp2p::identity::Keypair::generate_ed25519();
     origin.scores.set(identity.public().to_peer_id(), 1000);
     let endpoint = crate::transport::client_endpoint(4 << 20).unwrap();
@@ -319,12 +303,11 @@ async fn top_score_doubles_the_bandwidth_share() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_per_viewer_is_limited() {
-    let mut settings = config();
-    settings.publish.shard_len = 1024 * 1024;
+    let mut settings = shards_of(1024 * 1024);
     settings.server.bytes_per_second_per_viewer = 2_000_000;
     settings.server.viewer_burst = Duration::ZERO;
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(MIB, 43)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(MIB, 43)).await;
     let began = std::time::Instant::now();
     assert_eq!(body(&raw(&origin).await, &get_as(Priority::Play, id, None)).await, MIB);
     // All but the first pieces, 128 KiB, at 2 MB per second.
@@ -334,14 +317,14 @@ async fn rate_per_viewer_is_limited() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cost_is_reported_on_request_only() {
     let origin = Node::start(Role::Origin, config()).await;
-    let id = BlobId::from(origin.publish(&noise(50_000, 44)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(50_000, 44)).await;
     let connection = raw(&origin).await;
     let answer =
         send_request(&connection, &get_as(Priority::Play, id, None), TIMEOUTS).await.unwrap();
     assert_eq!(answer.header().source, Some(ServedFrom::Disk));
     let spent = answer.header().cost.spent().unwrap();
     assert!(spent.disk_us > 0 && spent.upstream_us == 0, "{spent:?}");
-    let plain = Request::Get { id, range: None, encoding: Encoding::Raw, fill: true };
+    let plain = get_raw(id, None);
     let answer = send_request(&connection, &plain, TIMEOUTS).await.unwrap();
     assert_eq!(answer.header().cost, Cost::UNKNOWN);
 }
@@ -350,9 +333,9 @@ async fn cost_is_reported_on_request_only() {
 async fn close_at_shutdown_names_other_relays() {
     let origin = Node::start(Role::Origin, config()).await;
     origin.relay.set_siblings(&relays());
-    let id = BlobId::from(origin.publish(&noise(1000, 45)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(1000, 45)).await;
     let (used, unused) = (raw(&origin).await, raw(&origin).await);
-    get_blob(&used, id, true, TIMEOUTS).await.unwrap().verified(TIMEOUTS.stall).await.unwrap();
+    read_blob(&used, id).await.unwrap();
     origin.stop().await.unwrap();
     for connection in [used, unused] {
         let ConnectionError::ApplicationClosed(close) = connection.closed().await else { panic!() };
@@ -391,9 +374,7 @@ async fn streams_per_connection_are_limited() {
     let mut fourth = Box::pin(connection.open_bi());
     assert!(futures::poll!(&mut fourth).is_pending());
     // The server aborts unused streams, but only the viewer's side can free their slots.
-    while node.refusals("slow_request") < 3 {
-        tokio::task::yield_now().await;
-    }
+    until(|| node.refusals("slow_request") >= 3).await;
     assert!(futures::poll!(&mut fourth).is_pending());
     drop(open);
     fourth.await.unwrap();
@@ -401,17 +382,14 @@ async fn streams_per_connection_are_limited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn seek_is_inferred_from_the_range() {
-    let mut settings = config();
-    settings.publish.shard_len = 2 * 1024 * 1024;
+    let mut settings = shards_of(2 * 1024 * 1024);
     settings.server.bytes_per_second = 2_000_000;
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(2 * MIB, 46)).await.shards()[0].id);
-    let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
-    let connection = raw_from(&endpoint, &origin).await.unwrap();
-    let get = |range| Request::Get { id, range, encoding: Encoding::Raw, fill: true };
-    let playing = send_request(&connection, &get(None), TIMEOUTS).await.unwrap();
+    let id = origin.publish_shard(&noise(2 * MIB, 46)).await;
+    let connection = raw_from_host(1, &origin).await;
+    let playing = send_request(&connection, &get_raw(id, None), TIMEOUTS).await.unwrap();
     let mut playing = tokio::spawn(playing.body(16 << 20, TIMEOUTS.stall, |_| {}));
-    let request = get(Some((1_500_000, 1_600_000)));
+    let request = get_raw(id, Some((1_500_000, 1_600_000)));
     tokio::select! {
         got = body(&connection, &request) => assert_eq!(got, 100_000),
         _ = &mut playing => panic!("what was played was first"),
@@ -421,32 +399,12 @@ async fn seek_is_inferred_from_the_range() {
 
 /// A source that refuses, resets, or sends another blob of the same length.
 fn source(code: Option<Code>) -> ScriptedServer {
-    ScriptedServer::start(move |request, mut send| async move {
-        let Request::Get { range, encoding, .. } = request else { return };
-        let Some(code) = code else {
-            let other = bytes::Bytes::from(noise(100_000, 48));
-            let span = GroupSpan::covering(100_000, range).unwrap();
-            let body = match encoding {
-                Encoding::Raw => vec![other],
-                Encoding::Verified => {
-                    encode(&other, &Outboard::from_blob(&other).unwrap(), &span).unwrap()
-                }
-            };
-            let body = body.concat();
-            let header = Response::ok(body.len() as u64, 100_000, None);
-            let _ = send.write_all(&encode_frame(&header).unwrap()).await;
-            let _ = send.write_all(&body).await;
-            let _ = send.finish();
-            let _ = send.stopped().await;
-            return;
-        };
-        if code == Code::Internal {
-            let _ = send.reset(code.into());
-            return;
+    ScriptedServer::replying(move |get| match code {
+        None => Reply::valid(&noise(100_000, 48), get),
+        Some(Code::Internal) => {
+            Reply::refusal(Code::Internal).after(Step::ResetAtOnce(Code::Internal))
         }
-        let _ = send.write_all(&encode_frame(&Response::refusal(code)).unwrap()).await;
-        let _ = send.finish();
-        let _ = send.stopped().await;
+        Some(code) => Reply::refusal(code),
     })
 }
 
@@ -460,59 +418,27 @@ async fn upstream_failures_have_their_own_codes() {
     ];
     for (refusal, expected, reason) in cases {
         let upstream = source(refusal);
-        let relay = Node::start(Role::Relay, config()).await;
-        relay.directory.add(id, upstream.source.clone());
+        let relay = Node::relay_of([upstream.source.clone()], config()).await;
         let connection = raw(&relay).await;
         // A body is forwarded as it arrives, so the header may be sent before the error is
         // detected.
-        let code = match get_blob(&connection, id, true, TIMEOUTS).await {
-            Ok(pending) => match pending.verified(TIMEOUTS.stall).await.unwrap_err() {
-                ExchangeError::Reset(code) => code,
-                error => panic!("{error}"),
-            },
-            Err(ExchangeError::Refused { code, .. }) => code,
-            Err(error) => panic!("{error}"),
+        let code = match read_blob(&connection, id).await.unwrap_err() {
+            ExchangeError::Reset(code) | ExchangeError::Refused { code, .. } => code,
+            error => panic!("{error}"),
         };
         assert_eq!((code, relay.refusals(reason)), (expected, 1), "{reason}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn request_during_shutdown_is_counted_as_such() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings).await;
-    origin.relay.set_siblings(&relays());
-    let id = BlobId::from(origin.publish(&noise(16 * MIB, 49)).await.shards()[0].id);
-    let connection = raw(&origin).await;
-    // Keeps the connection open until it is read.
-    let pending = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
-    origin.stop.cancel();
-    let busy = loop {
-        match refused(&connection, &Request::Status).await {
-            None => tokio::task::yield_now().await,
-            Some((code, busy)) => {
-                assert_eq!(code, Code::ShuttingDown);
-                break busy;
-            }
-        }
-    };
-    assert_eq!(busy, Some(Busy { retry_after_ms: 0, others: sibling_addrs() }));
-    assert_eq!(origin.refusals("shutting_down"), 1);
-    pending.verified(TIMEOUTS.stall).await.unwrap();
-    origin.stop().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn viewer_that_reads_too_slowly_is_reset() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
+    let mut settings = shards_of(16 * 1024 * 1024);
     settings.server.stall_timeout = Duration::from_millis(300);
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(16 * MIB, 50)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(16 * MIB, 50)).await;
     let connection = raw(&origin).await;
     let (mut send, mut receive) = connection.open_bi().await.unwrap();
-    let request = Request::Get { id, range: None, encoding: Encoding::Raw, fill: true };
+    let request = get_raw(id, None);
     send.write_all(&encode_frame(&request).unwrap()).await.unwrap();
     // 100 KB per second, while 64 KiB in 0.3 s are required.
     let mut interval = tokio::time::interval(Duration::from_millis(10));
@@ -525,4 +451,5 @@ async fn viewer_that_reads_too_slowly_is_reset() {
     };
     assert_eq!(error, quinn::ReadError::Reset(Code::Limited.into()));
     assert_eq!(origin.refusals("slow_reader"), 1);
+    assert_eq!(origin.metrics.bytes_served_total.get(), 0);
 }

@@ -1,26 +1,21 @@
 //! Hits, misses, ranges, and downloads of whole contents.
 
-use super::world::{
-    Node, Role, ScriptedServer, TIMEOUTS, blob, config, noise, raw, valid_response, without_retries,
+use super::{
+    scripted::{gated, serving},
+    world::{
+        Node, Role, TIMEOUTS, blob, config, get_raw, noise, origin_and_relay, raw, shards_of,
+        until, without_retries,
+    },
 };
 use crate::{
-    BlobId, ContentId, ProvideClass, ProviderRecord, ShardId, Source as Peer,
+    BlobId, ContentId, ProvideClass, ProviderRecord, ShardId,
     cache::PolicyKind,
     client::{Config, DownloadError, DownloadSummary, PartFile, SourceCounts, ViewError, Viewer},
     content::{Manifest, Progress, Stage, manifest::ShardEntry},
-    wire::{
-        Code, Encoding, ExchangeError, Request, Response, ServedFrom, encode_frame, get_blob,
-        send_request,
-    },
+    wire::{Code, ExchangeError, ServedFrom, send_request},
 };
-use std::{
-    collections::{BTreeMap, HashMap},
-    fs,
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
-use tokio::sync::{Semaphore, watch};
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+use tokio::sync::watch;
 
 mod unlisted;
 
@@ -40,32 +35,10 @@ async fn download(
     viewer.download(&PartFile::open(out, id)?, &watch::Sender::new(Progress::START)).await
 }
 
-/// A well-behaved source of the given blobs, which responds once for each permit of `gate`.
-pub(super) fn serving(blobs: Vec<(BlobId, Vec<u8>)>, gate: Arc<Semaphore>) -> ScriptedServer {
-    let blobs: Arc<HashMap<_, _>> = Arc::new(blobs.into_iter().collect());
-    ScriptedServer::start(move |request, mut send| {
-        let (blobs, gate) = (blobs.clone(), gate.clone());
-        async move {
-            let Request::Get { id, range, encoding, .. } = request else { return };
-            gate.acquire().await.unwrap().forget();
-            let (header, body) = match blobs.get(&id) {
-                Some(bytes) => valid_response(bytes, range, encoding),
-                None => (Response::refusal(Code::NotFound), Vec::new()),
-            };
-            let _ = send.write_all(&encode_frame(&header).unwrap()).await;
-            let _ = send.write_all(&body).await;
-            let _ = send.finish();
-            let _ = send.stopped().await;
-        }
-    })
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn miss_is_fetched_once_then_hit() {
-    let origin = Node::start(Role::Origin, config()).await;
-    let relay = Node::start(Role::Relay, config()).await;
+    let (origin, relay) = origin_and_relay(config()).await;
     let manifest = origin.publish(&noise(200_000, 1)).await;
-    relay.directory.add_everywhere(origin.source());
     let viewer = relay.viewer().await;
     let id = BlobId::from(manifest.shards()[1].id);
     let stored = fs::read(origin.file("shards", id)).unwrap();
@@ -74,29 +47,23 @@ async fn miss_is_fetched_once_then_hit() {
     assert_eq!((&bytes[..], source), (&stored[..], Some(ServedFrom::Upstream)));
     assert_eq!(viewer.fetch(id).await.unwrap().0, bytes);
     // The second fetch may join the first fill while that is still being written.
-    while relay.relay.status().relay.unwrap().fills_in_flight > 0 {
-        tokio::task::yield_now().await;
-    }
+    relay.wait_for_fills().await;
     let (again, source) = viewer.fetch(id).await.unwrap();
     assert_eq!((again, source), (bytes, Some(ServedFrom::Disk)));
 
-    let status = relay.relay.status().relay.unwrap();
+    let status = relay.status();
     assert_eq!(status.upstream_fetches, 1);
     assert!(status.hits >= 1 && status.misses >= 1);
     assert_eq!(status.hits + status.misses, 3);
     // Including the hashes between its four groups, in a file of one block.
     assert_eq!((status.cache.entries, status.cache.bytes), (1, stored.len() as u64 + 4096));
     // Bytes are counted when the viewer acknowledges them, a moment later.
-    while relay.metrics.bytes_served_total.get() < 3 * stored.len() as u64 {
-        tokio::task::yield_now().await;
-    }
+    until(|| relay.metrics.bytes_served_total.get() >= 3 * stored.len() as u64).await;
     let metrics = &relay.metrics;
     assert_eq!(metrics.first_byte_seconds.get_sample_count(), 3);
     assert_eq!(metrics.upstream.upstream_fetch_latency_seconds.get_sample_count(), 1);
     // This is counted even later.
-    while metrics.shard_serve_latency_seconds.get_sample_count() < 3 {
-        tokio::task::yield_now().await;
-    }
+    until(|| metrics.shard_serve_latency_seconds.get_sample_count() >= 3).await;
     assert_eq!(fs::read(relay.file("relay", id)).unwrap(), stored);
     assert_eq!(viewer.has(&[id, BlobId([0; 32])]).await.unwrap(), [true, false]);
     let service = viewer.status().await.unwrap();
@@ -105,9 +72,7 @@ async fn miss_is_fetched_once_then_hit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn content_reaches_the_viewer_unchanged_through_a_relay() {
-    let origin = Node::start(Role::Origin, config()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(config()).await;
     let bytes = noise(24_000_001, 2);
     let manifest = origin.publish(&bytes).await;
     let shards = manifest.shards().len();
@@ -123,7 +88,7 @@ async fn content_reaches_the_viewer_unchanged_through_a_relay() {
     let total = bytes.len() as u64;
     assert_eq!(*progress.borrow(), Progress { stage: Stage::Done, done: total, total });
     assert!(!relay.path().join(format!("out.mp4.{}.part", manifest.id())).exists());
-    let fetches = relay.metrics.upstream.upstream_fetches_total.get();
+    let fetches = relay.fetches();
     assert_eq!(fetches, shards as u64 + 1);
 
     // Another viewer is served by the relay alone.
@@ -131,7 +96,7 @@ async fn content_reaches_the_viewer_unchanged_through_a_relay() {
     let downloaded = download(&relay.viewer().await, manifest.id(), &again).await.unwrap();
     assert!(fs::read(&again).unwrap() == bytes, "the bytes differ");
     assert_eq!(downloaded.sources.upstream, 0);
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), fetches);
+    assert_eq!(relay.fetches(), fetches);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,7 +111,7 @@ async fn one_process_with_both_roles_serves_its_content() {
         downloaded.sources,
         SourceCounts { disk: manifest.shards().len() + 1, ..SourceCounts::default() }
     );
-    assert_eq!(node.metrics.upstream.upstream_fetches_total.get(), 0);
+    assert_eq!(node.fetches(), 0);
     let contents = node.relay.contents();
     assert_eq!(contents.len(), 1);
     assert_eq!(contents[0].content_id, manifest.id());
@@ -156,17 +121,13 @@ async fn one_process_with_both_roles_serves_its_content() {
 async fn concurrent_misses_share_one_fetch() {
     const VIEWERS: usize = 50;
     let (id, bytes) = blob(100_000, 4);
-    let gate = Arc::new(Semaphore::new(0));
-    let upstream = serving(vec![(id, bytes.clone())], gate.clone());
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add(id, upstream.source.clone());
+    let (upstream, gate) = gated(&[(id, bytes.clone())]);
+    let relay = Node::relay_of([upstream.source.clone()], config()).await;
     let viewers = futures::future::join_all((0..VIEWERS).map(|_| relay.viewer())).await;
     let fetches = viewers.iter().map(|viewer| viewer.fetch(id));
     let watching = async {
         // The source responds once all of them have missed.
-        while relay.metrics.cache_misses_total.get() < VIEWERS as u64 {
-            tokio::task::yield_now().await;
-        }
+        until(|| relay.metrics.cache_misses_total.get() >= VIEWERS as u64).await;
         gate.add_permits(10);
     };
     let (fetched, ()) = tokio::join!(futures::future::join_all(fetches), watching);
@@ -174,43 +135,12 @@ async fn concurrent_misses_share_one_fetch() {
         assert_eq!(result.unwrap().0, bytes);
     }
     assert_eq!(upstream.requests(), 1);
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn fill_continues_after_its_viewer_left() {
-    let (id, bytes) = blob(100_000, 5);
-    let gate = Arc::new(Semaphore::new(0));
-    let upstream = serving(vec![(id, bytes.clone())], gate.clone());
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add(id, upstream.source.clone());
-    {
-        let viewer = relay.viewer().await;
-        let fetch = viewer.fetch(id);
-        let requested = async {
-            while upstream.requests() == 0 {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::select! {
-            _ = fetch => panic!("the upstream has not answered yet"),
-            () = requested => {}
-        }
-        viewer.close().await;
-    }
-    gate.add_permits(10);
-    while relay.relay.status().relay.unwrap().cache.entries == 0 {
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(relay.viewer().await.fetch(id).await.unwrap().0, bytes);
-    assert_eq!(upstream.requests(), 1);
+    assert_eq!(relay.fetches(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_blob_is_not_looked_up_again_soon() {
-    let origin = Node::start(Role::Origin, config()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(config()).await;
     let id = BlobId([9; 32]);
     for node in [&origin, &relay, &relay] {
         let error = node.viewer().await.fetch(id).await.unwrap_err();
@@ -218,29 +148,16 @@ async fn missing_blob_is_not_looked_up_again_soon() {
     }
     // The relay asks a provider that denies the blob a second time.
     assert_eq!((origin.refusals("not_found"), relay.refusals("not_found")), (3, 2));
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn request_without_fill_causes_no_fetch() {
-    let origin = Node::start(Role::Origin, config()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
-    let id = BlobId::from(origin.publish(&noise(1000, 6)).await.shards()[0].id);
-    let connection = raw(&relay).await;
-    let error = get_blob(&connection, id, false, TIMEOUTS).await.unwrap_err();
-    assert!(matches!(error, ExchangeError::Refused { code: Code::NotFound, .. }), "{error}");
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 0);
-    get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
+    assert_eq!(relay.fetches(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_are_exact_and_get_code_4_outside() {
     let origin = Node::start(Role::Origin, config()).await;
     let bytes = noise(50_000, 7);
-    let id = BlobId::from(origin.publish(&bytes).await.shards()[0].id);
+    let id = origin.publish_shard(&bytes).await;
     let connection = raw(&origin).await;
-    let get = |range| Request::Get { id, range: Some(range), encoding: Encoding::Raw, fill: true };
+    let get = |range| get_raw(id, Some(range));
     for (at, to) in [(0, 1), (49_999, 50_000), (0, 50_000), (1234, 40_000)] {
         let (first, end) = (at as u64, to as u64);
         let answer = send_request(&connection, &get((first, end)), TIMEOUTS).await.unwrap();
@@ -287,10 +204,8 @@ async fn failed_download_keeps_its_shards() {
     let saved = fs::read(origin.file("shards", missing)).unwrap();
     fs::remove_file(origin.file("shards", missing)).unwrap();
     let out = origin.path().join("out");
-    let viewer =
-        Viewer::connect(origin.address(), None, Config { parallel: 1, ..without_retries() })
-            .await
-            .unwrap();
+    let settings = Config { parallel: 1, ..without_retries() };
+    let viewer = Viewer::connect(origin.address(), None, settings).await.unwrap();
     let error = download(&viewer, manifest.id(), &out).await.unwrap_err();
     assert!(error.to_string().contains(&missing.to_string()), "{error}");
     assert!(!out.exists());
@@ -316,10 +231,8 @@ async fn wrong_manifest_fails_the_download() {
     let garbage = (BlobId::of(b"no manifest"), b"no manifest".to_vec());
     let mut blobs = vec![(shard, bytes), garbage.clone()];
     blobs.extend(manifests.iter().map(|manifest| (manifest.id().into(), manifest.encode())));
-    let server = serving(blobs, Arc::new(Semaphore::new(100)));
-    let Peer { peer, addrs, .. } = server.source.clone();
-    let address = crate::client::Address { socket: addrs[0], peer };
-    let viewer = Viewer::connect(address, None, without_retries()).await.unwrap();
+    let server = serving(&blobs);
+    let viewer = Viewer::connect(server.address(), None, without_retries()).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("out");
     for manifest in manifests {
@@ -355,30 +268,24 @@ async fn eviction_respects_capacity_and_withdraws_records() {
 }
 
 async fn check_eviction(memory: u64) {
-    let mut settings = config();
+    let mut settings = shards_of(4 * 1024 * 1024);
     settings.cache.memory = memory;
     // Four shards with the hashes between their groups.
     settings.cache.capacity = 17 * 1024 * 1024;
     settings.cache.policy = PolicyKind::Lru;
-    settings.publish.shard_len = 4 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings.clone()).await;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(settings).await;
     let manifest = origin.publish(&noise(24 * 1024 * 1024, 12)).await;
     let viewer = relay.viewer().await;
     for part in manifest.shards() {
         viewer.fetch(part.id.into()).await.unwrap();
-        let cache = relay.relay.status().relay.unwrap().cache;
+        let cache = relay.status().cache;
         assert!(cache.bytes <= cache.capacity);
     }
-    let last: Vec<_> =
-        manifest.shards()[2..].iter().map(|part| ProviderRecord::Shard(part.id)).collect();
     let mut provided = relay.directory.provided();
     provided.wait_for(|provided| provided.len() == 4).await.unwrap();
-    provided
-        .wait_for(|provided| last.iter().all(|record| provided.contains_key(record)))
-        .await
-        .unwrap();
+    for part in &manifest.shards()[2..] {
+        relay.wait_for_record(part.id.into(), true).await;
+    }
     assert_eq!(relay.metrics.store.cache_evictions_total.get(), 2);
     assert!(relay.metrics.store.cache_utilization_percent.get() <= 100.0);
 }

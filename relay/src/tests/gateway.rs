@@ -1,6 +1,6 @@
 //! Blobs for clients of another protocol, through the gateway.
 
-use super::world::{Node, Role, blob, config, noise, until};
+use super::world::{Node, Role, blob, config, noise, shards_of, until};
 use crate::{
     BlobId, Refusal,
     gateway::{BlobBody, Gateway, GatewayRequest, Refused},
@@ -28,11 +28,9 @@ async fn read(mut body: BlobBody) -> Result<Vec<u8>, Refused> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn body_is_served_and_counted() {
-    let mut settings = config();
-    settings.publish.shard_len = 4 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings).await;
+    let origin = Node::start(Role::Origin, shards_of(4 * 1024 * 1024)).await;
     let bytes = noise(3_000_000, 60);
-    let id = BlobId::from(origin.publish(&bytes).await.shards()[0].id);
+    let id = origin.publish_shard(&bytes).await;
     let client = gateway(&origin).connect(ADDR).unwrap();
     assert_eq!(origin.metrics.viewer_connections.get(), 1);
     let body = client.get(get(id, None)).await.unwrap();
@@ -55,7 +53,7 @@ async fn refusals_name_the_reason() {
     settings.server.connections_per_source = 1;
     settings.server.requests_per_source = 1;
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(50_000, 61)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(50_000, 61)).await;
     let gateway = gateway(&origin);
     let client = gateway.connect(ADDR).unwrap();
     let refused = gateway.connect(ADDR).err().unwrap();
@@ -80,7 +78,7 @@ async fn clients_behind_a_proxy_have_own_quotas() {
     let mut settings = config();
     settings.server.requests_per_source = 1;
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(50_000, 65)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(50_000, 65)).await;
     let proxy = gateway(&origin).connect([127, 0, 0, 1].into()).unwrap();
     let clients = [ADDR, [192, 0, 2, 2].into()].map(|addr| proxy.forwarded(addr));
     drop(proxy);
@@ -93,15 +91,13 @@ async fn clients_behind_a_proxy_have_own_quotas() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blobs_leave_memory_while_slow_clients_read_them() {
-    let mut settings = config();
-    settings.publish.shard_len = 1024 * 1024;
+    let mut settings = shards_of(1024 * 1024);
     settings.cache.memory = 64 * 1024 * 1024;
     settings.server.body_memory = 16 * 1024 * 1024;
     let origin = Node::start(Role::Origin, settings.clone()).await;
     let bytes = noise(32 * 1024 * 1024, 66);
     let film = origin.publish(&bytes).await;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let relay = Node::relay_of([origin.source()], settings).await;
     let gateway = gateway(&relay);
     let mut slow = Vec::new();
     for (host, shard) in (0..).zip(film.shards()) {
@@ -109,7 +105,7 @@ async fn blobs_leave_memory_while_slow_clients_read_them() {
         let mut body = client.get(get(shard.id.into(), None)).await.unwrap();
         let first = body.next().await.unwrap().unwrap().concat();
         // Until the fill has been written to disk, the blob is in memory only.
-        until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
+        relay.wait_for_fills().await;
         body.leave_memory().await;
         slow.push((first, body));
     }
@@ -122,7 +118,7 @@ async fn blobs_leave_memory_while_slow_clients_read_them() {
 async fn drain_waits_for_the_body() {
     let origin = Node::start(Role::Origin, config()).await;
     let bytes = noise(50_000, 63);
-    let id = BlobId::from(origin.publish(&bytes).await.shards()[0].id);
+    let id = origin.publish_shard(&bytes).await;
     let gateway = gateway(&origin);
     let client = gateway.connect(ADDR).unwrap();
     let body = client.get(get(id, None)).await.unwrap();
@@ -139,7 +135,7 @@ async fn drain_waits_for_the_body() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_rate_limit_applies_to_a_running_service() {
     let origin = Node::start(Role::Origin, config()).await;
-    let id = BlobId::from(origin.publish(&noise(60_000, 64)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(60_000, 64)).await;
     let gateway = gateway(&origin);
     let client = gateway.connect(ADDR).unwrap();
     gateway.set_rates(100_000, 0);

@@ -1,38 +1,25 @@
 //! What relays and super-nodes keep, tested through the service.
 
-use super::world::{Node, Role, TIMEOUTS, config, noise, raw, until};
+use super::world::{Node, Role, config, noise, origin_and_relay, raw, read_blob, shards_of, until};
 use crate::{
-    BlobId, ProviderRecord,
+    BlobId,
     cache::{AbsenceReason, AdmitReason, PinError, Tier},
     store::Step,
-    wire::{Code, ExchangeError, ServedFrom, get_blob},
+    wire::{Code, ExchangeError, ServedFrom},
 };
 use std::{fs, io, sync::Arc};
 
-async fn wait_for_fills(relay: &Node) {
-    while relay.relay.status().relay.unwrap().fills_in_flight > 0 {
-        tokio::task::yield_now().await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn blob_is_explained_pinned_and_purged() {
-    let origin = Node::start(Role::Origin, config()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
-    let shard = origin.publish(&noise(100_000, 61)).await.shards()[0].id;
-    let id = BlobId::from(shard);
+    let (origin, relay) = origin_and_relay(config()).await;
+    let id = origin.publish_shard(&noise(100_000, 61)).await;
     let handle = &relay.relay;
     assert_eq!(handle.explain(id).tiers, []);
     assert_eq!(handle.pin(id).await, Err(PinError::NotHeld));
     let viewer = relay.viewer().await;
     viewer.fetch(id).await.unwrap();
-    wait_for_fills(&relay).await;
-    let mut provided = relay.directory.provided();
-    provided
-        .wait_for(|provided| provided.contains_key(&ProviderRecord::Shard(shard)))
-        .await
-        .unwrap();
+    relay.wait_for_fills().await;
+    relay.wait_for_record(id, true).await;
     let explained = handle.explain(id);
     assert_eq!((explained.tiers, explained.len), (vec![Tier::Disk], Some(65_536)));
     assert_eq!((explained.why, explained.pinned), (Some(AdmitReason::Room), false));
@@ -45,10 +32,7 @@ async fn blob_is_explained_pinned_and_purged() {
     assert!(handle.explain(id).pinned);
     assert!(handle.unpin(id).await && !handle.unpin(id).await);
     assert!(handle.purge(id).await.unwrap() && !handle.purge(id).await.unwrap());
-    provided
-        .wait_for(|provided| !provided.contains_key(&ProviderRecord::Shard(shard)))
-        .await
-        .unwrap();
+    relay.wait_for_record(id, false).await;
     assert!(matches!(handle.explain(id).last, Some((AbsenceReason::Purged, _))));
     assert_eq!(viewer.fetch(id).await.unwrap().1, Some(ServedFrom::Upstream));
     // A node without a cache keeps what it publishes.
@@ -60,23 +44,20 @@ async fn blob_is_explained_pinned_and_purged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blob_refused_by_disk_is_served_from_memory() {
-    let mut settings = config();
+    let mut settings = shards_of(4 * 1024 * 1024);
     // Space for four shards on disk, and for all of them in memory.
     settings.cache.capacity = 17 * 1024 * 1024;
     settings.cache.memory = 64 * 1024 * 1024;
-    settings.publish.shard_len = 4 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings.clone()).await;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(settings).await;
     let manifest = origin.publish(&noise(24 * 1024 * 1024, 62)).await;
     let viewer = relay.viewer().await;
     for round in 0..2 {
         for part in manifest.shards() {
             let (bytes, _) = viewer.fetch(part.id.into()).await.unwrap();
             assert_eq!(BlobId::of(&bytes), part.id.into());
-            wait_for_fills(&relay).await;
+            relay.wait_for_fills().await;
         }
-        let status = relay.relay.status().relay.unwrap();
+        let status = relay.status();
         assert_eq!(status.upstream_fetches, 6, "round {round}");
         assert!(status.cache.bytes <= status.cache.capacity);
     }
@@ -97,70 +78,48 @@ fn damage(file: &std::path::Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_found_while_sending_is_repaired_from_upstream() {
-    let mut settings = config();
-    settings.publish.shard_len = 4 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings.clone()).await;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(shards_of(4 * 1024 * 1024)).await;
     let bytes = noise(4 * 1024 * 1024, 63);
-    let id = BlobId::from(origin.publish(&bytes).await.shards()[0].id);
+    let id = origin.publish_shard(&bytes).await;
     let viewer = relay.viewer().await;
     viewer.fetch(id).await.unwrap();
-    wait_for_fills(&relay).await;
+    relay.wait_for_fills().await;
     damage(&relay.file("relay", id));
     // The part before the damage is read from disk.
     let (got, source) = viewer.fetch(id).await.unwrap();
     assert!(got == bytes, "every byte is right");
     assert_eq!(source, Some(ServedFrom::Disk));
-    wait_for_fills(&relay).await;
-    assert_eq!(relay.relay.status().relay.unwrap().upstream_fetches, 2);
+    relay.wait_for_fills().await;
+    assert_eq!(relay.status().upstream_fetches, 2);
     assert_eq!(relay.metrics.store.corrupt_blobs_total.with_label_values(&["cache"]).get(), 1);
     assert!(relay.path().join("relay/quarantine").join(id.to_string()).exists());
     // The cached copy is complete again.
     assert!(viewer.fetch(id).await.unwrap().0 == bytes);
-    assert_eq!(relay.relay.status().relay.unwrap().upstream_fetches, 2);
+    assert_eq!(relay.status().upstream_fetches, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_blob_without_other_source_is_reset() {
-    let mut settings = config();
-    settings.publish.shard_len = 4 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings).await;
-    let shard = origin.publish(&noise(4 * 1024 * 1024, 64)).await.shards()[0].id;
-    let id = BlobId::from(shard);
-    let mut provided = origin.directory.provided();
-    provided
-        .wait_for(|provided| provided.contains_key(&ProviderRecord::Shard(shard)))
-        .await
-        .unwrap();
+    let origin = Node::start(Role::Origin, shards_of(4 * 1024 * 1024)).await;
+    let id = origin.publish_shard(&noise(4 * 1024 * 1024, 64)).await;
+    origin.wait_for_record(id, true).await;
     damage(&origin.file("shards", id));
     let connection = raw(&origin).await;
-    // A reset may overtake the header.
-    let error = match get_blob(&connection, id, true, TIMEOUTS).await {
-        Ok(pending) => pending.verified(TIMEOUTS.stall).await.unwrap_err(),
-        Err(error) => error,
-    };
+    let error = read_blob(&connection, id).await.unwrap_err();
     assert!(matches!(error, ExchangeError::Reset(Code::Corrupt)), "{error}");
-    provided
-        .wait_for(|provided| !provided.contains_key(&ProviderRecord::Shard(shard)))
-        .await
-        .unwrap();
+    origin.wait_for_record(id, false).await;
     assert_eq!(origin.refusals("damaged"), 1);
     assert_eq!(origin.metrics.store.corrupt_blobs_total.with_label_values(&["origin"]).get(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_read_failure_continues_from_upstream() {
-    let mut settings = config();
-    settings.publish.shard_len = 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings.clone()).await;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(shards_of(1024 * 1024)).await;
     let bytes = noise(1024 * 1024, 65);
-    let id = BlobId::from(origin.publish(&bytes).await.shards()[0].id);
+    let id = origin.publish_shard(&bytes).await;
     let viewer = relay.viewer().await;
     viewer.fetch(id).await.unwrap();
-    wait_for_fills(&relay).await;
+    relay.wait_for_fills().await;
     // Reads the first groups before the disk fails.
     viewer.fetch(id).await.unwrap();
     let cache = relay.relay.shared.cache.clone().unwrap();
@@ -169,13 +128,13 @@ async fn disk_read_failure_continues_from_upstream() {
         _ => Ok(()),
     })));
     assert!(viewer.fetch(id).await.unwrap().0 == bytes);
-    wait_for_fills(&relay).await;
-    assert_eq!(relay.relay.status().relay.unwrap().upstream_fetches, 2);
+    relay.wait_for_fills().await;
+    assert_eq!(relay.status().upstream_fetches, 2);
     let failures = &relay.metrics.store.disk_read_failures_total;
     assert!(failures.with_label_values(&["cache"]).get() >= 1);
     cache.set_faults(None);
     assert!(viewer.fetch(id).await.unwrap().0 == bytes);
-    assert_eq!(relay.relay.status().relay.unwrap().upstream_fetches, 2);
+    assert_eq!(relay.status().upstream_fetches, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,7 +191,7 @@ async fn content_beyond_repair_delays_no_other() {
     until(|| repairs("failed") > 0).await;
     let bytes = noise(300_000, 70);
     other.publish(&bytes).await;
-    let id = BlobId::from(origin.publish(&bytes).await.shards()[0].id);
+    let id = origin.publish_shard(&bytes).await;
     fs::remove_file(origin.file("shards", id)).unwrap();
     viewer.fetch(id).await.unwrap_err();
     let repaired =
@@ -242,9 +201,7 @@ async fn content_beyond_repair_delays_no_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whole_content_can_be_removed_and_purged() {
-    let origin = Node::start(Role::Origin, config()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(config()).await;
     let manifest = origin.publish(&noise(300_000, 67)).await;
     let content = manifest.id();
     let mut provided = origin.directory.provided();
@@ -255,8 +212,8 @@ async fn whole_content_can_be_removed_and_purged() {
     for part in manifest.shards() {
         viewer.fetch(part.id.into()).await.unwrap();
     }
-    wait_for_fills(&relay).await;
-    let entries = || relay.relay.status().relay.unwrap().cache.entries;
+    relay.wait_for_fills().await;
+    let entries = || relay.status().cache.entries;
     assert_eq!(entries(), 6);
     assert!(relay.relay.purge(content.into()).await.unwrap());
     assert_eq!(entries(), 0);

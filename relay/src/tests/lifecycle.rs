@@ -2,14 +2,19 @@
 
 use super::{
     directory::Fake,
-    world::{Node, Role, TIMEOUTS, config, noise, raw, raw_via},
+    world::{
+        Node, Role, TIMEOUTS, config, endpoint_at, noise, other_relay, raw, raw_via, shards_of,
+    },
 };
 use crate::{
     BlobId, BuildError, Deps, Metrics, NoReputation, Phase, ProviderRecord, RunError,
-    content::{Progress, publish, publish::PublishError},
+    content::{
+        Progress,
+        publish::{self, PublishError},
+    },
     delay_proxy::{DelayProxy, LinkProfile},
     directory::ProvideClass,
-    wire::{Code, ExchangeError, get_blob},
+    wire::{Busy, Code, ExchangeError, get_blob},
 };
 use libp2p::identity::Keypair;
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
@@ -32,6 +37,11 @@ fn deps(origin_dir: Option<&Path>, cache_dir: Option<&Path>) -> Deps {
     }
 }
 
+fn assert_shut_down(error: &quinn::ConnectionError) {
+    let quinn::ConnectionError::ApplicationClosed(close) = error else { panic!("{error}") };
+    assert_eq!(close.error_code, Code::ShuttingDown.into());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_keeps_the_cache_and_drops_partial_writes() {
     let folder = tempfile::tempdir().unwrap();
@@ -43,10 +53,8 @@ async fn restart_keeps_the_cache_and_drops_partial_writes() {
     for part in manifest.shards() {
         viewer.fetch(part.id.into()).await.unwrap();
     }
-    while relay.relay.status().relay.unwrap().fills_in_flight > 0 {
-        tokio::task::yield_now().await;
-    }
-    let cache_status = relay.relay.status().relay.unwrap().cache;
+    relay.wait_for_fills().await;
+    let cache_status = relay.status().cache;
     assert_eq!(cache_status.entries, manifest.shards().len());
     let id = BlobId::from(manifest.shards()[0].id);
     let file = relay.file("relay", id);
@@ -59,12 +67,12 @@ async fn restart_keeps_the_cache_and_drops_partial_writes() {
     let lost = manifest.shards()[1].id.into();
     let relay = Node::start_at(folder.path(), Role::Relay, config()).await;
     fs::write(relay.file("relay", lost), b"").unwrap();
-    assert_eq!(relay.relay.status().relay.unwrap().cache, cache_status);
+    assert_eq!(relay.status().cache, cache_status);
     assert_eq!(fs::read_dir(folder.path().join("relay/tmp")).unwrap().count(), 0);
     let viewer = relay.viewer().await;
     let bytes = viewer.fetch(id).await.unwrap().0;
     assert_eq!(bytes, fs::read(file).unwrap());
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 0);
+    assert_eq!(relay.fetches(), 0);
     assert!(viewer.fetch(BlobId::of(&half)).await.is_err());
     assert!(viewer.fetch(lost).await.is_err(), "no source is known to this directory");
     relay.stop().await.unwrap();
@@ -95,11 +103,11 @@ async fn held_blobs_are_announced_after_publishing_and_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_finishes_requests_and_refuses_new_ones() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings).await;
+    let origin = Node::start(Role::Origin, shards_of(16 * 1024 * 1024)).await;
+    let other = other_relay("/ip4/192.0.2.1/udp/9003/quic-v1");
+    origin.relay.set_siblings(std::slice::from_ref(&other));
     let bytes = noise(16 * 1024 * 1024, 33);
-    let id = BlobId::from(origin.publish(&bytes).await.shards()[0].id);
+    let id = origin.publish_shard(&bytes).await;
     let connection = raw(&origin).await;
     let pending = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
     let mut phase = origin.relay.phase();
@@ -112,16 +120,14 @@ async fn drain_finishes_requests_and_refuses_new_ones() {
             Err(error) => break error,
         }
     };
-    let ExchangeError::Refused { code: Code::ShuttingDown, .. } = refused else {
+    let ExchangeError::Refused { code: Code::ShuttingDown, busy } = refused else {
         panic!("{refused}")
     };
+    assert_eq!(busy, Some(Busy { retry_after_ms: 0, others: vec![other.addr.to_vec()] }));
+    assert_eq!(origin.refusals("shutting_down"), 1);
     assert!(pending.verified(TIMEOUTS.stall).await.unwrap() == bytes, "the bytes differ");
     origin.stop().await.unwrap();
-    assert!(matches!(
-        connection.closed().await,
-        quinn::ConnectionError::ApplicationClosed(close)
-            if close.error_code == Code::ShuttingDown.into()
-    ));
+    assert_shut_down(&connection.closed().await);
     assert_eq!(*phase.borrow_and_update(), Phase::Stopped { reason: None });
 }
 
@@ -140,11 +146,7 @@ async fn drained_service_serves_nothing_until_stopped() {
     origin.relay.drain();
     phase.wait_for(|phase| *phase == Phase::Drained).await.unwrap();
     assert!(provided.borrow_and_update().is_empty(), "no record refers to this node");
-    assert!(matches!(
-        connection.closed().await,
-        quinn::ConnectionError::ApplicationClosed(close)
-            if close.error_code == Code::ShuttingDown.into()
-    ));
+    assert_shut_down(&connection.closed().await);
     assert_eq!(origin.relay.local_addr(), None);
     origin.stop().await.unwrap();
     assert_eq!(*phase.borrow_and_update(), Phase::Stopped { reason: None });
@@ -152,11 +154,10 @@ async fn drained_service_serves_nothing_until_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_times_out_on_an_idle_reader() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
+    let mut settings = shards_of(16 * 1024 * 1024);
     settings.server.drain_timeout = Duration::from_millis(200);
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(16 * 1024 * 1024, 34)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(16 * 1024 * 1024, 34)).await;
     let connection = raw(&origin).await;
     let pending = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
     tokio::time::timeout(Duration::from_secs(5), origin.stop()).await.unwrap().unwrap();
@@ -166,25 +167,21 @@ async fn drain_times_out_on_an_idle_reader() {
 /// The congestion window is full then, and quinn sends no close while it is.
 #[tokio::test(flavor = "multi_thread")]
 async fn viewer_on_a_slow_link_receives_the_close() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
+    let mut settings = shards_of(16 * 1024 * 1024);
     settings.server.drain_timeout = Duration::from_millis(500);
     let origin = Node::start(Role::Origin, settings).await;
-    let id = BlobId::from(origin.publish(&noise(16 * 1024 * 1024, 35)).await.shards()[0].id);
+    let id = origin.publish_shard(&noise(16 * 1024 * 1024, 35)).await;
     // The blob would take 16 s.
     let (delay, rate) = (Duration::from_millis(10), Some(1024 * 1024));
     let proxy =
         DelayProxy::start(origin.addr, LinkProfile { delay, rate, queue: 128 * 1024 }).unwrap();
-    let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+    let endpoint = endpoint_at(1);
     let connection = raw_via(&endpoint, &origin, proxy.addr()).await.unwrap();
     let pending = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
     let reading = tokio::spawn(pending.verified(TIMEOUTS.stall));
     origin.stop().await.unwrap();
     let closed = tokio::time::timeout(Duration::from_secs(5), connection.closed()).await;
-    let Ok(quinn::ConnectionError::ApplicationClosed(close)) = closed else {
-        panic!("{closed:?}");
-    };
-    assert_eq!(close.error_code, Code::ShuttingDown.into());
+    assert_shut_down(&closed.unwrap());
     reading.await.unwrap().unwrap_err();
 }
 

@@ -1,12 +1,15 @@
 //! An in-memory overlay that connects shard services in tests.
 
 use crate::{
-    BlobId, OpenStreamError, Overlay, Source, Substream,
+    OpenStreamError, Overlay, Source, Substream,
     sync::lock,
-    tests::{pipe::pipe, world::Node},
+    tests::{
+        pipe::pipe,
+        world::{Node, valid_response},
+    },
     wire::{
-        Code, Encoding, ExchangeError, ReadExact, ReadFrameError, Request, RequestTransport,
-        Response, ResponseReader, encode_frame, read_frame,
+        Code, ExchangeError, ReadExact, ReadFrameError, Request, RequestTransport, Response,
+        ResponseReader, encode_frame, read_frame,
     },
 };
 use futures::{
@@ -104,30 +107,38 @@ impl RequestTransport for OverlayClient {
     }
 }
 
+/// How a source ends its response.
+#[derive(Clone, Copy)]
+pub(crate) enum End {
+    /// With this code, which is `Code::Ok` for a clean end.
+    With(Code),
+    /// The substream breaks.
+    Lost,
+    /// Never.
+    Silence,
+}
+
 /// A scripted source that is reachable over the overlay only.
-pub(crate) struct ScriptedServer {
+pub(crate) struct OverlaySource {
     pub(crate) source: Source,
     _running: JoinSet<()>,
 }
 
-impl ScriptedServer {
-    /// Responds to each request with `answer`, which gets the stream once the request was read.
-    pub(crate) fn start<F>(
-        mesh: &Mesh,
-        answer: impl Fn(Request, Raw) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
+impl OverlaySource {
+    /// Responds to each request with `blob`, after `change` has changed the correct body.
+    pub(crate) fn start(mesh: &Mesh, blob: &[u8], change: fn(&mut Vec<u8>), end: End) -> Self {
         let peer = Keypair::generate_ed25519().public().to_peer_id();
-        let mut incoming = mesh.join(peer);
+        let (mut incoming, blob) = (mesh.join(peer), blob.to_vec());
         let mut running = JoinSet::new();
         running.spawn(async move {
             let mut streams = JoinSet::new();
             while let Some(substream) = incoming.recv().await {
                 let mut raw = Raw(substream);
                 let request = read_frame(&mut raw).await.unwrap();
-                streams.spawn(answer(request, raw));
+                let Request::Get { range, encoding, .. } = request else { continue };
+                let (header, mut body) = valid_response(&blob, range, encoding);
+                change(&mut body);
+                streams.spawn(raw.respond(header, body, end));
             }
         });
         let source = Source { peer, addrs: vec![], seeder_score: Some(900), load: None };
@@ -136,7 +147,7 @@ impl ScriptedServer {
 }
 
 /// A substream without the framing of the protocol.
-pub(crate) struct Raw(Substream);
+struct Raw(Substream);
 
 impl ReadExact for Raw {
     async fn read_exact(&mut self, into: &mut [u8]) -> Result<(), ReadFrameError> {
@@ -146,28 +157,17 @@ impl ReadExact for Raw {
 }
 
 impl Raw {
-    pub(crate) async fn piece(&mut self, bytes: &[u8]) {
-        let len = u32::try_from(bytes.len()).unwrap().to_be_bytes();
-        let _ = self.0.io.write_all(&[&len, bytes].concat()).await;
-    }
-
-    pub(crate) async fn header(&mut self, header: &Response) {
-        self.piece(&encode_frame(header).unwrap()).await;
-    }
-
-    pub(crate) async fn end(&mut self, code: Code) {
-        let _ = self.0.io.write_all(&[0, 0, 0, 0, code.number()]).await;
-        let _ = self.0.io.flush().await;
-    }
-}
-
-/// Id, range and encoding of a requested blob.
-type RequestedBlob = (BlobId, Option<(u64, u64)>, Encoding);
-
-/// The blob that a request asks for.
-pub(crate) fn requested_blob(request: &Request) -> Option<RequestedBlob> {
-    match request {
-        Request::Get { id, range, encoding, .. } => Some((*id, *range, *encoding)),
-        _ => None,
+    async fn respond(mut self, header: Response, body: Vec<u8>, end: End) {
+        for piece in [encode_frame(&header).unwrap(), body] {
+            let len = u32::try_from(piece.len()).unwrap().to_be_bytes();
+            let _ = self.0.io.write_all(&[&len[..], &piece].concat()).await;
+        }
+        if let End::With(code) = end {
+            let _ = self.0.io.write_all(&[0, 0, 0, 0, code.number()]).await;
+            let _ = self.0.io.flush().await;
+        }
+        if matches!(end, End::With(Code::Ok) | End::Silence) {
+            std::future::pending().await
+        }
     }
 }

@@ -20,6 +20,7 @@ mod overlay;
 mod prefetching;
 mod probing;
 mod regions;
+mod scripted;
 mod storage;
 mod traffic;
 mod upstreams;

@@ -1,10 +1,12 @@
 //! Sources that change their address or become unreachable.
 
-use super::world::{Node, Role, ScriptedServer, blob, config, noise, valid_response};
+use super::{
+    scripted::Step,
+    world::{Node, Role, ScriptedServer, blob, config, noise, shards_of},
+};
 use crate::{
     Source,
     client::{self, Address, Viewer},
-    wire::{Request, encode_frame},
 };
 use futures::future::try_join_all;
 use std::{
@@ -15,7 +17,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::{net::UdpSocket, task::AbortHandle, time::sleep};
+use tokio::{net::UdpSocket, task::AbortHandle};
 
 /// Forwards datagrams between clients and `to`. Returns its address. Its sockets are never closed,
 /// so after an abort datagrams are lost without an ICMP error.
@@ -86,7 +88,7 @@ async fn concurrent_fetches_all_find_the_moved_source() {
     let forwarder = fetch_through_forwarder(&relay, &origin).await;
     let mut ids = Vec::new();
     for seed in 2..6 {
-        ids.push(origin.publish(&noise(60_000, seed)).await.shards()[0].id.into());
+        ids.push(origin.publish_shard(&noise(60_000, seed)).await);
     }
     let viewer = relay.viewer().await;
     forwarder.abort();
@@ -112,8 +114,7 @@ async fn lookup_of_a_known_source_is_retried() {
     assert_eq!(failed.get(), 3);
 
     // A source that never delivered is not looked up again.
-    let other = Node::start(Role::Relay, config()).await;
-    other.directory.add_everywhere(origin.source());
+    let other = Node::relay_of([origin.source()], config()).await;
     other.directory.fail_lookups(1);
     other.viewer().await.fetch(id).await.unwrap_err();
 }
@@ -122,7 +123,7 @@ async fn lookup_of_a_known_source_is_retried() {
 async fn evicted_copies_do_not_hide_the_origin() {
     let origin = Node::start(Role::Origin, config()).await;
     let relay = Node::start(Role::Relay, config()).await;
-    let id = origin.publish(&noise(60_000, 2)).await.shards()[0].id.into();
+    let id = origin.publish_shard(&noise(60_000, 2)).await;
     let mut evicted = Vec::new();
     for _ in 0..8 {
         let other = Node::start(Role::Relay, config()).await;
@@ -137,10 +138,8 @@ async fn evicted_copies_do_not_hide_the_origin() {
 // Takes four seconds: three without data, and one until the connection counts as dead.
 #[tokio::test(flavor = "multi_thread")]
 async fn vanished_service_is_reported_and_used_again() {
-    let mut settings = config();
-    settings.publish.shard_len = 4 * 1024 * 1024;
-    let origin = Node::start(Role::Origin, settings).await;
-    let id = origin.publish(&noise(4 * 1024 * 1024, 4)).await.shards()[0].id.into();
+    let origin = Node::start(Role::Origin, shards_of(4 * 1024 * 1024)).await;
+    let id = origin.publish_shard(&noise(4 * 1024 * 1024, 4)).await;
     let responses = Arc::new(AtomicUsize::new(500));
     let (socket, _forwarder) = start_forwarder_until(origin.addr, Arc::clone(&responses)).await;
     let mut settings = client::Config::default();
@@ -170,19 +169,9 @@ async fn slow_response_is_no_dead_connection() {
     let (id, bytes) = blob(50_000, 3);
     let mut settings = config();
     settings.upstream.pool.unanswered = Duration::from_millis(200);
-    let slow = ScriptedServer::start(move |request, mut send| {
-        let Request::Get { range, encoding, .. } = request else { panic!("{request:?}") };
-        let (header, body) = valid_response(&bytes, range, encoding);
-        async move {
-            sleep(Duration::from_secs(1)).await;
-            let _ = send.write_all(&encode_frame(&header).unwrap()).await;
-            let _ = send.write_all(&body).await;
-            let _ = send.finish();
-            let _ = send.stopped().await;
-        }
-    });
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add(id, slow.source.clone());
+    let pause = Step::Pause(Duration::from_secs(1));
+    let slow = ScriptedServer::of(&[(id, bytes)], move |_, reply| reply.after(pause.clone()));
+    let relay = Node::relay_of([slow.source.clone()], settings).await;
     relay.viewer().await.fetch(id).await.unwrap();
     assert_eq!((slow.requests(), slow.visitors().len()), (1, 1));
 }

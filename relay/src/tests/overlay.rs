@@ -1,8 +1,8 @@
 //! Shard services that reach each other over the overlay.
 
 use super::{
-    mesh::{Mesh, OverlayClient, ScriptedServer, requested_blob},
-    world::{Node, Role, blob, config, noise, until, valid_response, without_retries},
+    mesh::{End, Mesh, OverlayClient, OverlaySource},
+    world::{Node, Role, blob, config, noise, until},
 };
 use crate::{
     Source,
@@ -14,7 +14,6 @@ use crate::{
     },
 };
 use std::{
-    future::pending,
     net::UdpSocket,
     time::{Duration, Instant},
 };
@@ -114,7 +113,7 @@ async fn reachable_address_is_preferred_and_explained() {
     let origin = Node::start_on(&mesh, Role::Origin, config()).await;
     let relay = Node::start_on(&mesh, Role::Relay, config()).await;
     relay.directory.add_everywhere(origin.source());
-    let id = origin.publish(&noise(50_000, 4)).await.shards()[0].id.into();
+    let id = origin.publish_shard(&noise(50_000, 4)).await;
     relay.viewer().await.fetch(id).await.unwrap();
     assert_eq!(by_path(&relay.metrics.upstream.upstream_bytes_total), [50_000, 0]);
     assert_eq!(by_path(&origin.metrics.bytes_served_by_way_total)[1], 0);
@@ -127,51 +126,17 @@ async fn reachable_address_is_preferred_and_explained() {
 #[tokio::test(flavor = "multi_thread")]
 async fn misbehaving_overlay_source_is_replaced() {
     let (id, bytes) = blob(300_000, 5);
-    for (reason, violation) in
-        [("reset", 0), ("connection", 1), ("wrong_hash", 2), ("too_little", 3)]
-    {
+    let truncate: fn(&mut Vec<u8>) = |body| body.truncate(100_000);
+    for (reason, change, end) in [
+        ("reset", truncate, End::With(Code::Internal)),
+        ("connection", truncate, End::Lost),
+        ("wrong_hash", |body| *body.last_mut().unwrap() ^= 1, End::With(Code::Ok)),
+        ("too_little", truncate, End::With(Code::Ok)),
+    ] {
         let mesh = Mesh::default();
         let relay = Node::start_on(&mesh, Role::Relay, config()).await;
-        let whole = bytes.clone();
-        let bad = ScriptedServer::start(&mesh, move |request, mut raw| {
-            let whole = whole.clone();
-            async move {
-                let Some((_, range, encoding)) = requested_blob(&request) else { return };
-                let (header, mut body) = valid_response(&whole, range, encoding);
-                raw.header(&header).await;
-                match violation {
-                    0 => {
-                        raw.piece(&body[..100_000]).await;
-                        raw.end(Code::Internal).await;
-                    }
-                    1 => raw.piece(&body[..100_000]).await,
-                    2 => {
-                        let last = body.len() - 1;
-                        body[last] ^= 1;
-                        raw.piece(&body).await;
-                        raw.end(Code::Ok).await;
-                        pending().await
-                    }
-                    _ => {
-                        raw.piece(&body[..100_000]).await;
-                        raw.end(Code::Ok).await;
-                        pending().await
-                    }
-                }
-            }
-        });
-        let whole = bytes.clone();
-        let good = ScriptedServer::start(&mesh, move |request, mut raw| {
-            let whole = whole.clone();
-            async move {
-                let Some((_, range, encoding)) = requested_blob(&request) else { return };
-                let (header, body) = valid_response(&whole, range, encoding);
-                raw.header(&header).await;
-                raw.piece(&body).await;
-                raw.end(Code::Ok).await;
-                pending().await
-            }
-        });
+        let bad = OverlaySource::start(&mesh, &bytes, change, end);
+        let good = OverlaySource::start(&mesh, &bytes, |_| {}, End::With(Code::Ok));
         // The misbehaving source is asked first.
         let worse = Source { seeder_score: Some(0), ..good.source.clone() };
         relay.directory.add(id, bad.source.clone());
@@ -179,10 +144,8 @@ async fn misbehaving_overlay_source_is_replaced() {
         let (fetched, _) = relay.viewer().await.fetch(id).await.unwrap();
         assert!(fetched == bytes, "{reason}");
         assert_eq!(relay.upstream_failures(reason), 1, "{reason}");
-        assert_eq!(
-            by_path(&relay.metrics.upstream.upstream_way_failures_total)[1],
-            u64::from(violation != 2)
-        );
+        let failures = by_path(&relay.metrics.upstream.upstream_way_failures_total)[1];
+        assert_eq!(failures, u64::from(reason != "wrong_hash"));
     }
 }
 
@@ -193,16 +156,7 @@ async fn silent_overlay_source_ends_in_code_7() {
     settings.upstream.stall_timeout = Duration::from_millis(300);
     let relay = Node::start_on(&mesh, Role::Relay, settings).await;
     let (id, bytes) = blob(200_000, 6);
-    let silent = ScriptedServer::start(&mesh, move |request, mut raw| {
-        let bytes = bytes.clone();
-        async move {
-            let Some((_, range, encoding)) = requested_blob(&request) else { return };
-            let (header, body) = valid_response(&bytes, range, encoding);
-            raw.header(&header).await;
-            raw.piece(&body[..50_000]).await;
-            pending().await
-        }
-    });
+    let silent = OverlaySource::start(&mesh, &bytes, |body| body.truncate(50_000), End::Silence);
     relay.directory.add(id, silent.source.clone());
     let viewer = relay.viewer().await;
     let error = viewer.fetch(id).await.unwrap_err();
@@ -316,13 +270,4 @@ async fn drain_finishes_and_refuses_overlay_requests() {
     assert_eq!(refused.await, Code::ShuttingDown);
     assert!(raw.verified(TIMEOUTS.stall).await.unwrap() == bytes);
     origin.stop().await.unwrap();
-}
-
-#[tokio::test]
-async fn service_without_an_overlay_serves_viewers() {
-    let node = Node::start(Role::Origin, config()).await;
-    let viewer = Viewer::connect(node.address(), None, without_retries()).await.unwrap();
-    let part = node.publish(&noise(10_000, 10)).await.shards()[0];
-    viewer.fetch(part.id.into()).await.unwrap();
-    assert_eq!(by_path(&node.metrics.bytes_served_by_way_total)[1], 0);
 }

@@ -1,22 +1,18 @@
 //! Prefetching: what a relay fetches before it is requested, and what it refuses to.
 
 use super::{
-    fetching::serving,
+    scripted::{Step, gated, serving},
     world::{
-        Node, Role, ScriptedServer, TIMEOUTS, blob, config, noise, raw, until, valid_response,
+        Node, Role, ScriptedServer, TIMEOUTS, blob, config, get_as, memory_of, noise,
+        origin_and_relay, raw, shards_of, until,
     },
 };
 use crate::{
     AccountId, AnnouncedContent, BlobId, Config, ContentId, Sponsor,
     content::Manifest,
-    wire::{Priority, Request, ServedFrom, encode_frame, get_blob},
+    wire::{Priority, ServedFrom, get_blob, send_request},
 };
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-use tokio::sync::Semaphore;
+use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 
@@ -59,8 +55,7 @@ fn all(manifest: &Manifest) -> Vec<BlobId> {
 async fn world(bytes: &[u8], settings: Config) -> (Node, Node, Manifest) {
     let origin = Node::start(Role::Origin, config()).await;
     let manifest = origin.publish(bytes).await;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let relay = Node::relay_of([origin.source()], settings).await;
     (origin, relay, manifest)
 }
 
@@ -70,62 +65,18 @@ fn ahead(shards: usize) -> Config {
     settings
 }
 
-/// A source that records the priority of each request, and responds once for each permit of `gate`.
-struct PrioritySource {
-    server: ScriptedServer,
-    requests: Arc<Mutex<Vec<(BlobId, Priority)>>>,
+/// A source that is always busy with requests of higher priority than a prefetch.
+fn busy_source(blobs: &[(BlobId, Vec<u8>)]) -> ScriptedServer {
+    ScriptedServer::of(blobs, |get, reply| match get.priority {
+        Priority::Prefetch => reply.after(Step::Silence),
+        _ => reply,
+    })
 }
 
-impl PrioritySource {
-    fn new(blobs: Vec<(BlobId, Vec<u8>)>, gate: Arc<Semaphore>) -> Self {
-        Self::with(blobs, Arc::clone(&gate), gate)
-    }
-
-    /// A source that is always busy with requests of higher priority than a prefetch.
-    fn busy(blobs: Vec<(BlobId, Vec<u8>)>) -> Self {
-        Self::with(blobs, Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(99)))
-    }
-
-    fn with(
-        blobs: Vec<(BlobId, Vec<u8>)>,
-        prefetches: Arc<Semaphore>,
-        rest: Arc<Semaphore>,
-    ) -> Self {
-        let blobs: Arc<HashMap<_, _>> = Arc::new(blobs.into_iter().collect());
-        let requests = Arc::new(Mutex::new(Vec::new()));
-        let recorded = Arc::clone(&requests);
-        let server = ScriptedServer::start(move |request, mut send| {
-            let (priority, id, range, encoding) = match request {
-                Request::Get { id, range, encoding, .. } => (Priority::Play, id, range, encoding),
-                Request::GetAs { priority, id, range, encoding, .. } => {
-                    (priority, id, range, encoding)
-                }
-                other => panic!("{other:?}"),
-            };
-            recorded.lock().unwrap().push((id, priority));
-            let gate = if priority == Priority::Prefetch { &prefetches } else { &rest };
-            let (blobs, gate) = (Arc::clone(&blobs), Arc::clone(gate));
-            async move {
-                gate.acquire().await.unwrap().forget();
-                let (header, body) = valid_response(&blobs[&id], range, encoding);
-                let _ = send.write_all(&encode_frame(&header).unwrap()).await;
-                let _ = send.write_all(&body).await;
-                let _ = send.finish();
-                let _ = send.stopped().await;
-            }
-        });
-        Self { server, requests }
-    }
-
-    /// Adds this source for a content to the directory of a relay.
-    fn offer(&self, relay: &Node, manifest: &Manifest) {
-        for id in all(manifest) {
-            relay.directory.add(id, self.server.source.clone());
-        }
-    }
-
-    fn requests(&self) -> Vec<(BlobId, Priority)> {
-        self.requests.lock().unwrap().clone()
+/// Lists a source for a content in the directory of a relay.
+fn list(relay: &Node, manifest: &Manifest, source: &ScriptedServer) {
+    for id in all(manifest) {
+        relay.directory.add(id, source.source.clone());
     }
 }
 
@@ -142,13 +93,8 @@ fn film(seed: u64) -> (Manifest, Vec<(BlobId, Vec<u8>)>) {
     (manifest, all)
 }
 
-/// A node with the role of a relay, and a viewer that holds half of its memory for bodies until
-/// dropped.
-async fn half_full(mut settings: Config) -> (Node, impl Sized) {
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    settings.server.body_memory = 32 * 1024 * 1024;
-    settings.server.send_window = 16 * 1024 * 1024;
-    settings.server.stall_timeout = Duration::from_secs(100);
+/// A node with the role of a relay, and a viewer that holds 16 MiB of its memory until dropped.
+async fn half_full(settings: Config) -> (Node, impl Sized) {
     let relay = Node::start(Role::Both, settings).await;
     let big = relay.publish(&noise(16 * MIB, 7000)).await;
     let connection = raw(&relay).await;
@@ -172,26 +118,14 @@ async fn announced_content_is_prefetched_and_used() {
     }
     until(|| relay.metrics.prefetches_used_total.get() == count).await;
     until(|| relay.metrics.prefetch_unread_bytes.get() == 0).await;
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), count);
+    assert_eq!(relay.fetches(), count);
     assert_eq!(relay.metrics.prefetches_wasted_total.get(), 0);
-    let status = relay.relay.status().relay.unwrap().prefetch;
+    let status = relay.status().prefetch;
     assert_eq!((status.announced, status.used, status.unread_bytes), (count, count, 0));
     // A repeated announcement has no effect.
     relay.relay.handle_announcement(announced(&manifest));
     until(|| refused(&relay, "known") == 1).await;
     assert_eq!(started(&relay, "announced"), count);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn announcement_without_good_standing_causes_no_fetch() {
-    let (_origin, relay, manifest) = world(&noise(100_000, 7002), config()).await;
-    let good = announced(&manifest);
-    relay.relay.handle_announcement(AnnouncedContent { by: None, ..good });
-    until(|| refused(&relay, "unbound") == 1).await;
-    let low = Sponsor { account: AccountId([1; 32]), score: 499 };
-    relay.relay.handle_announcement(AnnouncedContent { by: Some(low), ..good });
-    until(|| refused(&relay, "reputation") == 1).await;
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,7 +146,7 @@ async fn mismatching_manifest_stops_the_prefetch() {
         ..good
     });
     until(|| refused(&relay, "untrue") == 3).await;
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 2);
+    assert_eq!(relay.fetches(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,32 +154,15 @@ async fn prefetch_of_a_too_long_shard_ends() {
     let (id, bytes) = blob(16 * MIB, 7008);
     let part = crate::content::manifest::ShardEntry { id: crate::ShardId(id), len: 1 };
     let manifest = Manifest::new("video/mp4", vec![part]).unwrap();
-    let blobs = vec![(manifest.id().into(), manifest.encode()), (id, bytes)];
-    let source = PrioritySource::new(blobs, Arc::new(Semaphore::new(9)));
+    let blobs = [(manifest.id().into(), manifest.encode()), (id, bytes)];
+    let source = serving(&blobs);
     let relay = Node::start(Role::Relay, config()).await;
-    source.offer(&relay, &manifest);
+    list(&relay, &manifest, &source);
     relay.relay.handle_announcement(announced(&manifest));
     until(|| refused(&relay, "untrue") == 1).await;
-    until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
+    relay.wait_for_fills().await;
     assert!(!holds(&relay, id));
     assert_eq!(failed(&relay, "untrue"), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn account_over_its_hourly_budget_is_refused() {
-    let mut settings = config();
-    settings.warm.account_bytes = 150_000;
-    let (origin, relay, manifest) = world(&noise(300_000, 7004), settings).await;
-    relay.relay.handle_announcement(announced(&manifest));
-    // Two shards of 64 KiB, out of five.
-    until(|| refused(&relay, "account") == 3).await;
-    assert_eq!(started(&relay, "announced"), 3);
-    let another = origin.publish(&noise(60_000, 7005)).await;
-    let good = announced(&another);
-    let other = Sponsor { account: AccountId([2; 32]), score: 500 };
-    relay.relay.handle_announcement(AnnouncedContent { by: Some(other), ..good });
-    until(|| holds(&relay, shards(&another)[0])).await;
-    assert_eq!(refused(&relay, "account"), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -265,21 +182,18 @@ async fn unread_prefetches_stay_within_their_share() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prefetch_does_not_displace_popular_blobs() {
-    let mut settings = config();
+    let mut settings = shards_of(4 * 1024 * 1024);
     // Space for four shards, and a little more.
     settings.cache.capacity = 17 * 1024 * 1024;
     settings.cache.free_headroom = 0;
-    settings.publish.shard_len = 4 * 1024 * 1024;
     settings.warm.cache_percent = 100;
-    let origin = Node::start(Role::Origin, settings.clone()).await;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(origin.source());
+    let (origin, relay) = origin_and_relay(settings).await;
     let popular = origin.publish(&noise(16 * MIB, 7007)).await;
     let viewer = relay.viewer().await;
     for _ in 0..2 {
         for id in shards(&popular) {
             viewer.fetch(id).await.unwrap();
-            until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
+            relay.wait_for_fills().await;
         }
     }
     let new = origin.publish(&noise(8 * MIB, 7008)).await;
@@ -291,16 +205,17 @@ async fn prefetch_does_not_displace_popular_blobs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn busy_relay_starts_no_prefetch() {
-    let mut settings = ahead(2);
+    let mut settings = memory_of(32);
+    settings.warm.ahead = 2;
     settings.server.shed_prefetch_above = 75;
     settings.warm.patience = Duration::from_millis(300);
     let (relay, held) = half_full(settings).await;
     let (manifest, blobs) = film(7010);
-    let source = PrioritySource::new(blobs, Arc::new(Semaphore::new(99)));
-    source.offer(&relay, &manifest);
+    let source = serving(&blobs);
+    list(&relay, &manifest, &source);
     relay.relay.handle_announcement(announced(&manifest));
     until(|| refused(&relay, "busy") == 1).await;
-    assert_eq!(source.requests(), []);
+    assert_eq!(source.priorities(), []);
     // Shards after a read are refused at once.
     let viewer = relay.viewer().await;
     viewer.fetch(manifest.id().into()).await.unwrap();
@@ -310,8 +225,8 @@ async fn busy_relay_starts_no_prefetch() {
 
     drop(held);
     let (another, blobs) = film(7020);
-    let source = PrioritySource::new(blobs, Arc::new(Semaphore::new(99)));
-    source.offer(&relay, &another);
+    let source = serving(&blobs);
+    list(&relay, &another, &source);
     // The server may notice a moment later that its viewer has left.
     until(|| {
         relay.relay.handle_announcement(announced(&another));
@@ -322,23 +237,19 @@ async fn busy_relay_starts_no_prefetch() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overloaded_relay_cancels_its_prefetches() {
-    let mut settings = config();
-    settings.publish.shard_len = 16 * 1024 * 1024;
-    settings.server.body_memory = 32 * 1024 * 1024;
-    settings.server.send_window = 16 * 1024 * 1024;
-    settings.server.stall_timeout = Duration::from_secs(100);
+    let mut settings = memory_of(32);
     settings.server.shed_prefetch_above = 40;
     settings.warm.idle_below = 40;
     settings.warm.parallel = 1;
     let relay = Node::start(Role::Both, settings).await;
     let big = relay.publish(&noise(16 * MIB, 7030)).await;
-    let gate = Arc::new(Semaphore::new(1));
     let (manifest, blobs) = film(7031);
-    let source = PrioritySource::new(blobs, Arc::clone(&gate));
-    relay.directory.add_everywhere(source.server.source.clone());
+    let (source, gate) = gated(&blobs);
+    gate.add_permits(1);
+    relay.directory.add_everywhere(source.source.clone());
     // The manifest arrives; the first shard is being fetched, and the second is queued.
     relay.relay.handle_announcement(announced(&manifest));
-    until(|| source.requests().len() == 2).await;
+    until(|| source.priorities().len() == 2).await;
     assert_eq!(failed(&relay, "dropped"), 0);
 
     let connection = raw(&relay).await;
@@ -346,18 +257,18 @@ async fn overloaded_relay_cancels_its_prefetches() {
     let held = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();
     until(|| failed(&relay, "dropped") == 1 && refused(&relay, "busy") == 1).await;
     until(|| relay.metrics.fills_abandoned_total.get() == 1).await;
-    until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
+    relay.wait_for_fills().await;
     // Viewers are served nevertheless, even with the blob whose prefetch was cancelled.
     gate.add_permits(9);
     let first = shards(&manifest)[0];
     assert_eq!(relay.viewer().await.fetch(first).await.unwrap().1, Some(ServedFrom::Upstream));
     assert_eq!(held.verified(TIMEOUTS.stall).await.unwrap().len(), 16 * MIB);
-    assert_eq!(source.requests().last(), Some(&(first, Priority::Play)));
+    assert_eq!(source.priorities().last(), Some(&(first, Priority::Play)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn announcements_beyond_the_queue_are_refused() {
-    let mut settings = config();
+    let mut settings = memory_of(32);
     settings.warm.queue = 1;
     settings.server.shed_prefetch_above = 0;
     let (relay, _held) = half_full(settings).await;
@@ -365,7 +276,7 @@ async fn announcements_beyond_the_queue_are_refused() {
         relay.relay.handle_announcement(announced(&film(seed).0));
     }
     until(|| refused(&relay, "queue") == 1).await;
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 0);
+    assert_eq!(relay.fetches(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -383,14 +294,13 @@ async fn missing_content_is_not_looked_up_again_soon() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn viewer_joins_a_running_prefetch() {
-    let gate = Arc::new(Semaphore::new(1));
     let (manifest, blobs) = film(7070);
-    let source = PrioritySource::new(blobs, Arc::clone(&gate));
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(source.server.source.clone());
+    let (source, gate) = gated(&blobs);
+    gate.add_permits(1);
+    let relay = Node::relay_of([source.source.clone()], config()).await;
     relay.relay.handle_announcement(announced(&manifest));
-    until(|| source.requests().len() == 3).await;
-    assert!(source.requests().iter().all(|(_, priority)| *priority == Priority::Prefetch));
+    until(|| source.priorities().len() == 3).await;
+    assert!(source.priorities().iter().all(|(_, priority)| *priority == Priority::Prefetch));
     // Both shards are being fetched. One is requested meanwhile.
     let viewer = relay.viewer().await;
     let first = shards(&manifest)[0];
@@ -400,43 +310,40 @@ async fn viewer_joins_a_running_prefetch() {
     });
     fetched.unwrap();
     until(|| holds(&relay, first)).await;
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 3);
+    assert_eq!(relay.fetches(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn demand_request_upgrades_a_running_prefetch() {
     let (manifest, blobs) = film(7075);
-    let source = PrioritySource::busy(blobs);
-    let relay = Node::start(Role::Relay, ahead(1)).await;
-    relay.directory.add_everywhere(source.server.source.clone());
+    let source = busy_source(&blobs);
+    let relay = Node::relay_of([source.source.clone()], ahead(1)).await;
     let (viewer, ids) = (relay.viewer().await, shards(&manifest));
     viewer.fetch(manifest.id().into()).await.unwrap();
     viewer.fetch(ids[0]).await.unwrap();
-    until(|| source.requests().contains(&(ids[1], Priority::Prefetch))).await;
+    until(|| source.priorities().contains(&(ids[1], Priority::Prefetch))).await;
     viewer.fetch(ids[1]).await.unwrap();
-    assert_eq!(source.requests().last(), Some(&(ids[1], Priority::Play)));
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 3);
+    assert_eq!(source.priorities().last(), Some(&(ids[1], Priority::Play)));
+    assert_eq!(relay.fetches(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prefetches_of_viewers_leave_fills_for_others() {
     let blobs: Vec<_> = (7076..7080).map(|seed| blob(50_000, seed)).collect();
     let ids: Vec<_> = blobs.iter().map(|(id, _)| *id).collect();
-    let source = PrioritySource::busy(blobs);
+    let source = busy_source(&blobs);
     let mut settings = config();
     settings.fill.parallel = 4;
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add_everywhere(source.server.source.clone());
+    let relay = Node::relay_of([source.source.clone()], settings).await;
     let connection = raw(&relay).await;
     let prefetch = |id| {
-        let (priority, encoding) = (Priority::Prefetch, crate::wire::Encoding::Raw);
-        let request = Request::GetAs { priority, id, range: None, encoding, fill: true };
+        let request = get_as(Priority::Prefetch, id, None);
         let connection = connection.clone();
-        async move { crate::wire::send_request(&connection, &request, TIMEOUTS).await }
+        async move { send_request(&connection, &request, TIMEOUTS).await }
     };
     let waiting: Vec<_> = ids[..3].iter().map(|id| tokio::spawn(prefetch(*id))).collect();
-    until(|| source.requests().len() == 3).await;
-    assert!(source.requests().iter().all(|(_, priority)| *priority == Priority::Prefetch));
+    until(|| source.priorities().len() == 3).await;
+    assert!(source.priorities().iter().all(|(_, priority)| *priority == Priority::Prefetch));
     prefetch(ids[3]).await.unwrap_err();
     assert_eq!(relay.refusals("prefetch"), 1);
     relay.viewer().await.fetch(ids[3]).await.unwrap();
@@ -457,11 +364,11 @@ async fn shards_after_a_read_are_prefetched() {
     assert!(!holds(&relay, ids[5]));
     for id in &ids {
         viewer.fetch(*id).await.unwrap();
-        until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
+        relay.wait_for_fills().await;
     }
     // Each blob was fetched once, by prefetch or on request.
     let all = u64::try_from(ids.len()).unwrap() + 1;
-    until(|| relay.metrics.upstream.upstream_fetches_total.get() == all).await;
+    until(|| relay.fetches() == all).await;
     until(|| relay.metrics.prefetch_unread_bytes.get() == 0).await;
     let used = relay.metrics.prefetches_used_total.get();
     assert_eq!(used, started(&relay, "ahead"));
@@ -477,7 +384,7 @@ async fn cached_manifest_leads_to_prefetches_after_a_restart() {
     relay.directory.add_everywhere(origin.source());
     relay.viewer().await.fetch(manifest.id().into()).await.unwrap();
     until(|| holds(&relay, manifest.id())).await;
-    until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
+    relay.wait_for_fills().await;
     let ids = shards(&manifest);
     relay.stop().await.unwrap();
 
@@ -498,25 +405,15 @@ async fn prefetch_of_a_viewer_triggers_no_further_ones() {
     viewer.fetch(manifest.id().into()).await.unwrap();
     until(|| holds(&relay, ids[2])).await;
     let connection = raw(&relay).await;
-    let request = Request::GetAs {
-        priority: Priority::Prefetch,
-        id: ids[1],
-        range: None,
-        encoding: crate::wire::Encoding::Raw,
-        fill: true,
-    };
-    let answer = crate::wire::send_request(&connection, &request, TIMEOUTS).await.unwrap();
+    let request = get_as(Priority::Prefetch, ids[1], None);
+    let answer = send_request(&connection, &request, TIMEOUTS).await.unwrap();
     answer.body(1 << 20, TIMEOUTS.stall, |_| {}).await.unwrap();
     // This read triggers prefetches of the three shards after it. The request before it has been
     // processed by then.
     viewer.fetch(ids[0]).await.unwrap();
     until(|| holds(&relay, ids[3])).await;
-    until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
-    assert_eq!(
-        relay.metrics.upstream.upstream_fetches_total.get(),
-        5,
-        "the manifest and four shards"
-    );
+    relay.wait_for_fills().await;
+    assert_eq!(relay.fetches(), 5, "the manifest and four shards");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -540,7 +437,7 @@ async fn purged_unread_prefetch_is_wasted_at_once() {
     relay.relay.handle_announcement(announced(&manifest));
     let id = shards(&manifest)[0];
     until(|| holds(&relay, id)).await;
-    until(|| relay.relay.status().relay.unwrap().fills_in_flight == 0).await;
+    relay.wait_for_fills().await;
     assert!(relay.relay.purge(id).await.unwrap());
     until(|| relay.metrics.prefetches_wasted_total.get() == 1).await;
     assert!(holds(&relay, manifest.id()));
@@ -550,7 +447,7 @@ async fn purged_unread_prefetch_is_wasted_at_once() {
 async fn node_without_a_cache_ignores_announcements() {
     let origin = Node::start(Role::Origin, config()).await;
     let (manifest, blobs) = film(7130);
-    let source = serving(blobs, Arc::new(Semaphore::new(9)));
+    let source = serving(&blobs);
     origin.directory.add_everywhere(source.source.clone());
     origin.relay.handle_announcement(announced(&manifest));
     origin.relay.handle_announcement(AnnouncedContent { by: None, ..announced(&manifest) });

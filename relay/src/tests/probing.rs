@@ -1,22 +1,19 @@
 //! Probes of peers that serve, refuse, or send wrong data.
 
 use super::{
-    verified::{BOUNDARY_LENGTHS, End, Reply, group_server, one_shard, shard},
+    scripted::{Get, Range, Reply, Step, serving},
+    verified::{BOUNDARY_LENGTHS, one_shard},
     world::{Node, Role, ScriptedServer, blob, config, noise, raw},
 };
 use crate::{
     BlobId, ContentId,
     client::probe::{Config, Outcome, Peer, ProbeFailure, ProbeFetchError, Prober, Target},
-    wire::{Busy, Code, GROUP_LEN, Response, group_count},
+    wire::{Code, GROUP_LEN, group_count},
 };
 use libp2p::identity::Keypair;
 use std::{
     collections::HashSet,
     net::UdpSocket,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
     time::{Duration, Instant},
 };
 
@@ -36,6 +33,10 @@ fn node(node: &Node) -> Peer {
 
 fn scripted_peer(server: &ScriptedServer) -> Peer {
     Peer { id: server.source.peer, addrs: server.source.addrs.clone() }
+}
+
+async fn probe(server: &ScriptedServer, target: &Target, within: Duration) -> Outcome {
+    prober().probe(&scripted_peer(server), target, within).await
 }
 
 fn target(blob: BlobId, len: Option<u32>, choice: u64) -> Target {
@@ -61,7 +62,7 @@ async fn any_group_of_awkward_sizes_is_served() {
     let origin = Node::start(Role::Origin, one_shard()).await;
     let prober = prober();
     for (seed, len) in (50..).zip(BOUNDARY_LENGTHS) {
-        let id = shard(&origin, &noise(len, seed)).await;
+        let id = origin.publish_shard(&noise(len, seed)).await;
         let total = u32::try_from(len).unwrap();
         let count = group_count(total);
         let size_of = |group: u32| (total - group * GROUP_LEN).min(GROUP_LEN);
@@ -82,7 +83,7 @@ async fn any_group_of_awkward_sizes_is_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_probe_has_its_own_key() {
     let (id, bytes) = blob(100_000, 60);
-    let server = group_server(move |range| Reply::valid_response(&bytes, range));
+    let server = serving(&[(id, bytes)]);
     let prober = prober();
     for choice in 0..5 {
         served(prober.probe(&scripted_peer(&server), &target(id, None, choice), LONG).await);
@@ -95,14 +96,13 @@ async fn every_probe_has_its_own_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn not_found_causes_no_fetch() {
     let origin = Node::start(Role::Origin, one_shard()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
-    let id = shard(&origin, &noise(1000, 61)).await;
+    let relay = Node::relay_of([origin.source()], config()).await;
+    let id = origin.publish_shard(&noise(1000, 61)).await;
     let outcome = prober().probe(&node(&relay), &target(id, Some(1000), 0), LONG).await;
     assert!(matches!(outcome, Outcome::NotFound), "{outcome:?}");
-    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 0);
+    assert_eq!(relay.fetches(), 0);
     let withholding = Node::start_withholding(Role::Origin, one_shard()).await;
-    let id = shard(&withholding, &noise(1000, 61)).await;
+    let id = withholding.publish_shard(&noise(1000, 61)).await;
     let outcome = prober().probe(&node(&withholding), &target(id, None, 0), LONG).await;
     assert!(matches!(outcome, Outcome::NotFound), "{outcome:?}");
     assert_eq!(withholding.refusals("not_found"), 1);
@@ -133,13 +133,13 @@ async fn silent_or_wrong_peer_is_unreachable() {
     assert_eq!(failure(outcome), ProbeFailure::Unreachable);
     assert!(started.elapsed() >= SHORT);
     // Another peer answers at the address.
-    let stranger = group_server(|_| Reply::refusal(Code::NotFound));
+    let stranger = serving(&[]);
     let peer = Peer { addrs: stranger.source.addrs.clone(), ..peer };
     let outcome = prober().probe(&peer, &target, LONG).await;
     assert_eq!((failure(outcome), stranger.requests()), (ProbeFailure::Unreachable, 0));
     // The right peer is found at a second address.
     let (id, bytes) = blob(1000, 62);
-    let server = group_server(move |range| Reply::valid_response(&bytes, range));
+    let server = serving(&[(id, bytes)]);
     let addrs = [&peer.addrs[..], &server.source.addrs].concat();
     let peer = Peer { addrs, ..scripted_peer(&server) };
     served(prober().probe(&peer, &Target { blob: id, ..target }, LONG).await);
@@ -148,39 +148,24 @@ async fn silent_or_wrong_peer_is_unreachable() {
 #[tokio::test(flavor = "multi_thread")]
 async fn busy_peer_is_retried_until_the_deadline() {
     let (id, bytes) = blob(100_000, 63);
-    for how in [0, 1, 2] {
-        let refusals = Arc::new(AtomicUsize::new(0));
-        let (bytes, counter) = (bytes.clone(), Arc::clone(&refusals));
-        let server = group_server(move |range| {
-            if counter.fetch_add(1, SeqCst) >= 3 {
-                return Reply::valid_response(&bytes, range);
-            }
-            let mut reply = Reply::refusal([Code::Busy, Code::Limited, Code::Ok][how]);
-            match how {
-                0 => reply.header.busy = Some(Busy { retry_after_ms: 1, others: vec![] }),
-                1 => {}
-                _ => {
-                    reply = Reply::valid_response(&bytes, range);
-                    reply.body.clear();
-                    reply.end = End::Reset(Code::Busy);
-                }
-            }
-            reply
+    let refusals: [fn(Reply) -> Reply; 3] = [
+        |_| Reply::busy(1, vec![]),
+        |_| Reply::refusal(Code::Limited),
+        |reply| reply.in_steps([Step::Reset(Code::Busy)]),
+    ];
+    for refuse in refusals {
+        let server = ScriptedServer::of(&[(id, bytes.clone())], move |get, reply| {
+            if get.nth < 3 { refuse(reply) } else { reply }
         });
         let known = target(id, Some(100_000), 3);
-        served(prober().probe(&scripted_peer(&server), &known, LONG).await);
+        served(probe(&server, &known, LONG).await);
         assert_eq!(server.requests(), 4);
         let visitors = server.visitors();
         assert_eq!(visitors.iter().collect::<HashSet<_>>().len(), visitors.len());
     }
     // The requested delay is respected, up to a limit.
-    let server = group_server(|_| {
-        let busy = Some(Busy { retry_after_ms: u32::MAX, others: vec![] });
-        let mut reply = Reply::refusal(Code::Busy);
-        reply.header = Response { busy, ..reply.header };
-        reply
-    });
-    let outcome = prober().probe(&scripted_peer(&server), &target(id, None, 0), SHORT).await;
+    let server = ScriptedServer::replying(|_| Reply::busy(u32::MAX, vec![]));
+    let outcome = probe(&server, &target(id, None, 0), SHORT).await;
     assert_eq!((failure(outcome), server.requests()), (ProbeFailure::Busy, 1));
 }
 
@@ -190,7 +175,7 @@ async fn refused_connection_is_retried() {
     settings.server.max_connections = 1;
     settings.server.shed_retry_after = Duration::from_millis(10);
     let origin = Node::start(Role::Origin, settings).await;
-    let id = shard(&origin, &noise(1000, 64)).await;
+    let id = origin.publish_shard(&noise(1000, 64)).await;
     let first = raw(&origin).await;
     let target = target(id, None, 0);
     let outcome = prober().probe(&node(&origin), &target, SHORT).await;
@@ -203,7 +188,7 @@ async fn refused_connection_is_retried() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_violation_has_its_reason() {
-    type Violation = fn(&mut Reply, Option<(u64, u64)>);
+    type Violation = fn(&mut Reply, Range);
     let violations: [(&str, Violation, ProbeFailure); 11] = [
         ("no", |reply, _| *reply = Reply::refusal(Code::Internal), ProbeFailure::Refused),
         (
@@ -218,35 +203,24 @@ async fn each_violation_has_its_reason() {
         ("a length", |reply, _| reply.header.length += 1, ProbeFailure::Malformed),
         ("little", |reply, _| reply.body.truncate(9), ProbeFailure::TooLittle),
         ("much", |reply, _| reply.body.resize(1 << 20, 7), ProbeFailure::TooMuch),
-        (
-            "silence",
-            |reply, _| (reply.body.clear(), reply.end = End::Silence).1,
-            ProbeFailure::Stalled,
-        ),
-        (
-            "a reset",
-            |reply, _| (reply.body.clear(), reply.end = End::Reset(Code::Internal)).1,
-            ProbeFailure::Lost,
-        ),
+        ("silence", |reply, _| reply.steps[1] = Step::Silence, ProbeFailure::Stalled),
+        ("a reset", |reply, _| reply.steps[1] = Step::Reset(Code::Internal), ProbeFailure::Lost),
     ];
     let (id, bytes) = blob(7 * GROUP_LEN as usize - 5, 65);
     let total = u32::try_from(bytes.len()).unwrap();
     for (what, violate, reason) in violations {
-        let bytes = bytes.clone();
-        let server = group_server(move |range| {
-            let mut reply = Reply::valid_response(&bytes, range);
-            violate(&mut reply, range);
+        let server = ScriptedServer::of(&[(id, bytes.clone())], move |get, mut reply| {
+            violate(&mut reply, get.range);
             reply
         });
         let within = if reason == ProbeFailure::Stalled { SHORT } else { LONG };
         let started = Instant::now();
-        let outcome =
-            prober().probe(&scripted_peer(&server), &target(id, Some(total), 2), within).await;
+        let outcome = probe(&server, &target(id, Some(total), 2), within).await;
         assert_eq!(failure(outcome), reason, "{what}");
         // Without a known length, a wrong one shows as an invalid proof.
         let reason =
             if reason == ProbeFailure::WrongSize { ProbeFailure::WrongBytes } else { reason };
-        let outcome = prober().probe(&scripted_peer(&server), &target(id, None, 2), within).await;
+        let outcome = probe(&server, &target(id, None, 2), within).await;
         assert_eq!(failure(outcome), reason, "{what}");
         assert!(started.elapsed() < LONG, "{what}");
     }
@@ -259,14 +233,14 @@ async fn invalid_response_is_malformed_and_silence_stalled() {
         let _ = send.stopped().await;
     });
     let target = target(BlobId([1; 32]), Some(5), 0);
-    let outcome = prober().probe(&scripted_peer(&garbage), &target, LONG).await;
+    let outcome = probe(&garbage, &target, LONG).await;
     assert_eq!(failure(outcome), ProbeFailure::Malformed);
     // quinn finishes a dropped stream cleanly, so the response has no header.
     let mute = ScriptedServer::start(|_, send| async move { drop(send) });
-    let outcome = prober().probe(&scripted_peer(&mute), &target, LONG).await;
+    let outcome = probe(&mute, &target, LONG).await;
     assert_eq!(failure(outcome), ProbeFailure::Malformed);
     let silent = ScriptedServer::start(|_, send| async move { drop(send.stopped().await) });
-    let outcome = prober().probe(&scripted_peer(&silent), &target, SHORT).await;
+    let outcome = probe(&silent, &target, SHORT).await;
     assert_eq!(failure(outcome), ProbeFailure::Stalled);
 }
 
@@ -276,17 +250,14 @@ async fn probe_detects_a_truncated_blob() {
     let total = 64 * GROUP_LEN;
     // A blob of 48 groups has the same left half, so the proofs of its groups are valid.
     let claimed = 48 * GROUP_LEN;
-    let server = group_server(move |range| {
-        let mut reply = Reply::valid_response(&bytes, range);
+    let server = ScriptedServer::of(&[(id, bytes)], move |Get { range, .. }, mut reply| {
         reply.claim(claimed, range);
         reply
     });
     for choice in (0..48).step_by(5) {
-        let unknown =
-            prober().probe(&scripted_peer(&server), &target(id, None, choice), LONG).await;
+        let unknown = probe(&server, &target(id, None, choice), LONG).await;
         assert_eq!(failure(unknown), ProbeFailure::WrongBytes);
-        let known =
-            prober().probe(&scripted_peer(&server), &target(id, Some(total), choice), LONG).await;
+        let known = probe(&server, &target(id, Some(total), choice), LONG).await;
         assert_eq!(failure(known), ProbeFailure::WrongSize);
     }
 }
@@ -294,7 +265,7 @@ async fn probe_detects_a_truncated_blob() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_length_in_a_manifest_is_not_blamed() {
     let origin = Node::start(Role::Origin, one_shard()).await;
-    let id = shard(&origin, &noise(5 * GROUP_LEN as usize, 67)).await;
+    let id = origin.publish_shard(&noise(5 * GROUP_LEN as usize, 67)).await;
     for wrong in [1, GROUP_LEN, 5 * GROUP_LEN - 1, 5 * GROUP_LEN + 1, 16 << 20] {
         for choice in [0, 3, 4, 1023] {
             let target = target(id, Some(wrong), choice);
@@ -308,25 +279,21 @@ async fn peer_that_claims_two_lengths_is_caught() {
     let (id, bytes) = blob(5 * GROUP_LEN as usize, 68);
     let total = 5 * GROUP_LEN;
     // Refuses the range first, and then claims the length that was expected.
-    let refusing = group_server({
-        let bytes = bytes.clone();
-        move |range| match range {
-            Some((first, _)) if first > 0 => Reply::refusal(Code::Range),
-            _ => Reply::valid_response(&bytes, range),
-        }
+    let refusing = ScriptedServer::of(&[(id, bytes.clone())], |get, reply| match get.range {
+        Some((first, _)) if first > 0 => Reply::refusal(Code::Range),
+        _ => reply,
     });
     for len in [Some(total), None] {
-        let outcome = prober().probe(&scripted_peer(&refusing), &target(id, len, 3), LONG).await;
+        let outcome = probe(&refusing, &target(id, len, 3), LONG).await;
         assert_eq!(failure(outcome), ProbeFailure::WrongSize);
     }
-    let changing = group_server(move |range| {
-        let mut reply = Reply::valid_response(&bytes, range);
+    let changing = ScriptedServer::of(&[(id, bytes)], move |Get { range, .. }, mut reply| {
         if range.is_some_and(|(first, _)| first > 0) {
             reply.claim(6 * GROUP_LEN, range);
         }
         reply
     });
-    let outcome = prober().probe(&scripted_peer(&changing), &target(id, None, 3), LONG).await;
+    let outcome = probe(&changing, &target(id, None, 3), LONG).await;
     assert_eq!(failure(outcome), ProbeFailure::WrongSize);
 }
 

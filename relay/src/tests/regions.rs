@@ -1,10 +1,12 @@
 //! How a relay determines its region.
 
-use super::world::{Node, Role, ScriptedServer, config};
+use super::{
+    scripted::Reply,
+    world::{Node, Role, ScriptedServer, config},
+};
 use crate::{
     Config, Region, SuperNode,
-    client::Address,
-    wire::{Request, Response, ServiceStatus, encode_frame},
+    wire::{Request, Response, ServiceStatus},
 };
 use codec::Encode;
 use std::{
@@ -32,7 +34,7 @@ impl DelayedSuperNode {
     fn new(ms: u64) -> Self {
         let ms = Arc::new(AtomicU64::new(ms));
         let delay = Arc::clone(&ms);
-        let server = ScriptedServer::start(move |request, mut send| {
+        let server = ScriptedServer::start(move |request, send| {
             let ms = delay.load(SeqCst);
             async move {
                 assert_eq!(request, Request::Status);
@@ -44,10 +46,7 @@ impl DelayedSuperNode {
                     ServiceStatus { origin: true, relay: false, viewers: 0, max_viewers: 9 };
                 let body = status.encode();
                 let length = u64::try_from(body.len()).unwrap();
-                let header = encode_frame(&Response::ok(length, 0, None)).unwrap();
-                let _ = send.write_all(&[header, body].concat()).await;
-                let _ = send.finish();
-                let _ = send.stopped().await;
+                Reply::new(Response::ok(length, 0, None), body).send(send).await;
             }
         });
         Self { server, ms }
@@ -85,7 +84,7 @@ async fn wait_for_region(relay: &Node, name: &str) {
 }
 
 fn measured(relay: &Node) -> Vec<String> {
-    let status = relay.relay.status().relay.unwrap().region;
+    let status = relay.status().region;
     status.measured.into_iter().map(|measured| measured.region.to_string()).collect()
 }
 
@@ -97,7 +96,7 @@ async fn nearest_super_node_by_median_determines_the_region() {
     let relay = relay(quick(), nodes).await;
     wait_for_region(&relay, "near").await;
     assert_eq!(measured(&relay), ["near", "far"]);
-    let status = relay.relay.status().relay.unwrap().region;
+    let status = relay.status().region;
     assert_eq!((status.name, status.set), (Some(region("near")), false));
     let ms = |at: usize| status.measured[at].round_trip.as_millis();
     assert!((2..60).contains(&ms(0)) && ms(1) >= 60, "{:?}", status.measured);
@@ -145,7 +144,7 @@ async fn configured_region_is_not_measured() {
     relay.directory.set_super_nodes(vec![near.in_region("there")]);
     let own = relay.relay.region();
     assert_eq!(*own.borrow(), Some(region("here")));
-    let status = relay.relay.status().relay.unwrap().region;
+    let status = relay.status().region;
     assert!(status.set && status.measured.is_empty());
     relay.stop().await.unwrap();
     assert_eq!(near.server.requests(), 0);
@@ -156,8 +155,7 @@ async fn configured_region_is_not_measured() {
 async fn configured_address_of_a_super_node_is_measured() {
     let named = DelayedSuperNode::new(1);
     let mut settings = quick();
-    let source = &named.server.source;
-    settings.upstream.super_nodes = vec![Address { socket: source.addrs[0], peer: source.peer }];
+    settings.upstream.super_nodes = vec![named.server.address()];
     let mut record = named.in_region("named");
     record.source.addrs = vec![([127, 0, 0, 1], 1).into()];
     let relay = relay(settings, vec![record]).await;

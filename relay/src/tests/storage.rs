@@ -19,8 +19,7 @@ use tokio::{sync::watch, time::sleep};
 const LEN: usize = 5 * 1024 * 1024 + 1000;
 
 async fn storage_node(chain: &Chain, config: Config) -> Node {
-    let options = Options { chain: Some(chain), ..Options::default() };
-    let node = Node::start_with(Role::Origin, config, options).await;
+    let node = Node::start_on_chain(chain, Role::Origin, config).await;
     chain.join(node.relay.peer_id(), 1);
     node
 }
@@ -81,8 +80,7 @@ async fn wait_for_copies(chain: &Chain, nodes: &[Node], number: u32, id: Content
 
 /// Downloads a content through a new relay that knows nothing but the chain.
 async fn download(chain: &Chain, id: ContentId) -> Vec<u8> {
-    let options = Options { chain: Some(chain), ..Options::default() };
-    let relay = Node::start_with(Role::Relay, config(), options).await;
+    let relay = Node::start_on_chain(chain, Role::Relay, config()).await;
     let out = relay.path().join("out");
     let part = PartFile::open(&out, id).unwrap();
     let progress = watch::Sender::new(Progress::START);
@@ -144,8 +142,7 @@ async fn refused_offer_names_its_reason() {
         assert_eq!(node.relay.status().origin.unwrap().blobs, 0);
     }
     // A relay takes no offers.
-    let options = Options { chain: Some(&chain), ..Options::default() };
-    let relay = Node::start_with(Role::Relay, config(), options).await;
+    let relay = Node::start_on_chain(&chain, Role::Relay, config()).await;
     assert_eq!(refusal(connect(&relay).await.offer(&film).await), Code::BadRequest);
 }
 
@@ -373,10 +370,7 @@ async fn viewer_moves_to_another_relay_within_a_film() {
     let (chain, nodes) = network(2).await;
     let (film, bytes) = film(78).await;
     publish(&chain, &nodes, &film).await;
-    let relay = async || {
-        let options = Options { chain: Some(&chain), ..Options::default() };
-        Node::start_with(Role::Relay, config(), options).await
-    };
+    let relay = async || Node::start_on_chain(&chain, Role::Relay, config()).await;
     let (first, second) = (relay().await, relay().await);
     let mut settings = client::Config::default();
     settings.pool.connect_timeout = Duration::from_millis(300);
@@ -395,10 +389,9 @@ async fn relay_drops_ended_and_retired_films() {
     let (chain, nodes) = network(2).await;
     let (film, _) = film(79).await;
     let number = publish(&chain, &nodes, &film).await;
-    let options = Options { chain: Some(&chain), ..Options::default() };
-    let relay = Node::start_with(Role::Relay, config(), options).await;
+    let relay = Node::start_on_chain(&chain, Role::Relay, config()).await;
     let viewer = relay.viewer().await;
-    let cached = || relay.relay.status().relay.unwrap().cache.entries;
+    let cached = || relay.status().cache.entries;
     for state in [ContentState::Ended, ContentState::Retired] {
         chain.set_state(number, ContentState::Active);
         until(|| {

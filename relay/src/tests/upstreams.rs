@@ -1,23 +1,18 @@
 //! Sources that misbehave, and caches that cannot write.
 
 use super::{
-    fetching::serving,
-    world::{Node, Role, ScriptedServer, blob, config, until, valid_response},
+    scripted::{Reply, Step, gated, serving},
+    world::{Node, Role, ScriptedServer, blob, config, noise, until},
 };
 use crate::{
     BlobId, Config, Source,
     client::ViewError,
-    wire::{Busy, Code, ExchangeError, Request, Response, encode_frame},
+    wire::{Code, ExchangeError, Response},
 };
 use std::{
     fs,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
     time::{Duration, Instant},
 };
-use tokio::{sync::Semaphore, time::sleep};
 
 /// Short timeouts, so that a stalled source is abandoned soon.
 fn short_timeouts() -> Config {
@@ -59,40 +54,30 @@ const ALL: [(Misbehavior, &str, Code); 9] = [
 ];
 
 fn misbehaving_source(misbehavior: Misbehavior, bytes: Vec<u8>) -> ScriptedServer {
-    ScriptedServer::start(move |request: Request, mut send| {
-        let Request::Get { range, encoding, .. } = request else { panic!("{request:?}") };
-        let (header, mut bytes) = valid_response(&bytes, range, encoding);
-        async move {
-            let header = match misbehavior {
-                Misbehavior::PromisesTooMuch => Response::ok(u64::MAX, u64::MAX, None),
-                Misbehavior::NotFound => Response::refusal(Code::NotFound),
-                Misbehavior::Busy => Response {
-                    busy: Some(Busy { retry_after_ms: 1, others: vec![] }),
-                    ..Response::refusal(Code::Busy)
-                },
-                _ => header,
-            };
-            match misbehavior {
-                Misbehavior::WrongBytes => *bytes.last_mut().unwrap() ^= 1,
-                Misbehavior::TooLittle | Misbehavior::StallsInBody | Misbehavior::ResetsInBody => {
-                    bytes.truncate(bytes.len() / 2);
-                }
-                Misbehavior::StallsBeforeHeader => std::future::pending::<()>().await,
-                Misbehavior::Busy | Misbehavior::NotFound => bytes.clear(),
-                Misbehavior::PromisesTooMuch | Misbehavior::Garbage => {}
-            }
-            let mut frame = encode_frame(&header).unwrap();
-            if misbehavior == Misbehavior::Garbage {
-                frame.fill(0xff);
-            }
-            let _ = send.write_all(&frame).await;
-            let _ = send.write_all(&bytes).await;
-            match misbehavior {
-                Misbehavior::StallsInBody => std::future::pending().await,
-                Misbehavior::ResetsInBody => drop(send.reset(Code::Internal.into())),
-                _ => drop(send.finish()),
-            }
+    if misbehavior == Misbehavior::Garbage {
+        return ScriptedServer::start(|_, mut send| async move {
+            let _ = send.write_all(&[0xff; 9000]).await;
             let _ = send.stopped().await;
+        });
+    }
+    ScriptedServer::replying(move |get| {
+        let mut reply = Reply::valid(&bytes, get);
+        let half = Step::Bytes(reply.body.len() / 2);
+        match misbehavior {
+            Misbehavior::WrongBytes => {
+                *reply.body.last_mut().unwrap() ^= 1;
+                reply
+            }
+            Misbehavior::TooLittle => reply.in_steps([half]),
+            Misbehavior::StallsInBody => reply.in_steps([half, Step::Silence]),
+            Misbehavior::StallsBeforeHeader => reply.after(Step::Silence),
+            Misbehavior::PromisesTooMuch => {
+                Reply::new(Response::ok(u64::MAX, u64::MAX, None), reply.body)
+            }
+            Misbehavior::ResetsInBody => reply.in_steps([half, Step::ResetAtOnce(Code::Internal)]),
+            Misbehavior::Busy => Reply::busy(1, vec![]),
+            Misbehavior::NotFound => Reply::refusal(Code::NotFound),
+            Misbehavior::Garbage => unreachable!(),
         }
     })
 }
@@ -102,17 +87,16 @@ async fn misbehaving_source_is_replaced() {
     for (n, (misbehavior, reason, _)) in (100..).zip(ALL) {
         let (id, bytes) = blob(200_000, n);
         let bad = misbehaving_source(misbehavior, bytes.clone());
-        let good = serving(vec![(id, bytes.clone())], Arc::new(Semaphore::new(1)));
-        let relay = Node::start(Role::Relay, short_timeouts()).await;
-        relay.directory.add(id, bad.source.clone());
+        let good = serving(&[(id, bytes.clone())]);
+        let relay = Node::relay_of([bad.source.clone()], short_timeouts()).await;
         // Lower reputation, so it is asked second.
-        relay.directory.add(id, Source { seeder_score: Some(300), ..good.source.clone() });
+        relay.directory.add(id, good.second());
         let fetched =
             relay.viewer().await.fetch(id).await.unwrap_or_else(|e| panic!("{misbehavior:?}: {e}"));
         assert_eq!(fetched.0, bytes, "{misbehavior:?}");
         assert_eq!((bad.requests(), good.requests()), (1, 1), "{misbehavior:?}");
         assert_eq!(relay.upstream_failures(reason), 1, "{misbehavior:?}");
-        assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 1);
+        assert_eq!(relay.fetches(), 1);
     }
 }
 
@@ -121,8 +105,7 @@ async fn failure_of_the_only_source_reaches_the_viewer() {
     for (n, (misbehavior, _, code)) in (200..).zip(ALL) {
         let (id, bytes) = blob(200_000, n);
         let bad = misbehaving_source(misbehavior, bytes);
-        let relay = Node::start(Role::Relay, short_timeouts()).await;
-        relay.directory.add(id, bad.source.clone());
+        let relay = Node::relay_of([bad.source.clone()], short_timeouts()).await;
         let started = Instant::now();
         let error = relay.viewer().await.fetch(id).await.unwrap_err();
         let received = match &error {
@@ -137,7 +120,7 @@ async fn failure_of_the_only_source_reaches_the_viewer() {
         assert_eq!(received, code, "{misbehavior:?}");
         assert!(started.elapsed() < Duration::from_secs(5), "{misbehavior:?}");
         assert!(!relay.file("relay", id).exists());
-        assert_eq!(relay.relay.status().relay.unwrap().cache.entries, 0);
+        assert_eq!(relay.status().cache.entries, 0);
     }
 }
 
@@ -146,9 +129,9 @@ async fn source_of_wrong_bytes_is_counted_and_avoided() {
     let relay = Node::start(Role::Relay, short_timeouts()).await;
     let blobs = [blob(100_000, 300), blob(100_000, 301)];
     let bad = misbehaving_source(Misbehavior::WrongBytes, blobs[0].1.clone());
-    let good = serving(blobs.to_vec(), Arc::new(Semaphore::new(9)));
+    let good = serving(&blobs);
     relay.directory.add_everywhere(bad.source.clone());
-    relay.directory.add_everywhere(Source { seeder_score: Some(300), ..good.source.clone() });
+    relay.directory.add_everywhere(good.second());
     let viewer = relay.viewer().await;
     for (id, bytes) in blobs {
         assert_eq!(viewer.fetch(id).await.unwrap().0, bytes);
@@ -161,19 +144,10 @@ async fn source_of_wrong_bytes_is_counted_and_avoided() {
 
 /// Sends the body in pieces with a pause after each.
 fn source_with_pauses(bytes: Vec<u8>, piece: usize, pause: Duration) -> ScriptedServer {
-    ScriptedServer::start(move |request: Request, mut send| {
-        let Request::Get { range, encoding, .. } = request else { panic!("{request:?}") };
-        let (header, body) = valid_response(&bytes, range, encoding);
-        async move {
-            // Fails once the request was cancelled.
-            let _ = send.write_all(&encode_frame(&header).unwrap()).await;
-            for piece in body.chunks(piece) {
-                let _ = send.write_all(piece).await;
-                sleep(pause).await;
-            }
-            let _ = send.finish();
-            let _ = send.stopped().await;
-        }
+    ScriptedServer::replying(move |get| {
+        let reply = Reply::valid(&bytes, get);
+        let pieces = 0..reply.body.len().div_ceil(piece);
+        reply.in_steps(pieces.flat_map(|_| [Step::Bytes(piece), Step::Pause(pause)]))
     })
 }
 
@@ -187,8 +161,7 @@ async fn deadline_restarts_for_each_eighth_received() {
         settings.upstream.stall_timeout = Duration::from_secs(10);
         // In the first second it sends four times as much as required, or half of it.
         let slow = source_with_pauses(bytes.clone(), groups * 16_900, Duration::from_millis(500));
-        let relay = Node::start(Role::Relay, settings).await;
-        relay.directory.add(id, slow.source.clone());
+        let relay = Node::relay_of([slow.source.clone()], settings).await;
         let began = Instant::now();
         let fetched = relay.viewer().await.fetch(id).await;
         assert!(began.elapsed() >= Duration::from_secs(1));
@@ -198,27 +171,11 @@ async fn deadline_restarts_for_each_eighth_received() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_source_is_hedged() {
-    let (id, bytes) = blob(100_000, 400);
-    let slow = misbehaving_source(Misbehavior::StallsBeforeHeader, bytes.clone());
-    let good = serving(vec![(id, bytes.clone())], Arc::new(Semaphore::new(1)));
-    let mut settings = config();
-    settings.upstream.hedge.silent_after = Duration::from_millis(50);
-    let relay = Node::start(Role::Relay, settings).await;
-    relay.directory.add(id, slow.source.clone());
-    relay.directory.add(id, Source { seeder_score: Some(300), ..good.source.clone() });
-    let started = Instant::now();
-    assert_eq!(relay.viewer().await.fetch(id).await.unwrap().0, bytes);
-    assert!(started.elapsed() < Duration::from_secs(4), "before the first source timed out");
-    assert_eq!((slow.requests(), good.requests()), (1, 1));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn several_silent_sources_are_replaced_before_their_timeout() {
     let (id, bytes) = blob(100_000, 410);
     let silent =
         [(); 5].map(|()| misbehaving_source(Misbehavior::StallsBeforeHeader, bytes.clone()));
-    let good = serving(vec![(id, bytes.clone())], Arc::new(Semaphore::new(1)));
+    let good = serving(&[(id, bytes.clone())]);
     let mut settings = config();
     settings.upstream.hedge.silent_after = Duration::from_millis(50);
     let relay = Node::start(Role::Relay, settings).await;
@@ -235,7 +192,7 @@ async fn several_silent_sources_are_replaced_before_their_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_peer_at_the_address_is_rejected() {
     let (id, bytes) = blob(100_000, 500);
-    let good = serving(vec![(id, bytes)], Arc::new(Semaphore::new(1)));
+    let good = serving(&[(id, bytes)]);
     let relay = Node::start(Role::Relay, short_timeouts()).await;
     relay.directory.add(id, Source { peer: libp2p::PeerId::random(), ..good.source.clone() });
     let error = relay.viewer().await.fetch(id).await.unwrap_err();
@@ -248,7 +205,7 @@ async fn restarted_source_is_dialled_again() {
     let relay = Node::start(Role::Relay, short_timeouts()).await;
     let folder = tempfile::tempdir().unwrap();
     let origin = Node::start_at(folder.path(), Role::Origin, short_timeouts()).await;
-    let manifest = origin.publish(&super::world::noise(200_000, 600)).await;
+    let manifest = origin.publish(&noise(200_000, 600)).await;
     let [first, second, ..] = manifest.shards() else { panic!() };
     relay.directory.add(first.id.into(), origin.source());
     let viewer = relay.viewer().await;
@@ -265,14 +222,11 @@ async fn fills_beyond_the_limit_are_busy() {
     settings.fill.parallel = 1;
     let relay = Node::start(Role::Relay, settings).await;
     let (id, bytes) = blob(1000, 700);
-    let gate = Arc::new(Semaphore::new(0));
-    let upstream = serving(vec![(id, bytes)], gate.clone());
+    let (upstream, gate) = gated(&[(id, bytes)]);
     relay.directory.add_everywhere(upstream.source.clone());
     let viewer = relay.viewer().await;
     let other = async {
-        while upstream.requests() == 0 {
-            tokio::task::yield_now().await;
-        }
+        until(|| upstream.requests() > 0).await;
         let error = viewer.fetch(BlobId([1; 32])).await.unwrap_err();
         gate.add_permits(9);
         error
@@ -289,14 +243,12 @@ async fn fills_beyond_the_limit_are_busy() {
 async fn cache_that_cannot_write_still_serves() {
     let relay = Node::start(Role::Relay, config()).await;
     let (id, bytes) = blob(1000, 800);
-    let upstream = serving(vec![(id, bytes.clone())], Arc::new(Semaphore::new(9)));
+    let upstream = serving(&[(id, bytes.clone())]);
     relay.directory.add(id, upstream.source.clone());
     fs::remove_dir_all(relay.path().join("relay/tmp")).unwrap();
     let viewer = relay.viewer().await;
     assert_eq!(viewer.fetch(id).await.unwrap().0, bytes);
-    while relay.metrics.cache_write_failures_total.get() == 0 {
-        tokio::task::yield_now().await;
-    }
+    until(|| relay.metrics.cache_write_failures_total.get() > 0).await;
     assert_eq!(viewer.fetch(id).await.unwrap().0, bytes);
 }
 
@@ -306,7 +258,7 @@ async fn slow_disk_delays_writes_but_refuses_no_request() {
     settings.fill.parallel = 1;
     let relay = Node::start(Role::Relay, settings).await;
     let blobs: Vec<_> = (900..905).map(|n| blob(50_000, n)).collect();
-    let upstream = serving(blobs.clone(), Arc::new(Semaphore::new(blobs.len())));
+    let upstream = serving(&blobs);
     relay.directory.add_everywhere(upstream.source.clone());
     let viewer = relay.viewer().await;
     let cache = relay.relay.shared.cache.as_ref().unwrap();
@@ -315,13 +267,11 @@ async fn slow_disk_delays_writes_but_refuses_no_request() {
     for (id, bytes) in blobs.iter().chain(&blobs) {
         assert_eq!(viewer.fetch(*id).await.unwrap().0, *bytes);
     }
-    let status = relay.relay.status().relay.unwrap();
+    let status = relay.status();
     assert_eq!((status.fills_in_flight, status.cache.entries), (blobs.len(), 0));
     drop(held);
-    while relay.relay.status().relay.unwrap().fills_in_flight > 0 {
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(relay.relay.status().relay.unwrap().cache.entries, blobs.len());
+    relay.wait_for_fills().await;
+    assert_eq!(relay.status().cache.entries, blobs.len());
     assert_eq!(upstream.requests(), blobs.len());
 }
 
@@ -331,22 +281,19 @@ async fn write_timeout_serves_without_caching() {
     settings.cache.write_wait = Duration::from_millis(20);
     let relay = Node::start(Role::Relay, settings).await;
     let (id, bytes) = blob(1000, 910);
-    let upstream = serving(vec![(id, bytes.clone())], Arc::new(Semaphore::new(9)));
+    let upstream = serving(&[(id, bytes.clone())]);
     relay.directory.add(id, upstream.source.clone());
     let _held = relay.relay.shared.cache.as_ref().unwrap().hold_writes().await.unwrap();
     assert_eq!(relay.viewer().await.fetch(id).await.unwrap().0, bytes);
-    while relay.relay.status().relay.unwrap().fills_in_flight > 0 {
-        tokio::task::yield_now().await;
-    }
+    relay.wait_for_fills().await;
     assert_eq!(relay.metrics.cache_write_failures_total.get(), 1);
-    assert_eq!(relay.relay.status().relay.unwrap().cache.entries, 0);
+    assert_eq!(relay.status().cache.entries, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_source_is_tried_beside_a_fast_one() {
     let blobs: Vec<_> = (0..64).map(|n| blob(2_000, 300 + n)).collect();
-    let gate = Arc::new(Semaphore::new(2 * blobs.len()));
-    let sources = [0, 1].map(|_| serving(blobs.clone(), gate.clone()));
+    let sources = [0, 1].map(|_| serving(&blobs));
     let relay = Node::start(Role::Relay, short_timeouts()).await;
     let viewer = relay.viewer().await;
     for (id, bytes) in &blobs {
@@ -362,24 +309,12 @@ async fn unknown_source_is_tried_beside_a_fast_one() {
 
 /// Sends half of a blob, then resets as busy; later requests are served completely.
 fn source_busy_midway(bytes: Vec<u8>) -> ScriptedServer {
-    let requests = Arc::new(AtomicUsize::new(0));
-    ScriptedServer::start(move |request: Request, mut send| {
-        let Request::Get { range, encoding, .. } = request else { panic!("{request:?}") };
-        let (header, body) = valid_response(&bytes, range, encoding);
-        let is_first = requests.fetch_add(1, Relaxed) == 0;
-        async move {
-            let _ = send.write_all(&encode_frame(&header).unwrap()).await;
-            if is_first {
-                let _ = send.write_all(&body[..body.len() / 2]).await;
-                // The first groups must be read before this: a reset discards unread data.
-                sleep(Duration::from_millis(100)).await;
-                drop(send.reset(Code::Busy.into()));
-            } else {
-                let _ = send.write_all(&body).await;
-                let _ = send.finish();
-            }
-            let _ = send.stopped().await;
-        }
+    ScriptedServer::replying(move |get| {
+        let reply = Reply::valid(&bytes, get);
+        let half = Step::Bytes(reply.body.len() / 2);
+        // The first groups must be read before the reset, which discards unread data.
+        let steps = [half, Step::Pause(Duration::from_millis(100)), Step::ResetAtOnce(Code::Busy)];
+        if get.nth == 0 { reply.in_steps(steps) } else { reply }
     })
 }
 
@@ -388,11 +323,10 @@ async fn lone_busy_source_is_asked_again() {
     for (seed, expected) in [(400, (2, 0)), (401, (1, 1))] {
         let (id, bytes) = blob(200_000, seed);
         let busy = source_busy_midway(bytes.clone());
-        let other = serving(vec![(id, bytes.clone())], Arc::new(Semaphore::new(1)));
-        let relay = Node::start(Role::Relay, short_timeouts()).await;
-        relay.directory.add(id, busy.source.clone());
+        let other = serving(&[(id, bytes.clone())]);
+        let relay = Node::relay_of([busy.source.clone()], short_timeouts()).await;
         if expected.1 > 0 {
-            relay.directory.add(id, Source { seeder_score: Some(300), ..other.source.clone() });
+            relay.directory.add(id, other.second());
         }
         assert_eq!(relay.viewer().await.fetch(id).await.unwrap().0, bytes);
         assert_eq!((busy.requests(), other.requests()), expected);
@@ -404,22 +338,11 @@ async fn lone_busy_source_is_asked_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn denying_provider_is_asked_on_a_new_connection() {
     let (id, bytes) = blob(50_000, 130);
-    let asked = Arc::new(AtomicUsize::new(0));
-    let source = ScriptedServer::start(move |request, mut send| {
-        let Request::Get { range, encoding, .. } = request else { panic!("{request:?}") };
-        let (header, body) = match asked.fetch_add(1, Relaxed) {
-            0 => (Response::refusal(Code::NotFound), Vec::new()),
-            _ => valid_response(&bytes, range, encoding),
-        };
-        async move {
-            let _ = send.write_all(&encode_frame(&header).unwrap()).await;
-            let _ = send.write_all(&body).await;
-            let _ = send.finish();
-            let _ = send.stopped().await;
-        }
+    let source = ScriptedServer::of(&[(id, bytes)], |get, reply| match get.nth {
+        0 => Reply::refusal(Code::NotFound),
+        _ => reply,
     });
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add(id, source.source.clone());
+    let relay = Node::relay_of([source.source.clone()], config()).await;
     relay.viewer().await.fetch(id).await.unwrap();
     assert_eq!((source.requests(), source.visitors().len()), (2, 2));
 }

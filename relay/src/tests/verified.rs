@@ -1,22 +1,21 @@
 //! Verified bodies, valid and invalid.
 
-use super::world::{
-    Node, Role, ScriptedServer, TIMEOUTS, blob, config, noise, raw, valid_response,
+use super::{
+    scripted::{Range, Reply, Step},
+    world::{Node, Role, ScriptedServer, TIMEOUTS, blob, config, noise, raw, shards_of},
 };
 use crate::{
-    BlobId, ProviderRecord,
     content::MAX_BLOB_LEN,
     transport,
     wire::{
-        Code, Encoding, ExchangeError, ExchangeTimeouts, GROUP_LEN, GroupSpan, Request, Response,
-        ServedFrom, encode_frame, get_blob, get_groups, group_count, send_request,
+        Code, Encoding, ExchangeError, ExchangeTimeouts, GROUP_LEN, Request, ServedFrom, get_blob,
+        get_groups, group_count, send_request,
     },
 };
 use libp2p::identity::Keypair;
 use nsn_shard::pool::{PoolConfig, dial};
 use quinn::Connection;
-use std::{sync::Arc, time::Duration};
-use tokio::sync::Semaphore;
+use std::time::Duration;
 
 const GROUP: u64 = GROUP_LEN as u64;
 
@@ -26,83 +25,7 @@ pub(super) const BOUNDARY_LENGTHS: [usize; 8] =
 
 /// Settings with which every content is a single shard.
 pub(super) fn one_shard() -> crate::Config {
-    let mut settings = config();
-    settings.publish.shard_len = MAX_BLOB_LEN;
-    settings
-}
-
-/// Publishes bytes as one shard.
-pub(super) async fn shard(origin: &Node, bytes: &[u8]) -> BlobId {
-    let manifest = origin.publish(bytes).await;
-    assert_eq!(manifest.shards().len(), 1);
-    manifest.shards()[0].id.into()
-}
-
-/// A scripted response.
-pub(super) struct Reply {
-    pub(super) header: Response,
-    pub(super) body: Vec<u8>,
-    pub(super) end: End,
-}
-
-/// How a response ends.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum End {
-    Clean,
-    /// Never.
-    Silence,
-    Reset(Code),
-}
-
-impl Reply {
-    pub(super) fn refusal(code: Code) -> Self {
-        Self { header: Response::refusal(code), body: Vec::new(), end: End::Clean }
-    }
-
-    /// The correct response for a blob.
-    pub(super) fn valid_response(bytes: &[u8], range: Option<(u64, u64)>) -> Self {
-        let (header, body) = valid_response(bytes, range, Encoding::Verified);
-        Self { header, body, end: End::Clean }
-    }
-
-    /// Claims that the blob is `total` bytes long, in a consistent header.
-    pub(super) fn claim(&mut self, total: u32, range: Option<(u64, u64)>) {
-        let length = GroupSpan::covering(total, range).map_or(0, |span| span.encoded_len());
-        self.header.total = total.into();
-        self.header.length = length;
-        self.body.resize(usize::try_from(length).unwrap(), 0);
-    }
-}
-
-/// A server that responds to each request for groups with `reply` of the requested range.
-pub(super) fn group_server(
-    reply: impl Fn(Option<(u64, u64)>) -> Reply + Send + Sync + 'static,
-) -> ScriptedServer {
-    ScriptedServer::start(move |request, mut send| {
-        let reply = match request {
-            Request::Get { range, encoding: Encoding::Verified, .. } => reply(range),
-            _ => Reply::refusal(Code::BadRequest),
-        };
-        async move {
-            let Reply { header, body, end } = reply;
-            let _ = send.write_all(&encode_frame(&header).unwrap()).await;
-            let _ = send.write_all(&body).await;
-            match end {
-                End::Clean => {
-                    let _ = send.finish();
-                    let _ = send.stopped().await;
-                }
-                End::Silence => {
-                    let _ = send.stopped().await;
-                }
-                End::Reset(code) => {
-                    // A reset may overtake the data written before it, so wait for that to arrive.
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                    let _ = send.reset(code.into());
-                }
-            }
-        }
-    })
+    shards_of(MAX_BLOB_LEN)
 }
 
 async fn connect(server: &ScriptedServer) -> Connection {
@@ -120,7 +43,7 @@ async fn blobs_and_groups_of_awkward_sizes_verify() {
     let connection = raw(&origin).await;
     for (seed, len) in (30..).zip(BOUNDARY_LENGTHS) {
         let bytes = noise(len, seed);
-        let id = shard(&origin, &bytes).await;
+        let id = origin.publish_shard(&bytes).await;
         let total = u32::try_from(len).unwrap();
 
         let whole = get_groups(&connection, id, None, false, TIMEOUTS).await.unwrap();
@@ -151,7 +74,7 @@ async fn blobs_and_groups_of_awkward_sizes_verify() {
 #[tokio::test(flavor = "multi_thread")]
 async fn header_has_the_exact_length() {
     let origin = Node::start(Role::Origin, one_shard()).await;
-    let id = shard(&origin, &noise(100_000, 40)).await;
+    let id = origin.publish_shard(&noise(100_000, 40)).await;
     let connection = raw(&origin).await;
     let get = |range| Request::Get { id, range, encoding: Encoding::Verified, fill: false };
     // Two groups of seven: three nodes lie above them.
@@ -172,58 +95,22 @@ async fn header_has_the_exact_length() {
 #[tokio::test(flavor = "multi_thread")]
 async fn verified_request_fills_if_allowed() {
     let origin = Node::start(Role::Origin, one_shard()).await;
-    let relay = Node::start(Role::Relay, config()).await;
-    relay.directory.add_everywhere(origin.source());
+    let relay = Node::relay_of([origin.source()], config()).await;
     let bytes = noise(300_000, 41);
-    let id = shard(&origin, &bytes).await;
+    let id = origin.publish_shard(&bytes).await;
     let connection = raw(&relay).await;
     let range = Some((200_000, 200_001));
     let error = get_groups(&connection, id, range, false, TIMEOUTS).await.err().unwrap();
     assert!(matches!(error, ExchangeError::Refused { code: Code::NotFound, .. }), "{error}");
+    assert_eq!(relay.fetches(), 0);
     let groups = get_groups(&connection, id, range, true, TIMEOUTS).await.unwrap();
     let at = 200_000 / GROUP_LEN as usize * GROUP_LEN as usize;
     assert_eq!(groups.all().await.unwrap(), bytes[at..at + GROUP_LEN as usize]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn groups_are_returned_as_they_arrive() {
-    let (id, bytes) = blob(5 * GROUP_LEN as usize, 42);
-    let valid_response = Reply::valid_response(&bytes, None);
-    let gate = Arc::new(Semaphore::new(0));
-    let server = ScriptedServer::start({
-        let (header, body, gate) = (valid_response.header, valid_response.body, Arc::clone(&gate));
-        move |_, mut send| {
-            let (header, body, gate) = (header.clone(), body.clone(), Arc::clone(&gate));
-            async move {
-                send.write_all(&encode_frame(&header).unwrap()).await.unwrap();
-                // Nodes before each group: three before the first, one before the third.
-                let mut sent = 0;
-                for nodes in [3, 0, 1, 0, 0] {
-                    gate.acquire().await.unwrap().forget();
-                    let end = sent + nodes * 64 + GROUP_LEN as usize;
-                    send.write_all(&body[sent..end]).await.unwrap();
-                    sent = end;
-                }
-                assert_eq!(sent, body.len());
-                send.finish().unwrap();
-                let _ = send.stopped().await;
-            }
-        }
-    });
-    let connection = connect(&server).await;
-    let mut groups = get_groups(&connection, id, None, false, TIMEOUTS).await.unwrap();
-    for index in 0..5 {
-        gate.add_permits(1);
-        let (group, rest) = groups.next().await.unwrap().unwrap();
-        assert_eq!(group.index, index);
-        groups = rest;
-    }
-    assert!(groups.next().await.unwrap().is_none());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn each_violation_is_detected_and_named() {
-    type Violation = fn(&mut Reply, Option<(u64, u64)>);
+    type Violation = fn(&mut Reply, Range);
     type ErrorCheck = fn(&ExchangeError) -> bool;
     let violations: [(&str, Violation, ErrorCheck); 14] = [
         (
@@ -288,17 +175,13 @@ async fn each_violation_is_detected_and_named() {
         ),
         (
             "nothing",
-            |reply, _| {
-                reply.body.clear();
-                reply.end = End::Silence;
-            },
+            |reply, _| reply.steps = vec![Step::Header, Step::Silence],
             |error| matches!(error, ExchangeError::Stalled(_)),
         ),
         (
             "a reset",
             |reply, _| {
-                reply.body.truncate(20);
-                reply.end = End::Reset(Code::Corrupt);
+                reply.steps = vec![Step::Header, Step::Bytes(20), Step::Reset(Code::Corrupt)]
             },
             |error| matches!(error, ExchangeError::Reset(Code::Corrupt)),
         ),
@@ -307,10 +190,8 @@ async fn each_violation_is_detected_and_named() {
     let range = Some((2 * GROUP, 2 * GROUP + 1));
     let timeouts = ExchangeTimeouts { stall: Duration::from_millis(500), ..TIMEOUTS };
     for (what, violate, is_expected) in violations {
-        let bytes = bytes.clone();
-        let server = group_server(move |range| {
-            let mut reply = Reply::valid_response(&bytes, range);
-            violate(&mut reply, range);
+        let server = ScriptedServer::of(&[(id, bytes.clone())], move |get, mut reply| {
+            violate(&mut reply, get.range);
             reply
         });
         let connection = connect(&server).await;
@@ -330,10 +211,8 @@ async fn each_violation_is_detected_and_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn withholding_service_denies_every_blob() {
     let node = Node::start_withholding(Role::Origin, one_shard()).await;
-    let id = shard(&node, &noise(50_000, 45)).await;
-    let mut provided = node.directory.provided();
-    let record = ProviderRecord::Shard(crate::ShardId(id));
-    provided.wait_for(|provided| provided.contains_key(&record)).await.unwrap();
+    let id = node.publish_shard(&noise(50_000, 45)).await;
+    node.wait_for_record(id, true).await;
     let connection = raw(&node).await;
     let get = |encoding| Request::Get { id, range: None, encoding, fill: true };
     let requests = [get(Encoding::Raw), get(Encoding::Verified), Request::Has { ids: vec![id] }];

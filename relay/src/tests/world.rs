@@ -1,20 +1,21 @@
 //! Nodes, viewers and scripted sources on loopback, with ports selected by the system.
 
 pub(crate) use super::noise::{blob, noise};
-use super::{chain::Chain, directory::Fake, mesh::Mesh};
+use super::{chain::Chain, directory::Fake, mesh::Mesh, scripted::Get};
 use crate::{
-    BlobId, Config, Deps, Metrics, Region, Relay, RunError, SiblingRelay, Source,
+    BlobId, Config, Deps, Metrics, ProviderRecord, Region, Relay, RelayStatus, RunError,
+    SiblingRelay, Source,
     client::{self, Address, Viewer},
     content::{Manifest, Progress, publish},
     server, transport,
     wire::{
-        Code, Encoding, ExchangeTimeouts, GroupSpan, Outboard, Request, Response, encode,
-        read_frame, send_request,
+        Code, Encoding, ExchangeError, ExchangeTimeouts, GroupSpan, Outboard, Priority, Request,
+        RequestTransport, Response, encode, get_blob, read_frame, send_request,
     },
 };
 use bytes::Bytes;
 use libp2p::{PeerId, identity::Keypair};
-use quinn::{RecvStream, SendStream};
+use quinn::SendStream;
 use std::{
     collections::{HashMap, HashSet},
     fs,
@@ -56,6 +57,22 @@ pub(crate) fn config() -> Config {
     config.cache.scrub_rate = 0;
     // Without prefetching only a test's own requests reach a source.
     config.warm.ahead = 0;
+    config
+}
+
+/// Settings for tests, with shards of this length.
+pub(super) fn shards_of(len: u32) -> Config {
+    let mut config = config();
+    config.publish.shard_len = len;
+    config
+}
+
+/// Settings with which an unread response holds 16 MiB of this much memory for bodies.
+pub(super) fn memory_of(mib: u64) -> Config {
+    let mut config = shards_of(16 << 20);
+    config.server.body_memory = mib << 20;
+    config.server.send_window = 16 << 20;
+    config.server.stall_timeout = Duration::from_secs(100);
     config
 }
 
@@ -132,6 +149,18 @@ impl Node {
 
     pub(super) async fn start_with(role: Role, config: Config, options: Options<'_>) -> Self {
         Self::start_in(Folder::Own(tempfile::tempdir().unwrap()), role, config, options).await
+    }
+
+    /// A relay whose directory lists these sources for every blob.
+    pub(super) async fn relay_of<const N: usize>(sources: [Source; N], config: Config) -> Self {
+        let relay = Self::start(Role::Relay, config).await;
+        sources.into_iter().for_each(|source| relay.directory.add_everywhere(source));
+        relay
+    }
+
+    /// A node that follows a chain.
+    pub(super) async fn start_on_chain(chain: &Chain, role: Role, config: Config) -> Self {
+        Self::start_with(role, config, Options { chain: Some(chain), ..Options::default() }).await
     }
 
     /// A node that denies every blob it holds.
@@ -241,6 +270,31 @@ impl Node {
         Manifest::decode(&manifest).unwrap()
     }
 
+    /// Publishes bytes and returns the id of the first shard.
+    pub(super) async fn publish_shard(&self, bytes: &[u8]) -> BlobId {
+        self.publish(bytes).await.shards()[0].id.into()
+    }
+
+    pub(super) fn status(&self) -> RelayStatus {
+        self.relay.status().relay.unwrap()
+    }
+
+    pub(super) fn fetches(&self) -> u64 {
+        self.metrics.upstream.upstream_fetches_total.get()
+    }
+
+    /// Waits until no fill fetches or waits to be written.
+    pub(super) async fn wait_for_fills(&self) {
+        until(|| self.status().fills_in_flight == 0).await;
+    }
+
+    /// Waits until the directory has the record of a shard, or does not have it.
+    pub(super) async fn wait_for_record(&self, shard: BlobId, is_provided: bool) {
+        let record = ProviderRecord::Shard(crate::ShardId(shard));
+        let mut provided = self.directory.provided();
+        provided.wait_for(|provided| provided.contains_key(&record) == is_provided).await.unwrap();
+    }
+
     /// Stops the node and returns the result of its driver.
     pub(crate) async fn stop(mut self) -> Result<(), RunError> {
         self.stop.cancel();
@@ -270,6 +324,36 @@ impl Folder {
             Self::Kept(path) => path,
         }
     }
+}
+
+/// A super-node, and a relay that fetches from it.
+pub(super) async fn origin_and_relay(config: Config) -> (Node, Node) {
+    let origin = Node::start(Role::Origin, config.clone()).await;
+    let relay = Node::relay_of([origin.source()], config).await;
+    (origin, relay)
+}
+
+/// A request for a raw body that may cause a fill.
+pub(super) fn get_raw(id: BlobId, range: Option<(u64, u64)>) -> Request {
+    Request::Get { id, range, encoding: Encoding::Raw, fill: true }
+}
+
+/// Like [`get_raw`], with a priority.
+pub(super) fn get_as(priority: Priority, id: BlobId, range: Option<(u64, u64)>) -> Request {
+    Request::GetAs { priority, id, range, encoding: Encoding::Raw, fill: true }
+}
+
+/// Requests a blob as a raw body, and verifies it.
+pub(super) async fn read_blob(
+    client: &impl RequestTransport,
+    id: BlobId,
+) -> Result<Bytes, ExchangeError> {
+    get_blob(client, id, true, TIMEOUTS).await?.verified(TIMEOUTS.stall).await
+}
+
+/// A client's endpoint at 127.0.0.`host`.
+pub(super) fn endpoint_at(host: u8) -> quinn::Endpoint {
+    quinn::Endpoint::client(([127, 0, 0, host], 0).into()).unwrap()
 }
 
 /// Settings of a viewer that does not retry.
@@ -306,6 +390,8 @@ pub(crate) struct ScriptedServer {
     requests: Arc<AtomicUsize>,
     /// PeerIds of all connections, in order.
     visitors: Arc<Mutex<Vec<PeerId>>>,
+    /// Requests for blobs, in order, if it was started with [`Self::replying`].
+    pub(super) gets: Arc<Mutex<Vec<Get>>>,
     _running: JoinSet<()>,
 }
 
@@ -344,14 +430,14 @@ impl ScriptedServer {
                     seen.lock().unwrap().push(transport::remote_peer_id(&connection).unwrap());
                     let mut streams = JoinSet::new();
                     while let Ok((send, mut receive)) = connection.accept_bi().await {
-                        let request = read_request(&mut receive).await;
+                        let request = read_frame(&mut receive).await.unwrap();
                         counter.fetch_add(1, SeqCst);
                         streams.spawn(answer(request, send));
                     }
                 });
             }
         });
-        Self { source, requests, visitors, _running: running }
+        Self { source, requests, visitors, gets: Arc::default(), _running: running }
     }
 
     /// PeerIds of all connections, in order.
@@ -365,10 +451,6 @@ impl ScriptedServer {
     }
 }
 
-async fn read_request(receive: &mut RecvStream) -> Request {
-    read_frame(receive).await.unwrap()
-}
-
 /// A plain QUIC connection to a node, for requests that a viewer would not send.
 pub(crate) async fn raw(node: &Node) -> quinn::Connection {
     let endpoint = transport::client_endpoint(4 << 20).unwrap();
@@ -377,8 +459,7 @@ pub(crate) async fn raw(node: &Node) -> quinn::Connection {
 
 /// A plain connection from 127.0.0.`host`.
 pub(crate) async fn raw_from_host(host: u8, node: &Node) -> quinn::Connection {
-    let endpoint = quinn::Endpoint::client(([127, 0, 0, host], 0).into()).unwrap();
-    raw_from(&endpoint, node).await.unwrap()
+    raw_from(&endpoint_at(host), node).await.unwrap()
 }
 
 /// A plain connection from the given endpoint.

@@ -1,9 +1,6 @@
 //! Contents of which the directory lists only a part.
 
-use super::{
-    super::world::{Options, until},
-    *,
-};
+use super::{super::world::Options, *};
 use crate::client::Address;
 use libp2p::identity::Keypair;
 
@@ -48,7 +45,7 @@ async fn restarted_relay_finds_unlisted_shards() {
     let relay = Node::start_at(folder.path(), Role::Relay, config()).await;
     list_50_records(&relay, &origin, &manifest);
     relay.viewer().await.manifest(manifest.id()).await.unwrap();
-    until(|| relay.relay.status().relay.unwrap().cache.entries == 1).await;
+    until(|| relay.status().cache.entries == 1).await;
     relay.stop().await.unwrap();
 
     let relay = Node::start_at(folder.path(), Role::Relay, config()).await;
@@ -67,7 +64,7 @@ async fn shard_is_not_found_without_its_manifest() {
     assert_eq!(refused(&error), Some(Code::NotFound), "{error}");
     viewer.manifest(manifest.id()).await.unwrap();
     // The relay no longer remembers that it did not find the shard.
-    until(|| relay.relay.status().relay.unwrap().cache.entries == 1).await;
+    until(|| relay.status().cache.entries == 1).await;
     viewer.fetch(unlisted(&manifest)).await.unwrap();
 }
 
