@@ -139,7 +139,6 @@ impl Config {
                 100,
                 "must be from 0 to 100",
             ),
-            at_most("fill.finish_from", self.fill.finish_from, 100, "must be from 0 to 100"),
             at_least_a_second("region.every", self.region.every),
             at_least_a_second("region.retry", self.region.retry),
             positive("region.super_nodes", self.region.super_nodes),

@@ -3,7 +3,7 @@
 //! A miss joins the blob's fill (`Fills::join`) and reads the [`PartialBlob`]: verified groups as
 //! they arrive, then the end of the blob or an error. A fill is a task of the `Runner` and
 //! independent of its readers. If all of them leave, it continues, so that the next request finds
-//! the blob in the cache; `fill.finish_from` and `fill.unread` limit this.
+//! the blob in the cache; `fill.unread` limits this.
 //!
 //! A fill can be joined until its blob is in the cache, so a blob is never fetched twice in a row.
 //! The limit on parallel fills counts only fetches. When the disk is slower than the network, blobs
@@ -71,9 +71,6 @@ pub struct Config {
     pub drain_timeout: Duration,
     /// Announces cached blobs to the directory. Default: true.
     pub announce: bool,
-    /// Percentage of a blob that must be fetched for its fill to continue after all readers have
-    /// left. 0 always continues, so that the next request finds the blob in the cache. Default: 0.
-    pub finish_from: u8,
     /// Maximum number of fills that continue without readers; further ones end. Otherwise a client
     /// that sends requests and leaves could use up the downlink. Default: 8.
     pub unread: usize,
@@ -88,7 +85,6 @@ impl Default for Config {
             absent_table: 10_000,
             drain_timeout: Duration::from_secs(3),
             announce: true,
-            finish_from: 0,
             unread: 8,
         }
     }
@@ -191,23 +187,12 @@ struct NegativeCache {
 }
 
 impl NegativeCache {
-    fn contains(&mut self, id: BlobId, now: Instant) -> bool {
-        match self.until.peek(&id) {
-            Some(until) if now < *until => true,
-            Some(_) => {
-                self.until.pop(&id);
-                false
-            }
-            None => false,
-        }
+    fn contains(&self, id: BlobId, now: Instant) -> bool {
+        self.until.peek(&id).is_some_and(|until| now < *until)
     }
 
     fn insert(&mut self, id: BlobId, now: Instant) {
         self.until.put(id, now + self.ttl);
-    }
-
-    fn clear(&mut self) {
-        self.until.clear();
     }
 }
 
@@ -379,7 +364,7 @@ impl Runner {
                 _ = memory_check.tick() => lock(&self.fills.0.state).free_memory(),
                 Some(job) = self.queue.recv() => {
                     let active = FillGuard::new(self.fills.clone(), job);
-                    running.spawn(fill(active, Arc::clone(&deps), AbandonPolicy::of(&self.config)));
+                    running.spawn(fill(active, Arc::clone(&deps), self.config.unread));
                 }
                 // The panic hook has reported a panic, and the fill's guard has notified its
                 // readers.
@@ -435,25 +420,25 @@ impl FillGuard {
     }
 
     /// Waits for `fetch`. Returns `None` if the fill was abandoned or preempted; it cannot be
-    /// joined any more then. It is abandoned if it has no readers, and less than `finish_from`
-    /// percent of the blob, or was never requested, or more than `unread` fills have no readers.
+    /// joined any more then. It is abandoned if it has no readers, is incomplete, and was never
+    /// requested or more than `unread` fills have no readers.
     async fn run_unless_abandoned<T>(
         &self,
-        policy: AbandonPolicy,
+        unread: usize,
         fetch: impl Future<Output = T>,
     ) -> Option<T> {
         tokio::select! {
             biased;
             fetched = fetch => Some(fetched),
-            () = self.abandoned(policy) => None,
+            () = self.abandoned(unread) => None,
             () = self.job.partial.failed() => None,
         }
     }
 
-    async fn abandoned(&self, policy: AbandonPolicy) {
+    async fn abandoned(&self, unread: usize) {
         loop {
             self.job.partial.wait_for_no_readers().await;
-            match self.try_abandon(policy) {
+            match self.try_abandon(unread) {
                 Some(true) => return,
                 // A reader may never join, and then the fetch completes.
                 Some(false) => self.job.partial.wait_for_reader().await,
@@ -464,20 +449,17 @@ impl FillGuard {
 
     /// Whether the fill is abandoned because it has no readers, and then removes it from the table.
     /// `None` if it has readers.
-    fn try_abandon(&self, AbandonPolicy { finish_from, unread }: AbandonPolicy) -> Option<bool> {
+    fn try_abandon(&self, unread: usize) -> Option<bool> {
         let partial = &self.job.partial;
         // Requests join under this lock, so the number of readers cannot change before the removal.
         let mut state = lock(&self.fills.0.state);
         if partial.reader_count() > 0 {
             return None;
         }
-        let (received, total) = partial.received_groups().unwrap_or((0, 1));
-        let enough = u64::from(received) * 100 >= u64::from(total) * u64::from(finish_from);
         // The reader of a prefetch leaves when the blob is complete, which may be before the fetch
         // returns.
-        let complete = received == total;
-        let continues =
-            complete || (enough && !partial.is_unrequested() && state.unread() <= unread);
+        let complete = partial.received_groups().is_some_and(|(received, total)| received == total);
+        let continues = complete || (!partial.is_unrequested() && state.unread() <= unread);
         if !continues {
             state.active.remove(&partial.id());
         }
@@ -487,34 +469,19 @@ impl FillGuard {
 
 impl Drop for FillGuard {
     fn drop(&mut self) {
-        {
-            let mut state = lock(&self.fills.0.state);
-            let id = self.job.partial.id();
-            // An abandoned fill was removed before, and the table may have its successor.
-            if state.active.get(&id).is_some_and(|other| Arc::ptr_eq(other, &self.job.partial)) {
-                state.active.remove(&id);
-            }
-            state.fetching = state.fetching.saturating_sub(self.fetching_count());
-            // Under the lock, so that the slot cannot be taken from this fill again by preemption.
-            self.job.partial.fail(FillError::Stopped);
+        let mut state = lock(&self.fills.0.state);
+        let id = self.job.partial.id();
+        // An abandoned fill was removed before, and the table may have its successor.
+        if state.active.get(&id).is_some_and(|other| Arc::ptr_eq(other, &self.job.partial)) {
+            state.active.remove(&id);
         }
+        state.fetching = state.fetching.saturating_sub(self.fetching_count());
+        // Under the lock, so that the slot cannot be taken from this fill again by preemption.
+        self.job.partial.fail(FillError::Stopped);
     }
 }
 
-/// Conditions for a fill to continue without readers.
-#[derive(Clone, Copy)]
-struct AbandonPolicy {
-    finish_from: u8,
-    unread: usize,
-}
-
-impl AbandonPolicy {
-    fn of(&Config { finish_from, unread, .. }: &Config) -> Self {
-        Self { finish_from, unread }
-    }
-}
-
-async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, policy: AbandonPolicy) {
+async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, unread: usize) {
     let partial = Arc::clone(&active.job.partial);
     let id = partial.id();
     // The request may have missed the cache just before the previous fill of this blob completed.
@@ -526,7 +493,7 @@ async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, policy: Aba
     }
     let fetched = {
         let fetch = pin!(deps.upstream.fetch(&partial, active.job.range));
-        active.run_unless_abandoned(policy, fetch).await
+        active.run_unless_abandoned(unread, fetch).await
     };
     let Some(fetched): Option<Result<(Arc<Blob>, Reservation), _>> = fetched else {
         // Releases the slot before the metric changes, so that tests can rely on the order.
@@ -549,7 +516,7 @@ async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, policy: Aba
     };
     if Manifest::has_manifest_prefix(whole.bytes(), whole.len()) {
         // Its shards may be found now, even if the directory does not list them.
-        lock(&active.fills.0.state).absent.clear();
+        lock(&active.fills.0.state).absent.until.clear();
     }
     active.fetched();
     if !partial.is_unrequested() {

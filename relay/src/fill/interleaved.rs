@@ -37,7 +37,7 @@ const BLOBS: usize = 3;
 struct World {
     blobs: [(Arc<Blob>, AtomicUsize); BLOBS],
     fills: Fills,
-    finish_from: u8,
+    unread: usize,
 }
 
 /// One group of a blob.
@@ -74,9 +74,9 @@ impl Drop for Fetching<'_> {
 impl World {
     fn new(blobs: &[Arc<Blob>; BLOBS], fills: Fills) -> Self {
         let blobs = blobs.each_ref().map(|whole| (Arc::clone(whole), AtomicUsize::new(0)));
-        // Always continue without readers, or from half of the blob, or only with all of it.
-        let finish_from = [0, 50, 100][thread_rng().gen_range(0..3)];
-        Self { blobs, fills, finish_from }
+        // No fill continues without readers, or one, or all.
+        let unread = [0, 1, BLOBS][thread_rng().gen_range(0..3)];
+        Self { blobs, fills, unread }
     }
 
     fn id(&self, n: usize) -> BlobId {
@@ -105,12 +105,11 @@ impl World {
     /// Runs a fill like [`fill`], but without a cache.
     async fn fill(&self, mut active: FillGuard) {
         let partial = Arc::clone(&active.job.partial);
-        let policy = AbandonPolicy { finish_from: self.finish_from, unread: BLOBS };
-        match active.run_unless_abandoned(policy, self.fetch(&partial)).await {
+        match active.run_unless_abandoned(self.unread, self.fetch(&partial)).await {
             None => {
                 assert!(partial.assemble().is_none(), "a complete blob is kept");
                 let requested = !partial.is_unrequested();
-                let continues = requested && self.finish_from == 0 && !partial.was_preempted();
+                let continues = requested && self.unread == BLOBS && !partial.was_preempted();
                 assert!(!continues, "a requested blob is fetched to the end");
             }
             Some(Err(error)) => partial.fail(FillError::Fetch(error)),
@@ -335,9 +334,8 @@ fn cached_blobs_were_fetched_once() {
             let (_, _lock) = files.open().await.unwrap();
             let stop = CancellationToken::new();
             let runner_deps = Arc::clone(&deps);
-            let policy = AbandonPolicy { finish_from: 0, unread: BLOBS };
             let running = spawn(run(runner, stop.clone(), move |active| {
-                fill(active, Arc::clone(&runner_deps), policy)
+                fill(active, Arc::clone(&runner_deps), BLOBS)
             }));
             let viewers: Vec<JoinHandle<()>> = (0..9)
                 .map(|n| {

@@ -9,24 +9,40 @@ fn config() -> Config {
     Config { parallel: 2, ..Config::default() }
 }
 
-/// Continues from a given percentage, with any number of other fills without readers.
-fn policy(finish_from: u8) -> AbandonPolicy {
-    AbandonPolicy { finish_from, unread: 99 }
-}
+/// A limit on fills without readers that no test reaches.
+const MANY: usize = 99;
 
 fn id(n: u8) -> BlobId {
     BlobId([n; 32])
 }
 
+fn join(fills: &Fills, n: u8) -> JoinResult {
+    fills.join(id(n), None, None, false, Instant::now())
+}
+
+/// Requests a new blob at each call, for the client at 10.0.0.`host`.
+fn joining(fills: &Fills) -> impl FnMut(u8) -> JoinResult {
+    let mut next = 0;
+    move |host| {
+        next += 1;
+        let client = ClientId::at([10, 0, 0, host].into());
+        fills.join(id(next), None, Some(client), false, Instant::now())
+    }
+}
+
+fn reader_of(joined: JoinResult) -> BlobReader {
+    let JoinResult::Fill(reader) = joined else { panic!("there is a free slot") };
+    reader
+}
+
 #[test]
 fn one_fill_per_blob_up_to_the_limit() {
     let (fills, mut runner) = build(&config());
-    let now = Instant::now();
     for _ in 0..3 {
-        assert!(matches!(fills.join(id(1), None, None, false, now), JoinResult::Fill(_)));
+        assert!(matches!(join(&fills, 1), JoinResult::Fill(_)));
     }
-    assert!(matches!(fills.join(id(2), None, None, false, now), JoinResult::Fill(_)));
-    assert!(matches!(fills.join(id(3), None, None, false, now), JoinResult::Full));
+    assert!(matches!(join(&fills, 2), JoinResult::Fill(_)));
+    assert!(matches!(join(&fills, 3), JoinResult::Full));
     assert_eq!(fills.in_flight(), 2);
     let jobs: Vec<_> = std::iter::from_fn(|| runner.queue.try_recv().ok()).collect();
     assert_eq!(jobs.iter().map(|job| job.partial.id()).collect::<Vec<_>>(), [id(1), id(2)]);
@@ -35,9 +51,7 @@ fn one_fill_per_blob_up_to_the_limit() {
 #[test]
 fn dropped_fill_notifies_readers_and_leaves_the_table() {
     let (fills, mut runner) = build(&config());
-    let JoinResult::Fill(reader) = fills.join(id(1), None, None, false, Instant::now()) else {
-        panic!()
-    };
+    let reader = reader_of(join(&fills, 1));
     let job = runner.queue.try_recv().unwrap();
     drop(FillGuard::new(fills.clone(), job));
     assert_eq!(reader.wait_for_length().now_or_never(), Some(Err(FillError::Stopped)));
@@ -45,17 +59,16 @@ fn dropped_fill_notifies_readers_and_leaves_the_table() {
 }
 
 #[test]
-fn abandoned_fill_ends_unless_enough_was_fetched() {
+fn fill_without_readers_ends_beyond_the_limit() {
     let (fills, mut runner) = build(&config());
-    let now = Instant::now();
-    let JoinResult::Fill(reader) = fills.join(id(1), None, None, false, now) else { panic!() };
+    let reader = reader_of(join(&fills, 1));
     let active = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
-    assert!(active.abandoned(policy(50)).now_or_never().is_none(), "it has a reader");
+    assert!(active.abandoned(0).now_or_never().is_none(), "it has a reader");
     drop(reader);
-    assert!(active.abandoned(policy(0)).now_or_never().is_none(), "it always goes on");
-    assert!(active.abandoned(policy(50)).now_or_never().is_some());
+    assert!(active.abandoned(MANY).now_or_never().is_none(), "it always goes on");
+    assert!(active.abandoned(0).now_or_never().is_some());
     // The next request starts a new fill, which the end of the old one does not affect.
-    let JoinResult::Fill(next) = fills.join(id(1), None, None, false, now) else { panic!() };
+    let next = reader_of(join(&fills, 1));
     drop(active);
     assert_eq!(fills.in_flight(), 1);
     assert!(next.wait_for_length().now_or_never().is_none());
@@ -73,17 +86,17 @@ fn prefetches_use_half_of_the_slots() {
     let PrefetchResult::Joined(again) = fills.prefetch(id(1), now) else { panic!() };
     drop(again);
     let active = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
-    assert!(active.abandoned(policy(0)).now_or_never().is_none());
+    assert!(active.abandoned(MANY).now_or_never().is_none());
     drop(prefetch);
-    assert!(active.abandoned(policy(0)).now_or_never().is_some(), "even where others always go on");
+    assert!(active.abandoned(MANY).now_or_never().is_some(), "even where others always go on");
     assert_eq!(fills.in_flight(), 0);
     drop(active);
 
     let PrefetchResult::Started(prefetch) = fills.prefetch(id(1), now) else { panic!() };
     let active = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
-    let JoinResult::Fill(viewer) = fills.join(id(1), None, None, false, now) else { panic!() };
+    let viewer = reader_of(join(&fills, 1));
     drop((prefetch, viewer));
-    assert!(active.abandoned(policy(0)).now_or_never().is_none(), "it was requested");
+    assert!(active.abandoned(MANY).now_or_never().is_none(), "it was requested");
 }
 
 #[test]
@@ -95,22 +108,17 @@ fn complete_prefetch_is_kept_without_readers() {
     partial.claim_length(GROUP_LEN + 1).unwrap();
     let group = |index, bytes: Vec<u8>| Group { index, bytes: bytes.into() };
     assert!(partial.insert_group(group(0, vec![0; GROUP_LEN as usize]), &[]));
-    assert!(active.abandoned(policy(0)).now_or_never().is_none(), "it has a reader");
+    assert!(active.abandoned(MANY).now_or_never().is_none(), "it has a reader");
     assert!(partial.insert_group(group(1, vec![0]), &[]));
     drop(prefetch);
-    assert!(active.abandoned(policy(100)).now_or_never().is_none());
+    assert!(active.abandoned(0).now_or_never().is_none());
 }
 
 #[test]
 fn stalled_fills_per_client_are_limited_when_crowded() {
     let (fills, mut runner) =
         build(&Config { parallel: 8, searches_per_source: 2, ..Config::default() });
-    let now = Instant::now();
-    let mut next = 0;
-    let mut join = |host| {
-        next += 1;
-        fills.join(id(next), None, Some(ClientId::at([10, 0, 0, host].into())), false, now)
-    };
+    let mut join = joining(&fills);
     // While slots are free, no client is limited.
     let first_client: Vec<_> = std::iter::repeat_with(|| join(1))
         .map_while(|joined| match joined {
@@ -142,16 +150,8 @@ fn stalled_fills_per_client_are_limited_when_crowded() {
 fn full_table_preempts_client_with_most_stalled_fills() {
     let (fills, mut runner) =
         build(&Config { parallel: 6, searches_per_source: 3, ..Config::default() });
-    let now = Instant::now();
-    let mut next = 0;
-    let mut join = |host| {
-        next += 1;
-        fills.join(id(next), None, Some(ClientId::at([10, 0, 0, host].into())), false, now)
-    };
-    let readers = [1, 1, 1, 2, 2, 2].map(|host| match join(host) {
-        JoinResult::Fill(reader) => reader,
-        _ => panic!("there is a free slot"),
-    });
+    let mut join = joining(&fills);
+    let readers = [1, 1, 1, 2, 2, 2].map(&mut join).map(reader_of);
     let mut start_fill = || FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
     let mut jobs: Vec<FillGuard> = (0..6).map(|_| start_fill()).collect();
     // The last blob of the second client has a source.
@@ -164,7 +164,7 @@ fn full_table_preempts_client_with_most_stalled_fills() {
     let results = readers.each_ref().map(|reader| reader.wait_for_length().now_or_never());
     assert_eq!(results, [preempted, None, None, None, None, Some(Ok(1))]);
     assert!(
-        jobs[0].run_unless_abandoned(policy(0), std::future::pending::<()>()).now_or_never()
+        jobs[0].run_unless_abandoned(MANY, std::future::pending::<()>()).now_or_never()
             == Some(None)
     );
     assert_eq!(lock(&fills.0.state).fetching, 6);
@@ -184,16 +184,8 @@ fn full_table_preempts_client_with_most_stalled_fills() {
 fn slow_fill_counts_as_stalled() {
     let (fills, mut runner) =
         build(&Config { parallel: 4, searches_per_source: 2, ..Config::default() });
-    let now = Instant::now();
-    let mut next = 0;
-    let mut join = |host| {
-        next += 1;
-        fills.join(id(next), None, Some(ClientId::at([10, 0, 0, host].into())), false, now)
-    };
-    let readers = [1, 2, 3, 4].map(|host| match join(host) {
-        JoinResult::Fill(reader) => reader,
-        _ => panic!("there is a free slot"),
-    });
+    let mut join = joining(&fills);
+    let readers = [1, 2, 3, 4].map(&mut join).map(reader_of);
     let jobs: Vec<_> = std::iter::from_fn(|| runner.queue.try_recv().ok()).collect();
     for job in &jobs {
         job.partial.claim_length(100 * GROUP_LEN).unwrap();
@@ -228,14 +220,13 @@ fn slow_fill_counts_as_stalled() {
 #[test]
 fn abandoned_fills_are_limited() {
     let (fills, mut runner) = build(&Config { parallel: 8, ..Config::default() });
-    let now = Instant::now();
-    let policy = AbandonPolicy { finish_from: 0, unread: 2 };
+    let unread = 2;
     let mut guards = Vec::new();
     for n in 0..4 {
-        let JoinResult::Fill(reader) = fills.join(id(n), None, None, false, now) else { panic!() };
+        let reader = reader_of(join(&fills, n));
         let active = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
         drop(reader);
-        guards.push((active.abandoned(policy).now_or_never().is_some(), active));
+        guards.push((active.abandoned(unread).now_or_never().is_some(), active));
     }
     assert_eq!(
         guards.iter().map(|(ended, _)| *ended).collect::<Vec<_>>(),
@@ -243,14 +234,14 @@ fn abandoned_fills_are_limited() {
     );
     // If a reader joins such a fill and leaves again, the limit still applies.
     let (_, first) = &guards[0];
-    let mut first = std::pin::pin!(first.abandoned(policy));
+    let mut first = std::pin::pin!(first.abandoned(unread));
     assert!(first.as_mut().now_or_never().is_none());
-    let JoinResult::Fill(again) = fills.join(id(0), None, None, false, now) else { panic!() };
+    let again = reader_of(join(&fills, 0));
     assert!(first.as_mut().now_or_never().is_none());
-    let JoinResult::Fill(reader) = fills.join(id(4), None, None, false, now) else { panic!() };
+    let reader = reader_of(join(&fills, 4));
     let another = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
     drop(reader);
-    assert!(another.abandoned(policy).now_or_never().is_none(), "two without readers");
+    assert!(another.abandoned(unread).now_or_never().is_none(), "two without readers");
     drop(again);
     assert!(first.now_or_never().is_some(), "it is the third now");
 }
@@ -258,16 +249,8 @@ fn abandoned_fills_are_limited() {
 #[test]
 fn client_with_most_stalled_fills_preempts_none() {
     let (fills, mut runner) = build(&Config { parallel: 4, ..Config::default() });
-    let now = Instant::now();
-    let mut next = 0;
-    let mut join = |host| {
-        next += 1;
-        fills.join(id(next), None, Some(ClientId::at([10, 0, 0, host].into())), false, now)
-    };
-    let readers = [1, 2, 2, 2].map(|host| match join(host) {
-        JoinResult::Fill(reader) => reader,
-        _ => panic!("there is a free slot"),
-    });
+    let mut join = joining(&fills);
+    let readers = [1, 2, 2, 2].map(&mut join).map(reader_of);
     let slow = runner.queue.try_recv().unwrap();
     slow.partial.age(Duration::from_secs(60));
     assert!(matches!(join(2), JoinResult::Full));
