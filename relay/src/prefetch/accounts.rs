@@ -18,7 +18,7 @@ const SLOTS: usize = 13;
 /// Bytes prefetched for one account.
 #[derive(Clone, Copy, Debug, Default)]
 struct HourlyUsage {
-    /// Ring buffer by slot.
+    /// By slot, the newest first.
     bytes: [u64; SLOTS],
     /// The newest slot in use.
     slot: u64,
@@ -27,18 +27,15 @@ struct HourlyUsage {
 impl HourlyUsage {
     /// Clears the slots that are more than an hour older than `slot`.
     fn advance(&mut self, slot: u64) {
-        let passed = slot.saturating_sub(self.slot).min(SLOTS as u64);
-        for offset in 1..=passed {
-            if let Some(bytes) = self.at(self.slot.saturating_add(offset)) {
-                *bytes = 0;
-            }
+        for _ in 0..slot.saturating_sub(self.slot).min(SLOTS as u64) {
+            self.bytes.rotate_right(1);
+            self.bytes[0] = 0;
         }
         self.slot = self.slot.max(slot);
     }
 
-    fn at(&mut self, slot: u64) -> Option<&mut u64> {
-        let at = usize::try_from(slot % SLOTS as u64).ok()?;
-        self.bytes.get_mut(at)
+    fn add(&mut self, bytes: u64) {
+        self.bytes[0] = self.bytes[0].saturating_add(bytes);
     }
 
     fn sum(&self) -> u64 {
@@ -54,27 +51,26 @@ pub(super) struct AccountBudgets {
     /// Accounts with usage within the last hour; none is evicted earlier. At most `warm.accounts`
     /// entries of about 250 bytes.
     usage: LruCache<AccountId, HourlyUsage>,
-    capacity: usize,
 }
 
 impl AccountBudgets {
     pub(super) fn new(max_bytes: u64, capacity: usize, now: Instant) -> Self {
         let size = NonZeroUsize::new(capacity).unwrap_or(NonZeroUsize::MIN);
-        Self { max_bytes, start: now, usage: LruCache::sparse(size), capacity: size.get() }
+        Self { max_bytes, start: now, usage: LruCache::sparse(size) }
     }
 
     /// Takes `bytes` from an account's budget, if enough is left.
     pub(super) fn take(&mut self, account: AccountId, bytes: u64, now: Instant) -> bool {
         let slot = self.slot(now);
         self.expire(slot);
-        if !self.usage.contains(&account) && self.usage.len() >= self.capacity {
+        if !self.usage.contains(&account) && self.usage.len() >= self.usage.cap().get() {
             return false;
         }
         let mut usage = self.usage.peek(&account).copied().unwrap_or_default();
         usage.advance(slot);
         let allowed = usage.sum().saturating_add(bytes) <= self.max_bytes;
         if allowed {
-            Self::add_bytes(&mut usage, bytes);
+            usage.add(bytes);
             self.usage.put(account, usage);
         }
         allowed
@@ -86,14 +82,7 @@ impl AccountBudgets {
         // An account is charged only after a grant within the last hour, so it is in the table.
         if let Some(usage) = self.usage.get_mut(&account) {
             usage.advance(slot);
-            Self::add_bytes(usage, bytes);
-        }
-    }
-
-    fn add_bytes(usage: &mut HourlyUsage, bytes: u64) {
-        let slot = usage.slot;
-        if let Some(counted) = usage.at(slot) {
-            *counted = counted.saturating_add(bytes);
+            usage.add(bytes);
         }
     }
 

@@ -17,14 +17,13 @@ struct Entry {
 pub(super) struct UnreadPrefetches {
     /// In order of arrival; at most `warm.table` entries of about 150 bytes.
     entries: LruCache<BlobId, Entry>,
-    max_entries: usize,
     bytes: u64,
 }
 
 impl UnreadPrefetches {
     pub(super) fn new(max_entries: usize) -> Self {
         let size = NonZeroUsize::new(max_entries).unwrap_or(NonZeroUsize::MIN);
-        Self { entries: LruCache::sparse(size), max_entries: size.get(), bytes: 0 }
+        Self { entries: LruCache::sparse(size), bytes: 0 }
     }
 
     /// Total length of the unread blobs.
@@ -34,7 +33,7 @@ impl UnreadPrefetches {
 
     /// Whether `more` entries fit.
     pub(super) fn has_space(&self, more: usize) -> bool {
-        self.entries.len().saturating_add(more) <= self.max_entries
+        self.entries.len().saturating_add(more) <= self.entries.cap().get()
     }
 
     /// Adds a prefetched blob. The caller has checked [`Self::has_space`] before the fetch.

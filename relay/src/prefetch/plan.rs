@@ -358,10 +358,8 @@ impl PrefetchPlanner {
         if started_fill && !used {
             self.ledger.insert(id, len, now);
         }
-        let PrefetchItem { kind: BlobKind::Manifest { shards, total_len }, trigger, .. } = item
-        else {
-            return Ok(());
-        };
+        let BlobKind::Manifest { shards, total_len } = item.kind else { return Ok(()) };
+        let trigger = item.trigger;
         let PrefetchTrigger::Announced(account) = trigger else { return Ok(()) };
         let matches_announcement = |manifest: &Manifest| {
             u32::try_from(manifest.shards().len()) == Ok(shards)

@@ -84,22 +84,12 @@ mod tests {
             (90, Some(Refusal::Prefetch), Some(Refusal::NewViewer)),
             (1000, Some(Refusal::Prefetch), Some(Refusal::NewViewer)),
         ] {
-            assert_eq!(
-                shed_refusal(full(percent), THRESHOLDS, Prefetch, true),
-                prefetch,
-                "{percent}"
-            );
+            let refusal =
+                |priority, served| shed_refusal(full(percent), THRESHOLDS, priority, served);
+            assert_eq!(refusal(Prefetch, true), prefetch, "{percent}");
             for priority in [Play, Seek] {
-                assert_eq!(
-                    shed_refusal(full(percent), THRESHOLDS, priority, true),
-                    None,
-                    "{percent}"
-                );
-                assert_eq!(
-                    shed_refusal(full(percent), THRESHOLDS, priority, false),
-                    new,
-                    "{percent}"
-                );
+                assert_eq!(refusal(priority, true), None, "{percent}");
+                assert_eq!(refusal(priority, false), new, "{percent}");
             }
         }
     }

@@ -135,6 +135,10 @@ mod tests {
     use super::*;
     use Priority::{Play, Seek};
 
+    fn viewer() -> ViewerState {
+        ViewerState::new(PeerId::random(), None, ClientId::at([10, 0, 0, 1].into()), 100)
+    }
+
     #[test]
     fn range_after_a_jump_is_a_seek() {
         let mut history = ReadHistory::default();
@@ -155,9 +159,7 @@ mod tests {
 
     #[test]
     fn relay_resuming_a_blob_does_not_seek() {
-        let identity = libp2p::identity::Keypair::generate_ed25519();
-        let client = ClientId::at([10, 0, 0, 1].into());
-        let viewer = ViewerState::new(identity.public().to_peer_id(), None, client, 100);
+        let viewer = viewer();
         let rest = Some((500_000, 1_000_000));
         assert_eq!(viewer.infer_priority(BlobId([1; 32]), rest, false), Play);
         assert_eq!(viewer.infer_priority(BlobId([1; 32]), rest, true), Seek);
@@ -165,9 +167,7 @@ mod tests {
 
     #[tokio::test]
     async fn responses_wait_for_seeks_within_a_limit() {
-        let identity = libp2p::identity::Keypair::generate_ed25519();
-        let client = ClientId::at([10, 0, 0, 1].into());
-        let viewer = Arc::new(ViewerState::new(identity.public().to_peer_id(), None, client, 100));
+        let viewer = Arc::new(viewer());
         let mut waited = Duration::ZERO;
         assert_eq!(viewer.wait_for_seeks(&mut waited).await, Duration::ZERO);
         let (first, second) = (viewer.seeking(), viewer.seeking());

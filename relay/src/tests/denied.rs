@@ -7,21 +7,28 @@ use super::{
 use crate::{BlobId, Config, ContentId, DenyError, ProviderRecord};
 use std::{
     fs,
+    path::PathBuf,
     time::{Duration, SystemTime},
 };
 
-#[tokio::test(flavor = "multi_thread")]
-async fn denied_content_is_neither_served_nor_fetched() {
+/// A deny list with this text, its folder, and settings that name it.
+fn deny_list(text: &str) -> (PathBuf, tempfile::TempDir, Config) {
     let dir = tempfile::tempdir().unwrap();
     let list = dir.path().join("denied.txt");
+    fs::write(&list, text).unwrap();
+    (list.clone(), dir, Config { deny_list: Some(list), ..config() })
+}
+
+fn shard(manifest: &crate::Manifest) -> BlobId {
+    manifest.shards()[0].id.into()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_content_is_neither_served_nor_fetched() {
     let origin = Node::start(Role::Origin, config()).await;
     let denied = origin.publish(&noise(100_000, 81)).await;
     let other = origin.publish(&noise(100_000, 82)).await;
-    let shard = |manifest: &crate::Manifest| BlobId::from(manifest.shards()[0].id);
-    fs::write(&list, format!("{} # court order\n", denied.id())).unwrap();
-
-    let mut settings = config();
-    settings.deny_list = Some(list.clone());
+    let (list, _dir, settings) = deny_list(&format!("{} # court order\n", denied.id()));
     let relay = Node::relay_of([origin.source()], settings).await;
     let viewer = relay.viewer().await;
     assert!(viewer.manifest(denied.id()).await.is_err());
@@ -46,17 +53,13 @@ async fn denied_content_is_neither_served_nor_fetched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn contents_of_a_denied_account_are_not_served() {
-    let dir = tempfile::tempdir().unwrap();
-    let list = dir.path().join("denied.txt");
-    fs::write(&list, "# none yet").unwrap();
+    let (list, _dir, settings) = deny_list("# none yet");
     let origin = Node::start(Role::Origin, config()).await;
     let registered = origin.publish(&noise(100_000, 83)).await;
     let other = origin.publish(&noise(100_000, 84)).await;
-    let shard = |manifest: &crate::Manifest| BlobId::from(manifest.shards()[0].id);
     let chain = Chain::default();
     chain.publish(registered.id(), registered.total_len(), 2);
 
-    let settings = Config { deny_list: Some(list.clone()), ..config() };
     let relay = Node::start_on_chain(&chain, Role::Relay, settings).await;
     relay.directory.add_everywhere(origin.source());
     let viewer = relay.viewer().await;
@@ -75,13 +78,10 @@ async fn contents_of_a_denied_account_are_not_served() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_entry_does_not_wait_for_missing_contents() {
-    let dir = tempfile::tempdir().unwrap();
-    let list = dir.path().join("denied.txt");
-    fs::write(&list, "").unwrap();
+    let (list, _dir, mut settings) = deny_list("");
     let origin = Node::start(Role::Origin, config()).await;
     let film = origin.publish(&noise(60_000, 85)).await;
     let shard = BlobId::from(film.shards()[0].id);
-    let mut settings = Config { deny_list: Some(list.clone()), ..config() };
     settings.upstream.directory_timeout = Duration::from_secs(60);
     let relay = Node::start(Role::Relay, settings).await;
     relay.directory.hang_empty_lookups();
@@ -100,13 +100,10 @@ async fn new_entry_does_not_wait_for_missing_contents() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_account_ends_the_problem_of_its_contents() {
-    let dir = tempfile::tempdir().unwrap();
-    let list = dir.path().join("denied.txt");
-    fs::write(&list, PUBLISHER).unwrap();
+    let (list, _dir, settings) = deny_list(PUBLISHER);
     let chain = Chain::default();
     chain.publish(ContentId(blob(10, 86).0), 10, 1);
     chain.set_unreadable(true);
-    let settings = Config { deny_list: Some(list.clone()), ..config() };
     let relay = Node::start_on_chain(&chain, Role::Relay, settings).await;
     let is_reported =
         || relay.problems.list().iter().any(|problem| problem.kind == "denied_accounts");

@@ -142,14 +142,10 @@ fn ineligible_announcements_are_refused() {
     let mut announce = |announced: AnnouncedContent| plan.announced(&announced, &cache, now);
     assert_eq!(announce(AnnouncedContent { by: None, ..good }), Err(PrefetchRefusal::Unbound));
     assert_eq!(announce(announced(&film, 1, 499)), Err(PrefetchRefusal::Reputation));
-    assert_eq!(
-        announce(AnnouncedContent { shards: 0, ..good }),
-        Err(PrefetchRefusal::ManifestMismatch)
-    );
-    assert_eq!(
-        announce(AnnouncedContent { shards: u32::MAX, ..good }),
-        Err(PrefetchRefusal::ManifestMismatch)
-    );
+    for shards in [0, u32::MAX] {
+        let refused = announce(AnnouncedContent { shards, ..good });
+        assert_eq!(refused, Err(PrefetchRefusal::ManifestMismatch));
+    }
     assert_eq!(announce(good), Ok(()));
     assert_eq!(announce(announced(&film, 2, 900)), Err(PrefetchRefusal::Known));
     cache.cached.borrow_mut().insert(self::film(2, 1).id().into());
