@@ -2,10 +2,11 @@
 
 use std::{
     collections::{HashSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use libp2p::PeerId;
+use nsn_base::sync::lock;
 use nsn_client::api::AnnouncedContent;
 use nsn_p2p::gossip;
 use nsn_relay::ContentId;
@@ -33,13 +34,13 @@ impl Default for Announcements {
 impl Announcements {
     /// All announcements, newest first.
     pub fn newest(&self) -> Vec<AnnouncedContent> {
-        self.lock().iter().rev().cloned().collect()
+        lock(&self.newest).iter().rev().cloned().collect()
     }
 
     /// Authors of the announcements without duplicates, newest first.
     pub(super) fn authors(&self) -> Vec<PeerId> {
         let mut seen = HashSet::new();
-        let announcements = self.lock();
+        let announcements = lock(&self.newest);
         let authors = announcements.iter().rev().filter_map(|announced| announced.by.parse().ok());
         authors.filter(|author| seen.insert(*author)).collect()
     }
@@ -72,7 +73,7 @@ impl Announcements {
     /// Removes this node's announcement of a content that it has deleted.
     pub(super) fn remove_own(&self, content: ContentId, own: PeerId) {
         let (content, own) = (content.to_string(), own.to_string());
-        self.lock().retain(|known| known.content_id != content || known.by != own);
+        lock(&self.newest).retain(|known| known.content_id != content || known.by != own);
     }
 
     /// The contents that this node announces from now on.
@@ -81,7 +82,7 @@ impl Announcements {
     }
 
     fn add(&self, announcement: AnnouncedContent) {
-        let mut announcements = self.lock();
+        let mut announcements = lock(&self.newest);
         // A repeated announcement moves to the end.
         announcements
             .retain(|old| old.content_id != announcement.content_id || old.by != announcement.by);
@@ -89,10 +90,6 @@ impl Announcements {
             announcements.pop_front();
         }
         announcements.push_back(announcement);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<AnnouncedContent>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,10 +7,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use nsn_base::sync::lock;
 use nsn_p2p::{Overlay, PeerId, gossip};
 use nsn_relay::{BlobId, ContentId, Relay, store::PublishedContent};
 use prometheus_endpoint::{CounterVec, Opts, PrometheusError, Registry, U64, register};
@@ -82,7 +83,7 @@ impl Announcer {
         let content = Announced { id, total_len, shards };
         let is_sent = self.announce(content).await;
         if !is_sent {
-            let mut waiting = self.waiting();
+            let mut waiting = lock(&self.waiting);
             waiting.retain(|other| other.id != id);
             if waiting.len() < MAX_WAITING {
                 waiting.push_back(content);
@@ -93,7 +94,7 @@ impl Announcer {
 
     /// Stops announcing a content that was deleted.
     pub(super) fn forget(&self, id: ContentId) {
-        self.waiting().retain(|other| other.id != id);
+        lock(&self.waiting).retain(|other| other.id != id);
         self.announcements.remove_own(id, self.own_id);
     }
 
@@ -123,21 +124,16 @@ impl Announcer {
                 if !self.announce(content).await {
                     break;
                 }
-                self.waiting().retain(|other| *other != content);
+                lock(&self.waiting).retain(|other| *other != content);
             }
         }
     }
 
     /// The oldest content that waits, if there is a peer to announce it to.
     async fn next_waiting(&self) -> Option<Announced> {
-        let content = self.waiting().front().copied()?;
+        let content = lock(&self.waiting).front().copied()?;
         let status = self.overlay.current()?.peers.status().await.ok()?;
         (status.connected_peers > 0).then_some(content)
-    }
-
-    /// The queue is consistent after a panic too, since each change is a single call.
-    fn waiting(&self) -> MutexGuard<'_, VecDeque<Announced>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Announces one of the contents stored by `relay` every `interval`, in rotation.
@@ -210,11 +206,11 @@ mod tests {
         for id in [ids[0], ids[1], ids[0]] {
             assert!(!announcer.announce_new(id, 1, 1).await);
         }
-        let waiting: Vec<_> = announcer.waiting().iter().map(|content| content.id).collect();
+        let waiting: Vec<_> = lock(&announcer.waiting).iter().map(|content| content.id).collect();
         assert_eq!(waiting, [ids[1], ids[0]]);
         assert_eq!(announcements.newest().len(), 2);
         announcer.forget(ids[0]);
-        assert_eq!(announcer.waiting().len(), 1);
+        assert_eq!(lock(&announcer.waiting).len(), 1);
         assert_eq!(announcements.newest()[0].content_id, ids[1].to_string());
     }
 

@@ -9,12 +9,7 @@ mod super_nodes;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    future::ready,
-    net::SocketAddr,
-    sync::{Mutex, OnceLock, PoisonError},
-    time::Duration,
-};
+use std::{future::ready, net::SocketAddr, time::Duration};
 
 use crate::config::directory::Config;
 use futures::{Stream, StreamExt, future::BoxFuture, stream};
@@ -185,7 +180,7 @@ impl Directory {
         others_timeout: Duration,
     ) -> Result<Vec<Source>, DirectoryError> {
         let providers_found = overlay.dht.stream_providers(keys, limit);
-        let lookup = ProviderLookup::default();
+        let mut lookup = ProviderLookup::default();
         let peers = lookup.without_local(providers_found, overlay.peers.local());
         let trusted = peers.filter_map(|peer| ready((!self.graylisted(&peer)).then_some(peer)));
         let providers = self.with_records(overlay, trusted);
@@ -274,14 +269,14 @@ impl nsn_relay::Directory for Directory {
 /// Providers that a lookup found, and its error.
 #[derive(Default)]
 struct ProviderLookup {
-    providers: Mutex<Vec<PeerId>>,
-    failure: OnceLock<DirectoryError>,
+    providers: Vec<PeerId>,
+    failure: Option<DirectoryError>,
 }
 
 impl ProviderLookup {
     /// The providers found, except this node, which has already searched its own stores.
     fn without_local<'a, E: std::fmt::Display + Send + 'a>(
-        &'a self,
+        &'a mut self,
         found: impl Stream<Item = Result<PeerId, E>> + Send + 'a,
         local: PeerId,
     ) -> impl Stream<Item = PeerId> + Send + 'a {
@@ -289,12 +284,11 @@ impl ProviderLookup {
             ready(match found {
                 Ok(peer) if peer == local => None,
                 Ok(peer) => {
-                    self.providers.lock().unwrap_or_else(PoisonError::into_inner).push(peer);
+                    self.providers.push(peer);
                     Some(peer)
                 }
                 Err(error) => {
-                    // A lookup yields at most one error.
-                    let _ = self.failure.set(lookup_error(error));
+                    self.failure = Some(lookup_error(error));
                     None
                 }
             })
@@ -304,9 +298,9 @@ impl ProviderLookup {
     /// Called when no source was found. `Ok` means that the blob has no provider. Otherwise returns
     /// the lookup's error, or the providers that are `trusted` but unreachable now.
     fn check_not_found(self, trusted: impl Fn(&PeerId) -> bool) -> Result<(), DirectoryError> {
-        let mut providers = self.providers.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut providers = self.providers;
         if providers.is_empty() {
-            return self.failure.into_inner().map_or(Ok(()), Err);
+            return self.failure.map_or(Ok(()), Err);
         }
         let reason = format!("none of {} providers is reachable and trusted", providers.len());
         providers.retain(trusted);

@@ -7,10 +7,11 @@ use std::{
     collections::{HashMap, hash_map::Entry},
     fs, io,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use nsn_base::sync::lock;
 use nsn_client::{
     api::PublishResult,
     inbox::{self, Inbox},
@@ -92,7 +93,7 @@ impl Publisher {
             let publisher = self.clone();
             // Deleting a large file takes seconds. The panic hook has reported a panic.
             let _ = tokio::task::spawn_blocking(move || {
-                let is_published = |name: &str| publisher.jobs.lock().contains_key(name);
+                let is_published = |name: &str| lock(&publisher.jobs.0).contains_key(name);
                 publisher.inbox.remove_leftovers(is_published);
             })
             .await;
@@ -105,7 +106,7 @@ impl Publisher {
 
     /// Progress of the publication of `name`, if it is running or waiting.
     pub fn progress(&self, name: &str) -> Option<Progress> {
-        self.jobs.lock().get(name).map(|job| *job.progress.borrow())
+        lock(&self.jobs.0).get(name).map(|job| *job.progress.borrow())
     }
 
     /// Publishes the file `name` of the inbox. The publication continues on the services' threads
@@ -159,7 +160,7 @@ impl Publisher {
     /// cancelled.
     pub async fn cancel(&self, name: &str) -> bool {
         let Some((cancel, mut ended)) =
-            self.jobs.lock().get(name).map(|job| (job.cancel.clone(), job.ended.clone()))
+            lock(&self.jobs.0).get(name).map(|job| (job.cancel.clone(), job.ended.clone()))
         else {
             return false;
         };
@@ -209,18 +210,13 @@ impl Jobs {
     /// Adds a publication, until the guard is dropped.
     fn add(&self, name: &str, progress: watch::Receiver<Progress>) -> Result<JobGuard, Error> {
         let (cancel, ended) = (CancellationToken::new(), watch::Sender::new(None));
-        match self.lock().entry(name.to_owned()) {
+        match lock(&self.0).entry(name.to_owned()) {
             Entry::Occupied(_) => return Err(Error::Running(name.to_owned())),
             Entry::Vacant(entry) => {
                 entry.insert(Job { progress, cancel: cancel.clone(), ended: ended.subscribe() })
             }
         };
         Ok(JobGuard { jobs: self.clone(), name: name.to_owned(), cancel, ended })
-    }
-
-    /// The map is consistent after a panic too, since each change is a single call.
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Job>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -234,7 +230,7 @@ struct JobGuard {
 
 impl Drop for JobGuard {
     fn drop(&mut self) {
-        self.jobs.lock().remove(&self.name);
+        lock(&self.jobs.0).remove(&self.name);
     }
 }
 

@@ -6,14 +6,14 @@ use std::{
     future::Future,
     panic::AssertUnwindSafe,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use nsn_base::{Problems, backoff::backoff};
+use nsn_base::{Problems, backoff::backoff, sync::lock};
 use prometheus_endpoint::{CounterVec, GaugeVec, Opts, PrometheusError, Registry, U64, register};
 use tokio::{sync::watch, time::Instant};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::config::ServiceFailure;
 
@@ -27,15 +27,10 @@ const SETTLED: Duration = Duration::from_secs(5);
 const HEALTHY: Duration = Duration::from_secs(120);
 
 /// Holds the handle of a supervised service; empty while the service is down.
+#[derive(Clone)]
 pub struct ServiceSlot<H> {
     running: watch::Sender<Option<H>>,
     failure: Arc<Mutex<Option<&'static str>>>,
-}
-
-impl<H> Clone for ServiceSlot<H> {
-    fn clone(&self) -> Self {
-        Self { running: self.running.clone(), failure: self.failure.clone() }
-    }
 }
 
 impl<H: Clone> ServiceSlot<H> {
@@ -61,17 +56,12 @@ impl<H: Clone> ServiceSlot<H> {
         if self.running.borrow().is_some() {
             return None;
         }
-        *self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.failure)
     }
 
     /// Sets the handle, or clears it.
     pub(super) fn set(&self, handle: Option<H>) {
         self.running.send_replace(handle);
-    }
-
-    fn set_failure(&self, reason: &Failure) {
-        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
-        *failure = Some(reason.label());
     }
 }
 
@@ -147,11 +137,12 @@ pub(super) async fn supervise<H: Clone>(
             Err(panic) => Failure::Panic(panic_text(&*panic)),
             Ok(Err(error)) => Failure::Error(error),
             Ok(Ok((handle, running))) => {
-                // A separate task contains a panic of the driver.
-                let mut task = tokio::spawn(running);
-                let _abort_if_dropped = AbortOnDrop(task.abort_handle());
+                // A separate task contains a panic of the driver. It is aborted if the supervisor is
+                // dropped, at the drain limit.
+                let mut task = AbortOnDropHandle::new(tokio::spawn(running));
+                let up = policy.metrics.up.with_label_values(&[name]);
                 slot.set(Some(handle));
-                set_up(&policy, name, 1);
+                up.set(1);
                 let end = match tokio::time::timeout(SETTLED, &mut task).await {
                     Ok(end) => end,
                     Err(_) => {
@@ -160,7 +151,7 @@ pub(super) async fn supervise<H: Clone>(
                     }
                 };
                 slot.set(None);
-                set_up(&policy, name, 0);
+                up.set(0);
                 match end {
                     Ok(Ok(())) if shutdown.is_cancelled() => return,
                     Ok(Ok(())) => Failure::Ended,
@@ -177,7 +168,7 @@ pub(super) async fn supervise<H: Clone>(
         }
         failures = if started.elapsed() >= HEALTHY { 1 } else { failures.saturating_add(1) };
         policy.metrics.failures.with_label_values(&[name, outcome.label()]).inc();
-        slot.set_failure(&outcome);
+        *lock(&slot.failure) = Some(outcome.label());
         policy.problems.report(
             problem(name),
             format!("the service `{name}` fails: {outcome}"),
@@ -208,23 +199,27 @@ pub(super) async fn supervise<H: Clone>(
     }
 }
 
-/// Aborts the driver when the supervisor is dropped, at the drain limit.
-struct AbortOnDrop(tokio::task::AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-fn set_up(policy: &Policy, name: &str, up: u64) {
-    policy.metrics.up.with_label_values(&[name]).set(up);
+/// Like [`supervise`], for a service that has no handle and is started by calling `run`.
+pub(super) async fn supervise_task<F>(
+    name: &'static str,
+    policy: Policy,
+    shutdown: CancellationToken,
+    run: impl Fn(CancellationToken) -> F,
+) where
+    F: Future<Output = Result<(), BoxError>> + Send + 'static,
+{
+    let build = move |token| Ok(((), Box::pin(run(token)) as ServiceFuture));
+    supervise(name, policy, ServiceSlot::empty(), shutdown, build).await;
 }
 
 /// Why a service ended before the shutdown.
+#[derive(Debug, thiserror::Error)]
 enum Failure {
+    #[error("exited unexpectedly")]
     Ended,
+    #[error("{0}")]
     Error(BoxError),
+    #[error("panicked: {0}")]
     Panic(String),
 }
 
@@ -234,16 +229,6 @@ impl Failure {
             Self::Ended => "ended",
             Self::Error(_) => "error",
             Self::Panic(_) => "panic",
-        }
-    }
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Ended => f.write_str("exited unexpectedly"),
-            Self::Error(error) => write!(f, "{error}"),
-            Self::Panic(text) => write!(f, "panicked: {text}"),
         }
     }
 }

@@ -10,12 +10,12 @@
 use std::{
     error::Error,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use jsonrpsee::core::async_trait;
-use nsn_base::Problems;
+use nsn_base::{Problems, sync::lock};
 use nsn_runtime::{Header, opaque::Block};
 use sc_consensus::{BlockImportParams, Verifier};
 use sp_consensus::block_validation::{
@@ -119,7 +119,7 @@ impl Clock {
         if !is_announced && slot_start <= clock + self.slot {
             return;
         }
-        let mut check = self.check.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut check = lock(&self.check);
         let (difference, direction) = match check.observe(slot_start, clock, Instant::now()) {
             Verdict::Unsure => return,
             Verdict::Right => return self.problems.clear(PROBLEM),

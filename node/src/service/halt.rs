@@ -6,10 +6,11 @@
 use std::{
     future::poll_fn,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     task::Poll,
 };
 
+use nsn_base::sync::lock;
 use prometheus_endpoint::PrometheusError;
 use sc_service::TaskManager;
 use tokio::runtime::Handle;
@@ -26,7 +27,7 @@ impl HaltGuard {
         async move {
             let mut task = pin!(task);
             poll_fn(|context| {
-                let is_halted = is_halted.lock().unwrap_or_else(PoisonError::into_inner);
+                let is_halted = lock(&is_halted);
                 if *is_halted { Poll::Pending } else { task.as_mut().poll(context) }
             })
             .await
@@ -46,7 +47,7 @@ impl HaltGuard {
 impl Drop for HaltGuard {
     fn drop(&mut self) {
         for is_halted in &self.0 {
-            *is_halted.lock().unwrap_or_else(PoisonError::into_inner) = true;
+            *lock(is_halted) = true;
         }
     }
 }

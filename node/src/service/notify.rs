@@ -3,7 +3,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{FutureExt as _, future::BoxFuture};
 use nsn_runtime::opaque::Block;
 use sc_network_sync::SyncingService;
 use sd_notify::NotifyState;
@@ -34,19 +33,17 @@ pub(super) async fn run(chain: Arc<SyncingService<Block>>, services: Option<Hand
     loop {
         pings.tick().await;
         // Without an answer, this waits for ever. An error means that the node is stopping.
-        let status = Arc::clone(&chain);
-        let status = async move { _ = status.status().await }.boxed();
-        expect("the chain's synchronisation", limit, status).await;
-        if let Some(services) = services.clone() {
-            let task = async move { _ = services.spawn(async {}).await }.boxed();
-            expect("the off-chain services", limit, task).await;
+        _ = expect("the chain's synchronisation", limit, chain.status()).await;
+        if let Some(services) = &services {
+            _ = expect("the off-chain services", limit, services.spawn(async {})).await;
         }
         send(&[NotifyState::Watchdog]);
     }
 }
 
 /// Waits for an answer. Logs an error if there is none after half of the watchdog's time.
-async fn expect<T>(name: &'static str, limit: Duration, mut answer: BoxFuture<'static, T>) -> T {
+async fn expect<T>(name: &str, limit: Duration, answer: impl Future<Output = T>) -> T {
+    let mut answer = std::pin::pin!(answer);
     if let Ok(answer) = timeout(limit / 2, &mut answer).await {
         return answer;
     }
@@ -88,8 +85,7 @@ mod tests {
         let answer = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
             7
-        }
-        .boxed();
+        };
         assert_eq!(expect("a test", Duration::from_millis(2), answer).await, 7);
     }
 }

@@ -2,11 +2,11 @@
 
 use std::{
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use nsn_base::clock::sleep_until;
+use nsn_base::{clock::sleep_until, sync::lock};
 use nsn_chain_view::BlockRef;
 use nsn_p2p::OverlayKey;
 use nsn_runtime::Hash;
@@ -259,7 +259,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
                 || assigned.get(&subject.binding).is_some_and(|it| !it.is_empty())
         });
         let (subjects, lookups): (Vec<_>, _) = {
-            let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+            let cache = lock(&self.cache);
             let claims = audited.map(|subject| (*subject, cache.claims(&subject.key)));
             (claims.collect(), cache.pick(self.config.lookups, &mut rng))
         };
@@ -304,7 +304,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
 
     /// Saves the cache for a restart of the node.
     async fn save_cache(&self) {
-        let records = self.cache.lock().unwrap_or_else(PoisonError::into_inner).to_records();
+        let records = lock(&self.cache).to_records();
         let file = self.file.clone();
         if let Err(error) = blocking(move || Ok(file.save(records)?)).await {
             tracing::warn!(target: "nsn::audit", %error, "cannot save the audit state");

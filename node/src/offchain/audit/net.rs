@@ -2,13 +2,13 @@
 
 use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use libp2p::PeerId;
-use nsn_base::{address::quic_socket, clock::unix_ms};
+use nsn_base::{address::quic_socket, clock::unix_ms, sync::lock};
 use nsn_p2p::{
     AddressPolicy, Overlay, OverlayKey,
     dht::Key,
@@ -160,7 +160,7 @@ impl ProbeNetwork {
         if key == self.own_key {
             return self.own_endpoint().ok_or(ProbeResult::NoAddress);
         }
-        let last_known = self.cache().endpoint(&key);
+        let last_known = lock(&self.cache).endpoint(&key);
         let now_ms = unix_ms();
         if let Some(endpoint) = last_known.as_ref().filter(|endpoint| endpoint.is_current(now_ms)) {
             return Ok(endpoint.clone());
@@ -173,11 +173,11 @@ impl ProbeNetwork {
         match timeout(self.config.record_timeout, overlay.peers.service_record(peer)).await {
             Ok(Ok(record)) => {
                 let endpoint = self.endpoint_of(&record);
-                self.cache().set_endpoint(key, Some(endpoint.clone()));
+                lock(&self.cache).set_endpoint(key, Some(endpoint.clone()));
                 Some(endpoint).filter(is_usable).ok_or(ProbeResult::NoAddress)
             }
             Ok(Err(ServiceError::NotOffered)) => {
-                self.cache().set_endpoint(key, None);
+                lock(&self.cache).set_endpoint(key, None);
                 Err(ProbeResult::NoAddress)
             }
             Ok(Err(ServiceError::Busy | ServiceError::Closed(_))) => {
@@ -192,7 +192,7 @@ impl ProbeNetwork {
         if let Some(overlay) = self.overlay.current() {
             overlay.peers.report_unresponsive(peer);
         }
-        let mut cache = self.cache();
+        let mut cache = lock(&self.cache);
         if let Some(endpoint) = cache.endpoint(&key).filter(|endpoint| endpoint.super_node) {
             cache.set_endpoint(key, Some(ShardEndpoint { expires_ms: 0, ..endpoint }));
         }
@@ -228,7 +228,7 @@ impl ProbeNetwork {
     /// failure here does not count: the probe then requests a part of the manifest itself, and that
     /// result counts.
     async fn manifest(&self, peer: &Peer, content: ContentId) -> Option<KnownManifest> {
-        if let Some(known) = self.cache().manifest(content) {
+        if let Some(known) = lock(&self.cache).manifest(content) {
             return Some(known);
         }
         let (max_len, timeout) = (self.config.max_manifest_len(), self.config.deadline);
@@ -236,7 +236,7 @@ impl ProbeNetwork {
             Ok(manifest) => {
                 let len = u32::try_from(manifest.encode().len()).ok()?;
                 let known = KnownManifest { manifest: Arc::new(manifest), len };
-                self.cache().store_manifest(content, known.clone());
+                lock(&self.cache).store_manifest(content, known.clone());
                 Some(known)
             }
             Err(error) => {
@@ -244,10 +244,5 @@ impl ProbeNetwork {
                 None
             }
         }
-    }
-
-    /// The cache is consistent after a panic too, since each change is a single call.
-    fn cache(&self) -> MutexGuard<'_, AuditCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,9 +5,10 @@
 
 use std::{
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
+use nsn_base::sync::lock;
 use nsn_p2p::OverlayKey;
 use nsn_relay::{ContentId, Manifest};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
@@ -30,7 +31,7 @@ pub(super) async fn record_own<F: Future<Output = Option<Manifest>>>(
             Err(RecvError::Closed) => std::future::pending().await,
         };
         let manifest = read(content).await;
-        let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = lock(&cache);
         cache.record_announcement(own_key, content, true);
         if let Some(manifest) = manifest
             && let Ok(len) = u32::try_from(manifest.encode().len())

@@ -106,7 +106,7 @@ async fn fresh_node_never_denies_a_provided_blob() {
 async fn failed_lookup_and_unreachable_provider_are_errors() {
     let (local, other) = (PeerId::random(), PeerId::random());
     let look_up = |found: Vec<Result<PeerId, &'static str>>| async move {
-        let lookup = ProviderLookup::default();
+        let mut lookup = ProviderLookup::default();
         let others: Vec<PeerId> = lookup.without_local(stream::iter(found), local).collect().await;
         (others, lookup.check_not_found(|_| true).is_ok())
     };

@@ -8,13 +8,14 @@
 use std::{
     cmp::Reverse,
     num::NonZeroUsize,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
 use futures::{StreamExt, stream};
 use libp2p::{Multiaddr, PeerId};
 use lru::LruCache;
+use nsn_base::sync::lock;
 use nsn_chain_view::ChainView;
 use nsn_p2p::{
     AddressPolicy, Overlay, OverlayKey,
@@ -177,7 +178,7 @@ impl Inner {
     }
 
     fn cached(&self, region: &Region, now: Instant) -> Option<Arc<[FoundRelay]>> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = lock(&self.cache);
         let entry = cache.get_mut(region)?;
         if now < entry.until {
             return Some(entry.relays.clone());
@@ -194,7 +195,7 @@ impl Inner {
 
     fn cache_result(&self, region: &Region, relays: Arc<[FoundRelay]>, now: Instant) {
         let age = if relays.is_empty() { self.config.keep_nothing } else { self.config.keep_found };
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = lock(&self.cache);
         cache
             .put(region.clone(), CachedSearch { until: now + age, refreshing_until: None, relays });
     }

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -12,6 +12,7 @@ use jsonrpsee::{
     core::server::ConnectionId,
     types::{ErrorObject, ErrorObjectOwned},
 };
+use nsn_base::sync::lock;
 use nsn_p2p::{
     GossipHandle, Overlay,
     gossip::{Message, PublishError, Subscription, Topic},
@@ -83,16 +84,12 @@ pub(super) struct SubscriptionLimits(Arc<Mutex<HashMap<ConnectionId, usize>>>);
 pub(super) struct SubscriptionPermit(SubscriptionLimits, ConnectionId);
 
 impl SubscriptionLimits {
-    fn lock(&self) -> MutexGuard<'_, HashMap<ConnectionId, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reserves a subscription for a connection.
     pub(super) fn reserve(
         &self,
         connection: ConnectionId,
     ) -> Result<SubscriptionPermit, ErrorObjectOwned> {
-        let mut counts = self.lock();
+        let mut counts = lock(&self.0);
         if counts.values().sum::<usize>() >= MAX_SUBSCRIPTIONS {
             return Err(failed(format!(
                 "this node already has {MAX_SUBSCRIPTIONS} subscriptions to topics, its maximum: close one, or use another node"
@@ -112,7 +109,7 @@ impl SubscriptionLimits {
 
 impl Drop for SubscriptionPermit {
     fn drop(&mut self) {
-        let mut counts = self.0.lock();
+        let mut counts = lock(&self.0.0);
         if let Some(count) = counts.get_mut(&self.1) {
             *count -= 1;
             if *count == 0 {
@@ -284,6 +281,6 @@ mod tests {
         let refused = reserve(0).err().unwrap();
         assert!(refused.message().contains("this connection has 6"), "{refused}");
         drop(permits);
-        assert!(limits.lock().is_empty());
+        assert!(lock(&limits.0).is_empty());
     }
 }

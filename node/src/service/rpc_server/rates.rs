@@ -4,13 +4,13 @@
 use std::{
     net::IpAddr,
     num::{NonZeroU32, NonZeroUsize},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use http::{Method, Request};
 use jsonrpsee::server::ws;
 use lru::LruCache;
-use nsn_base::address::SourcePrefix;
+use nsn_base::{address::SourcePrefix, sync::lock};
 use nsn_http::TrustedProxies;
 use sc_rpc_server::MiddlewareLayer;
 
@@ -41,7 +41,7 @@ impl RateLimits {
             // A proxy on this machine adds the address of its client.
             let client = TrustedProxies::default().viewer(remote, request.headers());
             let client = SourcePrefix::from_ip(client.unwrap_or(remote));
-            let mut limits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut limits = lock(&self.0);
             limits.get_or_insert(client, new).clone()
         })
     }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::HashSet,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use futures::{FutureExt, future::BoxFuture};
@@ -13,6 +13,7 @@ use jsonrpsee::{
     server::middleware::rpc::RpcServiceT,
     types::{Request, error::METHOD_NOT_FOUND_CODE},
 };
+use nsn_base::sync::lock;
 use tower::Layer;
 
 /// Maximum number of logged origins: any page can invent more. 100 * 300 bytes = 30 KB.
@@ -42,7 +43,7 @@ impl Refusals {
 
     /// Adds an origin. Returns false if it is not new, or if there are too many.
     fn insert(&self, origin: &Arc<str>) -> bool {
-        let mut origins = self.origins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut origins = lock(&self.origins);
         origins.len() < MAX_ORIGINS && origins.insert(origin.clone())
     }
 }
