@@ -11,11 +11,7 @@ mod parse;
 pub mod regions;
 mod schema;
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fmt::Display, fs, path::Path, time::Duration};
 
 use nsn_base::region::Region;
 use sc_service::ChainType;
@@ -111,45 +107,31 @@ impl Default for Settings {
 /// it. The error of the chain's database would not name the directory.
 ///
 /// # Errors
-/// [`Error::Folder`].
+/// If they cannot.
 pub fn ensure_data_dir(folder: &Path) -> Result<(), Error> {
     let created = fs::create_dir_all(folder).and_then(|()| tempfile::tempfile_in(folder));
-    created.map(drop).map_err(|source| Error::Folder { path: folder.to_owned(), source })
+    created.map(drop).map_err(|error| {
+let folder = folder.display();
+Error(format!(
+                "cannot use the data directory {folder}: {error}; choose a writable one with --base-path"
+))})
 }
 
-/// Why the settings cannot be used.
+/// Why the settings cannot be used, in one line that states what to change.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The data directory cannot be used.
-    #[error("cannot use the data directory {}: {source}; choose a writable one with --base-path", .path.display())]
-    Folder {
-        /// Path of the directory.
-        path: PathBuf,
-        /// Error of the operating system.
-        source: io::Error,
-    },
-    /// The file of `--nsn-config` cannot be read.
-    #[error("--nsn-config {}: {source}", .path.display())]
-    Read {
-        /// Path of the file.
-        path: PathBuf,
-        /// Error of the operating system.
-        source: io::Error,
-    },
-    /// The file of `--nsn-config` is not valid.
-    #[error("--nsn-config {}: {reason}", .path.display())]
-    Parse {
-        /// Path of the file.
-        path: PathBuf,
-        /// The first error, with its position and what to write instead.
-        reason: String,
-    },
-    /// Two settings contradict each other, or a value is out of range.
-    #[error("{0}")]
-    Invalid(String),
+#[error("{0}")]
+pub struct Error(String);
+
+impl Error {
     /// The settings cannot be written as TOML or JSON.
-    #[error("cannot print the settings: {0}")]
-    Print(String),
+    fn print(error: impl Display) -> Self {
+        Self(format!("cannot print the settings: {error}"))
+    }
+
+    /// A value in `table` is out of range.
+    fn in_table(table: &str, error: impl Display) -> Self {
+        Self(format!("[{table}] {error}"))
+    }
 }
 
 /// Maximum of [`Settings::announce_every`] on test chains. Less than half an audit window there.
@@ -180,7 +162,7 @@ impl EffectiveSettings {
     /// the defaults.
     ///
     /// # Errors
-    /// See [`enum@Error`]. Each message is one line and states what to change.
+    /// If the file cannot be read, a value is out of range, or two settings contradict each other.
     pub fn resolve(args: &NsnArgs) -> Result<Self, Error> {
         let mut settings = match &args.nsn_config {
             None => Settings::default(),
@@ -238,12 +220,9 @@ impl EffectiveSettings {
         if let Some((flag, _)) =
             test_options.into_iter().find(|(_, is_used)| *is_used && !is_test_chain)
         {
-            return Err(Error::Invalid(format!(
-                "{flag} works on development and local chains only"
-            )));
+            return Err(Error(format!("{flag} works on development and local chains only")));
         }
-        let overlay = self.settings.overlay.validate();
-        overlay.map_err(|error| Error::Invalid(format!("[overlay] {error}")))?;
+        self.settings.overlay.validate().map_err(|error| Error::in_table("overlay", error))?;
         Ok(self)
     }
 
@@ -261,8 +240,7 @@ impl EffectiveSettings {
     /// # Errors
     /// Never for settings that were resolved.
     pub fn to_json(&self) -> Result<String, Error> {
-        let json = serde_json::to_value(&self.settings);
-        let mut json = json.map_err(|error| Error::Print(error.to_string()))?;
+        let mut json = serde_json::to_value(&self.settings).map_err(Error::print)?;
         crate::retired::add_settings(&mut json);
         Ok(json.to_string())
     }
@@ -288,7 +266,7 @@ impl Settings {
     }
 
     fn check(&self) -> Result<(), Error> {
-        let invalid = |text: String| Err(Error::Invalid(text));
+        let invalid = |text: String| Err(Error(text));
         if self.no_overlay && (self.super_node || self.relay) {
             return invalid(
                 "no_overlay cannot be combined with super_node or relay, which need the overlay's directory: remove one of them"
@@ -301,13 +279,11 @@ impl Settings {
         if self.announce_every < Duration::from_secs(1) {
             return invalid("announce_every must be at least 1s".into());
         }
-        self.audit.validate().map_err(|error| Error::Invalid(format!("[audit] {error}")))?;
-        self.directory
-            .validate()
-            .map_err(|error| Error::Invalid(format!("[directory] {error}")))?;
-        self.regions.validate().map_err(|error| Error::Invalid(format!("[regions] {error}")))?;
-        self.shards.validate().map_err(|error| Error::Invalid(format!("[shards] {error}")))?;
-        self.http.validate().map_err(|error| Error::Invalid(format!("[http] {error}")))
+        self.audit.validate().map_err(|error| Error::in_table("audit", error))?;
+        self.directory.validate().map_err(|error| Error::in_table("directory", error))?;
+        self.regions.validate().map_err(|error| Error::in_table("regions", error))?;
+        self.shards.validate().map_err(|error| Error::in_table("shards", error))?;
+        self.http.validate().map_err(|error| Error::in_table("http", error))
     }
 }
 
@@ -410,7 +386,7 @@ mod tests {
     #[test]
     fn invalid_settings_are_refused() {
         let error = with_file("no_overlay = true\nrelay = true\n", NsnArgs::default()).unwrap_err();
-        assert!(matches!(error, Error::Invalid(_)));
+        assert!(error.0.starts_with("no_overlay cannot be combined"), "{error}");
         with_file("region = \"Europe!\"\n", NsnArgs::default()).unwrap_err();
         with_file("service_threads = 0\n", NsnArgs::default()).unwrap_err();
         with_file("announce_every = \"1ms\"\n", NsnArgs::default()).unwrap_err();
@@ -445,13 +421,8 @@ mod tests {
             assert!(error.starts_with(flag), "{error}");
             for kind in [ChainType::Development, ChainType::Local] {
                 let effective = resolved().for_chain(kind, true).unwrap();
-                assert_eq!(
-                    (effective.withhold, effective.fault.is_some()),
-                    match flag {
-                        "--test-panic" => (false, true),
-                        _ => (true, false),
-                    }
-                );
+                assert_eq!(effective.withhold, flag == "--test-withhold");
+                assert_eq!(effective.fault.is_some(), flag == "--test-panic");
             }
         }
         assert!(!EffectiveSettings::resolve(&NsnArgs::default()).unwrap().withhold);

@@ -15,7 +15,8 @@ use super::{
 
 /// Reads the file of `--nsn-config`.
 pub(super) fn read(path: &Path) -> Result<Settings, Error> {
-    let bytes = fs::read(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
+    let failed = |reason: String| Error(format!("--nsn-config {}: {reason}", path.display()));
+    let bytes = fs::read(path).map_err(|error| failed(error.to_string()))?;
     let settings = text_file::decode(&bytes).map_err(|error| error.to_string()).and_then(|text| {
         let text = sizes_to_numbers(text);
         let settings = DeTable::parse(&text).and_then(|mut file| {
@@ -31,7 +32,7 @@ pub(super) fn read(path: &Path) -> Result<Settings, Error> {
         });
         settings.map_err(|error| explain(&text, &error))
     });
-    settings.map_err(|reason| Error::Parse { path: path.to_owned(), reason })
+    settings.map_err(failed)
 }
 
 /// Replaces sizes such as `"20GiB"` by their number of bytes, where the setting is a number.

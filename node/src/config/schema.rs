@@ -36,8 +36,8 @@ pub(super) fn tables(settings: &Settings) -> Result<Vec<Table>, Error> {
         .with(|schema| schema.inline_subschemas = true)
         .into_generator()
         .into_root_schema_for::<Settings>();
-    let values = toml::Table::try_from(settings).map_err(print_error)?;
-    let defaults = toml::Table::try_from(Settings::default()).map_err(print_error)?;
+    let values = toml::Table::try_from(settings).map_err(Error::print)?;
+    let defaults = toml::Table::try_from(Settings::default()).map_err(Error::print)?;
     let mut tables = Vec::new();
     add_table(&mut tables, String::new(), schema.as_value(), &values, &defaults)?;
     Ok(tables)
@@ -75,7 +75,7 @@ fn add_table(
                 description: description(schema),
                 toml: match value {
                     Some(value) => toml::to_string_pretty(&BTreeMap::from([(key, value)]))
-                        .map_err(print_error)?,
+                        .map_err(Error::print)?,
                     None => format!("#{key} =\n"),
                 },
                 default: default.cloned(),
@@ -102,8 +102,4 @@ fn is_integer(schema: &Value) -> bool {
         Some(Value::Array(types)) => types.iter().any(|kind| kind == "integer"),
         kind => kind.is_some_and(|kind| kind == "integer"),
     }
-}
-
-fn print_error(error: toml::ser::Error) -> Error {
-    Error::Print(error.to_string())
 }
