@@ -8,7 +8,6 @@ pub mod directory;
 mod explain;
 mod file;
 mod parse;
-pub mod regions;
 mod schema;
 
 use std::{fmt::Display, fs, path::Path, time::Duration};
@@ -71,8 +70,6 @@ pub struct Settings {
     pub audit: audit::Config,
     /// Searching the directory for the sources of a shard.
     pub directory: directory::Config,
-    /// Searching the directory for the relays of a region.
-    pub regions: regions::Config,
     /// The overlay: peer-to-peer network for gossip, the directory and shard streams.
     pub overlay: nsn_p2p::Config,
     /// Storing, caching and serving shards.
@@ -95,7 +92,6 @@ impl Default for Settings {
             announce_every: Duration::from_secs(600),
             audit: audit::Config::default(),
             directory: directory::Config::default(),
-            regions: regions::Config::default(),
             overlay: nsn_p2p::Config::default(),
             shards: nsn_relay::Config::default(),
             http: nsn_http::Config::default(),
@@ -281,7 +277,6 @@ impl Settings {
         }
         self.audit.validate().map_err(|error| Error::in_table("audit", error))?;
         self.directory.validate().map_err(|error| Error::in_table("directory", error))?;
-        self.regions.validate().map_err(|error| Error::in_table("regions", error))?;
         self.shards.validate().map_err(|error| Error::in_table("shards", error))?;
         self.http.validate().map_err(|error| Error::in_table("http", error))
     }

@@ -40,18 +40,18 @@ pub(crate) fn remove_settings(file: &mut DeTable<'_>) -> Vec<&'static str> {
     changed.map(|(path, _)| path.as_str()).collect()
 }
 
-/// The retired settings: table, key and value.
+/// The retired settings: table (empty at the top level), key and value.
 pub(crate) fn settings() -> impl Iterator<Item = (&'static str, &'static str, &'static Value)> {
-    RETIRED
-        .settings
-        .iter()
-        .filter_map(|(path, value)| path.rsplit_once('.').map(|(table, key)| (table, key, value)))
+    RETIRED.settings.iter().map(|(path, value)| {
+        let (table, key) = path.rsplit_once('.').unwrap_or(("", path));
+        (table, key, value)
+    })
 }
 
 /// Adds the retired settings to the settings in JSON.
 pub(crate) fn add_settings(json: &mut serde_json::Value) {
     for (table, key, value) in settings() {
-        let table = json.pointer_mut(&format!("/{}", table.replace('.', "/")));
+        let table = table.split_terminator('.').try_fold(&mut *json, |it, key| it.get_mut(key));
         if let Some(table) = table.and_then(serde_json::Value::as_object_mut) {
             table.insert(key.to_owned(), serde_json::to_value(value).unwrap_or_default());
         }

@@ -20,7 +20,7 @@ use nsn_p2p::{
     AddressPolicy, Overlay,
     dht::{self, Key},
     identity::key_of,
-    peers::ServiceRecord,
+    peers::{ServiceError, ServiceRecord},
 };
 use nsn_relay::{
     BlobId, ContentId, DirectoryError, ProvideClass, ProviderRecord, Source, SuperNode,
@@ -131,18 +131,10 @@ impl Directory {
     }
 
     async fn with_record(&self, overlay: &Overlay, peer: PeerId) -> Provider {
-        let record = timeout(self.config.record_timeout, overlay.peers.service_record(peer)).await;
-        let (shard_addrs, load) = match record {
-            Ok(Ok(record)) => (self.allowed_addrs(&record), Some(record.load)),
-            Ok(Err(error)) => {
-                tracing::debug!(target: "nsn::services", %peer, %error, "no service record");
-                (Vec::new(), None)
-            }
-            Err(_) => {
-                tracing::debug!(target: "nsn::services", %peer, "service record timed out");
-                (Vec::new(), None)
-            }
-        };
+        let request = overlay.peers.service_record(peer);
+        let record = record_within(self.config.record_timeout, peer, request).await;
+        let shard_addrs = record.as_ref().map(|it| self.allowed_addrs(it)).unwrap_or_default();
+        let load = record.map(|record| record.load);
         // Only used for ranking, so the best block will do, even if a reorg reverts it.
         let seeder_score =
             key_of(&peer).and_then(|key| self.chain.best_scores(&key)).map(|scores| scores.seeder);
@@ -306,6 +298,22 @@ impl ProviderLookup {
         providers.retain(trusted);
         Err(DirectoryError { reason, unreachable: providers })
     }
+}
+
+/// The answer to a `request` for the service record of `peer`; `None` if it fails or exceeds `limit`.
+pub(super) async fn record_within<R>(
+    limit: Duration,
+    peer: PeerId,
+    request: impl Future<Output = Result<R, ServiceError>>,
+) -> Option<R> {
+    match timeout(limit, request).await {
+        Ok(Ok(record)) => return Some(record),
+        Ok(Err(error)) => {
+            tracing::debug!(target: "nsn::services", %peer, %error, "no service record")
+        }
+        Err(_) => tracing::debug!(target: "nsn::services", %peer, "service record timed out"),
+    }
+    None
 }
 
 /// The first item of `items`, and all others that follow it within `timeout_of_others`.

@@ -326,12 +326,7 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
         max_keys,
         announcements.clone(),
     );
-    let relays = region::Finder::new(
-        settings.regions.clone(),
-        overlay.clone(),
-        chain.clone(),
-        address_policy,
-    );
+    let relays = region::Finder::new(overlay.clone(), chain.clone(), address_policy);
 
     let threads = runtime::Threads::new(settings.service_threads)?;
     let identity = nsn_p2p::Identity::from_secret(secret)?;

@@ -24,10 +24,27 @@ use nsn_p2p::{
     peers::{PeerView, Region, ServiceRecord},
 };
 use pallet_reputation_runtime_api::Scores;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::sync::Semaphore;
 
-use crate::config::regions::Config;
-use crate::offchain::{ServiceSlot, http};
+use crate::offchain::{ServiceSlot, directory::record_within, http};
+
+/// Maximum number of relays whose service record is requested in one search, and at a time.
+const MAX_ASKED: usize = 32;
+const PARALLEL: usize = 16;
+
+/// Timeout for the service record of one relay, including the time to dial it.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time for which a search result is cached, and an empty one.
+const KEEP_FOUND: Duration = Duration::from_secs(10);
+const KEEP_NOTHING: Duration = Duration::from_secs(2);
+
+/// Maximum number of regions with a cached result. With 32 relays of up to 2.2 KiB each (eight
+/// addresses of 256 bytes), that is at most 4.5 MB.
+const MAX_KEPT: NonZeroUsize = NonZeroUsize::new(64).unwrap();
+
+/// Maximum number of concurrent searches; further ones are refused.
+const MAX_SEARCHES: usize = 16;
 
 /// Round-trip time assumed for relays that are not connected.
 const ASSUMED_RTT: Duration = Duration::from_millis(100);
@@ -71,7 +88,6 @@ pub enum FindError {
 pub struct Finder(Arc<Inner>);
 
 struct Inner {
-    config: Config,
     overlay: ServiceSlot<Overlay>,
     chain: ChainView,
     policy: AddressPolicy,
@@ -90,16 +106,13 @@ struct CachedSearch {
 impl Finder {
     /// Creates a finder on `overlay`.
     pub(in crate::offchain) fn new(
-        config: Config,
         overlay: ServiceSlot<Overlay>,
         chain: ChainView,
         policy: AddressPolicy,
     ) -> Self {
-        let max_cached = NonZeroUsize::new(config.max_kept).unwrap_or(NonZeroUsize::MIN);
         Self(Arc::new(Inner {
-            cache: Mutex::new(LruCache::sparse(max_cached)),
-            searches: Semaphore::new(config.max_searches),
-            config,
+            cache: Mutex::new(LruCache::sparse(MAX_KEPT)),
+            searches: Semaphore::new(MAX_SEARCHES),
             overlay,
             chain,
             policy,
@@ -130,10 +143,10 @@ impl Inner {
     ) -> Result<Arc<[FoundRelay]>, dht::FindError> {
         let providers = overlay.dht.find_providers(Key::region(region), usize::MAX).await?;
         let scores = |key: &OverlayKey| self.chain.scores(key);
-        let selected = candidates(providers, scores, self.config.max_asked);
+        let selected = candidates(providers, scores, MAX_ASKED);
         let mut found: Vec<FoundRelay> = stream::iter(selected)
             .map(|candidate| self.request_record(overlay, region, candidate))
-            .buffer_unordered(self.config.parallel)
+            .buffer_unordered(PARALLEL)
             .filter_map(std::future::ready)
             .collect()
             .await;
@@ -152,18 +165,8 @@ impl Inner {
         region: &Region,
         (peer, key, seeder_score): Candidate,
     ) -> Option<FoundRelay> {
-        let record = overlay.peers.fresh_service_record(peer);
-        let record = match timeout(self.config.record_timeout, record).await {
-            Ok(Ok(record)) => record,
-            Ok(Err(error)) => {
-                tracing::debug!(target: "nsn::services", %peer, %error, "no service record");
-                return None;
-            }
-            Err(_) => {
-                tracing::debug!(target: "nsn::services", %peer, "service record timed out");
-                return None;
-            }
-        };
+        let request = overlay.peers.fresh_service_record(peer);
+        let record = record_within(RECORD_TIMEOUT, peer, request).await?;
         let shard_addrs = serves(&record, region, self.policy)?;
         let https = record.https_addrs.iter().filter(|addr| self.policy.allows(addr));
         Some(FoundRelay {
@@ -184,17 +187,16 @@ impl Inner {
             return Some(entry.relays.clone());
         }
         // While another caller refreshes the result, return the old one.
-        if now < entry.until + self.config.keep_found
-            && entry.refreshing_until.is_some_and(|until| now < until)
+        if now < entry.until + KEEP_FOUND && entry.refreshing_until.is_some_and(|until| now < until)
         {
             return Some(entry.relays.clone());
         }
-        entry.refreshing_until = Some(now + self.config.record_timeout);
+        entry.refreshing_until = Some(now + RECORD_TIMEOUT);
         None
     }
 
     fn cache_result(&self, region: &Region, relays: Arc<[FoundRelay]>, now: Instant) {
-        let age = if relays.is_empty() { self.config.keep_nothing } else { self.config.keep_found };
+        let age = if relays.is_empty() { KEEP_NOTHING } else { KEEP_FOUND };
         let mut cache = lock(&self.cache);
         cache
             .put(region.clone(), CachedSearch { until: now + age, refreshing_until: None, relays });
@@ -350,20 +352,22 @@ mod tests {
     async fn search_results_are_cached_and_empty_ones_briefly() {
         use crate::offchain::test_view::view_of;
         let chain = view_of(identity(1).key(), Scores::default(), Scores::default());
-        let config = Config { max_kept: 2, ..Config::default() };
-        let finder = Finder::new(config.clone(), ServiceSlot::empty(), chain, AddressPolicy::Any);
+        let finder = Finder::new(ServiceSlot::empty(), chain, AddressPolicy::Any);
         let now = Instant::now();
         let ms = Duration::from_millis(1);
         let relays: Arc<[FoundRelay]> = vec![found(1, 500, 0, None)].into();
         let [eu, us, asia] = ["eu", "us", "asia"].map(region);
         finder.0.cache_result(&eu, relays.clone(), now);
         finder.0.cache_result(&us, Arc::default(), now);
-        assert_eq!(finder.0.cached(&eu, now + config.keep_found - ms), Some(relays.clone()));
-        assert_eq!(finder.0.cached(&eu, now + config.keep_found), None);
-        assert_eq!(finder.0.cached(&us, now + config.keep_nothing - ms), Some(Arc::default()));
-        assert_eq!(finder.0.cached(&us, now + config.keep_nothing), None);
+        assert_eq!(finder.0.cached(&eu, now + KEEP_FOUND - ms), Some(relays.clone()));
+        assert_eq!(finder.0.cached(&eu, now + KEEP_FOUND), None);
+        assert_eq!(finder.0.cached(&us, now + KEEP_NOTHING - ms), Some(Arc::default()));
+        assert_eq!(finder.0.cached(&us, now + KEEP_NOTHING), None);
+        for n in 2..MAX_KEPT.get() {
+            finder.0.cache_result(&region(&format!("other-{n}")), relays.clone(), now);
+        }
         finder.0.cache_result(&asia, relays.clone(), now);
-        assert_eq!(finder.0.cached(&eu, now), None, "two regions are kept");
+        assert_eq!(finder.0.cached(&eu, now), None, "the least recently used one is evicted");
         assert_eq!(finder.find(&asia).await.unwrap(), relays, "without a search");
         assert!(matches!(finder.find(&eu).await, Err(FindError::Down)));
     }
