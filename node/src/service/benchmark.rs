@@ -60,13 +60,16 @@ impl Command {
             }
         };
         let folder = existing_folder(&base_path)?;
-        let requirements = requirements();
+        // The SDK takes only the number of cores from its requirements.
+        let (metric, minimum) =
+            (Metric::Blake2256Parallel { num_cores: CORES }, Throughput::from_mibs(0.0));
+        let requirements =
+            Requirements(vec![Requirement { metric, minimum, validator_only: false }]);
         // The SDK only logs an error of the disk, and logs are off here.
         let scratch = tempfile::tempdir_in(folder)?;
         let hardware = sc_sysinfo::gather_hwbench(Some(scratch.path()), &requirements);
         let limit = ExecutionLimit::MaxDuration(SIGNATURES_TIME);
-        let report =
-            Report::new(&requirements, &hardware, sc_sysinfo::benchmark_sr25519_verify(limit));
+        let report = Report::new(&hardware, sc_sysinfo::benchmark_sr25519_verify(limit));
         let text = if *json { report.to_json() } else { report.to_string() };
         // A closed pipe, as with `| head`, is not an error.
         let _ = writeln!(io::stdout(), "{text}");
@@ -79,20 +82,6 @@ fn existing_folder(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
     let folder = path.ancestors().find(|folder| folder.is_dir());
     folder.map(Path::to_path_buf).ok_or_else(|| io::ErrorKind::NotFound.into())
-}
-
-/// What a validator needs. The reference hardware is that of `frame-benchmarking-cli`. The random
-/// writes are half pages, so they count half.
-fn requirements() -> Requirements {
-    let require = |metric, minimum| Requirement { metric, minimum, validator_only: false };
-    Requirements(vec![
-        require(Metric::Blake2256, Throughput::from_mibs(500.0)),
-        require(Metric::Blake2256Parallel { num_cores: CORES }, Throughput::from_mibs(500.0)),
-        require(Metric::Sr25519Verify, Throughput::from_kibs(318.0)),
-        require(Metric::MemCopy, Throughput::from_gibs(5.7)),
-        require(Metric::DiskSeqWrite, Throughput::from_mibs(100.0)),
-        require(Metric::DiskRndWrite, Throughput::from_mibs(40.0)),
-    ])
 }
 
 /// One measurement.
@@ -115,28 +104,19 @@ impl Row {
 struct Report(Vec<Row>);
 
 impl Report {
-    fn new(requirements: &Requirements, hardware: &HwBench, signatures: Throughput) -> Self {
-        let row = |requirement: &Requirement| {
-            let (name, measured) = match requirement.metric {
-                Metric::Blake2256 => ("hashing".to_owned(), Some(hardware.cpu_hashrate_score)),
-                Metric::Blake2256Parallel { num_cores } => (
-                    format!("hashing on {num_cores} cores, each"),
-                    Some(hardware.parallel_cpu_hashrate_score),
-                ),
-                Metric::Sr25519Verify => ("checking signatures".to_owned(), Some(signatures)),
-                Metric::MemCopy => {
-                    ("copying memory".to_owned(), Some(hardware.memory_memcpy_score))
-                }
-                Metric::DiskSeqWrite => {
-                    ("writing to the disk".to_owned(), hardware.disk_sequential_write_score)
-                }
-                Metric::DiskRndWrite => {
-                    ("writing in random order".to_owned(), hardware.disk_random_write_score)
-                }
-            };
-            Row { name, needed: requirement.minimum, measured }
-        };
-        Self(requirements.0.iter().map(row).collect())
+    /// Compares with what a validator needs. The reference hardware is that of
+    /// `frame-benchmarking-cli`. The random writes are half pages, so they count half.
+    fn new(hardware: &HwBench, signatures: Throughput) -> Self {
+        let row = |name: &str, needed, measured| Row { name: name.to_owned(), needed, measured };
+        let (mibs, parallel) = (Throughput::from_mibs, format!("hashing on {CORES} cores, each"));
+        Self(vec![
+            row("hashing", mibs(500.0), Some(hardware.cpu_hashrate_score)),
+            row(&parallel, mibs(500.0), Some(hardware.parallel_cpu_hashrate_score)),
+            row("checking signatures", Throughput::from_kibs(318.0), Some(signatures)),
+            row("copying memory", Throughput::from_gibs(5.7), Some(hardware.memory_memcpy_score)),
+            row("writing to the disk", mibs(100.0), hardware.disk_sequential_write_score),
+            row("writing in random order", mibs(40.0), hardware.disk_random_write_score),
+        ])
     }
 
     fn is_fast(&self) -> bool {
@@ -194,7 +174,7 @@ mod tests {
             disk_sequential_write_score: Some(fast),
             disk_random_write_score: disk.map(Throughput::from_mibs),
         };
-        Report::new(&requirements(), &hardware, fast)
+        Report::new(&hardware, fast)
     }
 
     #[test]
