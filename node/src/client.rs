@@ -1,6 +1,12 @@
-//! The types of the chain's client, which the node, its services and JSON-RPC share.
+//! The chain's client and its other parts, which the node, its services and JSON-RPC share.
 
-use nsn_runtime::opaque::Block;
+use std::sync::Arc;
+
+use codec::Decode;
+use nsn_base::{OverlayKey, Problems};
+use nsn_runtime::{AccountId, Hash, Runtime, opaque::Block};
+use sc_client_api::{HeaderBackend as _, StorageProvider as _};
+use sp_core::storage::StorageKey;
 
 /// The full client of an NSN chain.
 pub type Client = sc_service::TFullClient<
@@ -16,3 +22,32 @@ pub type SelectChain = sc_consensus::LongestChain<Backend, Block>;
 pub type Pool = sc_transaction_pool::TransactionPoolHandle<Block, Client>;
 /// Connects block import with the GRANDPA voter.
 pub type GrandpaLink = sc_consensus_grandpa::LinkHalf<Block, Client, SelectChain>;
+
+/// The parts of a running chain. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct ChainHandles {
+    pub(crate) client: Arc<Client>,
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) pool: Arc<Pool>,
+    pub(crate) keystore: sp_keystore::KeystorePtr,
+    /// The block network.
+    pub(crate) network: Arc<dyn sc_network::service::traits::NetworkService>,
+    pub(crate) sync: Arc<sc_network_sync::SyncingService<Block>>,
+    /// The block time.
+    pub(crate) slot: sp_consensus_aura::SlotDuration,
+    /// The node's list of lasting problems.
+    pub(crate) problems: Problems,
+}
+
+/// The value of `key` in the state of block `at`; `None` if there is none or it cannot be read.
+pub(crate) fn read<T: Decode>(client: &Client, at: Hash, key: &[u8]) -> Option<T> {
+    let encoded = client.storage(at, &StorageKey(key.to_vec())).ok()??;
+    T::decode(&mut encoded.0.as_slice()).ok()
+}
+
+/// The account that `key` is bound to at the finalised block. Costs one database read.
+pub(crate) fn account_of(client: &Client, key: &OverlayKey) -> Option<AccountId> {
+    let key = pallet_reputation::Bound::<Runtime>::hashed_key_for(key);
+    let binding = read(client, client.info().finalized_hash, &key);
+    binding.map(|binding: pallet_reputation::BindingOf<Runtime>| binding.account)
+}

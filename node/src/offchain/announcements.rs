@@ -45,17 +45,14 @@ impl Announcements {
         authors.filter(|author| seen.insert(*author)).collect()
     }
 
-    /// Stores the announcement in a message of the `video` topic and returns it; `None` if the
-    /// message is none (live video).
-    pub(super) fn ingest(&self, message: &gossip::Message) -> Option<gossip::ContentAnnouncement> {
-        let announcement = gossip::ContentAnnouncement::from_bytes(&message.payload).ok()?;
+    /// Stores an announcement by the peer `author`.
+    pub(super) fn ingest(&self, announcement: &gossip::ContentAnnouncement, author: PeerId) {
         self.add(AnnouncedContent {
             content_id: hex::encode(announcement.content_id),
             total_len: announcement.total_len,
             shards: announcement.shards,
-            by: message.author.to_string(),
+            by: author.to_string(),
         });
-        Some(announcement)
     }
 
     /// Stores an announcement by this node, which gossip does not return to it.

@@ -8,7 +8,7 @@
 //! http         serves the same contents to browsers (nsn_http)
 //! wiring       service record, region, siblings, announcements, first peers, changed settings
 //! region       announces a relay in its region and finds the relays of a region
-//! audit        validators only: audits peers that serve shards and reports on them (with reporter)
+//! audit        validators only: audits peers that serve shards and reports on them
 //! ```
 //!
 //! The services have a tokio runtime of their own ([`runtime`]). Each runs under a supervisor
@@ -17,10 +17,9 @@
 //!
 //! Start order: chain view and catalogue, then overlay, relay, wiring and audit. The others wait for
 //! the first snapshot, so that the overlay knows the reputation of its first peers. Stop order, in
-//! [`run`]: wiring (withdraws the service record) and audit, relay (drains its viewers), overlay,
-//! chain view and catalogue.
+//! [`run`]: wiring (withdraws the service record), audit and relay (drains its viewers), then overlay,
+//! then chain view and catalogue.
 
-pub mod accounts;
 pub mod announcements;
 mod announcer;
 pub mod audit;
@@ -35,36 +34,34 @@ mod overlay;
 pub mod publish;
 pub mod region;
 mod relay;
-mod reporter;
 mod runtime;
 mod substreams;
 mod supervisor;
 #[cfg(test)]
-mod test_client;
+pub(crate) mod test_client;
 #[cfg(test)]
 mod test_view;
 mod wiring;
 
-use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
+use std::{future::Future, sync::Arc, time::Duration};
 
+use futures::{FutureExt as _, future::BoxFuture};
 use nsn_base::Problems;
 use nsn_chain_view::{ChainView, ClientChain};
 use nsn_client::inbox::Inbox;
-use nsn_p2p::Overlay;
+use nsn_p2p::{Overlay, OverlayKey, peers::Roles};
 use nsn_relay::Relay;
 use prometheus_endpoint::{PrometheusError, Registry};
+use sc_client_api::HeaderBackend as _;
 use sc_network::config::NetworkConfiguration;
-use sc_service::TaskManager;
-use sp_consensus::SyncOracle;
-use sp_keystore::KeystorePtr;
+use sc_service::{Configuration, TaskManager};
 use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    client::{Client, Pool},
+    client::{ChainHandles, Client},
     config,
 };
-use accounts::KeyBindings;
 use announcements::Announcements;
 use announcer::Announcer;
 use catalogue::Catalogue;
@@ -72,68 +69,14 @@ use directory::Directory;
 use first_peers::FirstPeers;
 use publish::Publisher;
 use substreams::Substreams;
-use supervisor::{BoxError, ServiceFuture};
+use supervisor::{BoxError, ServiceFuture, supervise_task};
 
-pub use first_peers::{AddressProtocol, ChainNetwork, SpecError, bootnodes_of_spec};
+pub use first_peers::{AddressProtocol, SpecError, bootnodes_of_spec};
 pub use live_settings::LiveSettings;
+pub(crate) use overlay::TopicSubscription;
 pub use supervisor::ServiceSlot;
 
-/// Why the services could not be prepared. Later failures are handled by the supervisors.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The node's network key could not be read.
-    #[error("the node's network key cannot be read: {0}")]
-    NodeKey(std::io::Error),
-    /// The node's network key is not an ed25519 key.
-    #[error(transparent)]
-    Identity(#[from] nsn_p2p::identity::IdentityError),
-    /// A metric could not be registered.
-    #[error("metrics cannot be registered: {0}")]
-    Metrics(#[from] PrometheusError),
-    /// The threads could not be started.
-    #[error(transparent)]
-    Runtime(#[from] runtime::StartError),
-}
-
-/// Dependencies and settings of the services.
-pub struct Params<'a> {
-    /// Effective settings.
-    pub settings: config::EffectiveSettings,
-    /// Later values of the settings that can change while the services run.
-    pub live_settings: watch::Receiver<LiveSettings>,
-    /// The node's list of lasting problems.
-    pub problems: Problems,
-    /// Whether the node's data folder is deleted when the node stops.
-    pub is_temporary: bool,
-    /// The chain's client.
-    pub client: Arc<Client>,
-    /// Hash of block 0; part of every overlay protocol's name.
-    pub genesis: nsn_runtime::Hash,
-    /// The chain's block time.
-    pub slot: Duration,
-    /// Network configuration, for the node's key.
-    pub network: &'a NetworkConfiguration,
-    /// The chain's block network, which knows other nodes of the overlay.
-    pub chain_network: ChainNetwork,
-    /// The node's data folder.
-    pub base_path: PathBuf,
-    /// The node's metrics registry; `None` with `--no-prometheus`.
-    pub registry: Option<Registry>,
-    /// Additional dependencies of a validator; `None` on other nodes.
-    pub validator: Option<Validator>,
-}
-
-/// What a validator needs to audit and to report.
-pub struct Validator {
-    /// Holds the session keys.
-    pub keystore: KeystorePtr,
-    /// Transaction pool that the reports are submitted to.
-    pub pool: Arc<Pool>,
-    /// Whether the node is still syncing.
-    pub sync: Arc<dyn SyncOracle + Send + Sync>,
-}
-
-/// Handles of the services, for the RPC. Cheap to clone.
+/// Handles of the services, for each other and for the RPC. Cheap to clone.
 #[derive(Clone)]
 pub struct Handles {
     /// Network key of this node, which is also that of the overlay.
@@ -154,8 +97,6 @@ pub struct Handles {
     pub catalogue: Catalogue,
     /// The region of this node.
     pub region: region::LocalRegion,
-    /// The account that an overlay key is bound to.
-    pub accounts: KeyBindings,
     /// Finds relays by region.
     pub relays: region::Finder,
     /// Publishes files of the inbox.
@@ -170,6 +111,14 @@ pub struct Handles {
     pub problems: Problems,
     /// The services' runtime, for RPC calls that would block the chain's threads too long.
     pub threads: tokio::runtime::Handle,
+    client: Arc<Client>,
+}
+
+impl Handles {
+    /// The account that `key` is bound to at the finalised block. Costs one database read.
+    pub fn account_of(&self, key: &OverlayKey) -> Option<nsn_runtime::AccountId> {
+        crate::client::account_of(&self.client, key)
+    }
 }
 
 /// The started services.
@@ -184,17 +133,14 @@ impl Offchain {
     /// Ties the services to the node: they drain when it stops, and with `--service-failure=exit`
     /// it stops when one of them fails.
     pub fn attach(self, task_manager: &mut TaskManager) {
-        let fatal = self.fatal;
-        task_manager.spawn_essential_handle().spawn("nsn-services", None, async move {
-            // An essential task stops the node when it returns.
-            fatal.cancelled().await;
-        });
+        // An essential task stops the node when it returns.
+        let failure = self.fatal.cancelled_owned();
+        task_manager.spawn_essential_handle().spawn("nsn-services", None, failure);
         task_manager.keep_alive(self.guard);
     }
 }
 
 /// Metrics of all services. Registered once and kept across restarts of a service.
-#[derive(Clone)]
 struct Metrics {
     chain_view: nsn_chain_view::Metrics,
     catalogue: catalogue::Metrics,
@@ -204,7 +150,7 @@ struct Metrics {
     http: nsn_http::Metrics,
     announcer: announcer::Metrics,
     /// `None` if the node does not audit.
-    audit: Option<(audit::Metrics, reporter::Metrics)>,
+    audit: Option<audit::Metrics>,
 }
 
 impl Metrics {
@@ -222,13 +168,7 @@ impl Metrics {
             relay: nsn_relay::Metrics::register(registry)?,
             http: nsn_http::Metrics::new(Some(registry))?,
             announcer: announcer::Metrics::register(registry)?,
-            audit: match audits {
-                true => Some((
-                    audit::Metrics::register(registry)?,
-                    reporter::Metrics::register(registry)?,
-                )),
-                false => None,
-            },
+            audit: audits.then(|| audit::Metrics::register(registry)).transpose()?,
         })
     }
 }
@@ -238,41 +178,38 @@ impl Metrics {
 const VALIDATOR_DRAIN_LIMIT: Duration = Duration::from_secs(5);
 const VALIDATOR_VIEWERS_LIMIT: Duration = Duration::from_secs(1);
 
-/// Builds the services and starts them on their own threads.
+/// Builds the services and starts them on their own threads. `live_settings` has later values of the
+/// settings that can change. `is_temporary`: whether the node's data is deleted when it stops.
 ///
 /// # Errors
-/// See [`StartError`].
-pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
-    let Params {
-        settings,
-        live_settings,
-        problems,
-        is_temporary,
-        client,
-        genesis,
-        slot,
-        network,
-        chain_network,
-        base_path,
-        registry,
-        validator,
-    } = params;
+/// If the network key, a metric or the threads cannot be set up. Later failures are handled by the
+/// supervisors.
+pub(crate) fn start(
+    node_config: &Configuration,
+    chain: &ChainHandles,
+    settings: config::EffectiveSettings,
+    live_settings: watch::Receiver<LiveSettings>,
+    protocol: AddressProtocol,
+    is_temporary: bool,
+) -> Result<Offchain, BoxError> {
     let config::EffectiveSettings { settings, fault, withhold } = settings;
+    let ChainHandles { client, problems, .. } = chain;
+    let base_path = node_config.base_path.path();
     // A restarted validator cannot start before this process has ended, and misses its blocks until
     // then.
-    let is_validator = validator.is_some();
+    let is_validator = node_config.role.is_authority();
     let drain_limit = match is_validator {
         true => settings.drain_limit.min(VALIDATOR_DRAIN_LIMIT),
         false => settings.drain_limit,
     };
     let serves_shards = settings.super_node || settings.relay;
     // Without the overlay there are no peers to audit.
-    let validator = validator.filter(|_| settings.audit.enabled && !settings.no_overlay);
-    let metrics = Metrics::register(registry.as_ref(), validator.is_some())?;
-    let secret = network_secret(network)?;
-    let (chain, chain_driver) =
-        nsn_chain_view::prepare(ClientChain::new(client.clone()), metrics.chain_view.clone());
-    let inbox = Inbox::at(base_path.join("inbox"));
+    let audits = is_validator && settings.audit.enabled && !settings.no_overlay;
+    let metrics = Metrics::register(node_config.prometheus_registry(), audits)
+        .map_err(|error| format!("metrics cannot be registered: {error}"))?;
+    let secret = network_secret(&node_config.network)?;
+    let (view, view_driver) =
+        nsn_chain_view::prepare(ClientChain::new(client.clone()), metrics.chain_view);
 
     let overlay_config =
         nsn_p2p::Config { dir: Some(base_path.join("overlay")), ..settings.overlay.clone() };
@@ -290,7 +227,7 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
         let list = base_path.join("denied.txt");
         shard_config.own_deny_list = match list.with_extension("last").exists() {
             true => Some(list),
-            false => relay::own_deny_list(&base_path),
+            false => relay::own_deny_list(base_path),
         };
     }
     if is_validator {
@@ -298,305 +235,214 @@ pub fn start(params: Params<'_>) -> Result<Offchain, StartError> {
         *viewers = VALIDATOR_VIEWERS_LIMIT.min(*viewers);
     }
 
-    let shutdown = CancellationToken::new();
-    let fatal = CancellationToken::new();
-    let policy = supervisor::Policy {
-        on_failure: settings.service_failure,
-        fatal: fatal.clone(),
-        metrics: metrics.supervisor.clone(),
-        problems: problems.clone(),
-        first_pause: supervisor::FIRST_PAUSE,
-    };
-    let overlay = ServiceSlot::empty();
-    let relay = ServiceSlot::empty();
+    let no_threads =
+        |error| format!("the threads of the off-chain services could not be started: {error}");
+    let threads = runtime::Threads::new(settings.service_threads).map_err(no_threads)?;
+    let identity = nsn_p2p::Identity::from_secret(secret)?;
+    let (overlay, relay) = (ServiceSlot::empty(), ServiceSlot::empty());
     let announcements = Announcements::default();
     let address_policy = overlay_config.address_policy;
-    let max_keys = (overlay_config.dht.max_kept, overlay_config.dht.max_cached);
-    let first_peers = FirstPeers::new(
-        chain_network,
-        overlay.clone(),
-        address_policy,
-        overlay_config.bootstrap.min_peers,
-    );
     let directory = Directory::new(
         settings.directory,
         overlay.clone(),
-        chain.clone(),
+        view.clone(),
         address_policy,
-        max_keys,
+        (overlay_config.dht.max_kept, overlay_config.dht.max_cached),
         announcements.clone(),
     );
-    let relays = region::Finder::new(overlay.clone(), chain.clone(), address_policy);
-
-    let threads = runtime::Threads::new(settings.service_threads)?;
-    let identity = nsn_p2p::Identity::from_secret(secret)?;
-    let own_key = identity.key();
     let (catalogue, follower) = catalogue::build(
         client.clone(),
-        own_key,
+        identity.key(),
         directory.clone(),
-        metrics.catalogue.clone(),
+        metrics.catalogue,
         problems.clone(),
     );
     let announcer = Announcer::new(
         overlay.clone(),
-        metrics.announcer.clone(),
+        metrics.announcer,
         identity.peer_id(),
         announcements.clone(),
     );
-    let handle = threads.handle();
     let publisher = Publisher::new(
-        inbox,
+        Inbox::at(base_path.join("inbox")),
         base_path.join("pictures"),
         relay.clone(),
         announcer.clone(),
-        handle.clone(),
+        threads.handle(),
         is_temporary,
     );
-    let own_region = region::LocalRegion::new(settings.region.clone());
-    let region_announcer = settings.relay.then(|| {
-        let region = own_region.clone();
-        region::RegionAnnouncer::new(region, own_key, chain.clone(), overlay.clone(), relay.clone())
-    });
-    let gateway = watch::Sender::new(None);
     let http_status = watch::Sender::new(nsn_http::Status::default());
     let traffic = watch::Sender::new(nsn_relay::traffic::Status::default());
-    let traffic_status = traffic.subscribe();
-    let public_ip = watch::Sender::new(None);
-    let http = (serves_shards && settings.http.enabled).then(|| http::Service {
-        config: settings.http.clone(),
-        data_dir: base_path.join("http"),
-        gateway: gateway.subscribe(),
-        traffic: traffic.subscribe(),
-        catalogue: Arc::new(http::NodeCatalogue {
-            relay: relay.clone(),
-            is_relay: settings.relay,
-            publisher: publisher.clone(),
-            relays: relays.clone(),
-            region: own_region.clone(),
-            chain: catalogue.clone(),
-        }),
-        metrics: metrics.http.clone(),
-        problems: problems.clone(),
-        public_ip: public_ip.subscribe(),
-        status: http_status.clone(),
-    });
-    let accounts = KeyBindings::new(client.clone());
-    let audit = validator.zip(metrics.audit).map(|(validator, (metrics, reporter_metrics))| {
-        let Validator { keystore, pool, sync } = validator;
-        let reporter = reporter::Reporter {
-            client: client.clone(),
-            pool,
-            keystore,
-            genesis: genesis.0,
-            metrics: reporter_metrics,
-        };
-        audit::Service {
-            config: settings.audit.clone(),
-            slot,
-            client,
-            reporter: Arc::new(reporter),
-            sync,
-            view: chain.clone(),
-            catalogue: catalogue.clone(),
-            overlay: overlay.clone(),
-            policy: address_policy,
-            file: base_path.join("audit").join("known"),
-            own_key,
-            announcements: announcements.clone(),
-            relay: relay.clone(),
-            metrics,
-        }
-    });
-    let services = Services {
-        chain_driver,
-        follower,
-        policy,
-        overlay: (!settings.no_overlay).then(|| overlay::Service {
-            config: overlay_config,
-            secret,
-            genesis: genesis.0,
-            chain: chain.clone(),
-            metrics: metrics.overlay.clone(),
-            problems: problems.clone(),
-            slot: overlay.clone(),
-        }),
-        relay: serves_shards.then(|| relay::Service {
-            config: shard_config,
-            secret,
-            origin_dir: settings.super_node.then(|| base_path.join("shards")),
-            cache_dir: settings.relay.then(|| base_path.join("relay")),
-            region: settings.region.clone(),
-            directory: directory.clone(),
-            catalogue: catalogue.clone(),
-            substreams: (!settings.no_overlay).then(|| Substreams::new(overlay.clone())),
-            metrics: metrics.relay.clone(),
-            problems: problems.clone(),
-            slot: relay.clone(),
-            withhold,
-            live_settings: live_settings.clone(),
-            traffic_file: base_path.join("traffic.json"),
-            traffic,
-        }),
-        wiring: wiring::Wiring {
-            overlay: overlay.clone(),
-            relay: relay.clone(),
-            announcements: announcements.clone(),
-            announcer,
-            announce_every: settings.announce_every,
-            region: own_region.clone(),
-            relays: relays.clone(),
-            region_announcer,
-            super_node: settings.super_node,
-            relay_role: settings.relay,
-            chain: chain.clone(),
-            accounts: accounts.clone(),
-            first_peers,
-            live_settings,
-            gateway,
-            http: http_status.subscribe(),
-            http_config: settings.http.clone(),
-            public_ip,
-        },
-        http,
-        publisher: publisher.clone(),
-        audit,
-        fault,
-    };
-    let guard = threads.run(drain_limit, shutdown.clone(), run(services, shutdown))?;
-    let handles = Handles {
+    let node = Handles {
         identity,
-        genesis,
-        chain,
+        genesis: client.info().genesis_hash,
+        relays: region::Finder::new(overlay.clone(), view.clone(), address_policy),
+        chain: view,
         overlay,
         has_overlay: !settings.no_overlay,
         relay,
         directory,
         catalogue,
-        region: own_region,
-        accounts,
-        relays,
+        region: region::LocalRegion::new(settings.region.clone()),
         publisher,
         http: http_status.subscribe(),
-        traffic: traffic_status,
+        traffic: traffic.subscribe(),
         announcements,
-        problems,
-        threads: handle,
+        problems: problems.clone(),
+        threads: threads.handle(),
+        client: client.clone(),
     };
-    Ok(Offchain { handles, guard, fatal })
+    let wiring = wiring::Wiring {
+        node: node.clone(),
+        announcer,
+        announce_every: settings.announce_every,
+        roles: Roles { super_node: settings.super_node, relay: settings.relay },
+        first_peers: FirstPeers {
+            chain: chain.clone(),
+            protocol,
+            bootnodes: node_config.network.boot_nodes.clone(),
+            overlay: node.overlay.clone(),
+            policy: address_policy,
+            min_peers: overlay_config.bootstrap.min_peers,
+        },
+        live_settings: live_settings.clone(),
+        gateway: watch::Sender::new(None),
+        http_config: settings.http.clone(),
+        public_ip: watch::Sender::new(None),
+    };
+
+    let (shutdown, fatal) = (CancellationToken::new(), CancellationToken::new());
+    let policy = supervisor::Policy {
+        on_failure: settings.service_failure,
+        fatal: fatal.clone(),
+        metrics: metrics.supervisor,
+        problems: problems.clone(),
+        first_pause: supervisor::FIRST_PAUSE,
+    };
+    let fault_of = |name: &str| fault.clone().filter(|fault| fault.service == name);
+    let mut stages: [Stage; 3] = Default::default();
+    let [following, networking, serving] = &mut stages;
+
+    let (view_driver, follower) = (Arc::new(view_driver), Arc::new(follower));
+    let (first_driver, first_follower) = (view_driver.clone(), follower.clone());
+    let first_reads = move || {
+        first_driver.advance();
+        first_follower.refresh();
+    };
+    let run_view = move |token| view_driver.clone().run(token).map(Ok);
+    following.add(|stop| supervise_task("chain_view", policy.clone(), stop, run_view));
+    let run_follower = move |token| follower.clone().run(token).map(Ok);
+    following.add(|stop| supervise_task("catalogue", policy.clone(), stop, run_follower));
+    if node.has_overlay {
+        let (node, fault) = (node.clone(), fault_of("overlay"));
+        networking.add(|stop| {
+            overlay::run(node, overlay_config, metrics.overlay, policy.clone(), fault, stop)
+        });
+    }
+    if serves_shards {
+        let relay = relay::Service {
+            config: shard_config,
+            secret,
+            origin_dir: settings.super_node.then(|| base_path.join("shards")),
+            cache_dir: settings.relay.then(|| base_path.join("relay")),
+            region: settings.region.clone(),
+            directory: node.directory.clone(),
+            catalogue: node.catalogue.clone(),
+            substreams: node.has_overlay.then(|| Substreams::new(node.overlay.clone())),
+            metrics: metrics.relay,
+            problems: problems.clone(),
+            slot: node.relay.clone(),
+            withhold,
+            live_settings,
+            traffic_file: base_path.join("traffic.json"),
+            traffic,
+        };
+        serving.add(|stop| relay.run(policy.clone(), fault_of("relay"), stop));
+    }
+    if serves_shards && settings.http.enabled {
+        let http = http::Service {
+            config: settings.http.clone(),
+            data_dir: base_path.join("http"),
+            gateway: wiring.gateway.subscribe(),
+            traffic: node.traffic.clone(),
+            catalogue: Arc::new(http::NodeCatalogue {
+                relay: node.relay.clone(),
+                is_relay: settings.relay,
+                publisher: node.publisher.clone(),
+                relays: node.relays.clone(),
+                region: node.region.clone(),
+                chain: node.catalogue.clone(),
+            }),
+            metrics: metrics.http,
+            problems: problems.clone(),
+            public_ip: wiring.public_ip.subscribe(),
+            status: http_status,
+        };
+        serving.add(|stop| http.run(policy.clone(), stop));
+    }
+    serving.add(|stop| wiring.run(policy.clone(), stop));
+    serving.add(|stop| node.publisher.clone().clean_inbox(stop));
+    if let Some(metrics) = metrics.audit {
+        let audit = audit::Service {
+            config: settings.audit,
+            chain: chain.clone(),
+            node: node.clone(),
+            policy: address_policy,
+            file: base_path.join("audit").join("known"),
+            metrics,
+        };
+        serving.add(|stop| audit.run(policy, stop));
+    }
+    let services = run(first_reads, stages, shutdown.clone());
+    let guard = threads.run(drain_limit, shutdown, services).map_err(no_threads)?;
+    Ok(Offchain { handles: node, guard, fatal })
 }
 
 /// Secret of the node's network key. The overlay uses the same key, so a node has one PeerId.
-fn network_secret(network: &NetworkConfiguration) -> Result<[u8; 32], StartError> {
-    let pair = network.node_key.clone().into_keypair().map_err(StartError::NodeKey)?;
-    let mut secret = [0; 32];
-    for (to, from) in secret.iter_mut().zip(pair.secret().as_ref()) {
-        *to = *from;
+fn network_secret(network: &NetworkConfiguration) -> Result<[u8; 32], BoxError> {
+    let pair = network.node_key.clone().into_keypair();
+    let pair = pair.map_err(|error| format!("the node's network key cannot be read: {error}"))?;
+    Ok(pair.secret().as_ref().try_into()?)
+}
+
+/// Services that are stopped together.
+#[derive(Default)]
+struct Stage {
+    stop: CancellationToken,
+    services: Vec<BoxFuture<'static, ()>>,
+}
+
+impl Stage {
+    /// Adds a service, which must end after its token is cancelled.
+    fn add<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        service: impl FnOnce(CancellationToken) -> F,
+    ) {
+        self.services.push(Box::pin(service(self.stop.clone())));
     }
-    Ok(secret)
 }
 
-/// The services that [`run`] starts and stops.
-struct Services {
-    chain_driver: nsn_chain_view::Driver<ClientChain<Client>>,
-    follower: catalogue::Follower,
-    policy: supervisor::Policy,
-    overlay: Option<overlay::Service>,
-    relay: Option<relay::Service>,
-    http: Option<http::Service>,
-    publisher: Publisher,
-    wiring: wiring::Wiring,
-    audit: Option<audit::Service<Client, Pool>>,
-    fault: Option<config::PanicInjection>,
-}
-
-/// Runs all services until `shutdown`, then stops them in order. All spawned tasks are joined here,
-/// or aborted when this future is dropped at the drain limit.
-async fn run(services: Services, shutdown: CancellationToken) {
-    let Services {
-        chain_driver,
-        follower,
-        policy,
-        overlay,
-        relay,
-        http,
-        publisher,
-        wiring,
-        audit,
-        fault,
-    } = services;
-    let [stop_chain, stop_overlay, stop_relay] = std::array::from_fn(|_| CancellationToken::new());
-    let fault_of = |name: &str| fault.clone().filter(|fault| fault.service == name);
-
-    let (chain_driver, follower) = (Arc::new(chain_driver), Arc::new(follower));
-    let (first_driver, first_follower) = (chain_driver.clone(), follower.clone());
-    let first_reads = tokio::task::spawn_blocking(move || {
-        first_driver.advance();
-        first_follower.refresh();
-    });
+/// Calls `first_reads`, runs the `stages` until `shutdown`, and stops them in reverse order. All spawned
+/// tasks are joined here, or aborted when this future is dropped at the drain limit.
+async fn run(
+    first_reads: impl FnOnce() + Send + 'static,
+    stages: [Stage; 3],
+    shutdown: CancellationToken,
+) {
     tokio::select! {
         // A panic is logged by the panic hook, and the supervised drivers try again.
-        _ = first_reads => {}
+        _ = tokio::task::spawn_blocking(first_reads) => {}
         () = shutdown.cancelled() => return,
     }
-    let mut chain = JoinSet::new();
-    let run_driver = move |token| chain_driver.clone().run(token);
-    chain.spawn(follow_chain("chain_view", policy.clone(), stop_chain.clone(), run_driver));
-    let run_follower = move |token| follower.clone().run(token);
-    chain.spawn(follow_chain("catalogue", policy.clone(), stop_chain.clone(), run_follower));
-    let mut overlay_tasks = JoinSet::new();
-    if let Some(overlay) = overlay {
-        overlay_tasks.spawn(overlay.run(policy.clone(), fault_of("overlay"), stop_overlay.clone()));
-    }
-    let mut relay_tasks = JoinSet::new();
-    if let Some(relay) = relay {
-        relay_tasks.spawn(relay.run(policy.clone(), fault_of("relay"), stop_relay.clone()));
-    }
-    if let Some(http) = http {
-        relay_tasks.spawn(http.run(policy.clone(), stop_relay.clone()));
-    }
-    let mut wiring_tasks = JoinSet::new();
-    wiring_tasks.spawn(wiring.run(policy.clone(), stop_relay.clone()));
-    wiring_tasks.spawn(publisher.clean_inbox(stop_relay.clone()));
-    if let Some(audit) = audit {
-        wiring_tasks.spawn(audit.run(policy, stop_relay.clone()));
-    }
-
+    let running = stages.map(|stage| (stage.stop, JoinSet::from_iter(stage.services)));
     shutdown.cancelled().await;
     tracing::info!(target: "nsn::services", "stopping the off-chain services: draining viewers, then leaving the overlay");
-    stop_relay.cancel();
-    join_all(wiring_tasks).await;
-    join_all(relay_tasks).await;
-    stop_overlay.cancel();
-    join_all(overlay_tasks).await;
-    stop_chain.cancel();
-    join_all(chain).await;
+    for (stop, mut tasks) in running.into_iter().rev() {
+        stop.cancel();
+        // The panic hook has logged any panic.
+        while tasks.join_next().await.is_some() {}
+    }
     tracing::info!(target: "nsn::services", "off-chain services stopped");
-}
-
-/// Runs a service that follows the chain, under a supervisor.
-async fn follow_chain<F: Future<Output = ()> + Send + 'static>(
-    name: &'static str,
-    policy: supervisor::Policy,
-    shutdown: CancellationToken,
-    run: impl Fn(CancellationToken) -> F,
-) {
-    let start = move |token| -> Result<((), ServiceFuture), BoxError> {
-        let running = run(token);
-        Ok((
-            (),
-            Box::pin(async move {
-                running.await;
-                Ok(())
-            }),
-        ))
-    };
-    supervisor::supervise(name, policy, ServiceSlot::empty(), shutdown, start).await;
-}
-
-/// Waits for all `tasks`. The panic hook has logged any panic.
-async fn join_all(mut tasks: JoinSet<()>) {
-    while tasks.join_next().await.is_some() {}
 }
 
 /// Runs a driver. With `--test-panic` for this service, it panics once after the given time.

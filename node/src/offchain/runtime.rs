@@ -10,6 +10,7 @@
 
 use std::{
     future::Future,
+    io,
     sync::mpsc::{Receiver, RecvTimeoutError, channel},
     time::Duration,
 };
@@ -23,11 +24,6 @@ const GRACE: Duration = Duration::from_secs(5);
 /// chain gets three times the CPU time of a services' thread on the same core. A larger value could
 /// delay the chain too, since these threads hold database locks at times.
 const NICE: i32 = 5;
-
-/// The threads could not be started.
-#[derive(Debug, thiserror::Error)]
-#[error("the threads of the off-chain services could not be started: {0}")]
-pub struct StartError(#[from] std::io::Error);
 
 /// Shuts the services down when dropped, and waits until they have drained.
 pub(super) struct DrainGuard {
@@ -62,7 +58,7 @@ impl Threads {
     ///
     /// # Errors
     /// If the operating system refuses a thread.
-    pub(super) fn new(count: usize) -> Result<Self, StartError> {
+    pub(super) fn new(count: usize) -> io::Result<Self> {
         let nice = niceness();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(count.max(1))
@@ -88,7 +84,7 @@ impl Threads {
         limit: Duration,
         shutdown: CancellationToken,
         services: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<DrainGuard, StartError> {
+    ) -> io::Result<DrainGuard> {
         let Self { runtime, nice } = self;
         let (done, finished) = channel();
         let stop = shutdown.clone();

@@ -18,14 +18,14 @@ use crate::{cli::Cli, service};
 pub(super) use nsn_e2e as tx;
 
 /// A client with a data folder of its own, and the values that keep both alive.
-pub(super) struct TestClient {
-    pub(super) client: Arc<crate::client::Client>,
+pub(crate) struct TestClient {
+    pub(crate) client: Arc<crate::client::Client>,
     _parts: Box<dyn std::any::Any>,
     _dir: tempfile::TempDir,
 }
 
 /// A client of the dev chain.
-pub(super) fn test_client() -> TestClient {
+pub(crate) fn test_client() -> TestClient {
     let dir = tempfile::tempdir().unwrap();
     let base = dir.path().to_str().unwrap();
     let cli = Cli::parse_from(["nsn-node", "--dev", "--base-path", base]);

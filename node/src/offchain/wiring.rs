@@ -6,14 +6,14 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
 use libp2p::{PeerId, multiaddr::Protocol};
-use nsn_chain_view::ChainView;
 use nsn_p2p::{
     Overlay, OverlayKey,
-    gossip::{self, Topic},
+    gossip::{ContentAnnouncement, Topic},
     peers::{LocalServices, Roles, StatusError},
 };
 use nsn_relay::{
@@ -23,16 +23,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ServiceSlot,
-    accounts::KeyBindings,
-    announcements::Announcements,
+    Handles, TopicSubscription,
     announcer::Announcer,
     first_peers::FirstPeers,
     http::{HTTPS_PORT, https_addrs},
     live_settings::{self, LiveSettings},
-    region::{Finder, LocalRegion, RegionAnnouncer, find::FoundRelay},
+    region::{RegionAnnouncer, find::FoundRelay},
     relay::{follow_gateway, next_change},
-    supervisor::{BoxError, Policy, ServiceFuture, supervise},
+    supervisor::{Policy, supervise_task},
 };
 
 /// Pause before a retry when the overlay's queue is full.
@@ -52,30 +50,17 @@ const FIRST_SIBLINGS_PAUSE: Duration = Duration::from_secs(5);
 const WITHDRAW_LIMIT: Duration = Duration::from_secs(1);
 
 /// Connects the overlay and the shard service.
-#[derive(Clone)]
 pub(super) struct Wiring {
-    pub(super) overlay: ServiceSlot<Overlay>,
-    pub(super) relay: ServiceSlot<Relay>,
-    pub(super) announcements: Announcements,
+    pub(super) node: Handles,
     pub(super) announcer: Announcer,
     /// Interval at which one of the stored contents is announced again.
     pub(super) announce_every: Duration,
-    pub(super) region: LocalRegion,
-    /// Finds the relays of a region.
-    pub(super) relays: Finder,
-    /// Announces this node in its region; `None` if it is not a relay.
-    pub(super) region_announcer: Option<RegionAnnouncer>,
-    pub(super) super_node: bool,
-    pub(super) relay_role: bool,
-    /// Reputation of the authors of announcements.
-    pub(super) chain: ChainView,
-    pub(super) accounts: KeyBindings,
+    pub(super) roles: Roles,
     pub(super) first_peers: FirstPeers,
     pub(super) live_settings: watch::Receiver<LiveSettings>,
     /// Access to the running shard service, for this node's other services.
     pub(super) gateway: watch::Sender<Option<Gateway>>,
-    /// The HTTP front, whose addresses are in the service record.
-    pub(super) http: watch::Receiver<nsn_http::Status>,
+    /// Settings of the HTTP front, whose addresses are in the service record.
     pub(super) http_config: nsn_http::Config,
     /// The IPv4 address at which peers have reached port 443, for certificates.
     pub(super) public_ip: watch::Sender<Option<IpAddr>>,
@@ -84,58 +69,52 @@ pub(super) struct Wiring {
 impl Wiring {
     /// Runs until `shutdown`, under a supervisor.
     pub(super) async fn run(self, policy: Policy, shutdown: CancellationToken) {
-        let wiring = self.clone();
-        let start = move |token: CancellationToken| -> Result<((), ServiceFuture), BoxError> {
-            let wiring = self.clone();
-            let driver = async move {
-                Box::pin(wiring.run_tasks(token)).await;
+        let wiring = Arc::new(self);
+        let run = |token: CancellationToken| {
+            let wiring = wiring.clone();
+            async move {
+                token.run_until_cancelled(Box::pin(wiring.run_tasks())).await;
                 Ok(())
-            };
-            Ok(((), Box::pin(driver)))
+            }
         };
-        supervise("wiring", policy, ServiceSlot::empty(), shutdown, start).await;
+        supervise_task("wiring", policy, shutdown, run).await;
         wiring.withdraw().await;
     }
 
-    async fn run_tasks(self, shutdown: CancellationToken) {
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            _ = async {
-                tokio::join!(
-                    self.update_service_record(),
-                    self.process_announcements(),
-                    self.announcer.reannounce_periodically(&self.relay, self.announce_every),
-                    self.announcer.announce_waiting(),
-                    self.follow_region(),
-                    self.announce_region(),
-                    self.refresh_siblings(),
-                    self.first_peers.run(),
-                    follow_gateway(&self.relay, &self.gateway),
-                    live_settings::apply(self.live_settings.clone(), &self.overlay),
-                )
-            } => {}
-        }
+    async fn run_tasks(&self) {
+        tokio::join!(
+            self.update_service_record(),
+            self.process_announcements(),
+            self.announcer.reannounce_periodically(&self.node.relay, self.announce_every),
+            self.announcer.announce_waiting(),
+            self.join_region(),
+            self.first_peers.run(),
+            follow_gateway(&self.node.relay, &self.gateway),
+            live_settings::apply(self.live_settings.clone(), &self.node.overlay),
+        );
     }
 
-    async fn follow_region(&self) {
-        if self.relay_role && !self.region.is_set() {
-            self.region.follow(&self.relay).await;
+    /// On a relay: determines the region unless it is set, announces the relay there, and finds its
+    /// siblings.
+    async fn join_region(&self) {
+        if !self.roles.relay {
+            return;
         }
-    }
-
-    async fn announce_region(&self) {
-        match &self.region_announcer {
-            Some(announcer) => announcer.run().await,
-            None => std::future::pending().await,
-        }
+        let follow = async {
+            if !self.node.region.is_set() {
+                self.node.region.follow(&self.node.relay).await;
+            }
+        };
+        let announcer = RegionAnnouncer(&self.node);
+        tokio::join!(follow, announcer.run(), self.refresh_siblings());
     }
 
     /// Withdraws the service record before the overlay stops.
     async fn withdraw(&self) {
-        if let Some(overlay) = self.overlay.current() {
+        if let Some(overlay) = self.node.overlay.current() {
             let withdrawal = async {
-                if let Some(announcer) = &self.region_announcer {
-                    announcer.withdraw().await;
+                if self.roles.relay {
+                    RegionAnnouncer(&self.node).withdraw().await;
                 }
                 overlay.peers.set_services(LocalServices::default()).await
             };
@@ -148,10 +127,10 @@ impl Wiring {
     /// Keeps the service record current: roles, address and load while the shard service runs, and
     /// none of them while it is down.
     async fn update_service_record(&self) {
-        let mut overlays = self.overlay.watch();
-        let mut relays = self.relay.watch();
-        let mut regions = self.region.watch();
-        let mut http = self.http.clone();
+        let mut overlays = self.node.overlay.watch();
+        let mut relays = self.node.relay.watch();
+        let mut regions = self.node.region.watch();
+        let mut http = self.node.http.clone();
         loop {
             let overlay = overlays.borrow_and_update().clone();
             let relay = relays.borrow_and_update().clone();
@@ -164,17 +143,14 @@ impl Wiring {
             if let Some(overlay) = overlay {
                 self.publish_services(&overlay, relay.as_ref()).await;
             }
-            let changed = tokio::select! {
-                changed = overlays.changed() => changed,
-                changed = relays.changed() => changed,
-                changed = regions.changed() => changed,
-                () = next_change(phase.as_mut()) => Ok(()),
-                () = next_change(Some(&mut http)) => Ok(()),
+            tokio::select! {
+                _ = overlays.changed() => {}
+                _ = relays.changed() => {}
+                _ = regions.changed() => {}
+                () = next_change(phase.as_mut()) => {}
+                () = next_change(Some(&mut http)) => {}
                 // An unchanged record is not signed again, so this costs nothing.
-                () = tokio::time::sleep(LOAD_EVERY) => Ok(()),
-            };
-            if changed.is_err() {
-                return;
+                () = tokio::time::sleep(LOAD_EVERY) => {}
             }
         }
     }
@@ -190,13 +166,13 @@ impl Wiring {
         let https = self.public_https_addr(overlay).await;
         let at_443 = https.filter(|addr| addr.port() == HTTPS_PORT).map(|addr| addr.ip());
         self.public_ip.send_if_modified(|ip| std::mem::replace(ip, at_443) != at_443);
-        let http = self.http.borrow().clone();
+        let http = self.node.http.borrow().clone();
         let services = match relay {
             None => LocalServices::default(),
             Some(relay) => match relay.ready().await {
                 Ok(listen) => LocalServices {
-                    roles: Roles { super_node: self.super_node, relay: self.relay_role },
-                    region: self.region.name(),
+                    roles: self.roles,
+                    region: self.node.region.name(),
                     shard_listen: vec![listen],
                     https_addrs: https_addrs(
                         &http,
@@ -225,77 +201,54 @@ impl Wiring {
 
     /// Keeps the shard service's list of sibling relays current.
     async fn refresh_siblings(&self) {
-        if !self.relay_role {
-            return;
-        }
-        let mut relays = self.relay.watch();
-        let mut regions = self.region.watch();
+        let mut relays = self.node.relay.watch();
+        let mut regions = self.node.region.watch();
         let mut pause = FIRST_SIBLINGS_PAUSE;
         loop {
             let relay = relays.borrow_and_update().clone();
             let region = regions.borrow_and_update().clone();
             if let (Some(relay), Some(region)) = (relay, region) {
-                match self.relays.find(&region).await {
+                match self.node.relays.find(&region).await {
                     Ok(found) => relay.set_siblings(&siblings(&found, relay.peer_id())),
                     Err(error) => {
                         tracing::debug!(target: "nsn::services", %error, "cannot find sibling relays");
                     }
                 }
             }
-            let changed = tokio::select! {
-                changed = relays.changed() => changed,
-                changed = regions.changed() => changed,
-                () = tokio::time::sleep(pause) => Ok(()),
-            };
-            if changed.is_err() {
-                return;
+            tokio::select! {
+                _ = relays.changed() => {}
+                _ = regions.changed() => {}
+                () = tokio::time::sleep(pause) => {}
             }
             pause = (pause * 2).min(SIBLINGS_INTERVAL);
         }
     }
 
+    /// Stores announcements and passes them to the relay, which may prefetch the content.
     async fn process_announcements(&self) {
-        let mut overlays = self.overlay.watch();
-        loop {
-            let overlay = overlays.borrow_and_update().clone();
-            if let Some(Ok(mut video)) =
-                overlay.map(|overlay| overlay.gossip.subscribe(Topic::Video))
-            {
-                while let Some(message) = video.recv().await {
-                    if let Some(announcement) = self.announcements.ingest(&message) {
-                        self.forward_announcement(&announcement, &message.author_key);
-                    }
-                }
+        let mut video = TopicSubscription::new(Topic::Video, self.node.overlay.watch());
+        while let Some(message) = video.recv().await {
+            // Other messages of the topic are live video.
+            let Ok(announcement) = ContentAnnouncement::from_bytes(&message.payload) else {
+                continue;
+            };
+            self.node.announcements.ingest(&announcement, message.author);
+            if let Some(relay) = self.node.relay.current().filter(|_| self.roles.relay) {
+                relay.handle_announcement(AnnouncedContent {
+                    content: ContentId(BlobId(announcement.content_id)),
+                    total_len: announcement.total_len,
+                    shards: announcement.shards,
+                    by: self.sponsor(&message.author_key),
+                });
             }
-            if overlays.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-}
-
-impl Wiring {
-    /// Passes an announcement to the relay, which may prefetch the content.
-    fn forward_announcement(
-        &self,
-        announcement: &gossip::ContentAnnouncement,
-        author: &OverlayKey,
-    ) {
-        if let Some(relay) = self.relay.current().filter(|_| self.relay_role) {
-            relay.handle_announcement(AnnouncedContent {
-                content: ContentId(BlobId(announcement.content_id)),
-                total_len: announcement.total_len,
-                shards: announcement.shards,
-                by: self.sponsor(author),
-            });
         }
     }
 
     /// The account that `key` is bound to at the finalised block, and its seeder score. The scores
     /// are in memory, so an unbound key costs no database read.
     fn sponsor(&self, key: &OverlayKey) -> Option<Sponsor> {
-        let scores = self.chain.scores(key)?;
-        let account = AccountId(self.accounts.account_of(key)?.into());
+        let scores = self.node.chain.scores(key)?;
+        let account = AccountId(self.node.account_of(key)?.into());
         let score = if scores.graylisted() { 0 } else { scores.seeder };
         Some(Sponsor { account, score })
     }

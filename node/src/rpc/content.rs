@@ -295,12 +295,11 @@ impl ContentApiServer for Content {
         let _permit = self.start_lookup()?;
         let found = self.offchain.directory.providers_of_content(id, limit).await;
         let providers = found.map_err(failed)?;
-        let accounts = &self.offchain.accounts;
         Ok(providers
             .into_iter()
             .map(|provider| ContentProvider {
                 peer_id: provider.peer.to_string(),
-                account: key_of(&provider.peer).and_then(|key| accounts.account_of(&key)),
+                account: key_of(&provider.peer).and_then(|key| self.offchain.account_of(&key)),
                 seeder_score: provider.seeder_score,
                 shard_addrs: provider.shard_addrs.iter().map(ToString::to_string).collect(),
                 addresses: provider.full_shard_addrs().iter().map(ToString::to_string).collect(),

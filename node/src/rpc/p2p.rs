@@ -25,9 +25,9 @@ use sp_core::crypto::Ss58Codec as _;
 use tokio::sync::Mutex;
 
 use super::{bad_argument, failed, openrpc::documented, service_down};
-use crate::offchain::Handles;
+use crate::offchain::{Handles, TopicSubscription};
 use peer::{overlay_key, peer_id};
-use topics::{SubscriptionLimits, TopicSubscription};
+use topics::SubscriptionLimits;
 
 pub use reputation::{PeerReputation, Reputation, ReputationAt, Scores};
 pub use topics::{Payload, TopicMessage};

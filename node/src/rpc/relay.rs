@@ -225,7 +225,7 @@ impl RelayApiServer for RelayRpc {
         })?;
         let relays = found.iter().take(limit).map(|relay| Relay {
             peer_id: relay.peer.to_string(),
-            account: self.offchain.accounts.account_of(&relay.key),
+            account: self.offchain.account_of(&relay.key),
             seeder_score: relay.seeder_score,
             region: region.to_string(),
             shard_addrs: relay

@@ -2,13 +2,11 @@
 //! `offchain_*` and the groups of the new specification (`chainHead_v1_*`, `transaction_v1_*` and
 //! so on).
 
-use std::{error::Error, sync::Arc};
+use std::error::Error;
 
 use jsonrpsee::RpcModule;
 use nsn_runtime::opaque::Block;
-use prometheus_endpoint::{PrometheusError, Registry};
 use sc_client_api::{Backend as _, HeaderBackend};
-use sc_network_sync::SyncingService;
 use sc_rpc::{
     SubscriptionTaskExecutor,
     author::{Author, AuthorApiServer},
@@ -29,9 +27,8 @@ use sc_rpc_spec_v2::{
 };
 use sc_service::Configuration;
 use sc_utils::mpsc::TracingUnboundedSender;
-use sp_keystore::KeystorePtr;
 
-use crate::client::{Backend, Client, Pool};
+use crate::client::ChainHandles;
 
 /// Maximum number of concurrent transaction broadcasts per connection.
 const BROADCASTS_PER_CONNECTION: usize = 16;
@@ -46,27 +43,17 @@ const PINNED_BLOCKS: usize = 2_048 / 4 * 3;
 /// SDK remembers 496 of them, and reports the others a second time when they become final.
 const UNFINALIZED_BLOCKS: usize = 1_500;
 
-/// Dependencies of the methods.
-pub(crate) struct Deps<'a> {
-    pub(crate) config: &'a Configuration,
-    pub(crate) client: Arc<Client>,
-    pub(crate) backend: Arc<Backend>,
-    pub(crate) pool: Arc<Pool>,
-    pub(crate) keystore: KeystorePtr,
-    pub(crate) sync: Arc<SyncingService<Block>>,
-    /// Requests to the block network, for the `system_*` methods.
-    pub(crate) system: TracingUnboundedSender<Request<Block>>,
-}
-
-/// All methods of a Substrate node.
+/// All methods of a Substrate node. `system` takes the requests of `system_*` to the block network.
 ///
 /// # Errors
 /// If two methods have the same name, or a metric cannot be registered.
 pub(crate) fn module(
-    deps: Deps<'_>,
+    config: &Configuration,
+    chain: &ChainHandles,
+    system: TracingUnboundedSender<Request<Block>>,
     executor: &SubscriptionTaskExecutor,
 ) -> Result<RpcModule<()>, Box<dyn Error + Send + Sync>> {
-    let Deps { config, client, backend, pool, keystore, sync, system } = deps;
+    let ChainHandles { client, backend, pool, keystore, sync, .. } = chain.clone();
     let spec = &config.chain_spec;
     let genesis = client.info().genesis_hash;
     let mut module = RpcModule::new(());
@@ -114,7 +101,7 @@ pub(crate) fn module(
         )
         .into_rpc(),
     )?;
-    let metrics = config.prometheus_registry().map(transaction_metrics).transpose()?;
+    let metrics = config.prometheus_registry().map(TransactionMetrics::new).transpose()?;
     module.merge(Transaction::new(client.clone(), pool, executor.clone(), metrics).into_rpc())?;
     module.merge(Bitswap::new(client.clone(), sync).into_rpc())?;
     // The `archive_*` methods need the bodies and states of all blocks.
@@ -123,8 +110,4 @@ pub(crate) fn module(
         module.merge(Archive::new(client, backend, genesis, executor.clone()).into_rpc())?;
     }
     Ok(module)
-}
-
-fn transaction_metrics(registry: &Registry) -> Result<TransactionMetrics, PrometheusError> {
-    TransactionMetrics::new(registry)
 }

@@ -1,28 +1,25 @@
 //! Consensus: AURA authors blocks, and GRANDPA finalises them.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures::FutureExt as _;
-use nsn_runtime::opaque::Block;
 use pallet_validators::FinalityProvider;
-use prometheus_endpoint::Registry;
 use sc_client_api::HeaderBackend as _;
 use sc_consensus_aura::{SlotProportion, StartAuraParams};
 use sc_consensus_grandpa::{SharedVoterState, VotingRulesBuilder};
-use sc_network::{NotificationService, ProtocolName, config::Role};
-use sc_network_sync::SyncingService;
+use sc_network::{NotificationService, ProtocolName};
 use sc_service::{Configuration, TaskManager, error::Error as ServiceError};
 use sc_telemetry::TelemetryHandle;
 use sc_transaction_pool_api::OffchainTransactionPoolFactory;
 use sp_consensus_aura::{SlotDuration, sr25519::AuthorityPair as AuraPair};
-use sp_keystore::KeystorePtr;
 
 use super::{
-    Client, GrandpaLink, Pool, SelectChain,
+    GrandpaLink, SelectChain,
     halt::HaltGuard,
     partial::JUSTIFICATION_PERIOD,
     signing::{Gate, OwnBlockImport},
 };
+use crate::client::ChainHandles;
 
 /// Expected time for a GRANDPA message to reach all validators. Substrate's usual value.
 const GOSSIP_DURATION: Duration = Duration::from_millis(333);
@@ -30,35 +27,9 @@ const GOSSIP_DURATION: Duration = Duration::from_millis(333);
 /// Part of a slot for building the block. The rest is for its propagation.
 const PROPOSAL_SHARE: f32 = 2.0 / 3.0;
 
-/// Consensus settings from the node's configuration, copied before [`super::tasks::spawn`] takes
-/// the configuration.
-pub(super) struct Authoring {
-    role: Role,
-    force: bool,
-    grandpa: bool,
-    name: String,
-    registry: Option<Registry>,
-}
-
-impl Authoring {
-    pub(super) fn from_config(config: &Configuration) -> Self {
-        Self {
-            role: config.role,
-            force: config.force_authoring,
-            grandpa: !config.disable_grandpa,
-            name: config.network.node_name.clone(),
-            registry: config.prometheus_registry().cloned(),
-        }
-    }
-}
-
 /// Dependencies of [`spawn`].
 pub(super) struct Params<'a> {
-    pub(super) authoring: Authoring,
-    pub(super) client: Arc<Client>,
     pub(super) select_chain: SelectChain,
-    pub(super) pool: Arc<Pool>,
-    pub(super) keystore: KeystorePtr,
     pub(super) block_import: OwnBlockImport,
     pub(super) grandpa_link: GrandpaLink,
     pub(super) grandpa_protocol: ProtocolName,
@@ -66,8 +37,6 @@ pub(super) struct Params<'a> {
     pub(super) voter_state: SharedVoterState,
     /// Opens when the validator may sign.
     pub(super) gate: Gate,
-    pub(super) network: Arc<dyn sc_network::service::traits::NetworkService>,
-    pub(super) sync: Arc<SyncingService<Block>>,
     pub(super) telemetry: Option<TelemetryHandle>,
     pub(super) task_manager: &'a TaskManager,
 }
@@ -87,25 +56,14 @@ pub(super) fn inherents(
 /// Starts authoring (on validators only) and the GRANDPA voter. Both are essential tasks, so the
 /// node stops if one of them ends; otherwise a validator could stop working unnoticed. They run
 /// until the returned guard is dropped.
-pub(super) fn spawn(params: Params<'_>) -> Result<HaltGuard, ServiceError> {
-    let Params {
-        authoring,
-        client,
-        select_chain,
-        pool,
-        keystore,
-        block_import,
-        grandpa_link,
-        grandpa_protocol,
-        grandpa_notifications,
-        voter_state,
-        gate,
-        network,
-        sync,
-        telemetry,
-        task_manager,
-    } = params;
-    let is_authority = authoring.role.is_authority();
+pub(super) fn spawn(
+    config: &Configuration,
+    chain: ChainHandles,
+    params: Params<'_>,
+) -> Result<HaltGuard, ServiceError> {
+    let ChainHandles { client, pool, keystore, network, sync, slot: slot_duration, .. } = chain;
+    let Params { gate, telemetry, task_manager, .. } = params;
+    let is_authority = config.role.is_authority();
     let mut halt = HaltGuard::default();
 
     if is_authority {
@@ -113,17 +71,16 @@ pub(super) fn spawn(params: Params<'_>) -> Result<HaltGuard, ServiceError> {
             task_manager.spawn_handle(),
             client.clone(),
             pool.clone(),
-            authoring.registry.as_ref(),
+            config.prometheus_registry(),
             telemetry.clone(),
         );
-        let slot_duration = sc_consensus_aura::slot_duration(&*client)?;
         let finality = client.clone();
         let aura = sc_consensus_aura::start_aura::<AuraPair, _, _, _, _, _, _, _, _, _, _>(
             StartAuraParams {
                 slot_duration,
                 client,
-                select_chain,
-                block_import,
+                select_chain: params.select_chain,
+                block_import: params.block_import,
                 proposer_factory,
                 create_inherent_data_providers: move |_, ()| {
                     // By it the chain sees whether finality moves. Older runtimes ignore it.
@@ -133,7 +90,7 @@ pub(super) fn spawn(params: Params<'_>) -> Result<HaltGuard, ServiceError> {
                         Ok((slot, timestamp, finalized))
                     }
                 },
-                force_authoring: authoring.force,
+                force_authoring: config.force_authoring,
                 backoff_authoring_blocks: None::<()>,
                 keystore: keystore.clone(),
                 sync_oracle: sync.clone(),
@@ -152,26 +109,26 @@ pub(super) fn spawn(params: Params<'_>) -> Result<HaltGuard, ServiceError> {
         );
     }
 
-    if authoring.grandpa {
+    if !config.disable_grandpa {
         let voter = sc_consensus_grandpa::GrandpaParams {
             config: sc_consensus_grandpa::Config {
                 gossip_duration: GOSSIP_DURATION,
                 justification_generation_period: JUSTIFICATION_PERIOD,
-                name: Some(authoring.name),
+                name: Some(config.network.node_name.clone()),
                 observer_enabled: false,
                 // A node that does not vote needs no keys.
                 keystore: is_authority.then_some(keystore),
-                local_role: authoring.role,
+                local_role: config.role,
                 telemetry: telemetry.clone(),
-                protocol_name: grandpa_protocol,
+                protocol_name: params.grandpa_protocol,
             },
-            link: grandpa_link,
+            link: params.grandpa_link,
             network,
             sync,
-            notification_service: grandpa_notifications,
+            notification_service: params.grandpa_notifications,
             voting_rule: VotingRulesBuilder::default().add(gate).build(),
-            prometheus_registry: authoring.registry,
-            shared_voter_state: voter_state,
+            prometheus_registry: config.prometheus_registry().cloned(),
+            shared_voter_state: params.voter_state,
             telemetry,
             offchain_tx_pool_factory: OffchainTransactionPoolFactory::new(pool),
         };

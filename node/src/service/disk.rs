@@ -66,12 +66,11 @@ impl Watch {
     pub(super) fn new(
         folder: PathBuf,
         base_path: PathBuf,
-        registry: Option<&Registry>,
+        registry: &Registry,
         problems: Problems,
     ) -> Result<Self, PrometheusError> {
         let gauges = |name: &str, help: &str| {
-            let gauges = GaugeVec::new(Opts::new(name, help), &["folder"])?;
-            registry.map_or(Ok(gauges.clone()), |registry| register(gauges, registry))
+            register(GaugeVec::new(Opts::new(name, help), &["folder"])?, registry)
         };
         let free = gauges("nsn_disk_free_bytes", "Free space of the disk that has a folder")?;
         let size = gauges("nsn_disk_size_bytes", "Size of the disk that has a folder")?;

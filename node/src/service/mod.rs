@@ -24,7 +24,7 @@ mod wasm;
 use std::io;
 
 use nsn_runtime::opaque::Block;
-use sc_client_api::{Backend as _, HeaderBackend};
+use sc_client_api::Backend as _;
 use sc_network::config::NetworkBackendType;
 use sc_service::{
     ChainType, Configuration, PruningMode, TaskManager, error::Error as ServiceError,
@@ -35,7 +35,7 @@ pub use options::Options;
 pub use partial::{Other, Partial, partial};
 
 use crate::{
-    client::{Backend, Client, GrandpaLink, Pool, SelectChain},
+    client::{Backend, ChainHandles, Client, GrandpaLink, Pool, SelectChain},
     config, offchain, rpc,
 };
 
@@ -69,7 +69,7 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
 ) -> Result<TaskManager, ServiceError> {
     let reload_signal = reload::catch_signals()?;
     let (reloader, live_settings) =
-        reload::Reloader::new(options.nsn, &config, settings.settings.clone());
+        reload::Reloader::new(options.nsn.clone(), &config, settings.settings.clone());
     let named = offchain::bootnodes_of_spec(&*config.chain_spec).map_err(io::Error::other)?;
     settings.settings.overlay.bootstrap.bootnodes.extend(named);
     settings.settings.overlay.validate().map_err(io::Error::other)?;
@@ -106,88 +106,71 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         task_manager: &task_manager,
     })?;
 
-    let relay_region = settings.settings.region.clone().filter(|_| settings.settings.relay);
-    let offchain = offchain::start(offchain::Params {
-        settings,
-        live_settings,
+    let chain = ChainHandles {
+        client,
+        backend,
+        pool: transaction_pool,
+        keystore: keystore_container.keystore(),
+        network: network.service,
+        sync: network.sync,
+        slot,
         problems,
-        is_temporary: options.is_temporary,
-        client: client.clone(),
-        genesis: client.info().genesis_hash,
-        slot: slot.as_duration(),
-        network: &config.network,
-        chain_network: offchain::ChainNetwork {
-            service: network.service.clone(),
-            sync: network.sync.clone(),
-            protocol: network.overlay_addrs,
-            bootnodes: config.network.boot_nodes.clone(),
-        },
-        base_path: config.base_path.path().to_path_buf(),
-        registry: config.prometheus_registry().cloned(),
-        validator: config.role.is_authority().then(|| offchain::Validator {
-            keystore: keystore_container.keystore(),
-            pool: transaction_pool.clone(),
-            sync: network.sync.clone(),
-        }),
-    })
-    .map_err(application)?;
+    };
+
+    let relay_region = settings.settings.region.clone().filter(|_| settings.settings.relay);
+    let (protocol, is_temporary) = (network.overlay_addrs, options.is_temporary);
+    let offchain =
+        offchain::start(&config, &chain, settings, live_settings, protocol, is_temporary)
+            .map_err(ServiceError::Application)?;
 
     let voter_state = sc_consensus_grandpa::SharedVoterState::empty();
     let rpc = rpc::Deps {
-        client: client.clone(),
-        pool: transaction_pool.clone(),
+        client: chain.client.clone(),
+        pool: chain.pool.clone(),
         offchain: offchain.handles.clone(),
-        grandpa: rpc::Grandpa::new(&backend, &grandpa_link, &voter_state),
+        grandpa: rpc::Grandpa::new(&chain.backend, &grandpa_link, &voter_state),
     };
 
-    let observer = health::Observer {
-        client: client.clone(),
-        keystore: config.role.is_authority().then(|| keystore_container.keystore()),
-        overlay_key: network.service.local_peer_id().into_ed25519(),
-        region: relay_region.map(String::from),
-    };
-    let problems = offchain.handles.problems.clone();
+    let (spawner, is_validator) = (task_manager.spawn_handle(), config.role.is_authority());
     // Several nodes on one machine are common on test chains.
     if !has_http_addr
         && !matches!(config.chain_spec.chain_type(), ChainType::Development | ChainType::Local)
     {
-        let watching = ports::watch_http_port(offchain.handles.http.clone(), problems.clone());
-        task_manager.spawn_handle().spawn("http-port", None, watching);
+        let watching =
+            ports::watch_http_port(offchain.handles.http.clone(), chain.problems.clone());
+        spawner.spawn("http-port", None, watching);
     }
-    let ending = options.ending;
-    let data_dir = partial::data_dir(&config);
-    let (base_path, registry) = (config.base_path.path().into(), config.prometheus_registry());
-    let disk = disk::Watch::new(data_dir.clone(), base_path, registry, problems.clone())?;
-    task_manager.spawn_handle().spawn_blocking("disk-space", None, disk.run(ending.clone()));
-    let metrics =
-        health::Metrics::new(registry, config.role.is_authority()).map_err(application)?;
-    let has_votes = !config.disable_grandpa;
-    let health = health::watch(observer, network.sync.clone(), slot, has_votes, problems, metrics);
-    task_manager.spawn_handle().spawn_blocking("chain-health", None, health);
-    task_manager.spawn_handle().spawn_blocking(
-        "prepare-runtime",
-        None,
-        prepare::run(client.clone()),
-    );
+    let ending = options.ending.clone();
+    let (data_dir, base_path) = (partial::data_dir(&config), config.base_path.path().into());
+    // With `--no-prometheus`, the metrics go to a registry that is never exported.
+    let registry = config.prometheus_registry().cloned().unwrap_or_default();
+    let disk = disk::Watch::new(data_dir.clone(), base_path, &registry, chain.problems.clone())?;
+    spawner.spawn_blocking("disk-space", None, disk.run(ending.clone()));
+    let observer = health::Observer {
+        client: chain.client.clone(),
+        keystore: is_validator.then(|| chain.keystore.clone()),
+        overlay_key: chain.network.local_peer_id().into_ed25519(),
+        region: relay_region.map(String::from),
+    };
+    let metrics = health::Metrics::new(&registry, is_validator).map_err(application)?;
+    let health = health::watch(observer, chain.clone(), !config.disable_grandpa, metrics);
+    spawner.spawn_blocking("chain-health", None, health);
+    spawner.spawn_blocking("prepare-runtime", None, prepare::run(chain.client.clone()));
 
     // A validator makes blocks without video, so a restart would do harm.
-    let watched = (!config.role.is_authority()).then(|| offchain.handles.threads.clone());
-    let alive = notify::run(network.sync.clone(), watched);
+    let watched = (!is_validator).then(|| offchain.handles.threads.clone());
+    let alive = notify::run(chain.sync.clone(), watched);
 
     let gate = signing::Gate::default();
     // The keys of a development chain are public, and its nodes are not moved.
-    if config.role.is_authority() && config.chain_spec.chain_type() != ChainType::Development {
+    if is_validator && config.chain_spec.chain_type() != ChainType::Development {
         let guard = signing::Guard {
-            client: client.clone(),
-            keystore: keystore_container.keystore(),
-            sync: network.sync.clone(),
-            slot,
+            chain: chain.clone(),
             is_forced: config.force_authoring,
             gate: gate.clone(),
             ending: ending.clone(),
         };
-        let guard = guard.run(data_dir.clone());
-        task_manager.spawn_handle().spawn_blocking("signing-guard", None, guard);
+        spawner.spawn_blocking("signing-guard", None, guard.run(data_dir.clone()));
     } else {
         gate.open();
     }
@@ -195,47 +178,34 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     task_manager.spawn_essential_handle().spawn("stop-request", None, ending.requested());
     let block_import = signing::OwnBlockImport::new(grandpa_import, &data_dir)?;
 
-    let authoring = consensus::Authoring::from_config(&config);
-    tasks::spawn(tasks::Params {
-        config,
-        client: client.clone(),
-        backend,
-        pool: transaction_pool.clone(),
-        keystore: keystore_container.keystore(),
-        network: network.service.clone(),
-        sync: network.sync.clone(),
+    let params = tasks::Params {
         transactions: network.transactions,
         system_rpc: network.system_rpc,
         telemetry: telemetry.as_mut(),
         task_manager: &mut task_manager,
         rpc,
-        has_rpc_port: options.has_rpc_port,
-        has_metrics_port: options.has_metrics_port,
-    })?;
+        options: &options,
+    };
+    tasks::spawn(&mut config, &chain, params)?;
 
-    let halt = consensus::spawn(consensus::Params {
-        authoring,
-        client,
+    let params = consensus::Params {
         select_chain,
-        pool: transaction_pool,
-        keystore: keystore_container.keystore(),
         block_import,
         grandpa_link,
         grandpa_protocol: network.grandpa_protocol,
         grandpa_notifications: network.grandpa_notifications,
         voter_state,
         gate,
-        network: network.service,
-        sync: network.sync,
         telemetry: telemetry.as_ref().map(|telemetry| telemetry.handle()),
         task_manager: &task_manager,
-    })?;
+    };
+    let halt = consensus::spawn(&config, chain, params)?;
 
     offchain.attach(&mut task_manager);
     // Dropped before the services, which drain then.
     task_manager.keep_alive(notify::StopNotice { drain_limit });
-    task_manager.spawn_handle().spawn("service-manager", None, alive);
-    task_manager.spawn_handle().spawn("reload-settings", None, reloader.run(reload_signal));
+    spawner.spawn("service-manager", None, alive);
+    spawner.spawn("reload-settings", None, reloader.run(reload_signal));
     Ok(halt.attach(task_manager)?)
 }
 

@@ -8,11 +8,8 @@ use std::{
     sync::Arc,
 };
 
-use jsonrpsee::RpcModule;
 use nsn_runtime::opaque::Block;
 use sc_client_api::UsageProvider;
-use sc_network::service::traits::NetworkService;
-use sc_network_sync::SyncingService;
 use sc_network_transactions::TransactionsHandlerController;
 use sc_rpc::{SubscriptionTaskExecutor, system::Request};
 use sc_rpc_server::RpcSpawnHandle;
@@ -22,44 +19,38 @@ use sc_service::{
 };
 use sc_telemetry::Telemetry;
 use sc_utils::mpsc::TracingUnboundedSender;
-use sp_keystore::KeystorePtr;
 
-use super::{Backend, Client, Pool, application, ports, rpc_server};
-use crate::rpc;
+use super::{Options, application, ports, rpc_server};
+use crate::{client::ChainHandles, rpc};
 
 /// Dependencies of [`spawn`].
 pub(super) struct Params<'a> {
-    pub(super) config: Configuration,
-    pub(super) client: Arc<Client>,
-    pub(super) backend: Arc<Backend>,
-    pub(super) pool: Arc<Pool>,
-    pub(super) keystore: KeystorePtr,
-    pub(super) network: Arc<dyn NetworkService>,
-    pub(super) sync: Arc<SyncingService<Block>>,
     pub(super) transactions: TransactionsHandlerController<nsn_runtime::Hash>,
     pub(super) system_rpc: TracingUnboundedSender<Request<Block>>,
     pub(super) telemetry: Option<&'a mut Telemetry>,
     pub(super) task_manager: &'a mut TaskManager,
     /// Dependencies of this node's own RPC methods.
     pub(super) rpc: rpc::Deps,
-    /// Whether the operator chose the port of JSON-RPC.
-    pub(super) has_rpc_port: bool,
-    /// Whether the operator chose the port of the metrics.
-    pub(super) has_metrics_port: bool,
+    pub(super) options: &'a Options,
 }
 
 /// Starts the tasks. They stop with the task manager.
 ///
 /// # Errors
 /// If a metric cannot be registered, or an address of JSON-RPC cannot be bound.
-pub(super) fn spawn(params: Params<'_>) -> Result<(), ServiceError> {
-    let Params { mut config, client, pool, network, sync, task_manager, .. } = params;
+pub(super) fn spawn(
+    config: &mut Configuration,
+    chain: &ChainHandles,
+    params: Params<'_>,
+) -> Result<(), ServiceError> {
+    let ChainHandles { client, pool, keystore, network, sync, problems, .. } = chain.clone();
+    let Params { task_manager, options, .. } = params;
     let best = client.usage_info().chain;
     sp_session::generate_initial_session_keys(
         client.clone(),
         best.best_hash,
         config.dev_key_seed.clone().into_iter().collect(),
-        params.keystore.clone(),
+        keystore,
     )
     .map_err(application)?;
 
@@ -112,8 +103,8 @@ pub(super) fn spawn(params: Params<'_>) -> Result<(), ServiceError> {
                 &config.network.node_name,
                 &config.impl_version,
             )?;
-            let problems = &params.rpc.offchain.problems;
-            if let Some(addr) = ports::choose_metrics_port(port, params.has_metrics_port, problems)
+            if let Some(addr) =
+                ports::choose_metrics_port(port, options.has_metrics_port, &problems)
             {
                 let endpoint = prometheus_endpoint::init_prometheus(addr, registry);
                 spawner.spawn("prometheus-endpoint", None, async move {
@@ -129,27 +120,21 @@ pub(super) fn spawn(params: Params<'_>) -> Result<(), ServiceError> {
     spawner.spawn(
         "telemetry-periodic-send",
         None,
-        metrics.run(client.clone(), pool.clone(), network.clone(), sync.clone()),
+        metrics.run(client.clone(), pool, network.clone(), sync.clone()),
     );
 
     // Blocking calls use the threads of this runtime, not those of the chain.
     let runtime = sc_rpc_server::create_rpc_runtime(config.rpc.max_connections)?;
     let executor: SubscriptionTaskExecutor =
         Arc::new(RpcSpawnHandle::new(runtime.handle().clone()));
-    let sdk = rpc::sdk::Deps {
-        config: &config,
-        client: client.clone(),
-        backend: params.backend,
-        pool,
-        keystore: params.keystore,
-        sync: sync.clone(),
-        system: params.system_rpc,
-    };
-    let module = module(sdk, &params.rpc, executor).map_err(ServiceError::Application)?;
+    let module = rpc::sdk::module(config, chain, params.system_rpc, &executor);
+    let mut module = module.map_err(ServiceError::Application)?;
+    let own = rpc::module(&params.rpc, executor).map_err(ServiceError::Application)?;
+    module.merge(own).map_err(application)?;
     let registry = config.prometheus_registry().cloned();
     let server = rpc_server::start(
         &mut config.rpc,
-        params.has_rpc_port,
+        options.has_rpc_port,
         registry.as_ref(),
         module,
         runtime,
@@ -165,17 +150,6 @@ pub(super) fn spawn(params: Params<'_>) -> Result<(), ServiceError> {
     }
 
     spawner.spawn("informant", None, sc_informant::build(client, network, sync));
-    task_manager.keep_alive((config.base_path, server));
+    task_manager.keep_alive((config.base_path.clone(), server));
     Ok(())
-}
-
-/// Merges the RPC methods of the SDK with this node's own.
-fn module(
-    sdk: rpc::sdk::Deps<'_>,
-    deps: &rpc::Deps,
-    executor: SubscriptionTaskExecutor,
-) -> Result<RpcModule<()>, Box<dyn std::error::Error + Send + Sync>> {
-    let mut module = rpc::sdk::module(sdk, &executor)?;
-    module.merge(rpc::module(deps, executor)?)?;
-    Ok(module)
 }

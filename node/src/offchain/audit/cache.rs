@@ -79,6 +79,14 @@ pub(super) struct KnownManifest {
     pub(super) len: u32,
 }
 
+impl KnownManifest {
+    /// `None` if the manifest is longer than any blob.
+    pub(super) fn new(manifest: Manifest) -> Option<Self> {
+        let len = u32::try_from(manifest.encode().len()).ok()?;
+        Some(Self { manifest: Arc::new(manifest), len })
+    }
+}
+
 /// The cache. See the module documentation for its limits.
 pub(super) struct AuditCache {
     bound: LruCache<OverlayKey, AnnouncedContents>,
@@ -235,13 +243,9 @@ impl AuditCache {
     /// Stores the addresses of `key`; `None` removes them, for a peer that serves nothing.
     pub(super) fn set_endpoint(&mut self, key: OverlayKey, endpoint: Option<ShardEndpoint>) {
         match endpoint {
-            Some(endpoint) => {
-                self.endpoints.put(key, endpoint);
-            }
-            None => {
-                self.endpoints.pop(&key);
-            }
-        }
+            Some(endpoint) => self.endpoints.put(key, endpoint),
+            None => self.endpoints.pop(&key),
+        };
     }
 }
 
@@ -302,9 +306,7 @@ mod tests {
     fn known(shards: u8) -> KnownManifest {
         let entries =
             (0..shards).map(|n| ShardEntry { id: ShardId(BlobId([n; 32])), len: 1 + u32::from(n) });
-        let manifest = Manifest::new("video/mp4", entries.collect()).unwrap();
-        let len = u32::try_from(manifest.encode().len()).unwrap();
-        KnownManifest { manifest: Arc::new(manifest), len }
+        KnownManifest::new(Manifest::new("video/mp4", entries.collect()).unwrap()).unwrap()
     }
 
     fn contents_of(cache: &AuditCache, key: &OverlayKey) -> Vec<ContentId> {

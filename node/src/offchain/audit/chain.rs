@@ -1,45 +1,39 @@
 //! Implements the auditor's view of the chain with the client, the keystore and the transaction
 //! pool.
 
-use std::sync::Arc;
-
-use nsn_runtime::{Hash, opaque::Block};
-use pallet_audits_runtime_api::{AuditsApi, Duty, Report};
-use sc_transaction_pool_api::TransactionPool;
-use sp_api::ProvideRuntimeApi;
-use sp_consensus::SyncOracle;
-use sp_core::sr25519;
+use nsn_runtime::Hash;
+use pallet_audits_runtime_api::{AuditsApi as _, Duty, Report};
+use sp_api::ProvideRuntimeApi as _;
+use sp_consensus::SyncOracle as _;
+use sp_core::{crypto::key_types::IM_ONLINE, sr25519};
 
 use super::{
+    Metrics,
     assigned::{self, Assigned},
     driver::AuditChain,
 };
-use crate::offchain::{
-    catalogue::Catalogue,
-    reporter::{Reporter, ReporterId, ReporterSignature},
-    supervisor::BoxError,
+use crate::{
+    client::ChainHandles,
+    offchain::{catalogue::Catalogue, supervisor::BoxError},
 };
 
 /// A full node as an [`AuditChain`].
-pub(super) struct NodeChain<C, P> {
-    pub(super) client: Arc<C>,
-    pub(super) reporter: Arc<Reporter<C, P>>,
+#[derive(Clone)]
+pub(super) struct NodeChain {
+    pub(super) chain: ChainHandles,
+    /// Hash of block 0, which is part of the signed payload of a report.
+    pub(super) genesis: Hash,
     pub(super) catalogue: Catalogue,
-    pub(super) sync: Arc<dyn SyncOracle + Send + Sync>,
+    pub(super) metrics: Metrics,
 }
 
-impl<C, P> AuditChain for NodeChain<C, P>
-where
-    C: ProvideRuntimeApi<Block> + Send + Sync + 'static,
-    C::Api: AuditsApi<Block, ReporterId, ReporterSignature>,
-    P: TransactionPool<Block = Block> + 'static,
-{
+impl AuditChain for NodeChain {
     fn keys(&self) -> Vec<sr25519::Public> {
-        self.reporter.keys()
+        self.chain.keystore.sr25519_public_keys(IM_ONLINE)
     }
 
     fn duty(&self, at: Hash, key: &sr25519::Public) -> Result<Option<Duty>, BoxError> {
-        Ok(self.client.runtime_api().duty(at, (*key).into())?)
+        Ok(self.chain.client.runtime_api().duty(at, (*key).into())?)
     }
 
     fn assigned(&self, duty: &Duty) -> Result<Assigned, BoxError> {
@@ -52,10 +46,10 @@ where
     }
 
     async fn report(&self, at: Hash, key: sr25519::Public, report: Report) {
-        self.reporter.clone().report(at, key, report).await;
+        self.sign_and_submit(at, key, report).await;
     }
 
     fn is_catching_up(&self) -> bool {
-        self.sync.is_major_syncing()
+        self.chain.sync.is_major_syncing()
     }
 }

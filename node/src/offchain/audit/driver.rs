@@ -93,19 +93,25 @@ struct OpenWindow {
 
 /// Runs the audits.
 pub(super) struct Driver<C, N> {
-    config: Config,
+    pub(super) config: Config,
     /// Block time.
-    slot: Duration,
-    chain: Arc<C>,
-    net: N,
-    heads: watch::Receiver<BlockRef>,
-    cache: Arc<Mutex<AuditCache>>,
+    pub(super) slot: Duration,
+    pub(super) chain: Arc<C>,
+    pub(super) net: N,
+    pub(super) heads: watch::Receiver<BlockRef>,
+    pub(super) cache: Arc<Mutex<AuditCache>>,
     /// Saves the cache for a restart of the node.
-    file: AuditFile,
+    pub(super) file: AuditFile,
     /// This node's own overlay key, which is audited only as a storage node: with one or two validators, that
     /// would earn nothing otherwise.
-    own_key: OverlayKey,
-    metrics: Metrics,
+    pub(super) own_key: OverlayKey,
+    pub(super) metrics: Metrics,
+    pub(super) state: State,
+}
+
+/// What the driver keeps from block to block.
+#[derive(Default)]
+pub(super) struct State {
     open: Option<OpenWindow>,
     /// The key that had the last duty.
     last_key: Option<sr25519::Public>,
@@ -114,38 +120,6 @@ pub(super) struct Driver<C, N> {
 }
 
 impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
-    #[allow(
-        clippy::too_many_arguments,
-        reason = "called in one place, with a variable of the same name for each"
-    )]
-    pub(super) fn new(
-        config: Config,
-        slot: Duration,
-        chain: Arc<C>,
-        net: N,
-        heads: watch::Receiver<BlockRef>,
-        cache: Arc<Mutex<AuditCache>>,
-        file: AuditFile,
-        own_key: OverlayKey,
-        metrics: Metrics,
-    ) -> Self {
-        let tasks = JoinSet::new();
-        Self {
-            config,
-            slot,
-            chain,
-            net,
-            heads,
-            cache,
-            file,
-            own_key,
-            metrics,
-            open: None,
-            last_key: None,
-            tasks,
-        }
-    }
-
     /// Runs until `shutdown`, or until the chain view is gone.
     ///
     /// # Errors
@@ -159,7 +133,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(()),
-                Some(done) = self.tasks.join_next() => self.on_done(done?),
+                Some(done) = self.state.tasks.join_next() => self.on_done(done?),
                 changed = self.heads.changed() => match changed {
                     Ok(()) => self.on_head().await,
                     Err(_) => return Ok(()),
@@ -171,16 +145,20 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
 
     /// Starts all lookups and probes that are due. Returns when the next one is due.
     fn start_due_tasks(&mut self) -> Option<Instant> {
-        let open = self.open.as_mut().filter(|open| open.auditing)?;
+        let open = self.state.open.as_mut().filter(|open| open.auditing)?;
         loop {
             match open.plan.next(open.began.elapsed()) {
                 Step::Lookup(blob) => {
                     let net = self.net.clone();
-                    self.tasks.spawn(async move { Event::LookedUp(blob, net.lookup(blob).await) });
+                    self.state
+                        .tasks
+                        .spawn(async move { Event::LookedUp(blob, net.lookup(blob).await) });
                 }
                 Step::Probe(probe) => {
                     let net = self.net.clone();
-                    self.tasks.spawn(async move { Event::Probed(probe, net.probe(probe).await) });
+                    self.state
+                        .tasks
+                        .spawn(async move { Event::Probed(probe, net.probe(probe).await) });
                 }
                 Step::Wait(until) => return Some(open.began + until),
                 Step::Idle | Step::Done => return None,
@@ -189,7 +167,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
     }
 
     fn on_done(&mut self, event: Event) {
-        let Some(open) = &mut self.open else { return };
+        let Some(open) = &mut self.state.open else { return };
         match event {
             Event::LookedUp(blob, found) => {
                 if found.is_none() {
@@ -215,7 +193,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         if self.chain.is_catching_up() {
             return;
         }
-        let action = self.open.as_ref().map(|open| open.window.at(head.number));
+        let action = self.state.open.as_ref().map(|open| open.window.at(head.number));
         match action {
             Some(WindowAction::Nothing) => {}
             Some(WindowAction::Report) => self.report(head).await,
@@ -230,7 +208,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
 
     /// Opens the window at block `head`, if this node has a duty in it.
     async fn begin(&mut self, head: BlockRef) {
-        let (chain, last_key) = (self.chain.clone(), self.last_key);
+        let (chain, last_key) = (self.chain.clone(), self.state.last_key);
         let lookup = blocking(move || {
             let mut keys = chain.keys();
             keys.sort_by_key(|key| Some(*key) != last_key);
@@ -250,7 +228,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
                 return;
             }
         };
-        self.last_key = Some(key);
+        self.state.last_key = Some(key);
         let mut rng = rand::rng();
         let window = Window::new(duty, head.number, &mut rng);
         let span = window.span(head.number, self.slot, self.config.deadline);
@@ -279,15 +257,16 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         };
         let plan = Plan::new(limits, subjects, lookups, span, rng.random());
         let plan = plan.with_storage_nodes(assigned, self.own_key);
-        self.open = Some(OpenWindow { window, key, plan, began: Instant::now(), auditing: true });
+        self.state.open =
+            Some(OpenWindow { window, key, plan, began: Instant::now(), auditing: true });
     }
 
     /// Submits the report, or checks whether it is on the chain.
     async fn report(&mut self, head: BlockRef) {
-        let Some(open) = &mut self.open else { return };
+        let Some(open) = &mut self.state.open else { return };
         // Probes that are still running are too late for the report.
         open.auditing = false;
-        self.tasks = JoinSet::new();
+        self.state.tasks = JoinSet::new();
         let (chain, key) = (self.chain.clone(), open.key);
         let duty = match blocking(move || chain.duty(head.hash, &key)).await {
             Ok(duty) => duty,
@@ -312,8 +291,8 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
     }
 
     fn close(&mut self, outcome: Outcome) {
-        self.open = None;
-        self.tasks = JoinSet::new();
+        self.state.open = None;
+        self.state.tasks = JoinSet::new();
         self.metrics.subjects(0);
         self.metrics.window_over(outcome);
     }

@@ -21,6 +21,7 @@ pub(crate) struct Metrics {
     lookup_failures: Counter<U64>,
     subjects: Gauge<U64>,
     windows: CounterVec<U64>,
+    reports: CounterVec<U64>,
 }
 
 impl Metrics {
@@ -29,32 +30,37 @@ impl Metrics {
     /// # Errors
     /// When a name is already taken in `registry`.
     pub(crate) fn register(registry: &Registry) -> Result<Self, PrometheusError> {
-        let probes = Opts::new("nsn_audit_probes_total", "Probes of audited peers, by outcome");
+        let counters = |name: &str, help: &str, label: &str| {
+            register(CounterVec::new(Opts::new(name, help), &[label])?, registry)
+        };
         let seconds = HistogramOpts::new(
             "nsn_audit_probe_seconds",
             "Time from a probe's first packet to the verified bytes, for served probes",
         )
         .buckets(SECONDS.to_vec());
-        let windows =
-            Opts::new("nsn_audit_windows_total", "Audit windows of this node, by outcome");
+        let lookup_failures =
+            Counter::new("nsn_audit_lookup_failures_total", "Failed directory lookups for audits")?;
+        let subjects =
+            Gauge::new("nsn_audit_subjects", "Peers that this node audits in the current window")?;
         Ok(Self {
-            probes: register(CounterVec::new(probes, &["outcome"])?, registry)?,
+            probes: counters(
+                "nsn_audit_probes_total",
+                "Probes of audited peers, by outcome",
+                "outcome",
+            )?,
             seconds: register(Histogram::with_opts(seconds)?, registry)?,
-            lookup_failures: register(
-                Counter::new(
-                    "nsn_audit_lookup_failures_total",
-                    "Failed directory lookups for audits",
-                )?,
-                registry,
+            lookup_failures: register(lookup_failures, registry)?,
+            subjects: register(subjects, registry)?,
+            windows: counters(
+                "nsn_audit_windows_total",
+                "Audit windows of this node, by outcome",
+                "result",
             )?,
-            subjects: register(
-                Gauge::new(
-                    "nsn_audit_subjects",
-                    "Peers that this node audits in the current window",
-                )?,
-                registry,
+            reports: counters(
+                "nsn_audit_reports_total",
+                "Audit reports submitted to the transaction pool, by outcome",
+                "outcome",
             )?,
-            windows: register(CounterVec::new(windows, &["result"])?, registry)?,
         })
     }
 
@@ -75,6 +81,10 @@ impl Metrics {
 
     pub(super) fn window_over(&self, outcome: Outcome) {
         self.windows.with_label_values(&[outcome.label()]).inc();
+    }
+
+    pub(super) fn reported(&self, outcome: &str) {
+        self.reports.with_label_values(&[outcome]).inc();
     }
 
     /// Number of windows with this outcome.

@@ -10,13 +10,13 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use libp2p::PeerId;
 use nsn_base::{address::quic_socket, clock::unix_ms, sync::lock};
 use nsn_p2p::{
-    AddressPolicy, Overlay, OverlayKey,
+    AddressPolicy, OverlayKey,
     dht::Key,
     identity::{key_of, peer_id_of},
     peers::{ServiceError, ServiceRecord},
 };
 use nsn_relay::{
-    BlobId, ContentId, Relay,
+    BlobId, ContentId,
     client::probe::{self, Outcome, Peer, ProbeFailure, Prober},
     placement::audit::witnesses,
 };
@@ -29,7 +29,7 @@ use super::{
     driver::{AuditNetwork, ProbeReport},
     plan::{Basis, Blob, Probe, ProbeResult},
 };
-use crate::offchain::{ServiceSlot, catalogue::Catalogue};
+use crate::offchain::Handles;
 
 /// Maximum number of providers per lookup.
 const PROVIDERS: usize = 20;
@@ -41,20 +41,15 @@ const OTHERS_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub(super) struct ProbeNetwork {
     pub(super) config: Config,
-    pub(super) overlay: ServiceSlot<Overlay>,
+    pub(super) node: Handles,
     pub(super) cache: Arc<Mutex<AuditCache>>,
-    /// Names the other storage nodes of a content.
-    pub(super) catalogue: Catalogue,
-    /// This node's key and shard service, for its own storage node.
-    pub(super) own_key: OverlayKey,
-    pub(super) relay: ServiceSlot<Relay>,
     pub(super) policy: AddressPolicy,
     pub(super) prober: Prober,
 }
 
 impl AuditNetwork for ProbeNetwork {
     async fn lookup(&self, blob: Blob) -> Option<Vec<OverlayKey>> {
-        let overlay = self.overlay.current()?;
+        let overlay = self.node.overlay.current()?;
         let key = match blob {
             Blob::Content(id) => Key::content(&BlobId::from(id).0),
             Blob::Shard { id, .. } => Key::shard(&BlobId::from(id).0),
@@ -120,12 +115,12 @@ impl ProbeNetwork {
     /// Whether enough other storage nodes serve what the subject has refused, so that the refusal counts.
     async fn is_served_by_others(&self, probe: &Probe) -> bool {
         let Blob::Content(content) = probe.claim.blob else { return false };
-        let registered = match self.catalogue.registration(content).await {
+        let registered = match self.node.catalogue.registration(content).await {
             // The subject may have deleted a content that has ended meanwhile.
             Ok(Some(registered)) if registered.state == State::Active => registered,
             _ => return false,
         };
-        let (nodes, subject) = (self.catalogue.nodes(), probe.subject.binding);
+        let (nodes, subject) = (self.node.catalogue.nodes(), probe.subject.binding);
         let (others, needed) =
             witnesses(&nodes.view.placement, subject, registered.number, registered.copies);
         let others = others.into_iter().filter_map(|index| Some(nodes.get(index)?.key));
@@ -157,7 +152,7 @@ impl ProbeNetwork {
     /// # Errors
     /// [`ProbeResult::NoAddress`], or [`ProbeResult::NotAsked`] if this node could not look for it.
     async fn endpoint(&self, key: OverlayKey) -> Result<ShardEndpoint, ProbeResult> {
-        if key == self.own_key {
+        if key == self.node.identity.key() {
             return self.own_endpoint().ok_or(ProbeResult::NoAddress);
         }
         let last_known = lock(&self.cache).endpoint(&key);
@@ -167,7 +162,7 @@ impl ProbeNetwork {
         }
         let is_usable = |endpoint: &ShardEndpoint| endpoint.is_usable(now_ms);
         let last_known = last_known.filter(is_usable);
-        let (Some(overlay), Some(peer)) = (self.overlay.current(), peer_id_of(&key)) else {
+        let (Some(overlay), Some(peer)) = (self.node.overlay.current(), peer_id_of(&key)) else {
             return last_known.ok_or(ProbeResult::NotAsked);
         };
         match timeout(self.config.record_timeout, overlay.peers.service_record(peer)).await {
@@ -189,7 +184,7 @@ impl ProbeNetwork {
 
     /// Lets the next probe ask for a new service record: a node may return with another address.
     fn expire_endpoint(&self, key: OverlayKey, peer: PeerId) {
-        if let Some(overlay) = self.overlay.current() {
+        if let Some(overlay) = self.node.overlay.current() {
             overlay.peers.report_unresponsive(peer);
         }
         let mut cache = lock(&self.cache);
@@ -200,7 +195,7 @@ impl ProbeNetwork {
 
     /// Where this node listens. Many routers do not let it reach its own public address.
     fn own_endpoint(&self) -> Option<ShardEndpoint> {
-        let mut addr = self.relay.current()?.local_addr()?;
+        let mut addr = self.node.relay.current()?.local_addr()?;
         if addr.ip().is_unspecified() {
             addr.set_ip(if addr.is_ipv4() {
                 Ipv4Addr::LOCALHOST.into()
@@ -234,8 +229,7 @@ impl ProbeNetwork {
         let (max_len, timeout) = (self.config.max_manifest_len(), self.config.deadline);
         match self.prober.manifest(peer, content, max_len, timeout).await {
             Ok(manifest) => {
-                let len = u32::try_from(manifest.encode().len()).ok()?;
-                let known = KnownManifest { manifest: Arc::new(manifest), len };
+                let known = KnownManifest::new(manifest)?;
                 lock(&self.cache).store_manifest(content, known.clone());
                 Some(known)
             }

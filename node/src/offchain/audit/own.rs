@@ -33,10 +33,7 @@ pub(super) async fn record_own<F: Future<Output = Option<Manifest>>>(
         let manifest = read(content).await;
         let mut cache = lock(&cache);
         cache.record_announcement(own_key, content, true);
-        if let Some(manifest) = manifest
-            && let Ok(len) = u32::try_from(manifest.encode().len())
-        {
-            let known = KnownManifest { manifest: Arc::new(manifest), len };
+        if let Some(known) = manifest.and_then(KnownManifest::new) {
             cache.store_manifest(content, known);
         }
     }

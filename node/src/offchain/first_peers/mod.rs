@@ -11,11 +11,7 @@
 mod addresses;
 mod schedule;
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use libp2p::{Multiaddr, PeerId};
@@ -24,11 +20,10 @@ use nsn_runtime::opaque::Block;
 use sc_network::{
     IfDisconnected, NetworkBackend, ProtocolName,
     config::{FullNetworkConfiguration, IncomingRequest, MultiaddrWithPeerId, OutgoingResponse},
-    service::traits::NetworkService,
 };
-use sc_network_sync::SyncingService;
 
 use super::ServiceSlot;
+use crate::client::ChainHandles;
 pub use addresses::{SpecError, bootnodes_of_spec};
 use addresses::{decode_answer, dialable_addrs, encode_answer, own_addrs};
 use schedule::Schedule;
@@ -50,7 +45,6 @@ const MAX_ANSWER: u64 = 8 * 1024;
 const MAX_WAITING: usize = 16;
 
 /// The protocol, as registered with the block network.
-#[derive(Clone)]
 pub struct AddressProtocol {
     name: ProtocolName,
     requests: async_channel::Receiver<IncomingRequest>,
@@ -77,50 +71,20 @@ impl AddressProtocol {
     }
 }
 
-/// The block network, for finding overlay peers.
-#[derive(Clone)]
-pub struct ChainNetwork {
-    /// Sends the requests.
-    pub service: Arc<dyn NetworkService>,
-    /// Knows the connected peers.
-    pub sync: Arc<SyncingService<Block>>,
-    /// The registered protocol.
-    pub protocol: AddressProtocol,
+/// Asks chain peers for overlay addresses, and answers their requests.
+pub(super) struct FirstPeers {
+    pub(super) chain: ChainHandles,
+    pub(super) protocol: AddressProtocol,
     /// Bootnodes of the chain. Their addresses complete answers of nodes that do not know their
     /// own.
-    pub bootnodes: Vec<MultiaddrWithPeerId>,
-}
-
-/// Asks chain peers for overlay addresses, and answers their requests.
-#[derive(Clone)]
-pub(super) struct FirstPeers {
-    network: ChainNetwork,
-    /// Addresses of chain bootnodes.
-    chain_addrs: HashMap<PeerId, Vec<Multiaddr>>,
-    overlay: ServiceSlot<Overlay>,
-    policy: AddressPolicy,
-    min_peers: usize,
+    pub(super) bootnodes: Vec<MultiaddrWithPeerId>,
+    pub(super) overlay: ServiceSlot<Overlay>,
+    pub(super) policy: AddressPolicy,
+    /// Number of overlay peers below which chain peers are asked.
+    pub(super) min_peers: usize,
 }
 
 impl FirstPeers {
-    /// Looks for peers while `overlay` has less than `min_peers`.
-    pub(super) fn new(
-        network: ChainNetwork,
-        overlay: ServiceSlot<Overlay>,
-        policy: AddressPolicy,
-        min_peers: usize,
-    ) -> Self {
-        let mut chain_addrs: HashMap<PeerId, Vec<Multiaddr>> = HashMap::new();
-        for bootnode in &network.bootnodes {
-            if let Some(peer) = overlay_id(&bootnode.peer_id)
-                && let Some(addr) = overlay_addr(&bootnode.multiaddr)
-            {
-                chain_addrs.entry(peer).or_default().push(addr);
-            }
-        }
-        Self { network, chain_addrs, overlay, policy, min_peers }
-    }
-
     /// Runs until it is dropped.
     pub(super) async fn run(&self) {
         tokio::join!(self.answer_requests(), self.ask_peers());
@@ -128,7 +92,7 @@ impl FirstPeers {
 
     async fn answer_requests(&self) {
         let mut last: Option<(Instant, Vec<u8>)> = None;
-        while let Ok(request) = self.network.protocol.requests.recv().await {
+        while let Ok(request) = self.protocol.requests.recv().await {
             let answer = match &last {
                 Some((at, answer)) if at.elapsed() < KEEP_ANSWER => answer.clone(),
                 _ => encode_answer(&self.own_addrs().await),
@@ -150,7 +114,7 @@ impl FirstPeers {
         let parse = |addrs: &[String]| -> Vec<Multiaddr> {
             addrs.iter().filter_map(|addr| addr.parse().ok()).collect()
         };
-        let chain_addrs = self.network.service.external_addresses();
+        let chain_addrs = self.chain.network.external_addresses();
         let chain_addrs: Vec<_> = chain_addrs.iter().filter_map(overlay_addr).collect();
         own_addrs(
             &parse(&status.external_addrs),
@@ -170,7 +134,7 @@ impl FirstPeers {
                 continue;
             }
             // An error means that the node is stopping.
-            let Ok(connected) = self.network.sync.peers_info().await else { continue };
+            let Ok(connected) = self.chain.sync.peers_info().await else { continue };
             let connected: Vec<_> = connected.into_iter().map(|(peer, _)| peer).collect();
             let due = schedule.due(&connected, Instant::now());
             for (peer, found) in join_all(due.into_iter().map(|peer| self.ask(peer))).await {
@@ -185,9 +149,9 @@ impl FirstPeers {
 
     /// The overlay addresses of a chain peer; `None` if it does not answer.
     async fn ask(&self, peer: sc_network::PeerId) -> (sc_network::PeerId, Option<Vec<Multiaddr>>) {
-        let request = self.network.service.request(
+        let request = self.chain.network.request(
             peer,
-            self.network.protocol.name.clone(),
+            self.protocol.name.clone(),
             // Some implementations take an empty message for a closed stream.
             vec![0],
             None,
@@ -200,10 +164,10 @@ impl FirstPeers {
                 None
             }
         };
-        let found = addrs.zip(overlay_id(&peer)).map(|(addrs, id)| {
-            let known = self.chain_addrs.get(&id).map_or(&[][..], Vec::as_slice);
-            dialable_addrs(addrs, id, known, self.policy)
-        });
+        let known = self.bootnodes.iter().filter(|bootnode| bootnode.peer_id == peer);
+        let known: Vec<_> = known.filter_map(|it| overlay_addr(&it.multiaddr)).collect();
+        let found = addrs.zip(overlay_id(&peer));
+        let found = found.map(|(addrs, id)| dialable_addrs(addrs, id, &known, self.policy));
         (peer, found)
     }
 }

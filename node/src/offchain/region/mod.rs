@@ -60,8 +60,7 @@ impl LocalRegion {
         self.region.subscribe()
     }
 
-    /// Keeps the region at the one determined by the relay, until the relay's slot is closed. It
-    /// stays unchanged while the relay restarts.
+    /// Keeps the region at the one determined by the relay, also while that restarts. Never returns.
     pub(super) async fn follow(&self, relay: &ServiceSlot<Relay>) {
         let mut relays = relay.watch();
         loop {
@@ -74,12 +73,9 @@ impl LocalRegion {
                     is_new
                 });
             }
-            let changed = tokio::select! {
-                changed = relays.changed() => changed,
-                () = next_change(found.as_mut()) => Ok(()),
-            };
-            if changed.is_err() {
-                return;
+            tokio::select! {
+                _ = relays.changed() => {}
+                () = next_change(found.as_mut()) => {}
             }
         }
     }

@@ -3,30 +3,21 @@
 
 use std::time::Duration;
 
-use nsn_chain_view::ChainView;
 use nsn_p2p::{
-    Overlay, OverlayKey,
+    Overlay,
     dht::{Key, ProvideClass, ProvideError},
     peers::Region,
 };
 use nsn_relay::{Phase, Relay};
 use pallet_reputation_runtime_api::Scores;
 
-use super::LocalRegion;
-use crate::offchain::{ServiceSlot, relay::next_change};
+use crate::offchain::{Handles, relay::next_change};
 
 /// Pause before a retry when the directory's queue is full.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Keeps the region's provider record of this relay current.
-#[derive(Clone)]
-pub(in crate::offchain) struct RegionAnnouncer {
-    region: LocalRegion,
-    own_key: OverlayKey,
-    chain: ChainView,
-    overlay: ServiceSlot<Overlay>,
-    relay: ServiceSlot<Relay>,
-}
+pub(in crate::offchain) struct RegionAnnouncer<'a>(pub(in crate::offchain) &'a Handles);
 
 /// Whether this relay is announced under its region, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,24 +40,13 @@ fn listing(has_region: bool, is_serving: bool, scores: Option<Scores>) -> Listin
     }
 }
 
-impl RegionAnnouncer {
-    /// Creates it for a relay in `region` with the overlay key `own_key`.
-    pub(in crate::offchain) fn new(
-        region: LocalRegion,
-        own_key: OverlayKey,
-        chain: ChainView,
-        overlay: ServiceSlot<Overlay>,
-        relay: ServiceSlot<Relay>,
-    ) -> Self {
-        Self { region, own_key, chain, overlay, relay }
-    }
-
-    /// Runs until the slot of the overlay or the relay is closed.
+impl RegionAnnouncer<'_> {
+    /// Never returns.
     pub(in crate::offchain) async fn run(&self) {
-        let mut overlays = self.overlay.watch();
-        let mut relays = self.relay.watch();
-        let mut regions = self.region.watch();
-        let mut scores = self.chain.changes();
+        let mut overlays = self.0.overlay.watch();
+        let mut relays = self.0.relay.watch();
+        let mut regions = self.0.region.watch();
+        let mut scores = self.0.chain.changes();
         let mut logged = None;
         // The region last sent to the overlay, and whether this node is to be listed there.
         let mut announced = None;
@@ -85,7 +65,8 @@ impl RegionAnnouncer {
                 .is_some_and(|phase| matches!(*phase.borrow_and_update(), Phase::Serving { .. }));
             scores.borrow_and_update();
             let region = regions.borrow_and_update().clone();
-            let listing = listing(region.is_some(), serving, self.chain.scores(&self.own_key));
+            let listing =
+                listing(region.is_some(), serving, self.0.chain.scores(&self.0.identity.key()));
             if logged.as_ref() != Some(&(listing, region.clone())) {
                 self.log_state(listing, region.as_ref());
                 logged = Some((listing, region.clone()));
@@ -94,7 +75,7 @@ impl RegionAnnouncer {
             let wanted = region.map(|region| (region, list));
             match (overlay, &wanted) {
                 (None, _) => {
-                    self.region.listed.send_replace(None);
+                    self.0.region.listed.send_replace(None);
                 }
                 (Some(overlay), Some((region, list))) if announced != wanted => {
                     match self.update_record(&overlay, region, *list).await {
@@ -118,23 +99,20 @@ impl RegionAnnouncer {
                 }
                 (Some(_), _) => {}
             }
-            let changed = tokio::select! {
-                changed = overlays.changed() => changed,
-                changed = relays.changed() => changed,
-                changed = regions.changed() => changed,
-                changed = scores.changed() => changed,
-                () = next_change(phase.as_mut()) => Ok(()),
-            };
-            if changed.is_err() {
-                return;
+            tokio::select! {
+                _ = overlays.changed() => {}
+                _ = relays.changed() => {}
+                _ = regions.changed() => {}
+                () = next_change(Some(&mut scores)) => {}
+                () = next_change(phase.as_mut()) => {}
             }
         }
     }
 
     /// Withdraws this node's provider record.
     pub(in crate::offchain) async fn withdraw(&self) {
-        if let Some(overlay) = self.overlay.current()
-            && let Some(region) = self.region.name()
+        if let Some(overlay) = self.0.overlay.current()
+            && let Some(region) = self.0.region.name()
             && let Err(error) = self.update_record(&overlay, &region, false).await
         {
             tracing::debug!(target: "nsn::services", %region, %error, "cannot withdraw this relay from its region");
@@ -149,7 +127,7 @@ impl RegionAnnouncer {
         region: &Region,
         list: bool,
     ) -> Result<(), ProvideError> {
-        let previous = self.region.listed.borrow().clone().filter(|listed| listed != region);
+        let previous = self.0.region.listed.borrow().clone().filter(|listed| listed != region);
         if let Some(previous) = previous {
             overlay.dht.stop_providing(Key::region(&previous)).await.map(drop)?;
         }
@@ -159,7 +137,7 @@ impl RegionAnnouncer {
             // Also if this run has not provided it: an earlier one may have.
             false => overlay.dht.stop_providing(key).await.map(drop)?,
         }
-        self.region.listed.send_replace(list.then(|| region.clone()));
+        self.0.region.listed.send_replace(list.then(|| region.clone()));
         Ok(())
     }
 

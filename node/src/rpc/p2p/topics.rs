@@ -14,15 +14,18 @@ use jsonrpsee::{
 };
 use nsn_base::sync::lock;
 use nsn_p2p::{
-    GossipHandle, Overlay,
-    gossip::{Message, PublishError, Subscription, Topic},
+    GossipHandle,
+    gossip::{Message, PublishError, Topic},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sp_core::Bytes;
-use tokio::{sync::watch, time::sleep};
+use tokio::time::sleep;
 
-use crate::rpc::{bad_argument, code, failed};
+use crate::{
+    offchain::TopicSubscription,
+    rpc::{bad_argument, code, failed},
+};
 
 /// Maximum number of topic subscriptions on one connection: one for each topic.
 const MAX_PER_CONNECTION: usize = 6;
@@ -136,52 +139,6 @@ pub(super) async fn publish(
     })
 }
 
-/// The messages of a topic from one overlay after the other: its supervisor replaces one that fails.
-pub(super) struct TopicSubscription {
-    topic: Topic,
-    overlays: watch::Receiver<Option<Overlay>>,
-    /// `None` while the overlay is down.
-    current: Option<Subscription>,
-    /// Number of messages missed in earlier overlays.
-    missed_before: u64,
-}
-
-impl TopicSubscription {
-    /// Subscribes to the overlay that runs, or else to the next one.
-    pub(super) fn new(topic: Topic, overlays: watch::Receiver<Option<Overlay>>) -> Self {
-        let mut messages = Self { topic, overlays, current: None, missed_before: 0 };
-        messages.subscribe();
-        messages
-    }
-
-    fn subscribe(&mut self) {
-        let overlay = self.overlays.borrow_and_update();
-        // Fails if the overlay has just stopped.
-        self.current =
-            overlay.as_ref().and_then(|overlay| overlay.gossip.subscribe(self.topic).ok());
-    }
-
-    /// The next message; `None` when the node stops.
-    async fn recv(&mut self) -> Option<Message> {
-        loop {
-            if let Some(current) = &mut self.current {
-                if let Some(message) = current.recv().await {
-                    return Some(message);
-                }
-                self.missed_before = self.missed();
-                self.current = None;
-            }
-            self.overlays.changed().await.ok()?;
-            self.subscribe();
-        }
-    }
-
-    /// Number of messages that were missed because they were read too slowly.
-    fn missed(&self) -> u64 {
-        self.missed_before + self.current.as_ref().map_or(0, Subscription::missed)
-    }
-}
-
 /// Forwards topic messages until the subscriber disconnects or the node stops. A slow subscriber
 /// does not affect others: its own subscription drops the oldest messages.
 pub(super) async fn forward_messages(
@@ -230,6 +187,7 @@ mod tests {
     use jsonrpsee::{RpcModule, core::EmptyServerParams};
     use nsn_p2p::Standing;
     use nsn_testnet::Testnet;
+    use tokio::sync::watch;
 
     #[tokio::test]
     async fn slow_subscriber_gets_newest_and_missed_count() {

@@ -2,7 +2,7 @@
 
 use prometheus_endpoint::{Gauge, PrometheusError, Registry, U64, register};
 
-use super::{judge::Validator, observe::Standing};
+use super::judge::{Input, Validator};
 
 /// The metrics `nsn_chain_validators` and `nsn_validator_active`.
 pub(in crate::service) struct Metrics {
@@ -12,21 +12,15 @@ pub(in crate::service) struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the metrics, if there is a registry.
+    /// Registers the metrics.
     ///
     /// # Errors
     /// If a name is already taken in `registry`.
     pub(in crate::service) fn new(
-        registry: Option<&Registry>,
+        registry: &Registry,
         is_validator: bool,
     ) -> Result<Self, PrometheusError> {
-        let gauge = |name, help| {
-            let gauge = Gauge::new(name, help)?;
-            match registry {
-                Some(registry) => register(gauge, registry),
-                None => Ok(gauge),
-            }
-        };
+        let gauge = |name, help| register(Gauge::new(name, help)?, registry);
         let is_active = || {
             let help = "Whether this node is a validator of the session (1) or not (0)";
             gauge("nsn_validator_active", help)
@@ -38,12 +32,11 @@ impl Metrics {
     }
 
     /// Sets them to what the chain says now.
-    pub(super) fn update(&self, standing: &Standing) {
-        self.validators.set(u64::try_from(standing.validators).unwrap_or(u64::MAX));
+    pub(super) fn update(&self, input: &Input) {
+        self.validators.set(u64::try_from(input.validators).unwrap_or(u64::MAX));
         if let Some(gauge) = &self.is_active {
-            let own = standing.own.as_ref();
             let is_active =
-                own.is_some_and(|own| matches!(own, Validator::Registered { is_active: true, .. }));
+                matches!(input.own, Some(Validator::Registered { is_active: true, .. }));
             gauge.set(is_active.into());
         }
     }

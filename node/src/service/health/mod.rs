@@ -10,22 +10,16 @@ mod metrics;
 mod observe;
 mod twin;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
-use nsn_base::Problems;
-use nsn_runtime::opaque::Block;
 use sc_client_api::BlockchainEvents as _;
-use sc_network_sync::SyncingService;
 use sp_blockchain::HeaderBackend as _;
 use sp_consensus::SyncOracle as _;
-use sp_consensus_aura::SlotDuration;
 use tokio::time::MissedTickBehavior;
 
 use self::{judge::Input, twin::TwinDetector};
+use crate::client::ChainHandles;
 
 pub(super) use metrics::Metrics;
 pub(super) use observe::Observer;
@@ -37,12 +31,11 @@ const INTERVAL: Duration = Duration::from_secs(6);
 /// Reports problems as long as the node runs. `has_votes`: whether the node follows GRANDPA's votes.
 pub(super) async fn watch(
     observer: Observer,
-    sync: Arc<SyncingService<Block>>,
-    slot: SlotDuration,
+    chain: ChainHandles,
     has_votes: bool,
-    problems: Problems,
     metrics: Metrics,
 ) {
+    let ChainHandles { sync, slot, problems, .. } = chain;
     let detector = observer.keystore.clone().map(|keystore| TwinDetector::new(keystore, slot));
     let mut blocks = observer.client.import_notification_stream();
     let mut timer = tokio::time::interval(INTERVAL);
@@ -61,19 +54,15 @@ pub(super) async fn watch(
             _ = timer.tick() => {}
         }
         let info = observer.client.info();
-        let standing = observer.standing();
-        metrics.update(&standing);
         let input = Input {
             best: info.best_number,
             finalized: has_votes.then_some(info.finalized_number),
             peers: sync.num_connected_peers(),
             is_syncing: sync.is_major_syncing(),
-            validators: standing.validators,
-            own: standing.own,
             twin_block: twin_block.take(),
-            low_score: standing.low_score,
-            unlisted_in: standing.unlisted_in,
+            ..observer.standing()
         };
+        metrics.update(&input);
         let current = judge::judge(&mut state, &input, Instant::now());
         for kind in judge::KINDS {
             if !current.iter().any(|problem| problem.kind == kind) {

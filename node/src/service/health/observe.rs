@@ -8,15 +8,14 @@ use nsn_p2p::OverlayKey;
 use nsn_runtime::{AccountId, Hash, Runtime, SessionKeys};
 use pallet_reputation_runtime_api::{GRAYLIST_BELOW, ReputationApi as _};
 use pallet_validators::{Fault, Suspension};
-use sc_client_api::StorageProvider as _;
 use sp_api::ProvideRuntimeApi as _;
 use sp_blockchain::HeaderBackend as _;
-use sp_core::{crypto::KeyTypeId, storage::StorageKey};
+use sp_core::crypto::KeyTypeId;
 use sp_keystore::{Keystore as _, KeystorePtr};
 use sp_runtime::traits::OpaqueKeys as _;
 
-use super::judge::{LowScore, Place, Validator};
-use crate::client::Client;
+use super::judge::{Input, LowScore, Place, Validator};
+use crate::client::{self, Client};
 
 /// Reads the chain's state.
 pub(in crate::service) struct Observer {
@@ -30,44 +29,31 @@ pub(in crate::service) struct Observer {
     pub(in crate::service) region: Option<String>,
 }
 
-/// What the chain knows of this node. Empty if the state cannot be read, as during a warp sync.
-#[derive(Debug, Default)]
-pub(super) struct Standing {
-    /// Number of validators of the session.
-    pub(super) validators: usize,
-    /// This node as a validator.
-    pub(super) own: Option<Validator>,
-    /// A score for which other nodes refuse this one.
-    pub(super) low_score: Option<LowScore>,
-    /// The region of a relay whose key is not bound to an account.
-    pub(super) unlisted_in: Option<String>,
-}
-
 /// Public keys of a keystore, with their types.
 type HeldKeys = Vec<(KeyTypeId, Vec<u8>)>;
 
 impl Observer {
     /// Reads keys and lists at the best block, since finality may stand still because of them, and
-    /// reputation at the finalised one, from which it has effects.
-    pub(super) fn standing(&self) -> Standing {
+    /// reputation at the finalised one, from which it has effects. Leaves out all of it if the state
+    /// cannot be read, as during a warp sync.
+    pub(super) fn standing(&self) -> Input {
         let info = self.client.info();
         let active: Vec<(AccountId, SessionKeys)> = self
             .read(info.best_hash, &pallet_validators::ActiveKeys::<Runtime>::hashed_key())
             .unwrap_or_default();
         if active.is_empty() {
-            return Standing::default();
+            return Input::default();
         }
         let keystore = self.keystore.as_ref();
         let own = keystore.map(|keystore| self.validator(info.best_hash, &active, keystore));
-        let bound = self.bound_account(info.finalized_hash);
+        let bound = self.overlay_key.and_then(|key| client::account_of(&self.client, &key));
         let unlisted_in = self.region.clone().filter(|_| bound.is_none());
         let low_score = self.low_score(info.finalized_hash, own.as_ref(), bound);
-        Standing { validators: active.len(), own, low_score, unlisted_in }
+        Input { validators: active.len(), own, low_score, unlisted_in, ..Input::default() }
     }
 
     fn read<T: Decode>(&self, at: Hash, key: &[u8]) -> Option<T> {
-        let encoded = self.client.storage(at, &StorageKey(key.to_vec())).ok()??;
-        T::decode(&mut encoded.0.as_slice()).ok()
+        client::read(&self.client, at, key)
     }
 
     /// `active` are the validators of the session, with their keys.
@@ -111,13 +97,6 @@ impl Observer {
         let account: AccountId = self.read(at, &owner)?;
         let keys = pallet_session::NextKeys::<Runtime>::hashed_key_for(&account);
         Some((account, self.read(at, &keys)?))
-    }
-
-    /// The account that the overlay key is bound to.
-    fn bound_account(&self, at: Hash) -> Option<AccountId> {
-        let key = pallet_reputation::Bound::<Runtime>::hashed_key_for(self.overlay_key?);
-        let binding: pallet_reputation::BindingOf<Runtime> = self.read(at, &key)?;
-        Some(binding.account)
     }
 
     /// The first score below the limit, of the validator's account or the one that the overlay key
@@ -166,14 +145,12 @@ fn missing(held: &HeldKeys, keys: &SessionKeys) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-    use sc_cli::SubstrateCli as _;
     use sp_core::crypto::key_types::{AURA, GRANDPA, IM_ONLINE};
     use sp_keyring::Sr25519Keyring::{Alice, Bob};
     use sp_keystore::testing::MemoryKeystore;
 
     use super::*;
-    use crate::{cli::Cli, service};
+    use crate::offchain::test_client::test_client;
 
     fn alice(missing: &[&str]) -> Validator {
         Validator::Registered {
@@ -186,14 +163,10 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn keystore_is_compared_with_the_chain() {
-        let dir = tempfile::tempdir().unwrap();
-        let base = dir.path().to_str().unwrap();
-        let cli = Cli::parse_from(["nsn-node", "--dev", "--base-path", base]);
-        let config = cli.create_configuration(&cli.run, tokio::runtime::Handle::current()).unwrap();
-        let parts = service::partial(&config).unwrap();
+        let chain = test_client();
         let own = |keystore: MemoryKeystore| {
             let observer = Observer {
-                client: parts.client.clone(),
+                client: chain.client.clone(),
                 keystore: Some(Arc::new(keystore)),
                 overlay_key: Some([0; 32]),
                 region: Some("eu".to_owned()),

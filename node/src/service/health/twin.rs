@@ -76,13 +76,8 @@ mod tests {
         assert!(!is_from_twin(received, Bob, 101));
         assert!(!is_from_twin(BlockOrigin::Own, Alice, 101));
         assert!(!is_from_twin(received, Alice, 100), "made before the start");
-        let genesis = Header::new(
-            0,
-            Default::default(),
-            Default::default(),
-            Default::default(),
-            Default::default(),
-        );
+        let zero = Default::default();
+        let genesis = Header::new(0, zero, zero, zero, Default::default());
         assert!(!detector.is_from_twin(received, &genesis));
     }
 }

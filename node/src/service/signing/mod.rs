@@ -26,20 +26,19 @@ use nsn_runtime::{Hash, Header, opaque::Block};
 use sc_client_api::AuxStore as _;
 use sc_consensus::{BlockCheckParams, BlockImport, BlockImportParams, ImportResult};
 use sc_consensus_grandpa::{VotingRule, VotingRuleResult};
-use sc_network_sync::SyncingService;
 use sp_api::ProvideRuntimeApi as _;
 use sp_blockchain::HeaderBackend as _;
 use sp_consensus::SyncOracle as _;
 use sp_consensus_aura::{
-    AuraApi as _, Slot, SlotDuration,
+    AuraApi as _, Slot,
     sr25519::{AuthorityId, AuthoritySignature},
 };
-use sp_keystore::KeystorePtr;
 use sp_timestamp::Timestamp;
 use tokio::sync::watch;
 
 use self::listener::{Decision, Input, Listener};
 use super::{Client, ending::Ending, health, partial::GrandpaImport};
+use crate::client::ChainHandles;
 
 /// Exit status of a validator whose keys another node uses. The systemd unit does not restart it.
 const KEYS_IN_USE: u8 = 78;
@@ -132,11 +131,7 @@ impl BlockImport<Block> for OwnBlockImport {
 
 /// Opens the gate of a validator.
 pub(super) struct Guard {
-    pub(super) client: Arc<Client>,
-    pub(super) keystore: KeystorePtr,
-    pub(super) sync: Arc<SyncingService<Block>>,
-    /// The chain's block time.
-    pub(super) slot: SlotDuration,
+    pub(super) chain: ChainHandles,
     /// Whether the node makes blocks without peers (`--force-authoring`).
     pub(super) is_forced: bool,
     pub(super) gate: Gate,
@@ -147,17 +142,17 @@ impl Guard {
     /// Waits until the validator may sign, or ends the node. `folder` has the chain's data.
     pub(super) async fn run(self, folder: PathBuf) {
         let made_here = self.made_in(&folder);
-        let mut listener = Listener::new(self.slot.as_duration());
+        let mut listener = Listener::new(self.chain.slot.as_duration());
         let (mut seen, mut newest) = (Hash::zero(), None);
         let mut is_logged = false;
         // An error means that the node stops.
-        while let Ok(status) = self.sync.status().await {
-            let best = self.client.info().best_hash;
+        while let Ok(status) = self.chain.sync.status().await {
+            let best = self.chain.client.info().best_hash;
             let authorities: Result<Vec<AuthorityId>, _> =
-                self.client.runtime_api().authorities(best);
+                self.chain.client.runtime_api().authorities(best);
             let validators =
                 authorities.map_or(0, |all| u32::try_from(all.len()).unwrap_or(u32::MAX));
-            let is_syncing = self.sync.is_major_syncing() || status.state.is_major_syncing();
+            let is_syncing = self.chain.sync.is_major_syncing() || status.state.is_major_syncing();
             if !is_syncing {
                 newest = self.newest(best, seen, validators.saturating_mul(2)).or(newest);
                 seen = best;
@@ -168,7 +163,7 @@ impl Guard {
                 is_syncing,
                 is_behind: status.best_seen_block.is_some() || status.queued_blocks > 0,
                 validators,
-                slot: *Slot::from_timestamp(Timestamp::current(), self.slot),
+                slot: *Slot::from_timestamp(Timestamp::current(), self.chain.slot),
                 newest: newest.map(|(slot, _)| slot),
                 made_here,
             };
@@ -194,7 +189,7 @@ impl Guard {
 
     /// Slot of the last block that was made in this folder, not in one that it is a copy of.
     fn made_in(&self, folder: &Path) -> Option<u64> {
-        let record = self.client.get_aux(OWN_BLOCK).ok()??;
+        let record = self.chain.client.get_aux(OWN_BLOCK).ok()??;
         let (slot, made_in) = <(u64, FolderId)>::decode(&mut record.as_slice()).ok()?;
         (made_in == folder_id(folder).ok()?).then_some(slot)
     }
@@ -207,8 +202,8 @@ impl Guard {
             if hash == seen {
                 return None;
             }
-            let header = self.client.header(hash).ok()??;
-            if let Some(slot) = health::own_slot(&self.keystore, &header) {
+            let header = self.chain.client.header(hash).ok()??;
+            if let Some(slot) = health::own_slot(&self.chain.keystore, &header) {
                 return Some((slot, header.number));
             }
             hash = header.parent_hash;

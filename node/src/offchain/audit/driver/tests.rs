@@ -139,17 +139,18 @@ impl Auditor {
         let metrics = Metrics::register(&Registry::new()).unwrap();
         let shutdown = CancellationToken::new();
         let dir = tempfile::tempdir().unwrap();
-        let driver = Driver::new(
-            Config { deadline: SLOT / 2, ..Config::default() },
-            SLOT,
-            chain.clone(),
-            SimulatedNetwork(probes_sender),
-            receiver,
-            Arc::new(Mutex::new(cache)),
-            AuditFile::at(dir.path().join("known")),
-            [4; 32],
-            metrics.clone(),
-        );
+        let driver = Driver {
+            config: Config { deadline: SLOT / 2, ..Config::default() },
+            slot: SLOT,
+            chain: chain.clone(),
+            net: SimulatedNetwork(probes_sender),
+            heads: receiver,
+            cache: Arc::new(Mutex::new(cache)),
+            file: AuditFile::at(dir.path().join("known")),
+            own_key: [4; 32],
+            metrics: metrics.clone(),
+            state: State::default(),
+        };
         let driver = tokio::spawn(driver.run(shutdown.clone()));
         Self {
             chain,

@@ -3,43 +3,18 @@
 //! A report costs no fee and needs no account. The chain accepts one per reporter and window, so
 //! submitting the same report again is harmless.
 
-use std::sync::Arc;
-
-use nsn_runtime::{Hash, opaque::Block};
-use pallet_audits_runtime_api::{AuditsApi, Report, report_payload};
-use prometheus_endpoint::{CounterVec, Opts, PrometheusError, Registry, U64, register};
+use nsn_runtime::Hash;
+use pallet_audits_runtime_api::{AuditsApi as _, Report, report_payload};
 use sc_transaction_pool_api::{
-    TransactionPool, TransactionSource,
+    TransactionPool as _, TransactionSource,
     error::{Error as PoolError, IntoPoolError},
 };
-use sp_api::{ApiError, ProvideRuntimeApi};
+use sp_api::{ApiError, ProvideRuntimeApi as _};
 use sp_core::{crypto::key_types::IM_ONLINE, sr25519};
-use sp_keystore::{Keystore as _, KeystorePtr};
+use sp_keystore::Keystore as _;
 use sp_runtime::transaction_validity::InvalidTransaction;
 
-pub(super) use pallet_audits::reporter::sr25519::{
-    AuthorityId as ReporterId, AuthoritySignature as ReporterSignature,
-};
-
-/// Metrics of the reporter.
-#[derive(Clone)]
-pub(super) struct Metrics {
-    reports: CounterVec<U64>,
-}
-
-impl Metrics {
-    /// Registers the metrics.
-    ///
-    /// # Errors
-    /// When a name is already taken in `registry`.
-    pub(super) fn register(registry: &Registry) -> Result<Self, PrometheusError> {
-        let reports = Opts::new(
-            "nsn_audit_reports_total",
-            "Audit reports submitted to the transaction pool, by outcome",
-        );
-        Ok(Self { reports: register(CounterVec::new(reports, &["outcome"])?, registry)? })
-    }
-}
+use super::chain::NodeChain;
 
 /// Why a report was not added to the pool.
 #[derive(Debug, thiserror::Error)]
@@ -111,32 +86,12 @@ const fn refusal_label(code: u8) -> &'static str {
     }
 }
 
-/// Signs and submits reports.
-pub(super) struct Reporter<C, P> {
-    pub(super) client: Arc<C>,
-    pub(super) pool: Arc<P>,
-    pub(super) keystore: KeystorePtr,
-    /// Hash of block 0, which is part of the signed payload.
-    pub(super) genesis: [u8; 32],
-    pub(super) metrics: Metrics,
-}
-
-impl<C, P> Reporter<C, P>
-where
-    C: ProvideRuntimeApi<Block> + Send + Sync + 'static,
-    C::Api: AuditsApi<Block, ReporterId, ReporterSignature>,
-    P: TransactionPool<Block = Block> + 'static,
-{
-    /// Public session keys that this node can sign reports with.
-    pub(super) fn keys(&self) -> Vec<sr25519::Public> {
-        self.keystore.sr25519_public_keys(IM_ONLINE)
-    }
-
+impl NodeChain {
     /// Signs `report` with `key` and submits it to the pool, validated against the state of block
     /// `at`. Counts the outcome by reason.
-    pub(super) async fn report(self: Arc<Self>, at: Hash, key: sr25519::Public, report: Report) {
+    pub(super) async fn sign_and_submit(&self, at: Hash, key: sr25519::Public, report: Report) {
         let (session, window, subjects) = (report.session, report.window, report.entries.len());
-        let outcome = match self.clone().submit(at, key, report).await {
+        let outcome = match self.submit(at, key, report).await {
             Ok(()) => {
                 tracing::debug!(
                     target: "nsn::audit", session, window, subjects, "audit report submitted"
@@ -157,20 +112,15 @@ where
                 error.label()
             }
         };
-        self.metrics.reports.with_label_values(&[outcome]).inc();
+        self.metrics.reported(outcome);
     }
 
-    async fn submit(
-        self: Arc<Self>,
-        at: Hash,
-        key: sr25519::Public,
-        report: Report,
-    ) -> Result<(), Error> {
+    async fn submit(&self, at: Hash, key: sr25519::Public, report: Report) -> Result<(), Error> {
         // Signing may read a file, and the runtime call takes some milliseconds.
         let this = self.clone();
         let built = tokio::task::spawn_blocking(move || this.transaction(at, key, report)).await;
         let transaction = built.map_err(|error| Error::Other(error.to_string()))??;
-        match self.pool.submit_one(at, TransactionSource::Local, transaction).await {
+        match self.chain.pool.submit_one(at, TransactionSource::Local, transaction).await {
             Ok(_) => Ok(()),
             Err(error) => Err(match error.into_pool_error() {
                 Ok(error) => Error::Pool(error),
@@ -186,10 +136,10 @@ where
         report: Report,
     ) -> Result<nsn_runtime::opaque::UncheckedExtrinsic, Error> {
         let Report { session, window, entries, .. } = &report;
-        let payload = report_payload(&self.genesis, *session, *window, entries);
-        let signature = self.keystore.sr25519_sign(IM_ONLINE, &key, &payload)?;
+        let payload = report_payload(&self.genesis.0, *session, *window, entries);
+        let signature = self.chain.keystore.sr25519_sign(IM_ONLINE, &key, &payload)?;
         let signature = signature.ok_or(Error::NoKey)?;
-        Ok(self.client.runtime_api().report_extrinsic(at, report, signature.into())?)
+        Ok(self.chain.client.runtime_api().report_extrinsic(at, report, signature.into())?)
     }
 }
 
