@@ -107,10 +107,9 @@ impl Default for Settings {
 pub fn ensure_data_dir(folder: &Path) -> Result<(), Error> {
     let created = fs::create_dir_all(folder).and_then(|()| tempfile::tempfile_in(folder));
     created.map(drop).map_err(|error| {
-let folder = folder.display();
-Error(format!(
-                "cannot use the data directory {folder}: {error}; choose a writable one with --base-path"
-))})
+        let cure = "choose a writable one with --base-path";
+        Error(format!("cannot use the data directory {}: {error}; {cure}", folder.display()))
+    })
 }
 
 /// Why the settings cannot be used, in one line that states what to change.
