@@ -2,6 +2,7 @@
 
 use std::{
     future::Future,
+    path::PathBuf,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -20,7 +21,7 @@ use super::{
     Config, Metrics,
     assigned::Assigned,
     cache::AuditCache,
-    persistence::AuditFile,
+    persistence,
     plan::{Blob, Limits, Plan, Probe, ProbeResult, Step},
     window::{Outcome, Window, WindowAction},
 };
@@ -100,8 +101,8 @@ pub(super) struct Driver<C, N> {
     pub(super) net: N,
     pub(super) heads: watch::Receiver<BlockRef>,
     pub(super) cache: Arc<Mutex<AuditCache>>,
-    /// Saves the cache for a restart of the node.
-    pub(super) file: AuditFile,
+    /// Has the cache for a restart of the node.
+    pub(super) file: PathBuf,
     /// This node's own overlay key, which is audited only as a storage node: with one or two validators, that
     /// would earn nothing otherwise.
     pub(super) own_key: OverlayKey,
@@ -285,7 +286,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
     async fn save_cache(&self) {
         let records = lock(&self.cache).to_records();
         let file = self.file.clone();
-        if let Err(error) = blocking(move || Ok(file.save(records)?)).await {
+        if let Err(error) = blocking(move || Ok(persistence::save(&file, records)?)).await {
             tracing::warn!(target: "nsn::audit", %error, "cannot save the audit state");
         }
     }

@@ -65,7 +65,6 @@ use super::{
     supervisor::{BoxError, Policy, supervise_task},
 };
 use cache::AuditCache;
-use persistence::AuditFile;
 
 /// Settings and dependencies from which the auditor is built at each start.
 #[derive(Clone)]
@@ -85,7 +84,7 @@ impl Service {
     pub(super) async fn run(self, policy: Policy, shutdown: CancellationToken) {
         let budget = usize::try_from(self.config.manifest_bytes).unwrap_or(usize::MAX);
         let mut cache = AuditCache::new(budget);
-        cache.restore(AuditFile::at(self.file.clone()).load());
+        cache.restore(persistence::load(&self.file));
         let cache = Arc::new(Mutex::new(cache));
         let run = move |token| self.clone().audit(cache.clone(), token);
         supervise_task("audit", policy, shutdown, run).await;
@@ -117,7 +116,7 @@ impl Service {
             net,
             heads: node.chain.heads(),
             cache: cache.clone(),
-            file: AuditFile::at(file),
+            file,
             own_key,
             metrics,
             state: driver::State::default(),

@@ -9,7 +9,7 @@ use std::{
     fs,
     io::{self, Read as _},
     net::SocketAddr,
-    path::PathBuf,
+    path::Path,
 };
 
 use codec::{Decode, DecodeAll as _, Encode};
@@ -67,53 +67,42 @@ impl From<Entry> for PeerRecord {
     }
 }
 
-/// The audit state file.
-#[derive(Clone, Debug)]
-pub(super) struct AuditFile(PathBuf);
-
-impl AuditFile {
-    /// Uses the file at `path`. Its folder is created on the first write.
-    pub(super) const fn at(path: PathBuf) -> Self {
-        Self(path)
-    }
-
-    /// Reads the saved state. Returns nothing if the file is missing or cannot be read.
-    pub(super) fn load(&self) -> Vec<PeerRecord> {
-        match self.read() {
-            Ok(records) => records,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => {
-                tracing::warn!(
-                    target: "nsn::audit",
-                    file = %self.0.display(),
-                    %error,
-                    "cannot read the audit state; starting without it"
-                );
-                Vec::new()
-            }
+/// Reads the saved state. Returns nothing if the file is missing or cannot be read.
+pub(super) fn load(file: &Path) -> Vec<PeerRecord> {
+    match read(file) {
+        Ok(records) => records,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => {
+            tracing::warn!(
+                target: "nsn::audit",
+                file = %file.display(),
+                %error,
+                "cannot read the audit state; starting without it"
+            );
+            Vec::new()
         }
     }
+}
 
-    fn read(&self) -> io::Result<Vec<PeerRecord>> {
-        let mut bytes = Vec::new();
-        fs::File::open(&self.0)?.take(MAX_LEN).read_to_end(&mut bytes)?;
-        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed audit state");
-        let (version, mut entries) = bytes.split_first().ok_or_else(malformed)?;
-        if *version != VERSION {
-            return Err(malformed());
-        }
-        let entries = Vec::<Entry>::decode_all(&mut entries).map_err(|_| malformed())?;
-        Ok(entries.into_iter().map(PeerRecord::from).collect())
+fn read(file: &Path) -> io::Result<Vec<PeerRecord>> {
+    let mut bytes = Vec::new();
+    fs::File::open(file)?.take(MAX_LEN).read_to_end(&mut bytes)?;
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed audit state");
+    let (version, mut entries) = bytes.split_first().ok_or_else(malformed)?;
+    if *version != VERSION {
+        return Err(malformed());
     }
+    let entries = Vec::<Entry>::decode_all(&mut entries).map_err(|_| malformed())?;
+    Ok(entries.into_iter().map(PeerRecord::from).collect())
+}
 
-    /// Replaces the saved state by `records`. Blocks on disk I/O.
-    ///
-    /// # Errors
-    /// If the file cannot be written. The previous file is then kept.
-    pub(super) fn save(&self, records: Vec<PeerRecord>) -> io::Result<()> {
-        let entries: Vec<Entry> = records.into_iter().map(Entry::from).collect();
-        json_file::replace(&self.0, &(VERSION, entries).encode())
-    }
+/// Replaces the saved state by `records`, and creates the folder if needed. Blocks on disk I/O.
+///
+/// # Errors
+/// If the file cannot be written. The previous file is then kept.
+pub(super) fn save(file: &Path, records: Vec<PeerRecord>) -> io::Result<()> {
+    let entries: Vec<Entry> = records.into_iter().map(Entry::from).collect();
+    json_file::replace(file, &(VERSION, entries).encode())
 }
 
 #[cfg(test)]
@@ -142,11 +131,11 @@ mod tests {
         #[test]
         fn state_is_restored_from_the_file(records in prop::collection::vec(any_record(), 0..20)) {
             let dir = tempfile::tempdir().unwrap();
-            let file = AuditFile::at(dir.path().join("audit/known"));
-            prop_assert_eq!(file.load(), []);
-            file.save(vec![]).unwrap();
-            file.save(records.clone()).unwrap();
-            prop_assert_eq!(file.load(), records);
+            let file = dir.path().join("audit/known");
+            prop_assert_eq!(load(&file), []);
+            save(&file, vec![]).unwrap();
+            save(&file, records.clone()).unwrap();
+            prop_assert_eq!(load(&file), records);
         }
 
         #[test]
@@ -154,7 +143,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("known");
             fs::write(&path, if version { [&[VERSION][..], &bytes].concat() } else { bytes }).unwrap();
-            let _ = AuditFile::at(path).load();
+            let _ = load(&path);
         }
     }
 }

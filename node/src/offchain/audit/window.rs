@@ -19,16 +19,8 @@ pub(super) struct Window {
     report_at: u32,
     /// Best block when the report was last submitted.
     sent: Option<u32>,
-    stage: Stage,
-}
-
-/// Progress of a window.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// Auditing or reporting.
-    Open,
-    /// Nothing is left to do until the window ends.
-    Settled(Outcome),
+    /// Set once nothing is left to do until the window ends.
+    outcome: Option<Outcome>,
 }
 
 /// Outcome of a window; a metric label.
@@ -76,11 +68,8 @@ impl Window {
         let phase_len = duty.ends.saturating_sub(duty.reports_from).saturating_add(1);
         let report_at =
             duty.reports_from.saturating_add(rng.random_range(0..phase_len.div_ceil(2)));
-        let stage = match number >= duty.reports_from {
-            true => Stage::Settled(Outcome::Late),
-            false => Stage::Open,
-        };
-        Self { duty, report_at, sent: None, stage }
+        let outcome = (number >= duty.reports_from).then_some(Outcome::Late);
+        Self { duty, report_at, sent: None, outcome }
     }
 
     /// The duty of this window.
@@ -98,17 +87,14 @@ impl Window {
     /// What to do at the new best block `number`.
     pub(super) fn at(&self, number: u32) -> WindowAction {
         if number > self.duty.ends {
-            return WindowAction::Over(match self.stage {
-                Stage::Settled(outcome) => outcome,
-                Stage::Open => Outcome::Unreported,
-            });
+            return WindowAction::Over(self.outcome.unwrap_or(Outcome::Unreported));
         }
         if number < self.duty.begins {
             return WindowAction::Over(Outcome::Lost);
         }
-        match self.stage {
-            Stage::Open if number >= self.report_at => WindowAction::Report,
-            Stage::Open | Stage::Settled(_) => WindowAction::Nothing,
+        match self.outcome {
+            None if number >= self.report_at => WindowAction::Report,
+            _ => WindowAction::Nothing,
         }
     }
 
@@ -128,16 +114,16 @@ impl Window {
                 == (self.duty.session, self.duty.window, self.duty.begins)
         };
         let Some(duty) = duty.filter(is_same_window) else {
-            self.stage = Stage::Settled(Outcome::Lost);
+            self.outcome = Some(Outcome::Lost);
             return None;
         };
         if duty.reported {
-            self.stage = Stage::Settled(Outcome::Reported);
+            self.outcome = Some(Outcome::Reported);
             return None;
         }
         let entries = retain_current_subjects(entries, &self.duty.subjects, &duty.subjects);
         if entries.is_empty() {
-            self.stage = Stage::Settled(Outcome::Empty);
+            self.outcome = Some(Outcome::Empty);
             return None;
         }
         if self.sent.is_some_and(|sent| number < sent.saturating_add(RESEND_AFTER)) {
@@ -154,14 +140,17 @@ impl Window {
 }
 
 /// The entries whose binding refers to the same key in the `new` subjects as in the `old` ones.
-fn retain_current_subjects(entries: Vec<Entry>, old: &[Subject], new: &[Subject]) -> Vec<Entry> {
+fn retain_current_subjects(
+    mut entries: Vec<Entry>,
+    old: &[Subject],
+    new: &[Subject],
+) -> Vec<Entry> {
     let key_in = |subjects: &[Subject], binding: u32| -> Option<OverlayKey> {
         subjects.iter().find(|subject| subject.binding == binding).map(|subject| subject.key)
     };
     if old == new {
         return entries;
     }
-    let mut entries = entries;
     entries.retain(|entry| {
         let key = key_in(new, entry.binding);
         key.is_some() && key == key_in(old, entry.binding)

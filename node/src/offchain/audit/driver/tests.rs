@@ -146,7 +146,7 @@ impl Auditor {
             net: SimulatedNetwork(probes_sender),
             heads: receiver,
             cache: Arc::new(Mutex::new(cache)),
-            file: AuditFile::at(dir.path().join("known")),
+            file: dir.path().join("known"),
             own_key: [4; 32],
             metrics: metrics.clone(),
             state: State::default(),
@@ -211,7 +211,7 @@ async fn audit_window_ends_with_one_report() {
     auditor.block(110).await;
     assert_eq!(auditor.metrics.windows(Outcome::Reported), 1);
     assert!(auditor.reports.try_recv().is_err(), "reported twice");
-    let saved = AuditFile::at(auditor.dir.path().join("known")).load();
+    let saved = persistence::load(&auditor.dir.path().join("known"));
     assert_eq!(saved.len(), 4, "the cache is saved");
     auditor.stop().await;
 }
