@@ -17,7 +17,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
-use super::{bad_argument, failed, openrpc::documented, page_limit, service_down};
+use super::{
+    bad_argument, cache, failed, openrpc::documented, page_limit, service_down, shard_service,
+};
 use crate::offchain::{Handles, region::find};
 
 /// Default and maximum number of relays in an answer of `relay_v1_find`.
@@ -138,16 +140,6 @@ impl RelayRpc {
         Self { offchain, explanations: Semaphore::new(MAX_EXPLANATIONS) }
     }
 
-    /// The shard service.
-    fn service(&self) -> RpcResult<nsn_relay::Relay> {
-        super::shard_service(&self.offchain)
-    }
-
-    /// The shard service of a relay.
-    fn cache(&self) -> RpcResult<nsn_relay::Relay> {
-        super::cache(&self.offchain)
-    }
-
     /// Expands an unspecified listen IP to loopback and the IPs that the overlay listens on.
     async fn sockets(&self, listen_addr: SocketAddr) -> Vec<SocketAddr> {
         if !listen_addr.ip().is_unspecified() {
@@ -191,7 +183,7 @@ fn expand(listen_addr: SocketAddr, others: Vec<IpAddr>) -> Vec<SocketAddr> {
 #[jsonrpsee::core::async_trait]
 impl RelayApiServer for RelayRpc {
     async fn status(&self) -> RpcResult<Status> {
-        let relay = self.service()?;
+        let relay = shard_service(&self.offchain)?;
         let service = relay.status();
         let sockets = match relay.local_addr() {
             Some(listen_addr) => self.sockets(listen_addr).await,
@@ -241,7 +233,7 @@ impl RelayApiServer for RelayRpc {
 
     async fn explain(&self, ext: &Extensions, blob: String) -> RpcResult<Explanation> {
         let id = blob_id(&blob)?;
-        let relay = self.service()?;
+        let relay = shard_service(&self.offchain)?;
         let busy = "too many relay_v1_explain calls in progress: try again in a few seconds";
         let _permit = self.explanations.try_acquire().map_err(|_| failed(busy))?;
         let mut sources = relay.explain_sources(id).await;
@@ -253,17 +245,17 @@ impl RelayApiServer for RelayRpc {
 
     async fn pin(&self, ext: &Extensions, blob: String) -> RpcResult<()> {
         check_if_safe(ext)?;
-        self.cache()?.pin(blob_id(&blob)?).await.map_err(failed)
+        cache(&self.offchain)?.pin(blob_id(&blob)?).await.map_err(failed)
     }
 
     async fn unpin(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {
         check_if_safe(ext)?;
-        Ok(self.cache()?.unpin(blob_id(&blob)?).await)
+        Ok(cache(&self.offchain)?.unpin(blob_id(&blob)?).await)
     }
 
     async fn purge(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {
         check_if_safe(ext)?;
-        let purged = self.cache()?.purge(blob_id(&blob)?).await;
+        let purged = cache(&self.offchain)?.purge(blob_id(&blob)?).await;
         let message = "removed from the cache, but its file cannot be deleted and will be found again at the next start";
         purged.map_err(|error| failed(format!("{message}: {error}")))
     }
@@ -275,7 +267,9 @@ impl RelayApiServer for RelayRpc {
         reason: Option<String>,
     ) -> RpcResult<String> {
         check_if_safe(ext)?;
-        let denied = self.service()?.deny(&target, reason.as_deref().unwrap_or_default()).await;
+        let denied = shard_service(&self.offchain)?
+            .deny(&target, reason.as_deref().unwrap_or_default())
+            .await;
         match denied {
             Ok(file) => Ok(file.display().to_string()),
             Err(error @ (DenyError::Peer | DenyError::NoEntry)) => Err(bad_argument(error)),
@@ -285,14 +279,14 @@ impl RelayApiServer for RelayRpc {
 
     async fn served(&self, ext: &Extensions) -> RpcResult<Option<gateway::Summary>> {
         check_if_safe(ext)?;
-        let gateway = self.service()?.gateway();
+        let gateway = shard_service(&self.offchain)?.gateway();
         let served = gateway.borrow().as_ref().map(gateway::Gateway::recent);
         Ok(served)
     }
 
     async fn drain(&self, ext: &Extensions) -> RpcResult<()> {
         check_if_safe(ext)?;
-        self.service()?.drain();
+        shard_service(&self.offchain)?.drain();
         Ok(())
     }
 }
