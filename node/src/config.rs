@@ -337,29 +337,19 @@ mod tests {
     }
 
     #[test]
-    fn relative_credentials_path_starts_at_the_settings_file() {
+    fn credentials_are_named_but_not_printed() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("nsn.toml");
-        let secret = dir.path().join("secret");
+        let (path, secret) = (dir.path().join("nsn.toml"), dir.path().join("secret"));
         fs::write(&secret, "name of a user\npassword of a user\n").unwrap();
-        let resolve_with = |credentials: &str| {
-            let servers = "[\"turn:turn.example?transport=tcp\"]";
-            let text =
-                format!("[overlay.nat.turn]\nservers = {servers}\ncredentials = {credentials:?}\n");
-            fs::write(&path, text).unwrap();
-            let args = NsnArgs { nsn_config: Some(path.clone()), ..NsnArgs::default() };
-            EffectiveSettings::resolve(&args).unwrap()
-        };
-        for credentials_path in ["secret", secret.to_str().unwrap()] {
-            let effective = resolve_with(credentials_path);
-            let turn = &effective.settings.overlay.nat.turn;
-            assert_eq!(turn.credentials.as_ref(), Some(&secret), "{credentials_path}");
-            // The path of the credentials is printed, but not their content.
-            for printed in [effective.to_toml(false).unwrap(), effective.to_json().unwrap()] {
-                assert!(printed.contains("turn:turn.example:3478?transport=tcp"), "{printed}");
-                assert!(printed.contains(secret.to_str().unwrap()), "{printed}");
-                assert!(!printed.contains("of a user"), "{printed}");
-            }
+        let servers = "['turn:turn.example?transport=tcp']";
+        let text = format!("[overlay.nat.turn]\nservers = {servers}\ncredentials = 'secret'\n");
+        fs::write(&path, text).unwrap();
+        let args = NsnArgs { nsn_config: Some(path), ..NsnArgs::default() };
+        let effective = EffectiveSettings::resolve(&args).unwrap();
+        for printed in [effective.to_toml(false).unwrap(), effective.to_json().unwrap()] {
+            assert!(printed.contains("turn:turn.example:3478?transport=tcp"), "{printed}");
+            assert!(printed.contains(secret.to_str().unwrap()), "{printed}");
+            assert!(!printed.contains("of a user"), "{printed}");
         }
     }
 

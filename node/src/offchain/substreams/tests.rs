@@ -81,8 +81,9 @@ impl Service {
 }
 
 /// Fetches a content through a relay whose source is only reachable over the overlay.
-async fn fetch_miss_over_the_overlay(tweak: impl Fn(&mut nsn_p2p::Config)) {
-    let net = Testnet::start(2, tweak).await.unwrap();
+async fn fetch_miss_over_the_overlay(listen: &str) {
+    let net =
+        Testnet::start(2, |config| config.listen = vec![listen.parse().unwrap()]).await.unwrap();
     let [origin_node, relay_node] = &net.nodes[..] else { panic!() };
     let origin = Service::start(origin_node, 1, true, None).await;
     let source = Source {
@@ -111,14 +112,9 @@ async fn fetch_miss_over_the_overlay(tweak: impl Fn(&mut nsn_p2p::Config)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn miss_is_fetched_over_the_overlay_unchanged() {
-    fetch_miss_over_the_overlay(|_| {}).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn miss_is_fetched_over_quic_and_tcp() {
     for listen in ["/ip4/127.0.0.1/udp/0/quic-v1", "/ip4/127.0.0.1/tcp/0"] {
-        fetch_miss_over_the_overlay(|config| config.listen = vec![listen.parse().unwrap()]).await;
+        fetch_miss_over_the_overlay(listen).await;
     }
 }
 

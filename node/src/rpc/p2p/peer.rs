@@ -30,16 +30,6 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn peer_is_parsed_from_id_or_key() {
-        let peer = identity::Identity::from_secret([1; 32]).unwrap();
-        let key = peer.key();
-        assert_eq!(overlay_key(&peer.peer_id().to_string()), Ok(key));
-        assert_eq!(overlay_key(&hex::encode(key)), Ok(key));
-        assert_eq!(overlay_key(&format!(" 0x{}\n", hex::encode(key))), Ok(key));
-        assert_eq!(peer_id(&hex::encode(key)), Ok(peer.peer_id()));
-    }
-
-    #[test]
     fn invalid_peer_is_quoted_in_the_error() {
         for bad in ["", "0x", "12D3Koo", &"ab".repeat(33), &PeerId::random().to_string()] {
             assert!(overlay_key(bad).unwrap_err().contains(bad), "{bad}");
@@ -56,10 +46,11 @@ mod tests {
 
         #[test]
         fn all_formats_give_the_same_key(key: OverlayKey) {
-            let peer = identity::peer_id_of(&key).unwrap().to_string();
+            let peer = identity::peer_id_of(&key).unwrap();
             let digits = hex::encode(key);
-            for text in [format!("0x{digits}"), digits.to_uppercase(), digits, peer] {
+            for text in [format!(" 0x{digits}\n"), digits.to_uppercase(), digits, peer.to_string()] {
                 prop_assert_eq!(overlay_key(&text), Ok(key));
+                prop_assert_eq!(peer_id(&text), Ok(peer));
             }
         }
     }
