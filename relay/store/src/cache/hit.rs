@@ -120,7 +120,7 @@ impl Cache {
     /// now, the inner one that it is no manifest of at most `max_len` bytes. Does not count as a use,
     /// and reads at most 16 KiB of other blobs.
     pub async fn manifest(&self, id: BlobId, max_len: u32) -> Option<Option<Manifest>> {
-        let in_memory = lock(&self.memory).peek(id);
+        let in_memory = lock(&self.memory).peek(id).map(|entry| Arc::clone(&entry.whole));
         if let Some(whole) = in_memory {
             let may_be_manifest =
                 whole.len() <= max_len && Manifest::has_manifest_prefix(whole.bytes(), whole.len());

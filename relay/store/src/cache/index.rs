@@ -2,11 +2,11 @@
 
 use super::{
     absence_log::{AbsenceLog, AbsenceReason},
-    policy::{AdmitReason, Entry, EvictionCause, List, Policy, PolicyKind, SpaceNeeded, cost},
+    policy::{AdmitReason, Entry, EvictionCause, Policy, PolicyKind, SpaceNeeded, cost},
+    segmented::{SegmentedLru, Size},
     snapshot::RestoredEntry,
 };
 use crate::content::BlobId;
-use lru::LruCache;
 use serde::Serialize;
 use std::{collections::HashSet, io};
 
@@ -78,9 +78,8 @@ pub(super) struct EntryView {
 /// counters: 152 to 182 MB for a million entries, as measured by `relay.index.bytes_per_entry`.
 pub struct Index {
     bounds: Bounds,
-    policy: Box<dyn Policy>,
-    pinned: List,
-    pinned_bytes: u64,
+    policy: Policy,
+    pinned: SegmentedLru<Entry>,
     /// Pinned blobs whose files were lost. They are pinned again when they are cached again.
     /// Together with the pinned blobs they are limited in number.
     lost_pins: HashSet<BlobId>,
@@ -95,9 +94,8 @@ impl Index {
     pub fn new(bounds: Bounds, policy: PolicyKind, seed: u64) -> Self {
         Self {
             bounds,
-            policy: policy.make(seed),
-            pinned: LruCache::unbounded(),
-            pinned_bytes: 0,
+            policy: Policy::new(policy, seed),
+            pinned: SegmentedLru::new(),
             lost_pins: HashSet::new(),
             reserved: 0,
             reservations: 0,
@@ -107,16 +105,13 @@ impl Index {
 
     /// Looks up a blob at `now`, in seconds since 1970. Counts as a request and as a use.
     pub fn touch(&mut self, id: BlobId, now: u32) -> TouchResult {
-        if let Some(entry) = self.pinned.get(&id) {
+        if let Some(entry) = self.pinned.refresh(id) {
             return TouchResult::Hit(entry.len);
         }
         let Some(entry) = self.policy.touch(id) else { return TouchResult::Miss };
         if self.is_expired(&entry, now) {
-            let len = entry.len;
-            self.policy.remove(id);
-            self.add_reservation(len);
-            self.log.push(id, AbsenceReason::Expired, now);
-            return TouchResult::Expired(len);
+            self.forget(id, AbsenceReason::Expired, now);
+            return TouchResult::Expired(entry.len);
         }
         self.policy.record_request(id);
         TouchResult::Hit(entry.len)
@@ -136,18 +131,15 @@ impl Index {
     /// Removes a blob if it has expired, and returns its length. The space is reserved until
     /// [`Self::release`].
     pub(super) fn expire(&mut self, id: BlobId, now: u32) -> Option<u32> {
-        let len = self.policy.peek(id).filter(|entry| self.is_expired(entry, now))?.len;
-        self.policy.remove(id);
-        self.add_reservation(len);
-        self.log.push(id, AbsenceReason::Expired, now);
-        Some(len)
+        self.policy.entries.peek(id).filter(|entry| self.is_expired(entry, now))?;
+        self.forget(id, AbsenceReason::Expired, now)
     }
 
     /// The entry of a cached blob.
     pub(super) fn peek(&self, id: BlobId) -> Option<EntryView> {
-        let pinned = self.pinned.peek(&id).map(|entry| EntryView { entry: *entry, pinned: true });
+        let pinned = self.pinned.peek(id).map(|entry| EntryView { entry: *entry, pinned: true });
         pinned.or_else(|| {
-            self.policy.peek(id).map(|entry| EntryView { entry: *entry, pinned: false })
+            self.policy.entries.peek(id).map(|entry| EntryView { entry: *entry, pinned: false })
         })
     }
 
@@ -198,8 +190,8 @@ impl Index {
         if need.is_zero() {
             return true;
         }
-        need.bytes <= self.policy.bytes()
-            && need.entries <= self.policy.len()
+        need.bytes <= self.policy.entries.bytes()
+            && need.entries <= self.policy.entries.len()
             && (self.lost_pins.contains(&id) || self.policy.would_evict_for(need, id, cost))
     }
 
@@ -223,11 +215,10 @@ impl Index {
         if need.is_zero() {
             return Ok(Vec::new());
         }
-        if need.bytes > self.policy.bytes() || need.entries > self.policy.len() {
+        if need.bytes > self.policy.entries.bytes() || need.entries > self.policy.entries.len() {
             return Err(AdmitRefusal::NoRoom);
         }
-        let evicted = self.policy.evict_for(need, cause).ok_or(AdmitRefusal::Unwanted)?;
-        Ok(evicted.into_iter().map(|(id, _)| id).collect())
+        self.policy.evict_for(need, cause).ok_or(AdmitRefusal::Unwanted)
     }
 
     /// Adds a blob after it was written to reserved space. `displaced`: others were evicted for it.
@@ -236,18 +227,13 @@ impl Index {
         let why = if displaced { self.policy.admit_reason() } else { AdmitReason::Room };
         let entry = Entry { len, since: now, why };
         // A pinned blob that was written again stays pinned.
-        match self.pinned.peek_mut(&id) {
-            Some(pinned) => {
-                self.pinned_bytes = self.pinned_bytes - pinned.disk_size() + entry.disk_size();
-                *pinned = entry;
-            }
-            None => {
-                self.policy.insert(id, entry, false);
-                if self.lost_pins.remove(&id) {
-                    // Fails if other pins have used up the limit meanwhile.
-                    let _ = self.pin(id);
-                }
-            }
+        if self.pinned.peek(id).is_some() {
+            return self.pinned.insert(id, entry);
+        }
+        self.policy.insert(id, entry);
+        if self.lost_pins.remove(&id) {
+            // Fails if other pins have used up the limit meanwhile.
+            let _ = self.pin(id);
         }
     }
 
@@ -263,23 +249,14 @@ impl Index {
         self.policy.restore(entries);
     }
 
-    /// Removes a blob, pinned or not.
-    pub fn remove(&mut self, id: BlobId) -> bool {
-        if let Some(entry) = self.pinned.pop(&id) {
-            self.pinned_bytes -= entry.disk_size();
-            return true;
-        }
-        self.policy.remove(id).is_some()
-    }
-
     /// Removes a blob and logs the reason. Returns its length; the space is reserved until
     /// [`Self::release`], when its file is deleted.
     pub(super) fn forget(&mut self, id: BlobId, event: AbsenceReason, now: u32) -> Option<u32> {
-        let len = self.len_of(id)?;
-        if event == AbsenceReason::Lost && self.pinned.contains(&id) {
+        let pinned = self.pinned.remove(id);
+        if event == AbsenceReason::Lost && pinned.is_some() {
             self.lost_pins.insert(id);
         }
-        self.remove(id);
+        let len = pinned.or_else(|| self.policy.entries.remove(id))?.len;
         self.add_reservation(len);
         self.log.push(id, event, now);
         Some(len)
@@ -290,17 +267,16 @@ impl Index {
     /// # Errors
     /// See [`PinError`].
     pub(super) fn pin(&mut self, id: BlobId) -> Result<(), PinError> {
-        if self.pinned.contains(&id) {
+        if self.pinned.peek(id).is_some() {
             return Ok(());
         }
-        let entry = *self.policy.peek(id).ok_or(PinError::NotHeld)?;
+        let entry = *self.policy.entries.peek(id).ok_or(PinError::NotHeld)?;
         let max_bytes = self.bounds.pinned.min(self.bounds.capacity);
-        if self.pinned_bytes.saturating_add(entry.disk_size()) > max_bytes {
+        if self.pinned.bytes().saturating_add(entry.size()) > max_bytes {
             return Err(PinError::Full);
         }
-        self.policy.remove(id);
-        self.pinned_bytes += entry.disk_size();
-        self.pinned.put(id, entry);
+        self.policy.entries.remove(id);
+        self.pinned.insert(id, entry);
         Ok(())
     }
 
@@ -317,29 +293,29 @@ impl Index {
         if self.lost_pins.remove(&id) {
             return true;
         }
-        let Some(entry) = self.pinned.pop(&id) else { return false };
-        self.pinned_bytes -= entry.disk_size();
-        self.policy.insert(id, entry, true);
+        let Some(entry) = self.pinned.remove(id) else { return false };
+        self.policy.insert(id, entry);
+        self.policy.touch(id);
         true
     }
 
     /// Pinned blobs in descending order of use, followed by those whose files were lost.
     pub(super) fn pins(&self) -> Vec<BlobId> {
-        self.pinned.iter().map(|(id, _)| *id).chain(self.lost_pins.iter().copied()).collect()
+        self.pinned.ids().rev().chain(self.lost_pins.iter().copied()).collect()
     }
 
     /// Changes the capacity and returns the evicted blobs. Pinned blobs and running writes remain,
     /// so the size may reach the new capacity only with a later call.
     pub(super) fn resize(&mut self, capacity: u64, now: u32) -> Vec<BlobId> {
         self.bounds.capacity = capacity;
-        let evictable = self.policy.bytes();
+        let evictable = self.policy.entries.bytes();
         let used = self.bytes().saturating_add(self.reserved);
         let need = SpaceNeeded { bytes: used.saturating_sub(capacity).min(evictable), entries: 0 };
         let evicted = self.policy.evict_for(need, EvictionCause::Shrinking).unwrap_or_default();
-        for (id, _) in &evicted {
+        for id in &evicted {
             self.log.push(*id, AbsenceReason::Shrunk, now);
         }
-        evicted.into_iter().map(|(id, _)| id).collect()
+        evicted
     }
 
     /// Capacity in bytes.
@@ -349,39 +325,31 @@ impl Index {
 
     /// Bytes of the cached blobs, without running writes.
     pub fn bytes(&self) -> u64 {
-        self.policy.bytes() + self.pinned_bytes
+        self.policy.entries.bytes() + self.pinned.bytes()
     }
 
     /// Bytes of the pinned blobs.
     pub(super) fn pinned_bytes(&self) -> u64 {
-        self.pinned_bytes
+        self.pinned.bytes()
     }
 
     /// Number of cached blobs.
-    pub fn len(&self) -> usize {
-        self.policy.len() + self.pinned.len()
-    }
-
-    /// Whether no blob is cached.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
+    pub(super) fn len(&self) -> usize {
+        self.policy.entries.len() + self.pinned.len()
     }
 
     /// The most recently used blobs, at most `limit`: first the pinned ones, then the others, each
     /// in descending order of use.
     pub(super) fn most_recent(&self, limit: usize) -> Vec<BlobId> {
-        let mut newest: Vec<_> = self.pinned.iter().take(limit).map(|(id, _)| *id).collect();
-        newest.extend(self.policy.most_recent(limit - newest.len()));
-        newest
+        self.pinned.ids().rev().chain(self.policy.entries.ids().rev()).take(limit).collect()
     }
 
-    /// Visits all blobs in eviction order, with id, entry, whether it was used since it was cached,
-    /// and the number of requests.
-    pub(super) fn visit(&self, visit: &mut dyn FnMut(BlobId, &Entry, bool, u8)) {
-        self.policy.visit(&mut |id, entry, hot| visit(id, entry, hot, self.policy.frequency(id)));
-        for (id, entry) in self.pinned.iter().rev() {
-            visit(*id, entry, true, 0);
-        }
+    /// All blobs in eviction order, with id, entry, whether it was used since it was cached, and the
+    /// number of requests.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (BlobId, &Entry, bool, u8)> {
+        let others = self.policy.entries.iter();
+        let others = others.map(|(id, entry, hot)| (id, entry, hot, self.policy.frequency(id)));
+        others.chain(self.pinned.iter().map(|(id, entry, _)| (id, entry, true, 0)))
     }
 
     /// Why and when a blob was last removed or refused, in seconds since 1970. Only the last 1,024

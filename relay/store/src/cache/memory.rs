@@ -5,24 +5,22 @@
 //! those to be evicted. Two lists make it resistant to scans: blobs that were used again are
 //! evicted after those that were not.
 
+use super::segmented::{SegmentedLru, Size};
 use crate::{Blob, content::BlobId, wire::nodes_len};
-use lru::LruCache;
 use std::sync::Arc;
 
 /// Overhead of an entry besides bytes and nodes, in bytes.
 const ENTRY_OVERHEAD: u64 = 300;
 
-/// Share of the capacity for blobs that were used again: 4/5.
-const HOT_SHARE: (u64, u64) = (4, 5);
-
-#[derive(Debug)]
-struct MemoryEntry {
-    whole: Arc<Blob>,
+/// A blob in memory.
+#[derive(Clone, Debug)]
+pub(super) struct MemoryEntry {
+    pub(super) whole: Arc<Blob>,
     /// When it was fetched, in seconds since 1970.
-    since: u32,
+    pub(super) since: u32,
 }
 
-impl MemoryEntry {
+impl Size for MemoryEntry {
     fn size(&self) -> u64 {
         memory_size(self.whole.len())
     }
@@ -35,10 +33,7 @@ fn memory_size(len: u32) -> u64 {
 
 /// Blobs in memory, with a limit of `capacity` bytes that includes the overhead.
 pub(super) struct MemoryTier {
-    recent: LruCache<BlobId, MemoryEntry>,
-    hot: LruCache<BlobId, MemoryEntry>,
-    recent_bytes: u64,
-    hot_bytes: u64,
+    entries: SegmentedLru<MemoryEntry>,
     capacity: u64,
     /// Maximum length of a blob.
     max_blob_len: u32,
@@ -48,58 +43,27 @@ pub(super) struct MemoryTier {
 
 impl MemoryTier {
     pub(super) fn new(capacity: u64, max_blob_len: u32, ttl: u32) -> Self {
-        Self {
-            recent: LruCache::unbounded(),
-            hot: LruCache::unbounded(),
-            recent_bytes: 0,
-            hot_bytes: 0,
-            capacity,
-            max_blob_len,
-            ttl,
-        }
+        Self { entries: SegmentedLru::new(), capacity, max_blob_len, ttl }
     }
 
     /// Returns a blob and marks it as used at `now`, in seconds since 1970.
     pub(super) fn get(&mut self, id: BlobId, now: u32) -> Option<Arc<Blob>> {
-        let since = self.hot.peek(&id).or_else(|| self.recent.peek(&id))?.since;
+        let since = self.peek(id)?.since;
         if self.ttl > 0 && now.saturating_sub(since) >= self.ttl {
             self.remove(id);
             return None;
         }
-        if let Some(entry) = self.hot.get(&id) {
-            return Some(Arc::clone(&entry.whole));
-        }
-        let entry = self.recent.pop(&id)?;
-        self.recent_bytes -= entry.size();
-        self.hot_bytes += entry.size();
-        let whole = Arc::clone(&entry.whole);
-        self.hot.put(id, entry);
-        let (part, all) = HOT_SHARE;
-        while self.hot_bytes > self.capacity / all * part
-            && let Some((id, entry)) = self.hot.pop_lru()
-        {
-            self.hot_bytes -= entry.size();
-            self.recent_bytes += entry.size();
-            self.recent.put(id, entry);
-        }
-        Some(whole)
+        Some(self.entries.protect(id, self.capacity)?.whole)
     }
 
     /// Returns a blob without marking it as used.
-    pub(super) fn peek(&self, id: BlobId) -> Option<Arc<Blob>> {
-        let entry = self.hot.peek(&id).or_else(|| self.recent.peek(&id))?;
-        Some(Arc::clone(&entry.whole))
-    }
-
-    /// When a blob was fetched, in seconds since 1970.
-    pub(super) fn since(&self, id: BlobId) -> Option<u32> {
-        Some(self.hot.peek(&id).or_else(|| self.recent.peek(&id))?.since)
+    pub(super) fn peek(&self, id: BlobId) -> Option<&MemoryEntry> {
+        self.entries.peek(id)
     }
 
     /// Length of a blob.
     pub(super) fn len_of(&self, id: BlobId) -> Option<u32> {
-        let entry = self.hot.peek(&id).or_else(|| self.recent.peek(&id))?;
-        Some(entry.whole.len())
+        Some(self.peek(id)?.whole.len())
     }
 
     /// Whether to load a blob of `len` bytes that was requested `requests` times. `frequency` returns
@@ -116,8 +80,11 @@ impl MemoryTier {
         if self.bytes().saturating_add(memory_size(len)) <= self.capacity {
             return true;
         }
-        let first = self.recent.peek_lru().or_else(|| self.hot.peek_lru());
-        first.is_none_or(|(id, _)| requests > frequency(*id))
+        self.next_victim().is_none_or(|id| requests > frequency(id))
+    }
+
+    fn next_victim(&self) -> Option<BlobId> {
+        self.entries.ids().next()
     }
 
     /// Whether blobs of `len` bytes are accepted at all.
@@ -130,18 +97,12 @@ impl MemoryTier {
         if !self.accepts(whole.len()) || self.len_of(whole.id()).is_some() {
             return 0;
         }
-        let entry = MemoryEntry { whole, since: now };
-        self.recent_bytes += entry.size();
-        self.recent.put(entry.whole.id(), entry);
+        self.entries.insert(whole.id(), MemoryEntry { whole, since: now });
         let mut evicted = 0;
-        while self.bytes() > self.capacity {
-            if let Some((_, entry)) = self.recent.pop_lru() {
-                self.recent_bytes -= entry.size();
-            } else if let Some((_, entry)) = self.hot.pop_lru() {
-                self.hot_bytes -= entry.size();
-            } else {
-                break;
-            }
+        while self.bytes() > self.capacity
+            && let Some(id) = self.next_victim()
+        {
+            self.remove(id);
             evicted += 1;
         }
         evicted
@@ -149,18 +110,12 @@ impl MemoryTier {
 
     /// Removes a blob.
     pub(super) fn remove(&mut self, id: BlobId) -> bool {
-        if let Some(entry) = self.hot.pop(&id) {
-            self.hot_bytes -= entry.size();
-            return true;
-        }
-        let entry = self.recent.pop(&id);
-        self.recent_bytes -= entry.as_ref().map_or(0, MemoryEntry::size);
-        entry.is_some()
+        self.entries.remove(id).is_some()
     }
 
     /// Used memory in bytes, including the overhead.
     pub(super) fn bytes(&self) -> u64 {
-        self.recent_bytes + self.hot_bytes
+        self.entries.bytes()
     }
 }
 
@@ -244,8 +199,8 @@ mod tests {
                     (1, Some(id)) => { memory.get(id, 0); }
                     (_, Some(id)) => { memory.remove(id); }
                 }
-                let all = memory.recent.iter().chain(memory.hot.iter());
-                prop_assert_eq!(all.map(|(_, entry)| entry.size()).sum::<u64>(), memory.bytes());
+                let sizes = memory.entries.iter().map(|(_, entry, _)| entry.size());
+                prop_assert_eq!(sizes.sum::<u64>(), memory.bytes());
                 prop_assert!(memory.bytes() <= 100_000);
             }
         }

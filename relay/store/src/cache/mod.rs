@@ -43,6 +43,7 @@ mod pins;
 mod policy;
 pub mod runner;
 pub(crate) mod scrub;
+mod segmented;
 mod size;
 mod snapshot;
 mod startup;

@@ -1,6 +1,6 @@
 //! Background maintenance of the cache.
 
-use super::{Cache, Config, now};
+use super::{Cache, Config, memory::MemoryEntry, now};
 use crate::{content::BlobId, sync::lock};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -87,11 +87,8 @@ impl Runner {
                 continue;
             }
             // Skipped if the blob was purged or evicted since. On disk it keeps its original age.
-            let in_memory = {
-                let memory = lock(&self.cache.memory);
-                memory.peek(id).zip(memory.since(id))
-            };
-            let Some((whole, since)) = in_memory else { continue };
+            let in_memory = lock(&self.cache.memory).peek(id).cloned();
+            let Some(MemoryEntry { whole, since }) = in_memory else { continue };
             // Refusals and failures of the disk are counted or reported there.
             let _ = self.cache.write(&whole, &write, since).await;
         }

@@ -71,16 +71,14 @@ pub(super) fn max_len(entries: usize) -> u64 {
 pub(super) fn encode(index: &Index, shift: i64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(MAGIC.len() + index.len() * RECORD + HASH_LEN);
     bytes.extend_from_slice(MAGIC);
-    let mut position = 0u32;
-    index.visit(&mut |id, entry, hot, frequency| {
+    for (position, (id, entry, hot, frequency)) in (0..=u32::MAX).zip(index.entries()) {
         bytes.extend_from_slice(&id.0);
         let since = u32::try_from(i64::from(entry.since).saturating_add(shift).max(0));
         for number in [entry.len, since.unwrap_or(u32::MAX), position] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes.extend_from_slice(&[u8::from(hot), frequency]);
-        position = position.saturating_add(1);
-    });
+    }
     bytes
 }
 

@@ -2,6 +2,7 @@
 
 use super::{
     Cache, now,
+    segmented::Size,
     snapshot::{self, RestoredEntry, Snapshot},
 };
 use crate::{FolderLock, OpenStoreError, content::BlobId, sync::lock};
@@ -81,7 +82,7 @@ impl Cache {
         let mut index = lock(&self.index);
         let (mut free_bytes, mut free_entries) = (index.capacity(), self.max_entries);
         let fits = |restored: &&RestoredEntry| {
-            let cost = restored.entry.disk_size();
+            let cost = restored.entry.size();
             let fits = cost <= free_bytes && free_entries > 0;
             if fits {
                 (free_bytes, free_entries) = (free_bytes - cost, free_entries - 1);

@@ -105,7 +105,7 @@ fn pinned_blobs_are_limited_and_never_evicted() {
         assert!(index.unpin(id(1)) && !index.unpin(id(1)));
         assert_eq!(index.resize(10, 0), [id(1)]);
         assert_eq!((index.bytes(), index.pins()), (10, vec![id(2)]));
-        assert!(index.remove(id(2)));
+        assert_eq!(index.forget(id(2), AbsenceReason::Purged, 0), Some(10));
         assert_eq!(index.bytes(), 0);
     }
 }
@@ -186,17 +186,13 @@ proptest! {
         let mut pins: HashSet<BlobId> = HashSet::new();
         let mut capacity = 100;
         for op in ops {
+            let (mut evicted, mut admitted) = (Vec::new(), None);
             match op {
                 Op::Admit(n, len) => if let Ok(victims) = admit(&mut index, n, len) {
-                    for victim in victims {
-                        prop_assert!(model.remove(&victim).is_some() && !pins.contains(&victim));
-                    }
-                    model.insert(id(n), len);
+                    (evicted, admitted) = (victims, Some((id(n), len)));
                 },
                 Op::Fail(n, len) => if let Ok(victims) = index.reserve(id(n), len, 0) {
-                    for victim in victims {
-                        prop_assert!(model.remove(&victim).is_some() && !pins.contains(&victim));
-                    }
+                    evicted = victims;
                     index.release(len);
                 },
                 Op::Touch(n) => {
@@ -205,7 +201,11 @@ proptest! {
                 }
                 Op::Remove(n) => {
                     pins.remove(&id(n));
-                    prop_assert_eq!(index.remove(id(n)), model.remove(&id(n)).is_some());
+                    let len = index.forget(id(n), AbsenceReason::Purged, 0);
+                    prop_assert_eq!(len, model.remove(&id(n)));
+                    if let Some(len) = len {
+                        index.release(len);
+                    }
                 }
                 Op::Pin(n) => match index.pin(id(n)) {
                     Ok(()) => {
@@ -220,16 +220,18 @@ proptest! {
                     prop_assert_eq!(index.unpin(id(n)), pins.remove(&id(n)));
                     // A blob that exceeded a lowered capacity only because of its pin is evicted by
                     // the next change.
-                    for victim in index.resize(capacity, 0) {
-                        prop_assert!(model.remove(&victim).is_some() && !pins.contains(&victim));
-                    }
+                    evicted = index.resize(capacity, 0);
                 }
                 Op::Resize(to) => {
                     capacity = to;
-                    for victim in index.resize(to, 0) {
-                        prop_assert!(model.remove(&victim).is_some() && !pins.contains(&victim));
-                    }
+                    evicted = index.resize(to, 0);
                 }
+            }
+            for victim in evicted {
+                prop_assert!(model.remove(&victim).is_some() && !pins.contains(&victim));
+            }
+            if let Some((id, len)) = admitted {
+                model.insert(id, len);
             }
             let bytes: u64 = model.values().map(|len| u64::from(*len)).sum();
             let pinned: u64 = pins.iter().map(|id| u64::from(model[id])).sum();
@@ -238,8 +240,7 @@ proptest! {
             // Pinned blobs and running writes remain when the capacity is lowered.
             prop_assert!(bytes + reserved <= capacity.max(pinned + reserved));
             prop_assert!(index.len() <= 8);
-            let mut visited = HashMap::new();
-            index.visit(&mut |id, entry, _, _| { visited.insert(id, entry.len); });
+            let visited: HashMap<_, _> = index.entries().map(|(id, it, ..)| (id, it.len)).collect();
             prop_assert_eq!(&visited, &model);
         }
     }

@@ -1,33 +1,18 @@
 //! Eviction policies. Decisions only, without the disk.
 //!
-//! A [`Policy`] keeps the entries in lists of the `lru` crate, and selects the blobs to evict.
-//! [`TinyLfu`] is the default. [`Lru`] is available for comparison (`relay.hit_ratio`) and as a
-//! setting (`cache.policy`).
+//! A [`Policy`] keeps the entries in eviction order, and selects the blobs to evict. TinyLFU is the
+//! default. Plain LRU is available for comparison (`relay.hit_ratio`) and as a setting
+//! (`cache.policy`).
 
-mod lru;
 mod sketch;
 mod tiny_lfu;
 
-pub(crate) use self::lru::Lru;
-pub(crate) use tiny_lfu::TinyLfu;
+pub(super) use tiny_lfu::Policy;
 
-use super::snapshot::RestoredEntry;
+use super::segmented::Size;
 use crate::{content::BlobId, wire::nodes_len};
-use ::lru::LruCache;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::num::NonZeroUsize;
-
-/// Entries in descending order of use. Each uses 64 bytes in the list, and up to 36 in its hash
-/// table.
-pub(super) type List = LruCache<BlobId, Entry>;
-
-/// An empty list with capacity for this number of entries, which is also its limit until it is
-/// resized. Growing the table of a million entries on demand takes half as long again as filling
-/// it.
-fn list_for(entries: usize) -> List {
-    NonZeroUsize::new(entries).map_or_else(LruCache::unbounded, LruCache::new)
-}
 
 /// The eviction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,16 +23,6 @@ pub enum PolicyKind {
     Frequency,
     /// Keeps the most recently used blobs.
     Lru,
-}
-
-impl PolicyKind {
-    /// Creates the policy. `seed` randomises its counters and must be unpredictable.
-    pub(super) fn make(self, seed: u64) -> Box<dyn Policy> {
-        match self {
-            Self::Frequency => Box::new(TinyLfu::new(seed)),
-            Self::Lru => Box::new(Lru::new()),
-        }
-    }
 }
 
 /// Entry of a cached blob.
@@ -61,9 +36,9 @@ pub(crate) struct Entry {
     pub(crate) why: AdmitReason,
 }
 
-impl Entry {
+impl Size for Entry {
     /// Disk space of the blob and its outboard, in bytes.
-    pub(crate) fn disk_size(&self) -> u64 {
+    fn size(&self) -> u64 {
         cost(self.len)
     }
 }
@@ -109,7 +84,7 @@ impl SpaceNeeded {
     /// What remains to be freed after evicting an entry.
     fn without(self, entry: &Entry) -> Self {
         Self {
-            bytes: self.bytes.saturating_sub(entry.disk_size()),
+            bytes: self.bytes.saturating_sub(entry.size()),
             entries: self.entries.saturating_sub(1),
         }
     }
@@ -122,58 +97,6 @@ pub(crate) enum EvictionCause {
     Blob(BlobId, u64),
     /// Reducing the size of the cache.
     Shrinking,
-}
-
-/// The cached blobs in eviction order.
-pub(crate) trait Policy: Send {
-    /// Counts a request for an existing blob, cached or not.
-    fn record_request(&mut self, id: BlobId);
-
-    /// Recent number of requests for a blob, up to 255; 0 if the policy does not count them.
-    fn frequency(&self, id: BlobId) -> u8;
-
-    /// Adds a blob that is not cached yet. `hot`: treat it as used again since it was cached.
-    fn insert(&mut self, id: BlobId, entry: Entry, hot: bool);
-
-    /// Adds the blobs found at startup to an empty policy, in eviction order and without
-    /// duplicates.
-    fn restore(&mut self, entries: &[RestoredEntry]);
-
-    /// Marks a blob as used.
-    fn touch(&mut self, id: BlobId) -> Option<Entry>;
-
-    /// The entry of a blob.
-    fn peek(&self, id: BlobId) -> Option<&Entry>;
-
-    /// Removes a blob.
-    fn remove(&mut self, id: BlobId) -> Option<Entry>;
-
-    /// Evicts blobs to free `need`, which must not exceed what is cached. `None` if those blobs are
-    /// worth more than the new one.
-    fn evict_for(
-        &mut self,
-        need: SpaceNeeded,
-        cause: EvictionCause,
-    ) -> Option<Vec<(BlobId, Entry)>>;
-
-    /// Whether [`Self::evict_for`] would succeed for a blob with `cost` bytes on disk after one
-    /// more request. Changes nothing.
-    fn would_evict_for(&self, need: SpaceNeeded, id: BlobId, cost: u64) -> bool;
-
-    /// Number of blobs.
-    fn len(&self) -> usize;
-
-    /// Their size on disk in bytes.
-    fn bytes(&self) -> u64;
-
-    /// Why the policy admits a blob when others have to be evicted.
-    fn admit_reason(&self) -> AdmitReason;
-
-    /// Visits all blobs in eviction order, with whether each was used again since it was cached.
-    fn visit(&self, visit: &mut dyn FnMut(BlobId, &Entry, bool));
-
-    /// The most recently used blobs, at most `limit`, in descending order of use.
-    fn most_recent(&self, limit: usize) -> Vec<BlobId>;
 }
 
 #[cfg(test)]

@@ -10,16 +10,19 @@
 //! Other caches of this kind have a window for new blobs on disk, to absorb bursts. Here the memory
 //! tier serves that purpose: it keeps every fetched blob for a while, and a refused blob causes no
 //! disk access.
+//!
+//! Without the filter and the protected list, what remains is plain LRU, which admits every blob.
 
-use super::{
-    AdmitReason, Entry, EvictionCause, List, Policy, SpaceNeeded, list_for, sketch::Sketch,
+use super::{AdmitReason, Entry, EvictionCause, PolicyKind, SpaceNeeded, sketch::Sketch};
+use crate::{
+    cache::{
+        segmented::{SegmentedLru, Size},
+        snapshot::RestoredEntry,
+    },
+    content::BlobId,
 };
-use crate::{cache::snapshot::RestoredEntry, content::BlobId};
 use lru::LruCache;
 use std::num::NonZeroUsize;
-
-/// Maximum share of the protected list: 4/5 of the bytes, as usual for segmented LRU.
-const PROTECTED: (u64, u64) = (4, 5);
 
 /// Maximum number of blobs evicted for one. A blob that needs more is refused, which limits the
 /// search to 0.1 ms.
@@ -36,13 +39,12 @@ const ATTEMPTS_PER_CHECK: u32 = 1024;
 /// scan, and 180 to 210 after a change.
 const RETURNING_THRESHOLD: u32 = ATTEMPTS_PER_CHECK / 16;
 
-/// TinyLFU policy; see the module.
-pub(crate) struct TinyLfu {
-    /// The index limits their total length.
-    probation: List,
-    protected: List,
-    probation_bytes: u64,
-    protected_bytes: u64,
+/// The cached blobs in eviction order; see the module.
+pub(in crate::cache) struct Policy {
+    /// The index limits their number.
+    pub(in crate::cache) entries: SegmentedLru<Entry>,
+    /// Whether it is plain LRU, which counts no requests.
+    is_lru: bool,
     sketch: Sketch,
     /// Recently refused blobs.
     refused: LruCache<BlobId, ()>,
@@ -52,13 +54,12 @@ pub(crate) struct TinyLfu {
     returning: u32,
 }
 
-impl TinyLfu {
-    pub(crate) fn new(seed: u64) -> Self {
+impl Policy {
+    /// An empty policy. `seed` randomises its counters and must be unpredictable.
+    pub(crate) fn new(kind: PolicyKind, seed: u64) -> Self {
         Self {
-            probation: LruCache::unbounded(),
-            protected: LruCache::unbounded(),
-            probation_bytes: 0,
-            protected_bytes: 0,
+            entries: SegmentedLru::new(),
+            is_lru: kind == PolicyKind::Lru,
             sketch: Sketch::new(seed),
             refused: LruCache::new(REFUSED),
             attempts: 0,
@@ -89,29 +90,6 @@ impl TinyLfu {
         }
     }
 
-    fn put_protected(&mut self, id: BlobId, entry: Entry) {
-        self.protected_bytes += entry.disk_size();
-        self.protected.put(id, entry);
-        self.enforce_share();
-    }
-
-    /// Moves blobs from the protected to the probationary list until the share is observed.
-    fn enforce_share(&mut self) {
-        let (part, whole) = PROTECTED;
-        let max_protected = self.bytes() / whole * part;
-        while self.protected_bytes > max_protected
-            && let Some((id, entry)) = self.protected.pop_lru()
-        {
-            self.protected_bytes -= entry.disk_size();
-            self.put_probation(id, entry);
-        }
-    }
-
-    fn put_probation(&mut self, id: BlobId, entry: Entry) {
-        self.probation_bytes += entry.disk_size();
-        self.probation.put(id, entry);
-    }
-
     /// Selects the blobs to evict, in order. Returns them as an error if they are worth more than
     /// the new blob. `extra_requests`: additional requests to assume for the new blob.
     fn victims(
@@ -122,18 +100,18 @@ impl TinyLfu {
     ) -> Result<Vec<BlobId>, Vec<BlobId>> {
         let mut victims = Vec::new();
         let (mut worth, mut bytes) = (0, 0);
-        let candidates = self.probation.iter().rev().chain(self.protected.iter().rev());
-        for (id, entry) in candidates {
+        let is_filtered = !self.is_lru && cause != EvictionCause::Shrinking;
+        for (id, entry, _) in self.entries.iter() {
             if need.is_zero() {
                 break;
             }
-            if cause != EvictionCause::Shrinking && victims.len() >= MAX_VICTIMS {
+            if is_filtered && victims.len() >= MAX_VICTIMS {
                 return Err(victims);
             }
             need = need.without(entry);
-            victims.push(*id);
-            worth += self.worth(*id);
-            bytes += entry.disk_size();
+            victims.push(id);
+            worth += self.worth(id);
+            bytes += entry.size();
         }
         let is_refused = match cause {
             EvictionCause::Shrinking => false,
@@ -145,125 +123,76 @@ impl TinyLfu {
                 u128::from(worth) * u128::from(cost) >= gain
             }
         };
-        if is_refused { Err(victims) } else { Ok(victims) }
-    }
-}
-
-impl Policy for TinyLfu {
-    fn record_request(&mut self, id: BlobId) {
-        self.sketch.add(id);
+        if is_filtered && is_refused { Err(victims) } else { Ok(victims) }
     }
 
-    fn frequency(&self, id: BlobId) -> u8 {
+    /// Counts a request for an existing blob, cached or not.
+    pub(crate) fn record_request(&mut self, id: BlobId) {
+        if !self.is_lru {
+            self.sketch.add(id);
+        }
+    }
+
+    /// Recent number of requests for a blob, up to 255.
+    pub(crate) fn frequency(&self, id: BlobId) -> u8 {
         self.sketch.count(id)
     }
 
-    fn insert(&mut self, id: BlobId, entry: Entry, hot: bool) {
-        self.remove(id);
-        if hot {
-            self.put_protected(id, entry)
-        } else {
-            self.put_probation(id, entry)
+    /// Adds a blob that was not used since it was cached.
+    pub(crate) fn insert(&mut self, id: BlobId, entry: Entry) {
+        self.entries.insert(id, entry);
+        if !self.is_lru {
+            self.sketch.grow(self.entries.len());
         }
-        self.sketch.grow(self.len());
     }
 
-    fn restore(&mut self, entries: &[RestoredEntry]) {
-        // Grown at once, since growing copies the counts to other blobs.
-        self.sketch.grow(entries.len());
-        let hot = entries.iter().filter(|restored| restored.hot).count();
-        self.protected = list_for(hot);
-        self.probation = list_for(entries.len() - hot);
-        for RestoredEntry { id, entry, hot, frequency } in entries {
-            let (list, bytes) = if *hot {
-                (&mut self.protected, &mut self.protected_bytes)
-            } else {
-                (&mut self.probation, &mut self.probation_bytes)
-            };
-            list.put(*id, *entry);
-            *bytes += entry.disk_size();
-            self.sketch.restore(*id, *frequency);
+    /// Adds the blobs found at startup to an empty policy, in eviction order and without
+    /// duplicates.
+    pub(crate) fn restore(&mut self, entries: &[RestoredEntry]) {
+        let list = entries.iter().map(|it| (it.id, it.entry, it.hot && !self.is_lru));
+        self.entries = SegmentedLru::from_entries(list);
+        if !self.is_lru {
+            // Grown at once, since growing copies the counts to other blobs.
+            self.sketch.grow(entries.len());
+            entries.iter().for_each(|it| self.sketch.restore(it.id, it.frequency));
         }
-        self.protected.resize(NonZeroUsize::MAX);
-        self.probation.resize(NonZeroUsize::MAX);
-        self.enforce_share();
     }
 
-    fn touch(&mut self, id: BlobId) -> Option<Entry> {
-        if let Some(entry) = self.protected.get(&id) {
-            return Some(*entry);
+    /// Marks a blob as used.
+    pub(crate) fn touch(&mut self, id: BlobId) -> Option<Entry> {
+        if self.is_lru {
+            return self.entries.refresh(id).copied();
         }
-        let entry = self.probation.pop(&id)?;
-        self.probation_bytes -= entry.disk_size();
-        self.put_protected(id, entry);
-        Some(entry)
+        self.entries.protect(id, self.entries.bytes())
     }
 
-    fn peek(&self, id: BlobId) -> Option<&Entry> {
-        self.protected.peek(&id).or_else(|| self.probation.peek(&id))
-    }
-
-    fn remove(&mut self, id: BlobId) -> Option<Entry> {
-        if let Some(entry) = self.protected.pop(&id) {
-            self.protected_bytes -= entry.disk_size();
-            return Some(entry);
-        }
-        let entry = self.probation.pop(&id)?;
-        self.probation_bytes -= entry.disk_size();
-        Some(entry)
-    }
-
-    fn evict_for(
+    /// Evicts blobs to free `need`, which must not exceed what is cached. `None` if those blobs are
+    /// worth more than the new one.
+    pub(crate) fn evict_for(
         &mut self,
         need: SpaceNeeded,
         cause: EvictionCause,
-    ) -> Option<Vec<(BlobId, Entry)>> {
+    ) -> Option<Vec<BlobId>> {
         let victims = self.victims(need, cause, 0);
         if let EvictionCause::Blob(id, _) = cause {
             self.record_attempt(id, victims.is_err());
         }
-        match victims {
-            Ok(victims) => {
-                let evicted = victims.into_iter().filter_map(|id| Some((id, self.remove(id)?)));
-                Some(evicted.collect())
-            }
-            Err(spared) => {
-                for id in spared {
-                    self.probation.promote(&id);
-                }
-                None
-            }
+        match &victims {
+            Ok(evicted) => evicted.iter().for_each(|id| _ = self.entries.remove(*id)),
+            Err(spared) => spared.iter().for_each(|id| _ = self.entries.refresh(*id)),
         }
+        victims.ok()
     }
 
-    fn would_evict_for(&self, need: SpaceNeeded, id: BlobId, cost: u64) -> bool {
+    /// Whether [`Self::evict_for`] would succeed for a blob with `cost` bytes on disk after one
+    /// more request. Changes nothing.
+    pub(crate) fn would_evict_for(&self, need: SpaceNeeded, id: BlobId, cost: u64) -> bool {
         self.victims(need, EvictionCause::Blob(id, cost), 1).is_ok()
     }
 
-    fn len(&self) -> usize {
-        self.probation.len() + self.protected.len()
-    }
-
-    fn bytes(&self) -> u64 {
-        self.probation_bytes + self.protected_bytes
-    }
-
-    fn admit_reason(&self) -> AdmitReason {
-        AdmitReason::Wanted
-    }
-
-    fn visit(&self, visit: &mut dyn FnMut(BlobId, &Entry, bool)) {
-        for (id, entry) in self.probation.iter().rev() {
-            visit(*id, entry, false);
-        }
-        for (id, entry) in self.protected.iter().rev() {
-            visit(*id, entry, true);
-        }
-    }
-
-    fn most_recent(&self, limit: usize) -> Vec<BlobId> {
-        let newest = self.protected.iter().chain(self.probation.iter());
-        newest.take(limit).map(|(id, _)| *id).collect()
+    /// Why a blob is admitted when others have to be evicted.
+    pub(crate) fn admit_reason(&self) -> AdmitReason {
+        if self.is_lru { AdmitReason::New } else { AdmitReason::Wanted }
     }
 }
 
@@ -282,10 +211,10 @@ mod tests {
     }
 
     /// Three blobs of 1,000 bytes; blob n was requested n times.
-    fn three() -> TinyLfu {
-        let mut policy = TinyLfu::new(1);
+    fn three() -> Policy {
+        let mut policy = Policy::new(PolicyKind::Frequency, 1);
         for n in 1..=3 {
-            policy.insert(id(n), entry(1000), false);
+            policy.insert(id(n), entry(1000));
             for _ in 0..n {
                 policy.record_request(id(n));
             }
@@ -293,22 +222,17 @@ mod tests {
         policy
     }
 
-    fn evict(policy: &mut TinyLfu, need: SpaceNeeded, cause: EvictionCause) -> Option<Vec<BlobId>> {
-        let evicted = policy.evict_for(need, cause)?;
-        Some(evicted.into_iter().map(|(id, _)| id).collect())
-    }
-
     #[test]
     fn admits_only_more_requested_blobs() {
         let mut policy = three();
         let newcomer = EvictionCause::Blob(id(9), 1000);
         policy.record_request(id(9));
-        assert_eq!(evict(&mut policy, NEED, newcomer), None);
+        assert_eq!(policy.evict_for(NEED, newcomer), None);
         policy.record_request(id(9));
         policy.record_request(id(9));
         // Blob 1 was compared last and moved to the head, so blob 2 with two requests is next.
-        assert_eq!(evict(&mut policy, NEED, newcomer), Some(vec![id(2)]));
-        assert_eq!((policy.len(), policy.bytes()), (2, 2000));
+        assert_eq!(policy.evict_for(NEED, newcomer), Some(vec![id(2)]));
+        assert_eq!((policy.entries.len(), policy.entries.bytes()), (2, 2000));
     }
 
     #[test]
@@ -319,21 +243,21 @@ mod tests {
         // The three have a value of 2 + 3 + 4.
         for _ in 0..8 {
             policy.record_request(id(9));
-            assert_eq!(evict(&mut policy, need, large), None);
+            assert_eq!(policy.evict_for(need, large), None);
         }
         policy.record_request(id(9));
-        assert_eq!(evict(&mut policy, need, large).map(|evicted| evicted.len()), Some(3));
+        assert_eq!(policy.evict_for(need, large).map(|evicted| evicted.len()), Some(3));
     }
 
     #[test]
     fn small_blob_evicts_an_equally_requested_large_one() {
-        let mut policy = TinyLfu::new(1);
-        policy.insert(id(1), entry(10_000), false);
+        let mut policy = Policy::new(PolicyKind::Frequency, 1);
+        policy.insert(id(1), entry(10_000));
         for _ in 0..4 {
             policy.record_request(id(1));
         }
         policy.record_request(id(2));
-        assert_eq!(evict(&mut policy, NEED, EvictionCause::Blob(id(2), 1000)), Some(vec![id(1)]));
+        assert_eq!(policy.evict_for(NEED, EvictionCause::Blob(id(2), 1000)), Some(vec![id(1)]));
     }
 
     #[test]
@@ -342,63 +266,60 @@ mod tests {
         policy.touch(id(1));
         let all = SpaceNeeded { bytes: 3000, entries: 0 };
         assert_eq!(
-            evict(&mut policy, all, EvictionCause::Shrinking),
+            policy.evict_for(all, EvictionCause::Shrinking),
             Some(vec![id(2), id(3), id(1)])
         );
-        assert_eq!((policy.len(), policy.bytes()), (0, 0));
+        assert_eq!((policy.entries.len(), policy.entries.bytes()), (0, 0));
     }
 
     #[test]
     fn protected_list_keeps_its_share() {
-        let mut policy = TinyLfu::new(1);
+        let mut policy = Policy::new(PolicyKind::Frequency, 1);
         for n in 0..10 {
-            policy.insert(id(n), entry(1000), false);
+            policy.insert(id(n), entry(1000));
         }
         for n in 0..10 {
             policy.touch(id(n));
         }
-        assert_eq!((policy.protected_bytes, policy.probation_bytes), (8000, 2000));
-        assert!(policy.probation.contains(&id(0)) && policy.protected.contains(&id(9)));
+        let protected = policy.entries.iter().filter_map(|(id, _, hot)| hot.then_some(id));
+        assert!(protected.eq((2..10).map(id)));
     }
 
     #[test]
     fn returning_blobs_decay_counts_but_scans_do_not() {
-        let old = |policy: &TinyLfu| policy.frequency(id(1));
-        let mut policy = TinyLfu::new(1);
-        policy.insert(id(1), entry(1000), false);
+        let old = |policy: &Policy| policy.frequency(id(1));
+        let mut policy = Policy::new(PolicyKind::Frequency, 1);
+        policy.insert(id(1), entry(1000));
         for _ in 0..200 {
             policy.record_request(id(1));
         }
         for n in 0..10 * ATTEMPTS_PER_CHECK {
             let scanned = BlobId::of(&n.to_le_bytes());
             policy.record_request(scanned);
-            assert_eq!(evict(&mut policy, NEED, EvictionCause::Blob(scanned, 1000)), None);
+            assert_eq!(policy.evict_for(NEED, EvictionCause::Blob(scanned, 1000)), None);
         }
         assert!(old(&policy) >= 200);
         // A hundred other blobs become popular, with about ten requests each.
         for n in 0..ATTEMPTS_PER_CHECK {
             let wanted = BlobId::of(&(n % 100).to_be_bytes());
             policy.record_request(wanted);
-            evict(
-                &mut policy,
-                SpaceNeeded { bytes: 1, entries: 0 },
-                EvictionCause::Blob(wanted, 1000),
-            );
+            policy
+                .evict_for(SpaceNeeded { bytes: 1, entries: 0 }, EvictionCause::Blob(wanted, 1000));
         }
         assert!(old(&policy) <= 255 / 8, "{}", old(&policy));
     }
 
     #[test]
     fn blob_that_evicts_over_1024_is_refused() {
-        let mut policy = TinyLfu::new(1);
+        let mut policy = Policy::new(PolicyKind::Frequency, 1);
         for n in 0..2000u32 {
-            policy.insert(BlobId::of(&n.to_le_bytes()), entry(1), false);
+            policy.insert(BlobId::of(&n.to_le_bytes()), entry(1));
         }
         for _ in 0..255 {
             policy.record_request(id(9));
         }
         let need = SpaceNeeded { bytes: 1500, entries: 0 };
-        assert_eq!(evict(&mut policy, need, EvictionCause::Blob(id(9), 1)), None);
-        assert_eq!(policy.len(), 2000);
+        assert_eq!(policy.evict_for(need, EvictionCause::Blob(id(9), 1)), None);
+        assert_eq!(policy.entries.len(), 2000);
     }
 }
