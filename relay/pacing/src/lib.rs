@@ -19,13 +19,13 @@ pub use uplink::{PathGuard, PathStats, UplinkPacer, uses_uplink};
 
 use fair_queue::{FairQueue, Next};
 use libp2p::PeerId;
-use nsn_base::address::SourcePrefix;
+use nsn_base::{address::SourcePrefix, sync::lock};
 use nsn_shard::wire::Priority;
 use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
@@ -69,11 +69,6 @@ impl State {
             }
         }
     }
-}
-
-/// Locks `mutex`, even if a thread panicked while holding it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Guard of a waiting piece. Dropping it cancels the wait.

@@ -43,7 +43,7 @@ pub fn draw<Id, E>(
     mut read: impl FnMut(Vec<u32>) -> Result<Vec<Active<Id>>, E>,
 ) -> Result<Vec<Id>, E> {
     let seed = mix(seed ^ mix(index.into()));
-    let mut assigned = placement.ranks(index, shuffled(count, seed).take(MAX_SEARCHED));
+    let mut assigned = placement.assigned(index, shuffled(count, seed).take(MAX_SEARCHED));
     let mut found = Vec::new();
     for _ in 0..MAX_PAGES {
         let page: Vec<_> = assigned.by_ref().take(PAGE).collect();

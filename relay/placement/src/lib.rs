@@ -19,7 +19,7 @@
 pub mod audit;
 pub mod plan;
 
-use std::{cmp::Ordering, collections::BTreeMap, ops::Range};
+use std::{cmp::Ordering, collections::BTreeMap};
 
 /// Maximum number of copies of a content.
 pub const MAX_COPIES: usize = 5;
@@ -129,11 +129,7 @@ impl Placement {
 
     /// Contents in `numbers` of which node `index` is among the first [`MAX_LINE`], with its rank
     /// from 0.
-    pub fn assigned(&self, index: u32, numbers: Range<u32>) -> impl Iterator<Item = (u32, usize)> {
-        self.ranks(index, numbers)
-    }
-
-    fn ranks(
+    pub fn assigned(
         &self,
         index: u32,
         numbers: impl Iterator<Item = u32>,

@@ -72,11 +72,12 @@ pub fn before_each_change(call: fn()) {
 pub(super) struct BlobDir {
     pub(super) root: PathBuf,
     quarantine: usize,
-    reserve: u64,
+    /// Disk space that stays free, in bytes.
+    pub(super) reserve: u64,
     touch_after: Duration,
     /// Whether damaged files are deleted once the quarantine is full. Only the cache does so, since
     /// it can fetch its blobs again: the origin's copy may be the only one.
-    deletes_damaged: AtomicBool,
+    pub(super) deletes_damaged: AtomicBool,
     /// Counter for unique names under `tmp`. Other processes are kept out by the lock.
     next: AtomicU64,
     page_cache: PageCacheReader,
@@ -97,21 +98,12 @@ impl BlobDir {
         }
     }
 
-    /// Permits deleting damaged files once the quarantine is full.
-    pub(super) fn delete_damaged(&self) {
-        self.deletes_damaged.store(true, Ordering::Relaxed);
-    }
-
     fn step(&self, step: Step) -> io::Result<()> {
         if step != Step::Read
             && let Some(call) = BEFORE_CHANGES.get()
         {
             call();
         }
-        self.fault(step)
-    }
-
-    fn fault(&self, step: Step) -> io::Result<()> {
         let faults = lock(&self.faults).clone();
         faults.map_or(Ok(()), |faults| faults(step))
     }
@@ -150,9 +142,9 @@ impl BlobDir {
         }
         let tmp = self.tmp();
         // Interrupted writes were never reported as stored.
-        ignore_not_found(fs::remove_dir_all(&tmp)).map_err(unusable(&tmp))?;
+        if_found(fs::remove_dir_all(&tmp)).map_err(unusable(&tmp))?;
         fs::create_dir(&tmp).map_err(unusable(&tmp))?;
-        Ok(FolderLock::new(file))
+        Ok(FolderLock(file))
     }
 
     /// Writes a blob and then its outboard, which is computed if it is not given. Fails if less
@@ -164,22 +156,13 @@ impl BlobDir {
         &self,
         id: BlobId,
         bytes: &[u8],
-        outboard: Option<&Outboard>,
+        outboard: Option<Outboard>,
     ) -> io::Result<()> {
         self.check_free_space(bytes.len())?;
         self.write(&self.blob_path(id), bytes, true)?;
-        let computed;
-        let outboard = match outboard {
-            Some(outboard) => outboard,
-            None => match Outboard::from_blob(bytes) {
-                Some(outboard) => {
-                    computed = outboard;
-                    &computed
-                }
-                None => return Ok(()),
-            },
-        };
-        self.put_outboard(id, outboard);
+        if let Some(outboard) = outboard.or_else(|| Outboard::from_blob(bytes)) {
+            self.put_outboard(id, &outboard);
+        }
         Ok(())
     }
 
@@ -220,11 +203,6 @@ impl BlobDir {
         result
     }
 
-    /// Disk space that stays free, in bytes.
-    pub(super) fn reserve(&self) -> u64 {
-        self.reserve
-    }
-
     /// Fails if less than `reserve` bytes of the disk would stay free after writing `len` bytes.
     pub(super) fn check_free_space(&self, len: usize) -> io::Result<()> {
         let len = u64::try_from(len).unwrap_or(u64::MAX);
@@ -247,13 +225,13 @@ impl BlobDir {
     /// which has no effect without its blob.
     pub(super) fn remove(&self, id: BlobId) -> io::Result<()> {
         self.step(Step::Remove)?;
-        ignore_not_found(fs::remove_file(self.blob_path(id)))?;
+        if_found(fs::remove_file(self.blob_path(id)))?;
         self.remove_outboard(id)
     }
 
     pub(super) fn remove_outboard(&self, id: BlobId) -> io::Result<()> {
         self.step(Step::Remove)?;
-        ignore_not_found(fs::remove_file(self.outboard_path(id)))
+        if_found(fs::remove_file(self.outboard_path(id))).map(drop)
     }
 
     /// Reads and verifies a whole blob of `len` bytes.
@@ -275,18 +253,10 @@ impl BlobDir {
     /// Length of a blob, taken from its file instead of the index. Reads and verifies the whole
     /// file.
     pub(super) fn verified_len(&self, id: BlobId) -> Result<u32, ReadError> {
-        let metadata = match fs::symlink_metadata(self.blob_path(id)) {
-            Ok(metadata) if metadata.is_file() => metadata,
-            Ok(_) => return Err(ReadError::Missing),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(ReadError::Missing);
-            }
-            Err(error) => return Err(error.into()),
-        };
-        match u32::try_from(metadata.len()) {
-            Ok(len @ 1..=MAX_BLOB_LEN) => self.read(id, len).map(|_| len),
-            _ => Err(ReadError::Missing),
-        }
+        let metadata = if_found(fs::symlink_metadata(self.blob_path(id)))?;
+        let len = metadata.filter(fs::Metadata::is_file).as_ref().and_then(blob_len);
+        let len = len.ok_or(ReadError::Missing)?;
+        self.read(id, len).map(|_| len)
     }
 
     /// Opens a blob of `len` bytes with its outboard. If the outboard is missing or damaged, it is
@@ -313,7 +283,7 @@ impl BlobDir {
                 outboard
             }
         };
-        Ok(OpenBlob::new(id, len, file, outboard, self, disk, place))
+        Ok(OpenBlob::new(file, outboard, self, disk, place))
     }
 
     fn read_outboard(&self, id: BlobId, len: u32) -> Option<Outboard> {
@@ -337,10 +307,7 @@ impl BlobDir {
 
     fn open_unused(&self, id: BlobId, len: u32) -> Result<(fs::File, fs::Metadata), ReadError> {
         self.step(Step::Read)?;
-        let file = fs::File::open(self.blob_path(id)).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => ReadError::Missing,
-            _ => ReadError::Io(error),
-        })?;
+        let file = if_found(fs::File::open(self.blob_path(id)))?.ok_or(ReadError::Missing)?;
         let metadata = file.metadata()?;
         if metadata.len() != u64::from(len) {
             let damage = Damage::Length { expected: len, found: metadata.len() };
@@ -390,10 +357,7 @@ impl BlobDir {
     /// `id`.
     fn read_from_disk(&self, file: &fs::File, id: BlobId) -> io::Result<Option<Bytes>> {
         drop_pages(file);
-        let len = match u32::try_from(file.metadata()?.len()) {
-            Ok(len @ 1..=MAX_BLOB_LEN) => len,
-            _ => return Ok(None),
-        };
+        let Some(len) = blob_len(&file.metadata()?) else { return Ok(None) };
         match self.read_at(file, 0, len as usize) {
             Ok(bytes) => Ok((BlobId::of(&bytes) == id).then(|| Bytes::from(bytes))),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
@@ -463,11 +427,22 @@ fn has_no_locks(error: &io::Error) -> bool {
     errno.is_some_and(|errno| [Errno::NOLCK, Errno::OPNOTSUPP, Errno::NOSYS].contains(&errno))
 }
 
-pub(super) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+/// Turns the error that a file or folder does not exist into `None`.
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
     }
+}
+
+/// The entries of a folder; none if it does not exist.
+fn entries(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<fs::DirEntry>> + use<>> {
+    Ok(if_found(fs::read_dir(folder))?.into_iter().flatten())
+}
+
+/// Length of a file, if a blob can have it.
+fn blob_len(metadata: &fs::Metadata) -> Option<u32> {
+    u32::try_from(metadata.len()).ok().filter(|len| (1..=MAX_BLOB_LEN).contains(len))
 }
 
 #[cfg(test)]

@@ -34,9 +34,12 @@ use std::{
     fs, io,
     num::NonZeroUsize,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::SystemTime,
 };
+
+/// Number of locks that serialise disk changes per blob. The low bits of its id select the lock.
+const STRIPES: usize = 16;
 
 /// A folder of blob files. Clones share it.
 #[derive(Clone)]
@@ -48,6 +51,7 @@ pub struct BlobStore {
     open: Arc<Mutex<LruCache<BlobId, Arc<OpenBlob>>>>,
     /// Value of the metrics' `place` label: `origin` or `cache`.
     place: &'static str,
+    stripes: Arc<[tokio::sync::Mutex<()>; STRIPES]>,
 }
 
 /// A blob file found by the startup scan.
@@ -63,13 +67,7 @@ pub struct BlobFile {
 
 /// Locks a folder against other processes until dropped.
 #[derive(Debug)]
-pub struct FolderLock(fs::File);
-
-impl FolderLock {
-    pub(super) fn new(file: fs::File) -> Self {
-        Self(file)
-    }
-}
+pub struct FolderLock(pub(super) fs::File);
 
 impl Drop for FolderLock {
     fn drop(&mut self) {
@@ -148,13 +146,19 @@ impl BlobStore {
         let open =
             LruCache::sparse(NonZeroUsize::new(config.open_files).unwrap_or(NonZeroUsize::MIN));
         let folder = Arc::new(BlobDir::new(root, config));
-        Self { folder, disk, open: Arc::new(Mutex::new(open)), place: "origin" }
+        Self {
+            folder,
+            disk,
+            open: Arc::new(Mutex::new(open)),
+            place: "origin",
+            stripes: Arc::default(),
+        }
     }
 
     /// The same store for the cache: metrics count it as such, and damaged files are deleted once
     /// the quarantine is full.
     pub(crate) fn for_cache(self) -> Self {
-        self.folder.delete_damaged();
+        self.folder.deletes_damaged.store(true, Ordering::Relaxed);
         Self { place: "cache", ..self }
     }
 
@@ -175,7 +179,7 @@ impl BlobStore {
 
     /// Creates and locks the folder: the first half of [`Self::open`].
     pub(crate) async fn lock(&self) -> Result<FolderLock, OpenStoreError> {
-        self.open_step(|folder| folder.lock()).await
+        self.run(|folder| Ok(folder.lock())).await.map_err(|source| self.unusable(source))?
     }
 
     /// Lists the blobs: the second half of [`Self::open`]. If the length of a blob is `known`, only
@@ -184,26 +188,26 @@ impl BlobStore {
         &self,
         known: impl Fn(&BlobId) -> Option<u32> + Send + Sync + 'static,
     ) -> Result<Vec<BlobFile>, OpenStoreError> {
-        self.open_step(move |folder| {
-            let unusable = |source| OpenStoreError::Unusable { path: folder.root.clone(), source };
-            folder.scan(&known).map_err(unusable)
-        })
-        .await
+        self.run(move |folder| folder.scan(&known)).await.map_err(|source| self.unusable(source))
     }
 
     /// Moves quarantined files that hash to their names back to their original paths. Reads the
     /// whole quarantine.
     pub(super) async fn restore(&self) -> io::Result<RestoreReport> {
-        let folder = Arc::clone(&self.folder);
-        self.disk.run(move || folder.restore()).await?
+        self.run(BlobDir::restore).await
     }
 
     /// Length of a blob, taken from its file instead of the index. Reads and verifies the whole
     /// file.
     pub(super) async fn verified_len(&self, id: BlobId) -> Result<u32, ReadError> {
-        let folder = Arc::clone(&self.folder);
-        let len = self.disk.run(move || folder.verified_len(id)).await;
-        self.record_read_error(id, len.map_err(ReadError::Io).flatten())
+        self.record_read_error(id, self.run(move |folder| folder.verified_len(id)).await)
+    }
+
+    /// Waits for the lock that the owner of the store holds while it changes a blob's file and entry.
+    pub(crate) async fn lock_blob(&self, id: BlobId) -> tokio::sync::MutexGuard<'_, ()> {
+        let [low, ..] = id.0;
+        let [first, ..] = &*self.stripes;
+        self.stripes.get(usize::from(low) % STRIPES).unwrap_or(first).lock().await
     }
 
     /// The folder.
@@ -220,13 +224,13 @@ impl BlobStore {
         OpenStoreError::Unusable { path: self.folder.root.clone(), source }
     }
 
-    async fn open_step<T: Send + 'static>(
+    /// Runs a file operation on a disk thread.
+    async fn run<T: Send + 'static, E: From<io::Error> + Send + 'static>(
         &self,
-        work: impl FnOnce(&BlobDir) -> Result<T, OpenStoreError> + Send + 'static,
-    ) -> Result<T, OpenStoreError> {
+        work: impl FnOnce(&BlobDir) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, E> {
         let folder = Arc::clone(&self.folder);
-        let result = self.disk.run(move || work(&folder)).await;
-        result.map_err(|source| self.unusable(source))?
+        self.disk.run(move || work(&folder)).await?
     }
 
     /// Writes a blob and its outboard, which is computed if it is not given. Replaces an existing
@@ -241,9 +245,7 @@ impl BlobStore {
         bytes: Bytes,
         outboard: Option<Outboard>,
     ) -> io::Result<()> {
-        let folder = Arc::clone(&self.folder);
-        let written = self.disk.run(move || folder.put(id, &bytes, outboard.as_ref())).await;
-        self.record_write_error(written.flatten())
+        self.record_write_error(self.run(move |folder| folder.put(id, &bytes, outboard)).await)
     }
 
     /// Reads and verifies a whole blob of `len` bytes.
@@ -251,9 +253,7 @@ impl BlobStore {
     /// # Errors
     /// See [`ReadError`]. A damaged file has been moved to the quarantine.
     pub async fn read(&self, id: BlobId, len: u32) -> Result<Bytes, ReadError> {
-        let folder = Arc::clone(&self.folder);
-        let read = self.disk.run(move || folder.read(id, len)).await;
-        self.record_read_error(id, read.map_err(ReadError::Io).flatten())
+        self.record_read_error(id, self.run(move |folder| folder.read(id, len)).await)
     }
 
     /// Verifies a whole blob of `len` bytes on the disk, without a trace in the page cache.
@@ -261,9 +261,7 @@ impl BlobStore {
     /// # Errors
     /// See [`ReadError`]. A damaged file has been moved to the quarantine.
     pub(crate) async fn verify(&self, id: BlobId, len: u32) -> Result<(), ReadError> {
-        let folder = Arc::clone(&self.folder);
-        let verified = self.disk.run(move || folder.verify(id, len)).await;
-        self.record_read_error(id, verified.map_err(ReadError::Io).flatten())
+        self.record_read_error(id, self.run(move |folder| folder.verify(id, len)).await)
     }
 
     /// Opens a blob of `len` bytes for reading by group. Recently read blobs are still open.
@@ -321,54 +319,44 @@ impl BlobStore {
     /// If the disk fails.
     pub async fn remove(&self, id: BlobId) -> io::Result<()> {
         lock(&self.open).pop(&id);
-        let folder = Arc::clone(&self.folder);
-        self.disk.run(move || folder.remove(id)).await?
+        self.run(move |folder| folder.remove(id)).await
     }
 
     /// Ids of all blobs and outboards that have files in one of the 256 subfolders.
     pub(crate) async fn names(&self, first: u8) -> io::Result<HashSet<BlobId>> {
-        let folder = Arc::clone(&self.folder);
-        self.disk.run(move || folder.names(first)).await?
+        self.run(move |folder| folder.names(first)).await
     }
 
     /// Free bytes of the folder's file system.
     pub(crate) async fn free_space(&self) -> io::Result<u64> {
-        let folder = Arc::clone(&self.folder);
-        self.disk.run(move || folder.free_space()).await?
+        self.run(BlobDir::free_space).await
     }
 
     /// Fails if a blob of `len` bytes would leave less than `reserve` bytes of the disk free.
     pub(crate) async fn check_free_space(&self, len: u32) -> io::Result<()> {
-        let folder = Arc::clone(&self.folder);
-        let len = usize::try_from(len).unwrap_or(usize::MAX);
-        self.disk.run(move || folder.check_free_space(len)).await?
+        self.run(move |folder| folder.check_free_space(len as usize)).await
     }
 
     /// Free bytes of the file system beyond `store.reserve`, and that reserve.
     pub(crate) async fn usable_space(&self) -> io::Result<(u64, u64)> {
-        let reserve = self.folder.reserve();
+        let reserve = self.folder.reserve;
         Ok((self.free_space().await?.saturating_sub(reserve), reserve))
     }
 
     /// Appends to a metadata file, which is created if needed. Not synced.
     pub(crate) async fn append_metadata(&self, name: String, bytes: Vec<u8>) -> io::Result<()> {
-        let folder = Arc::clone(&self.folder);
-        let written = self.disk.run(move || folder.append_metadata(&name, &bytes)).await;
-        self.record_write_error(written.flatten())
+        self.record_write_error(self.run(move |folder| folder.append_metadata(&name, &bytes)).await)
     }
 
     /// Deletes a metadata file for good; a missing one is no error.
     pub(crate) async fn remove_metadata(&self, name: String) -> io::Result<()> {
-        let folder = Arc::clone(&self.folder);
-        self.disk.run(move || folder.remove_metadata(&name)).await?
+        self.run(move |folder| folder.remove_metadata(&name)).await
     }
 
     /// Writes a metadata file, `ROOT/NAME`, as safely as a blob.
     pub(crate) async fn write_metadata(&self, name: String, bytes: Vec<u8>) -> io::Result<()> {
-        let folder = Arc::clone(&self.folder);
-        let path = folder.root.join(name);
-        let written = self.disk.run(move || folder.write(&path, &bytes, true)).await;
-        self.record_write_error(written.flatten())
+        let path = self.folder.root.join(name);
+        self.record_write_error(self.run(move |folder| folder.write(&path, &bytes, true)).await)
     }
 
     /// Reads at most `max_len` bytes of a metadata file; `None` if it does not exist.
@@ -377,8 +365,7 @@ impl BlobStore {
         name: &'static str,
         max_len: u64,
     ) -> io::Result<Option<Vec<u8>>> {
-        let folder = Arc::clone(&self.folder);
-        self.disk.run(move || folder.read_metadata(name, max_len)).await?
+        self.run(move |folder| folder.read_metadata(name, max_len)).await
     }
 
     /// Names and contents of the files in `ROOT/FOLDER`, `max_len` bytes of each.
@@ -387,8 +374,7 @@ impl BlobStore {
         folder: &'static str,
         max_len: u64,
     ) -> io::Result<MetadataFiles> {
-        let dir = Arc::clone(&self.folder);
-        self.disk.run(move || dir.list_metadata(folder, max_len)).await?
+        self.run(move |dir| dir.list_metadata(folder, max_len)).await
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
     page_cache::{self, GROUPS_PER_PIECE},
 };
 use crate::{
-    content::BlobId,
+    content::{BlobId, Manifest},
     sync::lock,
     wire::{GROUP_LEN, Outboard, group_count},
 };
@@ -36,8 +36,6 @@ const VERIFIED_FOR: Duration = Duration::from_secs(60);
 /// It stays readable to the end if the blob is evicted, since the system frees a deleted file when
 /// it is closed. Only the groups that are read are verified.
 pub struct OpenBlob {
-    id: BlobId,
-    len: u32,
     file: fs::File,
     outboard: Outboard,
     folder: Arc<BlobDir>,
@@ -58,7 +56,7 @@ pub struct OpenBlob {
 
 impl fmt::Debug for OpenBlob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenBlob").field("id", &self.id).field("len", &self.len).finish()
+        f.debug_struct("OpenBlob").field("id", &self.id()).field("len", &self.len()).finish()
     }
 }
 
@@ -66,8 +64,6 @@ impl fmt::Debug for OpenBlob {
 #[allow(clippy::len_without_is_empty)]
 impl OpenBlob {
     pub(super) fn new(
-        id: BlobId,
-        len: u32,
         file: fs::File,
         outboard: Outboard,
         folder: Arc<BlobDir>,
@@ -76,31 +72,19 @@ impl OpenBlob {
     ) -> Self {
         let is_cached = AtomicBool::new(page_cache::has_beginning(&file));
         let damaged = AtomicBool::new(false);
-        let verified = Mutex::new(VerifiedGroups::new(len, Instant::now()));
+        let verified = Mutex::new(VerifiedGroups::new(outboard.total(), Instant::now()));
         let modified = file.metadata().and_then(|metadata| metadata.modified()).ok();
-        Self {
-            id,
-            len,
-            file,
-            outboard,
-            folder,
-            disk,
-            place,
-            damaged,
-            is_cached,
-            verified,
-            modified,
-        }
+        Self { file, outboard, folder, disk, place, damaged, is_cached, verified, modified }
     }
 
     /// The blob's id.
     pub fn id(&self) -> BlobId {
-        self.id
+        self.outboard.root()
     }
 
     /// Length in bytes.
     pub fn len(&self) -> u32 {
-        self.len
+        self.outboard.total()
     }
 
     /// The blob's outboard, which was checked against its id.
@@ -124,7 +108,7 @@ impl OpenBlob {
     /// See [`ReadError`]. A damaged file has been moved to the quarantine.
     pub async fn groups(self: &Arc<Self>, first: u32, end: u32) -> Result<Bytes, ReadError> {
         let wanted = end.saturating_sub(first).min(GROUPS_PER_PIECE);
-        let is_whole = first.saturating_add(wanted) <= self.len / GROUP_LEN;
+        let is_whole = first.saturating_add(wanted) <= self.len() / GROUP_LEN;
         // A shorter rest would waste most of a buffer.
         let has_piece = is_whole && wanted >= GROUPS_PER_PIECE / 2;
         if has_piece && self.is_cached.load(Ordering::Relaxed) {
@@ -171,7 +155,7 @@ impl OpenBlob {
     /// # Errors
     /// See [`ReadError`].
     pub async fn whole(self: &Arc<Self>) -> Result<Bytes, ReadError> {
-        let end = group_count(self.len);
+        let end = group_count(self.len());
         let mut whole = BytesMut::new();
         let mut next = 0;
         while next < end {
@@ -180,31 +164,39 @@ impl OpenBlob {
             if next >= end && whole.is_empty() {
                 return Ok(piece);
             }
-            whole.reserve(usize::try_from(self.len).unwrap_or(0).saturating_sub(whole.len()));
+            whole.reserve(usize::try_from(self.len()).unwrap_or(0).saturating_sub(whole.len()));
             whole.extend_from_slice(&piece);
         }
         Ok(whole.freeze())
     }
 
+    /// Decodes the blob as a manifest; `None` if it is none. Reads only the first group of other blobs.
+    pub(crate) async fn manifest(self: &Arc<Self>) -> Result<Option<Manifest>, ReadError> {
+        if !Manifest::has_manifest_prefix(&self.groups(0, 1).await?, self.len()) {
+            return Ok(None);
+        }
+        Ok(Manifest::decode(&self.whole().await?).ok())
+    }
+
     fn read(&self, first: u32, end: u32) -> Result<Bytes, ReadError> {
-        let end = end.min(group_count(self.len)).min(first.saturating_add(MAX_GROUPS_PER_READ));
+        let end = end.min(group_count(self.len())).min(first.saturating_add(MAX_GROUPS_PER_READ));
         if first >= end {
             return Err(io::Error::from(io::ErrorKind::InvalidInput).into());
         }
         let start = u64::from(first) * u64::from(GROUP_LEN);
-        let end = (u64::from(end) * u64::from(GROUP_LEN)).min(u64::from(self.len));
+        let end = (u64::from(end) * u64::from(GROUP_LEN)).min(u64::from(self.len()));
         let len = usize::try_from(end.saturating_sub(start)).map_err(io::Error::other)?;
         let result = match self.folder.read_at(&self.file, start, len) {
             Ok(bytes) if self.outboard.first_invalid_group(first, &bytes).is_none() => {
-                if end == u64::from(self.len) {
+                if end == u64::from(self.len()) {
                     self.is_cached.store(true, Ordering::Relaxed);
                 }
                 return Ok(Bytes::from(bytes));
             }
             // The whole file is read and hashed, since the outboard in memory may be what is wrong.
             // `_wrong` keeps its memory meanwhile, so that other memory is used.
-            Ok(_wrong) => match self.folder.read_again(&self.file, self.id) {
-                Ok(Some(whole)) if whole.len() == self.len as usize => {
+            Ok(_wrong) => match self.folder.read_again(&self.file, self.id()) {
+                Ok(Some(whole)) if whole.len() == self.len() as usize => {
                     self.damaged.store(true, Ordering::Relaxed);
                     let start = usize::try_from(start).map_err(io::Error::other)?;
                     return Ok(whole.slice(start..start.saturating_add(len)));
@@ -214,17 +206,17 @@ impl OpenBlob {
             },
             // The file was truncated after it was opened.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                self.quarantine(Damage::Length { expected: self.len, found: start })
+                self.quarantine(Damage::Length { expected: self.len(), found: start })
             }
             Err(error) => error.into(),
         };
-        record_read_error(&self.disk, self.place, self.id, &result);
+        record_read_error(&self.disk, self.place, self.id(), &result);
         Err(result)
     }
 
     fn quarantine(&self, damage: Damage) -> ReadError {
         self.damaged.store(true, Ordering::Relaxed);
-        self.folder.quarantine(self.id, &self.file, damage)
+        self.folder.quarantine(self.id(), &self.file, damage)
     }
 }
 

@@ -53,9 +53,6 @@ const MAX_RECORD: u64 = 512;
 /// Name of a content whose metadata file was damaged.
 const UNNAMED: &str = "unnamed";
 
-/// Number of locks that serialise disk changes per blob. The low bits of its id select the lock.
-const STRIPES: usize = 16;
-
 /// The permanent store of a super-node.
 pub struct Origin {
     files: BlobStore,
@@ -64,7 +61,6 @@ pub struct Origin {
     max_blobs: usize,
     max_contents: usize,
     state: Mutex<Index>,
-    stripes: [tokio::sync::Mutex<()>; STRIPES],
     /// Serialises changes of the list of contents.
     listing: tokio::sync::Mutex<()>,
     /// Signals that a blob was lost or restored.
@@ -72,7 +68,7 @@ pub struct Origin {
 }
 
 /// Content of the file `contents/<ContentId>`, in SCALE.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 struct ContentRecord {
     version: u8,
     name: String,
@@ -169,7 +165,6 @@ impl Origin {
             max_blobs: config.origin_blobs,
             max_contents: config.origin_contents,
             state: Mutex::default(),
-            stripes: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
             listing: tokio::sync::Mutex::default(),
             damage_changed: Notify::new(),
         }
@@ -211,7 +206,11 @@ impl Origin {
                         self.admit_record(id, bytes, replicas.remove(&id)).await;
                     }
                 }
-                self.forget_replicas(replicas.into_keys()).await;
+                // Marks without a content, which an interrupted change left. If removing one fails, the
+                // next start tries again.
+                for id in replicas.into_keys() {
+                    let _ = self.mark_replica(id, None).await;
+                }
                 lock(&self.state).is_listed = true;
             }
             Err(error) => {
@@ -239,15 +238,12 @@ impl Origin {
         let record = decoded.unwrap_or_else(|| ContentRecord {
             version: 1,
             name: UNNAMED.to_owned(),
-            media_type: String::new(),
-            total_len: 0,
-            shards: 0,
-            published_ms: 0,
+            ..ContentRecord::default()
         });
         let name = record.name.clone();
         let content = Content { record, is_rebuilt, is_counted: false, damaged: 0, replica };
         let is_partial = content.is_partial();
-        lock(&self.state).contents_mut().insert(id, content);
+        lock(&self.state).contents.insert(id, content);
         let missing = match self.manifest(id).await {
             Some(manifest) => self.count_missing(id, &manifest).len(),
             // It is fetched again.
@@ -295,7 +291,7 @@ impl Origin {
         if !lock(&self.state).is_lost(id) {
             return None;
         }
-        let _stripe = self.stripe(id).lock().await;
+        let _stripe = self.files.lock_blob(id).await;
         let len = self.files.verified_len(id).await.ok()?;
         self.admit(id, len);
         tracing::info!(
@@ -360,7 +356,7 @@ impl Origin {
     /// # Errors
     /// If the disk fails or is full.
     pub async fn put(&self, id: BlobId, bytes: Bytes) -> Result<(), OriginError> {
-        let _stripe = self.stripe(id).lock().await;
+        let _stripe = self.files.lock_blob(id).await;
         self.write(id, bytes).await
     }
 
@@ -377,12 +373,6 @@ impl Origin {
         Ok(())
     }
 
-    fn stripe(&self, id: BlobId) -> &tokio::sync::Mutex<()> {
-        let [low, ..] = id.0;
-        let [first, ..] = &self.stripes;
-        self.stripes.get(usize::from(low) % STRIPES).unwrap_or(first)
-    }
-
     /// The contents that the operator published, ordered by id.
     pub fn contents(&self) -> Vec<PublishedContent> {
         self.contents_after(None, usize::MAX)
@@ -391,7 +381,7 @@ impl Origin {
     /// At most `limit` contents that the operator published, with ids greater than `after`.
     pub fn contents_after(&self, after: Option<ContentId>, limit: usize) -> Vec<PublishedContent> {
         let state = lock(&self.state);
-        let contents = state.contents().range((after.map_or(Unbounded, Excluded), Unbounded));
+        let contents = state.contents.range((after.map_or(Unbounded, Excluded), Unbounded));
         let published = contents.filter(|(_, content)| content.replica.is_none());
         published.take(limit).map(|(id, content)| state.view(*id, content)).collect()
     }
@@ -399,7 +389,7 @@ impl Origin {
     /// A content that was stored completely, published or not.
     pub fn content(&self, id: ContentId) -> Option<PublishedContent> {
         let state = lock(&self.state);
-        let content = state.contents().get(&id).filter(|content| !content.is_partial());
+        let content = state.contents.get(&id).filter(|content| !content.is_partial());
         content.map(|content| state.view(id, content))
     }
 
@@ -437,7 +427,7 @@ impl Origin {
     /// set, each ordered by id.
     pub fn records(&self, shards: bool, limit: usize) -> Vec<ProviderRecord> {
         let state = lock(&self.state);
-        let contents = state.contents().keys().copied();
+        let contents = state.contents.keys().copied();
         let contents = contents.filter(|id| state.holds_content(*id) && !state.is_resting(id.0));
         let shards = shards.then(|| state.shards()).into_iter().flatten();
         let shards = shards.map(ShardId).map(ProviderRecord::Shard);
@@ -448,7 +438,7 @@ impl Origin {
     pub fn status(&self) -> OriginStatus {
         let state = lock(&self.state);
         OriginStatus {
-            contents: state.contents().values().filter(|it| it.replica.is_none()).count(),
+            contents: state.contents.values().filter(|it| it.replica.is_none()).count(),
             blobs: state.stored(),
             bytes: state.bytes(),
         }

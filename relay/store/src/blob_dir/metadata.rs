@@ -1,6 +1,6 @@
 //! Small files beside the blobs.
 
-use super::{BlobDir, Step, ignore_not_found};
+use super::{BlobDir, Step, entries, if_found};
 use std::{
     fs, io,
     io::{Read, Write},
@@ -13,23 +13,14 @@ pub(crate) type MetadataFiles = Vec<(String, io::Result<Vec<u8>>)>;
 impl BlobDir {
     /// Reads at most `max_len` bytes of a metadata file; `None` if it does not exist.
     pub(crate) fn read_metadata(&self, name: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
-        match read_start(&self.root.join(name), max_len) {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        if_found(read_start(&self.root.join(name), max_len))
     }
 
     /// Names and contents of the files in `ROOT/FOLDER`, `max_len` bytes of each. A file that cannot
     /// be read does not hide the others.
     pub(crate) fn list_metadata(&self, folder: &str, max_len: u64) -> io::Result<MetadataFiles> {
-        let entries = match fs::read_dir(self.root.join(folder)) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(error),
-        };
         let mut files = Vec::new();
-        for entry in entries {
+        for entry in entries(&self.root.join(folder))? {
             let entry = entry?;
             if let Ok(name) = entry.file_name().into_string()
                 && entry.file_type()?.is_file()
@@ -56,9 +47,9 @@ impl BlobDir {
     pub(crate) fn remove_metadata(&self, name: &str) -> io::Result<()> {
         let path = self.root.join(name);
         self.step(Step::Remove)?;
-        match fs::remove_file(&path) {
-            Ok(()) => self.sync_folder(path.parent().ok_or(io::ErrorKind::InvalidInput)?),
-            other => ignore_not_found(other),
+        match if_found(fs::remove_file(&path))? {
+            Some(()) => self.sync_folder(path.parent().ok_or(io::ErrorKind::InvalidInput)?),
+            None => Ok(()),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The quarantine: damaged files of a store, kept for inspection and restored if they are intact.
 
-use super::{BlobDir, QUARANTINE, Step, id_of, ignore_not_found};
+use super::{BlobDir, QUARANTINE, Step, entries, id_of, if_found};
 use crate::{
     blob_store::{Damage, ReadError},
     content::BlobId,
@@ -38,10 +38,8 @@ impl BlobDir {
     }
 
     fn remove_damaged(&self, id: BlobId, path: &Path, file: &fs::File) -> io::Result<&'static str> {
-        let current = match fs::symlink_metadata(path) {
-            Ok(current) => current,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok("already gone"),
-            Err(error) => return Err(error),
+        let Some(current) = if_found(fs::symlink_metadata(path))? else {
+            return Ok("already gone");
         };
         let opened = file.metadata()?;
         if (current.dev(), current.ino()) != (opened.dev(), opened.ino()) {
@@ -52,7 +50,7 @@ impl BlobDir {
             fs::create_dir_all(&quarantine)?;
             self.step(Step::Rename)?;
             // A concurrent reader of the same file may have moved it already.
-            ignore_not_found(fs::rename(path, unused_name(&quarantine, id)))?;
+            if_found(fs::rename(path, unused_name(&quarantine, id)))?;
             let _ = self.remove_outboard(id);
             return Ok("moved to the quarantine folder");
         }
@@ -77,15 +75,8 @@ impl BlobDir {
     /// Moves quarantined files that hash to their names back to their original paths. Reads the
     /// whole quarantine.
     pub(crate) fn restore(&self) -> io::Result<RestoreReport> {
-        let entries = match fs::read_dir(self.root.join(QUARANTINE)) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(RestoreReport::default());
-            }
-            Err(error) => return Err(error),
-        };
         let mut report = RestoreReport::default();
-        for entry in entries {
+        for entry in entries(&self.root.join(QUARANTINE))? {
             let entry = entry?;
             let name = entry.file_name();
             let id = name.to_str().and_then(|name| id_of(name.split('.').next()?, ""));

@@ -1,10 +1,7 @@
 //! Lists the blob files of a folder.
 
-use super::{BlobDir, OUTBOARDS};
-use crate::{
-    BlobFile,
-    content::{BlobId, MAX_BLOB_LEN},
-};
+use super::{BlobDir, OUTBOARDS, blob_len, entries, if_found};
+use crate::{BlobFile, content::BlobId};
 use std::{collections::HashSet, fs, io, num::NonZero, thread, time::SystemTime};
 
 /// Maximum number of threads of the startup scan. It uses one per core, up to as many as a disk
@@ -74,12 +71,7 @@ impl BlobDir {
         let prefix = hex::encode([prefix]);
         let mut names = HashSet::new();
         for root in [self.root.clone(), self.root.join(OUTBOARDS)] {
-            let entries = match fs::read_dir(root.join(&prefix)) {
-                Ok(entries) => entries,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                Err(error) => return Err(error),
-            };
-            for entry in entries {
+            for entry in entries(&root.join(&prefix))? {
                 let name = entry?.file_name();
                 names.extend(name.to_str().and_then(|name| id_of(name, &prefix)));
             }
@@ -108,22 +100,17 @@ pub(super) fn id_of(name: &str, prefix: &str) -> Option<BlobId> {
 
 /// Id, length and modification time of a blob file; `None` if its length is impossible for a blob.
 fn blob_file(file: &fs::DirEntry, id: BlobId) -> io::Result<Option<BlobFile>> {
-    let metadata = match file.metadata() {
-        Ok(metadata) if metadata.is_file() => metadata,
-        Ok(_) => return Ok(None),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
+    let Some(metadata) = if_found(file.metadata())?.filter(fs::Metadata::is_file) else {
+        return Ok(None);
     };
     let used = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
-    Ok(match u32::try_from(metadata.len()) {
-        Ok(len @ 1..=MAX_BLOB_LEN) => Some(BlobFile { id, len, used: Some(used) }),
-        // A file system can truncate a file in a crash.
-        _ => {
-            tracing::warn!(
-                target: "nsn::shards", path = %file.path().display(), len = metadata.len(),
-                "ignoring a file whose length is impossible for a blob"
-            );
-            None
-        }
-    })
+    let len = blob_len(&metadata);
+    // A file system can truncate a file in a crash.
+    if len.is_none() {
+        tracing::warn!(
+            target: "nsn::shards", path = %file.path().display(), len = metadata.len(),
+            "ignoring a file whose length is impossible for a blob"
+        );
+    }
+    Ok(len.map(|len| BlobFile { id, len, used: Some(used) }))
 }

@@ -27,10 +27,7 @@ impl Cache {
         let now = now();
         let touched = lock(&self.index).touch(id, now);
         if let TouchResult::Expired(len) = touched {
-            let _reservation = DiskReservation { cache: self, len };
-            self.drop_from_memory(id);
-            self.delete(id).await;
-            self.metrics.cache_expired_total.inc();
+            self.delete_expired(id, len).await;
         }
         let in_memory = lock(&self.memory).get(id, now);
         if let Some(whole) = in_memory {
@@ -47,12 +44,18 @@ impl Cache {
             Err(ReadError::Io(_)) => return None,
             Err(ReadError::Missing | ReadError::Corrupt(_)) => self.recheck(id, len).await?,
         };
-        if let Some(whole) = self.load(&file, now).await {
-            self.metrics.cache_tier_hits_total.with_label_values(&["disk"]).inc();
-            return Some(Hit::Loaded(whole));
-        }
+        let loaded = self.load(&file, now).await;
         self.metrics.cache_tier_hits_total.with_label_values(&["disk"]).inc();
-        Some(Hit::File(file))
+        Some(loaded.map_or(Hit::File(file), Hit::Loaded))
+    }
+
+    /// Deletes a blob that the index has removed as expired, and releases its space.
+    pub(super) async fn delete_expired(&self, id: BlobId, len: u32) {
+        let _reservation = DiskReservation { cache: self, len };
+        // Otherwise the memory tier could return it to the disk as a new blob.
+        self.drop_from_memory(id);
+        self.delete(id).await;
+        self.metrics.cache_expired_total.inc();
     }
 
     /// Opens the file of a blob that was looked up before; `None` if it is only in memory.
@@ -74,7 +77,7 @@ impl Cache {
     /// Handles a missing or quarantined file. Either the blob was evicted, and the index is up to
     /// date by now, or it was written again while this waited for the lock, or it is lost.
     async fn recheck(&self, id: BlobId, len: u32) -> Option<Arc<OpenBlob>> {
-        let _stripe = self.stripe(id).lock().await;
+        let _stripe = self.files.lock_blob(id).await;
         match self.files.open_blob(id, len).await {
             Ok(file) => Some(file),
             Err(_) => {
@@ -130,11 +133,7 @@ impl Cache {
         if len > max_len {
             return Some(None);
         }
-        let file = self.files.open_blob(id, len).await.ok()?;
-        if !Manifest::has_manifest_prefix(&file.groups(0, 1).await.ok()?, len) {
-            return Some(None);
-        }
-        Some(Manifest::decode(&file.whole().await.ok()?).ok())
+        self.files.open_blob(id, len).await.ok()?.manifest().await.ok()
     }
 
     /// Looks up a blob, marks it as used, and reads all of it. `None` as for [`Self::find`].

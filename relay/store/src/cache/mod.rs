@@ -79,9 +79,6 @@ use tokio::{
 };
 use writes::{PendingWrite, PendingWrites};
 
-/// Number of locks that serialise disk changes per blob. The low bits of its id select the lock.
-const STRIPES: usize = 16;
-
 /// Kinds of the problems that are reported while the disk is full, or accepts no data for another reason.
 const DISK_FULL: &str = "disk_full";
 const DISK_FAILED: &str = "disk_failed";
@@ -110,7 +107,6 @@ pub struct Cache {
     write_wait: Duration,
     /// Whether the last write failed.
     failing: AtomicBool,
-    stripes: [tokio::sync::Mutex<()>; STRIPES],
     /// Serialises changes of the pins.
     pins_lock: tokio::sync::Mutex<()>,
     writes: PendingWrites,
@@ -192,7 +188,6 @@ impl Cache {
             writers: Arc::new(Semaphore::new(config.writers.max(1))),
             write_wait: config.write_wait,
             failing: AtomicBool::new(false),
-            stripes: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
             pins_lock: tokio::sync::Mutex::new(()),
             writes: PendingWrites::default(),
             promotions,
@@ -315,7 +310,7 @@ impl Cache {
             self.metrics.cache_evictions_total.inc();
             self.delete(*victim).await;
         }
-        let _stripe = self.stripe(id).lock().await;
+        let _stripe = self.files.lock_blob(id).await;
         // A later purge waits for this lock, and then finds the blob in the index.
         if write.is_purged() {
             return Err(AdmitError::Purged);
@@ -354,7 +349,7 @@ impl Cache {
 
     /// Deletes the file of a blob removed from the index, unless it was cached again since.
     async fn delete(&self, id: BlobId) {
-        let _stripe = self.stripe(id).lock().await;
+        let _stripe = self.files.lock_blob(id).await;
         if lock(&self.index).len_of(id).is_none() {
             self.delete_file(id).await;
         }
@@ -401,12 +396,6 @@ impl Cache {
             self.delete(*victim).await;
         }
         victims
-    }
-
-    fn stripe(&self, id: BlobId) -> &tokio::sync::Mutex<()> {
-        let [low, ..] = id.0;
-        let [first, ..] = &self.stripes;
-        self.stripes.get(usize::from(low) % STRIPES).unwrap_or(first)
     }
 
     fn publish_size(&self, index: &Index) {

@@ -74,7 +74,7 @@ impl Cache {
     pub async fn purge(&self, id: BlobId) -> io::Result<bool> {
         self.writes.purge(id);
         // Waits for a running write, after which the blob is in the index.
-        let _stripe = self.stripe(id).lock().await;
+        let _stripe = self.files.lock_blob(id).await;
         self.unpin(id).await;
         let reservation = self.forget(id, AbsenceReason::Purged);
         let in_memory = self.drop_from_memory(id);

@@ -67,7 +67,7 @@ impl Cache {
             // A read error says nothing about the blob. The store counts it.
             Ok(_) | Err(ReadError::Io(_)) => true,
             Err(ReadError::Missing | ReadError::Corrupt(_)) => {
-                let _stripe = self.stripe(id).lock().await;
+                let _stripe = self.files.lock_blob(id).await;
                 // The blob may have been evicted or written again meanwhile.
                 if self.files.read(id, len).await.is_ok() {
                     return true;
@@ -84,7 +84,7 @@ impl Cache {
     /// Deletes a file that a failed deletion or a killed process left. A blob that is being written
     /// holds this lock, and is in the index when it releases it.
     async fn delete_stray(&self, id: BlobId) -> u64 {
-        let _stripe = self.stripe(id).lock().await;
+        let _stripe = self.files.lock_blob(id).await;
         if lock(&self.index).len_of(id).is_some() {
             return 0;
         }

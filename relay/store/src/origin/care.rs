@@ -34,7 +34,7 @@ impl Origin {
 
     /// Number of listed contents, published or kept for the network.
     pub fn content_count(&self) -> usize {
-        lock(&self.state).contents().len()
+        lock(&self.state).contents.len()
     }
 
     /// Whether the listed contents are gone from the disk: the folder is missing, is that below a disk
@@ -45,7 +45,7 @@ impl Origin {
         let folder = self.folder().join(CONTENTS);
         let sample: Vec<PathBuf> = {
             let state = lock(&self.state);
-            state.contents().keys().take(SAMPLE).map(|id| folder.join(id.to_string())).collect()
+            state.contents.keys().take(SAMPLE).map(|id| folder.join(id.to_string())).collect()
         };
         let is_gone = move || !sample.is_empty() && !sample.iter().any(|file| file.exists());
         spawn_blocking(is_gone).await.unwrap_or(false)
@@ -63,11 +63,11 @@ impl Origin {
         let ids: Vec<ContentId> = {
             let mut state = lock(&self.state);
             if !state.has_lost() && state.knows_all_uses() {
-                let contents = state.contents_mut().values_mut();
+                let contents = state.contents.values_mut();
                 contents.filter(|it| !it.is_partial()).for_each(|content| content.damaged = 0);
                 return Vec::new();
             }
-            let contents = state.contents().iter().filter(|(_, content)| !content.is_partial());
+            let contents = state.contents.iter().filter(|(_, content)| !content.is_partial());
             contents.map(|(id, _)| *id).collect()
         };
         let mut damaged = Vec::new();
@@ -94,7 +94,7 @@ impl Origin {
         let report = self.files.restore().await?;
         for id in report.restored {
             // Verified again, since it may have been published or removed meanwhile.
-            let _stripe = self.stripe(id).lock().await;
+            let _stripe = self.files.lock_blob(id).await;
             if self.len_of(id).is_none()
                 && let Ok(len) = self.files.verified_len(id).await
             {

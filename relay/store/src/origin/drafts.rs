@@ -12,14 +12,11 @@
 //! needs the room (`room`).
 
 use super::{
-    CONTENTS, Content, ContentRecord, Index, Origin, OriginError, PublishedContent, Room, UNNAMED,
+    CONTENTS, Content, ContentRecord, Origin, OriginError, PublishedContent, Room, UNNAMED,
     replicas::ReplicaRecord,
 };
 use crate::{
-    content::{
-        BlobId, ContentId, Manifest,
-        manifest::{MAX_SHARDS, ShardEntry},
-    },
+    content::{BlobId, ContentId, Manifest, manifest::MAX_SHARDS},
     sync::lock,
 };
 use bytes::Bytes;
@@ -90,7 +87,7 @@ impl Origin {
         bytes: Bytes,
     ) -> Result<(), OriginError> {
         let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        let _stripe = self.stripe(id).lock().await;
+        let _stripe = self.files.lock_blob(id).await;
         let is_unclaimed = lock(&self.state).is_unclaimed(id);
         if is_unclaimed {
             lock(&draft.state).written.push(id);
@@ -124,7 +121,7 @@ impl Origin {
         // Of a replica, nothing counts as stored before its shards were looked for.
         let (id, damaged) = (content.content_id, content.damaged_shards);
         let _listing = self.listing.lock().await;
-        let known = lock(&self.state).contents().get(&id).cloned();
+        let known = lock(&self.state).contents.get(&id).cloned();
         let is_known = known.is_some();
         let was_replica = known.as_ref().is_some_and(|known| known.replica.is_some());
         let is_adopted = was_replica && replica.is_none();
@@ -158,17 +155,17 @@ impl Origin {
             }
             let mut state = lock(&self.state);
             state.wake(id);
-            let known = state.contents_mut().remove(&id);
+            let known = state.contents.remove(&id);
             let is_counted = known.is_some_and(|known| known.is_counted);
             let content = Content { record, is_rebuilt: false, is_counted, damaged, replica };
-            state.contents_mut().insert(id, content);
+            state.contents.insert(id, content);
         }
         let promised = {
             let mut state = lock(&self.state);
             let mut draft = lock(&draft.state);
             let used = std::mem::take(&mut draft.used);
             used.iter().for_each(|blob| state.set_draft(*blob, false));
-            let content = state.contents_mut().get_mut(&id);
+            let content = state.contents.get_mut(&id);
             let was_counted = content.is_some_and(|content| {
                 content.damaged = damaged;
                 std::mem::replace(&mut content.is_counted, true)
@@ -226,7 +223,7 @@ impl Origin {
     ) -> io::Result<(u32, u64)> {
         let (mut count, mut bytes, mut result) = (0u32, 0u64, Ok(()));
         for id in ids {
-            let _stripe = self.stripe(id).lock().await;
+            let _stripe = self.files.lock_blob(id).await;
             let Some(len) = lock(&self.state).take_unused(id) else { continue };
             match self.files.remove(id).await {
                 Ok(()) if len > 0 => (count, bytes) = (count + 1, bytes + u64::from(len)),
@@ -301,7 +298,7 @@ impl Origin {
     ) -> Result<Option<RemovedContent>, RemoveError> {
         let failed = |source| RemoveError { id, source };
         let _listing = self.listing.lock().await;
-        let content = lock(&self.state).contents().get(&id).cloned();
+        let content = lock(&self.state).contents.get(&id).cloned();
         let Some(content) = content.filter(is_removed) else { return Ok(None) };
         let manifest = self.manifest(id).await;
         let shards = manifest.as_ref().map(Manifest::shards).unwrap_or_default();
@@ -317,9 +314,10 @@ impl Origin {
         {
             let mut state = lock(&self.state);
             state.wake(id);
-            let removed = state.contents_mut().remove(&id);
+            let removed = state.contents.remove(&id);
             if removed.is_some_and(|content| content.is_counted) {
-                end_uses(&mut state, id, shards);
+                state.end_use(id.into());
+                shards.iter().for_each(|part| state.end_use(part.id.into()));
             }
         }
         self.damage_changed.notify_one();
@@ -348,7 +346,7 @@ impl Origin {
     pub(super) fn count_missing(&self, id: ContentId, manifest: &Manifest) -> BTreeSet<BlobId> {
         let mut state = lock(&self.state);
         let shards = manifest.shards();
-        let (is_counted, replica) = match state.contents_mut().get_mut(&id) {
+        let (is_counted, replica) = match state.contents.get_mut(&id) {
             Some(content) => {
                 if content.is_rebuilt {
                     content.record = rebuilt_record(manifest);
@@ -371,16 +369,11 @@ impl Origin {
         }
         let ids = shards.iter().map(|part| BlobId::from(part.id));
         let missing: BTreeSet<_> = ids.filter(|id| state.len_of(*id).is_none()).collect();
-        if let Some(content) = state.contents_mut().get_mut(&id) {
+        if let Some(content) = state.contents.get_mut(&id) {
             content.damaged = u32::try_from(missing.len()).unwrap_or(u32::MAX);
         }
         missing
     }
-}
-
-fn end_uses(state: &mut Index, id: ContentId, shards: &[ShardEntry]) {
-    state.end_use(id.into());
-    shards.iter().for_each(|part| state.end_use(part.id.into()));
 }
 
 /// The metadata that a manifest tells.

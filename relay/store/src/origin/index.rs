@@ -108,7 +108,7 @@ pub(super) struct Index {
     awaited: usize,
     bytes: u64,
     /// 50 MB for 100,000 contents.
-    contents: BTreeMap<ContentId, Content>,
+    pub(super) contents: BTreeMap<ContentId, Content>,
     /// Resting replicas: since when they rest, and the blobs that they use.
     resting: BTreeMap<ContentId, (Instant, Vec<BlobId>)>,
     /// Room reserved for running publications that is not used yet.
@@ -267,14 +267,6 @@ impl Index {
     /// manifests were read.
     pub(super) fn knows_all_uses(&self) -> bool {
         self.is_listed && self.contents.values().all(|content| content.is_counted)
-    }
-
-    pub(super) fn contents(&self) -> &BTreeMap<ContentId, Content> {
-        &self.contents
-    }
-
-    pub(super) fn contents_mut(&mut self) -> &mut BTreeMap<ContentId, Content> {
-        &mut self.contents
     }
 
     /// Whether a content is listed, was stored completely, and has its manifest.

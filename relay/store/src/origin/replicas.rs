@@ -108,7 +108,7 @@ impl ReplicaFetch {
     /// # Errors
     /// If the disk fails or is full, or if the content was removed meanwhile.
     pub async fn put(&self, shard: ShardEntry, bytes: Bytes) -> Result<(), OriginError> {
-        if !lock(&self.origin.state).contents().contains_key(&self.id) {
+        if !lock(&self.origin.state).contents.contains_key(&self.id) {
             let text = "the content was removed while it was fetched";
             return Err(io::Error::new(io::ErrorKind::NotFound, text).into());
         }
@@ -116,7 +116,7 @@ impl ReplicaFetch {
         let taken = lock(&self.promised).take(Room::of_blob(shard.len.into()));
         self.origin.release(taken);
         let mut state = lock(&self.origin.state);
-        if let Some(content) = state.contents_mut().get_mut(&self.id) {
+        if let Some(content) = state.contents.get_mut(&self.id) {
             content.damaged = content.damaged.saturating_sub(1);
         }
         Ok(())
@@ -130,12 +130,12 @@ impl ReplicaFetch {
         let (origin, id) = (&self.origin, self.id);
         let _listing = origin.listing.lock().await;
         let is_whole = origin.count_missing(id, &self.manifest).is_empty();
-        let replica = lock(&origin.state).contents().get(&id).and_then(|content| content.replica);
+        let replica = lock(&origin.state).contents.get(&id).and_then(|content| content.replica);
         // `None` if the operator has published or removed it meanwhile.
         if let Some(replica) = replica.filter(|replica| is_whole && !replica.is_whole) {
             let replica = ReplicaRecord { is_whole, ..replica };
             origin.mark_replica(id, Some(replica)).await?;
-            if let Some(content) = lock(&origin.state).contents_mut().get_mut(&id) {
+            if let Some(content) = lock(&origin.state).contents.get_mut(&id) {
                 content.replica = Some(replica);
             }
         }
@@ -172,7 +172,7 @@ impl Origin {
         self.reserve(room).await?;
         let (origin, promised) = (Arc::clone(self), Mutex::new(room));
         let fetch = ReplicaFetch { origin, id, manifest, missing, promised };
-        let is_listed = lock(&self.state).contents().contains_key(&id);
+        let is_listed = lock(&self.state).contents.contains_key(&id);
         if !is_listed {
             self.list_replica(number, name, id, &fetch.manifest).await?;
         } else if self.len_of(id.into()).is_none() {
@@ -254,7 +254,7 @@ impl Origin {
         let _listing = self.listing.lock().await;
         let changed = {
             let mut state = lock(&self.state);
-            let known = state.contents_mut().get_mut(&id).and_then(|it| it.replica.as_mut());
+            let known = state.contents.get_mut(&id).and_then(|it| it.replica.as_mut());
             let Some(known) = known else { return Ok(()) };
             let before = std::mem::replace(known, change(*known));
             (before != *known).then_some(*known)
@@ -268,7 +268,7 @@ impl Origin {
     /// The contents that this node keeps for this chain, and those of which the chain is not known.
     pub fn replicas(&self) -> Vec<Replica> {
         let state = lock(&self.state);
-        let replicas = state.contents().iter().filter_map(|(id, content)| {
+        let replicas = state.contents.iter().filter_map(|(id, content)| {
             let ReplicaRecord { number, chain, .. } = content.replica?;
             let names_chain = chain == Some(self.chain);
             (names_chain || chain.is_none()).then_some(Replica { id: *id, number, names_chain })
@@ -280,7 +280,7 @@ impl Origin {
     pub fn replicas_of_others(&self, limit: usize) -> Vec<PublishedContent> {
         let state = lock(&self.state);
         let is_other = |replica: ReplicaRecord| replica.chain != Some(self.chain);
-        let contents = state.contents().iter();
+        let contents = state.contents.iter();
         let others = contents.filter(|(_, content)| content.replica.is_some_and(is_other));
         others.take(limit).map(|(id, content)| state.view(*id, content)).collect()
     }
@@ -292,7 +292,7 @@ impl Origin {
 
     /// The number of a replica on this chain.
     pub fn replica_number(&self, id: ContentId) -> Option<u32> {
-        let replica = lock(&self.state).contents().get(&id)?.replica?;
+        let replica = lock(&self.state).contents.get(&id)?.replica?;
         (replica.chain == Some(self.chain)).then_some(replica.number)
     }
 
@@ -330,7 +330,7 @@ impl Origin {
         let is_wanted = |content: &Content| {
             self.keeps(content) && content.replica.is_some_and(|replica| replica.number == number)
         };
-        let mut contents = state.contents().iter();
+        let mut contents = state.contents.iter();
         contents.find(|(_, content)| is_wanted(content)).map(|(id, _)| *id)
     }
 
@@ -338,7 +338,7 @@ impl Origin {
     /// steps of 1/254, at least 1.
     pub fn stored_share(&self, id: ContentId) -> u8 {
         let state = lock(&self.state);
-        let Some(content) = state.contents().get(&id) else { return 0 };
+        let Some(content) = state.contents.get(&id) else { return 0 };
         if state.len_of(id.into()).is_none() {
             return 0;
         }
@@ -391,18 +391,10 @@ impl Origin {
         marks.into_iter().filter_map(decode).collect()
     }
 
-    /// Removes marks without a content, which an interrupted change left.
-    pub(super) async fn forget_replicas(&self, ids: impl Iterator<Item = ContentId>) {
-        for id in ids {
-            // Without effect; the next start tries again.
-            let _ = self.mark_replica(id, None).await;
-        }
-    }
-
     /// Forgets a partial replica whose manifest is lost. Its shards are deleted when the room is
     /// needed.
     pub(super) async fn forget_partial(&self, id: ContentId) {
-        lock(&self.state).contents_mut().remove(&id);
+        lock(&self.state).contents.remove(&id);
         let _ = self.files.remove_metadata(format!("{CONTENTS}/{id}")).await;
         let _ = self.mark_replica(id, None).await;
     }

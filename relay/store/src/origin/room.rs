@@ -1,7 +1,7 @@
 //! Room for publications: refuses a content that does not fit before any of it is stored.
 
 use super::{Origin, OriginError, Room};
-use crate::{content::Manifest, sync::lock};
+use crate::sync::lock;
 use std::collections::BTreeSet;
 
 impl Origin {
@@ -47,7 +47,7 @@ impl Origin {
         if needed.blobs > free {
             return Err(OriginError::TooManyBlobs { needed: needed.blobs, free, limit });
         }
-        let used = state.contents().len().saturating_add(state.promised.contents);
+        let used = state.contents.len().saturating_add(state.promised.contents);
         if used.saturating_add(needed.contents).saturating_sub(extra.contents) > self.max_contents
             && needed.contents > 0
         {
@@ -68,7 +68,9 @@ impl Origin {
         };
         let mut kept = BTreeSet::new();
         for (id, len) in &unused {
-            if let Some(manifest) = self.unlisted_manifest(*id, *len).await {
+            if let Ok(blob) = self.files.open_blob(*id, *len).await
+                && let Ok(Some(manifest)) = blob.manifest().await
+            {
                 kept.insert(*id);
                 kept.extend(manifest.shards().iter().map(|part| part.id.0));
             }
@@ -80,13 +82,5 @@ impl Origin {
             "deleted blobs that no content uses, to publish another one"
         );
         Ok(())
-    }
-
-    async fn unlisted_manifest(&self, id: crate::content::BlobId, len: u32) -> Option<Manifest> {
-        let blob = self.files.open_blob(id, len).await.ok()?;
-        if !Manifest::has_manifest_prefix(&blob.groups(0, 1).await.ok()?, len) {
-            return None;
-        }
-        Manifest::decode(&blob.whole().await.ok()?).ok()
     }
 }

@@ -129,11 +129,9 @@ pub(super) fn plan(total: u64, shard_len: u32) -> Result<(u32, u64), PublishErro
 }
 
 fn file_name(path: &Path) -> String {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.char_indices()
-        .take_while(|(at, c)| at + c.len_utf8() <= MAX_NAME)
-        .map(|(_, c)| c)
-        .collect()
+    let mut name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    name.truncate(name.floor_char_boundary(MAX_NAME));
+    name
 }
 
 #[cfg(test)]
