@@ -278,17 +278,19 @@ mod tests {
         #[test]
         fn shortcuts_change_no_result(
             nodes in nodes(),
-            content in 0..u32::MAX,
+            content in 0..u32::MAX - 20,
             limit in 0usize..9,
         ) {
             let placement = Placement::new(nodes.clone());
             let expected = by_definition(&nodes, content);
             let of_content = placement.nodes_of(content, limit);
             prop_assert_eq!(&of_content[..], &expected[..limit.min(expected.len())]);
+            let numbers = content..content + 20;
+            let lines: Vec<_> = numbers.clone().map(|it| (it, by_definition(&nodes, it))).collect();
             for node in &nodes {
-                let rank = expected.iter().take(MAX_LINE).position(|index| *index == node.index);
-                let assigned = placement.assigned(node.index, content..content + 1).next();
-                prop_assert_eq!(assigned, rank.map(|rank| (content, rank)));
+                let rank = |line: &[u32]| line.iter().take(MAX_LINE).position(|it| *it == node.index);
+                let ranks = lines.iter().filter_map(|(content, line)| Some((*content, rank(line)?)));
+                prop_assert!(placement.assigned(node.index, numbers.clone()).eq(ranks));
             }
         }
 
@@ -306,22 +308,6 @@ mod tests {
                 expected.truncate(MAX_LINE);
                 prop_assert_eq!(after.nodes_of(content, MAX_LINE), expected);
             }
-        }
-
-        #[test]
-        fn assignment_lists_what_each_node_keeps(nodes in nodes()) {
-            let placement = Placement::new(nodes.clone());
-            for node in &nodes {
-                for (content, rank) in placement.assigned(node.index, 10..60) {
-                    prop_assert!((10..60).contains(&content));
-                    prop_assert_eq!(placement.nodes_of(content, MAX_LINE)[rank], node.index);
-                }
-            }
-            let assigned: usize =
-                nodes.iter().map(|node| placement.assigned(node.index, 10..60).count()).sum();
-            let kept: usize =
-                (10..60).map(|content| placement.nodes_of(content, MAX_LINE).len()).sum();
-            prop_assert_eq!(assigned, kept);
         }
     }
 }

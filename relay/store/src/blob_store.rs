@@ -381,33 +381,22 @@ impl BlobStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, Metrics};
-    use std::{path::Path, time::Duration};
-
-    fn files(root: &Path) -> BlobStore {
-        let config = Config { quarantine: 1, ..Config::default() };
-        BlobStore::new(root.to_owned(), &config, DiskExecutor::new(2, Metrics::unregistered()))
-    }
-
-    fn blob(text: &str) -> (BlobId, Bytes, u32) {
-        (BlobId::of(text.as_bytes()), Bytes::from(text.to_owned()), text.len().try_into().unwrap())
-    }
+    use crate::{
+        Config,
+        testing::{World, set_modified},
+    };
+    use std::time::Duration;
 
     #[tokio::test]
     async fn restart_keeps_blobs_and_deletes_temporary_files() {
-        let root = tempfile::tempdir().unwrap();
-        let (id, bytes, len) = blob("hello");
-        let files = files(root.path());
-        let (found, lock) = files.open().await.unwrap();
-        assert!(found.is_empty());
-        files.put(id, bytes.clone(), None).await.unwrap();
+        let mut world = World::new().await;
+        let (id, bytes, len) = world.put(5, 1).await;
         // Left by a process that was killed while writing.
-        fs::write(root.path().join("tmp/7"), b"hel").unwrap();
-        drop(lock);
-
-        let (found, _lock) = files.open().await.unwrap();
-        assert_eq!(found.iter().map(|file| (file.id, file.len)).collect::<Vec<_>>(), [(id, len)]);
-        assert_eq!(fs::read_dir(root.path().join("tmp")).unwrap().count(), 0);
+        fs::write(world.path("tmp/7"), b"hel").unwrap();
+        world.restart().await;
+        assert_eq!((world.origin.status().blobs, world.origin.len_of(id)), (1, Some(len)));
+        assert_eq!(fs::read_dir(world.path("tmp")).unwrap().count(), 0);
+        let files = &world.files;
         assert_eq!(files.read(id, len).await.unwrap(), bytes);
         files.remove(id).await.unwrap();
         files.remove(id).await.unwrap();
@@ -416,17 +405,14 @@ mod tests {
 
     #[tokio::test]
     async fn cache_bounds_its_quarantine() {
-        let root = tempfile::tempdir().unwrap();
-        let files = files(root.path()).for_cache();
-        let _lock = files.open().await.unwrap().1;
-        let quarantined = || fs::read_dir(root.path().join("quarantine")).unwrap().count();
-        for (text, damaged, damage) in [
-            ("first", "fIrst", Damage::Hash),
-            ("second", "sec", Damage::Length { expected: 6, found: 3 }),
-        ] {
-            let (id, bytes, len) = blob(text);
-            files.put(id, bytes.clone(), None).await.unwrap();
-            fs::write(files.folder.blob_path(id), damaged).unwrap();
+        let world = World::with(Config { quarantine: 1, ..Config::default() }).await;
+        let files = world.files.clone().for_cache();
+        let quarantined = || fs::read_dir(world.path("quarantine")).unwrap().count();
+        for (seed, damaged, damage) in
+            [(1, "second", Damage::Hash), (2, "sec", Damage::Length { expected: 6, found: 3 })]
+        {
+            let (id, bytes, len) = world.put(6, seed).await;
+            fs::write(world.blob_path(id), damaged).unwrap();
             let error = files.read(id, len).await.unwrap_err();
             assert!(matches!(error, ReadError::Corrupt(found) if found == damage), "{error}");
             assert!(matches!(files.read(id, len).await, Err(ReadError::Missing)));
@@ -438,59 +424,50 @@ mod tests {
 
     #[tokio::test]
     async fn scan_ignores_other_files() {
-        let root = tempfile::tempdir().unwrap();
-        let files = files(root.path());
-        drop(files.open().await.unwrap());
-        let (id, ..) = blob("x");
-        let folder = root.path().join("ab");
+        let world = World::new().await;
+        let (id, folder) = (BlobId::of(b"x"), world.path("ab"));
         fs::create_dir(&folder).unwrap();
         fs::write(folder.join("note.txt"), "mine").unwrap();
         fs::write(folder.join("ab".repeat(32)), "").unwrap();
         fs::write(folder.join(id.to_string()), "in another folder").unwrap();
         fs::write(folder.join(format!("{}AB", "ab".repeat(31))), "upper case").unwrap();
-        fs::write(root.path().join("README"), "mine").unwrap();
-        assert_eq!(files.open().await.unwrap().0, []);
+        fs::write(world.path("README"), "mine").unwrap();
+        assert_eq!(world.files.scan(|_| None).await.unwrap(), []);
         assert!(folder.join("note.txt").exists());
     }
 
     #[tokio::test]
     async fn unusable_folder_gives_a_one_line_error() {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("file");
-        fs::write(&path, "").unwrap();
-        let error = files(&path).open().await.unwrap_err().to_string();
+        let world = World::new().await;
+        let path = world.file("file", b"").path;
+        let files = BlobStore::new(path.clone(), &Config::default(), world.disk.clone());
+        let error = files.open().await.unwrap_err().to_string();
         assert!(error.contains("cannot use the data directory"), "{error}");
         assert!(error.contains(&path.display().to_string()), "{error}");
         assert!(!error.contains('\n'), "{error}");
     }
 
     #[tokio::test]
-    async fn locked_folder_cannot_be_opened_again() {
-        let root = tempfile::tempdir().unwrap();
-        let _lock = files(root.path()).open().await.unwrap().1;
-        let error = files(root.path()).open().await.unwrap_err();
+    async fn folder_is_locked_until_the_lock_is_dropped() {
+        let world = World::new().await;
+        let files =
+            BlobStore::new(world.root.join("other"), &Config::default(), world.disk.clone());
+        let lock = files.lock().await.unwrap();
+        let error = files.open().await.unwrap_err();
         assert!(matches!(error, OpenStoreError::InUse { .. }), "{error}");
-    }
-
-    #[tokio::test]
-    async fn dropped_lock_is_free_while_its_descriptor_has_a_copy() {
-        let root = tempfile::tempdir().unwrap();
-        let lock = files(root.path()).open().await.unwrap().1;
+        // As in a process that is being started.
         let _copy = lock.0.try_clone().unwrap();
         drop(lock);
-        files(root.path()).open().await.unwrap();
+        files.open().await.unwrap();
     }
 
     #[tokio::test]
     async fn read_updates_an_old_modification_time() {
-        let root = tempfile::tempdir().unwrap();
-        let files = files(root.path());
-        let _lock = files.open().await.unwrap().1;
-        let (id, bytes, len) = blob("old");
-        files.put(id, bytes, None).await.unwrap();
-        let path = files.folder.blob_path(id);
+        let world = World::new().await;
+        let (id, _, len) = world.put(3, 1).await;
+        let (files, path) = (&world.files, world.blob_path(id));
         let old = SystemTime::now() - Duration::from_secs(7200);
-        fs::File::options().write(true).open(&path).unwrap().set_modified(old).unwrap();
+        set_modified(&path, old);
         let modified = || fs::metadata(&path).unwrap().modified().unwrap();
         files.verify(id, len).await.unwrap();
         assert_eq!(modified(), old, "a check is no use");

@@ -3,12 +3,12 @@
 
 use super::*;
 use crate::{
-    content::{ContentId, Manifest, Progress},
+    content::ContentId,
     killing::{Child, killed_at},
-    noise::blob,
+    noise::noise,
+    testing::World,
 };
 use std::{fs, path::Path};
-use tokio::sync::watch;
 
 /// Files that are not the origin's.
 const FOREIGN: [&str; 3] = ["ab/note.txt", "publishing/README", "contents/README"];
@@ -19,41 +19,14 @@ const SHARD: u32 = 40_000;
 const FILM: usize = 90_000;
 const FILMS: u64 = 3;
 
-struct World {
-    disk: DiskExecutor,
-    origin: Origin,
-    _lock: FolderLock,
+async fn open(folder: &Path) -> World {
+    let mut world = World::open(folder, Config::default(), 0).await;
+    world.publishing = publish::Config { shard_len: SHARD, parallel: 1, ..Default::default() };
+    world
 }
 
-impl World {
-    async fn open(folder: &Path) -> Self {
-        let disk = DiskExecutor::new(2, Metrics::unregistered());
-        let config = Config::default();
-        let origin =
-            Origin::new(BlobStore::new(folder.join("shards"), &config, disk.clone()), &config);
-        let lock = origin.open().await.unwrap();
-        Self { disk, origin, _lock: lock }
-    }
-
-    async fn publish(&self, folder: &Path, film: u64) -> ContentId {
-        let path = folder.join(format!("{film}.mp4"));
-        fs::write(&path, blob(FILM, film).1).unwrap();
-        let request = publish::PublishRequest::new(path);
-        let config = publish::Config { shard_len: SHARD, parallel: 1, ..Default::default() };
-        let progress = watch::Sender::new(Progress::START);
-        let published = publish::publish(request, &config, &self.origin, &self.disk, &progress);
-        published.await.unwrap().0.content_id
-    }
-
-    /// Reads a whole content that is listed.
-    async fn film(&self, id: ContentId) -> Vec<u8> {
-        let manifest = self.origin.read(id.into()).await.unwrap().unwrap();
-        let mut film = Vec::new();
-        for shard in Manifest::decode(&manifest).unwrap().shards() {
-            film.extend(self.origin.read(shard.id.into()).await.unwrap().unwrap());
-        }
-        film
-    }
+async fn publish(world: &World, film: u64) -> ContentId {
+    world.publish(&format!("{film}.mp4"), &noise(FILM, film)).await.0
 }
 
 #[tokio::test]
@@ -64,11 +37,11 @@ async fn child() {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, "mine").unwrap();
     }
-    let world = World::open(&folder).await;
+    let world = open(&folder).await;
     child.begin();
     let mut published = Vec::new();
     for film in 0..FILMS {
-        published.push(world.publish(&folder, film).await);
+        published.push(publish(&world, film).await);
         child.must_keep(published.iter());
     }
     let removed = published.remove(0);
@@ -81,13 +54,13 @@ async fn killed_at_any_step_keeps_only_complete_contents() {
     for step in 0.. {
         let folder = tempfile::tempdir().unwrap();
         let (required, ended) = killed_at::<ContentId>(step, "crash::child", folder.path());
-        let world = World::open(folder.path()).await;
+        let world = open(folder.path()).await;
         let listed: Vec<_> =
             world.origin.contents().iter().map(|content| content.content_id).collect();
         assert!(required.iter().all(|id| listed.contains(id)), "step {step}");
         let mut films = Vec::new();
         for id in &listed {
-            films.push(world.film(*id).await);
+            films.push(world.read(*id).await.1);
         }
         // A manifest and three shards each, and nothing of what was interrupted.
         assert_eq!(world.origin.status().blobs, 4 * listed.len(), "step {step}");
@@ -98,9 +71,9 @@ async fn killed_at_any_step_keeps_only_complete_contents() {
         }
         // Publishing again completes whatever was interrupted.
         for film in 0..FILMS {
-            let id = world.publish(folder.path(), film).await;
-            let bytes = blob(FILM, film).1;
-            assert_eq!(world.film(id).await, bytes, "step {step}");
+            let id = publish(&world, film).await;
+            let bytes = noise(FILM, film);
+            assert_eq!(world.read(id).await.1, bytes, "step {step}");
             let before = listed.iter().position(|listed| *listed == id);
             assert!(before.is_none_or(|at| films[at] == bytes), "step {step}");
         }

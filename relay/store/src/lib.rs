@@ -24,6 +24,8 @@ mod page_cache;
 pub mod presence;
 pub mod publish;
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 
 use nsn_base::sync;

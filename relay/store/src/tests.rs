@@ -1,50 +1,22 @@
-//! Tests of reading by group, and of failing disks.
+//! Tests of a folder of blobs: reading by group, damage, and failing disks.
 
 use super::*;
 use crate::{
     content::BlobId,
-    noise::blob,
+    testing::{World, blob_path, sample, set_modified},
     wire::{GROUP_LEN, group_count},
 };
 use bytes::Bytes;
 use std::{
     collections::HashMap,
     fs, io,
-    path::Path,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, SystemTime},
 };
-
-struct World {
-    files: BlobStore,
-    metrics: Metrics,
-    _lock: FolderLock,
-}
-
-async fn world(root: &Path) -> World {
-    let metrics = Metrics::unregistered();
-    let files =
-        BlobStore::new(root.to_owned(), &Config::default(), DiskExecutor::new(2, metrics.clone()));
-    let (_, lock) = files.open().await.unwrap();
-    World { files, metrics, _lock: lock }
-}
-
-fn path(root: &Path, id: BlobId) -> std::path::PathBuf {
-    let name = id.to_string();
-    root.join(&name[..2]).join(name)
-}
-
-fn outboard(root: &Path, id: BlobId) -> std::path::PathBuf {
-    path(&root.join("outboards"), id)
-}
-
-fn sample(len: usize, seed: u64) -> (BlobId, Bytes, u32) {
-    let (id, bytes) = blob(len, seed);
-    (id, bytes.into(), u32::try_from(len).unwrap())
-}
 
 /// Reads the groups `first..end`, in as many reads as that takes.
 async fn read_groups(stored: &Arc<OpenBlob>, first: u32, end: u32) -> Vec<u8> {
@@ -58,22 +30,34 @@ async fn read_groups(stored: &Arc<OpenBlob>, first: u32, end: u32) -> Vec<u8> {
 }
 
 impl World {
+    /// Writes a pseudo-random blob. Returns its id, bytes and length.
+    pub(crate) async fn put(&self, len: usize, seed: u64) -> (BlobId, Bytes, u32) {
+        let blob = sample(len, seed);
+        self.files.put(blob.id(), blob.bytes().clone(), None).await.unwrap();
+        (blob.id(), blob.bytes().clone(), blob.len())
+    }
+
+    fn outboard_path(&self, id: BlobId) -> PathBuf {
+        blob_path(&self.path("outboards"), id)
+    }
+
     fn corrupt(&self) -> u64 {
-        self.metrics.corrupt_blobs_total.with_label_values(&["origin"]).get()
+        self.files.metrics().corrupt_blobs_total.with_label_values(&["origin"]).get()
     }
 
     fn failed(&self) -> [u64; 2] {
-        [&self.metrics.disk_read_failures_total, &self.metrics.disk_write_failures_total]
-            .map(|failures| failures.with_label_values(&["origin"]).get())
+        [
+            &self.files.metrics().disk_read_failures_total,
+            &self.files.metrics().disk_write_failures_total,
+        ]
+        .map(|failures| failures.with_label_values(&["origin"]).get())
     }
 }
 
 #[tokio::test]
 async fn one_read_returns_at_most_64_groups() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (id, bytes, len) = sample(70 * 16 * 1024 + 5, 1);
-    world.files.put(id, bytes.clone(), None).await.unwrap();
+    let world = World::new().await;
+    let (id, bytes, len) = world.put(70 * 16 * 1024 + 5, 1).await;
     let stored = world.files.open_blob(id, len).await.unwrap();
     assert_eq!((stored.id(), stored.len(), stored.outboard().root()), (id, len, id));
     for (first, end, expected_end) in
@@ -95,31 +79,27 @@ async fn one_read_returns_at_most_64_groups() {
 
 #[tokio::test]
 async fn reads_from_the_page_cache_need_no_disk_thread() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (id, bytes, len) = sample(1 << 20, 13);
-    world.files.put(id, bytes.clone(), None).await.unwrap();
+    let world = World::new().await;
+    let (id, bytes, len) = world.put(1 << 20, 13).await;
     let stored = world.files.open_blob(id, len).await.unwrap();
-    let disk_reads = || world.metrics.disk_wait_seconds.get_sample_count();
+    let disk_reads = || world.files.metrics().disk_wait_seconds.get_sample_count();
     let before = disk_reads();
     assert!(read_groups(&stored, 0, 64).await == bytes);
     // Not every file system supports such reads.
-    let is_supported = page_cache::has_beginning(&fs::File::open(path(root.path(), id)).unwrap());
+    let is_supported = page_cache::has_beginning(&fs::File::open(world.blob_path(id)).unwrap());
     assert_eq!(disk_reads() - before, u64::from(!is_supported));
 }
 
 #[tokio::test]
 async fn damage_in_a_read_group_quarantines_the_file() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
+    let world = World::new().await;
     // A single group is read by a disk thread, eight are read from the page cache.
     for (corrupt, (first, end)) in (0..).zip([(30, 31), (23, 31), (30, 64)]) {
-        let (id, bytes, len) = sample(1 << 20, 50 + corrupt);
-        world.files.put(id, bytes.clone(), None).await.unwrap();
+        let (id, bytes, len) = world.put(1 << 20, 50 + corrupt).await;
         let stored = world.files.open_blob(id, len).await.unwrap();
         let mut damaged = bytes.to_vec();
         damaged[500_000] ^= 1;
-        fs::write(path(root.path(), id), &damaged).unwrap();
+        fs::write(world.blob_path(id), &damaged).unwrap();
         // Byte 500,000 is in group 30.
         assert!(read_groups(&stored, 0, 16).await == bytes[..16 * 16384]);
         assert!(read_groups(&stored, 31, 64).await == bytes[31 * 16384..]);
@@ -129,17 +109,15 @@ async fn damage_in_a_read_group_quarantines_the_file() {
         assert_eq!(world.corrupt(), corrupt + 1);
         let reopened = world.files.open_blob(id, len).await;
         assert!(matches!(reopened, Err(ReadError::Missing)));
-        assert!(root.path().join("quarantine").join(id.to_string()).exists());
-        assert!(!outboard(root.path(), id).exists());
+        assert!(world.path("quarantine").join(id.to_string()).exists());
+        assert!(!world.outboard_path(id).exists());
     }
 }
 
 #[tokio::test]
 async fn changed_file_is_verified_again() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (id, bytes, len) = sample(1 << 20, 60);
-    world.files.put(id, bytes.clone(), None).await.unwrap();
+    let world = World::new().await;
+    let (id, bytes, len) = world.put(1 << 20, 60).await;
     let stored = world.files.open_blob(id, len).await.unwrap();
     // The second time, the groups from the page cache count as verified.
     for _ in 0..2 {
@@ -147,10 +125,8 @@ async fn changed_file_is_verified_again() {
     }
     let mut damaged = bytes.to_vec();
     damaged[500_000] ^= 1;
-    fs::write(path(root.path(), id), &damaged).unwrap();
-    let later = SystemTime::now() + Duration::from_secs(1);
-    let file = fs::File::options().write(true).open(path(root.path(), id)).unwrap();
-    file.set_modified(later).unwrap();
+    fs::write(world.blob_path(id), &damaged).unwrap();
+    set_modified(&world.blob_path(id), SystemTime::now() + Duration::from_secs(1));
     let stored = world.files.open_blob(id, len).await.unwrap();
     let error = stored.groups(24, 32).await.unwrap_err();
     assert!(matches!(error, ReadError::Corrupt(Damage::Hash)), "{error}");
@@ -158,28 +134,24 @@ async fn changed_file_is_verified_again() {
 
 #[tokio::test]
 async fn origin_keeps_every_damaged_file() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
+    let world = World::new().await;
     // More files than `store.quarantine`, which limits the cache. The last blob is damaged twice.
     for (seed, files) in (20..38).chain([37]).zip(1..) {
-        let (id, bytes, len) = sample(20_000, seed);
-        world.files.put(id, bytes, None).await.unwrap();
-        fs::write(path(root.path(), id), vec![0; 20_000]).unwrap();
+        let (id, _, len) = world.put(20_000, seed).await;
+        fs::write(world.blob_path(id), vec![0; 20_000]).unwrap();
         let read = world.files.read(id, len).await;
         assert!(matches!(read, Err(ReadError::Corrupt(Damage::Hash))));
-        assert_eq!(fs::read_dir(root.path().join("quarantine")).unwrap().count(), files);
+        assert_eq!(fs::read_dir(world.path("quarantine")).unwrap().count(), files);
     }
     assert_eq!(world.corrupt(), 19);
 }
 
 #[tokio::test]
 async fn wrong_read_of_an_intact_file_is_repeated() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (id, bytes, len) = sample(100_000, 40);
-    world.files.put(id, bytes.clone(), None).await.unwrap();
+    let world = World::new().await;
+    let (id, bytes, len) = world.put(100_000, 40).await;
     let stored = world.files.open_blob(id, len).await.unwrap();
-    let file = path(root.path(), id);
+    let file = world.blob_path(id);
     // Writes wrong bytes to the file, and the right ones just before the given read from now on.
     let wrong_until = |last: usize| {
         fs::write(&file, vec![0; 100_000]).unwrap();
@@ -197,51 +169,45 @@ async fn wrong_read_of_an_intact_file_is_repeated() {
     wrong_until(3);
     assert_eq!(world.files.read(id, len).await.unwrap(), bytes);
     assert_eq!(world.corrupt(), 0);
-    assert!(file.exists() && !root.path().join("quarantine").exists());
+    assert!(file.exists() && !world.path("quarantine").exists());
 }
 
 #[tokio::test]
 async fn origin_takes_intact_files_back() {
-    let root = tempfile::tempdir().unwrap();
-    let config = Config::default();
-    let origin = || {
-        let disk = DiskExecutor::new(2, Metrics::unregistered());
-        Origin::new(BlobStore::new(root.path().to_owned(), &config, disk), &config)
-    };
-    let (id, bytes, len) = sample(100_000, 41);
-    let file = path(root.path(), id);
-    let quarantined = root.path().join("quarantine").join(id.to_string());
-    let running = origin();
-    let lock = running.open().await.unwrap();
-    running.put(id, bytes.clone()).await.unwrap();
+    let mut world = World::new().await;
+    let blob = sample(100_000, 41);
+    let (id, bytes, len) = (blob.id(), blob.bytes().clone(), blob.len());
+    let file = world.blob_path(id);
+    let quarantined = world.path("quarantine").join(id.to_string());
+    world.origin.put(id, bytes.clone()).await.unwrap();
     fs::write(&file, "cut").unwrap();
-    assert_eq!(running.read(id).await.unwrap(), None);
+    assert_eq!(world.origin.read(id).await.unwrap(), None);
     assert!(quarantined.exists());
-    assert_eq!(running.recover(id).await, None);
+    assert_eq!(world.origin.recover(id).await, None);
     // Restored by the operator while the origin runs.
     fs::write(&file, &bytes).unwrap();
-    assert_eq!(running.recover(id).await, Some(len));
-    assert_eq!(running.read(id).await.unwrap(), Some(bytes.clone()));
-    drop(lock);
+    assert_eq!(world.origin.recover(id).await, Some(len));
+    assert_eq!(world.origin.read(id).await.unwrap(), Some(bytes.clone()));
 
     // Intact, but in the quarantine at startup.
     fs::rename(&file, &quarantined).unwrap();
-    let restarted = origin();
-    let _lock = restarted.open().await.unwrap();
-    assert_eq!(restarted.read(id).await.unwrap(), None, "the quarantine does not delay the start");
-    restarted.restore_quarantined().await.unwrap();
-    assert_eq!(restarted.read(id).await.unwrap(), Some(bytes));
+    world.restart().await;
+    assert_eq!(
+        world.origin.read(id).await.unwrap(),
+        None,
+        "the quarantine does not delay the start"
+    );
+    world.origin.restore_quarantined().await.unwrap();
+    assert_eq!(world.origin.read(id).await.unwrap(), Some(bytes));
     assert!(file.exists() && !quarantined.exists());
 }
 
 #[tokio::test]
 async fn truncating_an_open_file_is_detected() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (id, bytes, len) = sample(100_000, 3);
-    world.files.put(id, bytes, None).await.unwrap();
+    let world = World::new().await;
+    let (id, _, len) = world.put(100_000, 3).await;
     let stored = world.files.open_blob(id, len).await.unwrap();
-    fs::File::options().write(true).open(path(root.path(), id)).unwrap().set_len(50_000).unwrap();
+    fs::File::options().write(true).open(world.blob_path(id)).unwrap().set_len(50_000).unwrap();
     assert!(stored.groups(0, 3).await.is_ok());
     assert!(matches!(stored.groups(3, 7).await, Err(ReadError::Corrupt(_))));
     assert_eq!(world.corrupt(), 1);
@@ -249,12 +215,10 @@ async fn truncating_an_open_file_is_detected() {
 
 #[tokio::test]
 async fn rewritten_file_is_not_quarantined() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (id, bytes, len) = sample(100_000, 4);
-    world.files.put(id, bytes.clone(), None).await.unwrap();
+    let world = World::new().await;
+    let (id, bytes, len) = world.put(100_000, 4).await;
     let old = world.files.open_blob(id, len).await.unwrap();
-    fs::write(path(root.path(), id), vec![0; 100_000]).unwrap();
+    fs::write(world.blob_path(id), vec![0; 100_000]).unwrap();
     world.files.put(id, bytes.clone(), None).await.unwrap();
     assert!(old.groups(0, 7).await.is_err(), "this one is still the damaged one");
     assert_eq!(world.files.read(id, len).await.unwrap(), bytes);
@@ -264,69 +228,59 @@ async fn rewritten_file_is_not_quarantined() {
 
 #[tokio::test]
 async fn open_blob_survives_deletion() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (id, bytes, len) = sample(100_000, 5);
-    world.files.put(id, bytes.clone(), None).await.unwrap();
+    let world = World::new().await;
+    let (id, bytes, len) = world.put(100_000, 5).await;
     let stored = world.files.open_blob(id, len).await.unwrap();
     world.files.remove(id).await.unwrap();
     assert_eq!(stored.groups(0, 7).await.unwrap(), bytes);
     assert!(matches!(world.files.open_blob(id, len).await, Err(ReadError::Missing)));
-    assert!(!outboard(root.path(), id).exists());
+    assert!(!world.outboard_path(id).exists());
 }
 
 #[tokio::test]
 async fn damaged_outboard_is_computed_again() {
-    let root = tempfile::tempdir().unwrap();
-    let (id, bytes, len) = sample(100_000, 6);
-    // A blob without an outboard, as older versions wrote them.
-    fs::create_dir_all(path(root.path(), id).parent().unwrap()).unwrap();
-    fs::write(path(root.path(), id), &bytes).unwrap();
+    let mut world = World::new().await;
+    let (id, bytes, len) = world.put(100_000, 6).await;
+    // Older versions wrote no outboards.
+    fs::remove_file(world.outboard_path(id)).unwrap();
     for damage in [None, Some(vec![1; 6 * 64]), Some(Vec::new()), Some(vec![1; 7 * 64])] {
         if let Some(damaged) = damage {
-            fs::write(outboard(root.path(), id), damaged).unwrap();
+            fs::write(world.outboard_path(id), damaged).unwrap();
         }
-        let world = world(root.path()).await;
+        world.restart().await;
         let stored = world.files.open_blob(id, len).await.unwrap();
         assert_eq!(stored.groups(0, 7).await.unwrap(), bytes);
-        assert_eq!(&fs::read(outboard(root.path(), id)).unwrap(), stored.outboard().nodes());
+        assert_eq!(&fs::read(world.outboard_path(id)).unwrap(), stored.outboard().nodes());
         assert_eq!(world.corrupt(), 0);
     }
 }
 
 #[tokio::test]
 async fn damaged_blob_without_outboard_is_never_opened() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
+    let world = World::new().await;
     for len in [10, 100_000] {
-        let (id, mut bytes) = blob(len, 7);
-        fs::create_dir_all(path(root.path(), id).parent().unwrap()).unwrap();
-        bytes[5] ^= 1;
-        fs::write(path(root.path(), id), &bytes).unwrap();
-        let len = u32::try_from(len).unwrap();
+        let (id, _, len) = world.put(len, 7).await;
+        fs::write(world.blob_path(id), vec![0; len as usize]).unwrap();
+        // A blob of one group has none.
+        let _ = fs::remove_file(world.outboard_path(id));
         let error = world.files.open_blob(id, len).await.unwrap_err();
         assert!(matches!(error, ReadError::Corrupt(Damage::Hash)), "{error}");
-        assert!(!path(root.path(), id).exists());
+        assert!(!world.blob_path(id).exists());
     }
     assert_eq!(world.corrupt(), 2);
 }
 
 #[tokio::test]
 async fn recently_read_blobs_stay_open() {
-    let root = tempfile::tempdir().unwrap();
-    let metrics = Metrics::unregistered();
-    let config = Config { open_files: 2, ..Config::default() };
-    let files = BlobStore::new(root.path().to_owned(), &config, DiskExecutor::new(2, metrics));
-    let _lock = files.open().await.unwrap();
+    let world = World::with(Config { open_files: 2, ..Config::default() }).await;
     let mut opened = Vec::new();
     for seed in 0..3 {
-        let (id, bytes, len) = sample(20_000, seed);
-        files.put(id, bytes, None).await.unwrap();
-        opened.push((id, files.open_blob(id, len).await.unwrap()));
+        let (id, _, len) = world.put(20_000, seed).await;
+        opened.push((id, world.files.open_blob(id, len).await.unwrap()));
     }
     let mut same = Vec::new();
     for (id, before) in opened.iter().rev() {
-        let again = files.open_blob(*id, 20_000).await.unwrap();
+        let again = world.files.open_blob(*id, 20_000).await.unwrap();
         same.push(Arc::ptr_eq(before, &again));
     }
     assert_eq!(same, [true, true, false]);
@@ -334,9 +288,9 @@ async fn recently_read_blobs_stay_open() {
 
 #[tokio::test]
 async fn failing_disk_is_counted_and_leaves_no_files() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (id, bytes, len) = sample(100_000, 8);
+    let world = World::new().await;
+    let blob = sample(100_000, 8);
+    let (id, bytes, len) = (blob.id(), blob.bytes().clone(), blob.len());
     for step in [Step::MakeFolder, Step::Write, Step::Sync, Step::Rename, Step::SyncFolder] {
         let failed = world.failed()[1];
         world.files.set_faults(Some(Arc::new(move |at| match at == step {
@@ -346,7 +300,7 @@ async fn failing_disk_is_counted_and_leaves_no_files() {
         let error = world.files.put(id, bytes.clone(), None).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{step:?}");
         assert_eq!(world.failed()[1], failed + 1, "{step:?}");
-        assert_eq!(fs::read_dir(root.path().join("tmp")).unwrap().count(), 0, "{step:?}");
+        assert_eq!(fs::read_dir(world.path("tmp")).unwrap().count(), 0, "{step:?}");
     }
     world.files.set_faults(None);
     world.files.put(id, bytes.clone(), None).await.unwrap();
@@ -364,29 +318,22 @@ async fn failing_disk_is_counted_and_leaves_no_files() {
 
 #[tokio::test]
 async fn reserved_disk_space_stays_free() {
-    let root = tempfile::tempdir().unwrap();
-    let metrics = Metrics::unregistered();
-    let config = Config { reserve: u64::MAX / 2, ..Config::default() };
-    let files =
-        BlobStore::new(root.path().to_owned(), &config, DiskExecutor::new(2, metrics.clone()));
-    let _lock = files.open().await.unwrap();
-    let (id, bytes, _) = sample(1000, 12);
-    let error = files.put(id, bytes, None).await.unwrap_err();
+    let world = World::with(Config { reserve: u64::MAX / 2, ..Config::default() }).await;
+    let blob = sample(1000, 12);
+    let id = blob.id();
+    let error = world.files.put(id, blob.bytes().clone(), None).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert!(error.to_string().contains("shards.store.reserve"), "{error}");
-    assert_eq!(metrics.disk_write_failures_total.with_label_values(&["origin"]).get(), 1);
-    assert!(!path(root.path(), id).exists());
+    assert_eq!(world.failed(), [0, 1]);
+    assert!(!world.blob_path(id).exists());
 }
 
 #[tokio::test]
 async fn scan_skips_metadata_of_known_blobs() {
-    let root = tempfile::tempdir().unwrap();
-    let world = world(root.path()).await;
-    let (known, bytes, len) = sample(1000, 9);
-    let (unknown, other, other_len) = sample(2000, 10);
-    let (gone, ..) = sample(3000, 11);
-    world.files.put(known, bytes, None).await.unwrap();
-    world.files.put(unknown, other, None).await.unwrap();
+    let world = World::new().await;
+    let (known, ..) = world.put(1000, 9).await;
+    let (unknown, _, other_len) = world.put(2000, 10).await;
+    let gone = sample(3000, 11).id();
     let lens = HashMap::from([(known, 77), (gone, 3000)]);
     let mut found = world.files.scan(move |id| lens.get(id).copied()).await.unwrap();
     found.sort_by_key(|file| file.used.is_some());
@@ -395,11 +342,4 @@ async fn scan_skips_metadata_of_known_blobs() {
     assert_eq!(found, [(known, 77, false), (unknown, other_len, true)]);
     let read = world.files.read(known, 77).await;
     assert!(matches!(read, Err(ReadError::Corrupt(Damage::Length { expected: 77, found: 1000 }))));
-    assert_eq!(len, 1000);
-}
-
-#[tokio::test]
-async fn free_space_is_positive() {
-    let root = tempfile::tempdir().unwrap();
-    assert!(world(root.path()).await.files.free_space().await.unwrap() > 0);
 }

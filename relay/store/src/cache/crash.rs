@@ -1,16 +1,12 @@
 //! Crash tests of the cache: the process is killed at each step that changes the disk, and the
 //! cache is opened again.
 
-use super::{
-    tests::{open_cache, whole},
-    *,
-};
+use super::{tests::config, *};
 use crate::{
-    DiskExecutor,
+    FolderLock,
     killing::{Child, killed_at},
-    noise,
+    testing::{blob_path, sample},
 };
-use bytes::Bytes;
 use std::{fs, path::Path};
 
 /// Bytes per blob: three groups, so that each has an outboard.
@@ -18,61 +14,46 @@ const LEN: usize = 40_000;
 /// Number of blobs that fit into the cache.
 const FIT: u64 = 4;
 
-fn cache(root: &Path) -> Cache {
-    let metrics = Metrics::unregistered();
-    let disk = DiskExecutor::new(1, metrics.clone());
-    let files = BlobStore::new(root.to_owned(), &crate::Config::default(), disk);
-    let config = Config {
-        capacity: FIT * (LEN as u64 + 128),
-        policy: PolicyKind::Lru,
-        memory: 0,
-        free_headroom: 0,
-        ..Config::default()
-    };
-    Cache::new(files, &config, metrics)
+async fn open(folder: &Path) -> (Arc<Cache>, FolderLock) {
+    let config = Config { capacity: FIT * (LEN as u64 + 128), ..config() };
+    tests::open(&folder.join("relay"), &config).await
 }
 
-fn blob(n: u64) -> (BlobId, Bytes) {
-    let (id, bytes) = noise::blob(LEN, n);
-    (id, bytes.into())
+fn blob(n: u64) -> Arc<Blob> {
+    sample(LEN, n)
 }
 
 #[tokio::test]
 async fn child() {
     let Some(mut child) = Child::here() else { return };
-    let cache = cache(&child.folder.join("relay"));
-    let _lock = open_cache(&cache).await;
+    let (cache, _lock) = open(&child.folder).await;
     child.begin();
-    for n in 0..7 {
-        let (id, bytes) = blob(n);
+    for n in 0..7_u64 {
         child.must_keep((n + 1).saturating_sub(FIT)..n);
-        cache.admit(whole(id, bytes)).await.unwrap();
+        cache.admit(blob(n)).await.unwrap();
         child.must_keep((n + 1).saturating_sub(FIT)..=n);
     }
-    cache.pin(blob(4).0).await.unwrap();
+    cache.pin(blob(4).id()).await.unwrap();
     cache.save().await;
     child.must_keep(4..=6);
-    cache.purge(blob(3).0).await.unwrap();
+    cache.purge(blob(3).id()).await.unwrap();
     // A damaged blob is quarantined and cached again.
-    let (id, bytes) = blob(5);
+    let id = blob(5).id();
     child.must_keep([4, 6].into_iter());
-    let name = id.to_string();
-    fs::write(child.folder.join("relay").join(&name[..2]).join(&name), vec![0; LEN]).unwrap();
+    fs::write(blob_path(cache.files.root(), id), vec![0; LEN]).unwrap();
     assert!(cache.read(id).await.is_none());
-    cache.admit(whole(id, bytes)).await.unwrap();
+    cache.admit(blob(5)).await.unwrap();
     child.must_keep(4..=6);
-    cache.unpin(blob(4).0).await;
+    cache.unpin(blob(4).id()).await;
     cache.save().await;
 }
 
 async fn blobs_after(folder: &Path) -> Vec<u64> {
-    let cache = cache(&folder.join("relay"));
-    let _lock = open_cache(&cache).await;
+    let (cache, _lock) = open(folder).await;
     let mut cached = Vec::new();
     for n in 0..7 {
-        let (id, bytes) = blob(n);
-        if let Some(read) = cache.read(id).await {
-            assert_eq!(read, bytes, "blob {n}");
+        if let Some(read) = cache.read(blob(n).id()).await {
+            assert_eq!(&read, blob(n).bytes(), "blob {n}");
             cached.push(n);
         }
     }
@@ -80,9 +61,8 @@ async fn blobs_after(folder: &Path) -> Vec<u64> {
     assert!(cache.status().bytes <= cache.status().capacity);
     assert_eq!(fs::read_dir(folder.join("relay/tmp")).unwrap().count(), 0);
     // The cache admits new blobs.
-    let (id, bytes) = blob(100);
-    cache.admit(whole(id, bytes.clone())).await.unwrap();
-    assert_eq!(cache.read(id).await, Some(bytes));
+    cache.admit(blob(100)).await.unwrap();
+    assert_eq!(cache.read(blob(100).id()).await.as_ref(), Some(blob(100).bytes()));
     cached
 }
 

@@ -1,6 +1,6 @@
 //! Explains why a blob is cached or not.
 
-use super::{AbsenceReason, AdmitReason, Cache, index::Index};
+use super::{AbsenceReason, AdmitReason, Cache};
 use crate::{content::BlobId, sync::lock};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -43,21 +43,17 @@ impl Cache {
     pub fn explain(&self, id: BlobId) -> Explanation {
         let in_memory = lock(&self.memory).len_of(id);
         let index = lock(&self.index);
-        explain(&index, in_memory, id)
-    }
-}
-
-fn explain(index: &Index, in_memory: Option<u32>, id: BlobId) -> Explanation {
-    let view = index.peek(id);
-    let memory = in_memory.map(|_| Tier::Memory);
-    let disk = view.map(|_| Tier::Disk);
-    Explanation {
-        tiers: memory.into_iter().chain(disk).collect(),
-        len: view.map(|view| view.entry.len).or(in_memory),
-        pinned: view.is_some_and(|view| view.pinned),
-        why: view.map(|view| view.entry.why),
-        since: view.map(|view| view.entry.since),
-        frequency: index.frequency(id),
-        last: index.last(id),
+        let view = index.peek(id);
+        let memory = in_memory.map(|_| Tier::Memory);
+        let disk = view.map(|_| Tier::Disk);
+        Explanation {
+            tiers: memory.into_iter().chain(disk).collect(),
+            len: view.map(|view| view.entry.len).or(in_memory),
+            pinned: view.is_some_and(|view| view.pinned),
+            why: view.map(|view| view.entry.why),
+            since: view.map(|view| view.entry.since),
+            frequency: index.frequency(id),
+            last: index.last(id),
+        }
     }
 }

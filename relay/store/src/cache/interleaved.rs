@@ -3,14 +3,13 @@
 //! The cache is real, with files on disk. Its disk operations run on the calling task and yield
 //! before and after, and each lock yields before it is taken, so shuttle controls the interleaving.
 
-use super::{tests::whole, *};
-use crate::{DiskExecutor, FolderLock, noise, sync::SteppingGuard};
-use bytes::Bytes;
+use super::{tests::on_disk, *};
+use crate::{DiskExecutor, sync::SteppingGuard, testing::sample};
 use shuttle::{
     future::{JoinHandle, block_on, spawn},
     scheduler::RandomScheduler,
 };
-use std::{fs, path::Path};
+use std::path::Path;
 
 /// A blob of two groups, and its size with the outboard.
 const LEN: usize = 20_000;
@@ -35,37 +34,20 @@ fn cache(root: &Path, policy: PolicyKind, capacity: u64, memory: u64) -> Cache {
     Cache::new(files, &config, metrics)
 }
 
-/// Opens the folder without building the index, since the sorting needs other threads.
-async fn open(cache: &Cache) -> FolderLock {
-    cache.files.open().await.unwrap().1
-}
-
-fn blob(n: u64) -> (BlobId, Bytes) {
-    let (id, bytes) = noise::blob(LEN, n);
-    (id, bytes.into())
-}
-
-/// Bytes of the blobs on disk, without outboards.
-fn on_disk(root: &Path) -> u64 {
-    let folders = fs::read_dir(root).unwrap().map(|entry| entry.unwrap());
-    let blobs = folders.filter(|entry| entry.file_name().len() == 2);
-    let files = blobs.flat_map(|folder| fs::read_dir(folder.path()).unwrap());
-    files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
-}
-
 /// Concurrent tasks on blobs 0 to 2. The number selects the operation.
-fn tasks(cache: &Arc<Cache>, root: &Path) -> Vec<JoinHandle<()>> {
+fn tasks(cache: &Arc<Cache>) -> Vec<JoinHandle<()>> {
     let task = |operation: u64| {
-        let (cache, root) = (Arc::clone(cache), root.to_owned());
+        let cache = Arc::clone(cache);
         spawn(async move {
-            let (id, bytes) = blob(operation % 3);
+            let blob = sample(LEN, operation % 3);
+            let id = blob.id();
             match operation {
                 0..=3 => {
-                    let _ = cache.admit(whole(id, bytes)).await;
+                    let _ = cache.admit(blob).await;
                 }
                 4..=5 => {
                     if let Some(read) = cache.read(id).await {
-                        assert_eq!(read, bytes);
+                        assert_eq!(&read, blob.bytes());
                     }
                 }
                 6 => {
@@ -83,7 +65,7 @@ fn tasks(cache: &Arc<Cache>, root: &Path) -> Vec<JoinHandle<()>> {
                 }
             }
             // Pins and outboards do not count towards the limit.
-            assert!(on_disk(&root) <= 2 * ON_DISK);
+            assert!(on_disk(&cache) <= 2 * ON_DISK);
         })
     };
     (0..10).map(task).collect()
@@ -97,35 +79,36 @@ fn in_any_order(policy: PolicyKind, memory: u64) {
         let cache = Arc::new(cache(root.path(), policy, 2 * ON_DISK, memory));
         let _stepping = SteppingGuard::new(shuttle::thread::yield_now);
         block_on(async {
-            let _lock = open(&cache).await;
-            for task in tasks(&cache, root.path()) {
+            // The index is not built, since the sorting needs other threads.
+            let _lock = cache.files.open().await.unwrap();
+            for task in tasks(&cache) {
                 task.await.unwrap();
             }
             // When all tasks have ended, index and disk must agree.
             let cached = cache.most_recent(usize::MAX);
-            assert_eq!(on_disk(root.path()), u64::try_from(cached.len() * LEN).unwrap());
+            assert_eq!(on_disk(&cache), u64::try_from(cached.len() * LEN).unwrap());
             assert_eq!(cache.status().bytes, u64::try_from(cached.len()).unwrap() * ON_DISK);
             for n in 0..3 {
-                let (id, bytes) = blob(n);
-                let read = cache.read(id).await;
+                let blob = sample(LEN, n);
+                let read = cache.read(blob.id()).await;
                 // Memory may have blobs that are not on disk.
-                let expected = cached.contains(&id) || (memory > 0 && read.is_some());
-                assert_eq!(read, expected.then_some(bytes), "blob {n}");
+                let expected = cached.contains(&blob.id()) || (memory > 0 && read.is_some());
+                assert_eq!(read.as_ref(), expected.then_some(blob.bytes()), "blob {n}");
             }
             assert!(cache.status().memory_bytes <= memory);
             // A purged blob must be gone from memory and disk.
             for n in 0..3 {
-                let id = blob(n).0;
+                let id = sample(LEN, n).id();
                 cache.purge(id).await.unwrap();
                 assert_eq!((cache.read(id).await, cache.len_of(id)), (None, None), "blob {n}");
             }
-            assert_eq!(on_disk(root.path()), 0);
+            assert_eq!(on_disk(&cache), 0);
             // No space stays reserved for completed writes.
             let mut index = lock(&cache.index);
             let free =
                 u32::try_from(index.capacity().saturating_sub(index.bytes())).unwrap().min(10_000);
             if free > 0 {
-                assert_eq!(index.reserve(blob(9).0, free, 0), Ok(Vec::new()));
+                assert_eq!(index.reserve(sample(LEN, 9).id(), free, 0), Ok(Vec::new()));
             }
         });
     };

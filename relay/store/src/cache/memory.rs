@@ -122,15 +122,8 @@ impl MemoryTier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Outboard;
-    use bytes::Bytes;
+    use crate::testing::sample;
     use proptest::prelude::*;
-
-    fn whole(n: u8, len: usize) -> Arc<Blob> {
-        let bytes = Bytes::from(vec![n; len]);
-        let outboard = Outboard::from_blob(&bytes).unwrap();
-        Arc::new(Blob::new(outboard.root(), bytes, outboard).unwrap())
-    }
 
     fn capacity_for(blobs: u64, len: u64) -> u64 {
         blobs * (len + ENTRY_OVERHEAD)
@@ -139,13 +132,13 @@ mod tests {
     #[test]
     fn scan_does_not_evict_reused_blobs() {
         let mut memory = MemoryTier::new(capacity_for(10, 1000), 1000, 0);
-        let used: Vec<_> = (0..8).map(|n| whole(n, 1000)).collect();
+        let used: Vec<_> = (0..8).map(|n| sample(1000, n)).collect();
         for blob in &used {
             memory.insert(Arc::clone(blob), 0);
             assert!(memory.get(blob.id(), 0).is_some());
         }
         for n in 100..200 {
-            memory.insert(whole(n, 1000), 0);
+            memory.insert(sample(1000, n), 0);
         }
         assert!(used.iter().all(|blob| memory.len_of(blob.id()) == Some(1000)));
         assert_eq!(memory.bytes(), capacity_for(10, 1000));
@@ -155,8 +148,8 @@ mod tests {
     fn full_memory_loads_only_more_requested_blobs() {
         let mut memory = MemoryTier::new(capacity_for(2, 1000), 1000, 0);
         assert!(memory.should_load(1000, 0, |_| 0));
-        memory.insert(whole(1, 1000), 0);
-        memory.insert(whole(2, 1000), 0);
+        memory.insert(sample(1000, 1), 0);
+        memory.insert(sample(1000, 2), 0);
         assert!(!memory.should_load(1000, 3, |_| 3));
         assert!(memory.should_load(1000, 4, |_| 3));
         assert!(!memory.should_load(1001, 9, |_| 0), "longer than the maximum");
@@ -165,7 +158,7 @@ mod tests {
     #[test]
     fn oversized_blob_evicts_nothing() {
         let mut memory = MemoryTier::new(capacity_for(1, 1000), 1000, 0);
-        let (small, large) = (whole(1, 1000), whole(2, 1001));
+        let (small, large) = (sample(1000, 1), sample(1001, 2));
         assert_eq!(memory.insert(Arc::clone(&small), 0), 0);
         assert_eq!(memory.insert(Arc::clone(&large), 0), 0);
         assert_eq!((memory.len_of(small.id()), memory.len_of(large.id())), (Some(1000), None));
@@ -174,7 +167,7 @@ mod tests {
     #[test]
     fn old_blob_expires() {
         let mut memory = MemoryTier::new(capacity_for(2, 1000), 1000, 60);
-        let blob = whole(1, 1000);
+        let blob = sample(1000, 1);
         memory.insert(Arc::clone(&blob), 100);
         assert!(memory.get(blob.id(), 159).is_some());
         assert!(memory.get(blob.id(), 160).is_none());
@@ -192,7 +185,7 @@ mod tests {
                 let slot = usize::from(n);
                 match (op, ids[slot]) {
                     (0, _) | (_, None) => {
-                        let blob = whole(n, len);
+                        let blob = sample(len, n.into());
                         ids[slot] = Some(blob.id());
                         memory.insert(blob, 0);
                     }

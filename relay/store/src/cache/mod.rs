@@ -63,7 +63,6 @@ use memory::MemoryTier;
 use nsn_base::Problems;
 use schemars::JsonSchema;
 use serde::Serialize;
-use size::SizeLimits;
 use std::{
     collections::HashSet,
     io,
@@ -94,17 +93,13 @@ const PROMOTIONS: usize = 64;
 pub struct Cache {
     files: BlobStore,
     metrics: Metrics,
-    limits: SizeLimits,
-    max_entries: usize,
-    max_pins: usize,
+    config: Config,
     index: Mutex<Index>,
     memory: Mutex<MemoryTier>,
-    memory_capacity: u64,
     /// Blobs being loaded into memory. Each belongs to a request that has reserved memory for it,
     /// or waits for that while other readers use an earlier copy.
     loading: Mutex<HashSet<BlobId>>,
     writers: Arc<Semaphore>,
-    write_wait: Duration,
     /// Whether the last write failed.
     failing: AtomicBool,
     /// Serialises changes of the pins.
@@ -162,11 +157,6 @@ pub enum AdmitError {
 impl Cache {
     /// A cache in `files`. Does not access the disk before [`Self::open`].
     pub fn new(files: BlobStore, config: &Config, metrics: Metrics) -> Self {
-        let limits = SizeLimits {
-            ceiling: config.capacity,
-            floor: config.min_capacity.min(config.capacity),
-            headroom: config.free_headroom,
-        };
         let ttl = u32::try_from(config.ttl.as_secs()).unwrap_or(u32::MAX);
         let bounds = Bounds {
             capacity: config.capacity,
@@ -178,15 +168,11 @@ impl Cache {
         Self {
             files: files.for_cache(),
             metrics,
-            limits,
-            max_entries: config.max_entries,
-            max_pins: config.max_pins,
+            config: config.clone(),
             index: Mutex::new(Index::new(bounds, config.policy, rand::random())),
             memory: Mutex::new(MemoryTier::new(config.memory, config.memory_blob, ttl)),
-            memory_capacity: config.memory,
             loading: Mutex::default(),
             writers: Arc::new(Semaphore::new(config.writers.max(1))),
-            write_wait: config.write_wait,
             failing: AtomicBool::new(false),
             pins_lock: tokio::sync::Mutex::new(()),
             writes: PendingWrites::default(),
@@ -289,8 +275,8 @@ impl Cache {
         since: u32,
     ) -> Result<(), AdmitError> {
         let (id, len) = (whole.id(), whole.len());
-        let Ok(_permit) = timeout(self.write_wait, self.writers.acquire()).await else {
-            return Err(AdmitError::Backlog(self.write_wait));
+        let Ok(_permit) = timeout(self.config.write_wait, self.writers.acquire()).await else {
+            return Err(AdmitError::Backlog(self.config.write_wait));
         };
         self.check_disk(len).await.map_err(AdmitError::Io)?;
         let reserved = lock(&self.index).reserve(id, len, now());
@@ -306,10 +292,7 @@ impl Cache {
             }
         };
         let reservation = DiskReservation { cache: self, len };
-        for victim in &evicted {
-            self.metrics.cache_evictions_total.inc();
-            self.delete(*victim).await;
-        }
+        self.delete_evicted(&evicted).await;
         let _stripe = self.files.lock_blob(id).await;
         // A later purge waits for this lock, and then finds the blob in the index.
         if write.is_purged() {
@@ -350,52 +333,43 @@ impl Cache {
     /// Deletes the file of a blob removed from the index, unless it was cached again since.
     async fn delete(&self, id: BlobId) {
         let _stripe = self.files.lock_blob(id).await;
-        if lock(&self.index).len_of(id).is_none() {
-            self.delete_file(id).await;
+        if self.len_on_disk(id).is_none()
+            && let Err(error) = self.files.remove(id).await
+        {
+            tracing::warn!(target: "nsn::shards", blob = %id, %error, "cannot delete a cached blob");
         }
     }
 
-    /// The caller must hold the lock of the blob's stripe.
-    async fn delete_file(&self, id: BlobId) {
-        if let Err(error) = self.files.remove(id).await {
-            tracing::warn!(
-                target: "nsn::shards", blob = %id, %error,
-                "cannot delete a cached blob"
-            );
-        }
-    }
-
-    /// Adjusts the capacity to the free disk space. Returns the evicted blobs.
-    pub(crate) async fn resize_to_free_space(&self) -> Vec<BlobId> {
-        if self.limits.headroom == 0 {
-            return Vec::new();
-        }
-        let free = match self.files.free_space().await {
-            Ok(free) => free,
-            Err(error) => {
-                tracing::debug!(
-                    target: "nsn::shards", %error,
-                    "cannot determine the free space of the cache's disk"
-                );
-                return Vec::new();
-            }
-        };
-        self.fit_to(free).await
-    }
-
-    async fn fit_to(&self, free: u64) -> Vec<BlobId> {
-        let victims = {
-            let mut index = lock(&self.index);
-            let capacity = size::target_size(self.limits, index.bytes(), free);
-            let victims = index.resize(capacity, now());
-            self.publish_size(&index);
-            victims
-        };
-        for victim in &victims {
+    async fn delete_evicted(&self, evicted: &[BlobId]) {
+        for id in evicted {
             self.metrics.cache_evictions_total.inc();
-            self.delete(*victim).await;
+            self.delete(*id).await;
         }
-        victims
+    }
+
+    /// Adjusts the capacity to the free disk space.
+    async fn resize_to_free_space(&self) {
+        if self.config.free_headroom == 0 {
+            return;
+        }
+        match self.files.free_space().await {
+            Ok(free) => self.fit_to(free).await,
+            Err(error) => tracing::debug!(
+                target: "nsn::shards", %error,
+                "cannot determine the free space of the cache's disk"
+            ),
+        }
+    }
+
+    async fn fit_to(&self, free: u64) {
+        let evicted = {
+            let mut index = lock(&self.index);
+            let capacity = size::target_size(&self.config, index.bytes(), free);
+            let evicted = index.resize(capacity, now());
+            self.publish_size(&index);
+            evicted
+        };
+        self.delete_evicted(&evicted).await;
     }
 
     fn publish_size(&self, index: &Index) {
@@ -411,11 +385,10 @@ impl Cache {
         self.files.set_faults(faults);
     }
 
-    /// Blocks all writes until the returned permit is dropped. For tests with the default number of
-    /// writers.
+    /// Blocks all writes until the returned permit is dropped. For tests.
     #[doc(hidden)]
     pub async fn hold_writes(&self) -> Option<OwnedSemaphorePermit> {
-        let permits = u32::try_from(Config::default().writers).ok()?;
+        let permits = u32::try_from(self.config.writers.max(1)).ok()?;
         Arc::clone(&self.writers).acquire_many_owned(permits).await.ok()
     }
 
@@ -435,7 +408,7 @@ impl Cache {
             utilization_percent: percent(index.bytes(), index.capacity()),
             pinned_bytes: index.pinned_bytes(),
             memory_bytes,
-            memory_capacity: self.memory_capacity,
+            memory_capacity: self.config.memory,
         }
     }
 }

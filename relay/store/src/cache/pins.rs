@@ -17,7 +17,7 @@ impl Cache {
         let pins = {
             let mut index = lock(&self.index);
             let pinned = index.pins();
-            if pinned.len() >= self.max_pins && !pinned.contains(&id) {
+            if pinned.len() >= self.config.max_pins && !pinned.contains(&id) {
                 return Err(PinError::Full);
             }
             index.pin(id)?;
@@ -45,7 +45,7 @@ impl Cache {
 
     /// The pins of the previous run.
     pub(super) async fn pinned(&self) -> HashSet<BlobId> {
-        let max_len = u64::try_from(self.max_pins).unwrap_or(u64::MAX).saturating_mul(32);
+        let max_len = u64::try_from(self.config.max_pins).unwrap_or(u64::MAX).saturating_mul(32);
         match self.files.read_metadata(FILE, max_len).await {
             Ok(bytes) => {
                 let bytes = bytes.unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use super::{Cache, Config, memory::MemoryEntry, now};
 use crate::{content::BlobId, sync::lock};
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, sleep_until},
@@ -13,22 +13,13 @@ use tokio_util::sync::CancellationToken;
 /// A single task that holds one blob at a time, 16 MiB at most.
 pub struct Runner {
     cache: Arc<Cache>,
-    scrub_rate: u64,
-    scrub_every: Duration,
-    snapshot_every: Duration,
-    resize_every: Duration,
+    config: Config,
 }
 
 impl Runner {
     /// The maintenance of `cache`.
     pub fn new(cache: Arc<Cache>, config: &Config) -> Self {
-        Self {
-            cache,
-            scrub_rate: config.scrub_rate,
-            scrub_every: config.scrub_every,
-            snapshot_every: config.snapshot_every,
-            resize_every: config.resize_every,
-        }
+        Self { cache, config: config.clone() }
     }
 
     /// Runs until `stop`, and then saves a last snapshot.
@@ -45,16 +36,16 @@ impl Runner {
     }
 
     async fn scrub(&self) {
-        if self.scrub_rate == 0 {
+        if self.config.scrub_rate == 0 {
             return std::future::pending().await;
         }
         // Starts with a different subfolder each time, so that all of them are verified even if the
         // service restarts often.
         let [first, ..] = now().to_le_bytes();
         loop {
-            let next = Instant::now() + self.scrub_every;
+            let next = Instant::now() + self.config.scrub_every;
             for folder in 0..=u8::MAX {
-                self.cache.scrub(first.wrapping_add(folder), self.scrub_rate).await;
+                self.cache.scrub(first.wrapping_add(folder), self.config.scrub_rate).await;
             }
             self.cache.metrics.scrub_passes_total.inc();
             sleep_until(next).await;
@@ -64,14 +55,14 @@ impl Runner {
     async fn resize(&self) {
         self.cache.evict_surplus().await;
         loop {
-            sleep(self.resize_every).await;
+            sleep(self.config.resize_every).await;
             self.cache.resize_to_free_space().await;
         }
     }
 
     async fn snapshots(&self) {
         loop {
-            sleep(self.snapshot_every).await;
+            sleep(self.config.snapshot_every).await;
             self.cache.save().await;
         }
     }

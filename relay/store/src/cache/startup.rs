@@ -38,8 +38,7 @@ impl Cache {
     }
 
     /// Deletes the surplus found at startup, and then adjusts the capacity to the free disk space.
-    /// Returns the blobs evicted by that.
-    pub(crate) async fn evict_surplus(&self) -> Vec<BlobId> {
+    pub(crate) async fn evict_surplus(&self) {
         loop {
             let next = lock(&self.surplus).last().copied();
             let Some(id) = next else { break };
@@ -47,40 +46,32 @@ impl Cache {
             lock(&self.surplus).pop();
         }
         lock(&self.surplus).shrink_to_fit();
-        self.resize_to_free_space().await
+        self.resize_to_free_space().await;
     }
 
     async fn read_snapshot(&self) -> Snapshot {
-        let max_len = snapshot::max_len(self.max_entries);
-        let snapshot = match self.files.read_metadata(snapshot::FILE, max_len).await {
-            Ok(Some(bytes)) => {
-                let decoded = tokio::task::spawn_blocking(move || snapshot::decode(bytes)).await;
-                let decoded = decoded.ok().flatten();
-                if decoded.is_none() {
-                    tracing::warn!(
-                        target: "nsn::shards",
-                        "cache index is corrupt: rebuilding it from the files on disk"
-                    );
-                }
-                decoded
-            }
-            Ok(None) => None,
-            Err(error) => {
-                tracing::warn!(
-                    target: "nsn::shards", %error,
-                    "cannot read the cache index: rebuilding it from the files on disk"
-                );
-                None
-            }
+        let max_len = snapshot::max_len(self.config.max_entries);
+        let read = async {
+            let Some(bytes) = self.files.read_metadata(snapshot::FILE, max_len).await? else {
+                return Ok(Snapshot::default());
+            };
+            let decoded = tokio::task::spawn_blocking(move || snapshot::decode(bytes)).await?;
+            decoded.ok_or_else(|| io::Error::other("the cache index is corrupt"))
         };
-        snapshot.unwrap_or_default()
+        read.await.unwrap_or_else(|error| {
+            tracing::warn!(
+                target: "nsn::shards", %error,
+                "cannot read the cache index: rebuilding it from the files on disk"
+            );
+            Snapshot::default()
+        })
     }
 
     /// Adds the blobs that fit to the index, from the end of the eviction order, and returns the
     /// others.
     fn index_found(&self, order: &[RestoredEntry], pins: &HashSet<BlobId>) -> Vec<BlobId> {
         let mut index = lock(&self.index);
-        let (mut free_bytes, mut free_entries) = (index.capacity(), self.max_entries);
+        let (mut free_bytes, mut free_entries) = (index.capacity(), self.config.max_entries);
         let fits = |restored: &&RestoredEntry| {
             let cost = restored.entry.size();
             let fits = cost <= free_bytes && free_entries > 0;

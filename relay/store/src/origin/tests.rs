@@ -1,64 +1,11 @@
 //! Tests of damaged, restored and removed contents, and of replicas.
 
 use super::*;
-use crate::{
-    Config, DiskExecutor, Metrics,
-    content::Progress,
-    noise::noise,
-    publish::{self, PublishRequest},
-};
+use crate::{noise::noise, testing::World};
 use std::{
     fs,
-    path::{Path, PathBuf},
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
 };
-use tokio::sync::watch;
-
-struct World {
-    root: tempfile::TempDir,
-    disk: DiskExecutor,
-    metrics: Metrics,
-    origin: Arc<Origin>,
-    lock: Option<FolderLock>,
-}
-
-impl World {
-    async fn new() -> Self {
-        let root = tempfile::tempdir().unwrap();
-        let metrics = Metrics::unregistered();
-        let disk = DiskExecutor::new(2, metrics.clone());
-        let origin = origin(root.path(), &disk);
-        let lock = Some(origin.open().await.unwrap());
-        Self { root, disk, metrics, origin, lock }
-    }
-
-    async fn restart(&mut self) {
-        self.lock = None;
-        self.origin = origin(self.root.path(), &self.disk);
-        self.lock = Some(self.origin.open().await.unwrap());
-    }
-
-    async fn publish(&self, name: &str, bytes: &[u8]) -> (ContentId, Vec<ShardId>) {
-        let path = self.root.path().join(name);
-        fs::write(&path, bytes).unwrap();
-        let config = publish::Config { shard_len: 1000, ..Default::default() };
-        let progress = watch::Sender::new(Progress::START);
-        let request = PublishRequest::new(path);
-        let published = publish::publish(request, &config, &self.origin, &self.disk, &progress);
-        let (published, shards) = published.await.unwrap();
-        (published.content_id, shards)
-    }
-
-    fn file(&self, id: BlobId) -> PathBuf {
-        let name = id.to_string();
-        self.root.path().join("shards").join(&name[..2]).join(name)
-    }
-}
-
-fn origin(root: &Path, disk: &DiskExecutor) -> Arc<Origin> {
-    let config = Config::default();
-    Arc::new(Origin::new(BlobStore::new(root.join("shards"), &config, disk.clone()), &config))
-}
 
 #[tokio::test]
 async fn damaged_content_is_named_until_repaired() {
@@ -66,14 +13,14 @@ async fn damaged_content_is_named_until_repaired() {
     let (id, shards) = world.publish("film.mp4", &noise(3000, 1)).await;
     world.publish("other.mp4", &noise(3000, 2)).await;
     let shard = BlobId::from(shards[1]);
-    let good = fs::read(world.file(shard)).unwrap();
-    fs::write(world.file(shard), noise(1000, 3)).unwrap();
+    let good = fs::read(world.blob_path(shard)).unwrap();
+    fs::write(world.blob_path(shard), noise(1000, 3)).unwrap();
     // Found by the check of the whole origin, and by the next start.
     for folder in 0..=u8::MAX {
         world.origin.check_folder(folder, u64::MAX).await;
     }
     assert_eq!(world.origin.len_of(shard), None);
-    assert!(world.metrics.origin_checked_bytes_total.get() >= 6000);
+    assert!(world.files.metrics().origin_checked_bytes_total.get() >= 6000);
     for _ in 0..2 {
         let damage = world.origin.damage().await;
         let expected = DamagedContent { id, name: "film.mp4".into(), missing: vec![shard] };
@@ -84,20 +31,20 @@ async fn damaged_content_is_named_until_repaired() {
     world.origin.put(shard, good.clone().into()).await.unwrap();
     assert_eq!(world.origin.damage().await, []);
     assert!(world.origin.contents().iter().all(|content| content.damaged_shards == 0));
-    assert_eq!(fs::read(world.file(shard)).unwrap(), good);
+    assert_eq!(fs::read(world.blob_path(shard)).unwrap(), good);
 }
 
 #[tokio::test]
 async fn content_without_manifest_returns_without_restart() {
     let mut world = World::new().await;
     let (id, _) = world.publish("film.mp4", &noise(3000, 4)).await;
-    let manifest = fs::read(world.file(id.into())).unwrap();
-    fs::remove_file(world.file(id.into())).unwrap();
+    let manifest = fs::read(world.blob_path(id)).unwrap();
+    fs::remove_file(world.blob_path(id)).unwrap();
     world.restart().await;
     assert_eq!(world.origin.content(id).unwrap().damaged_shards, 3);
     assert!(!world.origin.holds_content(id));
     assert_eq!(world.origin.damage().await[0].missing, [BlobId::from(id)]);
-    fs::write(world.file(id.into()), manifest).unwrap();
+    fs::write(world.blob_path(id), manifest).unwrap();
     assert!(world.origin.recover(id.into()).await.is_some());
     assert_eq!(world.origin.damage().await, []);
     assert_eq!(world.origin.content(id).unwrap().damaged_shards, 0);
@@ -110,25 +57,16 @@ async fn content_without_manifest_returns_without_restart() {
 #[tokio::test]
 async fn content_with_damaged_metadata_keeps_its_shards() {
     let mut world = World::new().await;
-    let (id, _) = world.publish("film.mp4", &noise(3000, 5)).await;
-    let folder = world.root.path().join("shards");
-    fs::write(folder.join("contents").join(id.to_string()), "").unwrap();
+    let (id, shards) = world.publish("film.mp4", &noise(3000, 5)).await;
+    fs::write(world.path("contents").join(id.to_string()), "").unwrap();
     // A journal that names all of its blobs, as after a crash right before the end of publishing.
-    let blobs: Vec<u8> = world
-        .origin
-        .records(true, 99)
-        .into_iter()
-        .flat_map(|record| match record {
-            ProviderRecord::Content(id) => id.0.0,
-            ProviderRecord::Shard(id) => id.0.0,
-        })
-        .collect();
-    let journal = folder.join("publishing/0123456789abcdef");
-    let manifest = fs::read(world.file(id.into())).unwrap();
+    let blobs: Vec<u8> = shards.iter().flat_map(|shard| shard.0.0).chain(id.0.0).collect();
+    let journal = world.path("publishing/0123456789abcdef");
+    let manifest = fs::read(world.blob_path(id)).unwrap();
     for has_manifest in [false, true] {
         match has_manifest {
-            true => fs::write(world.file(id.into()), &manifest).unwrap(),
-            false => fs::remove_file(world.file(id.into())).unwrap(),
+            true => fs::write(world.blob_path(id), &manifest).unwrap(),
+            false => fs::remove_file(world.blob_path(id)).unwrap(),
         }
         fs::write(&journal, &blobs).unwrap();
         world.restart().await;
@@ -271,34 +209,27 @@ async fn replica_belongs_to_one_chain() {
     let mut world = World::new().await;
     let id = film().0.id();
     assert!(fetch(&world.origin, 9).await.unwrap());
-    let start_on = async |world: &mut World, chain| {
-        world.lock = None;
-        let config = Config::default();
-        let files = BlobStore::new(world.root.path().join("shards"), &config, world.disk.clone());
-        world.origin = Arc::new(Origin::new(files, &config).for_chain([chain; 32]));
-        world.lock = Some(world.origin.open().await.unwrap());
-    };
-    start_on(&mut world, 1).await;
+    world.restart_on(1).await;
     assert_eq!((world.origin.replicas(), world.origin.replica_id(7)), (vec![], None));
     assert_eq!(world.origin.replicas_of_others(9)[0].name, "Film");
     assert_eq!(world.origin.remove_replica(id).await.unwrap(), None);
     // Nor does it change if this chain needs it too.
     world.origin.renumber_replica(id, 9).await.unwrap();
     assert!(fetch(&world.origin, 9).await.unwrap());
-    start_on(&mut world, 0).await;
+    world.restart_on(0).await;
     let replica = Replica { id, number: 7, names_chain: true };
     assert_eq!(world.origin.replicas(), [replica]);
     // An older program did not name the chain.
-    let mark = world.root.path().join("shards/replicas").join(id.to_string());
+    let mark = world.path("replicas").join(id.to_string());
     fs::write(&mark, &fs::read(&mark).unwrap()[..6]).unwrap();
-    start_on(&mut world, 1).await;
+    world.restart_on(1).await;
     let unnamed = Replica { names_chain: false, ..replica };
     assert_eq!(world.origin.replicas(), [unnamed]);
     let other = ContentId(BlobId([1; 32]));
     assert!(unnamed.is_of_chain(Some(id)) && !unnamed.is_of_chain(None));
     assert!(replica.is_of_chain(None) && !replica.is_of_chain(Some(other)));
     world.origin.assign_replica(id, true).await.unwrap();
-    start_on(&mut world, 1).await;
+    world.restart_on(1).await;
     assert_eq!(world.origin.replicas(), [replica]);
     assert!(world.origin.remove_replica(id).await.unwrap().is_some());
 }

@@ -1,9 +1,7 @@
 //! Tests of publishing through the origin.
 
 use super::*;
-use crate::{
-    BlobStore, FolderLock, Metrics, OriginStatus, Step, content::ProviderRecord, noise::noise,
-};
+use crate::{OriginStatus, Step, content::ProviderRecord, noise::noise, testing::World};
 use proptest::prelude::*;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,29 +11,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
 };
 
-struct World {
-    root: tempfile::TempDir,
-    disk: DiskExecutor,
-    files: BlobStore,
-    origin: Origin,
-    progress: watch::Sender<Progress>,
-}
-
 impl World {
-    async fn new() -> (Self, FolderLock) {
-        Self::with(crate::Config::default()).await
-    }
-
-    async fn with(config: crate::Config) -> (Self, FolderLock) {
-        let root = tempfile::tempdir().unwrap();
-        let disk = DiskExecutor::new(4, Metrics::unregistered());
-        let files = BlobStore::new(root.path().join("shards"), &config, disk.clone());
-        let origin = Origin::new(files.clone(), &config);
-        let folder_lock = origin.open().await.unwrap();
-        let progress = watch::Sender::new(Progress::START);
-        (Self { root, disk, files, origin, progress }, folder_lock)
-    }
-
     /// Runs `change` at the n-th change of the disk from now on.
     fn at_change(&self, n: usize, change: impl Fn() -> io::Result<()> + Send + Sync + 'static) {
         let changes = AtomicUsize::new(0);
@@ -58,110 +34,77 @@ impl World {
             }
         }
         let mut files = BTreeMap::new();
-        visit(&self.root.path().join("shards"), &mut files);
+        visit(self.files.root(), &mut files);
         files
-    }
-
-    fn file(&self, name: &str, bytes: &[u8]) -> PublishRequest {
-        let path = self.root.path().join(name);
-        fs::write(&path, bytes).unwrap();
-        PublishRequest::new(path)
-    }
-
-    async fn publish(
-        &self,
-        request: PublishRequest,
-    ) -> Result<(Published, Vec<ShardId>), PublishError> {
-        let config = Config { shard_len: 1000, ..Config::default() };
-        publish(request, &config, &self.origin, &self.disk, &self.progress).await
     }
 }
 
 #[tokio::test]
 async fn publish_stores_shards_manifest_and_metadata() {
-    let (world, folder_lock) = World::new().await;
+    let mut world = World::new().await;
     let bytes: Vec<u8> = (0..3500u32).map(|n| n.to_le_bytes()[0]).collect();
-    let (published, shards) = world.publish(world.file("film.mp4", &bytes)).await.unwrap();
+    let (published, shards) = world.try_publish(world.file("film.mp4", &bytes)).await.unwrap();
     assert_eq!((published.total_len, published.shards), (3500, 4));
     assert_eq!(published.media_type, "video/mp4");
     let done = Progress { stage: Stage::Done, done: 3500, total: 3500 };
     assert_eq!(*world.progress.borrow(), done);
 
-    let manifest = world.origin.read(published.content_id.into()).await.unwrap().unwrap();
-    let manifest = Manifest::decode(&manifest).unwrap();
-    assert_eq!(manifest.shards().iter().map(|part| part.id).collect::<Vec<_>>(), shards);
-    let mut joined = Vec::new();
-    for shard in &shards {
-        joined.extend(world.origin.read((*shard).into()).await.unwrap().unwrap());
-    }
-    assert_eq!(joined, bytes);
+    assert_eq!(world.read(published.content_id).await, (shards.clone(), bytes.clone()));
 
-    // A restart or repeated publication changes nothing.
+    // Neither a repeated publication, under any name, nor a restart changes anything.
     let before = (world.origin.contents(), world.origin.status());
     assert_eq!(before.0[0].name, "film.mp4");
-    let again = world.publish(world.file("film.mp4", &bytes)).await.unwrap();
-    assert_eq!(again.0.known_as.as_deref(), Some("film.mp4"));
-    assert_eq!(Published { known_as: None, ..again.0 }, published);
-    drop(folder_lock);
-    let reopened = Origin::new(world.files.clone(), &crate::Config::default());
-    let _folder_lock = reopened.open().await.unwrap();
-    assert_eq!(reopened.contents(), world.origin.contents());
-    assert_eq!(reopened.status(), before.1);
+    for name in ["film.mp4", "copy"] {
+        let (again, _) = world.try_publish(world.file(name, &bytes)).await.unwrap();
+        assert_eq!(again, Published { known_as: Some("film.mp4".into()), ..published.clone() });
+    }
+    for _ in 0..2 {
+        assert_eq!((world.origin.contents(), world.origin.status()), before);
+        world.restart().await;
+    }
     let mut records = vec![ProviderRecord::Content(published.content_id)];
     records.extend(shards.iter().copied().map(ProviderRecord::Shard));
     records[1..].sort_unstable();
-    assert_eq!(reopened.records(true, 100), records);
-    assert_eq!(reopened.records(false, 100), records[..1]);
+    assert_eq!(world.origin.records(true, 100), records);
+    assert_eq!(world.origin.records(false, 100), records[..1]);
 }
 
 #[tokio::test]
 async fn unsuitable_file_is_refused_with_a_reason() {
-    let (world, _lock) = World::new().await;
-    let empty = world.publish(world.file("empty", b"")).await.unwrap_err();
+    let world = World::new().await;
+    let empty = world.try_publish(world.file("empty", b"")).await.unwrap_err();
     assert!(matches!(empty, PublishError::Empty(_)), "{empty}");
-    let folder = PublishRequest::new(world.root.path().to_owned());
-    assert!(matches!(world.publish(folder).await, Err(PublishError::NotAFile(_))));
-    let absent = PublishRequest::new(world.root.path().join("absent"));
-    assert!(matches!(world.publish(absent).await, Err(PublishError::Open { .. })));
+    let folder = PublishRequest::new(world.root.clone());
+    assert!(matches!(world.try_publish(folder).await, Err(PublishError::NotAFile(_))));
+    let absent = PublishRequest::new(world.root.join("absent"));
+    assert!(matches!(world.try_publish(absent).await, Err(PublishError::Open { .. })));
     let target = world.file("target", b"secret");
-    let link = world.root.path().join("link");
+    let link = world.root.join("link");
     std::os::unix::fs::symlink(&target.path, &link).unwrap();
     let link = PublishRequest::new(link);
-    assert!(matches!(world.publish(link).await, Err(PublishError::NotAFile(_))));
+    assert!(matches!(world.try_publish(link).await, Err(PublishError::NotAFile(_))));
     let request = PublishRequest { media_type: Some("no spaces please".into()), ..target };
-    let error = world.publish(request).await.unwrap_err();
+    let error = world.try_publish(request).await.unwrap_err();
     assert!(matches!(error, PublishError::Manifest(ManifestError::MediaType)), "{error}");
     assert_eq!(world.origin.status(), OriginStatus::default());
 }
 
 #[tokio::test]
 async fn damaged_shard_can_be_published_again() {
-    let (world, _lock) = World::new().await;
+    let world = World::new().await;
     let request = world.file("a.bin", b"some bytes");
-    let (_, shards) = world.publish(request.clone()).await.unwrap();
+    let (_, shards) = world.try_publish(request.clone()).await.unwrap();
     let id = BlobId::from(shards[0]);
-    let name = id.to_string();
-    let path = world.root.path().join("shards").join(&name[..2]).join(&name);
-    fs::write(&path, b"some bytez").unwrap();
+    fs::write(world.blob_path(id), b"some bytez").unwrap();
     assert_eq!(world.origin.read(id).await.unwrap(), None);
     assert_eq!(world.origin.status().blobs, 1);
-    world.publish(request).await.unwrap();
+    world.try_publish(request).await.unwrap();
     assert_eq!(&world.origin.read(id).await.unwrap().unwrap()[..], b"some bytes");
 }
 
 #[tokio::test]
-async fn published_again_keeps_its_name_and_id() {
-    let (world, _lock) = World::new().await;
-    let (first, _) = world.publish(world.file("film.mp4", &noise(3000, 1))).await.unwrap();
-    let (again, _) = world.publish(world.file("copy", &noise(3000, 1))).await.unwrap();
-    assert_eq!((again.content_id, again.known_as.as_deref()), (first.content_id, Some("film.mp4")));
-    assert_eq!(world.origin.contents().len(), 1);
-    assert_eq!(world.origin.contents()[0].name, "film.mp4");
-}
-
-#[tokio::test]
 async fn file_that_changes_meanwhile_is_refused() {
-    let (world, _lock) = World::new().await;
+    let world = World::new().await;
     let before = world.stored();
     let film = world.file("film.ts", &noise(20_000, 2));
     let (path, other) = (film.path.clone(), world.file("other", &noise(20_000, 3)).path);
@@ -182,7 +125,7 @@ async fn file_that_changes_meanwhile_is_refused() {
     for change in changes {
         world.file("film.ts", &noise(20_000, 2));
         world.at_change(5, change);
-        let error = world.publish(film.clone()).await.unwrap_err();
+        let error = world.try_publish(film.clone()).await.unwrap_err();
         assert!(matches!(error, PublishError::Changed(_)), "{error}");
         assert_eq!(world.stored(), before);
     }
@@ -190,13 +133,12 @@ async fn file_that_changes_meanwhile_is_refused() {
 
 #[tokio::test]
 async fn local_content_is_the_published_one() {
-    let (world, _lock) = World::new().await;
+    let mut world = World::new().await;
+    world.publishing = Config::default();
     let bytes = noise(2_500_000, 12);
     let request = world.file("film.mp4", &bytes);
     let path = request.path.clone();
-    let config = Config::default();
-    let published = publish(request, &config, &world.origin, &world.disk, &world.progress);
-    let (published, shards) = published.await.unwrap();
+    let (published, shards) = world.try_publish(request).await.unwrap();
 
     let progress = watch::Sender::new(Progress::START);
     let watched = progress.subscribe();
@@ -222,10 +164,10 @@ async fn local_content_is_the_published_one() {
 
 #[tokio::test]
 async fn failed_or_cancelled_publication_leaves_nothing() {
-    let (world, _lock) = World::new().await;
+    let world = World::new().await;
     // Both films begin with the same three shards.
     let (one, two) = (noise(5000, 4), [&noise(5000, 4)[..3000], &noise(5000, 5)].concat());
-    world.publish(world.file("one", &one)).await.unwrap();
+    world.publish("one", &one).await;
     let state = || (world.stored(), world.origin.status(), world.origin.records(true, usize::MAX));
     let before = state();
     for (n, fails) in (1..).flat_map(|n| [(n, true), (n, false)]) {
@@ -238,7 +180,7 @@ async fn failed_or_cancelled_publication_leaves_nothing() {
             cancel.cancel();
             Ok(())
         });
-        let result = world.publish(request).await;
+        let result = world.try_publish(request).await;
         world.files.set_faults(None);
         match result {
             // All changes succeeded, except perhaps for the journal's removal.
@@ -260,39 +202,39 @@ async fn failed_or_cancelled_publication_leaves_nothing() {
 #[tokio::test]
 async fn film_that_cannot_fit_is_refused_at_once() {
     let config = crate::Config { origin_blobs: 8, origin_contents: 1, ..Default::default() };
-    let (world, _lock) = World::with(config).await;
+    let world = World::with(config).await;
     let before = world.stored();
-    let error = world.publish(world.file("long", &noise(8000, 6))).await.unwrap_err();
+    let error = world.try_publish(world.file("long", &noise(8000, 6))).await.unwrap_err();
     let text = error.to_string();
     assert!(text.contains("needs 9 blobs, but only 8 of 8 are left"), "{text}");
     assert_eq!(world.stored(), before);
     let film = world.file("film", &noise(7000, 7));
-    world.publish(film.clone()).await.unwrap();
+    world.try_publish(film.clone()).await.unwrap();
     // It is stored already, so it needs no room.
-    world.publish(film).await.unwrap();
-    let error = world.publish(world.file("other", b"x")).await.unwrap_err();
+    world.try_publish(film).await.unwrap();
+    let error = world.try_publish(world.file("other", b"x")).await.unwrap_err();
     assert!(error.to_string().contains("origin_blobs"), "{error}");
 
     let config = crate::Config { reserve: u64::MAX / 2, ..Default::default() };
-    let (world, _lock) = World::with(config).await;
-    let error = world.publish(world.file("film", b"x")).await.unwrap_err().to_string();
+    let world = World::with(config).await;
+    let error = world.try_publish(world.file("film", b"x")).await.unwrap_err().to_string();
     assert!(error.contains("shards.store.reserve") && error.contains("needs 1 MiB"), "{error}");
 }
 
 #[tokio::test]
 async fn leftovers_of_old_versions_make_room() {
     let config = crate::Config { origin_blobs: 5, ..Default::default() };
-    let (world, _lock) = World::with(config).await;
+    let world = World::with(config).await;
     for seed in 0..3 {
         let bytes = noise(1000, seed);
         world.origin.put(BlobId::of(&bytes), bytes.into()).await.unwrap();
     }
-    world.publish(world.file("short", &noise(1000, 8))).await.unwrap();
+    world.publish("short", &noise(1000, 8)).await;
     assert_eq!(world.origin.status().blobs, 5);
     // Deleting them would not suffice, so they stay.
-    world.publish(world.file("long", &noise(4000, 9))).await.unwrap_err();
+    world.try_publish(world.file("long", &noise(4000, 9))).await.unwrap_err();
     assert_eq!(world.origin.status().blobs, 5);
-    world.publish(world.file("fits", &noise(2000, 9))).await.unwrap();
+    world.publish("fits", &noise(2000, 9)).await;
     assert_eq!(world.origin.status().blobs, 5);
 }
 
@@ -327,19 +269,18 @@ proptest! {
     fn only_blobs_of_listed_contents_are_stored(actions in prop::collection::vec(action(), 1..12)) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let (mut world, mut lock) = World::new().await;
+            let mut world = World::new().await;
             let mut listed = BTreeMap::new();
             for action in actions {
                 match action {
                     Action::Publish(n) => {
-                        let published = world.publish(world.file(&n.to_string(), &film(n))).await;
-                        listed.insert(n, published.unwrap().0.content_id);
+                        listed.insert(n, world.publish(&n.to_string(), &film(n)).await.0);
                     }
                     Action::Cancel(n, change) => {
                         let request = world.file(&n.to_string(), &film(n));
                         let cancel = request.cancel.clone();
                         world.at_change(change, move || { cancel.cancel(); Ok(()) });
-                        if let Ok((published, _)) = world.publish(request).await {
+                        if let Ok((published, _)) = world.try_publish(request).await {
                             listed.insert(n, published.content_id);
                         }
                         world.files.set_faults(None);
@@ -350,21 +291,12 @@ proptest! {
                             prop_assert!(world.origin.remove_content(id).await.unwrap().is_none());
                         }
                     }
-                    Action::Restart => {
-                        drop(lock);
-                        world.origin = Origin::new(world.files.clone(), &crate::Config::default());
-                        lock = world.origin.open().await.unwrap();
-                    }
+                    Action::Restart => world.restart().await,
                 }
                 let mut expected = BTreeSet::new();
                 for (n, id) in &listed {
-                    let manifest = world.origin.read((*id).into()).await.unwrap().unwrap();
-                    let mut bytes = Vec::new();
-                    expected.insert(BlobId::from(*id));
-                    for part in Manifest::decode(&manifest).unwrap().shards() {
-                        expected.insert(part.id.into());
-                        bytes.extend(world.origin.read(part.id.into()).await.unwrap().unwrap());
-                    }
+                    let (shards, bytes) = world.read(*id).await;
+                    expected.extend(shards.into_iter().map(BlobId::from).chain([(*id).into()]));
                     prop_assert_eq!(bytes, film(*n));
                 }
                 prop_assert_eq!(world.origin.contents().len(), listed.len());

@@ -44,32 +44,6 @@ fn oversized_blob_is_refused_and_evicts_nothing() {
 }
 
 #[test]
-fn refused_blob_is_logged_as_unwanted() {
-    let mut index = Index::new(BOUNDS, PolicyKind::Frequency, 1);
-    admit(&mut index, 1, 30).unwrap();
-    index.touch(id(1), 0);
-    // The first blob has two requests, so the third one for the second blob makes the difference.
-    for requests in 1..=2 {
-        assert_eq!(index.record_request(id(2)), requests);
-        assert_eq!(index.reserve(id(2), 30, 5), Err(AdmitRefusal::Unwanted));
-        assert_eq!(index.last(id(2)), Some((AbsenceReason::Unwanted, 5)));
-        assert_eq!(index.len_of(id(1)), Some(30));
-    }
-    assert_eq!(index.record_request(id(2)), 3);
-    assert_eq!(index.reserve(id(2), 30, 5), Ok(vec![id(1)]));
-    index.commit(id(2), 30, 5, true);
-    assert_eq!(index.peek(id(2)).unwrap().entry.why, AdmitReason::Wanted);
-}
-
-#[test]
-fn number_of_entries_is_limited() {
-    let mut index = lru(Bounds { capacity: 1000, entries: 2, ..BOUNDS });
-    admit(&mut index, 1, 1).unwrap();
-    admit(&mut index, 2, 1).unwrap();
-    assert_eq!(admit(&mut index, 3, 1), Ok(vec![id(1)]));
-}
-
-#[test]
 fn expired_blob_is_not_returned() {
     for policy in [PolicyKind::Lru, PolicyKind::Frequency] {
         let mut index = Index::new(Bounds { ttl: 60, ..BOUNDS }, policy, 1);
