@@ -168,7 +168,7 @@ pub struct Summary {
 
 /// The contents of one storage node, and what it does with them. About 100 bytes for each content
 /// of which it is among the first [`MAX_LINE`](crate::MAX_LINE) nodes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Plan {
     timing: Timing,
     contents: BTreeMap<u32, Entry>,
@@ -180,7 +180,7 @@ pub struct Plan {
     ready: BTreeSet<(u8, Reverse<u32>)>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Entry {
     registration: Option<Registration>,
     /// Position of this node in the order of responsibility.
@@ -200,9 +200,10 @@ struct Entry {
     idle_since: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Step {
     /// Nothing to do.
+    #[default]
     Rest,
     /// The next task begins at this time.
     Due(Duration),
@@ -222,21 +223,6 @@ enum Need {
 }
 
 impl Entry {
-    fn new(now: Duration) -> Self {
-        Self {
-            registration: None,
-            rank: None,
-            stored: Stored::Nothing,
-            is_offered: false,
-            is_abandoned: false,
-            is_evicted: false,
-            low_counts: 0,
-            failures: 0,
-            step: Step::Rest,
-            idle_since: now,
-        }
-    }
-
     /// Number of copies; 0 unless the content is active.
     fn copies(&self) -> u8 {
         self.registration.filter(|it| it.is_active).map_or(0, |it| it.copies)
@@ -324,13 +310,7 @@ impl Entry {
 impl Plan {
     /// A plan without contents.
     pub fn new(timing: Timing) -> Self {
-        Self {
-            timing,
-            contents: BTreeMap::new(),
-            unread: BTreeSet::new(),
-            due: BTreeSet::new(),
-            ready: BTreeSet::new(),
-        }
+        Self { timing, ..Self::default() }
     }
 
     /// Replaces the assignment of the contents in `numbers`, as [`Placement::assigned`] lists it.
@@ -601,7 +581,10 @@ impl Plan {
 
     /// Changes an entry and its places in the queues. One without any state is dropped.
     fn update(&mut self, content: u32, now: Duration, change: impl FnOnce(&mut Entry)) {
-        let entry = self.contents.entry(content).or_insert_with(|| Entry::new(now));
+        let entry = self
+            .contents
+            .entry(content)
+            .or_insert_with(|| Entry { idle_since: now, ..Entry::default() });
         let before = entry.step;
         change(entry);
         let Entry { registration, rank, stored, is_offered, step, .. } = *entry;

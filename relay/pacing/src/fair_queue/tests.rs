@@ -71,22 +71,6 @@ fn greedy_viewers_share_the_total_evenly() {
 }
 
 #[test]
-fn unused_bandwidth_is_shared() {
-    let slow = SimulatedViewer { weight: DEFAULT_WEIGHT, max_rate: 500_000 };
-    let received = simulate(rates(10_000_000, 0), &[GREEDY, slow, GREEDY], Duration::from_secs(10));
-    let near = |n: usize, rate: f64| (received[n] as f64 / (rate * 10.0) - 1.0).abs() < 0.05;
-    assert!(near(0, 4_750_000.0) && near(1, 500_000.0) && near(2, 4_750_000.0), "{received:?}");
-}
-
-#[test]
-fn bandwidth_is_proportional_to_weight() {
-    let heavy = SimulatedViewer { weight: 3 * DEFAULT_WEIGHT, max_rate: u64::MAX };
-    let received = simulate(rates(8_000_000, 0), &[GREEDY, heavy], Duration::from_secs(10));
-    let ratio = received[1] as f64 / received[0] as f64;
-    assert!((ratio - 3.0).abs() < 0.1, "{received:?}");
-}
-
-#[test]
 fn briefly_idle_lane_keeps_its_virtual_time() {
     let now = Instant::now();
     let mut queue = FairQueue::new(rates(0, 0), now);

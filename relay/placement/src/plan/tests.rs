@@ -8,13 +8,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 const ACTIVE: Registration =
     Registration { bytes: 10, copies: 3, is_active: true, rest: Duration::ZERO };
 
-fn plan() -> Plan {
-    Plan::new(Timing::default())
-}
-
 /// A plan with a content that is assigned to this node first.
 fn assigned(content: u32) -> Plan {
-    let mut plan = plan();
+    let mut plan = Plan::default();
     plan.assign(content, Some(0), Duration::ZERO);
     plan.register(content, ACTIVE, Duration::ZERO);
     plan
@@ -22,7 +18,7 @@ fn assigned(content: u32) -> Plan {
 
 #[test]
 fn endangered_contents_are_fetched_first() {
-    let mut plan = plan();
+    let mut plan = Plan::default();
     let now = Duration::ZERO;
     plan.assign_all(0..9, [(1, 0), (2, 2), (3, 1), (4, 3)], now);
     assert_eq!(plan.unread(9), [1, 2, 3, 4]);
@@ -49,7 +45,7 @@ fn endangered_contents_are_fetched_first() {
 
 #[test]
 fn newest_of_many_undelivered_contents_comes_first() {
-    let mut plan = Plan::new(Timing::default());
+    let mut plan = Plan::default();
     let now = Duration::ZERO;
     plan.assign_all(0..100, (0..100).map(|content| (content, 0)), now);
     (0..100).for_each(|content| plan.register(content, ACTIVE, now));
@@ -85,7 +81,7 @@ fn undelivered_content_is_tried_ever_less() {
 
 #[test]
 fn part_without_new_data_is_deleted_after_a_day() {
-    let mut plan = plan();
+    let mut plan = Plan::default();
     // A client offers it to a node that is only next in line, and leaves.
     assert!(plan.offer(1, ACTIVE, Duration::ZERO));
     plan.fetched(1, Stored::Partly, true, HOUR);
@@ -117,7 +113,7 @@ fn part_of_an_assigned_content_stays() {
 
 #[test]
 fn failed_deletion_pauses() {
-    let mut plan = plan();
+    let mut plan = Plan::default();
     assert!(plan.offer(1, ACTIVE, Duration::ZERO));
     plan.fetched(1, Stored::Partly, false, 25 * HOUR);
     assert_eq!(plan.next_task(25 * HOUR), Some(Task::Delete(1)));
@@ -244,6 +240,7 @@ fn copies_for_others_give_way_last() {
 }
 
 /// Storage nodes, their plans and disks, and the contents. Transfers take no time.
+#[derive(Default)]
 struct World {
     nodes: Vec<(Node, Plan, BTreeSet<u32>)>,
     /// Nodes that left in good order and still run.
@@ -254,16 +251,12 @@ struct World {
 }
 
 impl World {
-    fn new() -> Self {
-        Self { nodes: vec![], left: vec![], contents: 0, next_index: 0, now: Duration::ZERO }
-    }
-
     fn join(&mut self, units: u32) {
         let index = self.next_index;
         self.next_index += 1;
         let [account, ..] = index.to_le_bytes();
         let node = Node { index, account: [account; 32], units, seed: u64::from(index) * 77 };
-        self.nodes.push((node, plan(), BTreeSet::new()));
+        self.nodes.push((node, Plan::default(), BTreeSet::new()));
         self.assign();
     }
 
@@ -385,7 +378,7 @@ proptest! {
     /// ends on exactly the nodes that the hash names.
     #[test]
     fn contents_end_on_their_nodes(events in prop::collection::vec(event(), 1..25)) {
-        let mut world = World::new();
+        let mut world = World::default();
         (0..6).for_each(|units| world.join(units + 1));
         for event in events {
             match event {
