@@ -15,7 +15,10 @@ use libp2p::{
     tcp, yamux,
 };
 use nsn_p2p::{Multiaddr, PeerId, Protocols};
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 /// The key pair whose secret key consists of this byte, 32 times.
 pub fn keypair(secret: u8) -> Keypair {
@@ -88,5 +91,41 @@ pub async fn run_until<B: NetworkBehaviour, T>(
             done = &mut other => return done,
             _ = swarm.select_next_some() => {}
         }
+    }
+}
+
+/// Time since the Unix epoch.
+pub fn unix_now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The payload of messages whose latency is measured: the time of creation in nanoseconds since the Unix epoch, then
+/// padding.
+pub fn stamped(now: Duration, size: usize) -> Vec<u8> {
+    let nanos = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+    let mut payload = nanos.to_be_bytes().to_vec();
+    payload.resize(size.max(payload.len()), 0x55);
+    payload
+}
+
+/// Age of a payload from [`stamped`]; `None` for other payloads.
+pub fn since_stamp(payload: &[u8], now: Duration) -> Option<Duration> {
+    let stamp = payload.first_chunk::<8>()?;
+    now.checked_sub(Duration::from_nanos(u64::from_be_bytes(*stamp)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stamp_yields_the_age() {
+        let created = Duration::from_secs(1_800_000_000);
+        let payload = stamped(created, 100);
+        assert_eq!(payload.len(), 100);
+        let age = since_stamp(&payload, created + Duration::from_millis(5));
+        assert_eq!(age, Some(Duration::from_millis(5)));
+        assert_eq!(since_stamp(&payload, created - Duration::from_millis(5)), None);
+        assert_eq!(since_stamp(&[1, 2], created), None);
     }
 }

@@ -9,7 +9,8 @@ use tokio::process::Command;
 
 const SWARM: &str = env!("CARGO_BIN_EXE_nsn-swarm");
 
-async fn swarm(args: &[&str]) -> (bool, Vec<Value>, String) {
+async fn swarm(options: &str) -> (bool, Vec<Value>, String) {
+    let args = options.split_whitespace();
     let output = Command::new(SWARM).args(args).stdin(Stdio::null()).output().await.unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let lines = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -29,27 +30,12 @@ async fn load_and_compare(listen: &str, topic: Topic) {
         }
         authors
     });
-    let args = [
-        "--against",
-        &address,
-        "--topic",
-        topic.label(),
-        "--peers",
-        "8",
-        "--rate",
-        "40",
-        "--size",
-        "100",
-        "--ramp",
-        "0",
-        "--misbehave",
-        "malformed",
-        "--duration",
-        "2",
-        "--linger",
-        "0.5",
-    ];
-    let (success, lines, stderr) = swarm(&args).await;
+    let options = format!(
+        "--against {address} --topic {} --peers 8 --rate 40 --size 100 --ramp 0 \
+         --misbehave malformed --duration 2 --linger 0.5",
+        topic.label()
+    );
+    let (success, lines, stderr) = swarm(&options).await;
     assert!(success, "{stderr}");
     assert!(node.metric(refused(topic.label(), "malformed")) >= 1.0);
     node.stop().await.unwrap().unwrap();
@@ -114,26 +100,11 @@ async fn misbehaviour_is_counted_by_the_node() {
     ];
     for (seed, (kind, metric, min)) in (1..).zip(kinds) {
         let before = node.metric(metric);
-        let seed = seed.to_string();
-        let (success, lines, stderr) = swarm(&[
-            "--against",
-            &address,
-            "--topic",
-            "tasks",
-            "--peers",
-            "0",
-            "--seed",
-            &seed,
-            "--misbehave",
-            kind,
-            "--bad-rate",
-            "20",
-            "--duration",
-            "1",
-            "--linger",
-            "0",
-        ])
-        .await;
+        let options = format!(
+            "--against {address} --topic tasks --peers 0 --seed {seed} --misbehave {kind} \
+             --bad-rate 20 --duration 1 --linger 0"
+        );
+        let (success, lines, stderr) = swarm(&options).await;
         assert!(success, "{kind}: {stderr}");
         node.wait_for_metric(metric, before + 1.0).await.unwrap();
         let summary = lines.last().unwrap();
@@ -147,8 +118,7 @@ async fn misbehaviour_is_counted_by_the_node() {
 
 #[tokio::test]
 async fn load_tool_starts_its_own_node_by_default() {
-    let (success, lines, stderr) =
-        swarm(&["--peers", "3", "--ramp", "0", "--duration", "1", "--linger", "0.2"]).await;
+    let (success, lines, stderr) = swarm("--peers 3 --ramp 0 --duration 1 --linger 0.2").await;
     assert!(success, "{stderr}");
     let summary = lines.last().unwrap();
     assert_eq!(summary["connected"], 3, "{summary}");
@@ -158,7 +128,7 @@ async fn load_tool_starts_its_own_node_by_default() {
 #[tokio::test]
 async fn load_tool_rejects_public_addresses() {
     let target = "/ip4/8.8.8.8/tcp/9000/p2p/12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN";
-    let (success, lines, stderr) = swarm(&["--against", target]).await;
+    let (success, lines, stderr) = swarm(&format!("--against {target}")).await;
     assert!(!success && lines.is_empty());
     assert!(stderr.contains("test networks only"), "{stderr}");
 }

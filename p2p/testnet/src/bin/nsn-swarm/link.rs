@@ -3,7 +3,7 @@
 use crate::{
     dial::Dialled,
     negotiate,
-    tally::{Count, ErrorKind, Tally},
+    tally::{ErrorKind, Tally},
     wire::{MAX_FRAME, Received},
 };
 use futures::{
@@ -14,14 +14,17 @@ use futures::{
 };
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt, SubstreamBox};
 use nsn_p2p::gossip::Envelope;
-use nsn_testnet::wire::read_framed;
+use nsn_testnet::{
+    stock::{since_stamp, unix_now},
+    wire::read_framed,
+};
 use std::{
     future::{Future, poll_fn},
     io,
     pin::pin,
     sync::Arc,
     task::{Context, Poll},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 use tokio::time::{sleep, timeout};
 
@@ -158,39 +161,23 @@ async fn listen(stream: SubstreamBox, inbound: InboundConfig) {
 async fn read_gossip(stream: &mut BufReader<SubstreamBox>, tally: &Tally) -> io::Result<()> {
     loop {
         let body = read_framed(stream, MAX_FRAME).await?;
-        tally.add(Count::Received, body.len() as u64);
+
         let received = Received::read(&body)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "no gossip"))?;
-        tally.add(Count::Grafts, received.grafts);
-        tally.add(Count::Prunes, received.prunes);
-        tally.add(Count::Wanted, received.wanted);
+        tally.record(|counts| {
+            counts.received_bytes += body.len() as u64;
+            counts.delivered += received.data.len() as u64;
+            counts.grafts += received.grafts;
+            counts.prunes += received.prunes;
+            counts.wanted += received.wanted;
+        });
         for data in received.data {
-            tally.add(Count::Delivered, 1);
             let payload = Envelope::from_bytes(data).map(|envelope| envelope.payload);
             if let Some(took) = payload.ok().as_deref().and_then(|p| since_stamp(p, unix_now())) {
-                tally.latency(took);
+                tally.record(|counts| counts.latencies.push(took.as_secs_f64() * 1e3));
             }
         }
     }
-}
-
-pub(crate) fn unix_now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
-}
-
-/// The payload of honest messages: the time of creation in nanoseconds since the Unix epoch, then
-/// padding.
-pub(crate) fn stamped(now: Duration, size: usize) -> Vec<u8> {
-    let nanos = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-    let mut payload = nanos.to_be_bytes().to_vec();
-    payload.resize(size.max(payload.len()), 0x55);
-    payload
-}
-
-/// Age of a payload from [`stamped`]; `None` for other payloads.
-fn since_stamp(payload: &[u8], now: Duration) -> Option<Duration> {
-    let stamp = payload.first_chunk::<8>()?;
-    now.checked_sub(Duration::from_nanos(u64::from_be_bytes(*stamp)))
 }
 
 /// Returns once the node has closed the stream. A writer may not notice, because Yamux drops data
@@ -203,20 +190,4 @@ pub(crate) async fn ended(mut end: OutletEnd) {
 pub(crate) async fn write(outlet: &mut Outlet, frame: &[u8]) -> Result<(), ErrorKind> {
     outlet.write_all(frame).await.map_err(|_| ErrorKind::Stream)?;
     outlet.flush().await.map_err(|_| ErrorKind::Stream)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stamp_yields_the_age() {
-        let created = Duration::from_secs(1_800_000_000);
-        let payload = stamped(created, 100);
-        assert_eq!(payload.len(), 100);
-        let age = since_stamp(&payload, created + Duration::from_millis(5));
-        assert_eq!(age, Some(Duration::from_millis(5)));
-        assert_eq!(since_stamp(&payload, created - Duration::from_millis(5)), None);
-        assert_eq!(since_stamp(&[1, 2], created), None);
-    }
 }

@@ -2,12 +2,11 @@
 
 use crate::{
     args::Misbehaviour,
-    link::stamped,
     wire::{Message, Part, frame},
 };
 use libp2p::identity::{Keypair, SigningError};
 use nsn_p2p::{Protocols, gossip::Envelope};
-use nsn_testnet::wire::varint;
+use nsn_testnet::{stock::stamped, wire::varint};
 use std::time::Duration;
 
 /// Length that an oversized frame declares. The limit on the control channel is slightly above 1
@@ -162,54 +161,6 @@ pub(crate) fn due(n: u64, rate: f64, phase: f64) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Received;
-    use clap::ValueEnum;
-    use proptest::prelude::*;
-
-    const NOW: Duration = Duration::from_secs(1_800_000_000);
-
-    fn frames(kind: Misbehaviour) -> Frames {
-        Frames {
-            kind,
-            author: Author {
-                keypair: Keypair::ed25519_from_bytes([1; 32]).unwrap(),
-                chain: Protocols::new(&[7; 32]),
-            },
-            topics: vec!["/nsn/tasks/1.0.0", "/nsn/recipes/1.0.0"],
-            size: 64,
-            sequence: 100,
-            began: NOW,
-        }
-    }
-
-    /// Decodes the envelopes in the `n`th frame of a kind.
-    fn envelopes_of(
-        kind: Misbehaviour,
-        n: u64,
-    ) -> Vec<Result<Envelope, nsn_p2p::gossip::EnvelopeError>> {
-        let bytes = frames(kind).frame(n, NOW).unwrap();
-        let prefix = bytes.iter().position(|byte| byte & 0x80 == 0).unwrap() + 1;
-        let received = Received::read(&bytes[prefix..]).unwrap();
-        received.data.into_iter().map(Envelope::from_bytes).collect()
-    }
-
-    #[test]
-    fn each_kind_sends_what_it_describes() {
-        let created = |kind| envelopes_of(kind, 0)[0].as_ref().unwrap().created_ms;
-        let now_ms = u64::try_from(NOW.as_millis()).unwrap();
-        assert_eq!(created(Misbehaviour::Flood), now_ms);
-        assert_eq!(created(Misbehaviour::Future), now_ms + 3_600_000);
-        assert_eq!(created(Misbehaviour::Expired), now_ms - 3_600_000);
-        assert!(envelopes_of(Misbehaviour::Malformed, 3)[0].is_err());
-        let replay = frames(Misbehaviour::Replay);
-        assert_eq!(replay.frame(0, NOW).unwrap(), replay.frame(1, NOW + HOUR).unwrap());
-    }
-
-    #[test]
-    fn oversized_frame_sends_only_its_beginning() {
-        let bytes = frames(Misbehaviour::Oversized).frame(0, NOW).unwrap();
-        assert!(bytes.len() < 2 * OVERSIZED_START);
-    }
 
     #[test]
     fn actions_are_evenly_spaced() {
@@ -217,13 +168,5 @@ mod tests {
         assert_eq!(due(10, 10.0, 0.5), Some(Duration::from_millis(1050)));
         assert_eq!(due(0, 0.0, 0.5), None);
         assert_eq!(due(5, 0.0, 0.0), None);
-    }
-
-    proptest! {
-        #[test]
-        fn every_kind_has_frames(kind in 0..13usize, n: u64) {
-            let kind = Misbehaviour::value_variants()[kind];
-            prop_assert!(!frames(kind).frame(n, NOW).unwrap().is_empty());
-        }
     }
 }

@@ -1,15 +1,16 @@
 //! A light peer: connects, runs its script, and reconnects.
 
 use crate::{
-    args::{Misbehaviour, Target},
+    args::{Args, Misbehaviour, Target},
     dial::dial,
-    link::{InboundConfig, Link, Outlet, OutletEnd, Reading, ended, unix_now, write},
+    link::{InboundConfig, Link, Outlet, OutletEnd, Reading, ended, write},
     misbehaviour::{Author, Frames, due},
-    tally::{Count, ErrorKind, Tally},
+    tally::{ErrorKind, Tally},
     wire::{Part, frame},
 };
 use libp2p::identity::Keypair;
 use nsn_p2p::Protocols;
+use nsn_testnet::stock::{light_peer_secret, unix_now};
 use std::{net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// Shared by all peers of a run.
 pub(crate) struct Shared {
+    pub(crate) args: Args,
     pub(crate) target: Target,
     /// Protocol names of the chain.
     pub(crate) chain: Protocols,
@@ -56,18 +58,23 @@ pub(crate) enum Script {
 }
 
 impl Peer {
+    /// The `index`th peer with this role.
+    pub(crate) fn new(shared: &Arc<Shared>, role: &str, index: u32) -> Option<Self> {
+        let secret = light_peer_secret(shared.args.seed, role, index);
+        let keypair = Keypair::ed25519_from_bytes(secret).ok()?;
+        let source = shared.args.source(shared.target.ip, role == "honest", index);
+        Some(Self { keypair, source, shared: shared.clone() })
+    }
+
     /// Runs the script until the end of the run, and reconnects whenever the connection is lost.
     pub(crate) async fn run(self, script: Script) {
         let mut wait = RETRY_BASE;
         let stop = self.shared.stop.clone();
         while !stop.is_cancelled() {
             let started = Instant::now();
-            if let Err(error) = self.run_once(script).await {
-                self.shared.tally.record_error(error);
-                // After a long connection, the next wait is short again.
-                if started.elapsed() > RETRY_MAX {
-                    wait = RETRY_BASE;
-                }
+            // After a long connection, the next wait is short again.
+            if !self.run_once(script).await && started.elapsed() > RETRY_MAX {
+                wait = RETRY_BASE;
             }
             if matches!(script, Script::Misbehave { kind: Misbehaviour::ConnectDisconnect, rate } if rate > 0.0)
             {
@@ -81,18 +88,23 @@ impl Peer {
         }
     }
 
-    /// Runs the script on a single connection. Returns `Ok` at the end of the run.
-    ///
-    /// # Errors
-    /// The reason if the connection ends earlier.
-    pub(crate) async fn run_once(&self, script: Script) -> Result<(), ErrorKind> {
+    /// Runs the script on a single connection. Returns whether that lasted until the end of the
+    /// script or the run; otherwise it records the reason.
+    pub(crate) async fn run_once(&self, script: Script) -> bool {
+        self.try_once(script)
+            .await
+            .inspect_err(|error| self.shared.tally.record_error(*error))
+            .is_ok()
+    }
+
+    async fn try_once(&self, script: Script) -> Result<(), ErrorKind> {
         let stop = self.shared.stop.clone();
         let connected = tokio::select! {
             () = stop.cancelled() => return Ok(()),
             connected = self.connect(script) => connected?,
         };
         let (mut link, outlet, end) = connected;
-        self.shared.tally.add(Count::Connects, 1);
+        self.shared.tally.record(|counts| counts.connects += 1);
         let work = async {
             tokio::select! {
                 () = stop.cancelled() => Ok(()),
@@ -104,13 +116,13 @@ impl Peer {
         if result.is_ok() {
             link.close().await;
         }
-        self.shared.tally.add(Count::Ended, 1);
+        self.shared.tally.record(|counts| counts.ended += 1);
         result
     }
 
     async fn connect(&self, script: Script) -> Result<(Link, Outlet, OutletEnd), ErrorKind> {
         let Shared { target, protocol, topics, tally, .. } = &*self.shared;
-        tally.add(Count::Attempts, 1);
+        tally.record(|counts| counts.attempts += 1);
         let dialled = dial(target, self.source, &self.keypair).await.map_err(|error| {
             tracing::debug!(target: "nsn::overlay", peer = %target.peer, %error, "dial failed");
             ErrorKind::Dial
@@ -156,7 +168,7 @@ impl Peer {
                 .honest(topic, first.wrapping_add(n), *size, unix_now())
                 .map_err(|_| ErrorKind::Malformed)?;
             write(outlet, &frame(&[Part::Publish(&message)])).await?;
-            tally.add(Count::Published, 1);
+            tally.record(|counts| counts.published += 1);
         }
         Ok(())
     }
@@ -181,7 +193,7 @@ impl Peer {
             match kind {
                 Misbehaviour::NeverRead => self.wait(started, None).await,
                 Misbehaviour::ConnectDisconnect => {
-                    tally.add(Count::Abuse, 1);
+                    tally.record(|counts| counts.abuse += 1);
                     self.wait(started, due(1, rate, 0.0)).await;
                     return Ok(());
                 }
@@ -199,7 +211,7 @@ impl Peer {
             } else {
                 write(outlet, &bytes).await?;
             }
-            tally.add(Count::Abuse, 1);
+            tally.record(|counts| counts.abuse += 1);
         }
         Ok(())
     }

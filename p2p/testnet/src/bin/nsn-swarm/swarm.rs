@@ -4,14 +4,12 @@ use crate::{
     args::{Args, Misbehaviour, Target},
     misbehaviour::due,
     peer::{Peer, Script, Shared},
-    tally::{Numbers, Tally},
+    tally::{Line, Period, Tally},
 };
-use libp2p::identity::Keypair;
 use nsn_p2p::{
     Protocols,
     gossip::{Channel, Topic},
 };
-use nsn_testnet::stock::light_peer_secret;
 use serde_json::json;
 use std::{
     io::{self, Write},
@@ -34,7 +32,6 @@ const LEAVE: Duration = Duration::from_secs(3);
 const MAX_LISTED_PEERS: usize = 64;
 
 struct Swarm {
-    args: Args,
     shared: Arc<Shared>,
     tasks: TaskTracker,
     started: Instant,
@@ -64,8 +61,9 @@ pub(crate) async fn run(
         stop_sending: CancellationToken::new(),
         stop: CancellationToken::new(),
         target,
+        args,
     });
-    let swarm = Swarm { args, shared, tasks: TaskTracker::new(), started: Instant::now() };
+    let swarm = Swarm { shared, tasks: TaskTracker::new(), started: Instant::now() };
     swarm.print_start(out)?;
     swarm.start_burst();
     swarm.start_honest_peers();
@@ -75,56 +73,45 @@ pub(crate) async fn run(
 }
 
 impl Swarm {
-    fn peer(&self, role: &str, index: u32) -> io::Result<Peer> {
-        let secret = light_peer_secret(self.args.seed, role, index);
-        let keypair = Keypair::ed25519_from_bytes(secret).map_err(io::Error::other)?;
-        let source = self.args.source(self.shared.target.ip, role == "honest", index);
-        Ok(Peer { keypair, source, shared: self.shared.clone() })
-    }
-
     fn misbehaviours(&self) -> impl Iterator<Item = (u32, Misbehaviour)> + '_ {
         let each = |m: &crate::args::Misbehaving| std::iter::repeat_n(m.kind, m.peers.into());
-        (0..).zip(self.args.misbehave.iter().flat_map(each))
+        (0..).zip(self.shared.args.misbehave.iter().flat_map(each))
     }
 
     fn print_start(&self, out: &mut impl Write) -> io::Result<()> {
         let mut misbehaving = Vec::new();
         for (index, kind) in self.misbehaviours().take(MAX_LISTED_PEERS) {
-            let peer = self.peer("bad", index)?.keypair.public().to_peer_id().to_string();
+            let Some(peer) = Peer::new(&self.shared, "bad", index) else { continue };
+            let peer = peer.keypair.public().to_peer_id().to_string();
             misbehaving.push(json!({ "peer": peer, "kind": format!("{kind:?}") }));
         }
         let target = self.shared.target.addr.to_string();
         let line = json!({
             "event": "start",
             "target": target,
-            "peers": self.args.peers,
-            "burst": self.args.burst,
-            "seed": self.args.seed,
+            "peers": self.shared.args.peers,
+            "burst": self.shared.args.burst,
+            "seed": self.shared.args.seed,
             "misbehaving": misbehaving,
         });
         writeln!(out, "{line}")
     }
 
     fn start_burst(&self) {
-        for index in 0..self.args.burst {
-            let Ok(peer) = self.peer("burst", index) else { continue };
-            self.tasks.spawn(async move {
-                let script = Script::Hold(Duration::MAX / 4);
-                if let Err(error) = peer.run_once(script).await {
-                    peer.shared.tally.record_error(error);
-                }
-            });
+        for index in 0..self.shared.args.burst {
+            let Some(peer) = Peer::new(&self.shared, "burst", index) else { continue };
+            self.tasks.spawn(async move { peer.run_once(Script::Hold(Duration::MAX / 4)).await });
         }
     }
 
     fn start_honest_peers(&self) {
-        let count = self.args.peers;
-        let rate = self.args.rate.0 / f64::from(count.max(1));
+        let count = self.shared.args.peers;
+        let rate = self.shared.args.rate.0 / f64::from(count.max(1));
         for index in 0..count {
-            let Ok(peer) = self.peer("honest", index) else { continue };
+            let Some(peer) = Peer::new(&self.shared, "honest", index) else { continue };
             let phase = f64::from(index) / f64::from(count);
             // A ramp of zero connects all peers at once.
-            let at = due(index.into(), self.args.ramp.0, 0.0).unwrap_or_default();
+            let at = due(index.into(), self.shared.args.ramp.0, 0.0).unwrap_or_default();
             let at = self.started + at;
             self.tasks.spawn(async move {
                 sleep_until(at).await;
@@ -134,35 +121,26 @@ impl Swarm {
     }
 
     fn start_misbehaving_peers(&self) {
-        let rate = self.args.bad_rate.0;
+        let rate = self.shared.args.bad_rate.0;
         for (index, kind) in self.misbehaviours() {
-            let Ok(peer) = self.peer("bad", index) else { continue };
+            let Some(peer) = Peer::new(&self.shared, "bad", index) else { continue };
             self.tasks.spawn(peer.run(Script::Misbehave { kind, rate }));
         }
     }
 
     fn start_churn(&self) {
-        let rate = self.args.churn.0;
+        let rate = self.shared.args.churn.0;
         if rate <= 0.0 {
             return;
         }
         let permits = Arc::new(Semaphore::new(MAX_CHURN));
         let (shared, tasks, started) = (self.shared.clone(), self.tasks.clone(), self.started);
-        let mut peers = (0..u32::MAX).map_while({
-            let (args, shared) = (self.args.clone(), self.shared.clone());
-            move |index| {
-                let secret = light_peer_secret(args.seed, "churn", index);
-                let keypair = Keypair::ed25519_from_bytes(secret).ok()?;
-                let source = args.source(shared.target.ip, false, index);
-                Some(Peer { keypair, source, shared: shared.clone() })
-            }
-        });
         self.tasks.spawn(async move {
-            for n in 0.. {
-                let at = started + due(n, rate, 0.0).unwrap_or_default();
+            for n in 0..u32::MAX {
+                let at = started + due(n.into(), rate, 0.0).unwrap_or_default();
                 let next = async {
                     sleep_until(at).await;
-                    permits.clone().acquire_owned().await.ok().zip(peers.next())
+                    permits.clone().acquire_owned().await.ok().zip(Peer::new(&shared, "churn", n))
                 };
                 let next = tokio::select! {
                     () = shared.stop_sending.cancelled() => None,
@@ -170,9 +148,7 @@ impl Swarm {
                 };
                 let Some((permit, peer)) = next else { return };
                 tasks.spawn(async move {
-                    if let Err(error) = peer.run_once(Script::Hold(CHURN_HOLD)).await {
-                        peer.shared.tally.record_error(error);
-                    }
+                    peer.run_once(Script::Hold(CHURN_HOLD)).await;
                     drop(permit);
                 });
             }
@@ -180,27 +156,19 @@ impl Swarm {
     }
 
     async fn report(self, out: &mut impl Write, interrupted: &CancellationToken) -> io::Result<()> {
-        let Self { args, shared, tasks, started } = self;
-        let stop_sending_at = started + Duration::from_secs_f64(args.duration.0);
-        let stop_at = stop_sending_at + Duration::from_secs_f64(args.linger.0);
+        let Self { shared, tasks, started } = self;
+        let stop_sending_at = started + Duration::from_secs_f64(shared.args.duration.0);
+        let stop_at = stop_sending_at + Duration::from_secs_f64(shared.args.linger.0);
         let mut seconds = interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         seconds.tick().await;
-        // All counters start at zero.
-        let initial = Tally::default().snapshot();
-        let mut previous = initial.clone();
-        let mut print_line = |event, now: &Numbers, previous: &Numbers| {
-            let line = now.since(previous).line(event, started.elapsed(), now.connected());
+        let mut print = |line: Line| {
             writeln!(out, "{}", serde_json::to_string(&line)?)?;
             out.flush()
         };
         loop {
             tokio::select! {
-                _ = seconds.tick() => {
-                    let now = shared.tally.snapshot();
-                    print_line("second", &now, &previous)?;
-                    previous = now;
-                }
+                _ = seconds.tick() => print(shared.tally.end(Period::Second, started.elapsed()))?,
                 () = sleep_until(stop_sending_at), if !shared.stop_sending.is_cancelled() => {
                     shared.stop_sending.cancel();
                 }
@@ -208,7 +176,7 @@ impl Swarm {
                 () = interrupted.cancelled() => break,
             }
         }
-        let last = shared.tally.snapshot();
+        let summary = shared.tally.end(Period::Run, started.elapsed());
         shared.stop_sending.cancel();
         shared.stop.cancel();
         tasks.close();
@@ -219,6 +187,6 @@ impl Swarm {
                 "timed out waiting for peers to disconnect",
             );
         }
-        print_line("summary", &last, &initial)
+        print(summary)
     }
 }
