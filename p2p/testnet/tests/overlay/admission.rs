@@ -3,7 +3,7 @@
 
 use crate::{
     bare::{Bare, until_closed},
-    nodes::{identity, stop_all},
+    nodes::{QUIC, TCP, start_at, start_on, stop_all},
 };
 use libp2p::multiaddr::Protocol;
 use nsn_p2p::{
@@ -11,7 +11,7 @@ use nsn_p2p::{
     connections::{AutoSwitch, BanError, BanTarget, UnbanError},
     peers::{Changes, ConnectError},
 };
-use nsn_testnet::{self as testnet, Node, StaticReputation, stock::rsa};
+use nsn_testnet::{Node, StaticReputation, stock::rsa};
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -25,13 +25,11 @@ use tokio::{
 type Chain = Arc<StaticReputation>;
 
 fn start(n: u8, listen: &str, chain: &Chain, tweak: impl FnOnce(&mut Config)) -> Node {
-    let mut config = Config { listen: vec![listen.parse().unwrap()], ..testnet::config() };
-    tweak(&mut config);
-    Node::start(config, identity(n), testnet::GENESIS, chain).unwrap()
+    start_on(chain, n, vec![], |config| {
+        config.listen = vec![listen.parse().unwrap()];
+        tweak(config);
+    })
 }
-
-const TCP: &str = "/ip4/127.0.0.1/tcp/0";
-const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 
 /// A node that opens no connections by itself. Over QUIC it connects from this address; over TCP
 /// libp2p lets the system choose, which uses 127.0.0.1.
@@ -86,7 +84,7 @@ async fn wait_until_closed(mut stream: TcpStream) {
 
 #[tokio::test]
 async fn source_over_its_rate_is_refused_others_accepted() {
-    let node = start(1, TCP, &Chain::default(), |config| {
+    let node = start_at(1, &[TCP], vec![], |config| {
         config.admission.source_burst = 2;
         config.admission.source_rate = 1;
     });
@@ -103,7 +101,7 @@ async fn source_over_its_rate_is_refused_others_accepted() {
 
 #[tokio::test]
 async fn global_connection_rate_is_enforced() {
-    let node = start(1, TCP, &Chain::default(), |config| {
+    let node = start_at(1, &[TCP], vec![], |config| {
         config.admission.burst = 4;
         config.admission.rate = 1;
     });
@@ -116,7 +114,7 @@ async fn global_connection_rate_is_enforced() {
 
 #[tokio::test]
 async fn limits_per_ip_and_subnet_are_enforced() {
-    let node = start(1, TCP, &Chain::default(), |config| {
+    let node = start_at(1, &[TCP], vec![], |config| {
         config.admission.caps_by_address = AutoSwitch::On;
         config.admission.max_per_ip = 2;
         config.admission.max_per_ip_group = 3;
@@ -135,7 +133,7 @@ async fn limits_per_ip_and_subnet_are_enforced() {
 
 #[tokio::test]
 async fn stalled_handshakes_use_half_of_the_slots() {
-    let node = start(1, TCP, &Chain::default(), |config| {
+    let node = start_at(1, &[TCP], vec![], |config| {
         config.peers.max_pending_inbound = 4;
         config.admission.max_pending_per_source = 1;
     });
@@ -205,7 +203,7 @@ async fn one_peer_is_limited_in_its_connections() {
 
 #[tokio::test]
 async fn invalid_peer_keys_are_not_dialled() {
-    let node = start(1, TCP, &Chain::default(), |_| {});
+    let node = start_at(1, &[TCP], vec![], |_| {});
     let dial = |peer: String| {
         let addr: Multiaddr = format!("/ip4/127.0.0.1/tcp/9/p2p/{peer}").parse().unwrap();
         node.overlay.peers.connect(addr)
@@ -220,7 +218,7 @@ async fn invalid_peer_keys_are_not_dialled() {
 
 #[tokio::test]
 async fn peer_with_this_nodes_own_key_is_disconnected() {
-    let node = start(1, TCP, &Chain::default(), |_| {});
+    let node = start_at(1, &[TCP], vec![], |_| {});
     let addr = node.address().await.unwrap();
     let (peer, muxer) = Bare::new([1; 32]).dial(&addr).await.unwrap();
     assert_eq!(peer, node.peer_id());
@@ -282,7 +280,7 @@ async fn banned_peer_is_refused_until_unbanned() {
 
 #[tokio::test]
 async fn banned_address_is_disconnected_over_tcp() {
-    let node = start(1, TCP, &Chain::default(), |_| {});
+    let node = start_at(1, &[TCP], vec![], |_| {});
     let ip: BanTarget = "127.0.0.9".parse().unwrap();
     node.overlay.peers.ban(ip, None, String::new()).await.unwrap();
     wait_until_closed(open_tcp(&node, [127, 0, 0, 9]).await).await;
@@ -294,7 +292,7 @@ async fn banned_address_is_disconnected_over_tcp() {
 
 #[tokio::test]
 async fn invalid_bans_are_rejected_and_expired_ones_removed() {
-    let node = start(1, TCP, &Chain::default(), |config| config.admission.max_bans = 1);
+    let node = start_at(1, &[TCP], vec![], |config| config.admission.max_bans = 1);
     let ban = |target, duration| node.overlay.peers.ban(target, duration, String::new());
     let own = BanTarget::Peer(node.peer_id());
     assert_eq!(ban(own, None).await, Err(BanError::OwnKey));
@@ -311,7 +309,7 @@ async fn invalid_bans_are_rejected_and_expired_ones_removed() {
 
 #[tokio::test]
 async fn fast_quic_connections_must_validate_their_address() {
-    let node = start(1, QUIC, &Chain::default(), |config| config.admission.source_rate = 1);
+    let node = start_at(1, &[QUIC], vec![], |config| config.admission.source_rate = 1);
     let addr = quic_of(&node).await;
     let mut connections = Vec::new();
     while let Ok(connection) = Bare::new([100 + connections.len() as u8; 32]).dial(&addr).await {

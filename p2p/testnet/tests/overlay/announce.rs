@@ -1,12 +1,12 @@
 //! Announcing over the network: peers receive a node's provider records in batches.
 
-use crate::nodes::{identity, start_with, stop_all};
+use crate::nodes::{start, start_on, stop_all};
 use futures::future::join_all;
 use nsn_p2p::{
-    Config,
+    Config, PeerId,
     dht::{AnnounceStatus, Key, ProvideClass, ProvideError},
 };
-use nsn_testnet::{self as testnet, Node, Testnet};
+use nsn_testnet::{Node, Testnet};
 use std::time::Duration;
 
 const PUBLISHED: &str = "nsn_p2p_kademlia_provider_records_published";
@@ -33,11 +33,11 @@ async fn announce(node: &Node, keys: &[Key]) {
     node.wait_until_announced().await.unwrap();
 }
 
-/// Number of keys for which a node finds exactly this provider.
-async fn found(node: &Node, keys: &[Key], provider: &Node) -> usize {
+/// Asserts that a node finds exactly this provider for each key.
+async fn assert_found(node: &Node, keys: &[Key], provider: PeerId) {
     let found = keys.iter().map(|key| node.overlay.dht.find_providers(*key, 1));
     let found = join_all(found).await;
-    let wanted = Ok(vec![provider.peer_id()]);
+    let wanted = Ok(vec![provider]);
     let others: Vec<_> = found.iter().filter(|found| **found != wanted).collect();
     let failed =
         ["unreachable", "timeout", "unsupported", "broken", "malformed", "busy"].map(|why| {
@@ -45,7 +45,6 @@ async fn found(node: &Node, keys: &[Key], provider: &Node) -> usize {
             (why, node.metric(&format!("{metric}{{reason=\"{why}\"}}")))
         });
     assert!(others.is_empty(), "{} of {}, {failed:?}: {others:?}", others.len(), keys.len());
-    found.len()
 }
 
 #[tokio::test]
@@ -75,27 +74,22 @@ async fn five_hundred_keys_are_announced_in_batches() {
     assert_eq!(publisher.metric(MISSING), 0.0);
     let id = publisher.peer_id();
     publisher.stop().await.unwrap().unwrap();
-    let reader = &net.nodes[7];
-    let lookups = keys.iter().map(|key| reader.overlay.dht.find_providers(*key, 1));
-    for found in join_all(lookups).await {
-        assert_eq!(found, Ok(vec![id]));
-    }
+    assert_found(&net.nodes[7], &keys, id).await;
     net.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn peer_that_drops_records_is_detected() {
-    let publisher = start_with(1, testnet::config());
+    let publisher = start(1, vec![], |_| {});
     let mut nodes = Vec::new();
     for n in 2..6 {
-        let mut config = testnet::config();
-        config.bootstrap.bootnodes = vec![publisher.address().await.unwrap()];
-        // A hundred simultaneous lookups with four peers on a busy machine: avoids early timeouts.
-        config.dht.min_patience = Duration::from_secs(2);
-        if n == 2 {
-            config.dht.store.per_provider = 1;
-        }
-        nodes.push(start_with(n, config));
+        nodes.push(start(n, vec![publisher.address().await.unwrap()], |config| {
+            // A hundred simultaneous lookups with four peers on a busy machine: avoids early timeouts.
+            config.dht.min_patience = Duration::from_secs(2);
+            if n == 2 {
+                config.dht.store.per_provider = 1;
+            }
+        }));
     }
     publisher.wait_for("all peers", |c| c.routing_table == 4).await.unwrap();
     let keys = keys(100);
@@ -106,7 +100,7 @@ async fn peer_that_drops_records_is_detected() {
     let records = nodes[0].overlay.dht.status().await.unwrap().records;
     assert_eq!(records, 1);
     nodes[0].wait_for("all peers", |c| c.routing_table == 4).await.unwrap();
-    assert_eq!(found(&nodes[0], &keys, &publisher).await, 100);
+    assert_found(&nodes[0], &keys, publisher.peer_id()).await;
     stop_all(nodes).await;
     publisher.stop().await.unwrap().unwrap();
 }
@@ -116,9 +110,10 @@ async fn restart_keeps_the_times_of_announcements() {
     let net = Testnet::start(2, |_| {}).await.unwrap();
     let (folder, keys) = (tempfile::tempdir().unwrap(), keys(50));
     for status in [AnnounceStatus::Pending, AnnounceStatus::Confirmed] {
-        let mut config = Config { dir: Some(folder.path().to_owned()), ..testnet::config() };
-        config.bootstrap.bootnodes = vec![net.nodes[0].address().await.unwrap()];
-        let node = Node::start(config, identity(99), testnet::GENESIS, &net.reputation).unwrap();
+        let bootnodes = vec![net.nodes[0].address().await.unwrap()];
+        let node = start_on(&net.reputation, 99, bootnodes, |config| {
+            config.dir = Some(folder.path().to_owned())
+        });
         assert_eq!(node.overlay.dht.provide(keys[0], ProvideClass::Kept).await, Ok(status));
         announce(&node, &keys).await;
         node.stop().await.unwrap().unwrap();

@@ -1,7 +1,7 @@
 //! The peer book: a restarted node finds the network from its saved peers.
 
-use crate::nodes::{identity, start_with};
-use nsn_p2p::{Config, Multiaddr, Standing};
+use crate::nodes::{identity, start, start_on};
+use nsn_p2p::{Multiaddr, Standing};
 use nsn_testnet::{self as testnet, Node, Testnet};
 use std::{
     cell::Cell,
@@ -9,11 +9,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-
-/// A configuration that saves state in this folder.
-fn config_with_folder(folder: &Path) -> Config {
-    Config { dir: Some(folder.to_owned()), ..testnet::config() }
-}
 
 /// A testnet whose nodes have their own folders.
 async fn net(count: u8, folder: &Path) -> (Testnet, Vec<PathBuf>) {
@@ -35,7 +30,6 @@ async fn restarted_node_rejoins_without_a_bootnode() {
     let dir = tempfile::tempdir().unwrap();
     let (mut net, folders) = net(5, dir.path()).await;
     wait_for_book(&net.nodes[3], 4.0).await;
-    let identity = net.nodes[3].identity.clone();
     net.nodes.remove(3).stop().await.unwrap().unwrap();
     let bootnode = net.nodes.remove(0);
     let stopped = bootnode.peer_id();
@@ -44,9 +38,8 @@ async fn restarted_node_rejoins_without_a_bootnode() {
         node.wait_for("those that left to be gone", |c| c.connected == 2).await.unwrap();
     }
 
-    let config = config_with_folder(&folders[3]);
-    assert!(config.bootstrap.bootnodes.is_empty());
-    let restarted = Node::start(config, identity, testnet::GENESIS, &net.reputation).unwrap();
+    let restarted =
+        start_on(&net.reputation, 4, vec![], |config| config.dir = Some(folders[3].clone()));
     restarted.wait_for("the network", |c| c.connected == 3 && c.routing_table >= 3).await.unwrap();
     // No other node knew its address, so it dialled the peers itself.
     let peers = restarted.overlay.peers.connected_peers().await.unwrap();
@@ -68,11 +61,10 @@ async fn garbage_book_is_quarantined_and_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("peers.json");
     fs::write(&path, "{ \"peers\": [ garbage").unwrap();
-    let chain = Arc::default();
-    let other = Node::start(testnet::config(), identity(1), testnet::GENESIS, &chain).unwrap();
-    let mut config = config_with_folder(dir.path());
-    config.bootstrap.bootnodes = vec![other.address().await.unwrap()];
-    let node = Node::start(config, identity(2), testnet::GENESIS, &chain).unwrap();
+    let other = start(1, vec![], |_| {});
+    let node = start(2, vec![other.address().await.unwrap()], |config| {
+        config.dir = Some(dir.path().to_owned())
+    });
     wait_for_book(&node, 1.0).await;
     assert!(path.with_extension("bad").exists() && !path.exists());
     node.stop().await.unwrap().unwrap();
@@ -105,9 +97,10 @@ async fn invalid_entries_of_the_file_are_dropped_and_counted() {
     ];
     fs::write(dir.path().join("peers.json"), format!("{{\"peers\":[{}]}}", peers.join(",")))
         .unwrap();
-    let mut config = config_with_folder(dir.path());
-    config.peers.book.peers = 1;
-    let node = start_with(2, config);
+    let node = start(2, vec![], |config| {
+        config.dir = Some(dir.path().to_owned());
+        config.peers.book.peers = 1;
+    });
     wait_for_book(&node, 1.0).await;
     for reason in ["malformed", "key_type", "own_key", "no_address", "surplus"] {
         let sample = format!("nsn_p2p_book_dropped_total{{reason=\"{reason}\"}}");

@@ -1,9 +1,9 @@
 //! Circuit relays: reservations, connections through them, and their limits.
 
 use crate::{
-    hidden::{Hidden, PeerEvent, refusing_peer},
+    hidden::{Hidden, PeerEvent},
     nat::{method, status},
-    nodes::{identity, start_with, stop_all},
+    nodes::{self, QUIC, identity, poll_until, stop_all},
     raw::Raw,
 };
 use libp2p::{multiaddr::Protocol, relay::HOP_PROTOCOL_NAME};
@@ -14,36 +14,32 @@ use nsn_p2p::{
     peers::ConnectError,
 };
 use nsn_testnet::{
-    self as testnet, Node,
+    Node,
     wire::{contains_bytes, providers_request},
 };
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Without hole punching, which does not work on the in-process transport.
 fn start(n: u8, bootnodes: Vec<Multiaddr>, tweak: impl FnOnce(&mut Config)) -> Node {
-    let mut config = testnet::config();
-    config.bootstrap.bootnodes = bootnodes;
-    config.nat.strategies.order = vec![Strategy::Direct, Strategy::Relay];
-    config.nat.relay.client.retry = Duration::from_millis(200);
-    config.dht.cache = 0;
-    tweak(&mut config);
-    start_with(n, config)
+    nodes::start(n, bootnodes, |config| {
+        config.nat.strategies.order = vec![Strategy::Direct, Strategy::Relay];
+        config.nat.relay.client.retry = Duration::from_millis(200);
+        config.dht.cache = 0;
+        tweak(config);
+    })
+}
+
+/// Two relays that do not know each other, and their addresses.
+async fn two_relays() -> ([Node; 2], Vec<Multiaddr>) {
+    let relays = [1, 2].map(|n| start(n, vec![], |_| {}));
+    let addresses = vec![relays[0].address().await.unwrap(), relays[1].address().await.unwrap()];
+    (relays, addresses)
 }
 
 /// Waits until the node finds a provider in the directory.
 async fn wait_for_provider(node: &Node, key: Key, provider: PeerId) {
-    let wait = async {
-        loop {
-            let found = node.overlay.dht.find_providers(key, 20).await;
-            if found.is_ok_and(|found| found == [provider]) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, wait).await.unwrap();
+    poll_until(50, async || node.overlay.dht.find_providers(key, 20).await == Ok(vec![provider]))
+        .await;
 }
 
 fn failures(strategy: &str, reason: &str) -> &'static str {
@@ -61,11 +57,7 @@ fn circuits(outcome: &str) -> &'static str {
 /// relay counts the bytes.
 #[tokio::test]
 async fn node_with_reservations_is_reached_through_relays() {
-    let relays = [start(1, vec![], |_| {}), start(2, vec![], |_| {})];
-    let mut bootnodes = Vec::new();
-    for relay in &relays {
-        bootnodes.push(relay.address().await.unwrap());
-    }
+    let (relays, bootnodes) = two_relays().await;
     let node = start(3, bootnodes.clone(), |config| {
         config.nat.relay.client.enabled = ReservationMode::Always;
     });
@@ -111,11 +103,7 @@ async fn node_with_reservations_is_reached_through_relays() {
 /// When the relay of a reservation stops, its address is withdrawn and another relay is used.
 #[tokio::test]
 async fn lost_relay_is_replaced_by_another() {
-    let relays = [start(1, vec![], |_| {}), start(2, vec![], |_| {})];
-    let mut bootnodes = Vec::new();
-    for relay in &relays {
-        bootnodes.push(relay.address().await.unwrap());
-    }
+    let (relays, bootnodes) = two_relays().await;
     let node = start(3, bootnodes, |config| {
         config.nat.relay.client.enabled = ReservationMode::Always;
         config.nat.relay.client.reservations = 1;
@@ -143,11 +131,7 @@ async fn lost_relay_is_replaced_by_another() {
 /// When a provider changes its relay, stored provider records get the new address.
 #[tokio::test]
 async fn records_follow_a_provider_to_its_next_relay() {
-    let relays = [start(1, vec![], |_| {}), start(2, vec![], |_| {})];
-    let mut bootnodes = Vec::new();
-    for relay in &relays {
-        bootnodes.push(relay.address().await.unwrap());
-    }
+    let (relays, mut bootnodes) = two_relays().await;
     let directory_node =
         start(4, bootnodes.clone(), |config| config.nat.relay.server.enabled = false);
     bootnodes.push(directory_node.address().await.unwrap());
@@ -179,15 +163,9 @@ async fn records_follow_a_provider_to_its_next_relay() {
 
 /// Waits until a provider record contains an address.
 async fn wait_for_address(client: &mut Raw, key: Key, address: &Multiaddr) {
-    let wait = async {
-        while !contains_bytes(
-            &client.ask(providers_request(key.as_bytes())).await,
-            &address.to_vec(),
-        ) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, wait).await.unwrap();
+    let request = providers_request(key.as_bytes());
+    poll_until(50, async || contains_bytes(&client.ask(request.clone()).await, &address.to_vec()))
+        .await;
 }
 
 /// The relay closes a circuit at its byte limit, and limits the rate of circuits per peer.
@@ -273,13 +251,13 @@ async fn relay_reports_why_a_circuit_failed() {
     let at_relay = relay.address().await.unwrap();
     let node = start(2, vec![], |_| {});
     let absent = identity(6).peer_id();
-    let (silent, _task) = refusing_peer(7, &at_relay, &[]).await;
+    let silent = Raw::refusing(7, &at_relay, &[]).await;
     // Status 202 in a STOP response: permission denied.
-    let (refuses, _task) = refusing_peer(8, &at_relay, &[5, 0x08, 1, 0x20, 0xca, 1]).await;
+    let refuses = Raw::refusing(8, &at_relay, &[5, 0x08, 1, 0x20, 0xca, 1]).await;
     for (peer, outcome, reason) in [
         (absent, "without_reservation", "relay_without_peer"),
-        (silent, "unreachable", "relay_failed"),
-        (refuses, "refused", "relay_refused"),
+        (silent.peer_id, "unreachable", "relay_failed"),
+        (refuses.peer_id, "refused", "relay_refused"),
     ] {
         let circuit_addr = at_relay.clone().with(Protocol::P2pCircuit).with(Protocol::P2p(peer));
         let failed = node.overlay.peers.connect(circuit_addr).await;
@@ -341,7 +319,7 @@ async fn silent_circuit_is_closed_and_counted() {
 #[tokio::test]
 async fn circuit_becomes_a_connection_through_a_hole() {
     let quic = |config: &mut Config| {
-        config.listen = vec!["/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()];
+        config.listen = vec![QUIC.parse().unwrap()];
         config.nat.strategies = Default::default();
         config.nat.strategies.upgrade_after = Duration::from_millis(200);
     };
@@ -353,7 +331,7 @@ async fn circuit_becomes_a_connection_through_a_hole() {
     });
     status(&node, "a place", |status| status.reservations.len() == 1).await;
     let mut other = Hidden::punching(9);
-    other.listen("/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()).await;
+    other.listen(QUIC.parse().unwrap()).await;
     // The relay reports the observed address to the peer, which sends it to the node.
     other.dial(at_relay.clone()).await;
     other.until(PeerEvent::Connected { peer: relay.peer_id(), relayed: false }).await;

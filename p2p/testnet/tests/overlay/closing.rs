@@ -2,23 +2,16 @@
 
 use crate::{
     bare::{Bare, until_closed},
-    nodes::start_with,
+    nodes::{QUIC, TCP, start_at},
 };
-use nsn_p2p::Config;
-use nsn_testnet as testnet;
 use std::time::{Duration, Instant};
 
 #[tokio::test]
 async fn fifty_connections_close_within_two_seconds() {
-    let mut config = Config {
-        listen: ["/ip4/127.0.0.1/tcp/0", "/ip4/127.0.0.1/udp/0/quic-v1"]
-            .map(|addr| addr.parse().unwrap())
-            .into(),
-        ..testnet::config()
-    };
-    config.admission.burst = 200;
-    config.admission.source_burst = 200;
-    let node = start_with(1, config);
+    let node = start_at(1, &[TCP, QUIC], vec![], |config| {
+        config.admission.burst = 200;
+        config.admission.source_burst = 200;
+    });
     let listen = node.wait_for("both addresses", |c| c.listen.len() == 2).await.unwrap().listen;
 
     let (mut answering, mut silent) = (Vec::new(), Vec::new());

@@ -1,12 +1,13 @@
-//! Cost of a refused connection, by transport. To print the numbers:
-//! `cargo nextest run --workspace --no-capture -E 'test(refusal_costs)'`.
+//! CPU time of a refused connection, by transport. `overlay.burst` measures it more exactly.
 
-use crate::bare::Bare;
+use crate::{
+    bare::Bare,
+    nodes::{QUIC, TCP, start_at},
+};
 use futures::StreamExt;
 use nix::sys::resource::{UsageWho, getrusage};
-use nsn_p2p::{Config, Identity};
-use nsn_testnet::{self as testnet, Node};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
+use tokio::runtime::Builder;
 
 const ATTEMPTS: usize = 1000;
 
@@ -23,70 +24,40 @@ fn thread_cpu() -> Duration {
         .sum()
 }
 
-/// Memory of this process, which contains client and node, in bytes.
-fn resident() -> i64 {
-    let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
-    pages.split(' ').nth(1).unwrap().parse::<i64>().unwrap() * 4096
-}
-
-/// CPU time of the node's thread, and memory growth of the process, per refusal. The memory
-/// includes the client's.
-fn cost(listen: &str) -> (Duration, f64) {
-    let (config, identity) = (testnet::config(), Identity::from_secret([1; 32]).unwrap());
-    let mut config = Config { listen: vec![listen.parse().unwrap()], ..config };
-    config.tick = Duration::from_secs(1);
-    config.admission.source_burst = 1;
-    config.admission.source_rate = 1;
-    let (address_sender, address) = std::sync::mpsc::channel();
-    let (requests, mut request_receiver) =
-        tokio::sync::mpsc::channel::<std::sync::mpsc::Sender<_>>(1);
-    let node = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
-            let node = Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap();
-            address_sender.send(node.address().await.unwrap()).unwrap();
-            while let Some(answer) = request_receiver.recv().await {
-                let refused =
-                    node.metric("nsn_p2p_connections_refused_total{reason=\"source_rate\"}");
-                answer.send((thread_cpu(), refused)).unwrap();
-            }
-            node.stop().await.unwrap().unwrap();
-        });
+/// CPU time of the node's thread per refusal.
+fn cost(listen: &str) -> Duration {
+    let serving = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let node = serving.block_on(async {
+        start_at(1, &[listen], vec![], |config| {
+            config.tick = Duration::from_secs(1);
+            config.admission.source_burst = 1;
+            config.admission.source_rate = 1;
+        })
     });
-    let address = address.recv().unwrap();
-    let measure = || {
-        let (answer, result) = std::sync::mpsc::channel();
-        requests.blocking_send(answer).unwrap();
-        result.recv().unwrap()
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let attempts = || {
-        runtime.block_on(async {
+    let address = serving.block_on(node.address()).unwrap();
+    let dialling = Builder::new_current_thread().enable_all().build().unwrap();
+    let after_attempts = || {
+        dialling.block_on(async {
             let mut client = Bare::new([9; 32]);
             let dials: Vec<_> = (0..ATTEMPTS).map(|_| client.dial(&address)).collect();
             let mut dials = futures::stream::iter(dials).buffer_unordered(16);
             while dials.next().await.is_some() {}
         });
+        let cpu = serving.block_on(serving.spawn(async { thread_cpu() })).unwrap();
+        (cpu, node.metric("nsn_p2p_connections_refused_total{reason=\"source_rate\"}"))
     };
-    // Excludes one-time allocations.
-    attempts();
-    let (before, memory_before) = (measure(), resident());
-    attempts();
-    let (after, memory) = (measure(), resident() - memory_before);
-    drop(requests);
-    node.join().unwrap();
+    // The first round is not measured: it has one-time allocations.
+    let (before, after) = (after_attempts(), after_attempts());
+    serving.block_on(node.stop()).unwrap().unwrap();
     let refused = after.1 - before.1;
     assert!(refused >= 0.9 * ATTEMPTS as f64, "{refused}");
-    ((after.0 - before.0).div_f64(refused), memory as f64 / refused)
+    (after.0 - before.0).div_f64(refused)
 }
 
 #[test]
 fn refusal_costs_less_than_a_handshake() {
-    for (name, listen) in
-        [("TCP", "/ip4/127.0.0.1/tcp/0"), ("QUIC", "/ip4/127.0.0.1/udp/0/quic-v1")]
-    {
-        let (cpu, memory) = cost(listen);
-        println!("{name}: {cpu:?} of CPU and {memory:.0} bytes a refusal");
-        assert!(cpu < MAX_CPU, "{name}: {cpu:?}");
+    for listen in [TCP, QUIC] {
+        let cpu = cost(listen);
+        assert!(cpu < MAX_CPU, "{listen}: {cpu:?}");
     }
 }

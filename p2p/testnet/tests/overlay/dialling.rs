@@ -1,20 +1,14 @@
 //! Dial backoff for unreachable peers.
 
-use crate::nodes::{identity, start_with, stop_all};
+use crate::nodes::{QUIC, TCP, identity, poll_until, start_at, stop_all};
 use libp2p::multiaddr::Protocol;
 use nsn_base::host::free_port;
 use nsn_p2p::{
-    Config, Multiaddr, PeerId,
+    Multiaddr, PeerId,
     peers::{BreakerView, ConnectError, ServiceError},
 };
-use nsn_testnet::{self as testnet, Node};
+use nsn_testnet::Node;
 use std::{net::UdpSocket, time::Duration};
-
-fn start(n: u8, listen: &str, tweak: impl Fn(&mut Config)) -> Node {
-    let mut config = Config { listen: vec![listen.parse().unwrap()], ..testnet::config() };
-    tweak(&mut config);
-    start_with(n, config)
-}
 
 async fn breaker(node: &Node, peer: PeerId) -> Option<BreakerView> {
     node.overlay.peers.known_peer(peer).await.unwrap().breaker
@@ -26,7 +20,7 @@ fn refused(result: &Result<PeerId, ConnectError>) -> bool {
 
 #[tokio::test]
 async fn unreachable_peer_is_retried_after_backoff_and_recovers() {
-    let node = start(1, "/ip4/127.0.0.1/tcp/0", |config| {
+    let node = start_at(1, &[TCP], vec![], |config| {
         config.peers.breaker.base = Duration::from_millis(400);
     });
     let port = free_port();
@@ -57,9 +51,7 @@ async fn unreachable_peer_is_retried_after_backoff_and_recovers() {
     assert_eq!(breaker(&node, peer).await.unwrap().failures, 2, "a refusal is no failure");
 
     // After the wait, one dial passes and fails, and the next wait is longer.
-    while breaker(&node, peer).await.unwrap().state != "half_open" {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    poll_until(5, async || breaker(&node, peer).await.unwrap().state == "half_open").await;
     assert!(matches!(dial().await, Err(ConnectError::Failed(_))));
     let view = breaker(&node, peer).await.unwrap();
     assert_eq!((view.state, view.failures), ("open", 3));
@@ -67,23 +59,19 @@ async fn unreachable_peer_is_retried_after_backoff_and_recovers() {
     assert!(refused(&dial().await));
 
     // The peer returns and stays connected.
-    let restarted = start(2, &listen, |_| {});
+    let restarted = start_at(2, &[&listen], vec![], |_| {});
     restarted.address().await.unwrap();
-    while breaker(&node, peer).await.unwrap().state != "half_open" {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    poll_until(5, async || breaker(&node, peer).await.unwrap().state == "half_open").await;
     assert_eq!(dial().await, Ok(peer));
-    while breaker(&node, peer).await.is_some() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    poll_until(5, async || breaker(&node, peer).await.is_none()).await;
     assert!(node.overlay.peers.breakers().await.unwrap().is_empty());
     stop_all([node, restarted]).await;
 }
 
 #[tokio::test]
 async fn wrong_peer_at_an_address_counts_as_failure() {
-    let node = start(1, "/ip4/127.0.0.1/tcp/0", |_| {});
-    let other = start(2, "/ip4/127.0.0.1/tcp/0", |_| {});
+    let node = start_at(1, &[TCP], vec![], |_| {});
+    let other = start_at(2, &[TCP], vec![], |_| {});
     let wrong_peer = identity(3).peer_id();
     let addr = other.address().await.unwrap();
     let wrong: Multiaddr =
@@ -104,7 +92,7 @@ async fn wrong_peer_at_an_address_counts_as_failure() {
 
 #[tokio::test]
 async fn unresponsive_address_is_a_timeout() {
-    let node = start(1, "/ip4/127.0.0.1/udp/0/quic-v1", |_| {});
+    let node = start_at(1, &[QUIC], vec![], |_| {});
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let port = socket.local_addr().unwrap().port();
     let peer = identity(2).peer_id();
@@ -122,7 +110,7 @@ async fn unresponsive_address_is_a_timeout() {
 
 #[tokio::test]
 async fn peer_that_keeps_hanging_up_enters_backoff() {
-    let node = start(1, "/ip4/127.0.0.1/tcp/0", |config| {
+    let node = start_at(1, &[TCP], vec![], |config| {
         config.peers.breaker.settle = Duration::from_secs(600);
         // Prevents the node from dialling the peer by itself.
         config.bootstrap.book_dials = 0;
@@ -131,7 +119,7 @@ async fn peer_that_keeps_hanging_up_enters_backoff() {
     let listen = format!("/ip4/127.0.0.1/tcp/{}", free_port());
     let addr = listen.parse::<Multiaddr>().unwrap().with(Protocol::P2p(peer));
     for _ in 0..2 {
-        let other = start(2, &listen, |_| {});
+        let other = start_at(2, &[&listen], vec![], |_| {});
         other.address().await.unwrap();
         assert_eq!(node.overlay.peers.connect(addr.clone()).await, Ok(peer));
         other.stop().await.unwrap().unwrap();
@@ -145,7 +133,7 @@ async fn peer_that_keeps_hanging_up_enters_backoff() {
 
 #[tokio::test]
 async fn dials_per_ip_are_limited_across_peers() {
-    let node = start(1, "/ip4/127.0.0.1/tcp/0", |config| config.peers.dials_per_ip = Some(3));
+    let node = start_at(1, &[TCP], vec![], |config| config.peers.dials_per_ip = Some(3));
     let port = free_port();
     let mut outcomes = Vec::new();
     for n in 10..16 {
@@ -163,7 +151,7 @@ async fn dials_per_ip_are_limited_across_peers() {
 
 #[tokio::test]
 async fn bootnode_added_at_runtime_is_dialled() {
-    let [first, second] = [1, 2].map(|n| start(n, "/ip4/127.0.0.1/tcp/0", |_| {}));
+    let [first, second] = [1, 2].map(|n| start_at(n, &[TCP], vec![], |_| {}));
     let address = second.address().await.unwrap();
     let own = first.address().await.unwrap();
     first.overlay.add_bootnodes(vec!["/ip4/127.0.0.1/tcp/9".parse().unwrap(), own, address]);

@@ -1,38 +1,23 @@
 //! Two nodes with one key.
 
-use crate::nodes::{start_with, stop_all};
-use nsn_p2p::{Config, Multiaddr};
-use nsn_testnet::{self as testnet, Node};
+use crate::nodes::{QUIC, poll, start_at, stop_all};
+use nsn_p2p::Multiaddr;
+use nsn_testnet::Node;
 use std::time::Duration;
-use tokio::time::timeout;
 
 fn start(n: u8, bootnodes: Vec<Multiaddr>) -> Node {
-    let listen = vec!["/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()];
-    let mut config = Config { listen, ..testnet::config() };
-    config.bootstrap.bootnodes = bootnodes;
-    config.peers.duplicate_key_search = Duration::from_millis(500);
-    start_with(n, config)
-}
-
-/// The message about a duplicate key. There is no notification, so this polls every 10 ms.
-async fn message(node: &Node) -> String {
-    let reported = async {
-        loop {
-            let problem = node.problems.list().into_iter().find(|p| p.kind == "duplicate_key");
-            match problem {
-                Some(problem) => return problem.message,
-                None => tokio::time::sleep(Duration::from_millis(10)).await,
-            }
-        }
-    };
-    timeout(Duration::from_secs(60), reported).await.unwrap()
+    start_at(n, &[QUIC], bootnodes, |config| {
+        config.peers.duplicate_key_search = Duration::from_millis(500)
+    })
 }
 
 /// Asserts that each of two nodes with one key reports the address of the other. Takes some seconds,
 /// since a search waits whether the connection it made was to its own node.
 async fn assert_reported(twins: &[Node; 2]) {
     for (twin, copy) in [(0, 1), (1, 0)] {
-        let text = message(&twins[twin]).await;
+        let problem =
+            async || twins[twin].problems.list().into_iter().find(|p| p.kind == "duplicate_key");
+        let text = poll(10, problem).await.message;
         let address = twins[copy].address().await.unwrap().to_string();
         let address = address.split("/p2p/").next().unwrap().to_owned();
         assert!(

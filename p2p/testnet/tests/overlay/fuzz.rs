@@ -2,7 +2,7 @@
 //! to work.
 
 use crate::{
-    nodes::{identity, start},
+    nodes::{identity, poll, start},
     raw::{Forged, Raw},
 };
 use libp2p::{identify, identity::Keypair};
@@ -16,7 +16,6 @@ use nsn_testnet::{
     wire::{framed, nest},
 };
 use proptest::{prelude::*, sample::Index};
-use std::time::Duration;
 use tokio::runtime::Runtime;
 
 const TASKS: &str = "/nsn/tasks/1.0.0";
@@ -124,18 +123,11 @@ fn identify_data_is_bounded_and_printable() {
         }
         peer.dial(at.clone()).unwrap();
         let id = peer.local_peer_id().to_string();
-        let identified = async {
-            loop {
-                let peers = node.overlay.peers.connected_peers().await.unwrap();
-                let view = peers.into_iter().find(|view| view.peer_id == id);
-                if let Some(view) = view
-                    && let Some(agent) = view.agent
-                {
-                    break (agent, view.addresses);
-                }
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
+        let identified = poll(1, async || {
+            let peers = node.overlay.peers.connected_peers().await.unwrap();
+            let view = peers.into_iter().find(|view| view.peer_id == id)?;
+            Some((view.agent?, view.addresses))
+        });
         let (identified, addresses) = run_until(&mut peer, identified).await;
         let printable: String = agent.chars().filter(|c| !c.is_control()).take(64).collect();
         assert_eq!((identified, addresses.len()), (printable, ports.len().min(16)));

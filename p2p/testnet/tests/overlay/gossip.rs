@@ -1,12 +1,11 @@
 //! Gossip between honest nodes.
 
+use crate::nodes::poll_until;
 use nsn_p2p::{
     Standing,
     gossip::{ContentAnnouncement, PublishError, Topic},
 };
 use nsn_testnet::Testnet;
-use std::time::Duration;
-use tokio::time::timeout;
 
 #[tokio::test]
 async fn nodes_with_one_bootnode_receive_every_topic() {
@@ -57,12 +56,7 @@ async fn unread_messages_are_counted_as_backlog() {
     for _ in 0..5 {
         slow.recv().await.unwrap();
     }
-    let read = async {
-        while listener.metric(backlog) != 0.0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(30), read).await.expect("nothing waits any more");
+    poll_until(10, async || listener.metric(backlog) == 0.0).await;
     net.stop().await.unwrap();
 }
 

@@ -1,6 +1,6 @@
-//! A peer that is reachable only through circuit relays (standard libp2p with its relay client),
-//! and one that refuses circuits.
+//! A peer that is reachable only through circuit relays: standard libp2p with its relay client.
 
+use crate::nodes::TIMEOUT;
 use futures::StreamExt;
 use libp2p::{
     Swarm, Transport,
@@ -13,21 +13,19 @@ use libp2p::{
     identity::Keypair,
     multiaddr::Protocol,
     noise, quic, relay,
-    request_response::{self, Message, ProtocolSupport},
+    request_response::{self, ProtocolSupport},
     swarm::{self, NetworkBehaviour, SwarmEvent, behaviour::toggle::Toggle, dial_opts::DialOpts},
     yamux,
 };
 use nsn_p2p::{Multiaddr, PeerId, Protocols, dht::Key};
 use nsn_testnet::{
     self as testnet,
-    stock::{keypair, protocol, streams, swarm},
+    stock::{keypair, protocol, streams},
     wire::{self, Bytes},
 };
 use std::time::Duration;
-use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
+use tokio::{sync::mpsc, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Events of the peer.
 #[derive(Debug, PartialEq, Eq)]
@@ -223,53 +221,4 @@ fn peer_event(event: SwarmEvent<BehaviourEvent>) -> Option<PeerEvent> {
         SwarmEvent::NewExternalAddrCandidate { .. } => PeerEvent::Candidate,
         _ => return None,
     })
-}
-
-#[derive(NetworkBehaviour)]
-struct Refusing {
-    requests: request_response::Behaviour<Bytes>,
-    responses: request_response::Behaviour<Bytes>,
-}
-
-/// Starts a peer with a reservation at a relay. It sends `response` to the relay whenever another
-/// peer requests a circuit to it.
-pub(crate) async fn refusing_peer(
-    secret: u8,
-    relay: &Multiaddr,
-    response: &'static [u8],
-) -> (PeerId, JoinHandle<()>) {
-    let (keypair, config) = (keypair(secret), request_response::Config::default());
-    let hop = [(relay::HOP_PROTOCOL_NAME, ProtocolSupport::Outbound)];
-    let stop = [(relay::STOP_PROTOCOL_NAME, ProtocolSupport::Inbound)];
-    let behaviour = Refusing {
-        requests: request_response::Behaviour::with_codec(Bytes::Whole, hop, config.clone()),
-        responses: request_response::Behaviour::with_codec(Bytes::Framed, stop, config),
-    };
-    let mut swarm = swarm(&keypair, behaviour);
-    swarm.dial(relay.clone()).unwrap();
-    loop {
-        match swarm.select_next_some().await {
-            SwarmEvent::ConnectionEstablished { peer_id, .. } => {
-                // A message of two bytes with type RESERVE.
-                swarm.behaviour_mut().requests.send_request(&peer_id, vec![2, 0x08, 0]);
-            }
-            SwarmEvent::Behaviour(RefusingEvent::Requests(request_response::Event::Message {
-                ..
-            })) => break,
-            _ => {}
-        }
-    }
-    let task = tokio::spawn(async move {
-        loop {
-            if let SwarmEvent::Behaviour(RefusingEvent::Responses(
-                request_response::Event::Message {
-                    message: Message::Request { channel, .. }, ..
-                },
-            )) = swarm.select_next_some().await
-            {
-                let _ = swarm.behaviour_mut().responses.send_response(channel, response.to_vec());
-            }
-        }
-    });
-    (keypair.public().to_peer_id(), task)
 }

@@ -1,20 +1,21 @@
 //! State of the directory that survives a restart.
 
 use crate::{
-    nodes::{start_with, stop_all},
+    nodes::{self, stop_all},
     raw::Raw,
 };
 use nsn_p2p::Config;
-use nsn_testnet::{self as testnet, Node, wire::contains_bytes};
+use nsn_testnet::{Node, wire::contains_bytes};
 use std::{fs, path::Path, time::Duration};
 
 const WRITTEN: &str = "nsn_p2p_kademlia_disk_batches_total";
 
 fn start(secret: u8, folder: &Path, tweak: impl Fn(&mut Config)) -> Node {
-    let mut config = Config { dir: Some(folder.to_owned()), ..testnet::config() };
-    config.dht.save_every = Duration::from_millis(100);
-    tweak(&mut config);
-    start_with(secret, config)
+    nodes::start(secret, vec![], |config| {
+        config.dir = Some(folder.to_owned());
+        config.dht.save_every = Duration::from_millis(100);
+        tweak(config);
+    })
 }
 
 fn keys(n: u8) -> impl Iterator<Item = [u8; 32]> {
@@ -79,7 +80,7 @@ async fn garbage_file_is_quarantined_and_the_node_runs() {
 #[tokio::test]
 async fn table_peers_are_found_without_bootnode_and_book() {
     let dir = tempfile::tempdir().unwrap();
-    let others = [2, 3].map(|n| start_with(n, testnet::config()));
+    let others = [2, 3].map(|n| nodes::start(n, vec![], |_| {}));
     let bootnodes = [others[0].address().await.unwrap(), others[1].address().await.unwrap()];
     let node = start(1, dir.path(), |config| config.bootstrap.bootnodes = bootnodes.to_vec());
     for node in others.iter().chain([&node]) {

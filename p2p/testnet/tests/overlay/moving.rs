@@ -3,15 +3,13 @@
 //! The test runs a NAT between the two nodes: the client uses one socket of it, the server sees
 //! another, which is replaced during the connection.
 
-use crate::nodes::{start_with, stop_all};
+use crate::nodes::{QUIC, TIMEOUT, start_at, stop_all};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use libp2p::multiaddr::Protocol;
-use nsn_p2p::{Config, Multiaddr, gossip::Topic, shards::Substream};
-use nsn_testnet::{self as testnet, Node};
-use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use nsn_base::address::{quic_addr, quic_socket, strip_peer_id};
+use nsn_p2p::{gossip::Topic, shards::Substream};
+use nsn_testnet::Node;
+use std::net::{Ipv4Addr, SocketAddr};
 use tokio::{
     net::UdpSocket,
     sync::{mpsc, oneshot, watch},
@@ -20,8 +18,6 @@ use tokio::{
 
 const ESTABLISHED: &str = "nsn_p2p_connections_established_total";
 const CLOSED: &str = "nsn_p2p_connections_closed_total";
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Longer than any QUIC datagram here: path MTU discovery ends at 1,452 bytes.
 const LONGEST: usize = 2048;
@@ -105,18 +101,10 @@ async fn carry(
 
 /// A node that opens no connections by itself.
 fn start(n: u8) -> Node {
-    let listen = vec!["/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()];
-    let mut config = Config { listen, ..testnet::config() };
-    config.bootstrap.min_peers = 0;
-    config.nat.server.enabled = false;
-    start_with(n, config)
-}
-
-/// Listen address of a node.
-async fn socket_of(node: &Node) -> SocketAddr {
-    let addr = node.address().await.unwrap().to_string();
-    let parts: Vec<&str> = addr.split('/').collect();
-    SocketAddr::new(parts[2].parse().unwrap(), parts[4].parse().unwrap())
+    start_at(n, &[QUIC], vec![], |config| {
+        config.bootstrap.min_peers = 0;
+        config.nat.server.enabled = false;
+    })
 }
 
 async fn send(from: &mut Substream, to: &mut Substream, data: &[u8]) {
@@ -139,12 +127,10 @@ async fn gossip(from: &Node, to: &Node) {
 /// same.
 async fn check_after_move(ip: Ipv4Addr, server_is_first: bool) {
     let (server, client) = (start(1), start(2));
-    let mut nat = Nat::start(socket_of(&server).await).await;
+    let listen = strip_peer_id(&server.address().await.unwrap());
+    let mut nat = Nat::start(quic_socket(&listen).unwrap()).await;
     let mut streams = server.overlay.shards.accept_streams();
-    let server_addr = Multiaddr::from(IpAddr::from(Ipv4Addr::LOCALHOST))
-        .with(Protocol::Udp(nat.inside.port()))
-        .with(Protocol::QuicV1)
-        .with(Protocol::P2p(server.peer_id()));
+    let server_addr = quic_addr(nat.inside).with(Protocol::P2p(server.peer_id()));
     client.overlay.peers.connect(server_addr).await.unwrap();
     for node in [&server, &client] {
         node.wait_for("each other", |c| c.connected == 1 && c.fewest_listeners == 1).await.unwrap();

@@ -1,6 +1,10 @@
 //! Reachability of whole nodes on loopback: dial-backs, observed addresses, STUN and port mapping.
 
-use crate::{moved::black_hole, nodes::start_with, raw::Raw};
+use crate::{
+    moved::black_hole,
+    nodes::{QUIC, TCP, TIMEOUT, poll_until, start, start_at},
+    raw::Raw,
+};
 use libp2p::StreamProtocol;
 use nsn_base::host::free_port;
 use nsn_p2p::{
@@ -8,22 +12,11 @@ use nsn_p2p::{
     nat::{AddressStatus, Method, ReachabilityState, Status, StunOutcome},
 };
 use nsn_testnet::{
-    self as testnet, Node,
+    Node,
     wire::{contains_bytes, field, framed, nest},
 };
 use std::time::Duration;
 use tokio::net::UdpSocket;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn start(n: u8, bootnodes: Vec<Multiaddr>, tweak: impl FnOnce(&mut Config)) -> Node {
-    let listen = ["/ip4/127.0.0.1/udp/0/quic-v1", "/ip4/127.0.0.1/tcp/0"];
-    let listen = listen.iter().map(|addr| addr.parse().unwrap()).collect();
-    let mut config = Config { listen, ..testnet::config() };
-    config.bootstrap.bootnodes = bootnodes;
-    tweak(&mut config);
-    start_with(n, config)
-}
 
 /// Waits until the NAT status fulfils a condition. It has no notifications, so this polls.
 pub(crate) async fn status(node: &Node, what: &str, wanted: impl Fn(&Status) -> bool) -> Status {
@@ -53,7 +46,8 @@ pub(crate) fn method(status: &Status, peer: PeerId) -> Option<Method> {
 #[tokio::test]
 async fn listen_and_configured_addresses_are_advertised() {
     let public: Multiaddr = "/ip4/127.0.0.9/tcp/9000".parse().unwrap();
-    let node = start(1, vec![], |config| config.public_addrs = vec![public.clone()]);
+    let node =
+        start_at(1, &[QUIC, TCP], vec![], |config| config.public_addrs = vec![public.clone()]);
     let status = status(&node, "three addresses", |status| status.addresses.len() == 3).await;
     assert!(status.addresses.iter().all(|address| address.standing == AddressStatus::Trusted));
     let configured = status.addresses.iter().find(|a| a.address == public.to_string()).unwrap();
@@ -89,7 +83,7 @@ async fn stun_results_are_shown_per_server() {
     let mapped = "8.8.8.8:4242".parse().unwrap();
     let responsive = stun_server(mapped).await;
     let dead = format!("127.0.0.1:{}", free_port());
-    let node = start(1, vec![], |config| {
+    let node = start_at(1, &[QUIC, TCP], vec![], |config| {
         config.nat.stun.servers = vec![responsive.clone(), dead.clone()];
     });
     let both = |status: &Status| status.stun.iter().all(|server| server.last.is_some());
@@ -105,20 +99,29 @@ async fn stun_results_are_shown_per_server() {
     node.stop().await.unwrap().unwrap();
 }
 
+/// A peer, and a node that connects to it and maps its port at this router.
+async fn peer_and_node_behind(
+    router: std::net::IpAddr,
+    tweak: impl FnOnce(&mut Config),
+) -> (Node, Node) {
+    let peer = start_at(1, &[QUIC, TCP], vec![], |_| {});
+    // Only a non-loopback address gets a port mapping; the router reports the external address.
+    let node =
+        start_at(2, &["/ip4/0.0.0.0/tcp/0"], vec![peer.address().await.unwrap()], |config| {
+            config.nat.mapping.enabled = nsn_p2p::nat::AutoSwitch::On;
+            config.nat.mapping.upnp = false;
+            config.nat.mapping.gateway = Some(router);
+            tweak(config);
+        });
+    (peer, node)
+}
+
 /// A candidate is advertised after a peer's dial-back has confirmed it; one that no peer reaches is
 /// not. The node listens on another loopback address, which the peer cannot know.
 #[tokio::test]
 async fn candidate_is_advertised_after_a_dial_back() {
-    let router = fake_router().await;
-    let first = start(1, vec![], |_| {});
-    let bootnode = first.address().await.unwrap();
-    let second = start(2, vec![bootnode], |config| {
-        // Only a non-loopback address gets a port mapping; the router reports the external address.
-        config.listen = vec!["/ip4/0.0.0.0/tcp/0".parse().unwrap()];
-        config.nat.mapping.enabled = nsn_p2p::nat::AutoSwitch::On;
-        config.nat.mapping.upnp = false;
-        config.nat.mapping.gateway = Some(router);
-    });
+    let router = fake_router([127, 0, 0, 77], 0).await;
+    let (first, second) = peer_and_node_behind(router, |_| {}).await;
     let confirmed = status(&second, "a confirmed mapping", |status| {
         status.addresses.iter().any(|address| address.standing == AddressStatus::Confirmed)
     })
@@ -137,32 +140,16 @@ async fn candidate_is_advertised_after_a_dial_back() {
         .await
         .unwrap();
     // The connection of the dial-back is closed again.
-    status_of_connections(&second, 1).await;
+    poll_until(20, async || second.overlay.peers.status().await.unwrap().connections <= 1).await;
     second.stop().await.unwrap().unwrap();
     first.stop().await.unwrap().unwrap();
 }
 
-async fn status_of_connections(node: &Node, wanted: usize) {
-    let wait = async {
-        while node.overlay.peers.status().await.unwrap().connections > wanted {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, wait).await.unwrap();
-}
-
 #[tokio::test]
 async fn unreachable_mapping_is_not_advertised() {
-    let router = fake_router_at([127, 0, 0, 78], 1).await;
-    let first = start(1, vec![], |_| {});
-    let bootnode = first.address().await.unwrap();
-    let second = start(2, vec![bootnode], |config| {
-        config.listen = vec!["/ip4/0.0.0.0/tcp/0".parse().unwrap()];
-        config.nat.retry = Duration::from_millis(200);
-        config.nat.mapping.enabled = nsn_p2p::nat::AutoSwitch::On;
-        config.nat.mapping.upnp = false;
-        config.nat.mapping.gateway = Some(router);
-    });
+    let router = fake_router([127, 0, 0, 78], 1).await;
+    let (first, second) =
+        peer_and_node_behind(router, |config| config.nat.retry = Duration::from_millis(200)).await;
     let withdrawn = status(&second, "a withdrawn mapping", |status| {
         status.addresses.iter().any(|address| address.standing == AddressStatus::Withdrawn)
     })
@@ -176,15 +163,9 @@ async fn unreachable_mapping_is_not_advertised() {
     first.stop().await.unwrap().unwrap();
 }
 
-/// A NAT-PMP router that reports a mapping of each port to the same port of 127.0.0.77, where a
-/// node that listens on all addresses is in fact reachable.
-async fn fake_router() -> std::net::IpAddr {
-    fake_router_at([127, 0, 0, 77], 0).await
-}
-
-/// Like [`fake_router`], for any external address. `offset` is added to the ports, so that the
-/// mapped ports are unreachable.
-async fn fake_router_at(external: [u8; 4], offset: u16) -> std::net::IpAddr {
+/// A NAT-PMP router that reports a mapping of each port to that port minus `offset` at an external
+/// address. Without an offset, a node that listens on all addresses is in fact reachable there.
+async fn fake_router(external: [u8; 4], offset: u16) -> std::net::IpAddr {
     let (ip, socket) = loop {
         let [a, b, c] = rand::random::<[u8; 3]>();
         let ip = std::net::Ipv4Addr::new(127, a.max(1), b, c.clamp(2, 250));
@@ -234,10 +215,7 @@ fn served(outcome: &str) -> &'static str {
 
 #[tokio::test]
 async fn dial_backs_are_rate_limited_per_peer() {
-    let node = start(1, vec![], |config| {
-        config.listen = testnet::config().listen;
-        config.nat.server.peer_per_minute = 1;
-    });
+    let node = start(1, vec![], |config| config.nat.server.peer_per_minute = 1);
     let mut peer = Raw::connect_with(DIAL_REQUEST, 2, node.address().await.unwrap()).await;
     let nowhere = dial_request(&"/memory/987654321987".parse().unwrap());
     assert!(contains_bytes(&peer.ask(nowhere.clone()).await, &DIALLED));
@@ -249,10 +227,7 @@ async fn dial_backs_are_rate_limited_per_peer() {
 
 #[tokio::test]
 async fn simultaneous_dial_backs_are_limited() {
-    let node = start(1, vec![], |config| {
-        config.listen = testnet::config().listen;
-        config.nat.server.max_dials = 1;
-    });
+    let node = start(1, vec![], |config| config.nat.server.max_dials = 1);
     let at = node.address().await.unwrap();
     let (_transport, silent) = black_hole().await;
     let mut first = Raw::connect_with(DIAL_REQUEST, 2, at.clone()).await;

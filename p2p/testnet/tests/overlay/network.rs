@@ -1,16 +1,13 @@
 //! Nodes on real sockets.
 
-use crate::nodes::{start_with, stop_all};
+use crate::nodes::{QUIC, TCP, start_at, stop_all};
 use nsn_base::host::free_port;
-use nsn_p2p::{Config, Multiaddr, RunError, gossip::Topic};
-use nsn_testnet::{self as testnet, Node};
+use nsn_p2p::{Multiaddr, RunError, gossip::Topic};
+use nsn_testnet::Node;
 use std::{collections::HashSet, net::TcpListener};
 
 fn start(n: u8, listen: &[&str], bootnodes: Vec<Multiaddr>) -> Node {
-    let mut config =
-        Config { listen: listen.iter().map(|a| a.parse().unwrap()).collect(), ..testnet::config() };
-    config.bootstrap.bootnodes = bootnodes;
-    start_with(n, config)
+    start_at(n, listen, bootnodes, |_| {})
 }
 
 async fn connect_and_talk(listen: &[&str]) {
@@ -30,7 +27,7 @@ async fn connect_and_talk(listen: &[&str]) {
 
 #[tokio::test]
 async fn quic_connects() {
-    connect_and_talk(&["/ip4/127.0.0.1/udp/0/quic-v1"]).await;
+    connect_and_talk(&[QUIC]).await;
 }
 
 #[tokio::test]
@@ -46,12 +43,12 @@ async fn quic_connects_over_ipv6() {
 
 #[tokio::test]
 async fn tcp_connects() {
-    connect_and_talk(&["/ip4/127.0.0.1/tcp/0"]).await;
+    connect_and_talk(&[TCP]).await;
 }
 
 #[tokio::test]
 async fn tcp_and_quic_together_connect() {
-    connect_and_talk(&["/ip4/127.0.0.1/udp/0/quic-v1", "/ip4/127.0.0.1/tcp/0"]).await;
+    connect_and_talk(&[QUIC, TCP]).await;
 }
 
 /// Needs IPv6 on the loopback interface.
@@ -67,7 +64,7 @@ async fn both_families_share_one_port() {
         for kind in &kinds {
             let address: Multiaddr = format!("{host}/{kind}").parse().unwrap();
             first.wait_for("the listener", |c| c.listen.contains(&address)).await.unwrap();
-            let second = start(n, &["/ip4/127.0.0.1/tcp/0"], vec![]);
+            let second = start(n, &[TCP], vec![]);
             assert_eq!(second.overlay.peers.connect(address).await, Ok(first.peer_id()));
             second.stop().await.unwrap().unwrap();
         }
@@ -103,12 +100,8 @@ async fn port_of_another_node_is_in_use() {
 async fn free_port_replaces_taken_one() {
     let port = free_port();
     let kinds = [format!("udp/{port}/quic-v1"), format!("tcp/{port}")];
-    let start = |n| {
-        let listen = kinds.each_ref().map(|kind| format!("/ip4/127.0.0.1/{kind}").parse().unwrap());
-        let config =
-            Config { listen: listen.to_vec(), free_port_if_taken: true, ..testnet::config() };
-        start_with(n, config)
-    };
+    let [quic, tcp] = kinds.map(|kind| format!("/ip4/127.0.0.1/{kind}"));
+    let start = |n| start_at(n, &[&quic, &tcp], vec![], |config| config.free_port_if_taken = true);
     let nodes = [start(1), start(2)];
     let mut addresses = HashSet::new();
     for node in &nodes {
@@ -121,7 +114,7 @@ async fn free_port_replaces_taken_one() {
 
 #[tokio::test]
 async fn address_without_transport_is_rejected() {
-    let result = start(1, &["/ip4/127.0.0.1/tcp/0", "/unix/x"], vec![]).ended().await.unwrap();
+    let result = start(1, &[TCP, "/unix/x"], vec![]).ended().await.unwrap();
     let text = result.unwrap_err().to_string();
     assert!(text.contains("/unix/x") && text.contains("unsupported transport"), "{text}");
 }
@@ -129,12 +122,8 @@ async fn address_without_transport_is_rejected() {
 /// Needs an interface with multicast.
 #[tokio::test]
 async fn mdns_connects_nodes_of_a_local_network() {
-    let start = |n| {
-        let mut config =
-            Config { listen: vec!["/ip4/0.0.0.0/tcp/0".parse().unwrap()], ..testnet::config() };
-        config.bootstrap.mdns = true;
-        start_with(n, config)
-    };
+    let start =
+        |n| start_at(n, &["/ip4/0.0.0.0/tcp/0"], vec![], |config| config.bootstrap.mdns = true);
     let (first, second) = (start(1), start(2));
     first.wait_for("the other node", |c| c.connected == 1).await.unwrap();
     second.wait_for("the other node", |c| c.connected == 1).await.unwrap();

@@ -2,7 +2,15 @@
 
 use nsn_p2p::{Config, Identity, Multiaddr};
 use nsn_testnet::{self as testnet, Node, StaticReputation};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// Listen addresses on a free port of loopback.
+pub(crate) const TCP: &str = "/ip4/127.0.0.1/tcp/0";
+pub(crate) const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
+
+/// Timeout for any condition.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn identity(n: u8) -> Identity {
     Identity::from_secret([n; 32]).unwrap()
@@ -26,9 +34,17 @@ pub(crate) fn start_on(
     Node::start(config, identity(n), testnet::GENESIS, chain).unwrap()
 }
 
-/// A node with this configuration.
-pub(crate) fn start_with(n: u8, config: Config) -> Node {
-    Node::start(config, identity(n), testnet::GENESIS, &Arc::default()).unwrap()
+/// Like [`start`], on real sockets.
+pub(crate) fn start_at(
+    n: u8,
+    listen: &[&str],
+    bootnodes: Vec<Multiaddr>,
+    tweak: impl FnOnce(&mut Config),
+) -> Node {
+    start(n, bootnodes, |config| {
+        config.listen = listen.iter().map(|addr| addr.parse().unwrap()).collect();
+        tweak(config);
+    })
 }
 
 /// Stops the nodes one after the other. Each must end without an error.
@@ -36,4 +52,23 @@ pub(crate) async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
     for node in nodes {
         node.stop().await.unwrap().unwrap();
     }
+}
+
+/// Polls a state without notifications until `probe` returns a value, which must happen within
+/// [`TIMEOUT`].
+pub(crate) async fn poll<T>(every_ms: u64, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+    let polling = async {
+        loop {
+            if let Some(value) = probe().await {
+                return value;
+            }
+            sleep(Duration::from_millis(every_ms)).await;
+        }
+    };
+    timeout(TIMEOUT, polling).await.unwrap()
+}
+
+/// Like [`poll`], until a condition holds.
+pub(crate) async fn poll_until(every_ms: u64, mut holds: impl AsyncFnMut() -> bool) {
+    poll(every_ms, async || holds().await.then_some(())).await;
 }

@@ -187,10 +187,7 @@ async fn reputation_affects_gossip_score_and_connections() {
 async fn full_node_refuses_and_counts_connections() {
     let chain = Arc::default();
     let start = |n, max, bootnodes| {
-        let mut config = testnet::config();
-        config.peers.max_connections = max;
-        config.bootstrap.bootnodes = bootnodes;
-        Node::start(config, identity(n), testnet::GENESIS, &chain).unwrap()
+        start_on(&chain, n, bootnodes, |config| config.peers.max_connections = max)
     };
     // One outbound and one inbound connection: the other slot is reserved for outbound ones.
     let dialled = start(4, 8, vec![]);

@@ -6,6 +6,7 @@ use libp2p::{
     gossipsub::{self, IdentTopic, MessageAuthenticity},
     identify,
     identity::Keypair,
+    relay::{HOP_PROTOCOL_NAME, STOP_PROTOCOL_NAME},
     request_response::{self, Event, Message, ProtocolSupport},
     swarm::{NetworkBehaviour, SwarmEvent, behaviour::toggle::Toggle},
 };
@@ -160,7 +161,31 @@ impl Raw {
     /// Like [`Self::connect`], with another protocol than the directory's.
     pub(crate) async fn connect_with(name: StreamProtocol, secret: u8, node: Multiaddr) -> Self {
         let behaviour = Behaviour::new(Bytes::Whole, name, ProtocolSupport::Outbound, 30);
-        let mut swarm = swarm(&keypair(secret), behaviour);
+        Self::dial(swarm(&keypair(secret), behaviour), node, |_| None).await
+    }
+
+    /// A peer with a reservation at a relay. It sends `response` to the relay whenever another peer
+    /// requests a circuit to it.
+    pub(crate) async fn refusing(secret: u8, relay: &Multiaddr, response: &'static [u8]) -> Self {
+        let protocols = [
+            (HOP_PROTOCOL_NAME, ProtocolSupport::Outbound),
+            (STOP_PROTOCOL_NAME, ProtocolSupport::Inbound),
+        ];
+        let streams =
+            request_response::Behaviour::with_codec(Bytes::Framed, protocols, Default::default());
+        let behaviour = Behaviour { identify: None.into(), gossip: None.into(), streams };
+        let swarm = swarm(&keypair(secret), behaviour);
+        let mut peer = Self::dial(swarm, relay.clone(), move |_| Some(response.to_vec())).await;
+        // A message of two bytes with type RESERVE.
+        peer.ask(vec![2, 0x08, 0]).await;
+        peer
+    }
+
+    async fn dial(
+        mut swarm: Swarm<Behaviour>,
+        node: Multiaddr,
+        respond: impl Fn(&[u8]) -> Option<Vec<u8>> + Send + 'static,
+    ) -> Self {
         swarm.dial(node).unwrap();
         let dialled = loop {
             match swarm.select_next_some().await {
@@ -170,7 +195,7 @@ impl Raw {
             }
         };
         dialled.unwrap();
-        Self::spawn(swarm, "/memory/0", |_| None).await
+        Self::spawn(swarm, "/memory/0", respond).await
     }
 
     async fn spawn(

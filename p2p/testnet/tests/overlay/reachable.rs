@@ -1,21 +1,19 @@
 //! Only reachable peers are in the routing table.
 
 use crate::{
-    nodes::{start, stop_all},
+    nodes::{poll_until, start, stop_all},
     upgrade::kad_server,
 };
 use futures::StreamExt;
-use libp2p::{
-    Swarm, identify, kad,
-    swarm::{NetworkBehaviour, SwarmEvent},
-};
+use libp2p::{Swarm, identify, kad, swarm::NetworkBehaviour};
+use nsn_base::address::strip_peer_id;
 use nsn_p2p::{Multiaddr, PeerId, Protocols};
 use nsn_testnet::{
     self as testnet, Node, Testnet,
-    stock::{keypair, swarm},
+    stock::{keypair, listen, run_until, swarm},
 };
 use std::time::Duration;
-use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
+use tokio::task::JoinHandle;
 
 fn checks(kind: &str, outcome: &str) -> &'static str {
     let metric = "nsn_p2p_kademlia_routing_checks_total";
@@ -73,22 +71,11 @@ async fn unreachable_peer_never_enters_the_table() {
     elsewhere.stop().await.unwrap().unwrap();
 }
 
-/// Waits until the node returns exactly these addresses of a peer in directory responses. There are
-/// no notifications, so this polls.
+/// Waits until the node returns exactly these addresses of a peer in directory responses.
 async fn wait_for_returned_addresses(node: &Node, peer: PeerId, wanted: &[&Multiaddr]) {
     let wanted: Vec<String> = wanted.iter().map(ToString::to_string).collect();
-    let mut returned = Vec::new();
-    let wait = async {
-        loop {
-            returned = node.overlay.peers.known_peer(peer).await.unwrap().directory;
-            if returned == wanted {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let wait = timeout(Duration::from_secs(60), wait).await;
-    assert!(wait.is_ok(), "returned {returned:?}, not {wanted:?}");
+    poll_until(10, async || node.overlay.peers.known_peer(peer).await.unwrap().directory == wanted)
+        .await;
 }
 
 #[tokio::test]
@@ -96,37 +83,18 @@ async fn old_addresses_are_dropped_once_behind_a_nat() {
     let node = start(1, vec![], |_| {});
     let mut swarm = claims(2);
     let peer = *swarm.local_peer_id();
-    swarm.listen_on("/memory/0".parse().unwrap()).unwrap();
-    let before = loop {
-        if let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await {
-            break address;
-        }
-    };
+    let before = strip_peer_id(&listen(&mut swarm, "/memory/0").await);
     swarm.add_external_address(before.clone());
     let kad = &mut swarm.behaviour_mut().kad;
     kad.add_address(&node.peer_id(), node.address().await.unwrap());
     kad.start_providing(kad::RecordKey::new(&[7; 32])).unwrap();
-    let (address_sender, address_receiver) = oneshot::channel::<Multiaddr>();
-    let (old, mut receiver) = (before.clone(), Some(address_receiver));
-    let task = tokio::spawn(async move {
-        loop {
-            tokio::select! {
-                _ = swarm.select_next_some() => {}
-                Ok(now) = async { receiver.as_mut().unwrap().await }, if receiver.is_some() => {
-                    receiver = None;
-                    swarm.remove_external_address(&old);
-                    swarm.add_external_address(now);
-                    swarm.behaviour_mut().kad.set_mode(Some(kad::Mode::Client));
-                }
-            }
-        }
-    });
-    wait_for_returned_addresses(&node, peer, &[&before]).await;
+    run_until(&mut swarm, wait_for_returned_addresses(&node, peer, &[&before])).await;
     let now: Multiaddr = "/memory/987654321987".parse().unwrap();
-    address_sender.send(now.clone()).unwrap();
-    wait_for_returned_addresses(&node, peer, &[&now]).await;
+    swarm.remove_external_address(&before);
+    swarm.add_external_address(now.clone());
+    swarm.behaviour_mut().kad.set_mode(Some(kad::Mode::Client));
+    run_until(&mut swarm, wait_for_returned_addresses(&node, peer, &[&now])).await;
     assert_eq!(node.overlay.dht.status().await.unwrap().routing_table, 0);
-    task.abort();
     node.stop().await.unwrap().unwrap();
 }
 

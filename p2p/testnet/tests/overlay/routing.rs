@@ -1,33 +1,23 @@
 //! Admission to the routing table.
 
 use crate::{
-    nodes::{identity, stop_all},
+    nodes::{QUIC, identity, poll_until, start_at, start_on, stop_all},
     reachable::{ClaimsEvent, claims},
 };
 use futures::StreamExt;
 use libp2p::{identify, kad::Mode, swarm::SwarmEvent};
 use nsn_p2p::{AddressPolicy, Config, Standing};
-use nsn_testnet::{self as testnet, Node, StaticReputation, stock::run_until};
-use std::{sync::Arc, time::Duration};
-
-fn start(n: u8, chain: &Arc<StaticReputation>, tweak: impl Fn(&mut Config)) -> Node {
-    let mut config = Config {
-        listen: vec!["/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()],
-        ..testnet::config()
-    };
-    tweak(&mut config);
-    Node::start(config, identity(n), testnet::GENESIS, chain).unwrap()
-}
+use nsn_testnet::stock::run_until;
+use std::sync::Arc;
 
 /// Starts a node with `tweak`, to which `count` nodes connect. Waits until one is refused for
 /// `reason`, and returns the size of the routing table then.
 async fn table_size_after_refusal(count: u8, reason: &str, tweak: impl Fn(&mut Config)) -> usize {
-    let chain = Arc::default();
-    let node = start(1, &chain, tweak);
+    let node = start_at(1, &[QUIC], vec![], tweak);
     let addr = node.address().await.unwrap();
     let mut others = Vec::new();
     for n in 2..2 + count {
-        let other = start(n, &chain, |_| {});
+        let other = start_at(n, &[QUIC], vec![], |_| {});
         other.overlay.peers.connect(addr.clone()).await.unwrap();
         others.push(other);
     }
@@ -69,9 +59,8 @@ async fn peer_without_usable_address_is_not_added() {
 /// Two nodes with one key share the connections that their peer allows one key.
 #[tokio::test]
 async fn peer_without_free_connections_is_still_checked() {
-    let chain = Arc::default();
-    let node = start(1, &chain, |config| config.peers.max_per_peer = 1);
-    let other = start(2, &chain, |_| {});
+    let node = start_at(1, &[QUIC], vec![], |config| config.peers.max_per_peer = 1);
+    let other = start_at(2, &[QUIC], vec![], |_| {});
     other.overlay.peers.connect(node.address().await.unwrap()).await.unwrap();
     node.wait_for("the peer in the routing table", |c| c.routing_table == 1).await.unwrap();
     stop_all([other, node]).await;
@@ -82,7 +71,7 @@ async fn peer_without_free_connections_is_still_checked() {
 #[tokio::test]
 async fn graylisted_peer_is_not_added() {
     let chain = Arc::default();
-    let node = start(1, &chain, |config| config.listen = testnet::config().listen);
+    let node = start_on(&chain, 1, vec![], |_| {});
     let mut peer = claims(2);
     peer.behaviour_mut().kad.set_mode(Some(Mode::Client));
     peer.dial(node.address().await.unwrap()).unwrap();
@@ -91,19 +80,10 @@ async fn graylisted_peer_is_not_added() {
         peer.select_next_some().await,
         SwarmEvent::Behaviour(ClaimsEvent::Identify(identify::Event::Received { .. }))
     ) {}
-    let identified = async {
-        while node
-            .overlay
-            .peers
-            .connected_peers()
-            .await
-            .unwrap()
-            .iter()
-            .all(|peer| peer.agent.is_none())
-        {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
+    let identified = poll_until(10, async || {
+        let peers = node.overlay.peers.connected_peers().await.unwrap();
+        peers.iter().any(|peer| peer.agent.is_some())
+    });
     run_until(&mut peer, identified).await;
     let bad = Standing { seeder: 0, ..Standing::NEUTRAL };
     chain.set_silently(identity(2).key(), Some(bad));

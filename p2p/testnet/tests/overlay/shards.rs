@@ -2,7 +2,7 @@
 
 use crate::{
     bare::{Bare, each_stream, until_closed},
-    nodes::{identity, start_on, start_with, stop_all},
+    nodes::{TCP, identity, start_at, start_on, stop_all},
     raw::Raw,
 };
 use futures::{AsyncReadExt, AsyncWriteExt};
@@ -12,7 +12,7 @@ use nsn_p2p::{
     dht::Key,
     shards::{OpenError, Substream},
 };
-use nsn_testnet::{self as testnet, Node, StaticReputation, Testnet, wire::record};
+use nsn_testnet::{Node, StaticReputation, Testnet, wire::record};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
@@ -176,10 +176,7 @@ async fn overlay_shutdown_ends_streams_and_pending_requests() {
 
 /// A node, and its connection to a peer that supports no protocols.
 async fn node_and_bare(tweak: impl Fn(&mut Config)) -> (Node, PeerId, StreamMuxerBox) {
-    let mut config = testnet::config();
-    config.listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
-    tweak(&mut config);
-    let node = start_with(1, config);
+    let node = start_at(1, &[TCP], vec![], tweak);
     let addr = node.address().await.unwrap();
     let (_, muxer) = Bare::new([2; 32]).dial(&addr).await.unwrap();
     node.wait_for("the peer", |c| c.connected == 1).await.unwrap();

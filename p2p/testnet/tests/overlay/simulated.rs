@@ -1,5 +1,6 @@
 //! Compares the simulation of the directory with real nodes.
 
+use crate::nodes::{TIMEOUT, poll_until};
 use nsn_p2p::{
     Config,
     dht::{Key, ProvideClass},
@@ -17,9 +18,6 @@ const NODES: u32 = 40;
 
 /// The nodes that look for each key, as offsets from its provider.
 const CLIENTS: [usize; 3] = [7, 19, 31];
-
-/// Timeout for any condition.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn sum(net: &Testnet, what: &str) -> f64 {
     let sample = format!("nsn_p2p_kademlia_{what}{{kind=\"find\"}}");
@@ -55,12 +53,7 @@ async fn simulated_lookups_match_real_nodes() {
     }
     // Callers get their results before the lookups end, and metrics have no notifications.
     let lookup_count = f64::from(NODES) * CLIENTS.len() as f64;
-    let ended = async {
-        while sum(&net, "query_questions_count") < lookup_count {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, ended).await.unwrap();
+    poll_until(10, async || sum(&net, "query_questions_count") >= lookup_count).await;
     assert_eq!(sum(&net, "query_questions_count"), lookup_count, "there were no other lookups");
     let real = [sum(&net, "query_hops_sum"), 2.0 * sum(&net, "query_questions_sum")];
     net.stop().await.unwrap();

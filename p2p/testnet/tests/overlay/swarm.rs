@@ -1,8 +1,10 @@
 //! `nsn-swarm` as its users run it: a process with arguments and output.
 
-use crate::{nodes::start_with, refusals::refused};
-use nsn_p2p::{Config, gossip::Topic};
-use nsn_testnet as testnet;
+use crate::{
+    nodes::{QUIC, TCP, start_at},
+    refusals::refused,
+};
+use nsn_p2p::gossip::Topic;
 use serde_json::Value;
 use std::process::Stdio;
 use tokio::process::Command;
@@ -18,8 +20,7 @@ async fn swarm(options: &str) -> (bool, Vec<Value>, String) {
 }
 
 async fn load_and_compare(listen: &str, topic: Topic) {
-    let config = Config { listen: vec![listen.parse().unwrap()], ..testnet::config() };
-    let node = start_with(1, config);
+    let node = start_at(1, &[listen], vec![], |_| {});
     let address = node.address().await.unwrap().to_string();
     let mut subscription = node.overlay.gossip.subscribe(topic).unwrap();
     let receiver = tokio::spawn(async move {
@@ -58,17 +59,17 @@ async fn load_and_compare(listen: &str, topic: Topic) {
 
 #[tokio::test]
 async fn load_report_matches_the_node_over_tcp() {
-    load_and_compare("/ip4/127.0.0.1/tcp/0", Topic::Tasks).await;
+    load_and_compare(TCP, Topic::Tasks).await;
 }
 
 #[tokio::test]
 async fn load_report_matches_the_node_on_video() {
-    load_and_compare("/ip4/127.0.0.1/tcp/0", Topic::Video).await;
+    load_and_compare(TCP, Topic::Video).await;
 }
 
 #[tokio::test]
 async fn load_report_matches_the_node_over_quic() {
-    load_and_compare("/ip4/127.0.0.1/udp/0/quic-v1", Topic::Tasks).await;
+    load_and_compare(QUIC, Topic::Tasks).await;
 }
 
 /// A kind of misbehaviour, a metric of the node that it raises, and minimum values in the summary.
@@ -76,9 +77,7 @@ type MisbehaviourCase = (&'static str, &'static str, &'static [(&'static str, u6
 
 #[tokio::test]
 async fn misbehaviour_is_counted_by_the_node() {
-    let config =
-        Config { listen: vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()], ..testnet::config() };
-    let node = start_with(1, config);
+    let node = start_at(1, &[TCP], vec![], |_| {});
     let address = node.address().await.unwrap().to_string();
     let established = "nsn_p2p_connections_established_total";
     let kinds: [MisbehaviourCase; 12] = [

@@ -1,32 +1,32 @@
 //! Whole nodes that connect through a TURN server (coturn), coordinated over a circuit.
 
-use crate::nat::{method, status};
+use crate::{
+    nat::{method, status},
+    nodes::{QUIC, start_at, stop_all},
+};
 use libp2p::multiaddr::Protocol;
 use nsn_base::coturn::Coturn;
 use nsn_p2p::{
-    Config, Identity, Multiaddr,
+    Config, Multiaddr,
     connections::BanTarget,
     nat::{Method, ReservationMode, Strategy, TurnCarrier, TurnEnabled},
 };
-use nsn_testnet::{self as testnet, Node};
-use std::{sync::Arc, time::Duration};
+use nsn_testnet::Node;
+use std::time::Duration;
 
 /// A node without hole punching, which would succeed on loopback.
 fn start(n: u8, listen: &str, bootnodes: Vec<Multiaddr>, tweak: impl FnOnce(&mut Config)) -> Node {
-    let listen = vec![listen.parse().unwrap()];
-    let mut config = Config { listen, ..testnet::config() };
-    config.bootstrap.bootnodes = bootnodes;
-    config.nat.strategies.order = vec![Strategy::Direct, Strategy::Turn, Strategy::Relay];
-    config.nat.strategies.upgrade_after = Duration::from_millis(200);
-    config.nat.relay.client.ask_after = Duration::ZERO;
-    config.nat.relay.client.retry = Duration::from_millis(200);
-    config.nat.turn.upgrade.after = Duration::from_millis(200);
-    config.nat.turn.upgrade.retry = Duration::from_millis(200);
-    // Dial-backs use any source port, and would succeed where normal dials fail.
-    config.nat.server.enabled = false;
-    tweak(&mut config);
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    Node::start(config, identity, testnet::GENESIS, &Arc::default()).unwrap()
+    start_at(n, &[listen], bootnodes, |config| {
+        config.nat.strategies.order = vec![Strategy::Direct, Strategy::Turn, Strategy::Relay];
+        config.nat.strategies.upgrade_after = Duration::from_millis(200);
+        config.nat.relay.client.ask_after = Duration::ZERO;
+        config.nat.relay.client.retry = Duration::from_millis(200);
+        config.nat.turn.upgrade.after = Duration::from_millis(200);
+        config.nat.turn.upgrade.retry = Duration::from_millis(200);
+        // Dial-backs use any source port, and would succeed where normal dials fail.
+        config.nat.server.enabled = false;
+        tweak(config);
+    })
 }
 
 /// Two nodes that are connected through a circuit relay and cannot reach each other directly,
@@ -40,7 +40,7 @@ async fn meet(transport: TurnCarrier, home_has_turn: bool) {
         config.nat.turn.servers = vec![uri.parse().unwrap()];
         config.nat.turn.credentials = Some(coturn.credentials());
     };
-    let relay = start(1, "/ip4/127.0.0.1/udp/0/quic-v1", vec![], |_| {});
+    let relay = start(1, QUIC, vec![], |_| {});
     let bootnode = relay.address().await.unwrap();
     let home = start(2, "/ip4/127.0.0.2/udp/0/quic-v1", vec![bootnode.clone()], |config| {
         config.nat.relay.client.enabled = ReservationMode::Always;
@@ -94,9 +94,7 @@ async fn meet(transport: TurnCarrier, home_has_turn: bool) {
             assert!(!peer.addresses.iter().any(|addr| addr.contains(&relayed)), "{peer:?}");
         }
     }
-    for node in [home, away, relay] {
-        node.stop().await.unwrap().unwrap();
-    }
+    stop_all([home, away, relay]).await;
 }
 
 #[tokio::test]
