@@ -21,10 +21,6 @@ pub struct EclipseReport {
     pub found: usize,
     /// Peers that store the honest provider record.
     pub kept_by: Spread,
-    /// Keys that an attacker has to generate, on average, for one Sybil that is closer to the
-    /// target than any honest node. In some networks an honest node is very close, so the mean is
-    /// of little use.
-    pub tries_an_id: Spread,
     /// Providers that a successful lookup found, including Sybils.
     pub providers: Spread,
     /// Duration of a lookup, in milliseconds.
@@ -52,7 +48,7 @@ pub fn eclipse(
 ) -> EclipseReport {
     let mut seeds = StdRng::seed_from_u64(scenario.seed);
     let mut report = EclipseReport::default();
-    let (mut kept_by, mut tries) = (Vec::new(), Vec::new());
+    let mut kept_by = Vec::new();
     let (mut providers, mut millis) = (Vec::new(), Vec::new());
     for _ in 0..networks.saturating_mul(DRAWN) {
         if report.networks == networks {
@@ -65,7 +61,6 @@ pub fn eclipse(
             continue;
         }
         report.networks += 1;
-        tries.push(world.tries);
         let Some(provider) = world.pick() else { continue };
         // As in a real node, the announcement is repeated, because Sybils drop half of the records.
         announce::run(&mut world, &scenario, provider, &[key]);
@@ -88,7 +83,6 @@ pub fn eclipse(
         }
     }
     report.kept_by = Spread::of(kept_by);
-    report.tries_an_id = Spread::of(tries);
     report.providers = Spread::of(providers);
     report.millis = Spread::of(millis);
     report

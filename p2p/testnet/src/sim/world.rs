@@ -60,8 +60,6 @@ pub(super) struct World {
     invented: Vec<Contact>,
     /// Whether all Sybils and all invented peers are closer to the target than any honest node.
     pub(super) surrounded: bool,
-    /// Keys to generate, on average, for one that is closer to the target than any honest node.
-    pub(super) tries: f64,
     pub(super) rng: StdRng,
 }
 
@@ -115,7 +113,6 @@ impl World {
             sybils,
             invented,
             surrounded,
-            tries: honest.map_or(1.0, |honest| 1.0 / honest.fraction().max(f64::MIN_POSITIVE)),
             rng,
         };
         world.fill_routing_tables(scenario);
@@ -448,7 +445,7 @@ mod tests {
         let sybil = |contact: &Contact| world.is_sybil(world.index_of(&contact.peer).unwrap());
         assert_eq!(nearest.iter().filter(|contact| sybil(contact)).count(), 7);
         assert!(!sybil(&nearest[7]));
-        assert!(world.surrounded && world.tries > 2.0);
+        assert!(world.surrounded);
         let key = test_key();
         let first = world.index_of(&nearest[0].peer).unwrap();
         let answer = world.answer(first, node, &KadQuery::GetProviders(key));

@@ -28,7 +28,7 @@ use tokio::{runtime::Runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 /// Length of a shard in bytes, as by default.
-pub(crate) const SHARD_LEN: usize = 1024 * 1024;
+const SHARD_LEN: usize = 1024 * 1024;
 /// Number of concurrent streams on all connections together; at least one per connection.
 const STREAMS: usize = 4;
 const MIB: f64 = 1024.0 * 1024.0;
@@ -41,7 +41,7 @@ const TIMEOUTS: ExchangeTimeouts =
 
 /// Type of request.
 #[derive(Clone, Copy)]
-pub(crate) enum BodyKind {
+enum BodyKind {
     /// Only the bytes, which are discarded.
     Raw,
     /// With hashes; each chunk group is verified on arrival.
@@ -169,7 +169,7 @@ impl Servers {
 }
 
 /// Total throughput of `connections` viewers in MiB/s.
-pub(crate) fn measure(
+fn measure(
     viewing: &Runtime,
     ids: &Arc<Vec<BlobId>>,
     address: Address,
