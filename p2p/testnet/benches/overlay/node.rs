@@ -1,5 +1,5 @@
-//! The measured node in a process of its own. It reads commands from standard input and prints one
-//! JSON object per line on standard output, its address first.
+//! The measured node in a process of its own. It reads commands from standard input and prints its
+//! address on standard output, then one JSON object per line.
 
 use crate::{
     Failure, bare,
@@ -17,7 +17,6 @@ use nsn_testnet::{
     stock::light_peer_secret,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::{
     io::{Write as _, stdout},
     sync::{Arc, Mutex, PoisonError},
@@ -209,7 +208,7 @@ pub(crate) async fn answer(
     received: &ReceivedMessages,
     connected: impl Fn() -> usize,
 ) -> Result<(), Failure> {
-    writeln!(stdout(), "{}", json!({ "address": address.to_string() }))?;
+    writeln!(stdout(), "{address}")?;
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         match line.as_str() {

@@ -1,16 +1,13 @@
 //! `overlay.slots_missed`: whether a validator continues to author blocks while its overlay is
 //! flooded.
 
-use crate::{
-    Outcome, Outcomes,
-    process::{Load, NODE_CORE, start_on, text},
-    stats::real,
-};
+use crate::{Outcome, Outcomes, process::Load, stats::real};
 use nsn_base::host::free_port;
-use nsn_testnet::bench::validator;
-use serde_json::json;
-use std::{env, process::Command};
-use validator::Validator;
+use nsn_testnet::bench::{
+    process::{NODE_CORE, on_core},
+    validator::Validator,
+};
+use serde_json::{Value, json};
 
 /// The flood: honest messages at maximum rate, invalid messages, short connections, and all other
 /// kinds of misbehaviour.
@@ -21,19 +18,18 @@ const FLOOD: &str = "--peers 50 --rate 500 --churn 50 --bad-rate 200 --misbehave
 
 /// A real validator, alone on a dev chain, on one core; the flood comes from the other core.
 pub(crate) fn run(quick: bool) -> Outcomes {
-    let program = env::var("NSN_NODE").map_err(|_| {
-        "NSN_NODE does not say which nsn-node to flood; scripts/bench.sh builds one and says so"
-    })?;
+    let program = Validator::program()?;
     let seconds = if quick { 12 } else { 300 };
     let dir = tempfile::tempdir()?;
     let overlay = format!("/ip4/127.0.0.1/tcp/{}", free_port());
-    let mut command = Command::new(program);
+    let mut command = on_core(NODE_CORE, program);
     command.args(["--overlay-listen-addr", &overlay]);
-    let node = Validator::start(command, dir.path(), |command| start_on(NODE_CORE, command))?;
+    let node = Validator::start(command, dir.path())?;
     let genesis = node.call("chain_getBlockHash", json!([0]))?;
     let genesis = genesis.as_str().ok_or("no genesis block")?.to_owned();
     let status = node.call("p2p_v1_status", json!([]))?;
-    let target = format!("{overlay}/p2p/{}", text(&status, "/peer_id")?);
+    let peer = status.get("peer_id").and_then(Value::as_str).ok_or("no PeerId")?;
+    let target = format!("{overlay}/p2p/{}", peer);
     let args = format!("--genesis {genesis} --duration {seconds} {FLOOD}");
     let (slots, summary) = node.slots_during(|| Load::start(&target, &args)?.finish())?;
     Ok(vec![Outcome {

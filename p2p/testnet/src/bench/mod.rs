@@ -2,6 +2,7 @@
 
 pub mod memory;
 pub mod net;
+pub mod process;
 pub mod report;
 pub mod stats;
 pub mod validator;

@@ -1,13 +1,14 @@
 //! A real validator, alone on a development chain, and the slots that it misses under load.
 
-use super::report::Failure;
+use super::{process::Process, report::Failure};
 use nsn_base::host::free_port;
 use serde_json::{Value, json};
 use std::{
+    env,
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::mpsc,
     thread::{self, sleep},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -30,7 +31,7 @@ pub struct Validator {
     pub rpc: String,
     /// Slot duration in milliseconds, read from the runtime.
     slot_ms: u64,
-    pub process: Child,
+    pub process: Process,
 }
 
 /// Slots during a load.
@@ -40,22 +41,24 @@ pub struct Slots {
 }
 
 impl Validator {
-    /// Starts a node with `command`, which names the program and further arguments, and `spawn`. Its
-    /// data is in `dir`.
-    pub fn start(
-        mut command: Command,
-        dir: &Path,
-        spawn: impl FnOnce(&mut Command) -> Result<Child, Failure>,
-    ) -> Result<Self, Failure> {
+    /// Path of `nsn-node`.
+    pub fn program() -> Result<String, Failure> {
+        env::var("NSN_NODE")
+            .map_err(|_| "NSN_NODE is not set to an nsn-node; scripts/bench.sh builds one".into())
+    }
+
+    /// Starts a node with `command`, which names the program and further arguments. Its data is in
+    /// `dir`.
+    pub fn start(mut command: Command, dir: &Path) -> Result<Self, Failure> {
         command.args(["--chain", "dev", "--alice", "--validator", "--force-authoring"]);
         command.args(["--no-mdns", "--no-telemetry", "--no-prometheus", "--rpc-port=0"]);
         command.args(["--port=0", "--unsafe-force-node-key-generation"]);
         command.args(["--shard-listen-addr", &format!("127.0.0.1:{}", free_port())]);
         command.arg("--base-path").arg(dir);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let process = spawn(&mut command)?;
+        let process = Process(command.spawn()?);
         let mut node = Self { rpc: String::new(), slot_ms: 0, process };
-        let log = node.process.stderr.take().ok_or("no standard error")?;
+        let log = node.process.0.stderr.take().ok_or("no standard error")?;
         let (found, address) = mpsc::channel();
         // Reads until the end, so that a full pipe never blocks the node.
         thread::spawn(move || {
@@ -133,14 +136,6 @@ impl Validator {
             Some(result) => Ok(result.clone()),
             None => Err(format!("{method}: {answer}").into()),
         }
-    }
-}
-
-impl Drop for Validator {
-    fn drop(&mut self) {
-        // The process may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -19,7 +19,7 @@ use nsn_relay::{
 use nsn_testnet::{GENESIS, Node, Testnet, numbered};
 use serde_json::{Value, json};
 use std::{
-    env, fs,
+    fs,
     io::{Write as _, stderr},
     net::Ipv4Addr,
     path::Path,
@@ -211,9 +211,7 @@ fn serve(
 
 /// Starts a real super-node with these films.
 pub(crate) fn start(quick: bool) -> Outcomes {
-    let program = env::var("NSN_NODE").map_err(|_| {
-        "NSN_NODE does not say which nsn-node to start; scripts/bench.sh builds one and says so"
-    })?;
+    let program = Validator::program()?;
     let films = films(quick);
     let dir = tempfile::tempdir()?;
     let settings = dir.path().join("node.toml");
@@ -223,7 +221,7 @@ pub(crate) fn start(quick: bool) -> Outcomes {
     command.arg("--super-node").arg("--nsn-config").arg(settings);
     command.args(["--overlay-listen-addr", "/ip4/127.0.0.1/udp/0/quic-v1"]);
     let began = Instant::now();
-    let node = Validator::start(command, &dir.path().join("data"), |command| Ok(command.spawn()?))?;
+    let node = Validator::start(command, &dir.path().join("data"))?;
     let answering = began.elapsed();
     let is_serving = |status: &Value| status.pointer("/listen_addrs/0").is_some();
     // The service has no status before it runs.

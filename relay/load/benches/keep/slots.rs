@@ -7,11 +7,13 @@ use crate::{
     validator::Validator,
 };
 use nsn_base::host::free_port;
+use nsn_load::node::noise;
+use nsn_testnet::bench::process::{LOAD_CORE, NODE_CORE, Process, on_core, retry};
 use serde_json::{Value, json};
 use std::{
-    env, fs,
+    fs,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -23,13 +25,6 @@ const QUICK_FILM: usize = 64 << 20;
 /// Time for a command, which waits until its call is finalised.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The program on one core of its own.
-fn on_core(core: &str, program: &str) -> Command {
-    let mut command = Command::new("taskset");
-    command.args(["-c", core, program]);
-    command
-}
-
 /// Runs the program's commands against the validator.
 struct Client<'a> {
     program: &'a str,
@@ -39,7 +34,7 @@ struct Client<'a> {
 
 impl Client<'_> {
     fn command(&self, args: &[&str], key_option: &str) -> Command {
-        let mut command = on_core("1", self.program);
+        let mut command = on_core(LOAD_CORE, self.program);
         command.args(args).arg(key_option).arg(self.key);
         command.arg("--rpc-url").arg(format!("http://{}", self.node.rpc));
         command.stdin(Stdio::null());
@@ -48,17 +43,7 @@ impl Client<'_> {
 
     /// Signs a call. Repeats it while the node is starting.
     fn sign(&self, args: &[&str]) -> Result<(), Failure> {
-        let began = Instant::now();
-        loop {
-            let output = self.command(args, "--key-file").output()?;
-            if output.status.success() {
-                return Ok(());
-            }
-            if began.elapsed() > TIMEOUT {
-                return Err(format!("{args:?}: {}", String::from_utf8_lossy(&output.stderr)).into());
-            }
-            sleep(Duration::from_millis(500));
-        }
+        retry(&mut self.command(args, "--key-file"), TIMEOUT).map(drop)
     }
 
     /// Number of contents that the validator has stored for the network.
@@ -68,29 +53,17 @@ impl Client<'_> {
     }
 }
 
-/// A publisher, killed when dropped: it waits for a second copy, which nobody keeps.
-struct Publisher(Child);
-
-impl Drop for Publisher {
-    fn drop(&mut self) {
-        // The process may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Publishes a film after the other until the time is over, each from a program that offers it, and
 /// retires it. Returns how many the validator has stored.
 fn publish(client: &Client, dir: &Path, len: usize, seconds: u64) -> Result<u64, Failure> {
     let (began, file) = (Instant::now(), dir.join("film.mp4"));
     let time = Duration::from_secs(seconds);
     for stored in 0_u64.. {
-        let mut film = vec![0; len];
-        blake3::Hasher::new().update(&stored.to_le_bytes()).finalize_xof().fill(&mut film);
-        fs::write(&file, film)?;
+        fs::write(&file, noise(len, stored))?;
         let args = ["content", "publish", file.to_str().ok_or("no path")?, "--copies", "2"];
         let mut command = client.command(&args, "--account");
-        let _publisher = Publisher(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+        // It is killed afterwards: it waits for a second copy, which no node keeps.
+        let _publisher = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
         // Stored, and after that deleted.
         for is_there in [true, false] {
             while (client.stored()? > 0) != is_there {
@@ -111,17 +84,15 @@ fn publish(client: &Client, dir: &Path, len: usize, seconds: u64) -> Result<u64,
 
 /// A real validator on one core; the publishers are on the other.
 pub(crate) fn run(quick: bool) -> Outcomes {
-    let program = env::var("NSN_NODE").map_err(|_| {
-        "NSN_NODE does not say which nsn-node to measure; scripts/bench.sh builds one and says so"
-    })?;
+    let program = Validator::program()?;
     let (len, seconds) = if quick { (QUICK_FILM, 40) } else { (FILM, 300) };
     let dir = tempfile::tempdir()?;
     let key = dir.path().join("alice.key");
     fs::write(&key, "//Alice")?;
-    let mut command = on_core("0", &program);
+    let mut command = on_core(NODE_CORE, &program);
     let overlay = format!("/ip4/127.0.0.1/udp/{}/quic-v1", free_port());
     command.args(["--super-node", "--overlay-listen-addr", &overlay]);
-    let node = Validator::start(command, &dir.path().join("data"), |command| Ok(command.spawn()?))?;
+    let node = Validator::start(command, &dir.path().join("data"))?;
     let client = Client { program: &program, node: &node, key: &key };
     client.sign(&["peer", "bind"])?;
     client.sign(&["storage", "register", "--units", "1"])?;

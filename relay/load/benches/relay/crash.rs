@@ -18,11 +18,12 @@ use nsn_relay::{
     store::before_each_change,
     wire::{Code, ExchangeError, ExchangeTimeouts, get_groups},
 };
+use nsn_testnet::bench::process::PipedProcess;
 use quinn::Connection;
 use serde_json::json;
 use std::{
     env,
-    io::{BufRead as _, BufReader, Read as _, Write as _, stdin, stdout},
+    io::{Read as _, Write as _, stdin, stdout},
     net::{IpAddr, Ipv4Addr},
     os::unix::process::ExitStatusExt as _,
     path::Path,
@@ -174,14 +175,8 @@ fn restart_and_check(
     shards: &[(BlobId, &[u8])],
 ) -> Result<Option<f64>, Failure> {
     let began = Instant::now();
-    let mut child = Command::new(env::current_exe()?)
-        .env(FOLDER, folder)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let mut address = String::new();
-    BufReader::new(child.stdout.take().ok_or("no standard output")?).read_line(&mut address)?;
-    let address: Address = address.trim().parse()?;
+    let mut child = PipedProcess::start(Command::new(env::current_exe()?).env(FOLDER, folder))?;
+    let address: Address = child.read_line()?.parse()?;
     let first = viewing.block_on(async {
         let dialler = Dialer::bind(IpAddr::from(Ipv4Addr::LOCALHOST))?;
         let connection = dialler.connect(address, Duration::from_secs(10)).await?;
@@ -198,10 +193,7 @@ fn restart_and_check(
         connection.close(0u32.into(), b"");
         Ok::<_, Failure>(first)
     })?;
-    drop(child.stdin.take());
-    if !child.wait()?.success() {
-        return Err("the restarted relay failed".into());
-    }
+    child.finish()?;
     Ok(first
         .filter(|_| !surviving.is_empty())
         .map(|at| at.duration_since(began).as_secs_f64() * 1e3))

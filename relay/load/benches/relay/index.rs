@@ -6,6 +6,7 @@ use nsn_relay::{
     cache::{self, Bounds, Cache, Index, PolicyKind, TouchResult},
     store::{self, BlobStore, DiskExecutor},
 };
+use nsn_testnet::bench::process::resident_kib;
 use serde_json::json;
 use std::{
     env, fs,
@@ -23,12 +24,12 @@ const CHILD: &str = "NSN_BENCH_INDEX";
 /// Fills an index if this process was started for that. Returns whether it was.
 pub(crate) fn in_child() -> Result<bool, Failure> {
     let Ok(entries) = env::var(CHILD) else { return Ok(false) };
-    let before = resident()?;
+    let before = resident_kib("self")?;
     let mut index = fill(entries.parse()?);
-    let after = resident()?;
+    let after = resident_kib("self")?;
     // Using the index keeps the compiler from removing it.
     let is_hit = matches!(index.touch(BlobId::of(&0_u32.to_le_bytes()), 0), TouchResult::Hit(_));
-    writeln!(stdout(), "{} {is_hit}", after.saturating_sub(before))?;
+    writeln!(stdout(), "{} {is_hit}", after.saturating_sub(before) * 1024)?;
     Ok(true)
 }
 
@@ -48,14 +49,6 @@ fn fill(entries: u32) -> Index {
         }
     }
     index
-}
-
-/// Resident memory of this process in bytes.
-fn resident() -> Result<u64, Failure> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kilobytes = line.and_then(|line| line.split_whitespace().next());
-    Ok(kilobytes.ok_or("no VmRSS in /proc/self/status")?.parse::<u64>()? * 1024)
 }
 
 pub(crate) fn run(quick: bool) -> Outcomes {

@@ -17,14 +17,15 @@ use nsn_relay::{
     wire::{ExchangeError, ExchangeTimeouts, get_groups},
 };
 use nsn_shard::liveness::unless_dead;
+use nsn_testnet::bench::process::PipedProcess;
 use quinn::Connection;
 use serde_json::json;
 use std::{
     env,
-    io::{BufRead as _, BufReader, Read as _, Write as _, stdin, stdout},
+    io::{Read as _, Write as _, stdin, stdout},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering::SeqCst},
@@ -84,16 +85,12 @@ async fn serve(folder: &Path, listen: SocketAddr) -> Result<(), Failure> {
 }
 
 /// Starts the super-node, and returns its address and its shard.
-fn start(folder: &Path, listen: SocketAddr) -> Result<(Child, Address, BlobId), Failure> {
-    let mut child = Command::new(env::current_exe()?)
-        .env(FOLDER, folder)
-        .env(LISTEN, listen.to_string())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let mut line = String::new();
-    BufReader::new(child.stdout.take().ok_or("no standard output")?).read_line(&mut line)?;
-    let (address, shard) = line.trim().split_once(' ').ok_or("the super-node did not start")?;
+fn start(folder: &Path, listen: SocketAddr) -> Result<(PipedProcess, Address, BlobId), Failure> {
+    let mut command = Command::new(env::current_exe()?);
+    let mut child =
+        PipedProcess::start(command.env(FOLDER, folder).env(LISTEN, listen.to_string()))?;
+    let line = child.read_line()?;
+    let (address, shard) = line.split_once(' ').ok_or("the super-node did not start")?;
     Ok((child, address.parse()?, shard.parse()?))
 }
 
@@ -165,7 +162,7 @@ async fn fetch(connection: &Connection, shard: BlobId) -> Result<(), ExchangeErr
 pub(crate) fn run(quick: bool) -> Outcomes {
     let viewer_count = if quick { QUICK_VIEWERS } else { VIEWERS };
     let (folder, viewing) = (tempfile::tempdir()?, threads("viewers")?);
-    let (mut child, address, shard) = start(folder.path(), (Ipv4Addr::LOCALHOST, 0).into())?;
+    let (child, address, shard) = start(folder.path(), (Ipv4Addr::LOCALHOST, 0).into())?;
     let progress = Arc::new(Progress {
         viewers: viewer_count,
         crashes: AtomicUsize::new(0),
@@ -186,20 +183,19 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     viewing.block_on(progress.all_served())?;
     let first_secs = began.elapsed().as_secs_f64();
 
-    child.kill()?;
-    child.wait()?;
+    // Kills it.
+    drop(child);
     let killed = Instant::now();
     progress.served.store(0, SeqCst);
     progress.crashes.fetch_add(1, SeqCst);
     std::thread::sleep(DOWNTIME);
-    let (mut child, ..) = start(folder.path(), address.socket)?;
+    let (child, ..) = start(folder.path(), address.socket)?;
     let up_secs = killed.elapsed().as_secs_f64();
     viewing.block_on(progress.all_served())?;
     let back_secs = killed.elapsed().as_secs_f64();
 
     viewing.block_on(viewers.shutdown());
-    drop(child.stdin.take());
-    child.wait()?;
+    child.finish()?;
     Ok(vec![Outcome {
         bench: "relay.crash.all_back_s",
         value: rounded(back_secs),

@@ -5,15 +5,9 @@ use crate::{
     stats::{real, rounded},
 };
 use http::Uri;
+use nsn_testnet::bench::process::{PipedProcess, resident_kib};
 use serde_json::Value;
-use std::{
-    fs,
-    io::{BufRead, BufReader, Lines},
-    path::Path,
-    process::{ChildStdout, Command, Stdio},
-    thread::sleep,
-    time::Duration,
-};
+use std::{fs, path::Path, process::Command, thread::sleep, time::Duration};
 
 /// The load tool, built with this program.
 pub(crate) const TOOL: &str = env!("CARGO_BIN_EXE_nsn-load");
@@ -71,13 +65,12 @@ impl Load {
             command.args([option, &number.to_string()]);
         }
         let before = cpu_ns(server)?;
-        let mut tool = command.stdout(Stdio::piped()).spawn()?;
-        let mut lines = BufReader::new(tool.stdout.take().ok_or("no standard output")?).lines();
-        next(&mut lines)?;
+        let mut tool = PipedProcess::start(&mut command)?;
+        tool.read_line()?;
         sleep(Duration::from_secs(self.seconds.into()).saturating_sub(BEFORE_END));
-        let kib = resident_kib(server)?;
-        let summary = next(&mut lines)?;
-        tool.wait()?;
+        let kib = resident_kib(server)?.into();
+        let summary = tool.read_json()?;
+        tool.finish()?;
         let mut run = Run { summary, ns_per_byte: 0.0, kib };
         run.ns_per_byte = (cpu_ns(server)? - before) / run.number("/bytes");
         Ok(run)
@@ -103,22 +96,10 @@ impl Run {
     }
 }
 
-fn next(lines: &mut Lines<BufReader<ChildStdout>>) -> Result<Value, Failure> {
-    Ok(serde_json::from_str(&lines.next().ok_or("nsn-load has ended early")??)?)
-}
-
 /// CPU time that a process has used, also in the kernel.
 fn cpu_ns(process: &str) -> Result<f64, Failure> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     let (_, fields) = stat.rsplit_once(')').ok_or("no name in stat")?;
     let ticks = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
     Ok(real(ticks.sum::<Result<_, _>>()?) * TICK_NS)
-}
-
-/// Memory of a process in KiB, without the system's socket buffers.
-pub(crate) fn resident_kib(process: &str) -> Result<f64, Failure> {
-    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.split_whitespace().next()).ok_or("no VmRSS")?;
-    Ok(real(kib.parse()?))
 }

@@ -3,11 +3,12 @@
 use crate::Failure;
 use http::Uri;
 use nsn_base::host::free_port;
+use nsn_testnet::bench::process::Process;
 use std::{
     fs,
     net::{Ipv4Addr, TcpStream},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -16,7 +17,7 @@ use std::{
 pub(crate) struct Nginx {
     pub(crate) url: Uri,
     pub(crate) plain_url: Uri,
-    process: Child,
+    process: Process,
 }
 
 impl Nginx {
@@ -54,7 +55,7 @@ impl Nginx {
             })?;
         let url = format!("https://localhost:{port}/{film}").parse()?;
         let plain_url = format!("http://127.0.0.1:{plain_port}/{film}").parse()?;
-        let nginx = Self { url, plain_url, process };
+        let nginx = Self { url, plain_url, process: Process(process) };
         let began = Instant::now();
         while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
             if began.elapsed() > Duration::from_secs(10) {
@@ -67,13 +68,6 @@ impl Nginx {
 
     /// Id of its only process.
     pub(crate) fn id(&self) -> u32 {
-        self.process.id()
-    }
-}
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.process.0.id()
     }
 }

@@ -2,13 +2,14 @@
 
 use crate::{
     Failure, Outcome, Outcomes,
-    load::{Load, Run, TOOL, resident_kib},
+    load::{Load, Run, TOOL},
     node::{noise, threads},
     servers::Servers,
     stats::{median, rounded},
 };
 use http::Uri;
 use nsn_relay::Config;
+use nsn_testnet::bench::process::resident_kib;
 use serde_json::json;
 use std::{net::Ipv4Addr, process::Command, thread::sleep, time::Duration};
 
@@ -54,7 +55,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     ];
     sleep(SETTLED_AFTER);
     for (_, process, measured) in &mut both {
-        measured.idle_kib = resident_kib(process)?;
+        measured.idle_kib = resident_kib(process)?.into();
     }
     for _ in 0..rounds {
         for (urls, process, measured) in &mut both {

@@ -9,32 +9,18 @@ use crate::{
     validator::Validator,
 };
 use nsn_base::host::free_port;
+use nsn_testnet::bench::process::{LOAD_CORE, NODE_CORE, on_core, retry};
 use serde_json::json;
-use std::{
-    env, fs,
-    path::Path,
-    process::Command,
-    thread::sleep,
-    time::{Duration, Instant},
-};
+use std::{fs, path::Path, process::Command, time::Duration};
 
 const PLAYERS: u32 = 1000;
 
 /// Time for the shard service to start.
 const START: Duration = Duration::from_secs(60);
 
-/// A program on one core of its own.
-fn on_core(core: &str, program: &str) -> Command {
-    let mut command = Command::new("taskset");
-    command.args(["-c", core, program]);
-    command
-}
-
 /// A real validator that is a super-node, on one core; the players are on the other.
 pub(crate) fn run(quick: bool) -> Outcomes {
-    let program = env::var("NSN_NODE").map_err(|_| {
-        "NSN_NODE does not say which nsn-node to measure; scripts/bench.sh builds one and says so"
-    })?;
+    let program = Validator::program()?;
     let (players, seconds) = if quick { (100, 12) } else { (PLAYERS, 300) };
     let dir = tempfile::tempdir()?;
     let (ca, settings) = (dir.path().join("chain.pem"), dir.path().join("node.toml"));
@@ -47,16 +33,16 @@ pub(crate) fn run(quick: bool) -> Outcomes {
          certificate = \"{root}/chain.pem\"\nkey = \"{root}/key.pem\"\n"
     );
     fs::write(&settings, text)?;
-    let mut command = on_core("0", &program);
+    let mut command = on_core(NODE_CORE, &program);
     command.arg("--super-node").arg("--nsn-config").arg(settings);
     command.args(["--overlay-listen-addr", "/ip4/127.0.0.1/udp/0/quic-v1"]);
-    let node = Validator::start(command, &dir.path().join("data"), |command| Ok(command.spawn()?))?;
+    let node = Validator::start(command, &dir.path().join("data"))?;
     let film = publish(&program, &node, dir.path())?;
     let url = format!("https://localhost:{port}/v1/content/{film}").parse()?;
     let load = Load { players, rate: 1, ramp: players / 20, seconds, act_every: 20 };
-    let process = node.process.id().to_string();
+    let process = node.process.0.id().to_string();
     let (slots, run) =
-        node.slots_during(|| load.run(on_core("1", TOOL), &[&url], &ca, &process))?;
+        node.slots_during(|| load.run(on_core(LOAD_CORE, TOOL), &[&url], &ca, &process))?;
     Ok(vec![Outcome {
         bench: "web.slots_missed",
         value: real(slots.missed),
@@ -77,19 +63,11 @@ pub(crate) fn run(quick: bool) -> Outcomes {
 fn publish(program: &str, node: &Validator, dir: &Path) -> Result<String, Failure> {
     let file = dir.join("film.mp4");
     fs::write(&file, noise(64 * 1024 * 1024, 4))?;
-    let began = Instant::now();
-    loop {
-        let mut command = Command::new(program);
-        command.args(["content", "publish", "--rpc-url"]);
-        let output = command.arg(format!("http://{}", node.rpc)).arg(&file).output()?;
-        if output.status.success() {
-            let output = String::from_utf8(output.stdout)?;
-            return Ok(output.lines().last().ok_or("no id of the film")?.to_owned());
-        }
-        if began.elapsed() > START {
-            let error = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("the film cannot be published: {error}").into());
-        }
-        sleep(Duration::from_millis(200));
-    }
+    let mut command = Command::new(program);
+    command
+        .args(["content", "publish", "--rpc-url"])
+        .arg(format!("http://{}", node.rpc))
+        .arg(&file);
+    let output = String::from_utf8(retry(&mut command, START)?.stdout)?;
+    Ok(output.lines().last().ok_or("no id of the film")?.to_owned())
 }
