@@ -1,11 +1,12 @@
 //! Client connections from any address of this machine.
 
+use crate::Failure;
 use libp2p::identity::Keypair;
 use nsn_shard::{client::Address, pool::DialError, transport};
 use quinn::{Connection, Endpoint};
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
 };
 use tokio::time::timeout;
@@ -54,4 +55,10 @@ impl Dialer {
             Err(_) => Err(DialError::Timeout { addr, within }),
         }
     }
+}
+
+/// Connects as a new viewer, from a socket of its own on 127.0.0.1. The socket lives as long as the
+/// connection.
+pub async fn connect(address: Address) -> Result<Connection, Failure> {
+    Ok(Dialer::bind(Ipv4Addr::LOCALHOST.into())?.connect(address, Duration::from_secs(10)).await?)
 }

@@ -11,7 +11,9 @@ mod dial;
 pub mod node;
 mod pull;
 
-pub use baseline::{Baseline, BaselineError};
-pub use dial::Dialer;
+pub use baseline::Baseline;
+pub use dial::{Dialer, connect};
 pub use nsn_relay::delay_proxy::{DelayProxy, LinkProfile};
-pub use pull::{FetchStats, fetch_and_discard};
+pub use pull::{FetchStats, TIMEOUTS, fetch_and_discard};
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;

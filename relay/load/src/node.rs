@@ -1,9 +1,10 @@
 //! Shard services in this process, with a fixed directory.
 
+use crate::Failure;
 use libp2p::identity::Keypair;
 use nsn_relay::{
-    BlobId, Config, ContentId, Deps, FixedDirectory, Manifest, Metrics, NoReputation, Progress,
-    Relay, Source,
+    BlobId, Config, ContentId, Deps, Directory, FixedDirectory, Manifest, Metrics, NoReputation,
+    Progress, Relay, Source,
     client::{self, Address, Viewer},
     content::publish,
 };
@@ -21,7 +22,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub use nsn_shard::testing::noise;
 
 /// Settings for benchmarks: any free port, and no connection limits per second or per address.
 pub fn config() -> Config {
@@ -40,13 +41,21 @@ pub fn threads(name: &str) -> Result<Runtime, Failure> {
     Ok(Builder::new_multi_thread().worker_threads(2).thread_name(name).enable_all().build()?)
 }
 
-/// Pseudo-random bytes.
-pub fn noise(len: usize, seed: u64) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&seed.to_le_bytes());
-    hasher.finalize_xof().fill(&mut bytes);
-    bytes
+/// Dependencies of a service with a new key, and without folders, overlay and chain.
+pub fn deps(directory: Arc<dyn Directory>) -> Deps {
+    Deps {
+        identity: Keypair::generate_ed25519(),
+        directory,
+        standing: Arc::new(NoReputation),
+        overlay: None,
+        metrics: Metrics::unregistered(),
+        problems: nsn_relay::Problems::default(),
+        origin_dir: None,
+        cache_dir: None,
+        region: None,
+        withhold: false,
+        catalogue: None,
+    }
 }
 
 /// The directory's entry for a service at an address.
@@ -112,20 +121,13 @@ impl Node {
                 (own.path().to_owned(), Some(own))
             }
         };
-        let metrics = Metrics::unregistered();
         let deps = Deps {
             identity,
-            directory: Arc::new(FixedDirectory(sources)),
-            standing: Arc::new(NoReputation),
-            overlay: None,
-            metrics: metrics.clone(),
-            problems: nsn_relay::Problems::default(),
             origin_dir: origin.then(|| folder.join("shards")),
             cache_dir: (!origin).then(|| folder.join("relay")),
-            region: None,
-            withhold: false,
-            catalogue: None,
+            ..deps(Arc::new(FixedDirectory(sources)))
         };
+        let metrics = deps.metrics.clone();
         let (relay, driver) = nsn_relay::build(config, deps)?;
         let stop = CancellationToken::new();
         let running = tokio::spawn(driver.run(stop.clone()));

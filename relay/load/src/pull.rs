@@ -10,6 +10,10 @@ use tokio::time::timeout;
 /// takes a lock that the receiving task needs too.
 const MAX_CHUNKS: usize = 64;
 
+/// Timeouts of requests.
+pub const TIMEOUTS: ExchangeTimeouts =
+    ExchangeTimeouts { header: Duration::from_secs(20), stall: Duration::from_secs(10) };
+
 /// Result of a request.
 #[derive(Clone, Debug)]
 pub struct FetchStats {
@@ -22,32 +26,28 @@ pub struct FetchStats {
 }
 
 /// Sends a request and reads the body as fast as it arrives. The body is neither stored nor
-/// verified, so that the measurement covers the server. `each` receives the number of bytes of each
-/// read.
+/// verified, so that the measurement covers the server.
 ///
 /// # Errors
 /// See [`ExchangeError`], also if the body's length differs from the header.
 pub async fn fetch_and_discard(
     connection: &Connection,
     request: &Request,
-    timeouts: ExchangeTimeouts,
-    mut each: impl FnMut(usize),
 ) -> Result<FetchStats, ExchangeError> {
     let began = Instant::now();
-    let (header, mut body) = send_request(connection, request, timeouts).await?.into_parts();
+    let (header, mut body) = send_request(connection, request, TIMEOUTS).await?.into_parts();
     let (mut got, mut first_byte) = (0u64, None);
     let mut pieces: [Bytes; MAX_CHUNKS] = std::array::from_fn(|_| Bytes::new());
     loop {
-        let count = timeout(timeouts.stall, body.chunks(&mut pieces))
+        let count = timeout(TIMEOUTS.stall, body.chunks(&mut pieces))
             .await
-            .map_err(|_| ExchangeError::Stalled(timeouts.stall))?
+            .map_err(|_| ExchangeError::Stalled(TIMEOUTS.stall))?
             .map_err(ExchangeError::from_read)?;
         let Some(count) = count else { break };
         first_byte.get_or_insert_with(|| began.elapsed());
         let bytes: usize =
             pieces.iter_mut().take(count).map(|piece| std::mem::take(piece).len()).sum();
         got = got.saturating_add(u64::try_from(bytes).unwrap_or(u64::MAX));
-        each(bytes);
     }
     if got != header.length {
         let expected = header.length;

@@ -29,6 +29,8 @@ const MOST: f64 = 0.99;
 
 /// Tolerated relative difference of hops and messages between simulation and real nodes.
 const TOLERANCE: f64 = 0.25;
+/// Smallest network for which they are compared.
+const COMPARED_FROM: u32 = 100;
 
 /// Target: additional messages per lookup when the network doubles; one more request, and one on a
 /// parallel path.
@@ -51,10 +53,6 @@ const UPKEEP: Duration = Duration::from_secs(3600);
 
 /// A network size and its measurement.
 struct Size {
-    bench: &'static str,
-    churned: &'static str,
-    /// Name of the benchmark that compares the simulation with real nodes, if there are any.
-    off: Option<&'static str>,
     nodes: u32,
     /// Number of lookups, simulated and by real nodes.
     simulated: usize,
@@ -63,47 +61,19 @@ struct Size {
     within: Duration,
 }
 
-pub(crate) fn n10(quick: bool) -> Outcomes {
-    let (simulated, asked) = if quick { (500, 50) } else { (2_000, 200) };
-    let names = ("dht.lookup.n10", "dht.lookup.n10.churn", None);
-    measure(&Size::new(names, 10, simulated, asked, quick))
-}
-
-pub(crate) fn n100(quick: bool) -> Outcomes {
-    let (simulated, asked) = if quick { (500, 50) } else { (2_000, 500) };
-    let off = Some("dht.lookup.n100.simulation_off");
-    let names = ("dht.lookup.n100", "dht.lookup.n100.churn", off);
-    measure(&Size::new(names, 100, simulated, asked, quick))
-}
-
-pub(crate) fn n1000(quick: bool) -> Outcomes {
-    let (simulated, asked) = if quick { (500, 0) } else { (2_000, 1_000) };
-    let off = Some("dht.lookup.n1000.simulation_off");
-    let names = ("dht.lookup.n1000", "dht.lookup.n1000.churn", off);
-    measure(&Size::new(names, 1_000, simulated, asked, quick))
-}
-
-pub(crate) fn n10000(quick: bool) -> Outcomes {
-    let simulated = if quick { 200 } else { 2_000 };
-    let names = ("dht.lookup.n10000", "dht.lookup.n10000.churn", None);
-    measure(&Size::new(names, 10_000, simulated, 0, quick))
-}
-
-impl Size {
-    fn new(
-        (bench, churned, off): (&'static str, &'static str, Option<&'static str>),
-        nodes: u32,
-        simulated: usize,
-        asked: usize,
-        quick: bool,
-    ) -> Self {
-        let within = if quick { WITHIN / 12 } else { WITHIN };
-        Self { bench, churned, off, nodes, simulated, asked, within }
-    }
-
-    fn scenario(&self) -> Result<Scenario, Failure> {
-        Ok(Scenario { nodes: self.nodes.try_into()?, ..Scenario::default() })
-    }
+/// Measures a network of `nodes` nodes. `asked` is the number of lookups by real nodes, with
+/// `--quick` and without.
+pub(crate) fn run(nodes: u32, asked: [usize; 2], quick: bool) -> Outcomes {
+    let [few, many] = asked;
+    measure(&match quick {
+        true => Size {
+            nodes,
+            simulated: if nodes > 1_000 { 200 } else { 500 },
+            asked: few,
+            within: WITHIN / 12,
+        },
+        false => Size { nodes, simulated: 2_000, asked: many, within: WITHIN },
+    })
 }
 
 /// Simulation: additional messages per lookup for each doubling of the network, from 100 to 1,000
@@ -138,7 +108,8 @@ pub(crate) fn growth(quick: bool) -> Outcomes {
 }
 
 fn measure(size: &Size) -> Outcomes {
-    let scenario = size.scenario()?;
+    let name = |suffix: &str| &*format!("dht.lookup.n{}{suffix}", size.nodes).leak();
+    let scenario = Scenario { nodes: size.nodes.try_into()?, ..Scenario::default() };
     writeln!(stderr(), "  {} nodes simulated ...", size.nodes)?;
     let without_churn = lookups(&scenario, size.simulated);
     let churn = Some(Churn { share: VANISHING, within: WITHIN });
@@ -156,7 +127,7 @@ fn measure(size: &Size) -> Outcomes {
             "nodes": size.nodes,
             "real": real.map(LookupResults::to_json),
             "real_failed": failed,
-            "simulated": to_json(report),
+            "simulated": report,
             "simulated_hops_a_bit": rounded(report.hops.mean / f64::from(size.nodes).log2()),
             "real_vs_simulated": real.map(|real| json!({
                 "hops": rounded(real.hops() / report.hops.mean),
@@ -169,7 +140,7 @@ fn measure(size: &Size) -> Outcomes {
     };
     let mut outcomes = vec![
         Outcome {
-            bench: size.bench,
+            bench: name(""),
             value: found(before.as_ref(), &without_churn),
             unit: "share found",
             better: "higher",
@@ -177,7 +148,7 @@ fn measure(size: &Size) -> Outcomes {
             detail: detail(&without_churn, before.as_ref()),
         },
         Outcome {
-            bench: size.churned,
+            bench: name(".churn"),
             value: found(after.as_ref(), &churned),
             unit: "share found",
             better: "higher",
@@ -185,12 +156,12 @@ fn measure(size: &Size) -> Outcomes {
             detail: detail(&churned, after.as_ref()),
         },
     ];
-    if let (Some(bench), Some(real)) = (size.off, &before) {
+    if let Some(real) = before.as_ref().filter(|_| size.nodes >= COMPARED_FROM) {
         let difference = |real: f64, simulated: f64| rounded((real / simulated - 1.0).abs());
         let hops = difference(real.hops(), without_churn.hops.mean);
         let messages = difference(real.messages(), without_churn.messages.mean);
         outcomes.push(Outcome {
-            bench,
+            bench: name(".simulation_off"),
             value: hops.max(messages),
             unit: "x what real nodes take",
             better: "lower",
@@ -199,27 +170,6 @@ fn measure(size: &Size) -> Outcomes {
         });
     }
     Ok(outcomes)
-}
-
-fn to_json(report: &LookupReport) -> Value {
-    json!({
-        "found": rounded(report.success()),
-        "lookups": report.lookups,
-        "hops": spread(&report.hops),
-        "messages": spread(&report.messages),
-        "ms": spread(&report.millis),
-        "announcing_found_of_the_nearest": rounded(report.nearest_found),
-        "announcing_messages": spread(&report.nearest_messages),
-        "announcing_ms": spread(&report.nearest_millis),
-    })
-}
-
-fn spread(spread: &Spread) -> Value {
-    let Spread { mean, p50, p95, p99, max } = spread;
-    json!({
-        "mean": rounded(*mean), "p50": rounded(*p50), "p95": rounded(*p95), "p99": rounded(*p99),
-        "max": rounded(*max),
-    })
 }
 
 /// Results of lookups by real nodes.
@@ -252,9 +202,9 @@ impl LookupResults {
             "found": rounded(self.success()),
             "lookups": self.asked,
             "missed": self.missed,
-            "hops": spread(&Spread::of(self.hops.clone())),
-            "messages": spread(&Spread::of(self.messages.clone())),
-            "ms": spread(&Spread::of(self.ms.clone())),
+            "hops": Spread::of(self.hops.clone()),
+            "messages": Spread::of(self.messages.clone()),
+            "ms": Spread::of(self.ms.clone()),
         })
     }
 

@@ -36,16 +36,16 @@ const BENCHES: [Bench; 11] = [
     (&["dht.provide10k.n10000"], |quick| {
         provide::simulated("dht.provide10k.n10000", 10_000, quick)
     }),
-    (&["dht.lookup.n10", "dht.lookup.n10.churn"], lookups::n10),
-    (
-        &["dht.lookup.n100", "dht.lookup.n100.churn", "dht.lookup.n100.simulation_off"],
-        lookups::n100,
-    ),
-    (
-        &["dht.lookup.n1000", "dht.lookup.n1000.churn", "dht.lookup.n1000.simulation_off"],
-        lookups::n1000,
-    ),
-    (&["dht.lookup.n10000", "dht.lookup.n10000.churn"], lookups::n10000),
+    (&["dht.lookup.n10", "dht.lookup.n10.churn"], |quick| lookups::run(10, [50, 200], quick)),
+    (&["dht.lookup.n100", "dht.lookup.n100.churn", "dht.lookup.n100.simulation_off"], |quick| {
+        lookups::run(100, [50, 500], quick)
+    }),
+    (&["dht.lookup.n1000", "dht.lookup.n1000.churn", "dht.lookup.n1000.simulation_off"], |quick| {
+        lookups::run(1_000, [0, 1_000], quick)
+    }),
+    (&["dht.lookup.n10000", "dht.lookup.n10000.churn"], |quick| {
+        lookups::run(10_000, [0, 0], quick)
+    }),
     (&["dht.lookup.growth"], lookups::growth),
     (&["dht.lookup.5000", "dht.lookup.5000.stall"], many::run),
     (&["dht.flood", "dht.flood.found"], flood::run),

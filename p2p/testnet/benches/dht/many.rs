@@ -4,7 +4,7 @@ use crate::{
     Failure, Outcome, Outcomes,
     memory::{Peak, live},
     net::{all_announced, block_on, key, provide, quiet},
-    stats::{median, quantile, real, rounded},
+    stats::{quantile, real, rounded},
 };
 use nix::{
     errno::Errno,
@@ -12,7 +12,7 @@ use nix::{
     unistd::Pid,
 };
 use nsn_p2p::Multiaddr;
-use nsn_testnet::{GENESIS, Node, StaticReputation, Testnet, config, numbered};
+use nsn_testnet::{GENESIS, Node, StaticReputation, Testnet, config, numbered, sim::Spread};
 use serde_json::json;
 use std::{
     fs,
@@ -57,18 +57,6 @@ struct NodeResult {
     peak: usize,
 }
 
-/// Results of all nodes.
-#[derive(Default)]
-struct All {
-    /// Smallest number of successful lookups in time.
-    fewest: usize,
-    peak: usize,
-    /// Longest delay of the event loop of each node, in milliseconds.
-    stalls: Vec<f64>,
-    took_ms: Vec<f64>,
-    probes_ms: Vec<f64>,
-}
-
 async fn lookup5000(quick: bool) -> Outcomes {
     let (nodes, lookups, times) =
         if quick { (QUICK_NODES, QUICK_LOOKUPS, QUICK_TIMES) } else { (NODES, LOOKUPS, TIMES) };
@@ -92,7 +80,13 @@ async fn lookup5000(quick: bool) -> Outcomes {
     all_threads_on(&others_on)?;
     let results = run_nodes(nodes..nodes + times, asked_on, &callers, &bootnode, &chain).await;
     all_threads_on(&all)?;
-    let All { fewest, peak, stalls, mut took_ms, mut probes_ms } = results?;
+    let mut results = results?;
+    let fewest = results.iter().map(|result| result.answered).min().unwrap_or_default();
+    let peak = results.iter().map(|result| result.peak).max();
+    let stalls: Vec<f64> =
+        results.iter_mut().map(|result| rounded(quantile(&mut result.probes_ms, 1.0))).collect();
+    let took_ms = results.iter().flat_map(|result| result.took_ms.clone()).collect();
+    let probes_ms = results.into_iter().flat_map(|result| result.probes_ms).collect();
     net.stop().await?;
     let share = real(fewest.try_into()?) / real(lookups.try_into()?);
     Ok(vec![
@@ -108,10 +102,7 @@ async fn lookup5000(quick: bool) -> Outcomes {
                 "lookups": lookups,
                 "times": times,
                 "within_s": LIMIT.as_secs(),
-                "p50_ms": rounded(median(&mut took_ms)),
-                "p95_ms": rounded(quantile(&mut took_ms, 0.95)),
-                "p99_ms": rounded(quantile(&mut took_ms, 0.99)),
-                "max_ms": rounded(quantile(&mut took_ms, 1.0)),
+                "ms": Spread::of(took_ms),
                 "peak_bytes": peak,
             }),
         },
@@ -123,9 +114,7 @@ async fn lookup5000(quick: bool) -> Outcomes {
             target: Some(STALL_MS),
             detail: json!({
                 "longest_of_each_time_ms": stalls,
-                "probes": probes_ms.len(),
-                "p50_ms": rounded(median(&mut probes_ms)),
-                "p99_ms": rounded(quantile(&mut probes_ms, 0.99)),
+                "probes_ms": Spread::of(probes_ms),
             }),
         },
     ])
@@ -139,8 +128,8 @@ async fn run_nodes(
     (callers, lookups): &(Handle, usize),
     bootnode: &Multiaddr,
     chain: &Arc<StaticReputation>,
-) -> Result<All, Failure> {
-    let mut all = All { fewest: *lookups, ..All::default() };
+) -> Result<Vec<NodeResult>, Failure> {
+    let mut all = Vec::new();
     for number in numbers {
         writeln!(stderr(), "  {lookups} lookups at once ...")?;
         let (answer, received) = oneshot::channel();
@@ -155,13 +144,8 @@ async fn run_nodes(
             // Fails only if the receiver has gone.
             let _ = answer.send(result);
         })?;
-        let mut result = received.await??;
+        all.push(received.await??);
         thread.join().map_err(|_| "the node that was asked has panicked")?;
-        all.fewest = all.fewest.min(result.answered);
-        all.peak = all.peak.max(result.peak);
-        all.stalls.push(rounded(quantile(&mut result.probes_ms, 1.0)));
-        all.took_ms.append(&mut result.took_ms);
-        all.probes_ms.append(&mut result.probes_ms);
     }
     Ok(all)
 }

@@ -35,7 +35,7 @@ use std::{
 pub(crate) async fn serve(setup: &Setup) -> Result<(), Failure> {
     let mut swarm = build(setup)?;
     let address = listen(&mut swarm, &setup.listen.to_string()).await;
-    let (received, connected) = (ReceivedMessages::new()?, Arc::new(AtomicUsize::new(0)));
+    let (received, connected) = (ReceivedMessages::default(), Arc::new(AtomicUsize::new(0)));
     let (sink, connected_count) = (received.clone(), connected.clone());
     let chain = Protocols::new(&GENESIS);
     tokio::spawn(async move {

@@ -3,23 +3,20 @@
 
 use crate::{
     Failure, Outcome, Outcomes,
-    node::local_config,
+    node::{ReceivedMessages, local_config, with_bound_peers},
     process::Load,
     stats::{real, rounded},
 };
 use nsn_p2p::{
-    Config, Identity, Multiaddr, PeerId, Standing,
-    gossip::{Subscription, Topic, score::THRESHOLDS},
+    Config, Identity, Multiaddr, PeerId,
+    gossip::{Topic, score::THRESHOLDS},
 };
 use nsn_testnet::{
     GENESIS, Node, StaticReputation, bench::net::block_on, stock::light_peer_secret,
 };
 use serde_json::json;
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
@@ -45,22 +42,16 @@ pub(crate) fn run(quick: bool) -> Outcomes {
 
 async fn graylist(quick: bool) -> Outcomes {
     let seconds = if quick { 6 } else { 30 };
-    let reputation = Arc::new(StaticReputation::default());
-    for index in 0..HONEST {
-        let identity = Identity::from_secret(light_peer_secret(0, "honest", index))?;
-        reputation.set(identity.key(), Some(Standing::NEUTRAL));
-    }
+    let reputation = with_bound_peers(HONEST)?;
     let first = start(1, &reputation, vec![])?;
     let address = first.address().await?;
     let second = start(2, &reputation, vec![address.clone()])?;
     let connected = second.wait_for("the first node", |c| c.fewest_listeners == 1);
     connected.await?;
-    let received = [&first, &second].map(|node| {
-        let received = Arc::new(AtomicU64::new(0));
-        let subscription = node.overlay.gossip.subscribe(Topic::Tasks);
-        tokio::spawn(count(subscription.ok(), received.clone()));
-        received
-    });
+    let received = [ReceivedMessages::default(), ReceivedMessages::default()];
+    for (node, received) in [&first, &second].into_iter().zip(received.clone()) {
+        tokio::spawn(received.listen(node.overlay.gossip.subscribe(Topic::Tasks)?));
+    }
     let address = address.to_string();
     let honest = Load::start(
         &address,
@@ -101,7 +92,7 @@ async fn graylist(quick: bool) -> Outcomes {
     tokio::task::spawn_blocking(|| silent.finish()).await??;
     let honest = tokio::task::spawn_blocking(|| honest.finish()).await??;
     let published = honest.count("published");
-    let received = received.map(|received| received.load(Relaxed));
+    let received = received.map(|received| received.delivered());
     let heartbeat = Config::default().gossip.heartbeat.as_secs_f64();
     for node in [second, first] {
         node.stop().await??;
@@ -145,13 +136,6 @@ fn start(
     let mut config = local_config("/ip4/127.0.0.1/tcp/0".parse()?);
     config.bootstrap.bootnodes = bootnodes;
     Ok(Node::start(config, Identity::from_secret([n; 32])?, GENESIS, reputation)?)
-}
-
-async fn count(subscription: Option<Subscription>, received: Arc<AtomicU64>) {
-    let Some(mut subscription) = subscription else { return };
-    while subscription.recv().await.is_some() {
-        received.fetch_add(1, Relaxed);
-    }
 }
 
 /// The gossip score of a peer, if it is connected.

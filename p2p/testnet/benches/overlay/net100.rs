@@ -2,21 +2,20 @@
 
 use crate::{
     Failure, Outcome, Outcomes,
-    node::local_config,
+    node::{ReceivedMessages, local_config},
     stats::{quantile, real, rounded},
 };
-use nsn_p2p::{
-    Identity, Standing,
-    gossip::{Subscription, Topic},
+use nsn_p2p::{Identity, Standing, gossip::Topic};
+use nsn_testnet::{
+    GENESIS, Node, StaticReputation,
+    bench::net::cpu_us,
+    stock::{stamped, unix_now},
 };
-use nsn_testnet::{GENESIS, Node, StaticReputation, bench::net::cpu_us};
+use serde::Serialize;
 use serde_json::json;
 use std::{
     io::{Write as _, stderr},
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -56,59 +55,11 @@ pub(crate) fn run(quick: bool) -> Outcomes {
 
 struct Net {
     nodes: Vec<Node>,
-    received: Arc<ReceivedMessages>,
-}
-
-/// Messages received by all subscribers since the last reset.
-struct ReceivedMessages {
-    /// Reference time of the timestamps in messages.
-    epoch: Instant,
-    delivered: AtomicU64,
-    /// At most 30 * 1.5^12 messages/s * 15 s * 99 nodes * 4 bytes = 23 MB.
-    latencies_us: Mutex<Vec<u32>>,
-}
-
-impl ReceivedMessages {
-    fn new() -> Self {
-        Self { epoch: Instant::now(), delivered: AtomicU64::new(0), latencies_us: Mutex::default() }
-    }
-
-    fn now_us(&self) -> u64 {
-        self.epoch.elapsed().as_micros().try_into().unwrap_or(u64::MAX)
-    }
-
-    fn latencies(&self) -> MutexGuard<'_, Vec<u32>> {
-        self.latencies_us.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn reset(&self) {
-        self.delivered.store(0, Relaxed);
-        self.latencies().clear();
-    }
-
-    async fn listen(self: Arc<Self>, mut subscription: Subscription) {
-        while let Some(message) = subscription.recv().await {
-            let stamp = message.payload.first_chunk::<8>().map_or(0, |s| u64::from_be_bytes(*s));
-            let took = self.now_us().saturating_sub(stamp);
-            self.latencies().push(took.try_into().unwrap_or(u32::MAX));
-            self.delivered.fetch_add(1, Relaxed);
-        }
-    }
-
-    /// Waits for messages in flight. Returns the total number received.
-    async fn drained(&self, expected: u64) -> u64 {
-        let started = Instant::now();
-        loop {
-            let delivered = self.delivered.load(Relaxed);
-            if delivered >= expected || started.elapsed() > DRAIN {
-                return delivered;
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    }
+    received: ReceivedMessages,
 }
 
 /// Results for one message rate.
+#[derive(Serialize)]
 struct RateResult {
     rate: f64,
     published: u64,
@@ -127,21 +78,6 @@ struct RateResult {
 impl RateResult {
     fn carried(&self) -> bool {
         self.lost == 0 && self.not_published == 0 && self.took[2] <= LIMIT.as_secs_f64()
-    }
-
-    fn to_json(&self) -> serde_json::Value {
-        json!({
-            "rate": rounded(self.rate),
-            "published": self.published,
-            "not_published": self.not_published,
-            "lost": self.lost,
-            "copies_of_a_message": rounded(self.copies),
-            "p50_s": rounded(self.took[0]),
-            "p95_s": rounded(self.took[1]),
-            "p99_s": rounded(self.took[2]),
-            "max_s": rounded(self.took[3]),
-            "cpu_share": rounded(self.busy),
-        })
     }
 }
 
@@ -201,10 +137,10 @@ async fn net(quick: bool) -> Outcomes {
             target: Some(LIMIT.as_secs_f64()),
             detail: json!({
                 "nodes": count,
-                "carried": first.to_json(),
-                "just_joined": joined.to_json(),
-                "after_too_much": again.to_json(),
-                "over_tcp": over_tcp.as_ref().map(RateResult::to_json),
+                "carried": first,
+                "just_joined": joined,
+                "after_too_much": again,
+                "over_tcp": over_tcp,
                 "seconds_to_come_together": rounded(formed_after.as_secs_f64()),
                 "seconds_to_settle": rounded(settled_after.as_secs_f64()),
                 "cpu_share_without_messages": rounded(idle),
@@ -235,8 +171,8 @@ async fn net(quick: bool) -> Outcomes {
             better: "higher",
             target: Some(RATE),
             detail: json!({
-                "at_the_ceiling": ceiling.as_ref().map(RateResult::to_json),
-                "beyond_it": beyond.as_ref().map(RateResult::to_json),
+                "at_the_ceiling": ceiling,
+                "beyond_it": beyond,
                 "set_by": limited_by,
             }),
         },
@@ -257,7 +193,7 @@ async fn over_tcp(count: u8, time: Duration) -> Result<RateResult, Failure> {
 impl Net {
     async fn start(count: u8, listen: &str) -> Result<Self, Failure> {
         let reputation = Arc::new(StaticReputation::default());
-        let mut net = Self { nodes: Vec::new(), received: Arc::new(ReceivedMessages::new()) };
+        let mut net = Self { nodes: Vec::new(), received: ReceivedMessages::default() };
         let mut bootnodes = Vec::new();
         for n in 0..count {
             let mut config = local_config(listen.parse()?);
@@ -347,7 +283,7 @@ impl Net {
     async fn carry(&self, rate: f64, time: Duration) -> Result<RateResult, Failure> {
         writeln!(stderr(), "  {} nodes, {rate:.0} messages per second ...", self.nodes.len())?;
         self.received.reset();
-        let copies_before = self.copies();
+        let (copies_before, delivered_before) = (self.copies(), self.received.delivered());
         let (started, cpu_before) = (Instant::now(), cpu_us()?);
         let mut ticks = interval(Duration::from_secs_f64(1.0 / rate));
         // Makes up for delays, so that the average rate is exact.
@@ -361,8 +297,7 @@ impl Net {
             if started.elapsed() >= time {
                 break;
             }
-            let mut payload = self.received.now_us().to_be_bytes().to_vec();
-            payload.resize(SIZE, 0x55);
+            let payload = stamped(unix_now(), SIZE);
             let gossip = node.overlay.gossip.clone();
             publishing.spawn(async move { gossip.publish(topic, payload).await.is_ok() });
         }
@@ -372,18 +307,17 @@ impl Net {
         let busy = real(cpu_us()? - cpu_before) / 1e6 / started.elapsed().as_secs_f64() / 2.0;
         let others: u64 = self.nodes.len().saturating_sub(1).try_into()?;
         let expected = published * others;
-        let delivered = self.received.drained(expected).await;
-        let mut took: Vec<f64> = {
-            let latencies = self.received.latencies();
-            latencies.iter().map(|us| f64::from(*us) / 1e6).collect()
-        };
+        let (delivered, sent) = (|| self.received.delivered() - delivered_before, Instant::now());
+        while delivered() < expected && sent.elapsed() <= DRAIN {
+            sleep(Duration::from_millis(50)).await;
+        }
         Ok(RateResult {
             rate,
             published,
             not_published,
-            lost: expected.saturating_sub(delivered),
+            lost: expected.saturating_sub(delivered()),
             copies: (self.copies() - copies_before) / real(published.max(1)),
-            took: [0.5, 0.95, 0.99, 1.0].map(|part| quantile(&mut took, part)),
+            took: self.received.latencies_ms().map(|ms| ms / 1e3),
             busy,
             handlers_disabled: self.counted(&["nsn_p2p_gossipsub_handlers_disabled_total"]),
         })

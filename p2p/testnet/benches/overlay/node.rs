@@ -14,13 +14,13 @@ use nsn_p2p::{
 use nsn_testnet::{
     GENESIS, Node, StaticReputation,
     bench::net::{block_on, cpu_us},
-    stock::light_peer_secret,
+    stock::{light_peer_secret, since_stamp, unix_now},
 };
 use serde::{Deserialize, Serialize};
 use std::{
     io::{Write as _, stdout},
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 
@@ -34,10 +34,9 @@ pub(crate) struct Setup {
     pub(crate) bare: bool,
     /// Listen address.
     pub(crate) listen: Multiaddr,
-    /// Number of light peers of `seed` that are bound to accounts with initial scores, so that the
+    /// Number of light peers that are bound to accounts with initial scores, so that the
     /// limits for bound peers apply.
     pub(crate) bound: u32,
-    pub(crate) seed: u64,
     /// Whether connections are limited by their source address.
     pub(crate) limited: bool,
 }
@@ -45,13 +44,7 @@ pub(crate) struct Setup {
 impl Setup {
     /// An overlay on TCP without bound peers.
     pub(crate) fn tcp() -> Result<Self, Failure> {
-        Ok(Self {
-            bare: false,
-            listen: "/ip4/127.0.0.1/tcp/0".parse()?,
-            bound: 0,
-            seed: 0,
-            limited: false,
-        })
+        Ok(Self { bare: false, listen: "/ip4/127.0.0.1/tcp/0".parse()?, bound: 0, limited: false })
     }
 }
 
@@ -77,11 +70,8 @@ pub(crate) struct Report {
 }
 
 /// Messages received by local subscribers.
-#[derive(Clone)]
-pub(crate) struct ReceivedMessages {
-    counts: Arc<Mutex<Counts>>,
-    peak: Arc<Mutex<Peak>>,
-}
+#[derive(Clone, Default)]
+pub(crate) struct ReceivedMessages(Arc<Mutex<Counts>>);
 
 #[derive(Default)]
 struct Counts {
@@ -91,15 +81,9 @@ struct Counts {
 }
 
 impl ReceivedMessages {
-    pub(crate) fn new() -> Result<Self, Failure> {
-        Ok(Self { counts: Arc::default(), peak: Arc::new(Mutex::new(Peak::begin()?)) })
-    }
-
-    /// Records a message whose payload begins with its time of creation in nanoseconds.
+    /// Records a message whose payload has a timestamp.
     pub(crate) fn message(&self, payload: &[u8]) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let stamp = payload.first_chunk::<8>().map_or(0, |stamp| u64::from_be_bytes(*stamp));
-        let took = now.saturating_sub(Duration::from_nanos(stamp));
+        let took = since_stamp(payload, unix_now()).unwrap_or_default();
         let mut counts = self.counts();
         counts.delivered += 1;
         if counts.latencies_us.len() < MAX_LATENCIES {
@@ -108,10 +92,10 @@ impl ReceivedMessages {
     }
 
     fn counts(&self) -> std::sync::MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn listen(self, mut subscription: Subscription) {
+    pub(crate) async fn listen(self, mut subscription: Subscription) {
         let mut missed = 0;
         while let Some(message) = subscription.recv().await {
             self.message(&message.payload);
@@ -121,21 +105,30 @@ impl ReceivedMessages {
         }
     }
 
-    fn reset(&self) -> Result<(), Failure> {
-        self.counts().latencies_us.clear();
-        *self.peak.lock().unwrap_or_else(PoisonError::into_inner) = Peak::begin()?;
-        Ok(())
+    /// Number of messages since the start.
+    pub(crate) fn delivered(&self) -> u64 {
+        self.counts().delivered
     }
 
-    fn report(&self, connected: u64) -> Result<Report, Failure> {
+    /// Forgets the latencies.
+    pub(crate) fn reset(&self) {
+        self.counts().latencies_us.clear();
+    }
+
+    /// p50, p95, p99 and maximum of the latencies, in milliseconds.
+    pub(crate) fn latencies_ms(&self) -> [f64; 4] {
+        let latencies = self.counts().latencies_us.clone();
+        let mut ms: Vec<f64> = latencies.into_iter().map(|us| f64::from(us) / 1e3).collect();
+        [0.5, 0.95, 0.99, 1.0].map(|part| quantile(&mut ms, part))
+    }
+
+    fn report(&self, peak: &Peak, connected: u64) -> Result<Report, Failure> {
         // Read first, so that the calculation of percentiles is not measured.
         let (cpu_us, live) = (cpu_us()?, live()?.try_into()?);
-        let peak = self.peak.lock().unwrap_or_else(PoisonError::into_inner).most()?.try_into()?;
-        let (delivered, missed, latencies) = {
-            let counts = self.counts();
-            (counts.delivered, counts.missed, counts.latencies_us.clone())
-        };
-        let mut ms: Vec<f64> = latencies.into_iter().map(|us| f64::from(us) / 1e3).collect();
+        let peak = peak.most()?.try_into()?;
+        let delivered = self.delivered();
+        let missed = self.counts().missed;
+        let [p50_ms, p95_ms, p99_ms, max_ms] = self.latencies_ms();
         Ok(Report {
             cpu_us,
             live,
@@ -143,10 +136,10 @@ impl ReceivedMessages {
             connected,
             delivered,
             missed,
-            p50_ms: quantile(&mut ms, 0.5),
-            p95_ms: quantile(&mut ms, 0.95),
-            p99_ms: quantile(&mut ms, 0.99),
-            max_ms: quantile(&mut ms, 1.0),
+            p50_ms,
+            p95_ms,
+            p99_ms,
+            max_ms,
         })
     }
 }
@@ -164,15 +157,21 @@ pub(crate) fn serve(setup: &str) -> Result<(), Failure> {
     block_on(async { if setup.bare { bare::serve(&setup).await } else { overlay(&setup).await } })
 }
 
-async fn overlay(setup: &Setup) -> Result<(), Failure> {
+/// A chain on which the first `count` honest light peers are bound to accounts.
+pub(crate) fn with_bound_peers(count: u32) -> Result<Arc<StaticReputation>, Failure> {
     let reputation = Arc::new(StaticReputation::default());
-    for index in 0..setup.bound {
-        let identity = Identity::from_secret(light_peer_secret(setup.seed, "honest", index))?;
+    for index in 0..count {
+        let identity = Identity::from_secret(light_peer_secret(0, "honest", index))?;
         reputation.set(identity.key(), Some(Standing::NEUTRAL));
     }
+    Ok(reputation)
+}
+
+async fn overlay(setup: &Setup) -> Result<(), Failure> {
+    let reputation = with_bound_peers(setup.bound)?;
     let identity = Identity::from_secret([1; 32])?;
     let node = Node::start(config(setup), identity, GENESIS, &reputation)?;
-    let received = ReceivedMessages::new()?;
+    let received = ReceivedMessages::default();
     for topic in topics() {
         tokio::spawn(received.clone().listen(node.overlay.gossip.subscribe(topic)?));
     }
@@ -190,16 +189,11 @@ fn config(setup: &Setup) -> Config {
     // Light peers use their connections for gossip only, and not all of them are in a mesh.
     config.peers.idle_timeout = Duration::from_secs(3600);
     if setup.limited {
-        limit_by_source(&mut config);
+        // `AddressPolicy::Any` disables these limits. A short `known_after` shortens the benchmark.
+        config.admission.caps_by_address = AutoSwitch::On;
+        config.admission.known_after = Duration::from_secs(1);
     }
     config
-}
-
-/// Enables the limits by source address, which `AddressPolicy::Any` disables. A peer counts as
-/// known after a connection of one second, to shorten the benchmark.
-fn limit_by_source(config: &mut Config) {
-    config.admission.caps_by_address = AutoSwitch::On;
-    config.admission.known_after = Duration::from_secs(1);
 }
 
 /// Prints the node's address, then responds to `report` and `reset` until standard input is closed.
@@ -209,12 +203,15 @@ pub(crate) async fn answer(
     connected: impl Fn() -> usize,
 ) -> Result<(), Failure> {
     writeln!(stdout(), "{address}")?;
-    let mut lines = BufReader::new(stdin()).lines();
+    let (mut lines, mut peak) = (BufReader::new(stdin()).lines(), Peak::begin()?);
     while let Some(line) = lines.next_line().await? {
         match line.as_str() {
-            "reset" => received.reset()?,
+            "reset" => {
+                received.reset();
+                peak = Peak::begin()?;
+            }
             _ => {
-                let report = received.report(connected().try_into()?)?;
+                let report = received.report(&peak, connected().try_into()?)?;
                 writeln!(stdout(), "{}", serde_json::to_string(&report)?)?;
             }
         }

@@ -9,7 +9,7 @@ use nix::sys::{
 };
 use nsn_p2p::{
     Config, PeerId,
-    dht::{AnnounceStatus, Key, ProvideClass, ProvideError, StatusError},
+    dht::{Key, ProvideClass, ProvideError, Status, StatusError},
 };
 use std::{
     future::Future,
@@ -106,45 +106,36 @@ impl Work {
     }
 }
 
-/// Lets a node provide keys. Returns how many of them were announced immediately.
-pub async fn provide(
-    node: &Node,
-    keys: impl IntoIterator<Item = Key>,
-) -> Result<usize, ProvideError> {
-    let mut announced = 0;
+/// Lets a node provide keys.
+pub async fn provide(node: &Node, keys: impl IntoIterator<Item = Key>) -> Result<(), ProvideError> {
     for key in keys {
-        let status = node.overlay.dht.provide(key, ProvideClass::Kept).await?;
-        announced += usize::from(status == AnnounceStatus::Confirmed);
+        node.overlay.dht.provide(key, ProvideClass::Kept).await?;
     }
-    Ok(announced)
+    Ok(())
 }
 
 /// Waits until all keys of a node are announced and every peer that should store a record has been
 /// sent one.
 pub async fn all_announced(node: &Node) -> Result<(), Failure> {
-    let announced = async {
-        loop {
-            let sweep = node.overlay.dht.status().await?.sweep;
-            if sweep.unannounced == 0 && sweep.visits == 0 {
-                return Ok::<_, StatusError>(());
-            }
-            sleep(POLL_EVERY).await;
-        }
-    };
-    Ok(timeout(TIMEOUT, announced).await.map_err(|_| "not all was announced in time")??)
+    wait_for_status(node, |status| status.sweep.unannounced == 0 && status.sweep.visits == 0).await
 }
 
 /// Provides one key and waits until other peers store its record. The node repeats failed
 /// announcements by itself.
 pub async fn announce(node: &Node, key: Key) -> Result<(), Failure> {
     provide(node, [key]).await?;
-    let announced = async {
-        while node.overlay.dht.status().await?.unannounced > 0 {
+    wait_for_status(node, |status| status.unannounced == 0).await
+}
+
+/// Waits until the status of a node's directory fulfils a condition.
+pub async fn wait_for_status(node: &Node, wanted: impl Fn(&Status) -> bool) -> Result<(), Failure> {
+    let polling = async {
+        while !wanted(&node.overlay.dht.status().await?) {
             sleep(POLL_EVERY).await;
         }
         Ok::<_, StatusError>(())
     };
-    Ok(timeout(TIMEOUT, announced).await.map_err(|_| "a key was not announced in time")??)
+    Ok(timeout(TIMEOUT, polling).await.map_err(|_| "keys were not announced in time")??)
 }
 
 /// Number of keys for which the nodes find `provider`. Each key is searched by the next node, with

@@ -2,19 +2,23 @@
 
 use crate::{
     Failure, Outcome, Outcomes, library,
-    net::{TIMEOUT, Work, all_announced, block_on, found as count_found, provide, quiet},
+    net::{
+        TIMEOUT, Work, all_announced, block_on, found as count_found, provide, quiet,
+        wait_for_status,
+    },
     stats::{real, rounded},
     validator::Validator,
 };
 use futures::future::{BoxFuture, ready};
-use libp2p::{PeerId, identity::Keypair};
+use libp2p::PeerId;
+use nsn_load::node::deps;
 use nsn_p2p::{
     Overlay, Standing,
     dht::{self, Key, ProvideError},
 };
 use nsn_relay::{
-    BlobId, Config, ContentId, Deps, Directory, DirectoryError, Metrics, NoReputation,
-    ProvideClass, ProviderRecord, ShardId, Source, SuperNode,
+    BlobId, Config, ContentId, Deps, Directory, DirectoryError, ProvideClass, ProviderRecord,
+    ShardId, Source, SuperNode,
 };
 use nsn_testnet::{GENESIS, Node, Testnet, numbered};
 use serde_json::{Value, json};
@@ -28,7 +32,6 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const FILMS: u32 = 1_000;
@@ -131,13 +134,7 @@ pub(crate) fn found(quick: bool) -> Outcomes {
             stop.clone(),
         )?;
         let started = Instant::now();
-        let all_provided = async {
-            while publisher.overlay.dht.status().await?.provided < contents.len() {
-                sleep(Duration::from_millis(50)).await;
-            }
-            Ok::<_, dht::StatusError>(())
-        };
-        timeout(TIMEOUT, all_provided).await.map_err(|_| "not all films were announced")??;
+        wait_for_status(&publisher, |status| status.provided >= contents.len()).await?;
         all_announced(&publisher).await?;
         let (announcing, sent) = (started.elapsed(), messages(&publisher).await?);
 
@@ -192,19 +189,7 @@ fn serve(
     config.server.listen_addr = (Ipv4Addr::LOCALHOST, 0).into();
     config.store.origin_blobs = usize::MAX;
     config.cache.scrub_rate = 0;
-    let deps = Deps {
-        identity: Keypair::generate_ed25519(),
-        directory: Arc::new(directory),
-        standing: Arc::new(NoReputation),
-        overlay: None,
-        metrics: Metrics::unregistered(),
-        problems: nsn_relay::Problems::default(),
-        origin_dir: Some(folder.to_owned()),
-        cache_dir: None,
-        region: None,
-        withhold: false,
-        catalogue: None,
-    };
+    let deps = Deps { origin_dir: Some(folder.to_owned()), ..deps(Arc::new(directory)) };
     let (_, driver) = nsn_relay::build(config, deps)?;
     Ok(tokio::spawn(driver.run(stop)))
 }

@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 use nsn_load::{Dialer, fetch_and_discard};
 use nsn_relay::{
     BlobId,
-    wire::{Encoding, ExchangeError, ExchangeTimeouts, Request},
+    wire::{Encoding, ExchangeError, Request},
 };
 use quinn::Connection;
 use serde_json::{Map, json};
@@ -22,8 +22,6 @@ use std::{
 };
 use tokio::time::sleep;
 
-const TIMEOUTS: ExchangeTimeouts =
-    ExchangeTimeouts { header: Duration::from_secs(20), stall: Duration::from_secs(10) };
 /// Number of clients that request missing blobs, and of concurrent requests of each. The first may
 /// have half of the 64 fills and each further one 8, so without preemption five would hold all.
 const CLIENTS: u8 = 6;
@@ -119,7 +117,7 @@ async fn ask(
     let answers =
         stream::iter(ids.zip(clients.iter().cycle())).map(|(n, (_, connection))| async move {
             let request = get(BlobId::of(&n.to_le_bytes()));
-            let answer = fetch_and_discard(connection, &request, TIMEOUTS, |_| {}).await;
+            let answer = fetch_and_discard(connection, &request).await;
             requested.fetch_add(1, Relaxed);
             match answer {
                 Err(ExchangeError::Refused { .. } | ExchangeError::Reset(_)) => Ok(()),
@@ -146,7 +144,7 @@ async fn read(
         if is_done() {
             break;
         }
-        let stats = fetch_and_discard(connection, &get(*id), TIMEOUTS, |_| {}).await?;
+        let stats = fetch_and_discard(connection, &get(*id)).await?;
         waited.push(stats.took.as_secs_f64() * 1e3);
         sleep(PAUSE).await;
     }

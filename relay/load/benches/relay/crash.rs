@@ -11,12 +11,12 @@ use crate::{
     stats::{quantile, rounded},
 };
 use nix::sys::signal::{Signal, raise};
-use nsn_load::Dialer;
+use nsn_load::{TIMEOUTS, connect};
 use nsn_relay::{
     BlobId,
     client::Address,
     store::before_each_change,
-    wire::{Code, ExchangeError, ExchangeTimeouts, get_groups},
+    wire::{Code, ExchangeError, get_groups},
 };
 use nsn_testnet::bench::process::PipedProcess;
 use quinn::Connection;
@@ -24,7 +24,6 @@ use serde_json::json;
 use std::{
     env,
     io::{Read as _, Write as _, stdin, stdout},
-    net::{IpAddr, Ipv4Addr},
     os::unix::process::ExitStatusExt as _,
     path::Path,
     process::{Command, Stdio},
@@ -32,7 +31,7 @@ use std::{
         OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 use tokio::runtime::Runtime;
 
@@ -47,8 +46,6 @@ const STEP: &str = "NSN_BENCH_CRASH_STEP";
 /// Length of a shard: four chunk groups, so that it has an outboard.
 const SHARD_LEN: usize = 64 * 1024;
 const SHARD_COUNT: usize = 6;
-const TIMEOUTS: ExchangeTimeouts =
-    ExchangeTimeouts { header: Duration::from_secs(10), stall: Duration::from_secs(10) };
 
 /// Number of changes so far, and the number of the one at which this process is killed.
 static STEPS: AtomicUsize = AtomicUsize::new(0);
@@ -178,8 +175,7 @@ fn restart_and_check(
     let mut child = PipedProcess::start(Command::new(env::current_exe()?).env(FOLDER, folder))?;
     let address: Address = child.read_line()?.parse()?;
     let first = viewing.block_on(async {
-        let dialler = Dialer::bind(IpAddr::from(Ipv4Addr::LOCALHOST))?;
-        let connection = dialler.connect(address, Duration::from_secs(10)).await?;
+        let connection = connect(address).await?;
         let mut first = None;
         // The shards that must exist are requested first.
         for n in surviving.clone().chain(0..surviving.start).chain(surviving.end..shards.len()) {

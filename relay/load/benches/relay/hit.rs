@@ -7,12 +7,11 @@ use crate::{
     stats::{median, real, rounded},
 };
 use bytes::Bytes;
-use libp2p::identity::Keypair;
-use nsn_load::{Baseline, Dialer, fetch_and_discard};
+use nsn_load::{Baseline, TIMEOUTS, connect, fetch_and_discard};
 use nsn_relay::{
     BlobId,
     client::Address,
-    wire::{Encoding, ExchangeTimeouts, Request, get_groups},
+    wire::{Encoding, Request, get_groups},
 };
 use quinn::Connection;
 use rustls::{Side, crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256, quic::Version};
@@ -20,12 +19,10 @@ use serde_json::json;
 use std::{
     collections::HashMap,
     hint::black_box,
-    net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{runtime::Runtime, task::JoinSet};
-use tokio_util::sync::CancellationToken;
 
 /// Length of a shard in bytes, as by default.
 const SHARD_LEN: usize = 1024 * 1024;
@@ -36,8 +33,6 @@ const MIB: f64 = 1024.0 * 1024.0;
 const PACKET_LEN: usize = 1452;
 /// Duration of the encryption measurement.
 const ENCRYPTION_TIME: Duration = Duration::from_secs(1);
-const TIMEOUTS: ExchangeTimeouts =
-    ExchangeTimeouts { header: Duration::from_secs(20), stall: Duration::from_secs(10) };
 
 /// Type of request.
 #[derive(Clone, Copy)]
@@ -77,7 +72,8 @@ pub(crate) fn run(quick: bool) -> Outcomes {
             let rate = |address, kind| {
                 measure(&viewing, ids, address, connections, kind, effort.round_time)
             };
-            let (baseline, relay) = (rate(servers.baseline, BodyKind::Raw)?, rate(relay, kind)?);
+            let (baseline, relay) =
+                (rate(servers.baseline.address, BodyKind::Raw)?, rate(relay, kind)?);
             baseline_rates.push(baseline);
             relay_rates.push(relay);
             ratios.push(relay / baseline);
@@ -126,8 +122,7 @@ fn encryption_rate() -> Result<f64, Failure> {
 /// The servers to compare.
 struct Servers {
     ids: Arc<Vec<BlobId>>,
-    baseline: Address,
-    stop_baseline: CancellationToken,
+    baseline: Baseline,
     /// A relay with all blobs in memory.
     memory: Node,
     /// A relay with all blobs on disk only.
@@ -144,11 +139,7 @@ impl Servers {
         for (n, id) in ids.iter().enumerate() {
             blobs.insert(*id, bytes.slice(n * SHARD_LEN..(n + 1) * SHARD_LEN));
         }
-        let identity = Keypair::generate_ed25519();
-        let baseline = Baseline::bind(&identity, &config().server, blobs)?;
-        let address = baseline.address();
-        let stop_baseline = CancellationToken::new();
-        tokio::spawn(baseline.run(stop_baseline.clone()));
+        let baseline = Baseline::start(&config().server, blobs)?;
         let memory = Node::relay(config(), vec![origin.source()]).await?;
         let mut without_memory = config();
         without_memory.cache.memory = 0;
@@ -156,11 +147,10 @@ impl Servers {
         for relay in [&memory, &disk] {
             relay.fill_cache(&ids).await?;
         }
-        Ok(Self { ids: Arc::new(ids), baseline: address, stop_baseline, memory, disk, origin })
+        Ok(Self { ids: Arc::new(ids), baseline, memory, disk, origin })
     }
 
     async fn stop(self) -> Result<(), Failure> {
-        self.stop_baseline.cancel();
         for node in [self.memory, self.disk, self.origin] {
             node.stop().await?;
         }
@@ -182,14 +172,13 @@ fn measure(
         let mut open = Vec::new();
         // One socket per connection, since each socket is driven by a single task.
         for _ in 0..connections {
-            let dialler = Dialer::bind(IpAddr::from(Ipv4Addr::LOCALHOST))?;
-            open.push((dialler.connect(address, Duration::from_secs(5)).await?, dialler));
+            open.push(connect(address).await?);
         }
         let streams = STREAMS.div_ceil(connections);
         // Warm-up for congestion windows and caches.
         fetch(&open, streams, &ids, kind, round_time / 4).await?;
         let rate = fetch(&open, streams, &ids, kind, round_time).await?;
-        for (connection, _) in &open {
+        for connection in &open {
             connection.close(0u32.into(), b"");
         }
         Ok(rate)
@@ -198,7 +187,7 @@ fn measure(
 
 /// Fetches shards on every stream for `round_time`. Returns the throughput in MiB/s.
 async fn fetch(
-    open: &[(Connection, Dialer)],
+    open: &[Connection],
     streams: usize,
     ids: &Arc<Vec<BlobId>>,
     kind: BodyKind,
@@ -206,7 +195,7 @@ async fn fetch(
 ) -> Result<f64, Failure> {
     let began = Instant::now();
     let mut running = JoinSet::new();
-    for (n, (connection, _)) in open.iter().enumerate() {
+    for (n, connection) in open.iter().enumerate() {
         for stream in 0..streams {
             let (connection, ids) = (connection.clone(), Arc::clone(ids));
             running.spawn(async move {
@@ -235,7 +224,7 @@ async fn fetch_shard(connection: &Connection, id: BlobId, kind: BodyKind) -> Res
     match kind {
         BodyKind::Raw => {
             let request = Request::Get { id, range: None, encoding: Encoding::Raw, fill: false };
-            Ok(fetch_and_discard(connection, &request, TIMEOUTS, |_| {}).await?.header.length)
+            Ok(fetch_and_discard(connection, &request).await?.header.length)
         }
         BodyKind::Verified => {
             let mut groups = get_groups(connection, id, None, false, TIMEOUTS).await?;

@@ -7,14 +7,14 @@
 
 use crate::{
     Failure, Outcome, Outcomes,
-    node::{Node, config, noise, threads},
+    node::{Node, config, noise, source, threads},
     stats::{median, quantile, real, rounded},
 };
-use nsn_load::{DelayProxy, Dialer, FetchStats, LinkProfile, fetch_and_discard};
+use nsn_load::{DelayProxy, Dialer, FetchStats, LinkProfile, TIMEOUTS, connect, fetch_and_discard};
 use nsn_relay::{
-    BlobId, Source,
+    BlobId, Config,
     client::Address,
-    wire::{Encoding, ExchangeTimeouts, Request, get_groups},
+    wire::{Encoding, Request, get_groups},
 };
 use prometheus_endpoint::{Histogram, prometheus::core::Collector};
 use quinn::Connection;
@@ -23,10 +23,9 @@ use std::{
     net::{IpAddr, Ipv4Addr},
     time::{Duration, Instant},
 };
+use tokio::runtime::Runtime;
 
 const SHARD_LEN: usize = 1024 * 1024;
-const TIMEOUTS: ExchangeTimeouts =
-    ExchangeTimeouts { header: Duration::from_secs(20), stall: Duration::from_secs(10) };
 const DELAY: Duration = Duration::from_millis(20);
 /// Maximum duration of a miss in milliseconds.
 const SLOW_MS: f64 = 500.0;
@@ -40,36 +39,49 @@ struct DelayedOrigin {
 }
 
 impl DelayedOrigin {
-    async fn start(bytes: &[u8], link: LinkProfile) -> Result<(Self, Vec<BlobId>), Failure> {
-        let origin = Node::origin(config()).await?;
-        let (_, ids) = origin.publish(bytes).await?;
-        let proxy = DelayProxy::start(origin.address.socket, link)?;
-        Ok((Self { origin, proxy }, ids))
-    }
-
     fn address(&self) -> Address {
         Address { socket: self.proxy.addr(), peer: self.origin.address.peer }
     }
-
-    /// The directory's entry for it, with the address of the delay.
-    fn source(&self) -> Source {
-        Source { addrs: vec![self.proxy.addr()], ..self.origin.source() }
-    }
 }
 
-/// Starts super-nodes with the same shards, each behind its own delay.
-async fn start_origins(
-    count: usize,
-    bytes: &[u8],
-    link: LinkProfile,
-) -> Result<(Vec<DelayedOrigin>, Vec<BlobId>), Failure> {
-    let (mut all, mut ids) = (Vec::new(), Vec::new());
-    for _ in 0..count {
-        let (origin, published) = DelayedOrigin::start(bytes, link).await?;
-        all.push(origin);
-        ids = published;
+/// Super-nodes with the same shards, each behind its own delay, and the threads of a benchmark.
+struct Network {
+    far: Vec<DelayedOrigin>,
+    ids: Vec<BlobId>,
+    serving: Runtime,
+    viewing: Runtime,
+}
+
+impl Network {
+    fn start(
+        count: usize,
+        settings: &Config,
+        bytes: &[u8],
+        link: LinkProfile,
+    ) -> Result<Self, Failure> {
+        let (serving, viewing) = (threads("service")?, threads("viewers")?);
+        let (mut far, mut ids) = (Vec::new(), Vec::new());
+        for _ in 0..count {
+            let origin = serving.block_on(Node::origin(settings.clone()))?;
+            ids = serving.block_on(origin.publish(bytes))?.1;
+            let proxy =
+                serving.block_on(async { DelayProxy::start(origin.address.socket, link) })?;
+            far.push(DelayedOrigin { origin, proxy });
+        }
+        Ok(Self { far, ids, serving, viewing })
     }
-    Ok((all, ids))
+
+    /// Starts a relay that reaches the super-nodes through their delays.
+    fn relay(&self) -> Result<Node, Failure> {
+        let sources = self.far.iter().map(|far| source(far.address())).collect();
+        self.serving.block_on(Node::relay(config(), sources))
+    }
+
+    /// Stops a relay, if there is one, and then the super-nodes.
+    fn stop(self, relay: Option<Node>) -> Result<(), Failure> {
+        let mut nodes = relay.into_iter().chain(self.far.into_iter().map(|far| far.origin));
+        nodes.try_for_each(|node| self.serving.block_on(node.stop()))
+    }
 }
 
 fn dialler() -> Result<Dialer, Failure> {
@@ -81,7 +93,7 @@ fn request(id: BlobId) -> Request {
 }
 
 async fn fetch(connection: &Connection, id: BlobId) -> Result<FetchStats, Failure> {
-    Ok(fetch_and_discard(connection, &request(id), TIMEOUTS, |_| {}).await?)
+    Ok(fetch_and_discard(connection, &request(id)).await?)
 }
 
 fn ms(duration: Duration) -> f64 {
@@ -115,13 +127,12 @@ fn upper_bounds(histogram: &Histogram) -> serde_json::Value {
 
 pub(crate) fn run(quick: bool) -> Outcomes {
     let rounds = if quick { 20 } else { 60 };
-    let (serving, viewing) = (threads("service")?, threads("viewers")?);
     // Each round takes four shards: on an open and on a new connection, through the relay and
     // directly.
     let bytes = noise(4 * rounds * SHARD_LEN, 11);
-    let (far, ids) = serving.block_on(DelayedOrigin::start(&bytes, LinkProfile::delay(DELAY)))?;
-    let relay = serving.block_on(Node::relay(config(), vec![far.source()]))?;
-    let took = viewing.block_on(measure_rounds(&ids, &relay, &far))?;
+    let net = Network::start(1, &config(), &bytes, LinkProfile::delay(DELAY))?;
+    let (relay, far) = (net.relay()?, net.far.first().ok_or("no super-node")?);
+    let took = net.viewing.block_on(measure_rounds(&net.ids, &relay, far))?;
     let RoundTimes { mut warm, mut direct, mut cold, mut cold_direct } = took;
     let ratio = |relay_times: &mut [f64], direct_times: &mut [f64]| {
         rounded(median(relay_times) / median(direct_times))
@@ -153,10 +164,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
         let unit = "x direct";
         outcomes.push(Outcome { bench, value, unit, better, target: Some(target), detail });
     }
-    serving.block_on(async move {
-        relay.stop().await?;
-        far.origin.stop().await
-    })?;
+    net.stop(Some(relay))?;
     Ok(outcomes)
 }
 
@@ -217,16 +225,15 @@ async fn measure_rounds(
 /// `relay.coalesce`: many viewers request the same missing shard at once.
 pub(crate) fn coalesce(quick: bool) -> Outcomes {
     let (viewers, rounds) = (100, if quick { 2 } else { 10 });
-    let (serving, viewing) = (threads("service")?, threads("viewers")?);
     let bytes = noise(rounds * SHARD_LEN, 12);
-    let (far, ids) = serving.block_on(DelayedOrigin::start(&bytes, LinkProfile::delay(DELAY)))?;
-    let relay = serving.block_on(Node::relay(config(), vec![far.source()]))?;
+    let net = Network::start(1, &config(), &bytes, LinkProfile::delay(DELAY))?;
+    let (relay, far) = (net.relay()?, net.far.first().ok_or("no super-node")?);
     let sent = || far.origin.metrics.bytes_sent_total.get();
     let mut max_fetches = 0.0_f64;
     let mut last = Vec::new();
-    for id in ids {
+    for &id in &net.ids {
         let before = sent();
-        let took = viewing.block_on(async {
+        let took = net.viewing.block_on(async {
             let dialler = dialler()?;
             let mut open = Vec::new();
             for _ in 0..viewers {
@@ -242,10 +249,7 @@ pub(crate) fn coalesce(quick: bool) -> Outcomes {
         // counters.
         max_fetches = max_fetches.max(real(sent() - before) / real(u64::try_from(SHARD_LEN)?));
     }
-    serving.block_on(async move {
-        relay.stop().await?;
-        far.origin.stop().await
-    })?;
+    net.stop(Some(relay))?;
     let detail = json!({
         "viewers": viewers,
         "shards": rounds,
@@ -266,28 +270,22 @@ pub(crate) fn coalesce(quick: bool) -> Outcomes {
 /// `relay.failover_ms`: the source fails in the middle of a shard.
 pub(crate) fn failover(quick: bool) -> Outcomes {
     let rounds = if quick { 3 } else { 20 };
-    let (serving, viewing) = (threads("service")?, threads("viewers")?);
     // The rate is limited so that a shard takes a quarter of a second.
     let link = LinkProfile { delay: DELAY, rate: Some(4 * 1024 * 1024), queue: 256 * 1024 };
     let bytes = noise(4 * SHARD_LEN, 13);
-    let (far, ids) = serving.block_on(start_origins(2, &bytes, link))?;
+    let net = Network::start(2, &config(), &bytes, link)?;
+    let Network { far, ids, .. } = &net;
     let mut gaps = Vec::new();
     for round in 0..rounds {
         // A new relay has no measurements of the sources, so it may choose either.
-        let sources = far.iter().map(DelayedOrigin::source).collect();
-        let relay = serving.block_on(Node::relay(config(), sources))?;
+        let relay = net.relay()?;
         let id = ids.get(round % ids.len()).copied().ok_or("no shard")?;
         let at = round % ids.len() * SHARD_LEN;
         let expected = bytes.get(at..at + SHARD_LEN).ok_or("no shard")?;
-        gaps.push(viewing.block_on(measure_failover(&relay, &far, id, expected))?);
-        serving.block_on(relay.stop())?;
+        gaps.push(net.viewing.block_on(measure_failover(&relay, far, id, expected))?);
+        net.serving.block_on(relay.stop())?;
     }
-    serving.block_on(async move {
-        for far in far {
-            far.origin.stop().await?;
-        }
-        Ok::<_, Failure>(())
-    })?;
+    net.stop(None)?;
     let value = rounded(quantile(&mut gaps, 1.0));
     Ok(vec![Outcome {
         bench: "relay.failover_ms",
@@ -307,8 +305,7 @@ async fn measure_failover(
     id: BlobId,
     bytes: &[u8],
 ) -> Result<f64, Failure> {
-    let dialler = dialler()?;
-    let connection = dialler.connect(relay.address, CONNECT_TIMEOUT).await?;
+    let connection = connect(relay.address).await?;
     let served = |far: &DelayedOrigin| far.origin.metrics.viewer_connections.get();
     // Connections of the previous round close with a delay.
     while far.iter().any(|far| served(far) > 0) {
@@ -340,26 +337,15 @@ async fn measure_failover(
 /// `relay.hedge`: one of three super-nodes becomes twenty times slower.
 pub(crate) fn hedge(quick: bool) -> Outcomes {
     let misses = if quick { 60 } else { 400 };
-    let (serving, viewing) = (threads("service")?, threads("viewers")?);
     let bytes = noise(2 * misses * SHARD_LEN / 4, 14);
     let mut settings = config();
     settings.publish.shard_len = 256 * 1024;
     let shard_len = 256 * 1024;
     let link = LinkProfile { delay: DELAY, rate: Some(32 * 1024 * 1024), queue: 4 * 1024 * 1024 };
-    let (far, ids) = serving.block_on(async {
-        let (mut origins, mut ids) = (Vec::new(), Vec::new());
-        for _ in 0..3 {
-            let origin = Node::origin(settings.clone()).await?;
-            ids = origin.publish(&bytes).await?.1;
-            let proxy = DelayProxy::start(origin.address.socket, link)?;
-            origins.push(DelayedOrigin { origin, proxy });
-        }
-        Ok::<_, Failure>((origins, ids))
-    })?;
-    let sources: Vec<_> = far.iter().map(DelayedOrigin::source).collect();
-    let relay = serving.block_on(Node::relay(config(), sources))?;
+    let net = Network::start(3, &settings, &bytes, link)?;
+    let (relay, Network { far, ids, .. }) = (net.relay()?, &net);
     let (healthy, slow) = ids.split_at(ids.len() / 2);
-    let mut before = viewing.block_on(fetch_each(&relay, healthy))?;
+    let mut before = net.viewing.block_on(fetch_each(&relay, healthy))?;
     // The first requests include connecting.
     before.drain(..8.min(before.len()));
     // Slows down the source that the relay uses most. It would not notice another slow one.
@@ -369,7 +355,7 @@ pub(crate) fn hedge(quick: bool) -> Outcomes {
         let rate = link.rate.map(|rate| rate / 20);
         most_used.proxy.set(LinkProfile { delay: DELAY * 20, rate, ..link });
     }
-    let mut after = viewing.block_on(fetch_each(&relay, slow))?;
+    let mut after = net.viewing.block_on(fetch_each(&relay, slow))?;
     let hedges = |outcome| relay.metrics.upstream.hedges_total.with_label_values(&[outcome]).get();
     let detail = json!({
         "healthy_ms": spread(&mut before),
@@ -380,13 +366,7 @@ pub(crate) fn hedge(quick: bool) -> Outcomes {
         "sent_by_each_while_healthy": shares,
     });
     let value = rounded(quantile(&mut after, 0.99) / quantile(&mut before, 0.99));
-    serving.block_on(async move {
-        relay.stop().await?;
-        for far in far {
-            far.origin.stop().await?;
-        }
-        Ok::<_, Failure>(())
-    })?;
+    net.stop(Some(relay))?;
     Ok(vec![Outcome {
         bench: "relay.hedge",
         value,
@@ -398,8 +378,7 @@ pub(crate) fn hedge(quick: bool) -> Outcomes {
 }
 
 async fn fetch_each(relay: &Node, ids: &[BlobId]) -> Result<Vec<f64>, Failure> {
-    let dialler = dialler()?;
-    let connection = dialler.connect(relay.address, CONNECT_TIMEOUT).await?;
+    let connection = connect(relay.address).await?;
     let mut took = Vec::new();
     for id in ids {
         took.push(ms(fetch(&connection, *id).await?.took));
