@@ -27,40 +27,27 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     let requests = if quick { 500_000 } else { 8_000_000 };
     let world = World::new(requests)?;
     let half = requests / 2;
-    let tenth = |policy| SimulatedCache::new(policy, SHARDS / 10);
-    let quarter = |policy| SimulatedCache::new(policy, SHARDS / 4);
-
-    let undisturbed = |mut cache: SimulatedCache| {
+    let filled = |policy, shards| {
+        let mut cache = SimulatedCache::new(policy, shards);
         cache.play(&world, 0..half, 0);
-        cache.play(&world, half..requests, 0)
+        cache
     };
-    let lru = undisturbed(tenth(PolicyKind::Lru));
-    let frequency = undisturbed(tenth(PolicyKind::Frequency));
-    let lru_quarter = undisturbed(quarter(PolicyKind::Lru));
-    let frequency_quarter = undisturbed(quarter(PolicyKind::Frequency));
+    let policies = [PolicyKind::Frequency, PolicyKind::Lru];
+    let undisturbed =
+        |shards| policies.map(|policy| filled(policy, shards).play(&world, half..requests, 0));
+    let [frequency, lru] = undisturbed(SHARDS / 10);
+    let [frequency_quarter, lru_quarter] = undisturbed(SHARDS / 4);
 
     let after = half..half + MEASURED_REQUESTS;
     // A scan: every shard once, in order.
-    let scanned = |mut cache: SimulatedCache| {
-        cache.play(&world, 0..half, 0);
-        cache.scan(&world);
-        cache.play(&world, after.clone(), 0)
-    };
+    let [frequency_loss, lru_loss] = policies.map(|policy| {
+        let mut scanned = filled(policy, SHARDS / 10);
+        scanned.scan(&world);
+        filled(policy, SHARDS / 10).play(&world, after.clone(), 0)
+            - scanned.play(&world, after.clone(), 0)
+    });
     // A sudden change of the popular shards.
-    let changed = |mut cache: SimulatedCache| {
-        cache.play(&world, 0..half, 0);
-        cache.play(&world, after.clone(), SHARDS / 2)
-    };
-    let without_disturbance = |mut cache: SimulatedCache| {
-        cache.play(&world, 0..half, 0);
-        cache.play(&world, after.clone(), 0)
-    };
-    let [frequency_undisturbed, lru_undisturbed] = [
-        without_disturbance(tenth(PolicyKind::Frequency)),
-        without_disturbance(tenth(PolicyKind::Lru)),
-    ];
-    let frequency_loss = frequency_undisturbed - scanned(tenth(PolicyKind::Frequency));
-    let lru_loss = lru_undisturbed - scanned(tenth(PolicyKind::Lru));
+    let changed = |policy| filled(policy, SHARDS / 10).play(&world, after.clone(), SHARDS / 2);
 
     Ok(vec![
         Outcome {
@@ -76,8 +63,8 @@ pub(crate) fn run(quick: bool) -> Outcomes {
                 "requests": requests - half,
                 "after_other_shards_became_popular": {
                     "requests": MEASURED_REQUESTS,
-                    "percent": changed(tenth(PolicyKind::Frequency)),
-                    "lru_percent": changed(tenth(PolicyKind::Lru)),
+                    "percent": changed(PolicyKind::Frequency),
+                    "lru_percent": changed(PolicyKind::Lru),
                 },
             }),
         },

@@ -13,17 +13,9 @@ pub(crate) struct Player {
     /// Seconds in the buffer.
     buffer: f64,
     last_update: Instant,
-    state: State,
+    /// False while the buffer fills: after the start, a seek or a stall.
+    is_playing: bool,
     pub(crate) stalls: u64,
-    pub(crate) stalled: Duration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// Filling the buffer after the start or a seek, which does not count as a stall.
-    Starting,
-    Playing,
-    Stalled,
 }
 
 /// Seconds of buffer needed to start or resume.
@@ -37,9 +29,8 @@ impl Player {
             target_buffer: target_buffer.max(MIN_BUFFER),
             buffer: 0.0,
             last_update: now,
-            state: State::Starting,
+            is_playing: false,
             stalls: 0,
-            stalled: Duration::ZERO,
         }
     }
 
@@ -47,17 +38,12 @@ impl Player {
     pub(crate) fn advance(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(self.last_update);
         self.last_update = now;
-        match self.state {
-            State::Starting => {}
-            State::Stalled => self.stalled += passed,
-            State::Playing => {
-                self.buffer -= passed.as_secs_f64();
-                if self.buffer < 0.0 {
-                    self.stalls += 1;
-                    self.stalled += Duration::from_secs_f64(-self.buffer);
-                    self.buffer = 0.0;
-                    self.state = State::Stalled;
-                }
+        if self.is_playing {
+            self.buffer -= passed.as_secs_f64();
+            if self.buffer < 0.0 {
+                self.stalls += 1;
+                self.buffer = 0.0;
+                self.is_playing = false;
             }
         }
     }
@@ -72,7 +58,7 @@ impl Player {
         self.advance(now);
         self.buffer += bytes as f64 / self.rate;
         if self.buffer >= MIN_BUFFER {
-            self.state = State::Playing;
+            self.is_playing = true;
         }
     }
 
@@ -80,7 +66,7 @@ impl Player {
     pub(crate) fn jump(&mut self, now: Instant) {
         self.advance(now);
         self.buffer = 0.0;
-        self.state = State::Starting;
+        self.is_playing = false;
     }
 
     /// Time until the buffer falls to its target.
@@ -105,7 +91,7 @@ mod tests {
         for second in 0..20 {
             player.received(1000, after(start, f64::from(second)));
         }
-        assert_eq!((player.stalls, player.stalled), (0, Duration::ZERO));
+        assert_eq!(player.stalls, 0);
     }
 
     #[test]
@@ -117,7 +103,6 @@ mod tests {
         player.received(500, after(start, 3.0));
         player.received(500, after(start, 4.0));
         assert_eq!(player.stalls, 1);
-        assert!((player.stalled.as_secs_f64() - 2.0).abs() < 0.001, "{:?}", player.stalled);
         player.advance(after(start, 4.9));
         assert_eq!(player.stalls, 1);
     }
@@ -130,7 +115,7 @@ mod tests {
         player.received(5000, after(start, 5.0));
         player.jump(after(start, 6.0));
         player.advance(after(start, 60.0));
-        assert_eq!((player.stalls, player.stalled), (0, Duration::ZERO));
+        assert_eq!(player.stalls, 0);
     }
 
     #[test]
