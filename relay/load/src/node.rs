@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use nsn_shard::testing::noise;
+pub use nsn_shard::testing::noise::noise;
 
 /// Settings for benchmarks: any free port, and no connection limits per second or per address.
 pub fn config() -> Config {
