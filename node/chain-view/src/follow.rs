@@ -19,7 +19,8 @@ use pallet_reputation_runtime_api::{OverlayKey, PeerChange};
 
 use super::{
     BlockRef, Chain, ReadError, View,
-    left_right::{Applied, LeftRightTables, table},
+    left_right::{Applied, LeftRightTables},
+    table::Table,
     view::Peers,
 };
 
@@ -144,8 +145,9 @@ pub(super) fn best<C: Chain>(
     {
         return Ok(advance(facts.with(old.peers.with(&changes)), kind, changes.len()));
     }
-    let (table, refused) = table(&chain.peers(target, limit)?, limit);
-    let view = facts.with(Peers::of(Arc::new(table)));
+    let peers = chain.peers(target, limit)?;
+    let refused = peers.len().saturating_sub(limit);
+    let view = facts.with(Peers::of(Arc::new(Table::new(&peers, limit))));
     Ok(Advance {
         view,
         kind: AdvanceKind::Rebuilt,

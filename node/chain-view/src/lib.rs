@@ -20,7 +20,7 @@
 //! | `driver` | compares the snapshot with the client's heads and updates it |
 //! | `follow` | moves a view to another block: what is kept, applied or read again |
 //! | `left_right` | two copies of the finalised table, which are swapped |
-//! | `table` | compact hash table of reputation by key |
+//! | `table` | earned scores by key |
 //! | `decay` | fast decay of scores |
 //! | `view` | the data that readers see |
 //!

@@ -326,6 +326,11 @@ fn full_view_counts_refused_keys() {
     fixture.driver.refresh();
     assert_eq!(fixture.view.snapshot().finalized.bound(), 2);
     assert_eq!(fixture.metrics.refused("finalized"), 2);
+    let five = fixture.tree.grow(four, 4, |n| n.earn([0; 32], seeder(300)));
+    fixture.tree.set(five, five);
+    fixture.driver.refresh();
+    assert_eq!(fixture.view.snapshot().finalized.bound(), 2);
+    assert_eq!(fixture.metrics.refused("finalized"), 2, "the spare table counts none again");
 }
 
 #[tokio::test]

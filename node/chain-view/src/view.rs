@@ -85,8 +85,7 @@ impl Peers {
     }
 
     fn iter(&self) -> impl Iterator<Item = PeerEarned> {
-        let unchanged =
-            self.table.iter().filter(|peer| !self.delta.contains_key(&peer.key)).copied();
+        let unchanged = self.table.iter().filter(|peer| !self.delta.contains_key(&peer.key));
         let changed = self
             .delta
             .iter()
