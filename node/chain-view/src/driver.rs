@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    BlockRef, Chain, Metrics, ReadError, Snapshot, View,
+    BlockRef, Chain, ChainView, Metrics, ReadError, Snapshot, View,
     follow::{self, Advance},
     left_right::LeftRightTables,
 };
@@ -24,33 +24,28 @@ const WAKEUPS: usize = 1_024;
 const BEST: &str = "best";
 const FINALIZED: &str = "finalized";
 
-/// Channels that notify subscribers of changes.
-pub(super) struct ViewNotifiers {
-    /// Increases when data for penalties changes.
-    pub(super) changed: watch::Sender<u64>,
-    /// The block of the best view.
-    pub(super) best: watch::Sender<BlockRef>,
-}
-
 /// Follows the chain until shutdown.
 pub struct Driver<C> {
     chain: C,
     /// Only locked by an update, one at a time.
     buffers: Mutex<LeftRightTables>,
     shared: Arc<ArcSwap<Snapshot>>,
-    notifiers: ViewNotifiers,
+    /// Increases when data for penalties changes.
+    changed: watch::Sender<u64>,
+    /// The block of the best view.
+    best: watch::Sender<BlockRef>,
     metrics: Metrics,
 }
 
 impl<C: Chain> Driver<C> {
-    pub(super) const fn new(
-        chain: C,
-        buffers: LeftRightTables,
-        shared: Arc<ArcSwap<Snapshot>>,
-        notifiers: ViewNotifiers,
-        metrics: Metrics,
-    ) -> Self {
-        Self { chain, buffers: Mutex::new(buffers), shared, notifiers, metrics }
+    /// Creates an empty view and its driver.
+    pub(super) fn new(chain: C, buffers: LeftRightTables, metrics: Metrics) -> (ChainView, Self) {
+        let empty = Snapshot { best: View::empty(), finalized: View::empty() };
+        let shared = Arc::new(ArcSwap::from_pointee(empty));
+        let (changed, changes) = watch::channel(0);
+        let (best, heads) = watch::channel(BlockRef::NONE);
+        let view = ChainView { shared: shared.clone(), changed: changes, heads };
+        (view, Self { chain, buffers: Mutex::new(buffers), shared, changed, best, metrics })
     }
 
     /// Runs until `shutdown`, or until the client is gone.
@@ -59,11 +54,10 @@ impl<C: Chain> Driver<C> {
     /// blocking pool. They run one at a time, since each starts from the result of the previous
     /// one.
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
-        let driver = self;
         // Subscribed before the first update, so that no change in between is missed.
-        let mut wakeups = driver.chain.wakeups().ready_chunks(WAKEUPS);
+        let mut wakeups = self.chain.wakeups().ready_chunks(WAKEUPS);
         loop {
-            let worker = driver.clone();
+            let worker = self.clone();
             let refresh = tokio::task::spawn_blocking(move || worker.refresh()).await;
             if let Err(error) = refresh {
                 // The view is unchanged; the next notification triggers another attempt.
@@ -80,7 +74,7 @@ impl<C: Chain> Driver<C> {
     /// runtime calls.
     pub fn refresh(&self) {
         if self.advance() {
-            self.notifiers.changed.send_modify(|count| *count = count.wrapping_add(1));
+            self.changed.send_modify(|count| *count = count.wrapping_add(1));
         }
     }
 
@@ -116,7 +110,7 @@ impl<C: Chain> Driver<C> {
         self.metrics.finalized(&finalized);
         let head = best.block;
         self.shared.store(Arc::new(Snapshot { best, finalized }));
-        self.notifiers.best.send_if_modified(|known| std::mem::replace(known, head) != head);
+        self.best.send_if_modified(|known| std::mem::replace(known, head) != head);
         changed
     }
 

@@ -61,6 +61,13 @@ pub(super) struct Advance {
     pub(super) applied: Applied,
 }
 
+impl Advance {
+    /// An advance that has written no table.
+    fn without_table(view: View, kind: AdvanceKind, changes: usize) -> Self {
+        Self { view, kind, changes, applied: Applied::default() }
+    }
+}
+
 /// Moves the finalised view from `old` to `target`. `buffers` contain the table of `old`. They are
 /// modified last, so an error leaves everything unchanged.
 ///
@@ -75,13 +82,7 @@ pub(super) fn finalized<C: Chain>(
     let facts = BlockFacts::read(chain, old, target)?;
     let descends = old.block != BlockRef::NONE && chain.descends(target, old.block)?;
     if descends && facts.revision == old.revision {
-        let view = facts.with(old.peers.clone());
-        return Ok(Advance {
-            view,
-            kind: AdvanceKind::Kept,
-            changes: 0,
-            applied: Applied::default(),
-        });
+        return Ok(Advance::without_table(facts.with(old.peers.clone()), AdvanceKind::Kept, 0));
     }
     let changes = if descends { changes(chain, target, old.revision) } else { None };
     let (kind, changes, applied) = match changes {
@@ -109,41 +110,40 @@ pub(super) fn best<C: Chain>(
 ) -> Result<Advance, ReadError> {
     let is_first = old.block == BlockRef::NONE;
     let descends = !is_first && chain.descends(target, old.block)?;
-    let kind = if descends || is_first { AdvanceKind::Changed } else { AdvanceKind::Reorganised };
-    let advance =
-        |view, kind, changes| Advance { view, kind, changes, applied: Applied::default() };
+    let kind_at = |revision| {
+        if descends && revision == old.revision {
+            AdvanceKind::Kept
+        } else if descends || is_first {
+            AdvanceKind::Changed
+        } else {
+            AdvanceKind::Reorganised
+        }
+    };
     if target == finalized.block {
-        let is_unchanged = descends && finalized.revision == old.revision;
-        return Ok(advance(
-            finalized.clone(),
-            if is_unchanged { AdvanceKind::Kept } else { kind },
-            0,
-        ));
+        return Ok(Advance::without_table(finalized.clone(), kind_at(finalized.revision), 0));
     }
     let facts = BlockFacts::read(chain, old, target)?;
-    let is_unchanged = descends && facts.revision == old.revision;
-    if is_unchanged && old.peers.same_table(&finalized.peers) {
-        return Ok(advance(facts.with(old.peers.clone()), AdvanceKind::Kept, 0));
+    let kind = kind_at(facts.revision);
+    let advance = |peers, changes| Ok(Advance::without_table(facts.with(peers), kind, changes));
+    if kind == AdvanceKind::Kept && old.peers.same_table(&finalized.peers) {
+        return advance(old.peers.clone(), 0);
     }
     if finalized.block != BlockRef::NONE && chain.descends(target, finalized.block)? {
         if facts.revision == finalized.revision {
-            let kind = if is_unchanged { AdvanceKind::Kept } else { kind };
-            return Ok(advance(facts.with(finalized.peers.clone()), kind, 0));
+            return advance(finalized.peers.clone(), 0);
         }
         if let Some(changes) = changes(chain, target, finalized.revision) {
-            let kind = if is_unchanged { AdvanceKind::Kept } else { kind };
-            let peers = finalized.peers.with(&changes);
-            return Ok(advance(facts.with(peers), kind, changes.len()));
+            return advance(finalized.peers.with(&changes), changes.len());
         }
     }
-    if is_unchanged {
-        return Ok(advance(facts.with(old.peers.clone()), AdvanceKind::Kept, 0));
+    if kind == AdvanceKind::Kept {
+        return advance(old.peers.clone(), 0);
     }
     if descends
         && let Some(changes) = changes(chain, target, old.revision)
         && old.peers.delta_len() + changes.len() <= MAX_DELTA
     {
-        return Ok(advance(facts.with(old.peers.with(&changes)), kind, changes.len()));
+        return advance(old.peers.with(&changes), changes.len());
     }
     let peers = chain.peers(target, limit)?;
     let refused = peers.len().saturating_sub(limit);
@@ -183,9 +183,9 @@ impl BlockFacts {
         })
     }
 
-    fn with(self, peers: Peers) -> View {
-        let Self { block, revision, day, validators } = self;
-        View { block, revision, day, validators, peers }
+    fn with(&self, peers: Peers) -> View {
+        let Self { block, revision, day, .. } = *self;
+        View { block, revision, day, validators: self.validators.clone(), peers }
     }
 }
 

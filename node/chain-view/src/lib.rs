@@ -39,7 +39,7 @@ mod table;
 mod tests;
 mod view;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use nsn_base::Standing;
@@ -122,31 +122,12 @@ impl nsn_base::Reputation for ChainView {
 /// first update, which takes a second for some ten thousand peers; a starting validator must not
 /// wait for that before it authors blocks. Needs no runtime and spawns no task.
 pub fn prepare<C: Chain>(chain: C, metrics: Metrics) -> (ChainView, Driver<C>) {
-    prepare_with(chain, metrics, MAX_PEERS, left_right::READER_TIMEOUT)
+    Driver::new(chain, LeftRightTables::new(MAX_PEERS, left_right::READER_TIMEOUT), metrics)
 }
 
 /// Like [`prepare`], but reads the chain once, so that the first snapshot is complete.
 pub fn build<C: Chain>(chain: C, metrics: Metrics) -> (ChainView, Driver<C>) {
     let (view, driver) = prepare(chain, metrics);
     driver.advance();
-    (view, driver)
-}
-
-/// Like [`prepare`], for at most `limit` peers. `reader_timeout` is the time to wait for readers of
-/// the spare table.
-fn prepare_with<C: Chain>(
-    chain: C,
-    metrics: Metrics,
-    limit: usize,
-    reader_timeout: Duration,
-) -> (ChainView, Driver<C>) {
-    let empty = Snapshot { best: View::empty(), finalized: View::empty() };
-    let shared = Arc::new(ArcSwap::from_pointee(empty));
-    let (changed, changes) = watch::channel(0);
-    let (best, heads) = watch::channel(BlockRef::NONE);
-    let view = ChainView { shared: shared.clone(), changed: changes, heads };
-    let notifiers = driver::ViewNotifiers { changed, best };
-    let driver =
-        Driver::new(chain, LeftRightTables::new(limit, reader_timeout), shared, notifiers, metrics);
     (view, driver)
 }

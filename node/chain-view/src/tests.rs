@@ -3,15 +3,16 @@
 
 mod tree;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use codec::Encode as _;
 use pallet_reputation_runtime_api::{Earned, OverlayKey, Scores};
 use proptest::prelude::*;
 
 use super::{
-    BlockRef, ChainView, Driver, Metrics, Snapshot, View, build, follow::AdvanceKind,
-    left_right::CopyReason, prepare_with,
+    BlockRef, ChainView, Driver, Metrics, Snapshot, View, build,
+    follow::AdvanceKind,
+    left_right::{CopyReason, LeftRightTables},
 };
 use tree::{GENESIS, Tree, block, seeder};
 
@@ -33,7 +34,8 @@ fn fixture(tree: Tree) -> Fixture {
 
 fn fixture_with(tree: Tree, limit: usize) -> Fixture {
     let metrics = metrics();
-    let (view, driver) = prepare_with(tree.clone(), metrics.clone(), limit, Duration::ZERO);
+    let tables = LeftRightTables::new(limit, Duration::ZERO);
+    let (view, driver) = Driver::new(tree.clone(), tables, metrics.clone());
     driver.advance();
     Fixture { tree, view, driver, metrics }
 }
@@ -62,13 +64,9 @@ impl Fixture {
         let state = self.tree.state_at(view.block);
         assert_eq!((view.revision, view.day), (state.revision, state.day));
         assert_eq!(*view.validators, state.validators);
-        let all: BTreeMap<OverlayKey, Earned> =
-            view.peers().map(|peer| (peer.key, peer.earned)).collect();
-        assert_eq!(all, state.peers);
-        assert_eq!((view.bound(), view.peers().count()), (all.len(), all.len()));
+        assert_eq!(view.bound(), state.peers.len());
         for n in 0..=u8::MAX {
             let earned = state.peers.get(&[n; 32]);
-            assert_eq!(view.earned(&[n; 32]).as_ref(), earned);
             assert_eq!(view.scores(&[n; 32]), earned.map(|earned| earned.scores_on(state.day)));
         }
         let encoded: Vec<u8> = state.peers.iter().flat_map(|peer| peer.encode()).collect();
@@ -92,7 +90,6 @@ fn first_snapshot_is_complete_before_the_driver_runs() {
     let (view, _driver) = build(tree, metrics());
     let snapshot = view.snapshot();
     assert_eq!(snapshot.best.block, one);
-    assert_eq!(snapshot.best.earned(&KEY), Some(seeder(600)));
     assert_eq!(snapshot.finalized.block.number, 0);
     assert_eq!(view.scores(&KEY), None, "not finalised yet");
     assert_eq!(view.best_scores(&KEY), Some(seeder(600).scores));
@@ -214,17 +211,17 @@ fn equal_revisions_on_two_forks_do_not_mix() {
     let right = fixture.tree.grow(base, 3, |n| n.earn(OTHER, seeder(100)));
     let right_tip = fixture.tree.grow(right, 4, |_| {});
     let snapshot = fixture.set(left, base);
-    assert_eq!(snapshot.best.earned(&KEY), Some(seeder(900)));
+    assert_eq!(snapshot.best.scores(&KEY), Some(seeder(900).scores));
     let snapshot = fixture.set(right_tip, base);
-    assert_eq!(snapshot.best.earned(&OTHER), Some(seeder(100)));
-    assert_eq!(snapshot.best.earned(&KEY), None);
+    assert_eq!(snapshot.best.scores(&OTHER), Some(seeder(100).scores));
+    assert_eq!(snapshot.best.scores(&KEY), None);
     assert_eq!(fixture.view.scores(&KEY), None, "neither fork is finalised");
     assert_eq!(fixture.metrics.advances("best", AdvanceKind::Reorganised), 1);
     assert_eq!(fixture.tree.reads(), 1, "a reorg reads only the differences");
     // Back to the first fork, while the finalised block moves too.
     let left_tip = fixture.tree.grow(left, 5, |n| n.earn(OTHER, seeder(901)));
     let snapshot = fixture.set(left_tip, left);
-    assert_eq!(snapshot.finalized.earned(&OTHER), None);
+    assert_eq!(snapshot.finalized.scores(&OTHER), None);
     assert_eq!(fixture.metrics.advances("best", AdvanceKind::Reorganised), 2);
 }
 
@@ -238,16 +235,6 @@ fn reorg_without_a_log_reads_all_peers() {
     fixture.set(left, base);
     fixture.set(right, base);
     assert_eq!(fixture.metrics.advances("best", AdvanceKind::Rebuilt), 2);
-}
-
-#[test]
-fn binding_reverted_by_a_reorg_is_gone() {
-    let fixture = fixture(Tree::new());
-    let base = block(GENESIS, 0);
-    let bound = fixture.tree.grow(base, 2, |n| n.earn(KEY, seeder(500)));
-    let other = fixture.tree.grow(base, 3, |_| {});
-    assert_eq!(fixture.set(bound, base).best.bound(), 1);
-    assert_eq!(fixture.set(other, base).best.bound(), 0);
 }
 
 #[test]

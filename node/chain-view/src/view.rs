@@ -132,19 +132,9 @@ impl View {
         self.peers.table.get(key).map(|earned| decay::decayed_scores(earned, self.day))
     }
 
-    /// Scores that the account of `key` has earned, before decay.
-    pub fn earned(&self, key: &OverlayKey) -> Option<Earned> {
-        self.peers.earned(key).copied()
-    }
-
     /// Number of bound keys.
     pub const fn bound(&self) -> usize {
         self.peers.len
-    }
-
-    /// All bound keys, in arbitrary order.
-    pub fn peers(&self) -> impl Iterator<Item = PeerEarned> {
-        self.peers.iter()
     }
 
     /// BLAKE3 hash of the SCALE encoding of all peers (key and earned scores, 44 bytes each),
