@@ -3,58 +3,54 @@
 
 use std::{collections::HashMap, hint::black_box, time::Instant};
 
-use pallet_reputation_runtime_api::{Earned, OverlayKey, PeerChange, PeerEarned};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use pallet_reputation_runtime_api::{Earned, OverlayKey, PeerEarned};
+use rand::{SeedableRng as _, rngs::StdRng};
 use serde_json::json;
 
 use crate::{
     Outcome, Outcomes,
-    script::{self, SimulatedChain},
+    script::{self, CHANGES, SimulatedChain},
     stats::{median, quantile, rounded},
 };
 
 const PEERS: usize = 100_000;
-/// Changes per block.
-const CHANGES: usize = 1_000;
-/// New bindings among them. The tables grow about once in 800 blocks.
+/// New bindings among the changes of a block.
 const BOUND: usize = 10;
 const BLOCKS_A_ROUND: usize = 100;
 
 type Map = HashMap<OverlayKey, Earned, foldhash::quality::RandomState>;
 
 /// A driver processes block after block (applies changes to the spare table, swaps, and grows the
-/// table at times). Between rounds the map is built from the decoded pairs: as a `HashMap` of the
-/// right size, and as the view's own table. The result is relative to the faster of the two.
+/// table at times). Between rounds a `HashMap` of the right size is built from the decoded pairs.
 pub(crate) fn run(quick: bool) -> Outcomes {
     let rounds = if quick { 10 } else { 40 };
     let mut rng = StdRng::seed_from_u64(1);
     let script = SimulatedChain::new(script::peers(PEERS));
     let (view, driver) = nsn_chain_view::build(script.clone(), script::metrics()?);
     let mut known = PEERS;
-    let (mut blocks, mut maps, mut tables) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut blocks, mut maps) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         for _ in 0..BLOCKS_A_ROUND {
-            script.push(changes(&mut rng, &mut known, blocks.len()));
+            script.push(script::changes(&mut rng, known, BOUND, blocks.len()));
+            known += BOUND;
             let started = Instant::now();
             driver.refresh();
             blocks.push(started.elapsed().as_secs_f64() * 1e6);
         }
-        let peers = script::peers(PEERS);
-        maps.push(build_map(&peers));
-        tables.push(build_table(peers)?);
+        maps.push(build_map(&script::peers(PEERS)));
     }
     if view.snapshot().finalized.bound() != known {
         return Err("the view differs from the chain's state".into());
     }
     // The mean includes blocks that grow the table.
     let block = blocks.iter().sum::<f64>() / blocks.len() as f64;
-    let (map, table) = (median(&mut maps), median(&mut tables));
+    let map = median(&mut maps);
     Ok(vec![Outcome {
         bench: "chain.feed.apply_vs_rebuild",
-        value: rounded(block / map.min(table)),
+        value: rounded(block / map),
         unit: "x building the map",
         better: "lower",
-        target: rounded(1.0 / 30.0),
+        target: Some(rounded(1.0 / 30.0)),
         detail: json!({
             "peers": PEERS,
             "changes": CHANGES,
@@ -65,23 +61,8 @@ pub(crate) fn run(quick: bool) -> Outcomes {
             "block_us_p99": rounded(quantile(&mut blocks, 0.99)),
             "block_us_max": rounded(quantile(&mut blocks, 1.0)),
             "build_hashmap_us": rounded(map),
-            "build_own_table_us": rounded(table),
         }),
     }])
-}
-
-fn changes(rng: &mut StdRng, known: &mut usize, step: usize) -> Vec<PeerChange> {
-    (0..CHANGES)
-        .map(|n| {
-            let peer = if n < BOUND {
-                *known += 1;
-                *known - 1
-            } else {
-                rng.random_range(0..*known)
-            };
-            PeerChange { key: script::key(peer), earned: Some(script::earned(peer, step)) }
-        })
-        .collect()
 }
 
 /// Microseconds to build a `HashMap` of the right size, with the view's hasher.
@@ -92,14 +73,4 @@ fn build_map(peers: &[PeerEarned]) -> f64 {
     let took = started.elapsed();
     black_box(map);
     took.as_secs_f64() * 1e6
-}
-
-/// Microseconds to build a complete view.
-fn build_table(peers: Vec<PeerEarned>) -> Result<f64, prometheus_endpoint::PrometheusError> {
-    let (script, metrics) = (SimulatedChain::new(peers), script::metrics()?);
-    let started = Instant::now();
-    let built = nsn_chain_view::build(script, metrics);
-    let took = started.elapsed();
-    black_box(built);
-    Ok(took.as_secs_f64() * 1e6)
 }

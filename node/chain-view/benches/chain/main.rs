@@ -11,44 +11,23 @@
 //! | `memory.rs` | `chain.snapshot.bytes_per_peer` |
 //! | `slash.rs` | `chain.slash_to_score_ms` |
 //! | `script.rs` | the chain that they follow |
-//! | `stats.rs` | medians and quantiles |
 
 mod apply;
 mod memory;
 mod read;
 mod script;
 mod slash;
-mod stats;
 
-use std::{
-    error::Error,
-    io::{Write as _, stderr, stdout},
+use nsn_testnet::bench::{
+    report::{self, Bench, Failure, Outcome, Outcomes},
+    stats,
 };
-
 use peak_alloc::PeakAlloc;
-use serde::Serialize;
-use serde_json::Value;
 
 /// Counts live bytes, for `chain.snapshot.bytes_per_peer`. It adds an atomic operation per
 /// allocation to all benchmarks, and to both sides of each comparison.
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
-
-/// Result of a benchmark.
-#[derive(Serialize)]
-struct Outcome {
-    bench: &'static str,
-    value: f64,
-    unit: &'static str,
-    better: &'static str,
-    target: f64,
-    detail: Value,
-}
-
-type Outcomes = Result<Vec<Outcome>, Box<dyn Error + Send + Sync>>;
-
-/// Names of the results, and the function that computes them; its argument is `--quick`.
-type Bench = (&'static [&'static str], fn(bool) -> Outcomes);
 
 const BENCHES: [Bench; 4] = [
     (&["chain.feed.apply_vs_rebuild"], apply::run),
@@ -57,25 +36,6 @@ const BENCHES: [Bench; 4] = [
     (&["chain.slash_to_score_ms"], slash::run),
 ];
 
-fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
-    let (mut names, mut quick) = (Vec::new(), false);
-    for arg in std::env::args().skip(1) {
-        match arg.as_str() {
-            "--quick" => quick = true,
-            // Added by cargo.
-            "--bench" => {}
-            _ => names.push(arg),
-        }
-    }
-    let is_selected =
-        |bench: &str| names.is_empty() || names.iter().any(|name| bench.starts_with(name.as_str()));
-    for (results, run) in BENCHES {
-        if results.iter().any(|bench| is_selected(bench)) {
-            writeln!(stderr(), "{} ...", results.join(", "))?;
-            for outcome in run(quick)? {
-                writeln!(stdout(), "{}", serde_json::to_string(&outcome)?)?;
-            }
-        }
-    }
-    Ok(())
+fn main() -> Result<(), Failure> {
+    report::run(&BENCHES, std::env::args().skip(1))
 }

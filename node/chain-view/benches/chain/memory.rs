@@ -1,8 +1,7 @@
 //! `chain.snapshot.bytes_per_peer`: memory of a view with 1,000,000 peers.
 
 use nsn_chain_view::MAX_PEERS;
-use pallet_reputation_runtime_api::PeerChange;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{SeedableRng as _, rngs::StdRng};
 use serde_json::json;
 
 use crate::{
@@ -13,8 +12,6 @@ use crate::{
 
 /// Keys bound before the first block. The blocks bind the rest.
 const INITIAL_PEERS: usize = 990_000;
-/// Changes per block.
-const CHANGES: usize = 1_000;
 
 /// Measures the live bytes of the view and its driver after each of some hundred blocks, and
 /// reports the maximum.
@@ -28,11 +25,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     let mut rng = StdRng::seed_from_u64(4);
     let (mut known, mut max_bytes) = (INITIAL_PEERS, 0);
     for block in 0..blocks {
-        let changes = (0..CHANGES).map(|n| {
-            let peer = if n < bound { known + n } else { rng.random_range(0..known) };
-            PeerChange { key: script::key(peer), earned: Some(script::earned(peer, block)) }
-        });
-        script.push(changes.collect());
+        script.push(script::changes(&mut rng, known, bound, block));
         driver.refresh();
         known += bound;
         max_bytes = max_bytes.max(ALLOCATOR.current_usage().saturating_sub(before));
@@ -46,7 +39,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
         value: per_peer(max_bytes),
         unit: "bytes",
         better: "lower",
-        target: 120.0,
+        target: Some(120.0),
         detail: json!({
             "peers": known,
             "blocks": blocks,

@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    hash::BuildHasher,
     hint::black_box,
     sync::atomic::{AtomicBool, Ordering},
     thread,
@@ -10,23 +9,22 @@ use std::{
 };
 
 use nsn_chain_view::{ChainView, Driver};
-use pallet_reputation_runtime_api::{OverlayKey, PeerChange, PeerEarned, Scores};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+use pallet_reputation_runtime_api::{OverlayKey, Scores};
+use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use serde_json::{Value, json};
 
 use crate::{
     Outcome, Outcomes,
-    script::{self, SimulatedChain},
+    script::{self, CHANGES, SimulatedChain},
     stats::{median, quantile, rounded},
 };
 
 const PEERS: usize = 100_000;
-/// Changes per block in the concurrent updates.
-const CHANGES: usize = 1_000;
 
-type Map<S> = HashMap<OverlayKey, Scores, S>;
+/// A `HashMap` with the view's hasher.
+type Map = HashMap<OverlayKey, Scores, foldhash::quality::RandomState>;
 
-/// Reads present and absent keys in random order from the view and from `HashMap`s, alternately.
+/// Reads present and absent keys in random order from the view and from a `HashMap`, alternately.
 ///
 /// The main result is from *dependent* reads, in which the next key depends on the previous scores.
 /// That resembles the overlay, which looks up the sender of one message after the other. In a loop
@@ -36,16 +34,16 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     let rounds = if quick { 7 } else { 31 };
     let mut rng = StdRng::seed_from_u64(2);
     let peers = script::peers(PEERS);
-    let fast: Map<foldhash::quality::RandomState> = map(&peers);
-    let std: Map<std::hash::RandomState> = map(&peers);
+    let map: Map =
+        peers.iter().map(|peer| (peer.key, peer.earned.scores_on(script::DAY))).collect();
     let mut hits: Vec<OverlayKey> = peers.iter().map(|peer| peer.key).collect();
     hits.shuffle(&mut rng);
     let misses: Vec<OverlayKey> = (PEERS..2 * PEERS).map(script::key).collect();
     let script = SimulatedChain::new(peers);
     let (view, driver) = nsn_chain_view::build(script.clone(), script::metrics()?);
 
-    let [hit, hit_loop] = compare(&hits, rounds, &view, &fast, &std);
-    let [miss, miss_loop] = compare(&misses, rounds, &view, &fast, &std);
+    let [hit, hit_loop] = compare(&hits, rounds, &view, &map);
+    let [miss, miss_loop] = compare(&misses, rounds, &view, &map);
     let ratio = |times: &Times| rounded(times.view / times.map);
     let mut tail = tail(&hits, &view, &driver, &script, if quick { 1 << 20 } else { 1 << 23 });
     let p999 = quantile(&mut tail.reads, 0.999);
@@ -66,7 +64,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
             value: ratio(&hit),
             unit: "x plain HashMap",
             better: "lower",
-            target: 1.5,
+            target: Some(1.5),
             detail: json!({
                 "peers": PEERS,
                 "decayed": "one read in ten",
@@ -86,61 +84,35 @@ pub(crate) fn run(quick: bool) -> Outcomes {
             value: rounded(p999),
             unit: "ns",
             better: "lower",
-            target: 1_000.0,
+            target: Some(1_000.0),
             detail,
         },
     ])
 }
 
-fn map<S: BuildHasher + Default>(peers: &[PeerEarned]) -> Map<S> {
-    let mut map = Map::with_capacity_and_hasher(peers.len(), S::default());
-    map.extend(peers.iter().map(|peer| (peer.key, peer.earned.scores_on(script::DAY))));
-    map
-}
-
 /// Nanoseconds per read.
 struct Times {
     view: f64,
-    /// A `HashMap` with the view's hasher.
     map: f64,
-    /// A `HashMap` with the default hasher.
-    std: f64,
 }
 
 impl Times {
     fn json(&self) -> Value {
-        json!({
-            "view_ns": rounded(self.view),
-            "hashmap_ns": rounded(self.map),
-            "hashmap_siphash_ns": rounded(self.std),
-        })
+        json!({ "view_ns": rounded(self.view), "hashmap_ns": rounded(self.map) })
     }
 }
 
 /// Medians over `rounds` of reads of all `keys`: dependent reads, then independent ones.
-fn compare(
-    keys: &[OverlayKey],
-    rounds: usize,
-    view: &ChainView,
-    fast: &Map<impl BuildHasher>,
-    std: &Map<impl BuildHasher>,
-) -> [Times; 2] {
-    let mut times: [[Vec<f64>; 3]; 2] = Default::default();
+fn compare(keys: &[OverlayKey], rounds: usize, view: &ChainView, map: &Map) -> [Times; 2] {
+    let mut times: [[Vec<f64>; 2]; 2] = Default::default();
     for _ in 0..rounds {
         let [dependent, independent] = &mut times;
-        let [a, b, c] = dependent;
-        a.push(follow(keys, |key| view.scores(key)));
-        b.push(follow(keys, |key| fast.get(key).copied()));
-        c.push(follow(keys, |key| std.get(key).copied()));
-        let [a, b, c] = independent;
-        a.push(each(keys, |key| view.scores(key)));
-        b.push(each(keys, |key| fast.get(key).copied()));
-        c.push(each(keys, |key| std.get(key).copied()));
+        dependent[0].push(follow(keys, |key| view.scores(key)));
+        dependent[1].push(follow(keys, |key| map.get(key).copied()));
+        independent[0].push(each(keys, |key| view.scores(key)));
+        independent[1].push(each(keys, |key| map.get(key).copied()));
     }
-    times.map(|times| {
-        let [view, map, std] = times.map(|mut times| median(&mut times));
-        Times { view, map, std }
-    })
+    times.map(|[mut view, mut map]| Times { view: median(&mut view), map: median(&mut map) })
 }
 
 /// Performs `keys.len()` reads, each of which depends on the previous result. (Odd scores skip a
@@ -189,12 +161,7 @@ fn tail(
         let writer = scope.spawn(|| {
             let (mut rng, mut blocks) = (StdRng::seed_from_u64(3), 0);
             while !done.load(Ordering::Relaxed) {
-                let changes = (0..CHANGES).map(|_| {
-                    let peer = rng.random_range(0..PEERS);
-                    let earned = Some(script::earned(peer, blocks));
-                    PeerChange { key: script::key(peer), earned }
-                });
-                script.push(changes.collect());
+                script.push(script::changes(&mut rng, PEERS, 0, blocks));
                 driver.refresh();
                 blocks += 1;
             }

@@ -11,9 +11,12 @@ use nsn_chain_view::{BlockRef, Chain, Heads, Metrics, ReadError};
 use nsn_runtime::Hash;
 use pallet_reputation_runtime_api::{Earned, OverlayKey, PeerChange, PeerEarned, Scores};
 use prometheus_endpoint::{PrometheusError, Registry};
+use rand::{Rng as _, rngs::StdRng};
 
 /// Day of every block.
 pub(crate) const DAY: u16 = 100;
+/// Changes per block.
+pub(crate) const CHANGES: usize = 1_000;
 
 /// The key with this number, as evenly distributed as real ones.
 pub(crate) fn key(n: usize) -> OverlayKey {
@@ -22,7 +25,7 @@ pub(crate) fn key(n: usize) -> OverlayKey {
 
 /// Earned scores of peer `n` after its change number `step`. One in ten peers last changed 30 days
 /// ago, so its score has to be decayed at each read.
-pub(crate) fn earned(n: usize, step: usize) -> Earned {
+fn earned(n: usize, step: usize) -> Earned {
     let seeder = 400 + u16::try_from((n + step) % 500).unwrap_or_default();
     let changed_on = if n.is_multiple_of(10) { DAY - 30 } else { DAY };
     Earned { scores: Scores { seeder, ..Scores::default() }, days: [changed_on; 3] }
@@ -31,6 +34,13 @@ pub(crate) fn earned(n: usize, step: usize) -> Earned {
 /// Peers `0..count`.
 pub(crate) fn peers(count: usize) -> Vec<PeerEarned> {
     (0..count).map(|n| PeerEarned { key: key(n), earned: earned(n, 0) }).collect()
+}
+
+/// The changes of block number `step`: `new` peers are bound after the `known` ones, and random
+/// known ones get other scores.
+pub(crate) fn changes(rng: &mut StdRng, known: usize, new: usize, step: usize) -> Vec<PeerChange> {
+    let peers = (0..CHANGES).map(|n| if n < new { known + n } else { rng.random_range(0..known) });
+    peers.map(|peer| PeerChange { key: key(peer), earned: Some(earned(peer, step)) }).collect()
 }
 
 /// Metrics that are not exported.

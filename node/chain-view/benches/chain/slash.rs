@@ -2,7 +2,6 @@
 //! it.
 
 use std::{
-    error::Error,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,7 +15,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Outcome, Outcomes,
+    Failure, Outcome, Outcomes,
     script::{self, DAY, SimulatedChain},
     stats::{median, quantile, rounded},
 };
@@ -30,8 +29,6 @@ const PEERS: usize = 100_000;
 const SLASHED: u16 = 250;
 /// A director score at which the peer is graylisted.
 const GRAYLISTED: u16 = 100;
-
-type Failure = Box<dyn Error + Send + Sync>;
 
 /// Runs two overlays over loopback (QUIC, the default heartbeat of one second). One reads
 /// reputation from the view of a simulated chain, on which the other is slashed and restored
@@ -91,7 +88,7 @@ async fn slash(slashes: usize) -> Outcomes {
         value: rounded(quantile(&mut slashed, 1.0).max(graylisted)),
         unit: "ms",
         better: "lower",
-        target: heartbeat + 100.0,
+        target: Some(heartbeat + 100.0),
         detail: json!({
             "slashes": slashes,
             "p50_ms": rounded(median(&mut slashed)),
