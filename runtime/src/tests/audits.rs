@@ -7,7 +7,6 @@ use pallet_audits_runtime_api::{
     Counts, Duty, Entry, Report, report_payload, runtime_decl_for_audits_api::AuditsApiV1 as _,
 };
 use pallet_reputation_runtime_api::runtime_decl_for_reputation_api::ReputationApiV2 as _;
-use serde_json::json;
 use sp_genesis_builder::LOCAL_TESTNET_RUNTIME_PRESET;
 use sp_keyring::Sr25519Keyring::{self, Alice, Bob, Charlie, Dave};
 use sp_runtime::{
@@ -17,21 +16,17 @@ use sp_runtime::{
 
 use super::{
     account,
-    chain::{Chain, genesis_json},
+    chain::{Chain, KEY, genesis_with_key},
     check_state,
 };
 use crate::{Audits, Balances, Runtime, System, UncheckedExtrinsic};
 
-/// The audited overlay key and its account.
-const KEY: [u8; 32] = [7; 32];
+/// The account of the audited key.
 const OWNER: Sr25519Keyring = Charlie;
 
 /// The local preset with one bound key, at block 1. Alice and Bob are the reporters.
 fn chain() -> Chain {
-    let mut genesis = genesis_json(LOCAL_TESTNET_RUNTIME_PRESET);
-    let key = format!("0x{}", "07".repeat(32));
-    genesis["reputation"]["bindings"] = json!([[key, account(OWNER)]]);
-    let mut chain = Chain::new(&genesis);
+    let mut chain = Chain::new(&genesis_with_key(LOCAL_TESTNET_RUNTIME_PRESET, OWNER));
     chain.block();
     chain
 }
@@ -51,13 +46,13 @@ fn blocks_to_reports(chain: &mut Chain) -> Duty {
     }
 }
 
-/// A report of one reporter, signed by `signer`, as the node submits it.
-fn report_by(
+/// A report of `who` that all its subjects have failed, signed by `signer`, as the node submits it.
+pub(super) fn report_by(
     chain: &mut Chain,
     who: Sr25519Keyring,
     signer: Sr25519Keyring,
-    counts: Counts,
 ) -> UncheckedExtrinsic {
+    let counts = Counts::new(0, 3).unwrap();
     let Duty { session, window, reporter, subjects, .. } = duty(chain, who).unwrap();
     let entries: Vec<_> =
         subjects.iter().map(|subject| Entry { binding: subject.binding, counts }).collect();
@@ -67,10 +62,6 @@ fn report_by(
         let signature: AuthoritySignature = signer.sign(&payload).into();
         Runtime::report_extrinsic(Report { session, window, reporter, entries }, signature)
     })
-}
-
-fn missed() -> Counts {
-    Counts::new(0, 3).unwrap()
 }
 
 fn invalid(error: Error<Runtime>) -> TransactionValidityError {
@@ -90,7 +81,7 @@ fn reports_lower_a_score_without_fees() {
     assert_eq!((duty.begins, duty.reports_from, duty.ends), (1, 6, 10));
 
     for who in [Alice, Bob] {
-        let report = report_by(&mut chain, who, who, missed());
+        let report = report_by(&mut chain, who, who);
         let valid = chain.validate(TransactionSource::External, report.clone()).unwrap();
         assert!(valid.propagate);
         assert_eq!(valid.longevity, u64::from(duty.ends - chain.number()));
@@ -133,15 +124,15 @@ fn pool_and_block_refuse_invalid_reports() {
         assert_eq!(chain.block_with(vec![report]), [Err(error)]);
     };
 
-    let early = report_by(&mut chain, Alice, Alice, missed());
+    let early = report_by(&mut chain, Alice, Alice);
     refused(&mut chain, early, Error::NotReporting);
     let duty = blocks_to_reports(&mut chain);
-    let forged = report_by(&mut chain, Alice, Bob, missed());
+    let forged = report_by(&mut chain, Alice, Bob);
     refused(&mut chain, forged, Error::BadSignature);
-    let good = report_by(&mut chain, Alice, Alice, missed());
+    let good = report_by(&mut chain, Alice, Alice);
     assert_ok!(chain.block_with(vec![good.clone()]).remove(0).unwrap());
     refused(&mut chain, good.clone(), Error::AlreadyReported);
-    let both = report_by(&mut chain, Bob, Bob, missed());
+    let both = report_by(&mut chain, Bob, Bob);
     assert_eq!(
         chain.block_with(vec![both.clone(), both]),
         [Ok(Ok(())), Err(invalid(Error::AlreadyReported))],

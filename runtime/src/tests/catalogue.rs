@@ -3,33 +3,25 @@
 use codec::Encode;
 use frame_support::{assert_ok, dispatch::DispatchClass};
 use frame_system::limits::{BlockLength, BlockWeights};
-use pallet_audits::reporter::sr25519::AuthoritySignature;
-use pallet_audits_runtime_api::{
-    Counts, Entry, Report, report_payload, runtime_decl_for_audits_api::AuditsApiV1 as _,
-};
+use pallet_audits_runtime_api::runtime_decl_for_audits_api::AuditsApiV1 as _;
 use pallet_catalogue::{Call, Cause, Event};
 use pallet_catalogue_runtime_api::{
     MAX_MEDIA_TYPE, MAX_TITLE, State, runtime_decl_for_catalogue_api::CatalogueApiV1 as _,
 };
-use serde_json::json;
 use sp_genesis_builder::DEV_RUNTIME_PRESET;
 use sp_keyring::Sr25519Keyring::{Alice, Bob, Charlie};
 
 use super::{
     account,
-    chain::{Chain, genesis_json},
+    audits::report_by,
+    chain::{Chain, KEY, genesis_with_key},
     check_state,
 };
 use crate::{Balances, DAYS, Runtime, RuntimeCall, System, UNIT};
 
-/// The overlay key of Bob's storage node.
-const KEY: [u8; 32] = [7; 32];
-
 /// The development chain with a storage node of Bob.
 fn chain() -> Chain {
-    let mut genesis = genesis_json(DEV_RUNTIME_PRESET);
-    genesis["reputation"]["bindings"] = json!([[format!("0x{}", "07".repeat(32)), account(Bob)]]);
-    let mut chain = Chain::new(&genesis);
+    let mut chain = Chain::new(&genesis_with_key(DEV_RUNTIME_PRESET, Bob));
     chain.block();
     chain.submit(Bob, Call::register_node { key: KEY, units: 100 }).unwrap();
     chain
@@ -119,20 +111,7 @@ fn storage_node_that_fails_three_windows_is_paused() {
             continue;
         }
         windows += 1;
-        let counts = Counts::new(0, 3).unwrap();
-        let entries: Vec<_> = duty
-            .subjects
-            .iter()
-            .map(|subject| Entry { binding: subject.binding, counts })
-            .collect();
-        let report = chain.run(|| {
-            let genesis = System::block_hash(0);
-            let payload =
-                report_payload(genesis.as_fixed_bytes(), duty.session, duty.window, &entries);
-            let signature: AuthoritySignature = Alice.sign(&payload).into();
-            let (session, window, reporter) = (duty.session, duty.window, duty.reporter);
-            Runtime::report_extrinsic(Report { session, window, reporter, entries }, signature)
-        });
+        let report = report_by(&mut chain, Alice, Alice);
         assert_ok!(chain.block_with(vec![report]).remove(0).unwrap());
     }
     assert_eq!(windows, 3);

@@ -1,7 +1,7 @@
 //! An in-memory chain. Blocks are built through the runtime APIs, as by a node.
 
 use codec::{Decode, Encode};
-use serde_json::Value;
+use serde_json::{Value, json};
 use sp_api::runtime_decl_for_core::CoreV5 as _;
 use sp_block_builder::runtime_decl_for_block_builder::BlockBuilderV6 as _;
 use sp_consensus_aura::AURA_ENGINE_ID;
@@ -32,6 +32,16 @@ pub(super) fn genesis_json(name: &str) -> Value {
     let mut genesis = serde_json::from_slice(&Runtime::get_preset(&None).unwrap()).unwrap();
     let patch = Runtime::get_preset(&Some(name.into())).unwrap();
     merge(&mut genesis, serde_json::from_slice(&patch).unwrap());
+    genesis
+}
+
+/// The overlay key that [`genesis_with_key`] binds.
+pub(super) const KEY: [u8; 32] = [7; 32];
+
+/// Like [`genesis_json`], with [`KEY`] bound to `owner`.
+pub(super) fn genesis_with_key(name: &str, owner: Sr25519Keyring) -> Value {
+    let mut genesis = genesis_json(name);
+    genesis["reputation"]["bindings"] = json!([[H256(KEY), owner.to_account_id()]]);
     genesis
 }
 

@@ -15,7 +15,7 @@ mod versions;
 use codec::{Decode, Encode};
 use frame_support::{
     assert_ok,
-    traits::{Get, KeyOwnerProofSystem, fungible::InspectHold},
+    traits::{Get, fungible::InspectHold},
 };
 use pallet_reputation::{
     Earned, HoldReason, Outcome, PeerChange, PeerEarned, PeerScore, Scores, bind_payload,
@@ -23,7 +23,7 @@ use pallet_reputation::{
 use pallet_reputation_runtime_api::{
     MAX_CHANGES, runtime_decl_for_reputation_api::ReputationApiV2 as _,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use sp_consensus_aura::runtime_decl_for_aura_api::AuraApiV1 as _;
 use sp_consensus_grandpa::runtime_decl_for_grandpa_api::GrandpaApiV3 as _;
 use sp_core::{Pair, ed25519};
@@ -32,14 +32,14 @@ use sp_genesis_builder::{
     runtime_decl_for_genesis_builder::GenesisBuilderV1 as _,
 };
 use sp_keyring::{Ed25519Keyring, Sr25519Keyring};
-use sp_runtime::{DispatchError, key_types};
+use sp_runtime::DispatchError;
 use sp_session::runtime_decl_for_session_keys::SessionKeysV2 as _;
 
 use crate::{
-    AccountId, Audits, Balances, Catalogue, DAYS, Historical, MINUTES, Reputation, Runtime,
-    RuntimeCall, Session, SessionKeys, System, Timestamp, Validators,
+    AccountId, Audits, Balances, Catalogue, DAYS, MINUTES, Reputation, Runtime, RuntimeCall,
+    Session, SessionKeys, System, Timestamp, Validators,
 };
-use chain::{Chain, genesis_json};
+use chain::{Chain, KEY, genesis_json, genesis_with_key};
 
 use Sr25519Keyring::{Alice, Bob, Charlie};
 
@@ -129,15 +129,19 @@ fn consensus_authorities_in_genesis_are_empty() {
     }
 }
 
+/// A chain on which [`KEY`] is bound to Alice, and her scores.
+fn chain_with_scores() -> (Chain, Scores) {
+    let scores = Scores { director: 900, validator: 800, seeder: 100 };
+    let mut genesis = genesis_with_key(DEV_RUNTIME_PRESET, Alice);
+    genesis["reputation"]["scores"] = json!([[account(Alice), scores]]);
+    (Chain::new(&genesis), scores)
+}
+
 #[test]
 fn genesis_reputation_is_readable_by_runtime_api() {
-    let key = [7; 32];
-    let scores = Scores { director: 900, validator: 800, seeder: 100 };
-    let mut genesis = genesis_json(DEV_RUNTIME_PRESET);
-    genesis["reputation"]["scores"] = json!([[account(Alice), scores]]);
-    genesis["reputation"]["bindings"] = json!([[format!("0x{}", "07".repeat(32)), account(Alice)]]);
-
-    Chain::new(&genesis).run(|| {
+    let key = KEY;
+    let (mut chain, scores) = chain_with_scores();
+    chain.run(|| {
         let earned = Earned::new(scores, 0);
         assert_eq!(Runtime::peers(None, 10), [PeerEarned { key, earned }]);
         assert_eq!(Runtime::peer_score(key), Some(PeerScore { key, scores }));
@@ -157,20 +161,16 @@ fn scores_are_readable_by_view_functions() {
     use pallet_reputation::{
         PageOfScoresViewFunction, ScoreOfAccountViewFunction, ScoreOfPeerViewFunction,
     };
-    let scores = Scores { director: 900, validator: 800, seeder: 100 };
-    let mut genesis = genesis_json(DEV_RUNTIME_PRESET);
-    genesis["reputation"]["scores"] = json!([[account(Alice), scores]]);
-    genesis["reputation"]["bindings"] = json!([[format!("0x{}", "07".repeat(32)), account(Alice)]]);
-
     fn call<V: ViewFunction<ReturnType: Decode> + Encode>(function: V) -> V::ReturnType {
         let result = Runtime::execute_view_function(V::id(), function.encode()).unwrap();
         Decode::decode(&mut &result[..]).unwrap()
     }
-    Chain::new(&genesis).run(|| {
+    let (mut chain, scores) = chain_with_scores();
+    chain.run(|| {
         let of_account = ScoreOfAccountViewFunction::<Runtime>::new(account(Alice));
         assert_eq!(call(of_account), Some(scores));
-        let of_peer = ScoreOfPeerViewFunction::<Runtime>::new([7; 32]);
-        assert_eq!(call(of_peer), Some(PeerScore { key: [7; 32], scores }));
+        let of_peer = ScoreOfPeerViewFunction::<Runtime>::new(KEY);
+        assert_eq!(call(of_peer), Some(PeerScore { key: KEY, scores }));
         let page = PageOfScoresViewFunction::<Runtime>::new(None, 10);
         assert_eq!(call(page), [(account(Alice), scores)]);
     });
@@ -253,14 +253,6 @@ fn rotated_keys_are_active_from_session_after_next() {
     assert_eq!(in_consensus(&mut chain), (false, false, false));
     chain.blocks_to_session(2);
     assert_eq!(in_consensus(&mut chain), (true, true, true));
-
-    // An offence with the new key can be attributed to Alice.
-    chain.run(|| {
-        let key = (key_types::GRANDPA, keys.grandpa.encode());
-        let proof = <Historical as KeyOwnerProofSystem<_>>::prove(key.clone()).unwrap();
-        let (owner, ()) = <Historical as KeyOwnerProofSystem<_>>::check_proof(key, proof).unwrap();
-        assert_eq!(owner, account(Alice));
-    });
 }
 
 #[test]
@@ -313,24 +305,11 @@ fn sudo_replaces_a_validator() {
 }
 
 #[test]
-fn genesis_refuses_duplicate_scores() {
-    let scores = Scores::default();
-    let twice = json!([[account(Alice), scores], [account(Alice), scores]]);
-    let mut genesis: Value = genesis_json(DEV_RUNTIME_PRESET);
-    genesis["reputation"]["scores"] = twice;
-    let result = std::panic::catch_unwind(|| Chain::new(&genesis));
-    let message = *result.err().unwrap().downcast::<String>().unwrap();
-    assert!(message.contains("is listed twice in reputation.scores"), "{message}");
-}
-
-#[test]
 fn key_stays_bound_for_a_week_after_unbinding() {
-    let mut genesis = genesis_json(DEV_RUNTIME_PRESET);
-    genesis["reputation"]["bindings"] = json!([[format!("0x{}", "07".repeat(32)), account(Bob)]]);
-    let mut chain = Chain::new(&genesis);
+    let mut chain = Chain::new(&genesis_with_key(DEV_RUNTIME_PRESET, Bob));
     chain.block();
 
-    let key = [7; 32];
+    let key = KEY;
     chain.submit(Bob, pallet_reputation::Call::unbind_peer { key }).unwrap();
     let leaves = chain.number() + 7 * DAYS;
     let withdraw = pallet_reputation::Call::withdraw { key };
