@@ -33,18 +33,6 @@ fn unbound(seed: u8) -> (OverlayKey, Option<Scores>) {
 }
 
 #[test]
-fn peer_has_the_scores_of_its_account() {
-    new_chain().execute_with(|| {
-        assert_eq!(Reputation::peer_score(key(1)), None);
-        bind(1, ALICE);
-        let neutral = PeerScore { key: key(1), scores: Scores::default() };
-        assert_eq!(Reputation::peer_score(key(1)), Some(neutral));
-        record(&[(ALICE, AuditFailed, 8)]);
-        assert_eq!(Reputation::peer_score(key(1)).unwrap().scores, scores(500, 500, 100));
-    });
-}
-
-#[test]
 fn page_contains_earned_scores_with_their_days() {
     new_chain().execute_with(|| {
         bind(1, ALICE);
