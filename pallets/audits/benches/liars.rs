@@ -139,8 +139,6 @@ struct Outcome {
     honest_graylisted: BTreeSet<u32>,
     /// Number of windows until each bad peer was first graylisted.
     graylisted: BTreeMap<u32, u32>,
-    /// The same if no change were applied without a quorum.
-    graylisted_by_quorum: BTreeMap<u32, u32>,
     seconds: f64,
 }
 
@@ -150,8 +148,6 @@ struct Run {
     strategy: Strategy,
     rng: StdRng,
     outcome: Outcome,
-    /// Scores if no change were applied without a quorum.
-    by_quorum: Vec<i16>,
 }
 
 impl Run {
@@ -245,13 +241,6 @@ impl Run {
                     self.outcome.honest_graylisted.insert(peer);
                 }
             }
-            let strict = &mut self.by_quorum[peer as usize];
-            if tally::quorum(steps.all.len() as u32, committee) {
-                *strict = (*strict + expected.unwrap_or(0)).clamp(0, 1_000);
-            }
-            if *strict < 200 && is_bad(peer) {
-                self.outcome.graylisted_by_quorum.entry(peer).or_insert(windows);
-            }
         }
     }
 
@@ -286,13 +275,8 @@ impl Run {
 
 fn run(strategy: Strategy, size: Size) -> Outcome {
     let start = Instant::now();
-    let mut run = Run {
-        size,
-        strategy,
-        rng: StdRng::seed_from_u64(SEED),
-        outcome: Outcome::default(),
-        by_quorum: vec![500; size.peers as usize],
-    };
+    let mut run =
+        Run { size, strategy, rng: StdRng::seed_from_u64(SEED), outcome: Outcome::default() };
     let mut chain = chain(VALIDATORS, size.peers);
     let mut last = None;
     let mut scores = chain.execute_with(|| run.scores());
@@ -360,7 +344,6 @@ fn main() {
                 "undecided": outcome.undecided,
                 "honest_graylisted": outcome.honest_graylisted.len(),
                 "windows_to_graylist": last(&outcome.graylisted, bad),
-                "windows_to_graylist_by_quorum_alone": last(&outcome.graylisted_by_quorum, bad),
                 "seconds": outcome.seconds,
             });
             (format!("{strategy:?}").to_lowercase(), results)
