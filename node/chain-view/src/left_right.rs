@@ -55,7 +55,7 @@ pub(super) struct Applied {
 
 /// The table that readers use, and the one that is modified next.
 ///
-/// Each takes at most 59 MB, plus at most 0.9 MB for the changes of one block. A third table exists
+/// A full one takes 59 MB, plus at most 0.9 MB for the changes of one block. A third table exists
 /// for as long as a reader holds one that was replaced.
 pub(super) struct LeftRightTables {
     current: Arc<Table>,

@@ -53,7 +53,7 @@ pub use driver::Driver;
 pub use metrics::Metrics;
 pub use view::{BlockRef, Snapshot, View};
 
-/// Maximum number of bound keys in a view: 1,000,000, which take at most 120 MB in both tables
+/// Maximum number of bound keys in a view: 1,000,000, which take 118 MB in both tables
 /// together. Further keys of a chain, in key order, count as unbound, and the driver logs a
 /// warning.
 pub const MAX_PEERS: usize = 1_000_000;
