@@ -135,8 +135,7 @@ pub(super) struct Overlay {
     pub(super) connections: u64,
     pub(super) connection_limit: u64,
     pub(super) admission: Admission,
-    /// `None` from older nodes.
-    pub(super) refused: Option<BTreeMap<String, u64>>,
+    pub(super) refused: BTreeMap<String, u64>,
     pub(super) directory: Option<Directory>,
 }
 
@@ -185,13 +184,11 @@ pub(super) struct Nat {
     pub(super) dial_back_servers: bool,
     pub(super) addresses: Vec<Address>,
     pub(super) mappings: Vec<Mapping>,
-    /// `None` from older nodes.
-    pub(super) mapping_asks: Option<Vec<MappingAsk>>,
+    pub(super) mapping_asks: Vec<MappingAsk>,
     pub(super) stun: Vec<Stun>,
     pub(super) connections: Vec<Connection>,
     pub(super) reservations: Vec<Value>,
-    /// `None` from older nodes.
-    pub(super) reservations_wanted: Option<u64>,
+    pub(super) reservations_wanted: u64,
     pub(super) circuits: Circuits,
     /// `None` if no TURN server is used.
     pub(super) turn: Option<Turn>,
@@ -292,8 +289,7 @@ pub(super) struct Circuits {
 pub(super) struct Turn {
     pub(super) server: Option<String>,
     pub(super) transport: Option<String>,
-    /// `None` from older nodes.
-    pub(super) wanted: Option<bool>,
+    pub(super) wanted: bool,
     pub(super) relayed: Option<String>,
     pub(super) expires_secs: Option<u64>,
     pub(super) last: Option<String>,
@@ -393,7 +389,7 @@ mod tests {
     #[test]
     fn missing_and_unknown_fields_are_accepted() {
         let nat: Nat = serde_json::from_value(json!({ "state": "cone", "new": [1] })).unwrap();
-        assert_eq!((nat.state.as_str(), nat.reservations_wanted), ("cone", None));
+        assert_eq!((nat.state.as_str(), nat.reservations_wanted), ("cone", 0));
         serde_json::from_value::<Overlay>(json!({})).unwrap();
         serde_json::from_value::<Shards>(json!({ "phase": "serving" })).unwrap();
     }

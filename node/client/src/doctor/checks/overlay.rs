@@ -21,7 +21,7 @@ const MAX_LAG_SECS: u64 = 3600;
 pub(super) fn findings(node: &NodeView<'_>, breakers: &RpcAnswer<Vec<Breaker>>) -> Vec<Finding> {
     let mut findings = vec![peers(node)];
     findings.extend(listening(node));
-    findings.extend(admission(node));
+    findings.push(admission(node));
     findings.push(match breakers {
         RpcAnswer::Received(breakers) => failing(node, breakers),
         other => unavailable("breakers", other),
@@ -40,7 +40,7 @@ fn peers(node: &NodeView<'_>) -> Finding {
         admission.outbound
     );
     let full = |taken: u64, limit: u64| limit > 0 && taken >= limit;
-    let other_chain = overlay.refused.as_ref().and_then(|refused| refused.get("other_chain"));
+    let other_chain = overlay.refused.get("other_chain");
     let finding = if overlay.connected_peers == 0 && other_chain.is_some_and(|count| *count > 0) {
         let says =
             "This node has no overlay peers, since those that it reaches are on another chain.";
@@ -92,9 +92,8 @@ fn listening(node: &NodeView<'_>) -> Option<Finding> {
     })
 }
 
-/// `None` for older nodes, which do not report refused connections.
-fn admission(node: &NodeView<'_>) -> Option<Finding> {
-    let refused = node.overlay.refused.as_ref()?;
+fn admission(node: &NodeView<'_>) -> Finding {
+    let refused = &node.overlay.refused;
     let total = refused.values().fold(0_u64, |sum, n| sum.saturating_add(*n));
     let admission = &node.overlay.admission;
     let count_of = |reason: &str| refused.get(reason).copied().unwrap_or_default();
@@ -121,11 +120,11 @@ fn admission(node: &NodeView<'_>) -> Option<Finding> {
             Finding::new("admission", Verdict::Note, says)
         }
     };
-    Some(finding.facts(json!({
+    finding.facts(json!({
         "refused": refused,
         "banned_peers": admission.banned_peers,
         "banned_sources": admission.banned_sources,
-    })))
+    }))
 }
 
 fn why_refused(reason: &str) -> &str {

@@ -219,7 +219,6 @@ fn refused_connections_are_counted_by_reason() {
     expect(&refused(json!({ "other_chain": 1 })), "admission", Verdict::Note, "another chain");
     let huge = refused(json!({ "total": u64::MAX, "rate": u64::MAX }));
     expect(&huge, "admission", Verdict::Warning, "over the connection limit");
-    assert_eq!(find(&refused(Value::Null), "admission"), None, "an older node");
 }
 
 #[test]

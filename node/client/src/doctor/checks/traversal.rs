@@ -128,10 +128,9 @@ pub(super) fn why_no_mapping(failed: &str) -> &str {
 
 fn port_mapping(node: &NodeView<'_>) -> Finding {
     let nat = node.nat;
-    let asks = nat.mapping_asks.as_deref();
     // Outcomes by protocol, without duplicates: they rarely differ by port.
-    let answers: BTreeSet<(&str, &str)> = asks
-        .unwrap_or_default()
+    let answers: BTreeSet<(&str, &str)> = nat
+        .mapping_asks
         .iter()
         .filter_map(|ask| Some((ask.way.as_str(), ask.last.as_deref()?)))
         .collect();
@@ -162,19 +161,16 @@ fn port_mapping(node: &NodeView<'_>) -> Finding {
     } else if direct {
         let says = "No port mapping, and none is needed: this node is directly reachable.";
         Finding::new("port_mapping", Verdict::Ok, says)
-    } else if asks.is_some_and(<[_]>::is_empty) {
+    } else if nat.mapping_asks.is_empty() {
         let says = "Port mapping is not used: overlay.nat.mapping.enabled is off (auto enables it on public chains only), or the overlay listens on loopback only.";
         Finding::new("port_mapping", Verdict::Note, says).advise(format!(
             "set overlay.nat.mapping.enabled = \"on\", or {}",
             node.port_forwarding_advice()
         ))
-    } else if failed.is_empty() && asks.is_some() {
+    } else if failed.is_empty() {
         Finding::new("port_mapping", Verdict::Unknown, "The router has not answered yet.")
     } else {
-        let says = match failed.is_empty() {
-            true => "No port mapping.".to_owned(),
-            false => format!("No port mapping ({}).", failed.join("; ")),
-        };
+        let says = format!("No port mapping ({}).", failed.join("; "));
         let is_double_nat = answers.iter().any(|(_, last)| *last == "impossible");
         let advice = match is_double_nat {
             true => "ask the provider for a public address, or forward the ports on the outer router too; until then, peers use hole punching and circuit relays"
@@ -213,29 +209,21 @@ fn reservations(node: &NodeView<'_>) -> Finding {
     let facts = json!({ "held": active, "wanted": wanted });
     let direct = node.is_direct();
     let finding = match wanted {
-        Some(0) if active == 0 && direct => {
+        0 if active == 0 && direct => {
             let says = "No relay reservation is needed: this node is directly reachable.";
             Finding::new("reservations", Verdict::Ok, says)
         }
-        Some(0) if active == 0 => {
+        0 if active == 0 => {
             let says = "No relay reservation is requested.";
             Finding::new("reservations", Verdict::Note, says)
                 .advise("check overlay.nat.relay.client.enabled, unless the node has just started")
         }
-        None if active == 0 && direct => {
-            Finding::new("reservations", Verdict::Ok, "No relay reservation.")
-        }
-        Some(wanted) if active < wanted => {
+        _ if active < wanted => {
             let says = format!("{active} of {wanted} relay reservations are active.");
             let verdict = if active == 0 { Verdict::Warning } else { Verdict::Note };
             Finding::new("reservations", verdict, says).advise(
                 "connect to more directly reachable peers (--overlay-bootnodes); on public chains, reservations are requested only from bootnodes and from peers bound to an account in good standing",
             )
-        }
-        None if active == 0 => {
-            let says = "No relay reservation.";
-            Finding::new("reservations", Verdict::Warning, says)
-                .advise("connect to more directly reachable peers (--overlay-bootnodes)")
         }
         _ => {
             let says =

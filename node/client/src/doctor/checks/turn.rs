@@ -44,10 +44,7 @@ pub(in crate::doctor) enum FileState {
 /// `None` if no TURN server is used and none would help.
 pub(super) fn finding(node: &NodeView<'_>) -> Option<Finding> {
     let Some(turn) = &node.nat.turn else { return unused(node) };
-    // Older nodes do not report `wanted`.
-    let direct = ["public", "mapped", "offline"].contains(&node.nat.state.as_str());
-    let wanted = turn.wanted.unwrap_or(!direct);
-    let finding = match (&turn.relayed, wanted, turn.last.as_deref()) {
+    let finding = match (&turn.relayed, turn.wanted, turn.last.as_deref()) {
         (Some(relayed), ..) => allocated(turn, relayed),
         (None, true, Some(last)) => failing(turn, last),
         (None, true, None) => {

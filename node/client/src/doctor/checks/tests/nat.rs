@@ -211,9 +211,6 @@ fn port_mapping_reports_the_outcome_by_protocol() {
         "Port mapping is not used",
     );
     assert!(advice.contains("mapping.enabled"), "{advice}");
-    let mut older = behind("cone", "cone", 1);
-    older["nat"].as_object_mut().unwrap().remove("mapping_asks");
-    expect(&older, "port_mapping", Verdict::Warning, "No port mapping.");
 }
 
 #[test]
@@ -225,9 +222,6 @@ fn missing_relay_reservations_are_reported() {
     let mut never = behind("cone", "cone", 0);
     set(&mut never, "/nat/reservations_wanted", 0.into());
     expect(&never, "reservations", Verdict::Note, "No relay reservation is requested");
-    set(&mut never, "/nat/reservations_wanted", Value::Null);
-    expect(&never, "reservations", Verdict::Warning, "No relay reservation.");
-    expect(&with("/nat/reservations_wanted", Value::Null), "reservations", Verdict::Ok, "No relay");
 }
 
 #[test]

@@ -98,24 +98,6 @@ fn failures_of_an_unneeded_turn_server_are_ignored() {
 }
 
 #[test]
-fn older_nodes_need_turn_depending_on_their_state() {
-    let older = |state: &str| {
-        let mut node = node(&json!({ "wanted": null, "last": "timeout" }));
-        node["nat"]["state"] = state.into();
-        node
-    };
-    for (state, verdict) in [
-        ("public", Verdict::Ok),
-        ("mapped", Verdict::Ok),
-        ("offline", Verdict::Note),
-        ("cone", Verdict::Problem),
-        ("unknown", Verdict::Problem),
-    ] {
-        expect(&older(state), "turn", verdict, "TURN ");
-    }
-}
-
-#[test]
 fn turn_credentials_are_checked_without_a_node() {
     let found = |file: Option<FileState>| {
         let file = file.map(|state| File { path: "/etc/nsn/secret".to_owned(), state });
