@@ -1,13 +1,17 @@
 //! JSON-RPC client of the commands.
 
+pub(super) mod answers;
+
 use std::{fmt::Display, time::Duration};
 
 use clap::Args;
 use jsonrpsee::{
     core::{ClientError, client::ClientT, params::ArrayParams},
     http_client::{HttpClient, HttpClientBuilder, transport},
+    rpc_params,
     types::error::METHOD_NOT_FOUND_CODE,
 };
+use nsn_runtime::{Hash, Header};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -15,6 +19,9 @@ use super::{Error, print_as};
 
 /// URL of a node on this machine that has the default port.
 pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:9944";
+
+/// Timeout of a request, unless a command has its own.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options of every command for a running node: which node, and the format of the output.
 #[derive(Clone, Debug, Args)]
@@ -32,6 +39,11 @@ impl ClientArgs {
     /// The options for the node at `url`, with output as text.
     pub(super) fn of(url: &str) -> Self {
         Self { rpc_url: url.to_owned(), json: false }
+    }
+
+    /// A client of the node, with the usual timeout.
+    pub(super) fn rpc(&self) -> Result<Rpc, Error> {
+        Rpc::new(self, CALL_TIMEOUT)
     }
 
     /// Prints a result in the chosen format.
@@ -89,6 +101,17 @@ impl Rpc {
         })
     }
 
+    /// Header of the best block.
+    pub(super) async fn best_header(&self) -> Result<Header, Error> {
+        self.call("chain_getHeader", rpc_params![]).await
+    }
+
+    /// Header of the last finalised block.
+    pub(super) async fn finalized_header(&self) -> Result<Header, Error> {
+        let hash: Hash = self.call("chain_getFinalizedHead", rpc_params![]).await?;
+        self.call("chain_getHeader", rpc_params![hash]).await
+    }
+
     /// Like `call`, but returns the client's error, so that the caller can distinguish failures.
     pub(super) async fn request<T: DeserializeOwned>(
         &self,
@@ -123,7 +146,7 @@ pub(super) fn is_unknown_method(error: &ClientError) -> bool {
 
 /// Whether the node refuses a method to this client because it is unsafe. Substrate has no error
 /// code of its own for that.
-fn is_unsafe(code: i32, message: &str) -> bool {
+pub(super) fn is_unsafe(code: i32, message: &str) -> bool {
     code == METHOD_NOT_FOUND_CODE && message.contains("unsafe")
 }
 
@@ -150,7 +173,7 @@ fn http_url(url: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use jsonrpsee::{RpcModule, rpc_params, types::ErrorObjectOwned};
+    use jsonrpsee::{RpcModule, types::ErrorObjectOwned};
 
     use super::*;
     use crate::fake_node::FakeNode;

@@ -13,7 +13,6 @@ use nsn_runtime::{
     Balance, BlockNumber, Runtime, RuntimeCall,
     catalogue::{MAX_UNITS, UNIT_BYTES},
 };
-use serde::Deserialize;
 use serde_json::{Value, json};
 use sp_core::crypto::Ss58Codec as _;
 use sp_runtime::traits::Get as _;
@@ -23,13 +22,13 @@ use super::{
     Error,
     amount::parse_size,
     catalogue,
-    rpc::Rpc,
+    rpc::{
+        ClientArgs, Rpc,
+        answers::{Overlay, Shards},
+    },
     submission::{Session, SignArgs, Submission},
     text::{count, size},
 };
-
-/// Timeout of a JSON-RPC request.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time for which `storage register` waits until the node knows of its registration.
 const KNOWN_WITHIN: Duration = Duration::from_secs(20);
@@ -51,7 +50,7 @@ pub enum Command {
     /// Show what the running storage node has stored and earned, and what is wrong with it.
     ///
     /// JSON is `null` if the node is no storage node.
-    Status(status::Status),
+    Status(ClientArgs),
 
     /// List the contents that the running node has fetched for another chain, or delete them.
     OtherChains(other_chains::OtherChains),
@@ -94,13 +93,6 @@ pub struct Change {
     pub(super) sign: SignArgs,
 }
 
-/// The part of `relay_v1_status` that matters here.
-#[derive(Deserialize)]
-struct ShardService {
-    /// Set on super-nodes.
-    origin: Option<Value>,
-}
-
 /// A node, and the key by which the chain knows it.
 pub(super) struct Target {
     pub(super) peer: PeerId,
@@ -113,7 +105,7 @@ impl Command {
             Self::Register(command) => command.run().await,
             Self::Retire(Change { peer, sign }) => retire(*peer, sign).await,
             Self::Claim(Change { peer, sign }) => claim(*peer, sign).await,
-            Self::Status(command) => command.run().await,
+            Self::Status(node) => status::run(node).await,
             Self::OtherChains(command) => command.run().await,
         }
     }
@@ -216,16 +208,11 @@ async fn claim(peer: Option<PeerId>, sign: &SignArgs) -> Result<(), Error> {
 
 /// The named node, or else the node that answers.
 pub(super) async fn target(rpc: &Rpc, named: Option<PeerId>) -> Result<Target, Error> {
-    /// The part of `p2p_v1_status` that matters here.
-    #[derive(Deserialize)]
-    struct Overlay {
-        peer_id: String,
-    }
     let peer = match named {
         Some(peer) => peer,
         None => {
             let overlay: Overlay = rpc.call("p2p_v1_status", rpc_params![]).await?;
-            let peer = overlay.peer_id.parse();
+            let peer = overlay.peer_id.unwrap_or_default().parse();
             peer.map_err(|error| Error::Argument(format!("the node's answer: {error}")))?
         }
     };
@@ -235,9 +222,9 @@ pub(super) async fn target(rpc: &Rpc, named: Option<PeerId>) -> Result<Target, E
 }
 
 async fn check_super_node(rpc: &Rpc) -> Result<(), Error> {
-    let service: Result<ShardService, Error> = rpc.call("relay_v1_status", rpc_params![]).await;
+    let service: Result<Shards, Error> = rpc.call("relay_v1_status", rpc_params![]).await;
     match service {
-        Ok(ShardService { origin: Some(_) }) => Ok(()),
+        Ok(Shards { origin: Some(_), .. }) => Ok(()),
         Ok(_) | Err(Error::Refused(_)) => Err(Error::Argument(
             "the node keeps no contents: restart it with --super-node, or check --rpc".into(),
         )),

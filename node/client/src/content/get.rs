@@ -66,7 +66,7 @@ struct Fetched {
 
 impl Get {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = self.source.rpc()?;
+        let rpc = self.source.node.rpc()?;
         let id = self.content_id.complete(&rpc).await?;
         let mut output = Output::open(self.output.as_deref(), id)?;
         let name = match output {

@@ -160,7 +160,8 @@ async fn stored(rpc: &Rpc, id: ContentId) -> Option<StoredContent> {
     GivenId { digits: id.to_string() }.published(rpc).await.ok()?.pop()
 }
 
-async fn registration(rpc: &Rpc, id: ContentId) -> Option<RegisteredContent> {
+/// The registration of a content on the chain, if the node knows one.
+pub(crate) async fn registration(rpc: &Rpc, id: impl ToString) -> Option<RegisteredContent> {
     rpc.call("content_v1_registration", rpc_params![id.to_string()]).await.ok()?
 }
 

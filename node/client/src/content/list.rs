@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use clap::Args;
 use jsonrpsee::rpc_params;
 
-use super::CALL_TIMEOUT;
 use crate::{
     Error,
     api::{RegisteredContent, RegistrationState, StoredContent},
@@ -30,7 +29,7 @@ pub struct List {
 
 impl List {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
+        let rpc = self.node.rpc()?;
         if self.all {
             return self.run_all(&rpc).await;
         }

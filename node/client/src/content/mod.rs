@@ -18,7 +18,7 @@ mod show;
 mod source;
 mod stream;
 
-use std::{io, time::Duration};
+use std::io;
 
 use clap::Subcommand;
 use nsn_relay::{Stage, client::DownloadError};
@@ -33,14 +33,11 @@ use self::{
     show::Show,
 };
 pub(crate) use self::{
-    known::{GivenId, describe_known},
+    known::{GivenId, describe_known, registration},
     parts::PartsArgs,
     source::addresses_of,
 };
 use super::{Error, print_line, print_remark, text::escape};
-
-/// Timeout of a JSON-RPC request other than a publication.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Subcommands of `nsn-node content`.
 #[derive(Debug, Subcommand)]

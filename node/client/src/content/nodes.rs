@@ -11,7 +11,7 @@ use nsn_relay::{
 use serde_json::json;
 use sp_core::crypto::Ss58Codec as _;
 
-use super::{CALL_TIMEOUT, GivenId, PartsArgs, describe_known, for_each};
+use super::{GivenId, PartsArgs, describe_known, for_each};
 use crate::{
     Error,
     api::StorageNode,
@@ -33,7 +33,7 @@ pub struct Nodes {
 
 impl Nodes {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
+        let rpc = self.node.rpc()?;
         let id = self.content_id.complete(&rpc).await?;
         let ids = self.parts.find_some(&rpc, id).await;
         for_each(&ids, "found", async |id: &ContentId| {

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use jsonrpsee::rpc_params;
 use nsn_relay::{
     ContentId,
     client::{self as viewer, Address, Viewer},
@@ -129,8 +128,7 @@ async fn read(rpc: &Rpc, id: ContentId) -> Option<String> {
         viewer.close().await;
         Some(String::from_utf8_lossy(&text).into_owned())
     };
-    let status = rpc.call("relay_v1_status", rpc_params![]).await.unwrap_or_default();
-    if let Some(own) = addresses_of(&status, rpc.url()).next()
+    if let Some(&own) = addresses_of(rpc).await.unwrap_or_default().first()
         && let Ok(Some(text)) = timeout(TIMEOUT, from(own)).await
     {
         return Some(text);

@@ -24,15 +24,8 @@ use self::{
     super_node::SuperNode,
     upload::Uploader,
 };
-use super::{
-    CALL_TIMEOUT, for_each, inbox::unreadable, interrupt::Interrupt, material::Material,
-    print_result,
-};
-use crate::{
-    Error, print_remark,
-    rpc::{ClientArgs, Rpc},
-    text::escape,
-};
+use super::{for_each, inbox::unreadable, interrupt::Interrupt, material::Material, print_result};
+use crate::{Error, print_remark, rpc::ClientArgs, text::escape};
 
 /// The message of a command that ends before its first file.
 const NOTHING_DONE: &str = "nothing was published or paid";
@@ -138,10 +131,9 @@ impl Publish {
             prepared = Box::pin(self.prepare()) => prepared?,
         };
         let mut place = match registrar {
-            Some(registrar) if self.registration.is_upload() => Place::StorageNodes(Uploader {
-                rpc: Rpc::new(&self.node, CALL_TIMEOUT)?,
-                registrar,
-            }),
+            Some(registrar) if self.registration.is_upload() => {
+                Place::StorageNodes(Uploader { rpc: self.node.rpc()?, registrar })
+            }
             registrar => Place::SuperNode(SuperNode::connect(&self.node, registrar).await?),
         };
         let mut prepared = prepared.into_iter();

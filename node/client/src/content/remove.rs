@@ -5,7 +5,7 @@ use jsonrpsee::rpc_params;
 use nsn_relay::ContentId;
 
 use super::{
-    CALL_TIMEOUT, for_each,
+    for_each,
     known::GivenId,
     list::published,
     parts::{PartsArgs, is_playlist},
@@ -32,7 +32,7 @@ pub struct Remove {
 
 impl Remove {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
+        let rpc = self.node.rpc()?;
         for_each(&self.content_ids, "removed", async |given: &GivenId| {
             let id = given.whole(&rpc).await?;
             let mut ids = self.parts.find_some(&rpc, id).await;

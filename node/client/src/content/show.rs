@@ -25,7 +25,7 @@ pub struct Show {
 
 impl Show {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = self.source.rpc()?;
+        let rpc = self.source.node.rpc()?;
         let id = self.content_id.complete(&rpc).await?;
         let name = name_of(&rpc, id).await;
         let mut bar = Bar::new("connecting", self.source.node.json);

@@ -8,13 +8,12 @@ use libp2p::{PeerId, identity::Keypair};
 use nsn_base::{region::Region, uplink::has_route};
 use nsn_relay::client::{self as viewer, Address, DownloadError, ViewError, Viewer};
 
-use super::CALL_TIMEOUT;
 use crate::{
     Error,
     api::Relay,
     node_key,
     progress::Bar,
-    rpc::{ClientArgs, Rpc},
+    rpc::{ClientArgs, Rpc, answers::Shards},
 };
 
 /// Maximum number of relays of a region to try, and of addresses of each relay.
@@ -48,11 +47,6 @@ pub(super) struct Route {
 }
 
 impl FetchSource {
-    /// A client of the node that finds relays and knows contents.
-    pub(super) fn rpc(&self) -> Result<Rpc, Error> {
-        Rpc::new(&self.node, CALL_TIMEOUT)
-    }
-
     /// Runs `fetch` with each selected relay until one succeeds. Returns the relay and the result.
     pub(super) async fn try_each<T>(
         &self,
@@ -104,7 +98,7 @@ impl FetchSource {
     /// The addresses of the relays of a region, in order of preference.
     async fn relays_of(&self, region: &Region) -> Result<Vec<Address>, Error> {
         let found: Vec<Relay> =
-            self.rpc()?.call("relay_v1_find", rpc_params![region, RELAYS]).await?;
+            self.node.rpc()?.call("relay_v1_find", rpc_params![region, RELAYS]).await?;
         let addresses: Vec<Address> = found
             .iter()
             .flat_map(|relay| {
@@ -123,17 +117,14 @@ impl FetchSource {
     }
 
     async fn relay_of_node(&self) -> Result<Address, Error> {
-        let status = self.rpc()?.call::<serde_json::Value>("relay_v1_status", rpc_params![]).await;
-        let status = status.map_err(|error| match error {
+        let addresses = addresses_of(&self.node.rpc()?).await.map_err(|error| match error {
             Error::Refused(message) => {
                 let advice = "or specify a relay with --from, or a region with --region";
                 Error::Refused(format!("{message}; {advice}"))
             }
             error => error,
         })?;
-        let first = addresses_of(&status, &self.node.rpc_url).next();
-        first
-            .ok_or_else(|| {
+        addresses.first().copied().ok_or_else(|| {
                 Error::Argument(format!(
                     "the node at {} serves no shards; name a relay with --from, or a region with --region",
                     self.node.rpc_url
@@ -142,13 +133,13 @@ impl FetchSource {
     }
 }
 
-/// The addresses of the shard service in a `relay_v1_status` of the node at `url`.
-pub(crate) fn addresses_of(status: &serde_json::Value, url: &str) -> impl Iterator<Item = Address> {
-    let addresses = status.get("listen_addrs").and_then(|addresses| addresses.as_array());
-    let addresses = addresses.into_iter().flatten().filter_map(|it| it.as_str()?.parse().ok());
+/// The addresses of the node's shard service.
+pub(crate) async fn addresses_of(rpc: &Rpc) -> Result<Vec<Address>, Error> {
+    let status: Shards = rpc.call("relay_v1_status", rpc_params![]).await?;
+    let addresses = status.listen_addrs.iter().filter_map(|it| it.parse::<Address>().ok());
     // A loopback address of another host would reach this one.
-    let is_local = is_loopback(url);
-    addresses.filter(move |address: &Address| is_local || !address.socket.ip().is_loopback())
+    let is_local = is_loopback(rpc.url());
+    Ok(addresses.filter(|address| is_local || !address.socket.ip().is_loopback()).collect())
 }
 
 /// Whether the host of a URL is `localhost` or a loopback address.

@@ -10,14 +10,14 @@ use jsonrpsee::{core::ClientError, rpc_params};
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::{
-    answers::{Problem, Shards},
-    query::REQUEST_TIMEOUT,
-};
+use super::query::REQUEST_TIMEOUT;
 use crate::{
     Error,
     api::code,
-    rpc::{ClientArgs, Rpc},
+    rpc::{
+        ClientArgs, Rpc,
+        answers::{Problem, Shards},
+    },
     text::escape,
 };
 

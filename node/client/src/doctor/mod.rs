@@ -7,7 +7,6 @@
 //!
 //! The machine is examined only if no node answers.
 
-mod answers;
 mod checks;
 mod health;
 mod local_probe;
@@ -63,14 +62,7 @@ impl Command {
         &self,
         settings: impl FnOnce() -> Result<Settings, String>,
     ) -> Result<ExitCode, Error> {
-        crate::run(self.diagnose(settings))
-    }
-
-    async fn diagnose(
-        &self,
-        settings: impl FnOnce() -> Result<Settings, String>,
-    ) -> Result<ExitCode, Error> {
-        let report = self.examine(settings).await?;
+        let report = crate::run(self.examine(settings))?;
         // A closed pipe, as with `| head`, is not an error.
         let _ = self.node.print(serde_json::json!(report), &report);
         Ok(ExitCode::from(report.code()))

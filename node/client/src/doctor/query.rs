@@ -2,24 +2,85 @@
 
 use std::time::Duration;
 
-use jsonrpsee::{
-    core::{ClientError, params::ArrayParams},
-    rpc_params,
-};
+use jsonrpsee::{core::ClientError, rpc_params};
 use nsn_base::clock::unix_ms;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
-use super::{
-    answers::{Answers, RpcAnswer, little_endian},
-    report::NodeInfo,
+use super::report::NodeInfo;
+use crate::{
+    Error,
+    api::code,
+    rpc::{
+        Rpc,
+        answers::{Breaker, Health, Nat, Overlay, Problem, Shards},
+        is_unsafe,
+    },
+    slots,
 };
-use crate::{Error, api::code, rpc::Rpc};
 
 /// Timeout of a request. A working node answers within milliseconds.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Error code of `check_if_safe` (`sc-rpc-api`, module `policy`): method not found.
-const UNSAFE: i32 = -32_601;
+/// Outcome of a request.
+pub(super) enum RpcAnswer<T> {
+    /// The answer.
+    Received(T),
+    /// The service behind the method is not enabled; message of the node.
+    Down(String),
+    /// The service behind the method has failed and will be restarted; message of the node.
+    Broken(String),
+    /// The method is unsafe, and the node does not serve unsafe methods at this address.
+    Unsafe,
+    /// No answer, or one that cannot be parsed; the reason.
+    Failed(String),
+}
+
+impl<T> RpcAnswer<T> {
+    pub(super) const fn received(&self) -> Option<&T> {
+        match self {
+            Self::Received(answer) => Some(answer),
+            _ => None,
+        }
+    }
+}
+
+/// All answers of one node.
+pub(super) struct Answers {
+    /// `system_chainType`.
+    pub(super) chain_type: RpcAnswer<Value>,
+    /// `system_health`.
+    pub(super) health: RpcAnswer<Health>,
+    /// Time at which the best block was made, in milliseconds since the Unix epoch.
+    pub(super) made_ms: Option<u64>,
+    /// Length of a slot in milliseconds, from the runtime.
+    pub(super) slot_ms: Option<u64>,
+    /// Time of this machine after the requests, in milliseconds since the Unix epoch.
+    pub(super) now_ms: u64,
+    /// `p2p_v1_status`.
+    pub(super) overlay: RpcAnswer<Overlay>,
+    /// `p2p_v1_natStatus`.
+    pub(super) nat: RpcAnswer<Nat>,
+    /// `p2p_v1_breakers`.
+    pub(super) breakers: RpcAnswer<Vec<Breaker>>,
+    /// `relay_v1_status`.
+    pub(super) shards: RpcAnswer<Shards>,
+    /// `node_v1_problems`. Older nodes lack it.
+    pub(super) problems: RpcAnswer<Vec<Problem>>,
+}
+
+impl Answers {
+    /// Whether this is a development or local chain, where private addresses count as reachable.
+    pub(super) fn is_test_chain(&self) -> bool {
+        let kind = self.chain_type.received().and_then(Value::as_str);
+        kind.is_some_and(|kind| ["Development", "Local"].contains(&kind))
+    }
+
+    /// Whether the node reports a problem of this kind.
+    pub(super) fn has_problem(&self, kind: &str) -> bool {
+        self.problems.received().is_some_and(|all| all.iter().any(|problem| problem.kind == kind))
+    }
+}
 
 /// Collects all answers of a node. The requests run concurrently after the first one.
 ///
@@ -28,23 +89,23 @@ const UNSAFE: i32 = -32_601;
 pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answers), Error> {
     let name: String = rpc.call("system_name", rpc_params![]).await?;
     let (version, chain) = tokio::join!(text(rpc, "system_version"), text(rpc, "system_chain"));
-    let slot = rpc_params!["AuraApi_slot_duration", "0x"];
     let (chain_type, health, head, slot_ms, overlay, nat, breakers, shards, problems) = tokio::join!(
-        call(rpc, "system_chainType", rpc_params![]),
-        call(rpc, "system_health", rpc_params![]),
-        call(rpc, "chain_getHeader", rpc_params![]),
-        rpc.request::<String>("state_call", slot),
-        call(rpc, "p2p_v1_status", rpc_params![]),
-        call(rpc, "p2p_v1_natStatus", rpc_params![]),
-        call(rpc, "p2p_v1_breakers", rpc_params![]),
-        call(rpc, "relay_v1_status", rpc_params![]),
-        call(rpc, "node_v1_problems", rpc_params![]),
+        call(rpc, "system_chainType"),
+        call(rpc, "system_health"),
+        rpc.best_header(),
+        slots::slot_ms(rpc),
+        call(rpc, "p2p_v1_status"),
+        call(rpc, "p2p_v1_natStatus"),
+        call(rpc, "p2p_v1_breakers"),
+        call(rpc, "relay_v1_status"),
+        call(rpc, "node_v1_problems"),
     );
+    let slot_ms = slot_ms.ok();
     let answers = Answers {
         chain_type,
         health,
-        head,
-        slot_ms: slot_ms.ok().and_then(|encoded| little_endian(&encoded)).filter(|ms| *ms > 0),
+        made_ms: head.ok().and_then(|head| slots::made_ms(&head, slot_ms?)),
+        slot_ms,
         now_ms: unix_ms(),
         overlay,
         nat,
@@ -60,28 +121,21 @@ async fn text(rpc: &Rpc, method: &str) -> Option<String> {
     rpc.request(method, rpc_params![]).await.ok()
 }
 
-async fn call<T: DeserializeOwned>(rpc: &Rpc, method: &str, params: ArrayParams) -> RpcAnswer<T> {
-    match rpc.request(method, params).await {
+/// Calls a method without parameters, and classifies its error.
+async fn call<T: DeserializeOwned>(rpc: &Rpc, method: &str) -> RpcAnswer<T> {
+    match rpc.request(method, rpc_params![]).await {
         Ok(answer) => RpcAnswer::Received(answer),
-        Err(error) => classify_error(&error),
-    }
-}
-
-/// Classifies the error of a request.
-fn classify_error<T>(error: &ClientError) -> RpcAnswer<T> {
-    match error {
-        ClientError::Call(refusal) if refusal.code() == code::SERVICE_DOWN => {
+        Err(ClientError::Call(refusal)) => {
             let says = refusal.message().to_owned();
-            // The node adds data if the service has failed.
-            if refusal.data().is_some() { RpcAnswer::Broken(says) } else { RpcAnswer::Down(says) }
+            match refusal.code() {
+                // The node adds data if the service has failed.
+                code::SERVICE_DOWN if refusal.data().is_some() => RpcAnswer::Broken(says),
+                code::SERVICE_DOWN => RpcAnswer::Down(says),
+                code if is_unsafe(code, &says) => RpcAnswer::Unsafe,
+                _ => RpcAnswer::Failed(says),
+            }
         }
-        ClientError::Call(refusal)
-            if refusal.code() == UNSAFE && refusal.message().contains("unsafe") =>
-        {
-            RpcAnswer::Unsafe
-        }
-        ClientError::Call(refusal) => RpcAnswer::Failed(refusal.message().to_owned()),
-        other => RpcAnswer::Failed(root_cause(other)),
+        Err(other) => RpcAnswer::Failed(root_cause(&other)),
     }
 }
 

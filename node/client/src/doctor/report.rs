@@ -168,11 +168,6 @@ impl fmt::Display for Report {
     }
 }
 
-/// Formats a number with its noun: `1 peer`, `2 peers`.
-pub(super) fn count(n: u64, one: &str, many: &str) -> String {
-    format!("{n} {}", if n == 1 { one } else { many })
-}
-
 /// Formats a duration, rounded down: `50 s`, `12 min`, `5 h`, `3 days`.
 pub(super) fn format_duration(secs: u64) -> String {
     match secs {
@@ -239,7 +234,5 @@ mod tests {
             [5, 119, 120, 7199, 7200, 172_800].map(format_duration),
             ["5 s", "119 s", "2 min", "119 min", "2 h", "2 days"]
         );
-        assert_eq!(count(1, "peer", "peers"), "1 peer");
-        assert_eq!(count(0, "peer", "peers"), "0 peers");
     }
 }

@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 use jsonrpsee::rpc_params;
-use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::CALL_TIMEOUT;
 use crate::{
     Error,
     content::{GivenId, PartsArgs, describe_known, for_each},
-    rpc::{ClientArgs, Rpc},
+    rpc::{ClientArgs, Rpc, answers::Shards},
 };
 
 /// Interval at which the progress of a drain is checked.
@@ -43,22 +41,9 @@ pub struct Deny {
     node: ClientArgs,
 }
 
-/// `relay drain`.
-#[derive(Debug, Args)]
-pub struct Drain {
-    #[command(flatten)]
-    node: ClientArgs,
-}
-
-/// The part of `relay_v1_status` that matters here.
-#[derive(Deserialize)]
-struct Service {
-    phase: String,
-}
-
 impl Purge {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
+        let rpc = self.node.rpc()?;
         for_each(&self.content_ids, "removed", async |given: &GivenId| {
             let id = given.complete(&rpc).await?.to_string();
             // The purge removes pins too, but does not say so.
@@ -77,7 +62,7 @@ impl Purge {
 
 impl Deny {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
+        let rpc = self.node.rpc()?;
         for_each(&self.targets, "denied", async |given: &String| {
             for [target, described, file] in self.deny(&rpc, given).await? {
                 let text = format!("denied {described}; to undo it, remove its line from {file}");
@@ -106,22 +91,16 @@ impl Deny {
     }
 }
 
-impl Drain {
-    pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
-        drain(&rpc).await?;
-        self.node.print(json!({ "phase": "drained" }), "drained; restart the node to serve again")
-    }
-}
-
 /// Drains the shard service, and waits until that is done.
-async fn drain(rpc: &Rpc) -> Result<(), Error> {
+pub(super) async fn drain(node: &ClientArgs) -> Result<(), Error> {
+    let rpc = node.rpc()?;
     loop {
         // Each time, since a service that has failed and was restarted serves again.
         rpc.call::<()>("relay_v1_drain", rpc_params![]).await?;
-        let Service { phase } = rpc.call("relay_v1_status", rpc_params![]).await?;
+        let Shards { phase, .. } = rpc.call("relay_v1_status", rpc_params![]).await?;
         if phase == "drained" {
-            return Ok(());
+            return node
+                .print(json!({ "phase": phase }), "drained; restart the node to serve again");
         }
         sleep(INTERVAL).await;
     }
@@ -198,7 +177,7 @@ mod tests {
             })
             .unwrap();
         let node = FakeNode::start(module).await;
-        tokio::time::timeout(CALL_TIMEOUT, drain(&node.rpc())).await.unwrap().unwrap();
+        tokio::time::timeout(Duration::from_secs(30), drain(&node.args())).await.unwrap().unwrap();
         assert_eq!(drains.load(Ordering::Relaxed), 3);
     }
 }

@@ -6,21 +6,14 @@ mod screen;
 mod status;
 mod top;
 
-use std::time::Duration;
-
 use clap::Subcommand;
 use indicatif::DecimalBytes;
 
 use self::{
-    changes::{Deny, Drain, Purge},
+    changes::{Deny, Purge},
     pin::Pin,
-    status::Status,
-    top::Top,
 };
-use super::Error;
-
-/// Timeout of a JSON-RPC request.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+use super::{Error, rpc::ClientArgs};
 
 /// Subcommands of `nsn-node relay`.
 #[derive(Debug, Subcommand)]
@@ -28,10 +21,10 @@ pub enum Command {
     /// Show the state of a relay or super-node, in about ten lines.
     ///
     /// JSON is the answer of `relay_v1_status`.
-    Status(Status),
+    Status(ClientArgs),
     /// Show what is watched now: contents, their viewers, and where the data comes from. Ends with
     /// q.
-    Top(Top),
+    Top(ClientArgs),
     /// Keep contents in the relay's cache. What is missing there is fetched first.
     Pin(Pin),
     /// Remove contents from the relay's cache, also pinned ones. The next request fetches them again.
@@ -40,7 +33,7 @@ pub enum Command {
     /// serve, fetch or announce them any more.
     Deny(Deny),
     /// Stop serving gracefully, and leave the chain running: viewers are referred to other relays.
-    Drain(Drain),
+    Drain(ClientArgs),
 }
 
 /// Traffic such as `5.00 TB`, in decimal units like the limits of network providers.
@@ -51,12 +44,12 @@ fn traffic_size(bytes: u64) -> String {
 impl Command {
     pub(crate) async fn run(&self) -> Result<(), Error> {
         match self {
-            Self::Status(command) => command.run().await,
-            Self::Top(command) => command.run().await,
+            Self::Status(node) => status::run(node).await,
+            Self::Top(node) => top::run(node).await,
             Self::Pin(command) => command.run().await,
             Self::Purge(command) => command.run().await,
             Self::Deny(command) => command.run().await,
-            Self::Drain(command) => command.run().await,
+            Self::Drain(node) => changes::drain(node).await,
         }
     }
 }

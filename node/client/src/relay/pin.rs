@@ -14,7 +14,6 @@ use nsn_relay::{
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::CALL_TIMEOUT;
 use crate::{
     Error,
     content::{GivenId, PartsArgs, addresses_of, for_each},
@@ -50,7 +49,7 @@ pub struct Pin {
 
 impl Pin {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
+        let rpc = self.node.rpc()?;
         let done = if self.undo { "unpinned" } else { "pinned" };
         for_each(&self.content_ids, done, async |given: &GivenId| {
             let ids = self.parts.find(&rpc, given.complete(&rpc).await?).await?;
@@ -78,10 +77,9 @@ impl Pin {
 
 /// Connects to the shard service of the node, which may not be reachable at all of its addresses.
 async fn connect(rpc: &Rpc) -> Result<Viewer, Error> {
-    let status = rpc.call("relay_v1_status", rpc_params![]).await?;
     let mut failure =
         Error::Argument("the shard service does not listen: see `nsn-node doctor`".into());
-    for address in addresses_of(&status, rpc.url()) {
+    for address in addresses_of(rpc).await? {
         match Viewer::connect(address, None, viewer::Config::default()).await {
             Ok(viewer) => return Ok(viewer),
             Err(error) => failure = error.into(),

@@ -1,118 +1,48 @@
 //! `nsn-node relay status`.
 
-use clap::Args;
 use jsonrpsee::rpc_params;
 use libp2p::Multiaddr;
 use nsn_base::address::quic_socket;
-use nsn_relay::traffic;
-use serde::Deserialize;
 use serde_json::Value;
 
-use super::{CALL_TIMEOUT, traffic_size};
+use super::traffic_size;
 use crate::{
     Error, print_line,
-    rpc::{ClientArgs, Rpc},
+    rpc::{
+        ClientArgs,
+        answers::{Denied, Origin, Overlay, Region, Relay, Shards},
+    },
     text::{count, size},
 };
 
-/// `relay status`.
-#[derive(Debug, Args)]
-pub struct Status {
-    #[command(flatten)]
-    node: ClientArgs,
-}
-
-/// The part of `relay_v1_status` that is shown. Older nodes lack some fields.
-#[derive(Debug, Deserialize)]
-struct Service {
-    phase: String,
-    #[serde(default)]
-    listen_addrs: Vec<String>,
-    region: Option<Region>,
-    viewers: u64,
-    bytes_served: u64,
-    origin: Option<Origin>,
-    relay: Option<Relay>,
-    traffic: Option<traffic::Status>,
-    denied: Option<Denied>,
-}
-
-/// The part of `p2p_v1_status` that is used.
-#[derive(Debug, Deserialize)]
-struct Overlay {
-    shard_addrs: Option<Vec<String>>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Region {
-    name: String,
-    listed: bool,
-}
-
-#[derive(Debug, Deserialize)]
-struct Origin {
-    contents: u64,
-    bytes: u64,
-}
-
-#[derive(Debug, Deserialize)]
-struct Relay {
-    cache: Cache,
-    hits: u64,
-    misses: u64,
-}
-
-#[derive(Debug, Deserialize)]
-struct Cache {
-    bytes: u64,
-    capacity: u64,
-    pinned_bytes: u64,
-}
-
-#[derive(Debug, Deserialize)]
-struct Denied {
-    contents: u64,
-    accounts: u64,
-    registered: u64,
-}
-
-impl Status {
-    pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
-        let status: Value = rpc.call("relay_v1_status", rpc_params![]).await?;
-        if self.node.json {
-            return Ok(print_line(status)?);
-        }
-        let service: Service = serde_json::from_value(status)
-            .map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
-        let overlay: Option<Overlay> = rpc.request("p2p_v1_status", rpc_params![]).await.ok();
-        for line in describe(&service, overlay.and_then(|overlay| overlay.shard_addrs).as_deref()) {
-            print_line(line)?;
-        }
-        // Not every node lists its problems for this client.
-        let problems: Vec<Value> =
-            rpc.request("node_v1_problems", rpc_params![]).await.unwrap_or_default();
-        if let Ok(number @ 1..) = u64::try_from(problems.len()) {
-            let number = count(number, "problem");
-            print_line(format_args!("problems   {number}: `nsn-node doctor` explains what to do"))?;
-        }
-        Ok(())
+pub(super) async fn run(node: &ClientArgs) -> Result<(), Error> {
+    let rpc = node.rpc()?;
+    if node.json {
+        return Ok(print_line(rpc.call::<Value>("relay_v1_status", rpc_params![]).await?)?);
     }
+    let service = rpc.call("relay_v1_status", rpc_params![]).await?;
+    let overlay: Option<Overlay> = rpc.request("p2p_v1_status", rpc_params![]).await.ok();
+    for line in describe(&service, overlay.and_then(|overlay| overlay.shard_addrs).as_deref()) {
+        print_line(line)?;
+    }
+    // Not every node lists its problems for this client.
+    let problems: Vec<Value> =
+        rpc.request("node_v1_problems", rpc_params![]).await.unwrap_or_default();
+    if let Ok(number @ 1..) = u64::try_from(problems.len()) {
+        let number = count(number, "problem");
+        print_line(format_args!("problems   {number}: `nsn-node doctor` explains what to do"))?;
+    }
+    Ok(())
 }
 
 /// A line for each aspect of the service. `advertised` are its addresses for viewers, if known.
-fn describe(service: &Service, advertised: Option<&[String]>) -> Vec<String> {
-    let Service { phase, region, viewers, bytes_served, origin, relay, traffic, denied, .. } =
+fn describe(service: &Shards, advertised: Option<&[String]>) -> Vec<String> {
+    let Shards { phase, region, viewers, bytes_served, origin, relay, traffic, denied, .. } =
         service;
-    let roles = match (relay, origin) {
-        (Some(_), Some(_)) => "relay and super-node",
-        (Some(_), None) => "relay",
-        (None, _) => "super-node",
-    };
-    let mut lines = vec![format!("state      {phase}, as {roles}")];
+    let mut lines = vec![format!("state      {phase}, as {}", service.roles())];
     let has =
         |prefix| advertised.is_some_and(|all| all.iter().any(|addr| addr.starts_with(prefix)));
-    if let Some(Region { name, listed }) = region {
+    if let Some(Region { name, listed, .. }) = region {
         lines.push(match (relay, listed) {
             // Viewers look for relays only.
             (None, _) => format!("region     {name}"),
@@ -153,7 +83,7 @@ fn describe(service: &Service, advertised: Option<&[String]>) -> Vec<String> {
             lines.push(format!("rate       at most {rate}/s now"));
         }
     }
-    if let Some(Relay { cache, hits, misses }) = relay {
+    if let Some(Relay { cache, hits, misses, .. }) = relay {
         let pinned = match cache.pinned_bytes {
             0 => String::new(),
             pinned => format!(", {} pinned", size(pinned)),
@@ -226,7 +156,7 @@ mod tests {
             "region": { "name": "eu", "listed": true }, "viewers": 0, "bytes_served": 0,
             "relay": { "cache": { "bytes": 0, "capacity": 1, "pinned_bytes": 0 }, "hits": 0, "misses": 0 },
         }));
-        let service: Service = service.unwrap();
+        let service: Shards = service.unwrap();
         let lines = |addrs: &[String]| describe(&service, Some(addrs))[1..3].join("\n");
         assert_eq!(
             lines(&[]),
@@ -258,7 +188,7 @@ mod tests {
         module.register_method("relay_v1_status", move |_, (), _| status.clone()).unwrap();
         let node = FakeNode::start(module).await;
         for json in [false, true] {
-            Status { node: ClientArgs { json, ..node.args() } }.run().await.unwrap();
+            run(&ClientArgs { json, ..node.args() }).await.unwrap();
         }
     }
 }

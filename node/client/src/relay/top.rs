@@ -2,7 +2,6 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use clap::Args;
 use jsonrpsee::rpc_params;
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,10 +11,10 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{CALL_TIMEOUT, screen::Screen, traffic_size};
+use super::{screen::Screen, traffic_size};
 use crate::{
     Error,
-    api::RegisteredContent,
+    content::registration,
     print_line,
     rpc::{ClientArgs, Rpc},
     text::{count, escape},
@@ -26,13 +25,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keys that end the command: q, Ctrl-C and Ctrl-D.
 const END: [u8; 4] = [b'q', b'Q', 3, 4];
-
-/// `relay top`.
-#[derive(Debug, Args)]
-pub struct Top {
-    #[command(flatten)]
-    node: ClientArgs,
-}
 
 /// The part of `relay_v1_served` that is shown.
 #[derive(Debug, Deserialize)]
@@ -67,45 +59,43 @@ struct Reader {
     titles: HashMap<String, String>,
 }
 
-impl Top {
-    pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
-        if self.node.json {
-            let served: Value = rpc.call_recent("relay_v1_served", rpc_params![]).await?;
-            return Ok(print_line(served)?);
+pub(super) async fn run(node: &ClientArgs) -> Result<(), Error> {
+    let rpc = node.rpc()?;
+    if node.json {
+        let served: Value = rpc.call_recent("relay_v1_served", rpc_params![]).await?;
+        return Ok(print_line(served)?);
+    }
+    let mut reader = Reader { rpc, titles: HashMap::new() };
+    let mut lines = reader.read().await?;
+    let Some(screen) = Screen::open()? else {
+        for line in lines {
+            print_line(line)?;
         }
-        let mut reader = Reader { rpc, titles: HashMap::new() };
-        let mut lines = reader.read().await?;
-        let Some(screen) = Screen::open()? else {
-            for line in lines {
-                print_line(line)?;
-            }
-            return Ok(());
+        return Ok(());
+    };
+    let mut ended = signal(SignalKind::terminate())?;
+    let mut resized = signal(SignalKind::window_change())?;
+    let (mut keys, mut pressed) = (tokio::io::stdin(), [0; 16]);
+    let mut ticks = interval(INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        screen.show(&lines)?;
+        let update = async {
+            ticks.tick().await;
+            reader.read().await
         };
-        let mut ended = signal(SignalKind::terminate())?;
-        let mut resized = signal(SignalKind::window_change())?;
-        let (mut keys, mut pressed) = (tokio::io::stdin(), [0; 16]);
-        let mut ticks = interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            screen.show(&lines)?;
-            let update = async {
-                ticks.tick().await;
-                reader.read().await
-            };
-            tokio::select! {
-                updated = update => {
-                    lines = updated.unwrap_or_else(|error| describe_failure(&error));
-                }
-                read = keys.read(&mut pressed) => {
-                    let pressed = pressed.get(..read?).unwrap_or_default();
-                    if pressed.is_empty() || pressed.iter().any(|key| END.contains(key)) {
-                        return Ok(());
-                    }
-                }
-                _ = resized.recv() => {}
-                _ = ended.recv() => return Ok(()),
+        tokio::select! {
+            updated = update => {
+                lines = updated.unwrap_or_else(|error| describe_failure(&error));
             }
+            read = keys.read(&mut pressed) => {
+                let pressed = pressed.get(..read?).unwrap_or_default();
+                if pressed.is_empty() || pressed.iter().any(|key| END.contains(key)) {
+                    return Ok(());
+                }
+            }
+            _ = resized.recv() => {}
+            _ = ended.recv() => return Ok(()),
         }
     }
 }
@@ -130,9 +120,7 @@ impl Reader {
         if let Some(title) = self.titles.get(id) {
             return title.clone();
         }
-        let content: Result<Option<RegisteredContent>, _> =
-            self.rpc.request("content_v1_registration", rpc_params![id]).await;
-        let title = content.ok().flatten().map(|content| content.title).unwrap_or_default();
+        let title = registration(&self.rpc, id).await.map(|it| it.title).unwrap_or_default();
         self.titles.insert(id.to_owned(), title.clone());
         title
     }

@@ -5,7 +5,6 @@ use jsonrpsee::rpc_params;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::CALL_TIMEOUT;
 use crate::{
     Error,
     api::{RegisteredContent, RegistrationState, RemovedContent},
@@ -42,7 +41,7 @@ struct OtherContent {
 
 impl OtherChains {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
+        let rpc = self.node.rpc()?;
         let (mut contents, mut bytes) = (0, 0);
         if !self.remove {
             for content in list(&rpc).await? {

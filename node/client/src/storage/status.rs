@@ -1,6 +1,5 @@
 //! `nsn-node storage status`: what a storage node has stored and earned, and what is wrong with it.
 
-use clap::Args;
 use codec::{Decode as _, Encode as _};
 use jsonrpsee::rpc_params;
 use nsn_runtime::{
@@ -11,19 +10,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sp_core::Bytes;
 
-use super::{CALL_TIMEOUT, target};
+use super::target;
 use crate::{
     Error, print_line,
     rpc::{ClientArgs, Rpc},
     text::{count, escape, size, units_left},
 };
-
-/// `storage status`.
-#[derive(Debug, Args)]
-pub struct Status {
-    #[command(flatten)]
-    node: ClientArgs,
-}
 
 /// The answer of `storage_v1_status`.
 #[derive(Default, Deserialize)]
@@ -46,37 +38,35 @@ pub(super) async fn earnings(rpc: &Rpc, key: &[u8; 32]) -> Option<Earnings> {
     Option::decode(&mut answer.0.as_slice()).ok()?
 }
 
-impl Status {
-    pub(super) async fn run(&self) -> Result<(), Error> {
-        let rpc = Rpc::new(&self.node, CALL_TIMEOUT)?;
-        let mut status: Value = rpc.call_recent("storage_v1_status", rpc_params![]).await?;
-        let earnings = match target(&rpc, None).await {
-            Ok(target) => earnings(&rpc, &target.key).await,
-            Err(_) => None,
-        };
-        let problems: Vec<Value> =
-            rpc.request("node_v1_problems", rpc_params![]).await.unwrap_or_default();
-        if self.node.json {
-            if let Some(fields) = status.as_object_mut() {
-                fields.insert("earnings".into(), earnings.map(as_json).into());
-                fields.insert("problems".into(), problems.into());
-            }
-            return Ok(print_line(status)?);
+pub(super) async fn run(node: &ClientArgs) -> Result<(), Error> {
+    let rpc = node.rpc()?;
+    let mut status: Value = rpc.call_recent("storage_v1_status", rpc_params![]).await?;
+    let earnings = match target(&rpc, None).await {
+        Ok(target) => earnings(&rpc, &target.key).await,
+        Err(_) => None,
+    };
+    let problems: Vec<Value> =
+        rpc.request("node_v1_problems", rpc_params![]).await.unwrap_or_default();
+    if node.json {
+        if let Some(fields) = status.as_object_mut() {
+            fields.insert("earnings".into(), earnings.map(as_json).into());
+            fields.insert("problems".into(), problems.into());
         }
-        let stored: Option<Stored> = serde_json::from_value(status)
-            .map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
-        // A retired node may have nothing left but its money.
-        let is_owed = earnings.is_some_and(|it| it.deposit > 0 || it.due > 0);
-        let Some(stored) = stored.or(is_owed.then(Stored::default)) else {
-            return Ok(print_line(
-                "this node is no storage node; `nsn-node storage register` makes it one",
-            )?);
-        };
-        for line in describe(&stored, earnings, &problems) {
-            print_line(line)?;
-        }
-        Ok(())
+        return Ok(print_line(status)?);
     }
+    let stored: Option<Stored> = serde_json::from_value(status)
+        .map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
+    // A retired node may have nothing left but its money.
+    let is_owed = earnings.is_some_and(|it| it.deposit > 0 || it.due > 0);
+    let Some(stored) = stored.or(is_owed.then(Stored::default)) else {
+        return Ok(print_line(
+            "this node is no storage node; `nsn-node storage register` makes it one",
+        )?);
+    };
+    for line in describe(&stored, earnings, &problems) {
+        print_line(line)?;
+    }
+    Ok(())
 }
 
 /// An amount in units. The rent of a small network is often below the thousandth that is shown.
@@ -161,9 +151,9 @@ mod tests {
         let mut module = RpcModule::new(());
         module.register_method("storage_v1_status", |_, (), _| Value::Null).unwrap();
         let node = FakeNode::start(module).await;
-        Status { node: node.args() }.run().await.unwrap();
+        run(&node.args()).await.unwrap();
         let older = FakeNode::start(RpcModule::new(())).await;
-        let error = Status { node: older.args() }.run().await.unwrap_err().to_string();
+        let error = run(&older.args()).await.unwrap_err().to_string();
         assert!(error.contains("update it"), "{error}");
     }
 

@@ -29,9 +29,6 @@ use super::{
     slots::slot_ms,
 };
 
-/// Timeout of a request.
-const REQUEST_LIMIT: Duration = Duration::from_secs(30);
-
 /// Number of blocks for which a signature is valid: a bit more than 3 minutes.
 const LIFETIME: u64 = 64;
 
@@ -95,7 +92,7 @@ impl Chain {
     /// If the node does not answer or does not get the blocks, or its chain has other transactions than this
     /// program makes.
     pub async fn connect(url: &str) -> Result<Self, Error> {
-        let rpc = Rpc::new(&ClientArgs::of(url), REQUEST_LIMIT)?;
+        let rpc = ClientArgs::of(url).rpc()?;
         let name: String = rpc.call("system_chain", rpc_params![]).await?;
         let runtime: RuntimeVersion = rpc.call("state_getRuntimeVersion", rpc_params![]).await?;
         if runtime.spec_name != VERSION.spec_name {
@@ -221,7 +218,7 @@ impl Chain {
     /// # Errors
     /// If the node refuses the transaction, or the call fails.
     pub async fn submit_unsigned(&self, call: RuntimeCall) -> Result<Included, Error> {
-        let best: Header = self.rpc.call("chain_getHeader", rpc_params![]).await?;
+        let best = self.rpc.best_header().await?;
         self.execute(Search::new(UncheckedExtrinsic::new_bare(call), best.number)).await
     }
 
@@ -244,7 +241,7 @@ impl Chain {
         let mut pending = self.pending(account).await?;
         pending.retain(|transaction| transaction.function == *call);
         let Some(transaction) = pending.pop() else { return Ok(None) };
-        let best: Header = self.rpc.call("chain_getHeader", rpc_params![]).await?;
+        let best = self.rpc.best_header().await?;
         let search = Search::new(transaction, best.number);
         let number = search.signed_at().min(best.number);
         let hash: Hash = self.rpc.call("chain_getBlockHash", rpc_params![number]).await?;
@@ -260,7 +257,7 @@ impl Chain {
     async fn terms(&self, account: &AccountId) -> Result<(Terms, BlockNumber), Error> {
         let params = rpc_params![account.to_ss58check()];
         let nonce: Nonce = self.rpc.call("system_accountNextIndex", params).await?;
-        let best: Header = self.rpc.call("chain_getHeader", rpc_params![]).await?;
+        let best = self.rpc.best_header().await?;
         let checkpoint = best.number.saturating_sub(CHECKPOINT_DEPTH);
         let terms = Terms {
             genesis: self.genesis,

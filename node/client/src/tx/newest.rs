@@ -95,7 +95,7 @@ pub(super) async fn wait(rpc: &Rpc, slot_ms: u64) -> Result<Option<String>, Erro
     let (mut first, mut newest, mut grown) = (None, 0, Instant::now());
     let (mut least, mut younger) = (u64::MAX, Instant::now());
     let halt = loop {
-        let header: Header = rpc.call("chain_getHeader", rpc_params![]).await?;
+        let header = rpc.best_header().await?;
         let health: Health = rpc.call("system_health", rpc_params![]).await?;
         let (best, age) = (header.number, age(&header, slot_ms, unix_ms()));
         if best != newest {
@@ -218,7 +218,7 @@ mod tests {
         module.register_method("system_health", move |_, _, _| health.clone()).unwrap();
         let node = FakeNode::start(module.remove_context()).await;
         assert_eq!(wait(&node.rpc(), SLOT_MS).await.unwrap(), None);
-        let next: Header = node.rpc().call("chain_getHeader", rpc_params![]).await.unwrap();
+        let next = node.rpc().best_header().await.unwrap();
         assert_eq!(next.number, 3, "asked until the third block, which is new");
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use codec::{Decode as _, Encode as _};
 use jsonrpsee::{core::ClientError, rpc_params, types::ErrorObjectOwned};
-use nsn_runtime::{BlockNumber, Hash, Header, UncheckedExtrinsic};
+use nsn_runtime::{BlockNumber, Hash, UncheckedExtrinsic};
 use serde::Deserialize;
 use sp_core::Bytes;
 use sp_runtime::generic::Era;
@@ -158,10 +158,8 @@ impl Chain {
 
     async fn look(&self, search: &mut Search) -> Result<Option<Included>, Error> {
         // Read first, so that the blocks up to this one do not change while they are searched.
-        let head: Hash = self.rpc.call("chain_getFinalizedHead", rpc_params![]).await?;
-        let Header { number: finalized, .. } =
-            self.rpc.call("chain_getHeader", rpc_params![head]).await?;
-        let Header { number: best, .. } = self.rpc.call("chain_getHeader", rpc_params![]).await?;
+        let finalized = self.rpc.finalized_header().await?.number;
+        let best = self.rpc.best_header().await?.number;
         let mut place = None;
         for number in search.first..=best.min(search.last) {
             let hash: Hash = self.rpc.call("chain_getBlockHash", rpc_params![number]).await?;

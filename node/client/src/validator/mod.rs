@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use codec::{Decode as _, Encode as _};
 use jsonrpsee::rpc_params;
-use nsn_runtime::{AccountId, BlockNumber, Hash, Header, Runtime, RuntimeCall, SessionKeys};
+use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall, SessionKeys};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sp_core::{Bytes, crypto::Ss58Codec as _};
@@ -13,7 +13,7 @@ use super::{
     Error,
     api::MAX_UNFINALIZED,
     submission::{OwnerArgs, Session, SignArgs, Submission, parse_account},
-    tx::{CallError, Chain},
+    tx::CallError,
 };
 
 /// Blocks between `noteStalled` and the change of the voters. Nothing has to be waited for, since
@@ -103,7 +103,10 @@ impl Command {
             }
             Self::NoteStalled(NoteStalled { finalized, sign }) => {
                 let session = sign.connect().await?;
-                check_stalled(&session.chain, *finalized).await?;
+                let rpc = session.chain.rpc();
+                let (last, best) = (rpc.finalized_header().await?, rpc.best_header().await?);
+                check_last_finalized(*finalized, last.number, best.number)
+                    .map_err(Error::Argument)?;
                 let call = RuntimeCall::Grandpa(pallet_grandpa::Call::note_stalled {
                     delay: STALLED_DELAY,
                     best_finalized_block_number: *finalized,
@@ -157,14 +160,6 @@ async fn set_keys(owner: &OwnerArgs) -> Result<(), Error> {
         fields: vec![("account", json!(address)), ("keys", json!(generated.keys))],
     };
     session.submit(submission).await
-}
-
-/// Checks that finality stands still, and that `number` can be the last finalised block.
-async fn check_stalled(chain: &Chain, number: BlockNumber) -> Result<(), Error> {
-    let head: Hash = chain.rpc().call("chain_getFinalizedHead", rpc_params![]).await?;
-    let finalized: Header = chain.rpc().call("chain_getHeader", rpc_params![head]).await?;
-    let best: Header = chain.rpc().call("chain_getHeader", rpc_params![]).await?;
-    check_last_finalized(number, finalized.number, best.number).map_err(Error::Argument)
 }
 
 /// Judges `number` by the `finalized` and the `best` block of a node. GRANDPA stores it as the end of

@@ -16,7 +16,6 @@ use tokio::{
 
 use super::{
     super::{
-        CALL_TIMEOUT,
         inbox::Staged,
         interrupt::Interrupt,
         material::Copying,
@@ -77,7 +76,7 @@ impl SuperNode {
         node: &ClientArgs,
         registrar: Option<Registrar>,
     ) -> Result<Self, Error> {
-        let rpc = Rpc::new(node, CALL_TIMEOUT)?;
+        let rpc = node.rpc()?;
         let inbox: PathBuf = rpc.call::<String>("content_v1_inbox", rpc_params![]).await?.into();
         let publisher = Rpc::new(node, PUBLISH_TIMEOUT)?;
         Ok(Self {

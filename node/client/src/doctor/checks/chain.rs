@@ -3,9 +3,13 @@
 use serde_json::json;
 
 use super::unavailable;
-use crate::doctor::{
-    answers::{Answers, Health, RpcAnswer},
-    report::{Finding, Verdict, count, format_duration},
+use crate::{
+    doctor::{
+        query::{Answers, RpcAnswer},
+        report::{Finding, Verdict, format_duration},
+    },
+    rpc::answers::Health,
+    text::count,
 };
 
 /// Maximum age of the best block, in slots: validators may miss several in a row.
@@ -24,9 +28,7 @@ pub(super) fn findings(answers: &Answers) -> Vec<Finding> {
 
 /// Age of the best block in milliseconds; negative if it is in the future.
 fn age_ms(answers: &Answers) -> Option<i128> {
-    let slot = answers.head.received()?.slot()?;
-    let created_ms = i128::from(slot).saturating_mul(answers.slot_ms?.into());
-    Some(i128::from(answers.now_ms).saturating_sub(created_ms))
+    Some(i128::from(answers.now_ms) - i128::from(answers.made_ms?))
 }
 
 /// Length of `n` slots in milliseconds.
@@ -50,7 +52,7 @@ fn chain(health: &Health, answers: &Answers) -> Finding {
             "set --bootnodes, or bootNodes in the chain specification, to a node with the same specification (--chain), and allow outgoing TCP 30333 (or the port set by --port)",
         )
     } else if is_syncing {
-        let with = count(peers, "peer", "peers");
+        let with = count(peers, "peer");
         let says = format!(
             "The node is syncing, with {with}; reputations are those of the blocks imported so far."
         );
@@ -68,10 +70,7 @@ fn chain(health: &Health, answers: &Answers) -> Finding {
                 )
             }
             _ => {
-                let says = format!(
-                    "The node is in sync, with {}.",
-                    count(peers, "other peer", "other peers")
-                );
+                let says = format!("The node is in sync, with {}.", count(peers, "other peer"));
                 Finding::new("chain", Verdict::Ok, says)
             }
         }

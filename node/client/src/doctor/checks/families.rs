@@ -3,9 +3,10 @@
 use serde_json::json;
 
 use super::NodeView;
-use crate::doctor::{
-    answers::{Family, ServiceAddress},
-    report::{Finding, Verdict, count},
+use crate::{
+    doctor::report::{Finding, Verdict},
+    rpc::answers::{Family, ServiceAddress},
+    text::count,
 };
 
 /// Port at which browsers and ACME servers expect HTTPS.
@@ -39,7 +40,7 @@ pub(super) fn findings(node: &NodeView<'_>, is_relay: bool) -> Vec<Finding> {
 fn of_ipv4(node: &NodeView<'_>, family: &Family, is_relay: bool) -> Finding {
     let indirect = match node.relayed() {
         0 => "not reachable".to_owned(),
-        n => format!("through {}", count(n, "circuit relay", "circuit relays")),
+        n => format!("through {}", count(n, "circuit relay")),
     };
     let finding = |verdict| describe("ipv4", "IPv4", family, &indirect, is_relay, verdict);
     let fails = family.shards.as_ref().is_some_and(|shards| shards.failures > 1);

@@ -7,9 +7,9 @@ use super::{
     traversal::{protocol, stun, why_no_mapping},
     turn::{self, TurnSettings},
 };
-use crate::doctor::{
-    answers::{Nat, Overlay, Router},
-    report::{Finding, Verdict},
+use crate::{
+    doctor::report::{Finding, Verdict},
+    rpc::answers::{Nat, Overlay, Router},
 };
 
 /// Results of examining this machine.
@@ -138,11 +138,7 @@ fn routers(node: &NodeView<'_>) -> Option<Finding> {
             Some(format!("{}: {}", name(router), why_no_mapping(router.failed.as_deref()?)))
         })
         .collect();
-    let facts = routers.iter().map(|router| {
-        let Router { protocol, external_ip, failed } = router;
-        json!({ "protocol": protocol, "external_ip": external_ip, "failed": failed })
-    });
-    let facts = json!({ "routers": facts.collect::<Vec<_>>(), "ports": node.ports() });
+    let facts = json!({ "routers": routers, "ports": node.ports() });
     let finding = match (supported.is_empty(), failed.is_empty()) {
         (true, true) => return None,
         (false, _) => {

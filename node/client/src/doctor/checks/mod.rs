@@ -12,9 +12,12 @@ mod tests;
 mod traversal;
 pub(super) mod turn;
 
-use super::{
-    answers::{Address, Answers, Nat, Overlay, RpcAnswer},
-    report::{Finding, Verdict},
+use crate::{
+    doctor::{
+        query::{Answers, RpcAnswer},
+        report::{Finding, Verdict},
+    },
+    rpc::answers::{Address, Nat, Overlay},
 };
 
 /// All findings about a node that answers.
@@ -137,7 +140,7 @@ fn unavailable<T>(check: &'static str, answer: &RpcAnswer<T>) -> Finding {
         RpcAnswer::Failed(why) => {
             Finding::new(check, Verdict::Unknown, format!("The node did not answer this call: {why}."))
         }
-        RpcAnswer::Unasked | RpcAnswer::Received(_) => {
+        RpcAnswer::Received(_) => {
             Finding::new(check, Verdict::Unknown, "The node was not queried.")
         }
     }

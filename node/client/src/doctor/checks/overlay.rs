@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::{NodeView, unavailable};
-use crate::doctor::{
-    answers::{Breaker, Directory, RpcAnswer},
-    report::{Finding, Verdict, count, format_duration},
+use crate::{
+    doctor::{
+        query::RpcAnswer,
+        report::{Finding, Verdict, format_duration},
+    },
+    rpc::answers::{Breaker, Directory},
+    text::count,
 };
 
 /// Number of peers in dial backoff from which a warning is possible. A few peers have always left
 /// the network.
-const FEW_BREAKERS: usize = 5;
+const FEW_BREAKERS: u64 = 5;
 
 /// Maximum delay of announcements in seconds. The reprovide sweep takes up to 12 h and is
 /// rate-limited.
@@ -35,7 +39,7 @@ fn peers(node: &NodeView<'_>) -> Finding {
     let admission = &overlay.admission;
     let slots = format!(
         "{} inbound (limit {}), {} outbound",
-        count(admission.inbound, "connection", "connections"),
+        count(admission.inbound, "connection"),
         admission.inbound_limit,
         admission.outbound
     );
@@ -53,10 +57,7 @@ fn peers(node: &NodeView<'_>) -> Finding {
             "connect the node to other nodes of its chain (--bootnodes), which name their overlay addresses, or set --overlay-bootnodes to running peers, with /p2p/; and allow the overlay's outgoing UDP and TCP traffic (port 9000 by default)",
         )
     } else {
-        let says = format!(
-            "{}: {slots}.",
-            count(overlay.connected_peers, "overlay peer", "overlay peers")
-        );
+        let says = format!("{}: {slots}.", count(overlay.connected_peers, "overlay peer"));
         if full(overlay.connections, overlay.connection_limit) {
             Finding::new(
                 "peers",
@@ -158,14 +159,13 @@ fn failing(node: &NodeView<'_>, breakers: &[Breaker]) -> Finding {
         return Finding::new("breakers", Verdict::Ok, says).facts(facts);
     }
     let errors: Vec<String> = why.iter().map(|(error, n)| format!("{n} {error}")).collect();
-    let open = open.len();
-    let n = u64::try_from(open).unwrap_or(u64::MAX);
+    let n = open.len() as u64;
     let says = format!(
-        "{} in dial backoff after failed attempts ({}).",
-        count(n, "peer is", "peers are"),
+        "{n} {} in dial backoff after failed attempts ({}).",
+        if n == 1 { "peer is" } else { "peers are" },
         errors.join(", ")
     );
-    let finding = if open >= FEW_BREAKERS && n > node.overlay.connected_peers {
+    let finding = if n >= FEW_BREAKERS && n > node.overlay.connected_peers {
         Finding::new("breakers", Verdict::Warning, says).advise(
             "more peers fail than are connected: check that firewall and network allow the overlay's outgoing UDP and TCP traffic; p2p_v1_breakers lists the peers",
         )
@@ -180,9 +180,9 @@ fn directory(node: &NodeView<'_>, known: &Directory) -> Finding {
     let has_no_peers = *routing_table == 0 && node.overlay.connected_peers == 0;
     let summary = format!(
         "{} in the routing table, {} stored for others, {} provided",
-        count(*routing_table, "peer", "peers"),
-        count(*records, "record", "records"),
-        count(*provided, "key", "keys")
+        count(*routing_table, "peer"),
+        count(*records, "record"),
+        count(*provided, "key")
     );
     let finding = if *routing_table == 0 && !has_no_peers {
         let says = "The directory's routing table is empty although peers are connected: nothing can be looked up or announced.";

@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use super::sentence;
-use crate::doctor::{
-    answers::Problem,
-    report::{Finding, Verdict},
+use crate::{
+    doctor::report::{Finding, Verdict},
+    rpc::answers::Problem,
 };
 
 /// Adds the node's problems. Each replaces the finding of its check, since the node knows more than

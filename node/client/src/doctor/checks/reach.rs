@@ -3,9 +3,10 @@
 use serde_json::json;
 
 use super::NodeView;
-use crate::doctor::{
-    answers::Address,
-    report::{Finding, Verdict, count},
+use crate::{
+    doctor::report::{Finding, Verdict},
+    rpc::answers::Address,
+    text::count,
 };
 
 /// Maximum number of addresses in a sentence. The facts contain all of them.
@@ -25,7 +26,7 @@ fn reachability(node: &NodeView<'_>) -> Finding {
     let confidence = format!("confidence {} %", nat.confidence);
     let with_relays = match relayed {
         0 => "and it has no relay reservation, so it is unreachable".to_owned(),
-        n => format!("but it is reachable through {}", count(n, "circuit relay", "circuit relays")),
+        n => format!("but it is reachable through {}", count(n, "circuit relay")),
     };
     // Nodes that depend on circuit relays.
     let indirect = |why: &str| {
@@ -104,7 +105,7 @@ fn addresses(node: &NodeView<'_>) -> Finding {
         let proof = match (address.reached_by, address.known_from("operator")) {
             (0, true) => "configured, not confirmed".to_owned(),
             (0, false) => "not confirmed".to_owned(),
-            (n, _) => format!("confirmed by {}", count(n, "peer", "peers")),
+            (n, _) => format!("confirmed by {}", count(n, "peer")),
         };
         format!("{} ({proof})", address.address)
     };
@@ -147,17 +148,7 @@ fn addresses(node: &NodeView<'_>) -> Finding {
         let says = format!("Addresses not confirmed by dial-back yet: {}.", list(&candidates));
         Finding::new("addresses", Verdict::Note, says)
     };
-    let facts = all.iter().map(|address| {
-        json!({
-            "address": address.address,
-            "standing": address.standing,
-            "for_secs": address.for_secs,
-            "known_from": address.known_from,
-            "reached_by": address.reached_by,
-            "failures": address.failures,
-        })
-    });
-    finding.facts(json!({ "addresses": facts.collect::<Vec<_>>() }))
+    finding.facts(json!({ "addresses": all }))
 }
 
 /// `None` if no dial-back is needed, or no peer is connected.

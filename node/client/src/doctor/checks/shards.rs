@@ -3,9 +3,13 @@
 use serde_json::json;
 
 use super::{NodeView, problems, unavailable};
-use crate::doctor::{
-    answers::{Relay, RpcAnswer, Shards},
-    report::{Finding, Verdict, count},
+use crate::{
+    doctor::{
+        query::RpcAnswer,
+        report::{Finding, Verdict},
+    },
+    rpc::answers::{Relay, Shards},
+    text::count,
 };
 
 /// Share of pinned blobs in the cache from which a warning is given, in percent.
@@ -37,16 +41,12 @@ pub(super) fn findings(
 }
 
 fn service(shards: &Shards) -> Finding {
-    let roles = match (&shards.relay, &shards.origin) {
-        (Some(_), Some(_)) => "relay and super-node",
-        (Some(_), None) => "relay",
-        (None, _) => "super-node",
-    };
+    let roles = shards.roles();
     let finding = match shards.phase.as_str() {
         "serving" => {
             let says = format!(
                 "The shard service is running as {roles}, with {}.",
-                count(shards.viewers, "connection", "connections")
+                count(shards.viewers, "connection")
             );
             Finding::new("shard_service", Verdict::Ok, says)
         }

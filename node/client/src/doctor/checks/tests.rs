@@ -12,7 +12,7 @@ use super::{
     port_of,
 };
 use crate::doctor::{
-    answers::{Answers, RpcAnswer},
+    query::{Answers, RpcAnswer},
     report::{Finding, NodeInfo, Report, Verdict},
 };
 
@@ -23,7 +23,7 @@ fn healthy() -> Value {
     json!({
         "chain_type": "Live",
         "health": { "peers": 8, "isSyncing": false, "shouldHavePeers": true },
-        "head": { "number": "0x64", "digest": { "logs": [slot(1000)] } },
+        "slot": 1000,
         "overlay": {
             "peer_id": "12D3", "connected_peers": 10, "connections": 11, "connection_limit": 256,
             "listen_addrs": ["/ip4/0.0.0.0/udp/9000/quic-v1", "/ip4/0.0.0.0/tcp/9000"],
@@ -66,11 +66,6 @@ fn healthy() -> Value {
     })
 }
 
-/// The digest item of a block in this slot.
-fn slot(slot: u64) -> String {
-    format!("0x066175726120{}", hex::encode(slot.to_le_bytes()))
-}
-
 /// Parses answers like `query_node`.
 fn parse_answers(from: &Value) -> Answers {
     fn one<T: serde::de::DeserializeOwned>(from: &Value, key: &str) -> RpcAnswer<T> {
@@ -86,7 +81,7 @@ fn parse_answers(from: &Value) -> Answers {
     Answers {
         chain_type: one(from, "chain_type"),
         health: one(from, "health"),
-        head: one(from, "head"),
+        made_ms: from["slot"].as_u64().map(|slot| slot.saturating_mul(SLOT_MS)),
         slot_ms: Some(SLOT_MS),
         now_ms: 1000 * SLOT_MS + 500,
         overlay: one(from, "overlay"),
@@ -158,26 +153,21 @@ fn chain_reports_missing_peers_and_old_blocks() {
     expect(&with("/health", alone), "chain", Verdict::Ok, "0 other peers");
     let syncing = json!({ "peers": 2, "isSyncing": true, "shouldHavePeers": true });
     expect(&with("/health", syncing), "chain", Verdict::Note, "is syncing");
-    let old = with("/head/digest/logs/0", slot(1000 - 21).into());
+    let old = with("/slot", json!(1000 - 21));
     expect(&old, "chain", Verdict::Warning, "63 s old");
     assert_eq!(find(&old, "clock"), None, "the cause is unknown");
-    expect(&with("/head/digest/logs/0", slot(1000 - 19).into()), "chain", Verdict::Ok, "in sync");
+    expect(&with("/slot", json!(1000 - 19)), "chain", Verdict::Ok, "in sync");
 }
 
 #[test]
 fn slow_clock_is_a_problem() {
     expect(&healthy(), "clock", Verdict::Ok, "matches");
-    let future = with("/head/digest/logs/0", slot(1010).into());
+    let future = with("/slot", json!(1010));
     let advice = expect(&future, "clock", Verdict::Problem, "29 s in the future");
     assert!(advice.contains("set-ntp"), "{advice}");
-    expect(&with("/head/digest/logs/0", slot(1001).into()), "clock", Verdict::Ok, "matches");
-    assert_eq!(find(&with("/head/digest/logs", json!([])), "clock"), None, "genesis has no slot");
-    expect(
-        &with("/head/digest/logs/0", slot(u64::MAX).into()),
-        "clock",
-        Verdict::Problem,
-        "future",
-    );
+    expect(&with("/slot", json!(1001)), "clock", Verdict::Ok, "matches");
+    assert_eq!(find(&with("/slot", Value::Null), "clock"), None, "genesis has no slot");
+    expect(&with("/slot", json!(u64::MAX)), "clock", Verdict::Problem, "future");
 }
 
 #[test]

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::json;
 
 use super::{NodeView, turn};
-use crate::doctor::{
-    answers::{Mapping, Nat, Stun},
-    report::{Finding, Verdict, count, format_duration},
+use crate::{
+    doctor::report::{Finding, Verdict, format_duration},
+    rpc::answers::{Mapping, Nat, Stun},
+    text::count,
 };
 
 pub(super) fn findings(node: &NodeView<'_>) -> Vec<Finding> {
@@ -25,11 +26,7 @@ pub(super) fn findings(node: &NodeView<'_>) -> Vec<Finding> {
 /// The finding on STUN servers, with or without a running node.
 pub(super) fn stun(nat: &Nat) -> Finding {
     let servers = &nat.stun;
-    let facts = servers.iter().map(|server| {
-        let Stun { server, last, mapped, took_ms } = server;
-        json!({ "server": server, "last": last, "mapped": mapped, "took_ms": took_ms })
-    });
-    let facts = json!({ "servers": facts.collect::<Vec<_>>() });
+    let facts = json!({ "servers": servers });
     let answered = |server: &&Stun| server.last.as_deref() == Some("answered");
     let good = servers.iter().filter(answered).count();
     let failing: Vec<String> = servers
@@ -180,13 +177,7 @@ fn port_mapping(node: &NodeView<'_>) -> Finding {
         Finding::new("port_mapping", Verdict::Warning, says).advise(advice)
     };
     finding.facts(json!({
-        "mappings": nat.mappings.iter().map(|mapping| json!({
-            "protocol": mapping.protocol,
-            "transport": mapping.transport,
-            "port": mapping.port,
-            "external": mapping.external,
-            "lease_left_secs": mapping.lease_left_secs,
-        })).collect::<Vec<_>>(),
+        "mappings": nat.mappings,
         "answers": answers.iter().map(|(way, last)| json!({ "way": way, "last": last }))
             .collect::<Vec<_>>(),
         "ports": node.ports(),
@@ -226,8 +217,7 @@ fn reservations(node: &NodeView<'_>) -> Finding {
             )
         }
         _ => {
-            let says =
-                format!("{} active.", count(active, "relay reservation", "relay reservations"));
+            let says = format!("{} active.", count(active, "relay reservation"));
             Finding::new("reservations", Verdict::Ok, says)
         }
     };
@@ -239,19 +229,15 @@ fn circuits(node: &NodeView<'_>) -> Finding {
     let finding = if circuits.offered {
         let says = format!(
             "This node relays for others: {} and {}.",
-            count(circuits.reservations, "reservation", "reservations"),
-            count(circuits.carried, "connection", "connections")
+            count(circuits.reservations, "reservation"),
+            count(circuits.carried, "connection")
         );
         Finding::new("circuits", Verdict::Ok, says)
     } else {
         let says = "This node does not relay for others: it is not known to be directly reachable, or overlay.nat.relay.server.enabled is off.";
         Finding::new("circuits", Verdict::Note, says)
     };
-    finding.facts(json!({
-        "offered": circuits.offered,
-        "reservations": circuits.reservations,
-        "carried": circuits.carried,
-    }))
+    finding.facts(json!(circuits))
 }
 
 /// `None` if no peer is connected.

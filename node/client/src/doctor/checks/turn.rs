@@ -3,9 +3,10 @@
 use serde_json::json;
 
 use super::{NodeView, sentence};
-use crate::doctor::{
-    answers::Turn,
-    report::{Finding, Verdict, count, format_duration},
+use crate::{
+    doctor::report::{Finding, Verdict, format_duration},
+    rpc::answers::Turn,
+    text::count,
 };
 
 const CHECK: &str = "turn";
@@ -58,18 +59,7 @@ pub(super) fn finding(node: &NodeView<'_>) -> Option<Finding> {
             Finding::new(CHECK, Verdict::Ok, "A TURN server is configured and not needed now.")
         }
     };
-    Some(finding.facts(json!({
-        "server": turn.server,
-        "transport": turn.transport,
-        "wanted": turn.wanted,
-        "relayed": turn.relayed,
-        "expires_secs": turn.expires_secs,
-        "last": turn.last,
-        "permissions": turn.permissions,
-        "connections": turn.connections,
-        "bytes_sent": turn.bytes_sent,
-        "bytes_received": turn.bytes_received,
-    })))
+    Some(finding.facts(json!(turn)))
 }
 
 /// The finding that no TURN server is used; `None` if one would not help. Without a node, the type
@@ -100,7 +90,7 @@ fn allocated(turn: &Turn, relayed: &str) -> Finding {
         transport.map(|transport| format!("over {transport}")),
         turn.expires_secs
             .map(|secs| format!("expires in {} unless renewed", format_duration(secs))),
-        Some(format!("{} over it", count(turn.connections, "connection", "connections"))),
+        Some(format!("{} over it", count(turn.connections, "connection"))),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     let says = format!(
@@ -178,8 +168,7 @@ pub(super) fn settings_finding(
     node: &NodeView<'_>,
 ) -> Option<Finding> {
     let Some(TurnSettings { servers, file }) = turn else { return unused(node) };
-    let which =
-        count(u64::try_from(servers.len()).unwrap_or(u64::MAX), "TURN server", "TURN servers");
+    let which = count(u64::try_from(servers.len()).unwrap_or(u64::MAX), "TURN server");
     let (finding, state) = match file {
         None => {
             let says = format!(

@@ -1,0 +1,306 @@
+//! The answers of a node, as far as the commands use them. Every field is optional, since older nodes
+//! lack some, and unknown fields are ignored. Those that can be serialised are printed by
+//! `doctor --json` as they are.
+
+use std::collections::BTreeMap;
+
+use nsn_relay::traffic;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// A problem that the node reports.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Problem {
+    pub(crate) kind: String,
+    pub(crate) message: String,
+    pub(crate) cure: String,
+}
+
+/// `system_health`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Health {
+    pub(crate) peers: u64,
+    pub(crate) is_syncing: bool,
+    pub(crate) should_have_peers: bool,
+}
+
+/// `p2p_v1_status`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Overlay {
+    pub(crate) peer_id: Option<String>,
+    pub(crate) listen_addrs: Vec<String>,
+    /// `None` from older nodes.
+    pub(crate) shard_addrs: Option<Vec<String>>,
+    pub(crate) connected_peers: u64,
+    pub(crate) connections: u64,
+    pub(crate) connection_limit: u64,
+    pub(crate) admission: Admission,
+    pub(crate) refused: BTreeMap<String, u64>,
+    pub(crate) directory: Option<Directory>,
+}
+
+/// State of the connection gate.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Admission {
+    pub(crate) inbound: u64,
+    pub(crate) inbound_limit: u64,
+    pub(crate) outbound: u64,
+    pub(crate) banned_peers: u64,
+    pub(crate) banned_sources: u64,
+}
+
+/// State of the directory.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Directory {
+    pub(crate) mode: String,
+    pub(crate) routing_table: u64,
+    pub(crate) provided: u64,
+    pub(crate) unannounced: u64,
+    pub(crate) records: u64,
+    pub(crate) sweep: Sweep,
+}
+
+/// Progress of the reprovide sweep.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Sweep {
+    pub(crate) lag_seconds: u64,
+    pub(crate) network_size: Option<u64>,
+}
+
+/// `p2p_v1_natStatus`, or the part of it that can be determined without a node.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Nat {
+    pub(crate) state: String,
+    pub(crate) confidence: u64,
+    pub(crate) nat: String,
+    pub(crate) public_ip: Option<String>,
+    /// `None` without a route, and from older nodes.
+    pub(crate) ipv4: Option<Family>,
+    pub(crate) ipv6: Option<Family>,
+    pub(crate) dial_back_servers: bool,
+    pub(crate) addresses: Vec<Address>,
+    pub(crate) mappings: Vec<Mapping>,
+    pub(crate) mapping_asks: Vec<MappingAsk>,
+    pub(crate) stun: Vec<Stun>,
+    pub(crate) connections: Vec<Connection>,
+    pub(crate) reservations: Vec<Value>,
+    pub(crate) reservations_wanted: u64,
+    pub(crate) circuits: Circuits,
+    /// `None` if no TURN server is used.
+    pub(crate) turn: Option<Turn>,
+    /// Set only without a node.
+    pub(crate) routers: Vec<Router>,
+}
+
+/// Reachability by IPv4 or IPv6.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Family {
+    pub(crate) source: String,
+    pub(crate) overlay: Vec<String>,
+    pub(crate) shards: Option<ServiceAddress>,
+    pub(crate) https: Option<ServiceAddress>,
+}
+
+/// Public address of the shard service or of HTTPS.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct ServiceAddress {
+    pub(crate) address: std::net::SocketAddr,
+    pub(crate) proven: bool,
+    pub(crate) advertised: bool,
+    pub(crate) failures: u64,
+}
+
+/// An address of the node and its standing.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Address {
+    pub(crate) address: String,
+    pub(crate) standing: String,
+    pub(crate) for_secs: u64,
+    pub(crate) known_from: Vec<String>,
+    pub(crate) reached_by: u64,
+    pub(crate) failures: u64,
+}
+
+impl Address {
+    /// Whether the node advertises this address.
+    pub(crate) fn is_advertised(&self) -> bool {
+        ["trusted", "confirmed", "failing"].contains(&self.standing.as_str())
+    }
+
+    pub(crate) fn known_from(&self, source: &str) -> bool {
+        self.known_from.iter().any(|other| other == source)
+    }
+}
+
+/// A port mapping on the router.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Mapping {
+    pub(crate) protocol: String,
+    pub(crate) transport: String,
+    pub(crate) port: u64,
+    pub(crate) external: String,
+    pub(crate) lease_left_secs: u64,
+}
+
+/// Outcome of the last port mapping request, by protocol.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct MappingAsk {
+    pub(crate) way: String,
+    pub(crate) last: Option<String>,
+}
+
+/// Last answer of a STUN server.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Stun {
+    pub(crate) server: String,
+    pub(crate) last: Option<String>,
+    pub(crate) mapped: Option<String>,
+    pub(crate) took_ms: Option<u64>,
+}
+
+/// Connection to a peer.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Connection {
+    pub(crate) method: String,
+}
+
+/// Circuits that the node relays for other nodes.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Circuits {
+    pub(crate) offered: bool,
+    pub(crate) reservations: u64,
+    pub(crate) carried: u64,
+}
+
+/// State of the TURN allocation.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Turn {
+    pub(crate) server: Option<String>,
+    pub(crate) transport: Option<String>,
+    pub(crate) wanted: bool,
+    pub(crate) relayed: Option<String>,
+    pub(crate) expires_secs: Option<u64>,
+    pub(crate) last: Option<String>,
+    pub(crate) permissions: u64,
+    pub(crate) connections: u64,
+    pub(crate) bytes_sent: u64,
+    pub(crate) bytes_received: u64,
+}
+
+/// Answer of the router to a query that creates no port mapping.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Router {
+    pub(crate) protocol: String,
+    pub(crate) external_ip: Option<String>,
+    pub(crate) failed: Option<String>,
+}
+
+/// Dial backoff of a peer.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Breaker {
+    pub(crate) state: String,
+    pub(crate) last_error: String,
+}
+
+/// `relay_v1_status`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Shards {
+    pub(crate) phase: String,
+    pub(crate) listen_addrs: Vec<String>,
+    pub(crate) region: Option<Region>,
+    pub(crate) viewers: u64,
+    pub(crate) bytes_served: u64,
+    pub(crate) origin: Option<Origin>,
+    pub(crate) relay: Option<Relay>,
+    pub(crate) traffic: Option<traffic::Status>,
+    pub(crate) denied: Option<Denied>,
+}
+
+impl Shards {
+    /// What the service runs as.
+    pub(crate) const fn roles(&self) -> &'static str {
+        match (&self.relay, &self.origin) {
+            (Some(_), Some(_)) => "relay and super-node",
+            (Some(_), None) => "relay",
+            (None, _) => "super-node",
+        }
+    }
+}
+
+/// Entries of the deny lists.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Denied {
+    pub(crate) contents: u64,
+    pub(crate) accounts: u64,
+    /// Contents of these accounts.
+    pub(crate) registered: u64,
+}
+
+/// The region of the node.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Region {
+    pub(crate) name: String,
+    pub(crate) set: bool,
+    pub(crate) listed: bool,
+}
+
+/// Published content of a super-node.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Origin {
+    pub(crate) contents: u64,
+    pub(crate) bytes: u64,
+}
+
+/// Cache statistics of a relay.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Relay {
+    pub(crate) cache: Cache,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) evictions: u64,
+}
+
+/// Size of the cache in bytes.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Cache {
+    pub(crate) bytes: u64,
+    pub(crate) capacity: u64,
+    pub(crate) pinned_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn missing_and_unknown_fields_are_accepted() {
+        let nat: Nat = serde_json::from_value(json!({ "state": "cone", "new": [1] })).unwrap();
+        assert_eq!((nat.state.as_str(), nat.reservations_wanted), ("cone", 0));
+        serde_json::from_value::<Overlay>(json!({})).unwrap();
+        serde_json::from_value::<Shards>(json!({ "phase": "serving" })).unwrap();
+    }
+}
