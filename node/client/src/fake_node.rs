@@ -6,6 +6,7 @@ use jsonrpsee::{
     RpcModule,
     server::{Server, ServerHandle},
 };
+use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -25,6 +26,15 @@ impl FakeNode {
         let server = Server::builder().build("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", server.local_addr().unwrap());
         Self { url, _server: Some(server.start(module)) }
+    }
+
+    /// Serves methods whose answers never change.
+    pub(super) async fn answering<const N: usize>(answers: [(&'static str, Value); N]) -> Self {
+        let mut module = RpcModule::new(());
+        for (method, answer) in answers {
+            module.register_method(method, move |_, (), _| answer.clone()).unwrap();
+        }
+        Self::start(module).await
     }
 
     /// Answers each request with an HTTP status.

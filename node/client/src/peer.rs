@@ -12,7 +12,6 @@ use sp_runtime::traits::Get as _;
 
 use super::{
     Error, node_key, print_line,
-    rpc::is_unknown_method,
     storage::{Change, Target, duration, target},
     submission::{OwnerArgs, Submission, parse_account},
     tx::Chain,
@@ -94,7 +93,8 @@ async fn bind(owner: &OwnerArgs) -> Result<(), Error> {
     let address = account.to_ss58check();
     let nonce = pallet_reputation::BindNonce::<Runtime>::hashed_key_for(&account);
     let nonce: u32 = chain.read(&nonce).await?.unwrap_or_default();
-    let NodeProof { key: H256(key), proof: H512(proof) } = prove(chain, &address, nonce).await?;
+    let NodeProof { key: H256(key), proof: H512(proof) } =
+        chain.rpc().call_recent("p2p_v1_bindProof", rpc_params![&address, nonce]).await?;
 
     let binding = pallet_reputation::Bound::<Runtime>::hashed_key_for(key);
     let binding: Option<pallet_reputation::BindingOf<Runtime>> = chain.read(&binding).await?;
@@ -164,18 +164,6 @@ fn next_step(
         Some(0) => Ok(pallet_reputation::Call::withdraw { key }),
         Some(left) => Err(left),
     }
-}
-
-/// Lets the node prove that it has its key.
-async fn prove(chain: &Chain, address: &str, nonce: u32) -> Result<NodeProof, Error> {
-    let proof = chain.rpc().request("p2p_v1_bindProof", rpc_params![address, nonce]).await;
-    proof.map_err(|error| match is_unknown_method(&error) {
-        true => Error::Argument(
-            "the node is older than this command: upgrade it, or use `nsn-node peer bind-proof`"
-                .to_owned(),
-        ),
-        false => chain.rpc().explain(error),
-    })
 }
 
 impl BindProof {

@@ -92,12 +92,16 @@ impl Rpc {
         method: &str,
         params: ArrayParams,
     ) -> Result<T, Error> {
-        self.request(method, params).await.map_err(|error| match is_unknown_method(&error) {
-            true => Error::Argument(format!(
-                "the node at {} is older than this command: update it, or name another node with --rpc",
-                self.url
-            )),
-            false => self.explain(error),
+        self.request(method, params).await.map_err(|error| match &error {
+            ClientError::Call(refusal)
+                if refusal.code() == METHOD_NOT_FOUND_CODE && !is_unsafe(refusal.code(), refusal.message()) =>
+            {
+                let url = &self.url;
+                Error::Argument(format!(
+                    "the node at {url} is older than this command: update it, or name another node with --rpc"
+                ))
+            }
+            _ => self.explain(error),
         })
     }
 
@@ -136,12 +140,6 @@ impl Rpc {
             },
         }
     }
-}
-
-/// Whether the node does not have the method: it is an older version.
-pub(super) fn is_unknown_method(error: &ClientError) -> bool {
-    matches!(error, ClientError::Call(refusal)
-        if refusal.code() == METHOD_NOT_FOUND_CODE && !is_unsafe(refusal.code(), refusal.message()))
 }
 
 /// Whether the node refuses a method to this client because it is unsafe. Substrate has no error
@@ -212,10 +210,9 @@ mod tests {
             .unwrap();
         let node = FakeNode::start(module).await;
         let rpc = node.rpc();
-        let refused = rpc.request::<()>("unsafe", rpc_params![]).await.unwrap_err();
-        assert!(!is_unknown_method(&refused));
-        assert!(matches!(rpc.explain(refused), Error::Unsafe));
-        let unknown = rpc.request::<()>("other", rpc_params![]).await.unwrap_err();
-        assert!(is_unknown_method(&unknown));
+        let refused =
+            async |method| rpc.call_recent::<()>(method, rpc_params![]).await.unwrap_err();
+        assert!(matches!(refused("unsafe").await, Error::Unsafe));
+        assert!(refused("other").await.to_string().contains("update it"));
     }
 }

@@ -6,12 +6,7 @@ use jsonrpsee::{core::ClientError, rpc_params};
 use nsn_relay::{Progress, Stage};
 
 use super::stage;
-use crate::{
-    Error,
-    api::PublishResult,
-    progress::Bar,
-    rpc::{Rpc, is_unknown_method},
-};
+use crate::{Error, api::PublishResult, progress::Bar, rpc::Rpc};
 
 /// Interval of progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -67,37 +62,21 @@ pub(super) enum Cancelled {
     Stopped,
     /// The node was not publishing the file: it had not begun, or it was done.
     NotRunning,
-    /// The node is an older version and goes on.
-    Continues {
-        /// Whether it still has to open the file in the inbox.
-        needs_file: bool,
-    },
     /// The node is not running any more.
     Unreachable,
-    /// The node did not answer in time.
+    /// The node did not answer in time, or its version cannot cancel.
     Unconfirmed,
 }
 
 /// Cancels the publication of the file `name`.
 pub(super) async fn cancel(rpc: &Rpc, name: &str) -> Cancelled {
-    let cancel = async {
-        match rpc.request("content_v1_cancelPublish", rpc_params![name]).await {
-            Ok(true) => Cancelled::Stopped,
-            Ok(false) => Cancelled::NotRunning,
-            Err(error) if is_unknown_method(&error) => {
-                let progress: Result<Option<Progress>, _> =
-                    rpc.request("content_v1_publishProgress", rpc_params![name]).await;
-                let is_open = matches!(&progress, Ok(Some(at)) if at.stage != Stage::Starting);
-                let is_done = matches!(&progress, Ok(None));
-                Cancelled::Continues { needs_file: !is_open && !is_done }
-            }
-            Err(error) => match rpc.explain(error) {
-                Error::Unreachable { .. } => Cancelled::Unreachable,
-                _ => Cancelled::Unconfirmed,
-            },
-        }
-    };
-    tokio::time::timeout(CANCEL_TIMEOUT, cancel).await.unwrap_or(Cancelled::Unconfirmed)
+    let cancel = rpc.call("content_v1_cancelPublish", rpc_params![name]);
+    match tokio::time::timeout(CANCEL_TIMEOUT, cancel).await {
+        Ok(Ok(true)) => Cancelled::Stopped,
+        Ok(Ok(false)) => Cancelled::NotRunning,
+        Ok(Err(Error::Unreachable { .. })) => Cancelled::Unreachable,
+        _ => Cancelled::Unconfirmed,
+    }
 }
 
 #[cfg(test)]
@@ -128,26 +107,16 @@ mod tests {
 
     #[tokio::test]
     async fn cancellation_states_whether_the_node_goes_on() {
-        let outcome = async |answer: Option<bool>, progress: Option<Progress>| {
-            let mut module = RpcModule::new(());
-            if let Some(answer) = answer {
-                module.register_method("content_v1_cancelPublish", move |_, (), _| answer).unwrap();
-            }
-            module.register_method("content_v1_publishProgress", move |_, (), _| progress).unwrap();
-            let node = FakeNode::start(module).await;
-            cancel(&node.rpc(), "film.mp4").await
-        };
-        assert_eq!(outcome(Some(true), None).await, Cancelled::Stopped);
-        assert_eq!(outcome(Some(false), None).await, Cancelled::NotRunning);
-        let storing = Progress { stage: Stage::Storing, done: 1, total: 2 };
-        for (progress, needs_file) in
-            [(Some(Progress::START), true), (Some(storing), false), (None, false)]
-        {
-            assert_eq!(outcome(None, progress).await, Cancelled::Continues { needs_file });
+        let answering =
+            |answer: bool| FakeNode::answering([("content_v1_cancelPublish", answer.into())]);
+        for (node, expected) in [
+            (answering(true).await, Cancelled::Stopped),
+            (answering(false).await, Cancelled::NotRunning),
+            (FakeNode::answering([]).await, Cancelled::Unconfirmed),
+            (FakeNode::refusing(429).await, Cancelled::Unconfirmed),
+            (FakeNode::stopped(), Cancelled::Unreachable),
+        ] {
+            assert_eq!(cancel(&node.rpc(), "film.mp4").await, expected);
         }
-        let cancelled = cancel(&FakeNode::stopped().rpc(), "film.mp4").await;
-        assert_eq!(cancelled, Cancelled::Unreachable);
-        let cancelled = cancel(&FakeNode::refusing(429).await.rpc(), "film.mp4").await;
-        assert_eq!(cancelled, Cancelled::Unconfirmed);
     }
 }

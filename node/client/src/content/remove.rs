@@ -14,7 +14,7 @@ use super::{
 use crate::{
     Error,
     api::RemovedContent,
-    rpc::{ClientArgs, Rpc, is_unknown_method},
+    rpc::{ClientArgs, Rpc},
     text::{count, escape, size},
 };
 
@@ -60,14 +60,8 @@ impl Remove {
 }
 
 async fn remove(rpc: &Rpc, id: ContentId) -> Result<RemovedContent, Error> {
-    let removed = rpc.request("content_v1_remove", rpc_params![&id]).await;
-    let removed: Option<RemovedContent> = removed.map_err(|error| {
-        if is_unknown_method(&error) {
-            Error::Argument("this node cannot remove content: update it".into())
-        } else {
-            rpc.explain(error)
-        }
-    })?;
+    let removed: Option<RemovedContent> =
+        rpc.call_recent("content_v1_remove", rpc_params![&id]).await?;
     removed.ok_or_else(|| Error::Argument(format!("this node has not published content {id}")))
 }
 
@@ -109,13 +103,5 @@ mod tests {
         let other = "cd".repeat(32).parse().unwrap();
         let error = remove(&node.rpc(), other).await.unwrap_err().to_string();
         assert!(error.contains("has not published"), "{error}");
-    }
-
-    #[tokio::test]
-    async fn older_node_is_named_as_the_reason() {
-        let node = FakeNode::start(RpcModule::new(())).await;
-        let id = "ab".repeat(32).parse().unwrap();
-        let error = remove(&node.rpc(), id).await.unwrap_err().to_string();
-        assert!(error.contains("update"), "{error}");
     }
 }

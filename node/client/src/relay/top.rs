@@ -237,12 +237,4 @@ mod tests {
         // The reason may be longer than a line of the terminal.
         assert!(lines[0].len() < 80 && lines[0].contains("trying again"), "{lines:?}");
     }
-
-    #[tokio::test]
-    async fn older_node_is_named_as_the_reason() {
-        let node = FakeNode::start(RpcModule::new(())).await;
-        let mut reader = Reader { rpc: node.rpc(), titles: HashMap::new() };
-        let error = reader.read().await.unwrap_err().to_string();
-        assert!(error.contains("update it"), "{error}");
-    }
 }

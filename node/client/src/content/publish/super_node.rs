@@ -230,17 +230,6 @@ fn after_interrupt(file: &Path, staged: Staged, cancelled: Cancelled) -> String 
                 "{file} was not being published; \"content list\" shows it if it was done before"
             )
         }
-        Cancelled::Continues { needs_file: false } => {
-            format!("the node goes on publishing {file}, since its version cannot cancel it")
-        }
-        Cancelled::Continues { needs_file: true } => {
-            let staged = staged.keep();
-            format!(
-                "the node will publish {file}, since its version cannot cancel it, unless you remove \
-                 {} now; otherwise remove that when it is done",
-                staged.display()
-            )
-        }
         Cancelled::Unreachable => {
             format!("{file} was not published: the node does not answer any more")
         }
@@ -301,8 +290,6 @@ mod tests {
             (Cancelled::NotRunning, false),
             (Cancelled::Unreachable, false),
             (Cancelled::Unconfirmed, true),
-            (Cancelled::Continues { needs_file: false }, false),
-            (Cancelled::Continues { needs_file: true }, true),
         ] {
             let staged = Staged::put(
                 &film,
