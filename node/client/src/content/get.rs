@@ -26,12 +26,9 @@ use super::{
 };
 use crate::{
     Error,
-    progress::Bar,
+    progress::{Bar, refreshing},
     text::{escape, size},
 };
-
-/// Interval between two updates of the progress.
-const REFRESH: Duration = Duration::from_millis(200);
 
 /// `content get`.
 #[derive(Debug, Args)]
@@ -283,15 +280,11 @@ async fn observe<T>(
     viewer: &Viewer,
     progress: &watch::Sender<Progress>,
     bar: &mut Bar,
-    mut work: impl Future<Output = T> + Unpin,
+    work: impl Future<Output = T> + Unpin,
 ) -> T {
     let stalled = viewer.stalled();
     let mut received = Received::default();
-    loop {
-        tokio::select! {
-            done = &mut work => return done,
-            () = tokio::time::sleep(REFRESH) => {}
-        }
+    let refresh = || {
         let progress = *progress.borrow();
         let done = received.position(progress, viewer.received());
         let stalled = stalled.borrow().clone();
@@ -302,7 +295,8 @@ async fn observe<T>(
             }
             None => bar.set(stage(progress.stage), done, progress.total),
         }
-    }
+    };
+    refreshing(work, refresh).await
 }
 
 /// Position in a download, including the received parts of shards that are not complete.

@@ -6,10 +6,12 @@ use jsonrpsee::{core::ClientError, rpc_params};
 use nsn_relay::{Progress, Stage};
 
 use super::stage;
-use crate::{Error, api::PublishResult, progress::Bar, rpc::Rpc};
-
-/// Interval of progress requests.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+use crate::{
+    Error,
+    api::PublishResult,
+    progress::{Bar, REFRESH},
+    rpc::Rpc,
+};
 
 /// Interval of attempts while the node's publication limit is reached.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,7 +45,7 @@ fn is_busy(error: &ClientError) -> bool {
 /// Shows the progress of the publication of `name`.
 pub(super) async fn show_progress(rpc: &Rpc, name: &str, bar: &mut Bar) -> Infallible {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(REFRESH).await;
         // A failed request is ignored: the publication returns the error.
         match rpc.request("content_v1_publishProgress", rpc_params![name]).await {
             Ok(Some(Progress { stage: Stage::Starting, .. }) | None) => {

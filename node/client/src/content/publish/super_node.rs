@@ -9,10 +9,7 @@ use std::{
 
 use jsonrpsee::rpc_params;
 use serde::Serialize;
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{
     super::{
@@ -29,16 +26,13 @@ use crate::{
     Error,
     api::PublishResult,
     print_remark,
-    progress::Bar,
+    progress::{Bar, refreshing},
     rpc::{ClientArgs, Rpc},
     text::{count, escape, size},
 };
 
 /// Timeout for publishing a file. Hours of video take minutes.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-
-/// Interval of progress while a file is copied.
-const COPY_REFRESH: Duration = Duration::from_millis(200);
 
 /// Maximum time until an interrupted copy ends; the disk may be stuck.
 const COPY_STOP: Duration = Duration::from_secs(2);
@@ -137,17 +131,14 @@ impl SuperNode {
             (item.name.clone(), Arc::clone(&item.material), Arc::clone(&copying));
         let mut staged =
             spawn_blocking(move || Staged::put(&file, &name, &material, &inbox, &shared));
-        loop {
-            tokio::select! {
-                staged = &mut staged => return staged.map_err(io::Error::other)?,
-                () = sleep(COPY_REFRESH) => {
-                    let done = copying.done.load(Ordering::Relaxed);
-                    if done > 0 {
-                        bar.set("copying", done, item.material.len());
-                    }
-                }
-                () = interrupt.received() => break,
+        let refresh = || {
+            if let done @ 1.. = copying.done.load(Ordering::Relaxed) {
+                bar.set("copying", done, item.material.len());
             }
+        };
+        tokio::select! {
+            staged = refreshing(&mut staged, refresh) => return staged.map_err(io::Error::other)?,
+            () = interrupt.received() => {}
         }
         copying.cancelled.store(true, Ordering::Relaxed);
         // Removes the copy.

@@ -4,7 +4,7 @@
 mod board;
 mod offers;
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
 use nsn_relay::{
     Progress,
@@ -13,7 +13,7 @@ use nsn_relay::{
 };
 use nsn_runtime::catalogue::MAX_BYTES;
 use serde::Serialize;
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 use super::{
     super::{interrupt::Interrupt, print_result, stage},
@@ -22,13 +22,10 @@ use super::{
 };
 use crate::{
     Error,
-    progress::Bar,
+    progress::{Bar, refreshing},
     rpc::Rpc,
     text::{escape, size},
 };
-
-/// Interval of the progress while a file is hashed.
-const REFRESH: Duration = Duration::from_millis(200);
 
 /// Publishes contents by offering them to storage nodes.
 pub(super) struct Uploader {
@@ -109,18 +106,12 @@ async fn hash(item: &Item<'_>, bar: &mut Bar) -> Result<LocalContent, Error> {
     let (sender, progress) = watch::channel(Progress::START);
     let material = Arc::clone(&item.material);
     let read = Arc::new(move |at, buffer: &mut [u8]| material.read_at(at, buffer));
-    let mut opening = pin!(LocalContent::open(read, item.material.len(), media_type, sender));
-    loop {
-        tokio::select! {
-            opened = &mut opening => {
-                return opened.map_err(|error| Error::Argument(error.to_string()));
-            }
-            () = sleep(REFRESH) => {
-                let progress = *progress.borrow();
-                bar.set(stage(progress.stage), progress.done, progress.total);
-            }
-        }
-    }
+    let opening = pin!(LocalContent::open(read, item.material.len(), media_type, sender));
+    let refresh = || {
+        let progress = *progress.borrow();
+        bar.set(stage(progress.stage), progress.done, progress.total);
+    };
+    refreshing(opening, refresh).await.map_err(|error| Error::Argument(error.to_string()))
 }
 
 #[cfg(test)]

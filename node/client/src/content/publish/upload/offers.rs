@@ -18,11 +18,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::board::{Board, Problem, Verdict};
 use crate::{
-    Error, api::StorageNode, content::nodes::storage_nodes, progress::Bar, rpc::Rpc, text::count,
+    Error,
+    api::StorageNode,
+    content::nodes::storage_nodes,
+    progress::{Bar, REFRESH},
+    rpc::Rpc,
+    text::count,
 };
-
-/// Interval of the progress.
-const REFRESH: Duration = Duration::from_millis(200);
 
 /// Interval at which a storage node is asked how much it has.
 const POLL: Duration = Duration::from_secs(1);
