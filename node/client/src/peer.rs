@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use jsonrpsee::rpc_params;
-use nsn_runtime::{AccountId, BlockNumber, Header, Runtime, RuntimeCall};
+use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sp_core::{H256, H512, Pair as _, crypto::Ss58Codec as _, ed25519};
@@ -12,9 +12,8 @@ use sp_runtime::traits::Get as _;
 
 use super::{
     Error, node_key, print_line,
-    storage::{Change, Target, duration, target},
+    storage::{Change, Target, binding_of, duration, target},
     submission::{OwnerArgs, Submission, parse_account},
-    tx::Chain,
 };
 
 /// Subcommands of `nsn-node peer`.
@@ -96,9 +95,7 @@ async fn bind(owner: &OwnerArgs) -> Result<(), Error> {
     let NodeProof { key: H256(key), proof: H512(proof) } =
         chain.rpc().call_recent("p2p_v1_bindProof", rpc_params![&address, nonce]).await?;
 
-    let binding = pallet_reputation::Bound::<Runtime>::hashed_key_for(key);
-    let binding: Option<pallet_reputation::BindingOf<Runtime>> = chain.read(&binding).await?;
-    if let Some(binding) = binding {
+    if let Some(binding) = binding_of(chain, &key).await? {
         return Err(Error::Argument(format!(
             "the key of this node is already bound to {}{}",
             binding.account.to_ss58check(),
@@ -125,8 +122,7 @@ async fn unbind(Change { peer, sign }: &Change) -> Result<(), Error> {
     let session = sign.connect().await?;
     let chain = &session.chain;
     let Target { peer, key } = target(chain.rpc(), *peer).await?;
-    let binding = pallet_reputation::Bound::<Runtime>::hashed_key_for(key);
-    let binding: Option<pallet_reputation::BindingOf<Runtime>> = chain.read(&binding).await?;
+    let binding = binding_of(chain, &key).await?;
     let binding =
         binding.ok_or_else(|| Error::Argument(format!("{peer} is bound to no account")))?;
     let address = binding.account.to_ss58check();
@@ -134,7 +130,7 @@ async fn unbind(Change { peer, sign }: &Change) -> Result<(), Error> {
         let text = format!("{peer} is bound to {address}, so only that account can unbind it");
         return Err(Error::Argument(text));
     }
-    let best: Header = chain.rpc().call("chain_getHeader", rpc_params![]).await?;
+    let best = chain.rpc().best_header().await?;
     let wait = |blocks| {
         let time = duration(blocks, chain.slot_ms());
         format!("{peer} stays bound for {time}; then the same command returns the deposit")

@@ -28,6 +28,7 @@ use super::{
     },
     submission::{Session, SignArgs, Submission},
     text::{count, size},
+    tx::Chain,
 };
 
 /// Time for which `storage register` waits until the node knows of its registration.
@@ -232,11 +233,16 @@ async fn check_super_node(rpc: &Rpc) -> Result<(), Error> {
     }
 }
 
+/// The binding of a node's key to an account, at the best block.
+pub(super) async fn binding_of(
+    chain: &Chain,
+    key: &[u8; 32],
+) -> Result<Option<pallet_reputation::BindingOf<Runtime>>, Error> {
+    chain.read(&pallet_reputation::Bound::<Runtime>::hashed_key_for(key)).await
+}
+
 async fn check_binding(session: &Session, peer: PeerId, key: &[u8; 32]) -> Result<(), Error> {
-    let binding = pallet_reputation::Bound::<Runtime>::hashed_key_for(key);
-    let binding: Option<pallet_reputation::BindingOf<Runtime>> =
-        session.chain.read(&binding).await?;
-    let owner = binding.map(|binding| binding.account);
+    let owner = binding_of(&session.chain, key).await?.map(|binding| binding.account);
     let signer = session.signer.as_ref().map(super::tx::Signer::account);
     match owner {
         None => Err(Error::Argument(format!(

@@ -19,17 +19,16 @@ use super::{
 };
 use crate::{
     Error,
-    inbox::leftovers::{Claim, incomplete_name},
+    inbox::leftovers::{Claim, FileGuard, incomplete_name},
 };
 
 /// A file in the inbox, removed on drop.
 #[derive(Debug)]
 pub(super) struct Staged {
-    path: PathBuf,
+    file: FileGuard,
     /// Name in the inbox.
     pub(super) name: String,
-    claim: Option<Claim>,
-    is_kept: bool,
+    claim: Claim,
 }
 
 impl Staged {
@@ -67,17 +66,19 @@ impl Staged {
             "" => "file",
             name => name,
         };
-        let hidden = Hidden::create(&original, material, inbox, &node, copying)?;
+        let hidden = create_hidden(&original, material, inbox, &node, copying)?;
         for name in candidates(name) {
             let path = inbox.join(&name);
-            match fs::OpenOptions::new().write(true).create_new(true).open(&path) {
+            match fs::File::create_new(&path) {
                 // Replaces the empty file, since not all file systems can rename without replacing.
                 Ok(_) => {
-                    let mut staged = Self { path, name, claim: None, is_kept: false };
-                    let claim = Claim::new(inbox, &staged.name);
-                    staged.claim = Some(claim.map_err(|error| unwritable(inbox, &node, error))?);
-                    hidden.rename(&staged.path)?;
-                    return Ok(staged);
+                    let file = FileGuard::new(path);
+                    let claim = Claim::new(inbox, &name)
+                        .map_err(|error| unwritable(inbox, &node, error))?;
+                    let path = file.path.display().to_string();
+                    fs::rename(&hidden.path, &file.path)
+                        .map_err(|source| Error::File { path, source })?;
+                    return Ok(Self { file, name, claim });
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(unwritable(inbox, &node, error)),
@@ -90,59 +91,32 @@ impl Staged {
     }
 
     /// Keeps the file, which the node still has to read, and returns its path.
-    pub(super) fn keep(mut self) -> PathBuf {
-        self.is_kept = true;
-        self.claim.take().into_iter().for_each(Claim::keep);
-        self.path.clone()
+    pub(super) fn keep(self) -> PathBuf {
+        self.claim.keep();
+        self.file.keep()
     }
 }
 
-impl Drop for Staged {
-    fn drop(&mut self) {
-        if !self.is_kept {
-            // If this fails, the operator finds the file in the inbox.
-            let _ = fs::remove_file(&self.path);
+/// Links or copies a file into the inbox, under a name that the node does not publish.
+fn create_hidden(
+    file: &Path,
+    material: &Material,
+    inbox: &Path,
+    node: &fs::Metadata,
+    copying: &Copying,
+) -> Result<FileGuard, Error> {
+    let hidden = FileGuard::new(inbox.join(incomplete_name()));
+    if material.is_file() {
+        let metadata = file.metadata().map_err(|error| unreadable(file, error))?;
+        let is_readable = may_read(node.uid(), node.gid(), &metadata);
+        if is_readable && fs::hard_link(file, &hidden.path).is_ok() {
+            return Ok(hidden);
         }
     }
-}
-
-/// A file in the inbox that the node does not publish yet, removed on drop.
-struct Hidden(PathBuf);
-
-impl Hidden {
-    fn create(
-        file: &Path,
-        material: &Material,
-        inbox: &Path,
-        node: &fs::Metadata,
-        copying: &Copying,
-    ) -> Result<Self, Error> {
-        let hidden = Self(inbox.join(incomplete_name()));
-        if material.is_file() {
-            let metadata = file.metadata().map_err(|error| unreadable(file, error))?;
-            let is_readable = may_read(node.uid(), node.gid(), &metadata);
-            if is_readable && fs::hard_link(file, &hidden.0).is_ok() {
-                return Ok(hidden);
-            }
-        }
-        let to = fs::OpenOptions::new().write(true).create_new(true).open(&hidden.0);
-        let to = to.map_err(|error| unwritable(inbox, node, error))?;
-        let path = format!("copying {} into {}", file.display(), inbox.display());
-        material.write(to, copying).map_err(|source| Error::File { path, source })?;
-        Ok(hidden)
-    }
-
-    fn rename(self, to: &Path) -> Result<(), Error> {
-        let renamed = fs::rename(&self.0, to);
-        renamed.map_err(|source| Error::File { path: to.display().to_string(), source })
-    }
-}
-
-impl Drop for Hidden {
-    fn drop(&mut self) {
-        // Fails after a rename.
-        let _ = fs::remove_file(&self.0);
-    }
+    let to = fs::File::create_new(&hidden.path).map_err(|error| unwritable(inbox, node, error))?;
+    let path = format!("copying {} into {}", file.display(), inbox.display());
+    material.write(to, copying).map_err(|source| Error::File { path, source })?;
+    Ok(hidden)
 }
 
 /// Whether a process of this user and group can read a file, as far as its mode tells.
@@ -234,7 +208,10 @@ mod tests {
 
         let staged = world.put(&film);
         assert_eq!(staged.name, "film-3.mp4");
-        assert_eq!(fs::metadata(&staged.path).unwrap().ino(), fs::metadata(&film).unwrap().ino());
+        assert_eq!(
+            fs::metadata(&staged.file.path).unwrap().ino(),
+            fs::metadata(&film).unwrap().ino()
+        );
         drop(staged);
         assert_eq!(world.names(), ["film-2.mp4", "film.mp4"]);
         assert_eq!(fs::read(&film).unwrap(), b"film.mp4");
@@ -249,8 +226,8 @@ mod tests {
         std::os::unix::fs::symlink(&target, &link).unwrap();
         let staged = world.put(&link);
         assert_eq!(staged.name, "Our holiday.mp4");
-        assert_eq!(fs::read(&staged.path).unwrap(), b"8f3a77c0");
-        assert!(fs::symlink_metadata(&staged.path).unwrap().is_file());
+        assert_eq!(fs::read(&staged.file.path).unwrap(), b"8f3a77c0");
+        assert!(fs::symlink_metadata(&staged.file.path).unwrap().is_file());
     }
 
     #[test]

@@ -32,12 +32,39 @@ fn hidden_name(start: &str) -> String {
     format!("{start}{:016x}.{}", rand::random::<u64>(), std::process::id())
 }
 
+/// Removes a file on drop, unless it is kept.
+#[derive(Debug)]
+pub(crate) struct FileGuard {
+    pub(crate) path: PathBuf,
+    is_kept: bool,
+}
+
+impl FileGuard {
+    pub(crate) const fn new(path: PathBuf) -> Self {
+        Self { path, is_kept: false }
+    }
+
+    /// Keeps the file, and returns its path.
+    pub(crate) fn keep(mut self) -> PathBuf {
+        self.is_kept = true;
+        self.path.clone()
+    }
+}
+
+impl Drop for FileGuard {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            // The file may have been renamed. Otherwise the node or its operator removes it.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
 /// Marks a file in the inbox as one that only this process publishes, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Claim {
-    path: PathBuf,
+    guard: FileGuard,
     file: fs::File,
-    is_kept: bool,
 }
 
 impl Claim {
@@ -48,7 +75,7 @@ impl Claim {
     pub(crate) fn new(inbox: &Path, name: &str) -> io::Result<Self> {
         let path = inbox.join(hidden_name(CLAIM));
         let file = fs::File::create_new(&path)?;
-        let mut claim = Self { path, file, is_kept: false };
+        let mut claim = Self { guard: FileGuard::new(path), file };
         // Some file systems have no locks.
         let _ = claim.file.try_lock();
         claim.file.write_all(name.as_bytes())?;
@@ -56,17 +83,8 @@ impl Claim {
     }
 
     /// Leaves the claimed file to the node, which removes it when it is not being published.
-    pub(crate) fn keep(mut self) {
-        self.is_kept = true;
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        if !self.is_kept {
-            // If this fails, the node removes it.
-            let _ = fs::remove_file(&self.path);
-        }
+    pub(crate) fn keep(self) {
+        self.guard.keep();
     }
 }
 
@@ -209,7 +227,7 @@ mod tests {
             names.sort();
             names
         };
-        let own = running.path.file_name().unwrap().to_str().unwrap();
+        let own = running.guard.path.file_name().unwrap().to_str().unwrap();
         let left = ["published.mp4", "by-hand.mp4", "running.mp4"];
         assert_eq!(world.names(), names(&[&left[..], &[claim("2").as_str(), own]].concat()));
         drop(running);
