@@ -12,7 +12,10 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::rpc::{ClientArgs, Rpc};
+use super::{
+    api::{RegisteredContent, RegistrationState, StoredContent},
+    rpc::{ClientArgs, Rpc},
+};
 
 /// The server, which stops when this is dropped.
 pub(super) struct FakeNode {
@@ -67,5 +70,34 @@ impl FakeNode {
     /// A client of this node.
     pub(super) fn rpc(&self) -> Rpc {
         Rpc::new(&self.args(), Duration::from_secs(10)).unwrap()
+    }
+}
+
+/// A film that the node has published.
+pub(super) fn stored_film(content_id: &str, name: &str) -> StoredContent {
+    StoredContent {
+        content_id: content_id.into(),
+        media_type: "video/mp4".into(),
+        total_len: 3_500_000,
+        shards: 4,
+        name: name.into(),
+        damaged_shards: 0,
+        published_ms: 0,
+    }
+}
+
+/// A film on the chain.
+pub(super) fn registered_film(content_id: &str, title: &str) -> RegisteredContent {
+    RegisteredContent {
+        number: 0,
+        content_id: content_id.into(),
+        title: title.into(),
+        media_type: "video/mp4".into(),
+        total_len: 3_500_000,
+        copies: 3,
+        publisher: sp_keyring::Sr25519Keyring::Bob.to_account_id(),
+        registered: 1,
+        ends: 100,
+        state: RegistrationState::Active,
     }
 }

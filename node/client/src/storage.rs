@@ -270,17 +270,13 @@ pub(super) fn duration(blocks: BlockNumber, slot_ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use jsonrpsee::RpcModule;
-
     use super::*;
     use crate::fake_node::FakeNode;
 
     #[tokio::test]
     async fn only_super_nodes_can_be_registered() {
         let check = async |status: Value| {
-            let mut module = RpcModule::new(());
-            module.register_method("relay_v1_status", move |_, (), _| status.clone()).unwrap();
-            let node = FakeNode::start(module).await;
+            let node = FakeNode::answering([("relay_v1_status", status)]).await;
             check_super_node(&node.rpc()).await
         };
         check(json!({ "origin": { "contents": 0 } })).await.unwrap();

@@ -154,48 +154,34 @@ fn unwritable(inbox: &Path, node: &fs::Metadata, error: io::Error) -> Error {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+    use crate::inbox::tests::names;
 
-    struct World {
+    pub(in crate::content) struct World {
         dir: tempfile::TempDir,
-        inbox: PathBuf,
+        pub(in crate::content) inbox: PathBuf,
     }
 
     impl World {
-        fn new() -> Self {
+        pub(in crate::content) fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
             let inbox = dir.path().join("inbox");
             fs::create_dir(&inbox).unwrap();
             Self { dir, inbox }
         }
 
-        fn file(&self, name: &str) -> PathBuf {
+        pub(in crate::content) fn file(&self, name: &str) -> PathBuf {
             let path = self.dir.path().join(name);
             fs::write(&path, name).unwrap();
             path
         }
 
-        fn put(&self, file: &Path) -> Staged {
-            Staged::put(
-                file,
-                file,
-                &Material::of(&[file]).unwrap(),
-                &self.inbox,
-                &Copying::default(),
-            )
-            .unwrap()
-        }
-
-        /// Names in the inbox, sorted.
-        fn names(&self) -> Vec<String> {
-            let entries = fs::read_dir(&self.inbox).unwrap();
-            let mut names: Vec<_> =
-                entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-            names.sort();
-            names
+        pub(in crate::content) fn put(&self, file: &Path) -> Staged {
+            let material = Material::of(&[file]).unwrap();
+            Staged::put(file, file, &material, &self.inbox, &Copying::default()).unwrap()
         }
     }
 
@@ -213,7 +199,7 @@ mod tests {
             fs::metadata(&film).unwrap().ino()
         );
         drop(staged);
-        assert_eq!(world.names(), ["film-2.mp4", "film.mp4"]);
+        assert_eq!(names(&world.inbox), ["film-2.mp4", "film.mp4"]);
         assert_eq!(fs::read(&film).unwrap(), b"film.mp4");
         assert!(!world.inbox.join("nowhere").exists(), "a link in the inbox is not followed");
     }
@@ -271,7 +257,7 @@ mod tests {
         let path = world.put(&world.file("film.mp4")).keep();
         assert_eq!(path, world.inbox.join("film.mp4"));
         // With the claim, by which the node knows that it may remove it.
-        assert_eq!(world.names().len(), 2);
+        assert_eq!(names(&world.inbox).len(), 2);
     }
 
     #[test]

@@ -181,27 +181,17 @@ fn id_before(digits: &str) -> Option<ContentId> {
 
 #[cfg(test)]
 mod tests {
-    use jsonrpsee::{RpcModule, types::Params};
+    use jsonrpsee::RpcModule;
+    use serde_json::json;
 
     use super::*;
-    use crate::{api::RegistrationState, fake_node::FakeNode};
+    use crate::fake_node::{FakeNode, registered_film, stored_film};
 
     /// A node that has published contents of these ids, named `film 0`, `film 1` and so on.
     async fn node(ids: &[String], announced: &[String]) -> FakeNode {
         let mut module = RpcModule::new(());
-        let contents: Vec<StoredContent> = ids
-            .iter()
-            .enumerate()
-            .map(|(index, id)| StoredContent {
-                content_id: id.clone(),
-                media_type: "video/mp4".into(),
-                total_len: 5,
-                shards: 1,
-                name: format!("film {index}"),
-                damaged_shards: 0,
-                published_ms: 0,
-            })
-            .collect();
+        let film = |(index, id): (usize, &String)| stored_film(id, &format!("film {index}"));
+        let contents: Vec<_> = ids.iter().enumerate().map(film).collect();
         module
             .register_method("content_v1_list", move |params, (), _| {
                 let (after, limit): (Option<String>, usize) = params.parse().unwrap();
@@ -209,30 +199,11 @@ mod tests {
                 rest.take(limit).cloned().collect::<Vec<_>>()
             })
             .unwrap();
-        let heard: Vec<AnnouncedContent> = announced
-            .iter()
-            .map(|id| AnnouncedContent {
-                content_id: id.clone(),
-                total_len: 5,
-                shards: 1,
-                by: "peer".into(),
-            })
-            .collect();
+        let heard = |id| json!({ "content_id": id, "total_len": 5, "shards": 1, "by": "peer" });
+        let heard: Vec<_> = announced.iter().map(heard).collect();
         module.register_method("content_v1_announced", move |_, (), _| heard.clone()).unwrap();
-        let on_chain = RegisteredContent {
-            number: 0,
-            content_id: "99".repeat(32),
-            title: "film".into(),
-            media_type: "video/mp4".into(),
-            total_len: 5,
-            copies: 3,
-            publisher: sp_keyring::Sr25519Keyring::Bob.to_account_id(),
-            registered: 1,
-            ends: 2,
-            state: RegistrationState::Active,
-        };
-        let on_chain = move |_: Params<'_>, (): &(), _: &_| vec![on_chain.clone()];
-        module.register_method("content_v1_registered", on_chain).unwrap();
+        let on_chain = json!([registered_film(&"99".repeat(32), "film")]);
+        module.register_method("content_v1_registered", move |_, (), _| on_chain.clone()).unwrap();
         FakeNode::start(module).await
     }
 

@@ -142,17 +142,18 @@ mod tests {
     use nsn_base::clock::unix_ms;
 
     use super::*;
-    use crate::{fake_node::FakeNode, slots::tests};
+    use crate::{
+        fake_node::{FakeNode, registered_film, stored_film},
+        slots::tests,
+    };
 
     fn content(digit: &str, name: &str, published_ms: u64, damaged_shards: u32) -> StoredContent {
+        let media_type = if name.ends_with("mp4") { "video/mp4" } else { "text/plain" }.into();
         StoredContent {
-            content_id: digit.repeat(64),
-            media_type: if name.ends_with("mp4") { "video/mp4" } else { "text/plain" }.into(),
-            total_len: 3_500_000,
-            shards: 4,
-            name: name.into(),
+            media_type,
             damaged_shards,
             published_ms,
+            ..stored_film(&digit.repeat(64), name)
         }
     }
 
@@ -160,15 +161,8 @@ mod tests {
     async fn registered_contents_are_read_in_pages() {
         let content = |number: u32| RegisteredContent {
             number,
-            content_id: "ab".repeat(32),
-            title: "film\n".into(),
-            media_type: "video/mp4".into(),
-            total_len: 3_500_000,
-            copies: 3,
-            publisher: sp_keyring::Sr25519Keyring::Bob.to_account_id(),
-            registered: 1,
-            ends: 100,
             state: RegistrationState::Retired,
+            ..registered_film(&"ab".repeat(32), "film\n")
         };
         let mut module = RpcModule::new(());
         let newest =

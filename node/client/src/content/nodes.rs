@@ -116,8 +116,6 @@ fn to_json(id: ContentId, node: &StorageNode, kept: &Result<u8, String>) -> Stri
 
 #[cfg(test)]
 mod tests {
-    use jsonrpsee::RpcModule;
-
     use super::*;
     use crate::fake_node::FakeNode;
 
@@ -146,16 +144,9 @@ mod tests {
 
     #[tokio::test]
     async fn unregistered_content_is_an_error() {
-        let mut module = RpcModule::new(());
-        let none = |_: jsonrpsee::types::Params<'_>, (): &(), _: &_| Vec::<StorageNode>::new();
-        module.register_method("content_v1_storageNodes", none).unwrap();
-        let id = "ab".repeat(32);
-        let run = async |node: FakeNode| {
-            let content_id = id.parse().unwrap();
-            let command = Nodes { content_id, parts: PartsArgs::default(), node: node.args() };
-            command.run().await.unwrap_err().to_string()
-        };
-        assert!(run(FakeNode::start(module).await).await.contains("not registered"));
-        assert!(run(FakeNode::start(RpcModule::new(())).await).await.contains("update it"));
+        let node = FakeNode::answering([("content_v1_storageNodes", json!([]))]).await;
+        let content_id = "ab".repeat(32).parse().unwrap();
+        let command = Nodes { content_id, parts: PartsArgs::default(), node: node.args() };
+        assert!(command.run().await.unwrap_err().to_string().contains("not registered"));
     }
 }

@@ -138,7 +138,7 @@ struct ReservedName(PathBuf);
 
 impl ReservedName {
     fn new(path: &Path) -> io::Result<Self> {
-        fs::OpenOptions::new().write(true).create_new(true).open(path)?;
+        fs::File::create_new(path)?;
         Ok(Self(path.to_owned()))
     }
 }
@@ -189,6 +189,7 @@ mod tests {
     use nsn_relay::{BlobId, ShardId, content::manifest::ShardEntry};
 
     use super::*;
+    use crate::inbox::tests::names;
 
     const SHARD: u32 = 64 * 1024;
 
@@ -223,14 +224,6 @@ mod tests {
 
         fn part(&self, name: &str) -> PathBuf {
             self.at(&format!("{name}.{}.part", self.manifest.id()))
-        }
-
-        fn names(&self) -> Vec<String> {
-            let entries = fs::read_dir(self.dir.path()).unwrap();
-            let mut names: Vec<_> =
-                entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-            names.sort();
-            names
         }
     }
 
@@ -277,12 +270,12 @@ mod tests {
         // Another download of the same name, started meanwhile.
         assert!(ReservedName::new(&world.at("film-3.mp4")).is_err());
         drop(download);
-        assert_eq!(world.names(), ["film-2.mp4", "film.mp4"]);
+        assert_eq!(names(world.dir.path()), ["film-2.mp4", "film.mp4"]);
 
         fs::write(world.at("film-2.mp4"), &world.bytes).unwrap();
         let Place::Complete(path) = world.place().await else { panic!("not recognised") };
         assert_eq!(path, world.at("film-2.mp4"));
-        assert_eq!(world.names(), ["film-2.mp4", "film.mp4"]);
+        assert_eq!(names(world.dir.path()), ["film-2.mp4", "film.mp4"]);
     }
 
     #[tokio::test]
@@ -296,6 +289,6 @@ mod tests {
         let download = new(world.place().await);
         assert_eq!(download.path, world.at("film.mp4"));
         drop(download);
-        assert_eq!(world.names().len(), 1, "the temporary file only");
+        assert_eq!(names(world.dir.path()).len(), 1, "the temporary file only");
     }
 }

@@ -151,48 +151,29 @@ fn has_ended(process: Pid) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::inbox::tests::{inbox, names};
 
-    struct World {
-        _dir: tempfile::TempDir,
-        inbox: Inbox,
-        /// Id of a process that has ended.
-        ended: u32,
+    /// Id of a process that has ended.
+    fn ended_process() -> u32 {
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        child.wait().unwrap();
+        child.id()
     }
 
-    impl World {
-        fn new() -> Self {
-            let dir = tempfile::tempdir().unwrap();
-            let inbox = Inbox::at(dir.path().join("inbox"));
-            inbox.open().unwrap();
-            let mut child = std::process::Command::new("true").spawn().unwrap();
-            child.wait().unwrap();
-            Self { _dir: dir, inbox, ended: child.id() }
-        }
-
-        fn write(&self, name: &str, text: &str) {
-            fs::write(self.inbox.0.join(name), text).unwrap();
-        }
-
-        /// Names in the inbox, sorted.
-        fn names(&self) -> Vec<String> {
-            let entries = fs::read_dir(&self.inbox.0).unwrap();
-            let mut names: Vec<_> =
-                entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-            names.sort();
-            names
-        }
+    fn write(inbox: &Inbox, name: &str, text: &str) {
+        fs::write(inbox.0.join(name), text).unwrap();
     }
 
     #[test]
     fn incomplete_files_of_killed_processes_are_removed() {
-        let world = World::new();
-        let (ended, running) = (world.ended, 1);
+        let (_dir, inbox) = inbox();
+        let (ended, running) = (ended_process(), 1);
         for name in [
             format!("{INCOMPLETE}0.{ended}"),
             format!("{INCOMPLETE}0.{}", std::process::id()),
             format!(".film.mp4.{ended}"),
         ] {
-            world.write(&name, "x");
+            write(&inbox, &name, "x");
         }
         let mut kept = [
             format!("{INCOMPLETE}0.{running}"),
@@ -202,40 +183,38 @@ mod tests {
             // A copy by a process in another container.
             format!(".locked.{ended}"),
         ];
-        kept.iter().for_each(|name| world.write(name, "x"));
-        let lock = fs::File::open(world.inbox.0.join(&kept[4])).unwrap();
+        kept.iter().for_each(|name| write(&inbox, name, "x"));
+        let lock = fs::File::open(inbox.0.join(&kept[4])).unwrap();
         lock.lock().unwrap();
-        world.inbox.remove_leftovers(|_| false);
+        inbox.remove_leftovers(|_| false);
         kept.sort();
-        assert_eq!(world.names(), kept);
+        assert_eq!(names(&inbox.0), kept);
     }
 
     #[test]
     fn only_abandoned_files_are_removed() {
-        let world = World::new();
+        let (_dir, inbox) = inbox();
         for name in ["killed.mp4", "published.mp4", "by-hand.mp4", "running.mp4"] {
-            world.write(name, "film");
+            write(&inbox, name, "film");
         }
-        let claim = |name| format!("{CLAIM}{name}.{}", world.ended);
-        world.write(&claim("1"), "killed.mp4");
-        world.write(&claim("2"), "published.mp4");
-        world.write(&claim("3"), "../inbox/by-hand.mp4");
-        let running = Claim::new(&world.inbox.0, "running.mp4").unwrap();
-        world.inbox.remove_leftovers(|name| name == "published.mp4");
-        let names = |with: &[&str]| {
-            let mut names: Vec<_> = with.iter().map(|name| (*name).to_owned()).collect();
-            names.sort();
-            names
-        };
+        let ended = ended_process();
+        let claim = |name| format!("{CLAIM}{name}.{ended}");
+        write(&inbox, &claim("1"), "killed.mp4");
+        write(&inbox, &claim("2"), "published.mp4");
+        write(&inbox, &claim("3"), "../inbox/by-hand.mp4");
+        let running = Claim::new(&inbox.0, "running.mp4").unwrap();
+        inbox.remove_leftovers(|name| name == "published.mp4");
         let own = running.guard.path.file_name().unwrap().to_str().unwrap();
-        let left = ["published.mp4", "by-hand.mp4", "running.mp4"];
-        assert_eq!(world.names(), names(&[&left[..], &[claim("2").as_str(), own]].concat()));
+        let mut left =
+            ["published.mp4", "by-hand.mp4", "running.mp4", &claim("2"), own].map(str::to_owned);
+        left.sort();
+        assert_eq!(names(&inbox.0), left);
         drop(running);
-        world.inbox.remove_leftovers(|_| false);
-        assert_eq!(world.names(), names(&left[1..]));
+        inbox.remove_leftovers(|_| false);
+        assert_eq!(names(&inbox.0), ["by-hand.mp4", "running.mp4"]);
         // The node takes care of a file that its command cannot wait for.
-        Claim::new(&world.inbox.0, "running.mp4").unwrap().keep();
-        world.inbox.remove_leftovers(|_| false);
-        assert_eq!(world.names(), ["by-hand.mp4"]);
+        Claim::new(&inbox.0, "running.mp4").unwrap().keep();
+        inbox.remove_leftovers(|_| false);
+        assert_eq!(names(&inbox.0), ["by-hand.mp4"]);
     }
 }

@@ -198,10 +198,7 @@ mod tests {
 
     #[tokio::test]
     async fn service_without_an_address_is_named() {
-        let mut module = RpcModule::new(());
-        let starting = json!({ "listen_addrs": [] });
-        module.register_method("relay_v1_status", move |_, (), _| starting.clone()).unwrap();
-        let node = FakeNode::start(module).await;
+        let node = FakeNode::answering([("relay_v1_status", json!({ "listen_addrs": [] }))]).await;
         let error = connect(&node.rpc()).await.err().unwrap().to_string();
         assert!(error.contains("does not listen"), "{error}");
     }

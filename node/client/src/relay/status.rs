@@ -112,7 +112,6 @@ fn describe(service: &Shards, advertised: Option<&[String]>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use jsonrpsee::RpcModule;
     use serde_json::json;
 
     use super::*;
@@ -180,13 +179,11 @@ mod tests {
 
     #[tokio::test]
     async fn older_node_has_a_status() {
-        let mut module = RpcModule::new(());
         let status = json!({
             "phase": "serving", "viewers": 0, "bytes_served": 0,
             "origin": { "contents": 2, "bytes": 5 }, "relay": null,
         });
-        module.register_method("relay_v1_status", move |_, (), _| status.clone()).unwrap();
-        let node = FakeNode::start(module).await;
+        let node = FakeNode::answering([("relay_v1_status", status)]).await;
         for json in [false, true] {
             run(&ClientArgs { json, ..node.args() }).await.unwrap();
         }

@@ -184,7 +184,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fake_node::FakeNode;
+    use crate::fake_node::{FakeNode, registered_film};
 
     #[tokio::test]
     async fn contents_are_shown_with_their_titles() {
@@ -205,12 +205,7 @@ mod tests {
         module
             .register_method("content_v1_registration", move |_, (), _| {
                 counter.fetch_add(1, Ordering::Relaxed);
-                json!({
-                    "number": 0, "content_id": "ab".repeat(32), "title": "Caminandes 3",
-                    "media_type": "video/mp4", "total_len": 5, "copies": 3,
-                    "publisher": sp_keyring::Sr25519Keyring::Bob.to_account_id(),
-                    "registered": 1, "ends": 100, "state": "active",
-                })
+                json!(registered_film(&"ab".repeat(32), "Caminandes 3"))
             })
             .unwrap();
         let node = FakeNode::start(module).await;

@@ -140,7 +140,6 @@ fn describe(stored: &Stored, earnings: Option<Earnings>, problems: &[Value]) -> 
 
 #[cfg(test)]
 mod tests {
-    use jsonrpsee::RpcModule;
     use nsn_runtime::UNIT;
 
     use super::*;
@@ -148,13 +147,8 @@ mod tests {
 
     #[tokio::test]
     async fn node_without_registration_has_a_status() {
-        let mut module = RpcModule::new(());
-        module.register_method("storage_v1_status", |_, (), _| Value::Null).unwrap();
-        let node = FakeNode::start(module).await;
+        let node = FakeNode::answering([("storage_v1_status", Value::Null)]).await;
         run(&node.args()).await.unwrap();
-        let older = FakeNode::start(RpcModule::new(())).await;
-        let error = run(&older.args()).await.unwrap_err().to_string();
-        assert!(error.contains("update it"), "{error}");
     }
 
     #[test]

@@ -248,7 +248,8 @@ fn describe(file: &Path, published: &PublishResult) -> String {
 mod tests {
     use std::fs;
 
-    use super::{super::super::material::Material, *};
+    use super::*;
+    use crate::content::inbox::tests::World;
 
     fn published() -> PublishResult {
         PublishResult {
@@ -272,27 +273,17 @@ mod tests {
 
     #[test]
     fn file_is_kept_for_a_node_that_needs_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let (film, inbox) = (dir.path().join("film.mp4"), dir.path().join("inbox"));
-        fs::write(&film, b"x").unwrap();
-        fs::create_dir(&inbox).unwrap();
+        let world = World::new();
+        let film = world.file("film.mp4");
         for (cancelled, is_kept) in [
             (Cancelled::Stopped, false),
             (Cancelled::NotRunning, false),
             (Cancelled::Unreachable, false),
             (Cancelled::Unconfirmed, true),
         ] {
-            let staged = Staged::put(
-                &film,
-                &film,
-                &Material::of(&[&film]).unwrap(),
-                &inbox,
-                &Copying::default(),
-            )
-            .unwrap();
-            let text = after_interrupt(&film, staged, cancelled);
+            let text = after_interrupt(&film, world.put(&film), cancelled);
             assert!(text.contains("film.mp4"), "{text}");
-            let removed = fs::remove_file(inbox.join("film.mp4"));
+            let removed = fs::remove_file(world.inbox.join("film.mp4"));
             assert_eq!(removed.is_ok(), is_kept, "{cancelled:?}");
         }
     }
