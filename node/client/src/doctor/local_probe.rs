@@ -3,12 +3,12 @@
 use std::{
     fs,
     io::{self, ErrorKind},
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::{Ipv6Addr, SocketAddr},
     os::unix::fs::MetadataExt,
     path::Path,
 };
 
-use libp2p::{Multiaddr, multiaddr::Protocol};
+use libp2p::Multiaddr;
 use nsn_p2p::nat::{Config as Nat, Strategy, TurnConfig, TurnEnabled};
 use socket2::{Domain, Socket, Type};
 
@@ -16,6 +16,7 @@ use super::{
     Settings,
     checks::{
         local::{LocalReport, Port, PortState},
+        socket,
         turn::{File, FileState, TurnSettings},
     },
 };
@@ -80,26 +81,16 @@ fn is_world_readable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|meta| meta.mode() & READABLE_BY_OTHERS != 0)
 }
 
-/// The socket address of a listen address, and whether it uses UDP.
-fn socket(addr: &Multiaddr) -> Option<(bool, SocketAddr)> {
-    let mut parts = addr.iter();
-    let ip: IpAddr = match parts.next()? {
-        Protocol::Ip4(ip) => ip.into(),
-        Protocol::Ip6(ip) => ip.into(),
-        _ => return None,
-    };
-    match parts.next()? {
-        Protocol::Udp(port) => Some((true, SocketAddr::new(ip, port))),
-        Protocol::Tcp(port) => Some((false, SocketAddr::new(ip, port))),
-        _ => None,
-    }
-}
-
 /// Examines a port. With `only_v6`, an IPv6 address leaves the port free for IPv4: the overlay has a
 /// socket for each family, and the shard service one for both.
 fn port(udp: bool, addr: SocketAddr, only_v6: bool, flag: &'static str) -> Port {
     let name = format!("{} {addr}", if udp { "UDP" } else { "TCP" });
-    Port { name, flag, state: state(bind(udp, addr, only_v6)) }
+    let state = match bind(udp, addr, only_v6) {
+        Ok(()) => PortState::Free,
+        Err(error) if error.kind() == ErrorKind::AddrInUse => PortState::Held,
+        Err(error) => PortState::Denied(error.to_string()),
+    };
+    Port { name, flag, state }
 }
 
 /// Binds a port and releases it again.
@@ -115,14 +106,6 @@ fn bind(udp: bool, addr: SocketAddr, only_v6: bool) -> io::Result<()> {
     }
     socket.bind(&addr.into())?;
     if udp { Ok(()) } else { socket.listen(1) }
-}
-
-fn state(bound: io::Result<()>) -> PortState {
-    match bound {
-        Ok(()) => PortState::Free,
-        Err(error) if error.kind() == ErrorKind::AddrInUse => PortState::Held,
-        Err(error) => PortState::Denied(error.to_string()),
-    }
 }
 
 #[cfg(test)]
@@ -181,14 +164,5 @@ mod tests {
         nat.turn.servers = vec!["turn:turn.example".parse().unwrap()];
         nat.turn.enabled = TurnEnabled::Never;
         assert!(turn(&nat).await.is_none(), "TURN is disabled");
-    }
-
-    #[test]
-    fn listen_addresses_are_parsed() {
-        let read = |text: &str| socket(&text.parse().unwrap());
-        let any = "0.0.0.0:9000".parse().unwrap();
-        assert_eq!(read("/ip4/0.0.0.0/udp/9000/quic-v1"), Some((true, any)));
-        assert_eq!(read("/ip4/0.0.0.0/tcp/9000"), Some((false, any)));
-        assert_eq!(read("/memory/1"), None);
     }
 }

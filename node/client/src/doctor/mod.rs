@@ -16,10 +16,11 @@ mod report;
 use std::{net::SocketAddr, process::ExitCode};
 
 use clap::Args;
+use serde_json::json;
 
 pub use self::health::Health;
 use self::{
-    checks::local,
+    checks::{local, sentence},
     report::{Finding, NodeInfo, Report, Verdict},
 };
 use super::{
@@ -64,7 +65,7 @@ impl Command {
     ) -> Result<ExitCode, Error> {
         let report = crate::run(self.examine(settings))?;
         // A closed pipe, as with `| head`, is not an error.
-        let _ = self.node.print(serde_json::json!(report), &report);
+        let _ = self.node.print(json!(report), &report);
         Ok(ExitCode::from(report.code()))
     }
 
@@ -92,13 +93,22 @@ impl Command {
 
     async fn without_node(&self, settings: Result<Settings, String>, why: &str) -> Report {
         let url = self.node.rpc_url.clone();
-        let mut findings: Vec<Finding> = vec![local::unreachable(&url, why)];
+        let says = format!("No node answers at {url}: {}", sentence(why));
+        let advice = "start the node, or pass the address that its log shows after \"Running JSON-RPC server\" with --rpc; the findings below were made without a node";
+        let mut findings = vec![
+            Finding::new("node", Verdict::Problem, says)
+                .advise(advice)
+                .facts(json!({ "url": url })),
+        ];
         match settings {
             Ok(settings) => {
-                findings.push(local::settings(Ok(())));
+                findings.push(Finding::new("settings", Verdict::Ok, "The settings are valid."));
                 findings.extend(local::findings(&local_probe::probe_machine(&settings).await));
             }
-            Err(why) => findings.push(local::settings(Err(why))),
+            Err(why) => findings.push(
+                Finding::new("settings", Verdict::Problem, sentence(&why))
+                    .advise("correct the setting: a node with these settings does not start"),
+            ),
         }
         Report::new(NodeInfo { url, ..NodeInfo::default() }, findings)
     }

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{
-    NodeView, sentence,
+    NodeView,
     traversal::{protocol, stun, why_no_mapping},
     turn::{self, TurnSettings},
 };
@@ -45,24 +45,6 @@ pub(in crate::doctor) enum PortState {
     Held,
     /// The operating system denies it; the reason.
     Denied(String),
-}
-
-/// The finding that no node answers.
-pub(in crate::doctor) fn unreachable(url: &str, why: &str) -> Finding {
-    Finding::new("node", Verdict::Problem, format!("No node answers at {url}: {}", sentence(why)))
-        .advise(
-            "start the node, or pass the address that its log shows after \"Running JSON-RPC server\" with --rpc; the findings below were made without a node",
-        )
-        .facts(json!({ "url": url }))
-}
-
-/// The finding on whether the settings are valid.
-pub(in crate::doctor) fn settings(read: Result<(), String>) -> Finding {
-    match read {
-        Ok(()) => Finding::new("settings", Verdict::Ok, "The settings are valid."),
-        Err(why) => Finding::new("settings", Verdict::Problem, sentence(&why))
-            .advise("correct the setting: a node with these settings does not start"),
-    }
 }
 
 /// All findings about this machine. They need valid settings.

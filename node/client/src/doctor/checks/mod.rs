@@ -12,6 +12,10 @@ mod tests;
 mod traversal;
 pub(super) mod turn;
 
+use std::net::{IpAddr, SocketAddr};
+
+use libp2p::{Multiaddr, multiaddr::Protocol};
+
 use crate::{
     doctor::{
         query::{Answers, RpcAnswer},
@@ -115,12 +119,23 @@ impl NodeView<'_> {
 
 /// The port of a listen address: `UDP 9000` for `/ip4/0.0.0.0/udp/9000/quic-v1`.
 fn port_of(addr: &str) -> Option<String> {
-    let mut parts = addr.split('/').skip(1);
-    let host = parts.next().filter(|host| ["ip4", "ip6"].contains(host));
-    host.and(parts.next())?;
-    let transport = parts.next().filter(|transport| ["udp", "tcp"].contains(transport))?;
-    let port: u16 = parts.next()?.parse().ok()?;
-    Some(format!("{} {port}", transport.to_uppercase()))
+    let (udp, addr) = socket(&addr.parse().ok()?)?;
+    Some(format!("{} {}", if udp { "UDP" } else { "TCP" }, addr.port()))
+}
+
+/// The socket address of a listen address, and whether it uses UDP.
+pub(super) fn socket(addr: &Multiaddr) -> Option<(bool, SocketAddr)> {
+    let mut parts = addr.iter();
+    let ip: IpAddr = match parts.next()? {
+        Protocol::Ip4(ip) => ip.into(),
+        Protocol::Ip6(ip) => ip.into(),
+        _ => return None,
+    };
+    match parts.next()? {
+        Protocol::Udp(port) => Some((true, SocketAddr::new(ip, port))),
+        Protocol::Tcp(port) => Some((false, SocketAddr::new(ip, port))),
+        _ => None,
+    }
 }
 
 /// The finding for a request without an answer.
@@ -147,7 +162,7 @@ fn unavailable<T>(check: &'static str, answer: &RpcAnswer<T>) -> Finding {
 }
 
 /// Formats a message as a sentence, with a capital letter and a full stop.
-fn sentence(text: &str) -> String {
+pub(super) fn sentence(text: &str) -> String {
     let text = text.trim().trim_end_matches('.');
     let mut letters = text.chars();
     let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();

@@ -22,6 +22,8 @@ const FEW_BREAKERS: u64 = 5;
 /// rate-limited.
 const MAX_LAG_SECS: u64 = 3600;
 
+const RAISE_LIMIT: &str = "raise overlay.peers.max_connections if the machine can handle more";
+
 pub(super) fn findings(node: &NodeView<'_>, breakers: &RpcAnswer<Vec<Breaker>>) -> Vec<Finding> {
     let mut findings = vec![peers(node)];
     findings.extend(listening(node));
@@ -43,7 +45,7 @@ fn peers(node: &NodeView<'_>) -> Finding {
         admission.inbound_limit,
         admission.outbound
     );
-    let full = |taken: u64, limit: u64| limit > 0 && taken >= limit;
+    let is_full = |taken: u64, limit: u64| limit > 0 && taken >= limit;
     let other_chain = overlay.refused.get("other_chain");
     let finding = if overlay.connected_peers == 0 && other_chain.is_some_and(|count| *count > 0) {
         let says =
@@ -58,17 +60,14 @@ fn peers(node: &NodeView<'_>) -> Finding {
         )
     } else {
         let says = format!("{}: {slots}.", count(overlay.connected_peers, "overlay peer"));
-        if full(overlay.connections, overlay.connection_limit) {
-            Finding::new(
-                "peers",
-                Verdict::Warning,
-                format!("{says} The connection limit is reached."),
-            )
-            .advise("raise overlay.peers.max_connections if the machine can handle more")
-        } else if full(admission.inbound, admission.inbound_limit) {
-            let says = format!("{says} The limit for inbound connections is reached.");
-            Finding::new("peers", Verdict::Warning, says)
-                .advise("raise overlay.peers.max_connections if the machine can handle more")
+        let full = |limit: &str| {
+            Finding::new("peers", Verdict::Warning, format!("{says} The {limit} is reached."))
+                .advise(RAISE_LIMIT)
+        };
+        if is_full(overlay.connections, overlay.connection_limit) {
+            full("connection limit")
+        } else if is_full(admission.inbound, admission.inbound_limit) {
+            full("limit for inbound connections")
         } else {
             Finding::new("peers", Verdict::Ok, says)
         }
@@ -111,8 +110,7 @@ fn admission(node: &NodeView<'_>) -> Finding {
                 "remove this node's own address from --overlay-bootnodes; if it is not there, another node uses a copy of this node's network key and needs its own",
             )
         } else if count_of("total") > 0 || count_of("outbound_reserve") > 0 {
-            Finding::new("admission", Verdict::Warning, says)
-                .advise("raise overlay.peers.max_connections if the machine can handle more")
+            Finding::new("admission", Verdict::Warning, says).advise(RAISE_LIMIT)
         } else if count_of("other_chain") > 0 {
             Finding::new("admission", Verdict::Note, says).advise(
                 "some peers are on another chain: check that --overlay-bootnodes and --chain match",

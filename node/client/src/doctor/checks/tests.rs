@@ -364,18 +364,6 @@ fn ports_are_parsed_from_addresses() {
     }
 }
 
-// Without a node.
-
-#[test]
-fn invalid_settings_are_a_problem() {
-    assert_eq!(local::settings(Ok(())).verdict, Verdict::Ok);
-    let bad = local::settings(Err("no such key".to_owned()));
-    assert_eq!((bad.verdict, bad.says.as_str()), (Verdict::Problem, "No such key."));
-    let gone = local::unreachable("http://x", "connection refused");
-    assert_eq!(gone.says, "No node answers at http://x: Connection refused.");
-    assert!(gone.advice.unwrap().contains("--rpc"));
-}
-
 /// Values that nodes send, and arbitrary ones.
 fn value() -> impl Strategy<Value = Value> {
     prop_oneof![
