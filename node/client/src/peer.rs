@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use jsonrpsee::rpc_params;
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use sp_core::{H256, H512, Pair as _, crypto::Ss58Codec as _, ed25519};
 use sp_runtime::traits::Get as _;
@@ -60,19 +60,12 @@ pub struct BindProof {
     json: bool,
 }
 
-/// Answer of `p2p_v1_bindProof`: the node's overlay key, and its signature.
+/// Arguments of `reputation.bindPeer`, as `p2p_v1_bindProof` returns them: the node's overlay key, and
+/// its signature.
 #[derive(Deserialize)]
 struct NodeProof {
     key: H256,
     proof: H512,
-}
-
-/// Arguments of `reputation.bindPeer`, as dApps pass them: `0x` and hexadecimal digits.
-#[derive(Debug, Serialize)]
-struct Proof {
-    key: String,
-    proof: String,
-    nonce: u32,
 }
 
 impl Command {
@@ -164,12 +157,12 @@ fn next_step(
 
 impl BindProof {
     fn run(&self) -> Result<(), Error> {
-        let proof = self.sign()?;
+        let NodeProof { key, proof } = self.sign()?;
         if self.json {
-            print_line(serde_json::json!(proof))?;
+            print_line(json!({ "key": key, "proof": proof, "nonce": self.nonce }))?;
         } else {
-            print_line(format_args!("key    {}", proof.key))?;
-            print_line(format_args!("proof  {}", proof.proof))?;
+            print_line(format_args!("key    {key:#x}"))?;
+            print_line(format_args!("proof  {proof:#x}"))?;
             print_line(
                 "submit reputation.bindPeer(key, proof) from the account; neither value is secret",
             )?;
@@ -177,15 +170,14 @@ impl BindProof {
         Ok(())
     }
 
-    fn sign(&self) -> Result<Proof, Error> {
+    fn sign(&self) -> Result<NodeProof, Error> {
         let genesis = node_key::parse_hex(&self.genesis)
             .map_err(|error| Error::Argument(format!("--genesis is not a block hash: {error}")))?;
         let pair = ed25519::Pair::from_seed(&node_key::read(&self.node_key_file)?);
         let key = pair.public().0;
         let payload =
             pallet_reputation_runtime_api::bind_payload(&genesis, &self.account, &key, self.nonce);
-        let hex = |bytes: &[u8]| format!("0x{}", hex::encode(bytes));
-        Ok(Proof { key: hex(&key), proof: hex(&pair.sign(&payload).0), nonce: self.nonce })
+        Ok(NodeProof { key: H256(key), proof: H512(pair.sign(&payload).0) })
     }
 }
 
@@ -215,11 +207,11 @@ mod tests {
         let zeros = "0".repeat(64);
         let proof = command(&zeros).sign().unwrap();
         let key = ed25519::Pair::from_seed(&[7; 32]).public();
-        assert_eq!(proof.key, format!("0x{}", hex::encode(key.0)));
-        assert!(proof.proof.starts_with("0x") && proof.proof.len() == 2 + 128, "{proof:?}");
+        assert_eq!(json!(proof.key), format!("0x{}", hex::encode(key.0)));
+        assert_eq!(json!(proof.proof), format!("0x{}", hex::encode(proof.proof)));
         let with_prefix = command(&format!("0x{zeros}")).sign().unwrap();
         assert_eq!(with_prefix.proof, proof.proof, "ed25519 signatures are deterministic");
-        let error = command("0x12").sign().unwrap_err().to_string();
+        let error = command("0x12").sign().err().unwrap().to_string();
         assert!(error.contains("--genesis is not a block hash"), "{error}");
     }
 }

@@ -12,7 +12,7 @@ use nsn_relay::{
     offer::LocalContent,
 };
 use nsn_runtime::catalogue::MAX_BYTES;
-use serde::Serialize;
+use serde_json::json;
 use tokio::sync::watch;
 
 use super::{
@@ -31,19 +31,6 @@ use crate::{
 pub(super) struct Uploader {
     pub(super) rpc: Rpc,
     pub(super) registrar: Registrar,
-}
-
-/// The JSON output for one file.
-#[derive(Serialize)]
-struct Report<'a> {
-    file: String,
-    content_id: &'a str,
-    media_type: &'a str,
-    total_len: u64,
-    /// Storage nodes that have it.
-    copies: u8,
-    /// Block from which they may delete it, unless somebody renews it.
-    ends: u32,
 }
 
 impl Uploader {
@@ -88,9 +75,11 @@ impl Uploader {
         offers::offer(&self.rpc, &content, copies, bar).await?;
         let (file, content_id) = (item.file.display().to_string(), id.to_string());
         let line = if item.is_quiet {
-            let (content_id, ends) = (&content_id, registered.ends);
-            let report = Report { file, content_id, media_type, total_len, copies, ends };
-            serde_json::json!(report).to_string()
+            let report = json!({
+                "file": file, "content_id": content_id, "media_type": media_type,
+                "total_len": total_len, "copies": copies, "ends": registered.ends,
+            });
+            report.to_string()
         } else {
             format!("published {} ({}, {copies} copies)", escape(&file), size(total_len))
         };
