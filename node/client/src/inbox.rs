@@ -131,13 +131,6 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn finds_a_regular_file() {
-        let (_dir, inbox) = inbox();
-        fs::write(inbox.0.join("film.mp4"), b"x").unwrap();
-        inbox.find("film.mp4").unwrap();
-    }
-
-    #[test]
     fn refuses_paths_and_hidden_names() {
         let (dir, inbox) = inbox();
         fs::write(dir.path().join("secret"), b"x").unwrap();

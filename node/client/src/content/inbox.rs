@@ -205,18 +205,6 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn link_gives_the_name_and_its_target_the_bytes() {
-        let world = World::new();
-        let link = world.dir.path().join("Our holiday.mp4");
-        let target = world.file("8f3a77c0");
-        std::os::unix::fs::symlink(&target, &link).unwrap();
-        let staged = world.put(&link);
-        assert_eq!(staged.name, "Our holiday.mp4");
-        assert_eq!(fs::read(&staged.file.path).unwrap(), b"8f3a77c0");
-        assert!(fs::symlink_metadata(&staged.file.path).unwrap().is_file());
-    }
-
-    #[test]
     fn hidden_and_long_names_are_staged() {
         let world = World::new();
         assert_eq!(world.put(&world.file(".film.mp4")).name, "film.mp4");

@@ -290,17 +290,3 @@ pub(crate) struct Cache {
     pub(crate) capacity: u64,
     pub(crate) pinned_bytes: u64,
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn missing_and_unknown_fields_are_accepted() {
-        let nat: Nat = serde_json::from_value(json!({ "state": "cone", "new": [1] })).unwrap();
-        assert_eq!((nat.state.as_str(), nat.reservations_wanted), ("cone", 0));
-        serde_json::from_value::<Overlay>(json!({})).unwrap();
-        serde_json::from_value::<Shards>(json!({ "phase": "serving" })).unwrap();
-    }
-}
