@@ -20,13 +20,8 @@ fn groups(bytes: &Bytes, outboard: &Outboard) -> Vec<(Group, Vec<Node>)> {
     let group = |index| {
         let at = u64::from(index * GROUP_LEN);
         let span = GroupSpan::covering(total, Some((at, at + 1))).unwrap();
-        let mut nodes = Vec::new();
-        for piece in Walk::new(&span) {
-            if let Piece::Node(at) = piece {
-                let hashes = outboard.node(at).unwrap()[..].try_into().unwrap();
-                nodes.push(Node { at, hashes });
-            }
-        }
+        let node = |at| Node { at, hashes: outboard.node(at).unwrap()[..].try_into().unwrap() };
+        let nodes = Walk::new(&span).filter_map(Piece::node).map(node).collect();
         let at = (index * GROUP_LEN) as usize;
         let bytes = bytes.slice(at..bytes.len().min(at + GROUP_LEN as usize));
         (Group { index, bytes }, nodes)

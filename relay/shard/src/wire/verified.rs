@@ -18,6 +18,7 @@
 
 mod outboard;
 
+use super::{Piece, Walk};
 use crate::content::{BlobId, MAX_BLOB_LEN};
 use bao_tree::{
     BaoTree, BlockSize, ChunkNum, ChunkRanges,
@@ -26,11 +27,9 @@ use bao_tree::{
         fsm::{ResponseDecoder, ResponseDecoderNext},
         outboard::PreOrderMemOutboard,
     },
-    iter::BaoChunk,
 };
 use bytes::Bytes;
 use iroh_io::AsyncStreamReader;
-pub use outboard::nodes_len;
 
 /// Length of a group: 16 KiB, the unit of verification. The last group of a blob may be shorter.
 pub const GROUP_LEN: u32 = 16 * 1024;
@@ -49,6 +48,11 @@ pub fn group_count(total: u32) -> u32 {
 /// Number of nodes above the groups of a blob of `total` bytes.
 pub fn node_count(total: u32) -> u32 {
     group_count(total).saturating_sub(1)
+}
+
+/// Length of the nodes above the groups of a blob of `total` bytes: 64 for each group but one.
+pub fn nodes_len(total: u32) -> u32 {
+    node_count(total).saturating_mul(u32::try_from(NODE_LEN).unwrap_or(u32::MAX))
 }
 
 /// Consecutive groups of a blob.
@@ -103,22 +107,13 @@ impl GroupSpan {
     /// Length of the encoded body: the groups and the nodes above them. Walks the tree, at most
     /// 2,047 steps.
     pub fn encoded_len(&self) -> u64 {
-        let ranges = self.ranges();
-        let steps = self.tree().ranges_pre_order_chunks_iter_ref(&ranges, 0);
-        let size = |step: BaoChunk<_>| match step {
-            BaoChunk::Parent { .. } => NODE_LEN,
-            BaoChunk::Leaf { size, .. } => size,
-        };
-        steps.map(size).map(|size| u64::try_from(size).unwrap_or(u64::MAX)).sum()
+        let nodes = Walk::new(self).filter_map(Piece::node).count();
+        u64::from(self.bytes()) + (nodes * NODE_LEN) as u64
     }
 
     /// Whether these groups prove the blob's length.
     pub fn proves_total(&self) -> bool {
         self.end == group_count(self.total)
-    }
-
-    fn tree(&self) -> BaoTree {
-        BaoTree::new(u64::from(self.total), BLOCK)
     }
 
     /// The range in bao's form, which is open-ended if it includes the last group.
@@ -160,8 +155,7 @@ impl Outboard {
     /// Assembles the outboard of a blob of `total` bytes from nodes that were verified one by one,
     /// in pre-order. `None` if their number is wrong.
     pub fn of_nodes(root: BlobId, total: u32, nodes: Bytes) -> Option<Self> {
-        let expected = usize::try_from(node_count(total)).ok()?.checked_mul(NODE_LEN)?;
-        (nodes.len() == expected).then_some(Self { root, total, nodes })
+        (nodes.len() == nodes_len(total) as usize).then_some(Self { root, total, nodes })
     }
 
     /// Length of the hashed blob.
@@ -176,34 +170,24 @@ impl Outboard {
 
     /// The node at a position in pre-order: the hashes of its children, 64 bytes.
     pub fn node(&self, at: u32) -> Option<Bytes> {
-        slice(&self.nodes, usize::try_from(at).ok()?.checked_mul(NODE_LEN)?, NODE_LEN)
+        let start = (at as usize).checked_mul(NODE_LEN)?;
+        Some(self.nodes.slice_ref(self.nodes.get(start..)?.get(..NODE_LEN)?))
     }
 }
 
 /// Encodes the body for `span` of `blob` without copying. Each piece is a 32-byte handle to a node
 /// or a group, at most 64 KiB of handles in total. `None` if blob, outboard and span do not match.
 pub fn encode(blob: &Bytes, outboard: &Outboard, span: &GroupSpan) -> Option<Vec<Bytes>> {
-    let total = usize::try_from(span.total).ok()?;
-    if blob.len() != total || outboard.total != span.total {
+    if blob.len() != span.total as usize || outboard.total != span.total {
         return None;
     }
-    let tree = span.tree();
-    let ranges = span.ranges();
-    let pieces = tree.ranges_pre_order_chunks_iter_ref(&ranges, 0).map(|step| match step {
-        BaoChunk::Parent { node, .. } => {
-            let at = usize::try_from(tree.pre_order_offset(node)?).ok()?.checked_mul(NODE_LEN)?;
-            slice(&outboard.nodes, at, NODE_LEN)
-        }
-        BaoChunk::Leaf { start_chunk, size, .. } => {
-            slice(blob, usize::try_from(start_chunk.to_bytes()).ok()?, size)
+    let pieces = Walk::new(span).map(|piece| match piece {
+        Piece::Node(at) => outboard.node(at),
+        Piece::Group(index) => {
+            Some(blob.slice_ref(blob.chunks(GROUP_LEN as usize).nth(index as usize)?))
         }
     });
     pieces.collect()
-}
-
-fn slice(bytes: &Bytes, at: usize, len: usize) -> Option<Bytes> {
-    let end = at.checked_add(len).filter(|end| *end <= bytes.len())?;
-    Some(bytes.slice(at..end))
 }
 
 /// A verified group of a blob.
@@ -256,7 +240,7 @@ impl<R: AsyncStreamReader> Decoder<R> {
     /// Creates a decoder of the body for `span` of blob `id`, read from `reader`.
     pub(super) fn new(id: BlobId, span: &GroupSpan, reader: R) -> Self {
         let root = blake3::Hash::from_bytes(id.0);
-        let tree = span.tree();
+        let tree = BaoTree::new(u64::from(span.total), BLOCK);
         let inner = ResponseDecoder::new(root, span.ranges(), tree, reader);
         Self { inner, tree, next: span.first }
     }
@@ -298,12 +282,8 @@ impl<R: AsyncStreamReader> Decoder<R> {
 
 fn node(tree: &BaoTree, parent: &Parent) -> Option<Node> {
     let at = u32::try_from(tree.pre_order_offset(parent.node)?).ok()?;
-    let mut hashes = [0; NODE_LEN];
-    let (left, right) = &parent.pair;
-    let both = left.as_bytes().iter().chain(right.as_bytes());
-    for (to, from) in hashes.iter_mut().zip(both) {
-        *to = *from;
-    }
+    let (left, right) = parent.pair;
+    let hashes = [*left.as_bytes(), *right.as_bytes()].as_flattened().try_into().ok()?;
     Some(Node { at, hashes })
 }
 

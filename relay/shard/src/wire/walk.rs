@@ -11,6 +11,16 @@ pub enum Piece {
     Group(u32),
 }
 
+impl Piece {
+    /// Its position, if it is a node.
+    pub(crate) fn node(self) -> Option<u32> {
+        match self {
+            Self::Node(at) => Some(at),
+            Self::Group(_) => None,
+        }
+    }
+}
+
 /// Iterates over the pieces of the body for a span.
 ///
 /// The leaves of the tree are groups: of `n` groups the left child has the largest power of two
@@ -57,45 +67,5 @@ impl Iterator for Walk {
             return Some(Piece::Node(node));
         }
         None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        noise::noise,
-        wire::{GROUP_LEN, Outboard, encode},
-    };
-    use bytes::Bytes;
-    use proptest::prelude::*;
-
-    proptest! {
-        #[test]
-        fn pieces_in_order_form_the_body(
-            groups in 1u32..70,
-            tail in 0u32..GROUP_LEN,
-            at: prop::sample::Index,
-            to: prop::sample::Index,
-        ) {
-            let total = (groups * GROUP_LEN - tail).max(1);
-            let blob = Bytes::from(noise(total as usize, u64::from(total)));
-            let outboard = Outboard::from_blob(&blob).unwrap();
-            let first = at.index(total as usize);
-            let end = first + 1 + to.index(total as usize - first);
-            let span = GroupSpan::covering(total, Some((first as u64, end as u64))).unwrap();
-            let mut body = Vec::new();
-            for piece in Walk::new(&span) {
-                match piece {
-                    Piece::Node(at) => body.extend(outboard.node(at).unwrap()),
-                    Piece::Group(index) => {
-                        let at = (index * GROUP_LEN) as usize;
-                        body.extend(&blob[at..blob.len().min(at + GROUP_LEN as usize)]);
-                    }
-                }
-            }
-            prop_assert_eq!(body.len() as u64, span.encoded_len());
-            prop_assert_eq!(body, encode(&blob, &outboard, &span).unwrap().concat());
-        }
     }
 }

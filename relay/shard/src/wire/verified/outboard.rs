@@ -1,6 +1,6 @@
 //! Outboards loaded from disk: verified once against the id, then used to verify groups.
 
-use super::{GROUP_LEN, GroupSpan, NODE_LEN, Outboard, group_count};
+use super::{GROUP_LEN, GroupSpan, Outboard, Piece, Walk, group_count};
 use crate::content::BlobId;
 use blake3::{
     Hasher,
@@ -8,63 +8,26 @@ use blake3::{
 };
 use bytes::Bytes;
 
-const HASH_LEN: usize = 32;
-
-/// Length of the nodes above the groups of a blob of `total` bytes: 64 for each group but one.
-pub fn nodes_len(total: u32) -> u32 {
-    let node = u32::try_from(NODE_LEN).unwrap_or(u32::MAX);
-    group_count(total).saturating_sub(1).saturating_mul(node)
-}
-
-/// A subtree of `groups` groups. If there is more than one, its root is node `at` of the outboard.
-#[derive(Clone, Copy)]
-struct Subtree {
-    at: usize,
-    groups: usize,
-}
-
-impl Subtree {
-    /// The left child has the largest power of two of groups that leaves some for the right one. In
-    /// pre-order a node is followed by all nodes of its left child, then all of its right child.
-    fn children(self) -> (Self, Self) {
-        let left = self.groups.next_power_of_two() / 2;
-        (
-            Self { at: self.at + 1, groups: left },
-            Self { at: self.at + left, groups: self.groups - left },
-        )
-    }
-}
-
 impl Outboard {
     /// Loads a stored outboard: the nodes of blob `id` of `total` bytes. `None` if they do not
     /// match the id exactly. Hashes each node once: 63 of them for 1 MiB, a few microseconds.
     pub fn checked(id: BlobId, total: u32, nodes: Bytes) -> Option<Self> {
-        GroupSpan::covering(total, None)?;
-        let outboard = Self { root: id, total, nodes };
-        let whole = outboard.whole()?;
-        if outboard.nodes.len() != usize::try_from(nodes_len(total)).ok()? {
-            return None;
-        }
-        // At most one entry per level and its sibling: 20 for the largest blob.
-        let mut open = Vec::new();
-        if whole.groups > 1 {
-            let (left, right) = outboard.hashes(whole.at)?;
-            if merge_subtrees_root(&left, &right, Mode::Hash).as_bytes() != &id.0 {
+        let span = GroupSpan::covering(total, None)?;
+        let outboard = Self::of_nodes(id, total, nodes)?;
+        // The hashes of the subtrees that the walk has yet to enter, the next one last.
+        let mut pending = vec![id.0];
+        for piece in Walk::new(&span) {
+            let expected = pending.pop()?;
+            let Piece::Node(at) = piece else { continue };
+            let (left, right) = outboard.hashes(at)?;
+            let hash = match at {
+                0 => merge_subtrees_root(&left, &right, Mode::Hash).into(),
+                _ => merge_subtrees_non_root(&left, &right, Mode::Hash),
+            };
+            if hash != expected {
                 return None;
             }
-            open.push((whole, left, right));
-        }
-        while let Some((parent, left, right)) = open.pop() {
-            let (left_child, right_child) = parent.children();
-            for (child, expected) in [(left_child, left), (right_child, right)] {
-                if child.groups > 1 {
-                    let (left, right) = outboard.hashes(child.at)?;
-                    if merge_subtrees_non_root(&left, &right, Mode::Hash) != expected {
-                        return None;
-                    }
-                    open.push((child, left, right));
-                }
-            }
+            pending.extend([right, left]);
         }
         Some(outboard)
     }
@@ -103,42 +66,26 @@ impl Outboard {
 
     /// Expected hash of group `index`, for a blob of several groups.
     fn leaf(&self, index: u32) -> Option<ChainingValue> {
-        let mut index = usize::try_from(index).ok()?;
-        let mut subtree = self.whole()?;
-        while subtree.groups > 1 {
-            let (left_hash, right_hash) = self.hashes(subtree.at)?;
-            let (left, right) = subtree.children();
-            let (child, hash) = if index < left.groups {
-                (left, left_hash)
-            } else {
-                index -= left.groups;
-                (right, right_hash)
-            };
-            if child.groups == 1 {
-                return (index == 0).then_some(hash);
-            }
-            subtree = child;
-        }
-        None
-    }
-
-    fn whole(&self) -> Option<Subtree> {
-        Some(Subtree { at: 0, groups: usize::try_from(group_count(self.total)).ok()? })
+        let start = u64::from(index) * u64::from(GROUP_LEN);
+        let span = GroupSpan::covering(self.total, Some((start, start + 1)))?;
+        let parent = Walk::new(&span).filter_map(Piece::node).last()?;
+        let (left, right) = self.hashes(parent)?;
+        // Groups are paired from the first on, and the last one is always a right child.
+        let is_left = index.is_multiple_of(2) && index + 1 < group_count(self.total);
+        Some(if is_left { left } else { right })
     }
 
     /// The two hashes of a node.
-    fn hashes(&self, at: usize) -> Option<(ChainingValue, ChainingValue)> {
-        let start = at.checked_mul(NODE_LEN)?;
-        let node = self.nodes.get(start..start.checked_add(NODE_LEN)?)?;
-        let (left, right) = node.split_at_checked(HASH_LEN)?;
-        Some((left.try_into().ok()?, right.try_into().ok()?))
+    fn hashes(&self, at: u32) -> Option<(ChainingValue, ChainingValue)> {
+        let node = self.node(at)?;
+        Some((*node.first_chunk()?, *node.last_chunk()?))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::noise::blob;
+    use crate::{noise::blob, wire::nodes_len};
     use proptest::prelude::*;
 
     fn len() -> impl Strategy<Value = usize> {

@@ -1,6 +1,7 @@
 //! Encoded bodies equal bao's, and decoding returns only valid groups.
 
 use super::*;
+use crate::noise::noise;
 use bao_tree::{ByteRanges, io::round_up_to_chunks, io::round_up_to_chunks_groups};
 use futures::FutureExt;
 use proptest::prelude::*;
@@ -8,15 +9,9 @@ use std::io;
 
 const GROUP: u64 = GROUP_LEN as u64;
 
-fn noise(len: u32) -> Bytes {
-    let mut bytes = vec![0; len as usize];
-    blake3::Hasher::new().update(&len.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes.into()
-}
-
 /// A blob with its id and outboard.
 fn blob(len: u32) -> (BlobId, Bytes, Outboard) {
-    let bytes = noise(len);
+    let bytes = Bytes::from(noise(len as usize, len.into()));
     let outboard = Outboard::from_blob(&bytes).unwrap();
     (BlobId::of(&bytes), bytes, outboard)
 }
