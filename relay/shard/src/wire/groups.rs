@@ -159,27 +159,6 @@ impl BodyReader {
         Ok(Some(part))
     }
 
-    /// Fills `into` as far as the stream allows and returns the number of bytes read.
-    async fn fill(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let mut filled = 0;
-        while let Some(rest) = into.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-            match self.piece(rest.len()).await {
-                Ok(None) => break,
-                Ok(Some(piece)) => {
-                    for (to, from) in rest.iter_mut().zip(&piece) {
-                        *to = *from;
-                    }
-                    filled += piece.len();
-                }
-                Err(error) => {
-                    self.error = Some(error);
-                    return Err(io::ErrorKind::Other.into());
-                }
-            }
-        }
-        Ok(filled)
-    }
-
     /// The error that stopped the decoder.
     fn failure(self) -> ExchangeError {
         let Self { length, received, .. } = self;
@@ -220,10 +199,7 @@ impl AsyncStreamReader for BodyReader {
     }
 
     async fn read<const L: usize>(&mut self) -> io::Result<[u8; L]> {
-        let mut bytes = [0; L];
-        match self.fill(&mut bytes).await? {
-            filled if filled == L => Ok(bytes),
-            _ => Err(io::ErrorKind::UnexpectedEof.into()),
-        }
+        let bytes = self.read_bytes(L).await?;
+        bytes.first_chunk().copied().ok_or(io::ErrorKind::UnexpectedEof.into())
     }
 }

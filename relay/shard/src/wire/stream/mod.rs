@@ -142,7 +142,7 @@ impl ResponseSender {
                 let _ = send.finish();
                 Ok(())
             }
-            Self::Overlay(send) => send.finish().await.map_err(|_| PeerGone),
+            Self::Overlay(send) => send.finish().await,
         }
     }
 
@@ -178,12 +178,9 @@ impl ResponseSender {
 impl RequestReceiver {
     /// Stops reading.
     pub fn stop(&mut self, code: Code) {
-        match self {
-            Self::Quic(receive) => {
-                let _ = receive.stop(code.into());
-            }
-            // The peer sends nothing more than its final acknowledgement.
-            Self::Overlay(_) => {}
+        // On a substream the peer sends nothing more than its final acknowledgement.
+        if let Self::Quic(receive) = self {
+            let _ = receive.stop(code.into());
         }
     }
 }
@@ -219,7 +216,8 @@ impl ResponseReader {
         Self(Kind::Overlay(Box::new(substream::ClientStream::request(substream, frame).await)))
     }
 
-    /// Reads the next available bytes, at most `max`; `None` at the end.
+    /// Reads the next available bytes, at most `max`; `None` at the end. After a call that was
+    /// cancelled, the response must not be read any further.
     ///
     /// # Errors
     /// If the peer reset the stream, or the connection broke.
@@ -251,12 +249,9 @@ impl ResponseReader {
 
     /// Cancels the response.
     pub fn stop(&mut self, code: Code) {
-        match &mut self.0 {
-            Kind::Quic(receive) => {
-                let _ = receive.stop(code.into());
-            }
-            // Dropping the substream closes it, which has the same effect.
-            Kind::Overlay(_) => {}
+        // Dropping a substream closes it, which has the same effect.
+        if let Kind::Quic(receive) = &mut self.0 {
+            let _ = receive.stop(code.into());
         }
     }
 }

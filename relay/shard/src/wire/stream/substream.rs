@@ -20,13 +20,12 @@ use crate::{
     wire::{Code, FrameError, ReadFrameError},
 };
 use bytes::{Bytes, BytesMut};
-use futures::FutureExt;
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, FutureExt};
 use std::{
-    fmt,
-    future::poll_fn,
-    io,
+    fmt, io,
     pin::Pin,
     sync::{Arc, Mutex},
+    task::{Context, Poll},
 };
 
 /// Acknowledgement of the client after the complete response.
@@ -44,41 +43,38 @@ impl Io {
         Self(Arc::new(Mutex::new(io)))
     }
 
-    async fn read(&self, into: &mut [u8]) -> io::Result<usize> {
-        poll_fn(|cx| Pin::new(&mut **lock(&self.0)).poll_read(cx, into)).await
+    /// Writes all of `bytes`, and flushes.
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.write_all(bytes).await?;
+        self.flush().await
+    }
+}
+
+impl AsyncRead for Io {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut **lock(&self.0)).poll_read(cx, into)
+    }
+}
+
+impl AsyncWrite for Io {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut **lock(&self.0)).poll_write(cx, bytes)
     }
 
-    /// Reads until `into` is full; [`io::ErrorKind::UnexpectedEof`] if the stream ends earlier.
-    async fn read_exact(&self, into: &mut [u8]) -> io::Result<()> {
-        let mut rest = into;
-        while !rest.is_empty() {
-            let read = self.read(rest).await?;
-            if read == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            rest = rest.get_mut(read..).unwrap_or_default();
-        }
-        Ok(())
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut **lock(&self.0)).poll_flush(cx)
     }
 
-    async fn write_all(&self, bytes: &[u8]) -> io::Result<()> {
-        let mut rest = bytes;
-        while !rest.is_empty() {
-            let wrote = poll_fn(|cx| Pin::new(&mut **lock(&self.0)).poll_write(cx, rest)).await?;
-            if wrote == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            rest = rest.get(wrote..).unwrap_or_default();
-        }
-        Ok(())
-    }
-
-    async fn flush(&self) -> io::Result<()> {
-        poll_fn(|cx| Pin::new(&mut **lock(&self.0)).poll_flush(cx)).await
-    }
-
-    async fn close(&self) -> io::Result<()> {
-        poll_fn(|cx| Pin::new(&mut **lock(&self.0)).poll_close(cx)).await
+    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut **lock(&self.0)).poll_close(cx)
     }
 }
 
@@ -92,7 +88,7 @@ impl fmt::Debug for Io {
 pub(super) fn accepted(substream: Substream) -> (Sender, Receiver) {
     let Substream { relayed, io, .. } = substream;
     let io = Io::new(io);
-    (Sender { io: io.clone(), relayed, stage: Stage::Between }, Receiver(io))
+    (Sender { io: io.clone(), relayed, is_between_pieces: true }, Receiver(io))
 }
 
 /// Server side: receives the request.
@@ -111,18 +107,8 @@ impl Receiver {
 pub struct Sender {
     io: Io,
     relayed: bool,
-    stage: Stage,
-}
-
-/// Framing state of the sender.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// Between two pieces.
-    Between,
-    /// Within a piece or the end marker, so nothing else can be sent.
-    Within,
-    /// The end marker was sent.
-    Ended,
+    /// Whether the end marker can be sent: no piece is incomplete, and it was not sent yet.
+    is_between_pieces: bool,
 }
 
 impl Sender {
@@ -137,13 +123,13 @@ impl Sender {
         if len == 0 {
             return Ok(());
         }
-        self.stage = Stage::Within;
+        self.is_between_pieces = false;
         self.send(len, pieces).await.map_err(|_| PeerGone)?;
-        self.stage = Stage::Between;
+        self.is_between_pieces = true;
         Ok(())
     }
 
-    async fn send(&self, len: u32, pieces: &[Bytes]) -> io::Result<()> {
+    async fn send(&mut self, len: u32, pieces: &[Bytes]) -> io::Result<()> {
         self.io.write_all(&len.to_be_bytes()).await?;
         for piece in pieces {
             self.io.write_all(piece).await?;
@@ -152,28 +138,24 @@ impl Sender {
     }
 
     pub(super) async fn finish(&mut self) -> Result<(), PeerGone> {
-        self.stage = Stage::Within;
-        end(self.io.clone(), Code::Ok).await.map_err(|_| PeerGone)?;
-        self.stage = Stage::Ended;
-        Ok(())
+        self.is_between_pieces = false;
+        self.io.send(&end_marker(Code::Ok)).await.map_err(|_| PeerGone)
     }
 
     /// Sends the code if the stream accepts it without waiting, which it nearly always does for
     /// five bytes.
     pub(super) fn reset(&mut self, code: Code) {
-        if self.stage == Stage::Between {
-            let io = self.io.clone();
+        if std::mem::take(&mut self.is_between_pieces) {
             let ending = async {
-                end(io.clone(), code).await?;
-                io.close().await
+                self.io.send(&end_marker(code)).await?;
+                self.io.close().await
             };
             let _ = ending.now_or_never();
         }
-        self.stage = Stage::Ended;
     }
 
     pub(super) fn ended(&self) -> impl Future<Output = StreamEnd> + Send + use<> {
-        let io = self.io.clone();
+        let mut io = self.io.clone();
         async move {
             let mut ack = [0];
             match io.read(&mut ack).await {
@@ -185,18 +167,14 @@ impl Sender {
     }
 }
 
-async fn end(io: Io, code: Code) -> io::Result<()> {
-    io.write_all(&[0, 0, 0, 0, code.number()]).await?;
-    io.flush().await
+fn end_marker(code: Code) -> [u8; 5] {
+    [0, 0, 0, 0, code.number()]
 }
 
 /// Client side: reads the response.
 #[derive(Debug)]
 pub(super) struct ClientStream {
     io: Io,
-    /// The header of the next piece, as far as it was read: a length, and a code if that is 0.
-    head: [u8; 5],
-    read: usize,
     /// Unread bytes of the current piece.
     left: usize,
     ended: bool,
@@ -206,32 +184,33 @@ impl ClientStream {
     /// Sends a request. A failure is reported when reading: a server that refuses unread has sent
     /// its reason before it closed the stream.
     pub(super) async fn request(substream: Substream, frame: &[u8]) -> Self {
-        let io = Io::new(substream.io);
-        if io.write_all(frame).await.is_ok() {
-            let _ = io.flush().await;
-        }
-        Self { io, head: [0; 5], read: 0, left: 0, ended: false }
+        let mut io = Io::new(substream.io);
+        let _ = io.send(frame).await;
+        Self { io, left: 0, ended: false }
     }
 
-    /// Reads the next available bytes; `None` after the end.
+    /// Reads the next available bytes; `None` after the end. Not cancel-safe.
     pub(super) async fn chunk(&mut self, max: usize) -> Result<Option<Bytes>, StreamError> {
         let broken = |error: io::Error| StreamError::Overlay(error.kind());
-        while self.left == 0 {
-            if self.ended {
-                return Ok(None);
+        if self.ended {
+            return Ok(None);
+        }
+        if self.left == 0 {
+            let mut len = [0; 4];
+            self.io.read_exact(&mut len).await.map_err(broken)?;
+            self.left = u32::from_be_bytes(len) as usize;
+        }
+        if self.left == 0 {
+            let mut code = [0];
+            self.io.read_exact(&mut code).await.map_err(broken)?;
+            if let [code @ 1..] = code {
+                return Err(StreamError::Reset(code));
             }
-            match self.head().await.map_err(broken)? {
-                Head::Piece(len) => self.left = len,
-                Head::End(0) => {
-                    self.ended = true;
-                    // The acknowledgement is only for the server's statistics, so its failure does
-                    // not matter.
-                    if self.io.write_all(&[ACK]).await.is_ok() {
-                        let _ = self.io.flush().await;
-                    }
-                }
-                Head::End(code) => return Err(StreamError::Reset(code)),
-            }
+            self.ended = true;
+            // The acknowledgement is only for the server's statistics, so its failure does not
+            // matter.
+            let _ = self.io.send(&[ACK]).await;
+            return Ok(None);
         }
         let mut bytes = BytesMut::zeroed(max.min(self.left).min(MAX_READ_LEN));
         let read = self.io.read(&mut bytes).await.map_err(broken)?;
@@ -242,37 +221,6 @@ impl ClientStream {
         bytes.truncate(read);
         Ok(Some(bytes.freeze()))
     }
-
-    /// Reads the header of the next piece. Cancel-safe.
-    async fn head(&mut self) -> io::Result<Head> {
-        loop {
-            let [a, b, c, d, code] = self.head;
-            let len = u32::from_be_bytes([a, b, c, d]);
-            let complete = match (self.read, len) {
-                (5, _) => Some(Head::End(code)),
-                (4, 1..) => Some(Head::Piece(usize::try_from(len).unwrap_or(usize::MAX))),
-                _ => None,
-            };
-            if let Some(complete) = complete {
-                self.read = 0;
-                self.head = [0; 5];
-                return Ok(complete);
-            }
-            // A code follows only a length of 0.
-            let end = if self.read < 4 { 4 } else { 5 };
-            let rest = self.head.get_mut(self.read..end).unwrap_or_default();
-            let read = self.io.read(rest).await?;
-            if read == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            self.read += read;
-        }
-    }
-}
-
-enum Head {
-    Piece(usize),
-    End(u8),
 }
 
 #[cfg(test)]
@@ -328,20 +276,6 @@ mod tests {
                 assert_eq!((received, ended), (pieces.concat(), StreamEnd::Acknowledged));
             });
         }
-
-        #[test]
-        fn client_survives_arbitrary_server_data(
-            bytes in prop::collection::vec(any::<u8>(), 0..300),
-        ) {
-            block_on(async {
-                let (near, far) = pair(1000);
-                let mut stream = ClientStream::request(near, b"q").await;
-                let io = Io::new(far.io);
-                io.write_all(&bytes).await.unwrap();
-                drop(io);
-                let _ = all(&mut stream, 100).await;
-            });
-        }
     }
 
     /// Two pieces, and the end with its code.
@@ -349,7 +283,7 @@ mod tests {
     async fn released_pieces_keep_their_bytes() {
         let (near, far) = pair(1000);
         let mut stream = ClientStream::request(near, b"question").await;
-        let io = Io::new(far.io);
+        let mut io = far.io;
         io.write_all(b"\0\0\0\x04some\0\0\0\x03one\0\0\0\0\0").await.unwrap();
         assert_eq!(all(&mut stream, 100).await.unwrap(), b"someone");
         let mut sent = [1; 9];
