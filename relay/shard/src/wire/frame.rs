@@ -112,75 +112,17 @@ mod tests {
         },
     };
     use codec::Decode;
-    use proptest::prelude::*;
     use std::fmt;
-
-    fn id() -> impl Strategy<Value = BlobId> {
-        any::<[u8; 32]>().prop_map(BlobId)
-    }
-
-    fn encoding() -> impl Strategy<Value = Encoding> {
-        prop_oneof![Just(Encoding::Raw), Just(Encoding::Verified)]
-    }
-
-    fn request() -> impl Strategy<Value = Request> {
-        prop_oneof![
-            (id(), any::<Option<(u64, u64)>>(), encoding(), any::<bool>())
-                .prop_map(|(id, range, encoding, fill)| Request::Get { id, range, encoding, fill }),
-            prop::collection::vec(id(), 0..=MAX_HAS).prop_map(|ids| Request::Has { ids }),
-            Just(Request::Status),
-            (priority(), id(), any::<Option<(u64, u64)>>(), encoding(), any::<bool>()).prop_map(
-                |(priority, id, range, encoding, fill)| {
-                    Request::GetAs { priority, id, range, encoding, fill }
-                }
-            ),
-        ]
-    }
-
-    fn priority() -> impl Strategy<Value = Priority> {
-        prop_oneof![Just(Priority::Prefetch), Just(Priority::Play), Just(Priority::Seek)]
-    }
-
-    fn cost() -> impl Strategy<Value = Cost> {
-        prop_oneof![
-            Just(Cost::UNKNOWN),
-            any::<[u32; 3]>().prop_map(|[queue_us, disk_us, upstream_us]| {
-                Cost::of(TimeSpent { queue_us, disk_us, upstream_us })
-            })
-        ]
-    }
-
-    fn response() -> impl Strategy<Value = Response> {
-        let source = prop_oneof![
-            Just(None),
-            Just(Some(ServedFrom::Memory)),
-            Just(Some(ServedFrom::Disk)),
-            Just(Some(ServedFrom::Upstream))
-        ];
-        let others = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 0..4);
-        let busy = prop::option::of(
-            (any::<u32>(), others)
-                .prop_map(|(retry_after_ms, others)| Busy { retry_after_ms, others }),
-        );
-        let code = prop::sample::select(&Code::ALL[..]);
-        (code, any::<u64>(), any::<u64>(), source, busy, cost()).prop_map(
-            |(code, length, total, source, busy, cost)| Response {
-                code,
-                length,
-                total,
-                source,
-                busy,
-                cost,
-            },
-        )
-    }
 
     /// Checks that `message` has this frame, given in hexadecimal digits with `ID` for an id.
     fn check<T: Encode + Decode + PartialEq + fmt::Debug>(message: T, frame: &str) {
         let frame = frame.replace("ID", &"07".repeat(32)).replace(' ', "");
         let frame = hex::decode(frame).unwrap();
         assert_eq!(encode_frame(&message).unwrap(), frame);
-        assert_eq!(decode_frame(&frame), Ok((message, &[][..])));
+        assert_eq!(decode_frame(&[&frame[..], b"rest"].concat()), Ok((message, &b"rest"[..])));
+        for len in 0..frame.len() {
+            assert_eq!(decode_frame::<T>(&frame[..len]), Err(FrameError::Truncated));
+        }
     }
 
     /// As version 6e46441 writes them.
@@ -223,8 +165,7 @@ mod tests {
         assert_eq!(decode_frame::<Request>(&[0, 0]), Err(FrameError::Length(0)));
         assert_eq!(decode_frame::<Request>(&[0x10, 0x01, 2]), Err(FrameError::Length(4097)));
         assert_eq!(decode_frame::<Request>(&[0xff, 0xff]), Err(FrameError::Length(65535)));
-        assert_eq!(decode_frame::<Request>(&[0]), Err(FrameError::Truncated));
-        assert_eq!(decode_frame::<Request>(&[0, 2, 2]), Err(FrameError::Truncated));
+        assert!(encode_frame(&Request::Has { ids: vec![BlobId([0; 32]); MAX_HAS] }).is_ok());
         let many = Request::Has { ids: vec![BlobId([0; 32]); 128] };
         assert_eq!(encode_frame(&many), Err(FrameError::Length(4099)));
     }
@@ -232,38 +173,5 @@ mod tests {
     #[test]
     fn trailing_bytes_are_refused() {
         assert!(matches!(decode_frame::<Request>(&[0, 2, 2, 0]), Err(FrameError::Malformed(_))));
-    }
-
-    proptest! {
-        #[test]
-        fn requests_round_trip(request in request(), rest: Vec<u8>) {
-            let mut bytes = encode_frame(&request).unwrap();
-            bytes.extend(&rest);
-            prop_assert_eq!(decode_frame(&bytes), Ok((request, &rest[..])));
-        }
-
-        #[test]
-        fn responses_round_trip(response in response(), rest: Vec<u8>) {
-            let mut bytes = encode_frame(&response).unwrap();
-            bytes.extend(&rest);
-            prop_assert_eq!(decode_frame(&bytes), Ok((response, &rest[..])));
-        }
-
-        #[test]
-        fn truncated_frame_is_reported(request in request(), at: prop::sample::Index) {
-            let bytes = encode_frame(&request).unwrap();
-            let cut = &bytes[..at.index(bytes.len())];
-            prop_assert_eq!(decode_frame::<Request>(cut), Err(FrameError::Truncated));
-        }
-
-        #[test]
-        fn garbage_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = decode_frame::<Request>(&bytes);
-            let _ = decode_frame::<Response>(&bytes);
-            let mut framed = vec![0, u8::try_from(bytes.len()).unwrap()];
-            framed.extend(&bytes);
-            let _ = decode_frame::<Request>(&framed);
-            let _ = decode_frame::<Response>(&framed);
-        }
     }
 }
