@@ -302,7 +302,7 @@ pub async fn dial(
         }
     };
     let addrs = addrs.iter().copied().take(config.addresses);
-    staggered(addrs, usize::MAX, |_| config.next_address_after, attempt).await
+    staggered(addrs, config.next_address_after, attempt).await
 }
 
 #[cfg(test)]

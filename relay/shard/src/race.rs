@@ -2,19 +2,18 @@
 //! long.
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use std::{pin::pin, time::Duration};
-use tokio::time::sleep;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Runs `attempt` on the candidates in order and returns the first success; the remaining attempts
 /// are dropped, and so cancelled. The next candidate starts when an attempt fails, or after the
-/// newest one's `head_start` if fewer than `parallel` are running.
+/// newest one's `head_start`.
 ///
 /// # Errors
 /// All errors in order of failure, if every candidate failed.
 pub async fn staggered<C, T, E, F>(
     candidates: impl IntoIterator<Item = C>,
-    parallel: usize,
-    head_start: impl Fn(&C) -> Duration,
+    head_start: Duration,
     attempt: impl Fn(C) -> F,
 ) -> Result<T, Vec<E>>
 where
@@ -23,29 +22,19 @@ where
     let mut remaining = candidates.into_iter();
     let mut running = FuturesUnordered::new();
     let mut failures = Vec::new();
-    let mut next_after = Duration::ZERO;
     loop {
-        let may_start = running.len() < parallel.max(1);
-        let mut head_start_over = pin!(sleep(next_after));
-        tokio::select! {
-            biased;
-            Some(result) = running.next(), if !running.is_empty() => match result {
-                Ok(success) => return Ok(success),
-                Err(error) => {
-                    failures.push(error);
-                    next_after = Duration::ZERO;
-                }
-            },
-            () = &mut head_start_over, if may_start && next_after < Duration::MAX => {
-                match remaining.next() {
-                    Some(candidate) => {
-                        next_after = head_start(&candidate);
-                        running.push(attempt(candidate));
-                    }
-                    None if running.is_empty() => return Err(failures),
-                    None => next_after = Duration::MAX,
-                }
+        let result = match remaining.next() {
+            Some(candidate) => {
+                running.push(attempt(candidate));
+                let Ok(result) = timeout(head_start, running.next()).await else { continue };
+                result
             }
+            None => running.next().await,
+        };
+        match result {
+            Some(Ok(success)) => return Ok(success),
+            Some(Err(error)) => failures.push(error),
+            None => return Err(failures),
         }
     }
 }
@@ -64,60 +53,31 @@ mod tests {
     #[tokio::test]
     async fn success_ends_the_race() {
         let started = AtomicUsize::new(0);
-        let result: Result<_, Vec<()>> = staggered(
-            0..5,
-            2,
-            |_| LONG,
-            |n| {
-                started.fetch_add(1, SeqCst);
-                ready(Ok(n))
-            },
-        )
-        .await;
+        let attempt = |n| {
+            started.fetch_add(1, SeqCst);
+            ready(Ok::<_, ()>(n))
+        };
+        let result = staggered(0..5, LONG, attempt).await;
         assert_eq!((result, started.load(SeqCst)), (Ok(0), 1));
     }
 
     #[tokio::test]
     async fn failure_starts_the_next_at_once() {
-        let result = staggered(0..5, 2, |_| LONG, |n| ready(if n < 3 { Err(n) } else { Ok(n) }));
+        let result = staggered(0..5, LONG, |n| ready(if n < 3 { Err(n) } else { Ok(n) }));
         assert_eq!(result.await, Ok(3));
     }
 
     #[tokio::test]
     async fn all_failures_are_returned() {
-        let result = staggered(0..3, 2, |_| LONG, |n| ready(Err::<(), _>(n)));
+        let result = staggered(0..3, LONG, |n| ready(Err::<(), _>(n)));
         assert_eq!(result.await, Err(vec![0, 1, 2]));
-        let none = staggered(0..0, 2, |_| LONG, |n| ready(Err::<(), _>(n)));
+        let none = staggered(0..0, LONG, |n| ready(Err::<(), _>(n)));
         assert_eq!(none.await, Err(vec![]));
     }
 
     #[tokio::test]
     async fn slow_attempt_is_joined_by_the_next() {
-        let result: Result<_, Vec<()>> = staggered(
-            0..3,
-            2,
-            |_| SHORT,
-            |n| async move {
-                if n == 0 {
-                    pending::<()>().await;
-                }
-                Ok(n)
-            },
-        )
-        .await;
-        assert_eq!(result, Ok(1));
-    }
-
-    #[tokio::test]
-    async fn parallel_limit_is_respected() {
-        // Attempts never complete, so that a third one would have time to start.
-        let started = AtomicUsize::new(0);
-        let attempt = |_| {
-            started.fetch_add(1, SeqCst);
-            pending::<Result<(), ()>>()
-        };
-        let race = staggered(0..9, 2, |_| SHORT, attempt);
-        assert!(tokio::time::timeout(SHORT * 50, race).await.is_err());
-        assert_eq!(started.load(SeqCst), 2);
+        let attempt = |n| async move { if n == 0 { pending().await } else { Ok::<_, ()>(n) } };
+        assert_eq!(staggered(0..3, SHORT, attempt).await, Ok(1));
     }
 }

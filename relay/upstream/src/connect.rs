@@ -126,7 +126,6 @@ impl Connector {
         let peer = source.peer;
         let order = lock(&self.paths).order(peer, self.available_paths(source), Instant::now());
         let first = order.first().copied();
-        let head_start = |_: &PathKind| self.config.head_start;
         let attempt = |path| async move {
             let connected = self.connect_via(path, source).await;
             if connected.is_err() {
@@ -134,7 +133,7 @@ impl Connector {
             }
             connected
         };
-        let raced = staggered(order, usize::MAX, head_start, attempt).await;
+        let raced = staggered(order, self.config.head_start, attempt).await;
         let connected =
             raced.map_err(|mut errors| errors.pop().unwrap_or(DialError::NoAddress(peer)))?;
         // An existing connection says nothing about how long the other path takes to open.
