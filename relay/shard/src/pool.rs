@@ -81,14 +81,14 @@ pub struct Source {
 }
 
 /// Why a connection could not be opened.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum DialError {
     /// The peer has no known address.
     #[error("no address is known for {0}")]
     NoAddress(PeerId),
     /// TLS could not be configured.
     #[error(transparent)]
-    Tls(#[from] transport::TlsError),
+    Tls(Arc<transport::TlsError>),
     /// QUIC rejects the address.
     #[error("cannot dial {addr}: {source}")]
     Address {
@@ -140,23 +140,6 @@ impl DialError {
             error => Err(error),
         }
     }
-
-    /// The same error for another request that waited for this dial; `None` if its cause cannot be
-    /// copied.
-    fn duplicate(&self) -> Option<Self> {
-        match self {
-            Self::NoAddress(peer) => Some(Self::NoAddress(*peer)),
-            Self::Tls(_) => None,
-            Self::Address { addr, source } => {
-                Some(Self::Address { addr: *addr, source: source.clone() })
-            }
-            Self::Connection { addr, source } => {
-                Some(Self::Connection { addr: *addr, source: source.clone() })
-            }
-            Self::Overlay { peer, source } => Some(Self::Overlay { peer: *peer, source: *source }),
-            Self::Timeout { addr, within } => Some(Self::Timeout { addr: *addr, within: *within }),
-        }
-    }
 }
 
 /// Pooled connections by peer.
@@ -171,36 +154,13 @@ pub struct Pool {
 
 /// The connection to a peer, if any. The lock is held while dialling, so that concurrent requests
 /// wait for the connection instead of opening another one.
-#[derive(Default)]
-struct Slot(tokio::sync::Mutex<SlotState>);
+type Slot = tokio::sync::Mutex<Option<Result<Connection, DialFailure>>>;
 
-#[derive(Default)]
-struct SlotState {
-    connection: Option<Connection>,
-    /// The last failure, for the requests that waited for the same dial.
-    failure: Option<DialFailure>,
-}
-
+/// A failed dial, kept for the requests that waited for it.
 struct DialFailure {
     at: Instant,
     addrs: Vec<SocketAddr>,
     error: DialError,
-}
-
-impl SlotState {
-    /// The open connection, if any.
-    fn open(&self) -> Option<&Connection> {
-        self.connection.as_ref().filter(|open| open.close_reason().is_none())
-    }
-
-    /// The failure of a dial to the same addresses that ended after `since`.
-    fn failure_since(&self, since: Instant, addrs: &[SocketAddr]) -> Option<DialError> {
-        let failure = self.failure.as_ref()?;
-        if failure.at < since || failure.addrs != addrs {
-            return None;
-        }
-        failure.error.duplicate()
-    }
 }
 
 /// A connection, and whether it was used before.
@@ -226,27 +186,24 @@ impl Pool {
     pub async fn connection(&self, source: &Source) -> Result<PooledConnection, DialError> {
         let requested_at = Instant::now();
         let slot = Arc::clone(lock(&self.slots).get_or_insert_mut(source.peer, Arc::default));
-        let mut state = slot.0.lock().await;
-        if let Some(connection) = state.open() {
-            return Ok(PooledConnection { connection: connection.clone(), reused: true });
-        }
-        if let Some(error) = state.failure_since(requested_at, &source.addrs) {
-            return Err(error);
-        }
-        match self.dial(source).await {
-            Ok(connection) => {
-                *state = SlotState { connection: Some(connection.clone()), failure: None };
-                Ok(PooledConnection { connection, reused: false })
+        let mut last = slot.lock().await;
+        match &*last {
+            Some(Ok(connection)) if connection.close_reason().is_none() => {
+                return Ok(PooledConnection { connection: connection.clone(), reused: true });
             }
-            Err(error) => {
-                state.failure = error.duplicate().map(|error| DialFailure {
-                    at: Instant::now(),
-                    addrs: source.addrs.clone(),
-                    error,
-                });
-                Err(error)
+            Some(Err(failure)) if failure.at >= requested_at && failure.addrs == source.addrs => {
+                return Err(failure.error.clone());
             }
+            _ => {}
         }
+        let Source { peer, addrs, .. } = source;
+        let windows = transport::Windows::SHARDS;
+        let dialled = dial(&self.endpoint, &self.identity, *peer, addrs, windows, &self.config)
+            .await
+            .map_err(|mut errors| errors.pop().unwrap_or(DialError::NoAddress(*peer)));
+        let failure = |error| DialFailure { at: Instant::now(), addrs: addrs.clone(), error };
+        *last = Some(dialled.clone().map_err(failure));
+        dialled.map(|connection| PooledConnection { connection, reused: false })
     }
 
     /// Removes the connection to a peer from the pool, so that the next request opens a new one.
@@ -259,23 +216,20 @@ impl Pool {
     pub fn open(&self, peer: PeerId) -> Option<Connection> {
         let slot = Arc::clone(lock(&self.slots).peek(&peer)?);
         // A held lock means that the peer is being dialled, so there is no connection yet.
-        slot.0.try_lock().ok()?.open().cloned()
-    }
-
-    async fn dial(&self, source: &Source) -> Result<Connection, DialError> {
-        let PoolConfig { idle_timeout, .. } = self.config;
-        let windows = transport::Windows::SHARDS;
-        let config = transport::client_config(&self.identity, source.peer, windows, idle_timeout)?;
-        let dialled = dial(&self.endpoint, &config, &source.addrs, &self.config).await;
-        let no_address = DialError::NoAddress(source.peer);
-        dialled.map_err(|mut errors| errors.pop().unwrap_or(no_address))
+        let last = slot.try_lock().ok()?;
+        last.as_ref()?.as_ref().ok().filter(|open| open.close_reason().is_none()).cloned()
     }
 
     /// Closes all connections and waits at most half a second until the close is delivered.
     pub async fn close(&self) {
-        self.endpoint.close(crate::wire::Code::Ok.into(), b"");
-        let _ = timeout(Duration::from_millis(500), self.endpoint.wait_idle()).await;
+        close(&self.endpoint).await;
     }
+}
+
+/// Closes all connections of an endpoint and waits at most half a second until that is delivered.
+pub(crate) async fn close(endpoint: &Endpoint) {
+    endpoint.close(crate::wire::Code::Ok.into(), b"");
+    let _ = timeout(Duration::from_millis(500), endpoint.wait_idle()).await;
 }
 
 /// Dials the addresses of a peer, each next one in parallel after a delay, and returns the first
@@ -283,12 +237,16 @@ impl Pool {
 ///
 /// # Errors
 /// The error of each address, in order of failure; empty if there is no address.
-pub async fn dial(
+pub(crate) async fn dial(
     endpoint: &Endpoint,
-    tls: &quinn::ClientConfig,
+    identity: &Keypair,
+    peer: PeerId,
     addrs: &[SocketAddr],
+    windows: transport::Windows,
     config: &PoolConfig,
 ) -> Result<Connection, Vec<DialError>> {
+    let tls = transport::client_config(identity, peer, windows, config.idle_timeout)
+        .map_err(|error| vec![DialError::Tls(Arc::new(error))])?;
     let within = config.connect_timeout;
     let attempt = |addr| {
         let connecting = endpoint.connect_with(tls.clone(), addr, transport::SERVER_NAME);

@@ -20,13 +20,13 @@
 
 use crate::{
     content::{BlobId, ContentId, Manifest, ManifestError},
-    pool::{DialError, PoolConfig, dial},
+    pool::{self, DialError, PoolConfig},
     transport::{self, Windows},
-    wire::{Busy, Code, ExchangeError, ExchangeTimeouts, GROUP_LEN, get_groups, group_count},
+    wire::{Code, ExchangeError, ExchangeTimeouts, GROUP_LEN, GroupSpan, get_groups, group_count},
 };
 use bytes::Bytes;
 use libp2p::{PeerId, identity::Keypair};
-use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportErrorCode};
+use quinn::{Connection, ConnectionError, Endpoint, TransportErrorCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -195,8 +195,8 @@ pub enum ProbeFetchError {
 
 /// A failed attempt.
 enum AttemptFailure {
-    /// Try again after this time, or after the minimum wait.
-    Busy(Option<Duration>),
+    /// Try again after this time, or after the minimum wait if that is longer.
+    Busy(Duration),
     /// Another attempt would not help.
     Final(ProbeFetchError),
 }
@@ -214,11 +214,10 @@ impl From<ExchangeError> for AttemptFailure {
                 Self::Final(ProbeFetchError::NotFound)
             }
             ExchangeError::Refused { code: Code::Busy, busy } => {
-                let Busy { retry_after_ms, .. } = busy.unwrap_or_default();
-                Self::Busy(Some(Duration::from_millis(u64::from(retry_after_ms))))
+                Self::Busy(Duration::from_millis(busy.unwrap_or_default().retry_after_ms.into()))
             }
             ExchangeError::Refused { code: Code::Limited, .. }
-            | ExchangeError::Reset(Code::Busy | Code::Limited) => Self::Busy(None),
+            | ExchangeError::Reset(Code::Busy | Code::Limited) => Self::Busy(Duration::ZERO),
             ExchangeError::Refused { .. } => ProbeFailure::Refused.into(),
             ExchangeError::Connection(_)
             | ExchangeError::Overlay(_)
@@ -254,32 +253,12 @@ fn not_connected(peer: PeerId, mut errors: Vec<DialError>) -> AttemptFailure {
         matches!(error, DialError::Connection { .. } | DialError::Timeout { .. })
     };
     if errors.iter().any(is_refusal) {
-        AttemptFailure::Busy(None)
+        AttemptFailure::Busy(Duration::ZERO)
     } else if errors.iter().any(was_dialled) {
         ProbeFailure::Unreachable.into()
     } else {
         let error = errors.pop().unwrap_or(DialError::NoAddress(peer));
         AttemptFailure::Final(ProbeFetchError::NotAsked(error))
-    }
-}
-
-/// How far a peer has responded so far; decides the reason when the deadline passes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ContactState {
-    Nothing,
-    /// It accepted a connection.
-    Connected,
-    /// It answered "busy" in an earlier attempt.
-    Busy,
-}
-
-impl ContactState {
-    fn reason(self) -> ProbeFailure {
-        match self {
-            Self::Nothing => ProbeFailure::Unreachable,
-            Self::Connected => ProbeFailure::Stalled,
-            Self::Busy => ProbeFailure::Busy,
-        }
     }
 }
 
@@ -349,8 +328,7 @@ impl Prober {
 
     /// Closes all connections and waits at most half a second until the close is delivered.
     pub async fn close(&self) {
-        self.endpoint.close(Code::Ok.into(), b"");
-        let _ = timeout(Duration::from_millis(500), self.endpoint.wait_idle()).await;
+        pool::close(&self.endpoint).await;
     }
 
     /// Connects and asks, and repeats both while the peer is busy, until the deadline.
@@ -364,13 +342,16 @@ impl Prober {
     where
         F: Future<Output = Result<T, AttemptFailure>>,
     {
-        let mut contact = ContactState::Nothing;
+        // The failure if the deadline passes: it depends on how far the peer has responded.
+        let mut reason = ProbeFailure::Unreachable;
         let attempts = async {
             loop {
                 let result = match self.connect(peer, windows).await {
                     Err(failed) => Err(failed),
                     Ok(connection) => {
-                        contact = contact.max(ContactState::Connected);
+                        if reason != ProbeFailure::Busy {
+                            reason = ProbeFailure::Stalled;
+                        }
                         let result = ask(connection.clone()).await;
                         connection.close(Code::Ok.into(), b"");
                         result
@@ -379,35 +360,23 @@ impl Prober {
                 let wait = match result {
                     Ok(done) => return Ok(done),
                     Err(AttemptFailure::Final(error)) => return Err(error),
-                    Err(AttemptFailure::Busy(wait)) => wait.unwrap_or_default(),
+                    Err(AttemptFailure::Busy(wait)) => wait,
                 };
-                contact = ContactState::Busy;
+                reason = ProbeFailure::Busy;
                 let Config { retry_min, retry_max, .. } = self.config;
                 sleep(wait.min(retry_max).max(retry_min)).await;
             }
         };
-        match timeout(within, attempts).await {
-            Ok(result) => result,
-            Err(_) => Err(ProbeFetchError::Missed(contact.reason())),
-        }
+        timeout(within, attempts).await.unwrap_or(Err(ProbeFetchError::Missed(reason)))
     }
 
     /// Connects to a peer with a new key pair.
     async fn connect(&self, peer: &Peer, windows: Windows) -> Result<Connection, AttemptFailure> {
-        let tls = anonymous_client_config(peer.id, windows, self.config.pool.idle_timeout)
-            .map_err(|error| AttemptFailure::Final(ProbeFetchError::NotAsked(error)))?;
-        let dialled = dial(&self.endpoint, &tls, &peer.addrs, &self.config.pool).await;
-        dialled.map_err(|errors| not_connected(peer.id, errors))
+        let Self { endpoint, config } = self;
+        let identity = Keypair::generate_ed25519();
+        let dialled = pool::dial(endpoint, &identity, peer.id, &peer.addrs, windows, &config.pool);
+        dialled.await.map_err(|errors| not_connected(peer.id, errors))
     }
-}
-
-fn anonymous_client_config(
-    peer: PeerId,
-    windows: Windows,
-    idle: Duration,
-) -> Result<ClientConfig, DialError> {
-    let identity = Keypair::generate_ed25519();
-    Ok(transport::client_config(&identity, peer, windows, idle)?)
 }
 
 /// Index of the group that `choice` selects in a blob of `len` bytes.
@@ -426,9 +395,9 @@ async fn fetch_random_group(
     let Target { blob, len, choice } = target;
     let ask = |group, len| fetch_group(&connection, blob, group, len, within);
     if let Some(len) = len
-        && let GroupAnswer::Group { bytes, .. } = ask(select_group(choice, len), Some(len)).await?
+        && let Some(span) = ask(select_group(choice, len), Some(len)).await?
     {
-        return Ok(bytes);
+        return Ok(span.bytes());
     }
     // A peer that disputes the expected length and fails to prove another one has claimed a wrong
     // length.
@@ -436,10 +405,9 @@ async fn fetch_random_group(
         ExchangeError::WrongGroup { .. } if len.is_some() => ProbeFailure::WrongSize.into(),
         error => AttemptFailure::from(error),
     };
-    let GroupAnswer::Group { total, mut bytes } = ask(0, None).await.map_err(unproven)? else {
-        // The blob has no first byte.
-        return Err(ProbeFailure::Malformed.into());
-    };
+    // Any blob has a first byte.
+    let first = ask(0, None).await.map_err(unproven)?.ok_or(ProbeFailure::Malformed)?;
+    let (total, mut bytes) = (first.total(), first.bytes());
     if len == Some(total) {
         // It disputed this length in its previous response.
         return Err(ProbeFailure::WrongSize.into());
@@ -455,48 +423,32 @@ async fn fetch_random_group(
             Err(error) if group == last => return Err(unproven(error)),
             result => result?,
         };
-        match answered {
-            GroupAnswer::Group { bytes: more, .. } => bytes = bytes.saturating_add(more),
-            GroupAnswer::OtherSize => return Err(ProbeFailure::WrongSize.into()),
-        }
+        bytes = bytes.saturating_add(answered.ok_or(ProbeFailure::WrongSize)?.bytes());
     }
     Ok(bytes)
 }
 
-/// A peer's answer to the request for a group.
-enum GroupAnswer {
-    /// The verified group.
-    Group {
-        /// Length of the blob as claimed by the peer.
-        total: u32,
-        /// Bytes of the group.
-        bytes: u32,
-    },
-    /// The blob's length differs from the expected one.
-    OtherSize,
-}
-
-/// Fetches and verifies one group of a blob whose expected length is `len`.
+/// Fetches and verifies one group of a blob whose expected length is `len`. `None` if the peer
+/// claims another length.
 async fn fetch_group(
     connection: &Connection,
     blob: BlobId,
     group: u32,
     len: Option<u32>,
     within: Duration,
-) -> Result<GroupAnswer, ExchangeError> {
+) -> Result<Option<GroupSpan>, ExchangeError> {
     let first = u64::from(group) * u64::from(GROUP_LEN);
     let range = Some((first, first.saturating_add(1)));
     let groups = match get_groups(connection, blob, range, false, exchange_timeouts(within)).await {
-        Err(ExchangeError::Refused { code: Code::Range, .. }) => return Ok(GroupAnswer::OtherSize),
+        Err(ExchangeError::Refused { code: Code::Range, .. }) => return Ok(None),
         result => result?,
     };
-    let total = groups.span().total();
-    if len.is_some_and(|len| len != total) {
-        return Ok(GroupAnswer::OtherSize);
+    let span = groups.span();
+    if len.is_some_and(|len| len != span.total()) {
+        return Ok(None);
     }
-    let bytes = groups.span().bytes();
     groups.all().await?;
-    Ok(GroupAnswer::Group { total, bytes })
+    Ok(Some(span))
 }
 
 async fn fetch_blob(
