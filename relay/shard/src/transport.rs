@@ -107,6 +107,21 @@ pub struct ServerSettings {
     pub quic: Quic,
 }
 
+#[cfg(test)]
+impl ServerSettings {
+    pub(crate) fn for_tests(listen_addr: SocketAddr, sockets: usize) -> Self {
+        Self {
+            listen_addr,
+            sockets,
+            socket_buffer: 64 * 1024,
+            max_streams: 200,
+            send_window: 1024 * 1024,
+            idle_timeout: Duration::from_secs(30),
+            quic: Quic::default(),
+        }
+    }
+}
+
 /// Configuration of the server's endpoint.
 ///
 /// # Errors
@@ -155,17 +170,11 @@ fn server_transport(config: &ServerSettings) -> TransportConfig {
         .max_idle_timeout(idle(config.idle_timeout))
         .initial_mtu(config.quic.initial_mtu.min(MAX_INITIAL_MTU))
         .enable_segmentation_offload(config.quic.segmentation_offload);
-    match config.quic.congestion {
-        Congestion::Cubic => {
-            transport.congestion_controller_factory(Arc::new(congestion::CubicConfig::default()))
-        }
-        Congestion::Bbr => {
-            transport.congestion_controller_factory(Arc::new(congestion::BbrConfig::default()))
-        }
-        Congestion::NewReno => {
-            transport.congestion_controller_factory(Arc::new(congestion::NewRenoConfig::default()))
-        }
-    };
+    transport.congestion_controller_factory(match config.quic.congestion {
+        Congestion::Cubic => Arc::new(congestion::CubicConfig::default()),
+        Congestion::Bbr => Arc::new(congestion::BbrConfig::default()),
+        Congestion::NewReno => Arc::new(congestion::NewRenoConfig::default()),
+    });
     if config.quic.packets_per_ack > 0 {
         let mut acks = AckFrequencyConfig::default();
         // The threshold is the number of packets that may go unacknowledged.

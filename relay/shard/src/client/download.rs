@@ -126,16 +126,13 @@ impl Viewer {
         let resumed = manifest.shards().len() - missing.len();
 
         progress.send_modify(|progress| progress.stage = Stage::Fetching);
-        let fetched = stream::iter(missing)
+        let mut fetched = stream::iter(missing)
             .map(|span| self.fetch_into(span, part))
-            .buffer_unordered(self.config.parallel.max(1))
-            .inspect_ok(|(len, _)| progress.send_modify(|progress| progress.done += len));
-        let sources = fetched
-            .try_fold(sources, async |mut sources, (_, source)| {
-                sources.add(source);
-                Ok(sources)
-            })
-            .await?;
+            .buffer_unordered(self.config.parallel.max(1));
+        while let Some((len, source)) = fetched.try_next().await? {
+            progress.send_modify(|progress| progress.done += len);
+            sources.add(source);
+        }
 
         progress.send_modify(|progress| progress.stage = Stage::Finishing);
         part.finish().await?;

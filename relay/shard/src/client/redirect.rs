@@ -20,14 +20,13 @@ pub(super) fn redirect_target(
     asked: &HashSet<PeerId>,
 ) -> Option<Address> {
     let others = named_relays(error)?;
-    let addresses = others.iter().take(MAX_REDIRECTS).filter_map(|bytes| {
+    let mut addresses = others.iter().take(MAX_REDIRECTS).filter_map(|bytes| {
         let addr = Multiaddr::try_from(bytes.clone()).ok()?;
         Address::try_from(&addr).ok()
     });
-    let mut usable = addresses.filter(|other| {
+    addresses.find(|other| {
         !asked.contains(&other.peer) && is_redirect_allowed(from.ip(), other.socket.ip())
-    });
-    usable.next()
+    })
 }
 
 /// For how long a service is busy, if it said so.

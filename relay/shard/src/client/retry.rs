@@ -3,7 +3,7 @@
 use super::{Config, ViewError};
 use crate::{
     pool::DialError,
-    wire::{Busy, Code, ExchangeError},
+    wire::{Code, ExchangeError},
 };
 use nsn_base::backoff::backoff;
 use quinn::ConnectionError;
@@ -69,8 +69,7 @@ fn requested_delay(error: &ExchangeError) -> Option<Duration> {
     match error {
         ExchangeError::Refused { code, busy } => match code {
             Code::Busy => {
-                let Busy { retry_after_ms, .. } = busy.clone().unwrap_or_default();
-                Some(Duration::from_millis(u64::from(retry_after_ms)))
+                Some(Duration::from_millis(busy.as_ref().map_or(0, |it| it.retry_after_ms).into()))
             }
             Code::Limited
             | Code::UpstreamFailed
@@ -80,22 +79,14 @@ fn requested_delay(error: &ExchangeError) -> Option<Duration> {
             Code::Ok | Code::NotFound | Code::BadRequest | Code::TooLarge | Code::Range => None,
         },
         ExchangeError::Promise { .. } => None,
-        ExchangeError::Connection(_)
-        | ExchangeError::Overlay(_)
-        | ExchangeError::Reset(_)
-        | ExchangeError::ResetUnknown(_)
-        | ExchangeError::Malformed(_)
-        | ExchangeError::TooLittle { .. }
-        | ExchangeError::TooMuch(_)
-        | ExchangeError::Stalled(_)
-        | ExchangeError::WrongHash(_)
-        | ExchangeError::WrongGroup { .. } => Some(Duration::ZERO),
+        _ => Some(Duration::ZERO),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::Busy;
     use proptest::prelude::*;
 
     fn refused(code: Code, retry_after_ms: u32) -> ViewError {

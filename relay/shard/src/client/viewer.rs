@@ -222,15 +222,7 @@ impl Viewer {
     /// # Errors
     /// See [`ViewError`].
     pub async fn open(&self, id: BlobId, range: Option<(u64, u64)>) -> Result<Groups, ViewError> {
-        self.open_at(self.current_address(Instant::now()), id, range).await
-    }
-
-    async fn open_at(
-        &self,
-        address: Address,
-        id: BlobId,
-        range: Option<(u64, u64)>,
-    ) -> Result<Groups, ViewError> {
+        let address = self.current_address(Instant::now());
         self.request(&self.connection(address).await?, id, range).await
     }
 
@@ -320,7 +312,8 @@ impl Viewer {
             let wait = busy_for.unwrap_or(ALTERNATIVE_FOR).min(ALTERNATIVE_FOR);
             let redirect =
                 |address| Redirect { address, until: now + wait, is_alternative: is_gone };
-            self.alternative(asked).map(redirect)
+            let alternatives = lock(&self.alternatives);
+            alternatives.iter().find(|other| !asked.contains(&other.peer)).copied().map(redirect)
         } else {
             None
         };
@@ -335,11 +328,6 @@ impl Viewer {
             *redirect = new_redirect;
         }
         new_redirect.is_some() || was_redirected
-    }
-
-    /// An alternative that was not asked yet.
-    fn alternative(&self, asked: &HashSet<PeerId>) -> Option<Address> {
-        lock(&self.alternatives).iter().find(|other| !asked.contains(&other.peer)).copied()
     }
 
     async fn connection(&self, address: Address) -> Result<Connection, ViewError> {
@@ -399,29 +387,19 @@ impl Viewer {
     }
 
     fn exchange_timeouts(&self) -> ExchangeTimeouts {
-        let Config { header_timeout, stall_timeout, .. } = self.config;
-        let header: Duration = header_timeout;
-        ExchangeTimeouts { header, stall: stall_timeout }
+        ExchangeTimeouts { header: self.config.header_timeout, stall: self.config.stall_timeout }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::{Quic, ServerSettings, server_config};
+    use crate::transport::{ServerSettings, server_config};
 
     #[tokio::test]
     async fn refused_handshake_counts_as_busy() {
         let identity = Keypair::generate_ed25519();
-        let settings = ServerSettings {
-            listen_addr: ([127, 0, 0, 1], 0).into(),
-            sockets: 1,
-            socket_buffer: 64 * 1024,
-            max_streams: 1,
-            send_window: 64 * 1024,
-            idle_timeout: Duration::from_secs(30),
-            quic: Quic::default(),
-        };
+        let settings = ServerSettings::for_tests(([127, 0, 0, 1], 0).into(), 1);
         let tls = server_config(&identity, &settings).unwrap();
         let server = quinn::Endpoint::server(tls, settings.listen_addr).unwrap();
         let address =

@@ -119,23 +119,17 @@ pub fn endpoint(socket: UdpSocket) -> io::Result<Endpoint> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::{Quic, SERVER_NAME, Windows, client_config, server_config};
+    use crate::transport::{SERVER_NAME, Windows, client_config, server_config};
     use std::time::{Duration, Instant};
 
-    fn settings(listen_addr: SocketAddr, sockets: usize) -> ServerSettings {
-        ServerSettings {
-            listen_addr,
-            sockets,
-            socket_buffer: 64 * 1024,
-            max_streams: 200,
-            send_window: 1024 * 1024,
-            idle_timeout: Duration::from_secs(30),
-            quic: Quic::default(),
-        }
+    async fn connect(viewer: &Endpoint, addr: SocketAddr, server: &Keypair) -> quinn::Connection {
+        let (key, peer) = (Keypair::generate_ed25519(), server.public().to_peer_id());
+        let config = client_config(&key, peer, Windows::SHARDS, Duration::from_secs(30)).unwrap();
+        viewer.connect_with(config, addr, SERVER_NAME).unwrap().await.unwrap()
     }
 
     fn serve(addr: SocketAddr, sockets: usize, identity: &Keypair) -> io::Result<Listeners> {
-        let config = settings(addr, sockets);
+        let config = ServerSettings::for_tests(addr, sockets);
         Listeners::bind(&config, &server_config(identity, &config).unwrap(), identity)
     }
 
@@ -148,7 +142,6 @@ mod tests {
     async fn restarted_server_resets_all_old_connections() {
         const VIEWERS: usize = 100;
         let identity = Keypair::generate_ed25519();
-        let peer = identity.public().to_peer_id();
         let first = process();
         let listeners = {
             let _inside = first.enter();
@@ -163,14 +156,9 @@ mod tests {
         });
 
         let viewer = client_endpoint(64 * 1024).unwrap();
-        let viewer_identity = Keypair::generate_ed25519();
-        let config =
-            client_config(&viewer_identity, peer, Windows::SHARDS, Duration::from_secs(30))
-                .unwrap();
         let mut connections = Vec::new();
         for _ in 0..VIEWERS {
-            let connecting = viewer.connect_with(config.clone(), addr, SERVER_NAME).unwrap();
-            connections.push(connecting.await.unwrap());
+            connections.push(connect(&viewer, addr, &identity).await);
         }
         first.shutdown_background();
 
@@ -203,7 +191,6 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn viewer_with_new_address_keeps_its_connection() {
         let identity = Keypair::generate_ed25519();
-        let peer = identity.public().to_peer_id();
         let listeners = serve((Ipv4Addr::LOCALHOST, 0).into(), 2, &identity).unwrap();
         assert_eq!(listeners.endpoints.len(), 2);
         let listen_addr = listeners.local_addr().unwrap();
@@ -226,10 +213,7 @@ mod tests {
         let new_socket = || socket((Ipv4Addr::LOCALHOST, 0).into(), 64 * 1024).unwrap();
         for _ in 0..5 {
             let viewer = endpoint(new_socket()).unwrap();
-            let (key, idle) = (Keypair::generate_ed25519(), Duration::from_secs(30));
-            let config = client_config(&key, peer, Windows::SHARDS, idle).unwrap();
-            let connecting = viewer.connect_with(config, listen_addr, SERVER_NAME).unwrap();
-            let connection = connecting.await.unwrap();
+            let connection = connect(&viewer, listen_addr, &identity).await;
             // By address, every second port would lead to the other socket.
             for _ in 0..5 {
                 let echo = async {
@@ -247,16 +231,13 @@ mod tests {
 
     #[tokio::test]
     async fn shared_address_rejects_other_services() {
-        let config = settings((Ipv4Addr::LOCALHOST, 0).into(), 3);
         let identity = Keypair::generate_ed25519();
-        let tls = server_config(&identity, &config).unwrap();
-        let first = Listeners::bind(&config, &tls, &identity).unwrap();
+        let first = serve((Ipv4Addr::LOCALHOST, 0).into(), 3, &identity).unwrap();
         let listen_addr = first.local_addr().unwrap();
         assert_eq!(first.endpoints.len(), 3);
         assert!(first.endpoints.iter().all(|socket| socket.local_addr().unwrap() == listen_addr));
         for sockets in [1, 3] {
-            let other = settings(listen_addr, sockets);
-            let error = Listeners::bind(&other, &tls, &identity).err().unwrap();
+            let error = serve(listen_addr, sockets, &identity).err().unwrap();
             assert_eq!(error.kind(), io::ErrorKind::AddrInUse, "{sockets}");
         }
         // The system may choose any of the sockets; each has a server.
@@ -267,15 +248,10 @@ mod tests {
             }
             open
         });
-        let peer = identity.public().to_peer_id();
         let mut connected = Vec::new();
         for _ in 0..10 {
             let viewer = client_endpoint(64 * 1024).unwrap();
-            let viewer_identity = Keypair::generate_ed25519();
-            let idle = Duration::from_secs(30);
-            let config = client_config(&viewer_identity, peer, Windows::SHARDS, idle).unwrap();
-            let connecting = viewer.connect_with(config, listen_addr, SERVER_NAME).unwrap();
-            connected.push(connecting.await.unwrap());
+            connected.push(connect(&viewer, listen_addr, &identity).await);
         }
         assert_eq!(server.await.unwrap().len(), 10);
     }

@@ -150,6 +150,19 @@ impl ClientCertVerifier for Viewers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustls::{ClientConnection, Connection, ServerConnection};
+
+    fn transfer(from: &mut Connection, to: &mut Connection) {
+        let mut bytes = Vec::new();
+        while from.wants_write() {
+            from.write_tls(&mut bytes).unwrap();
+        }
+        let mut unread = &bytes[..];
+        while !unread.is_empty() {
+            to.read_tls(&mut unread).unwrap();
+            to.process_new_packets().unwrap();
+        }
+    }
 
     /// The cipher that a viewer with libp2p's configuration, which prefers ChaCha20, negotiates.
     fn negotiated(cipher: Cipher) -> rustls::CipherSuite {
@@ -158,28 +171,12 @@ mod tests {
         let peer = ours.public().to_peer_id();
         let mut client = libp2p_tls::make_client_config(&theirs, Some(peer)).unwrap();
         client.alpn_protocols.clear();
-        let mut server = rustls::ServerConnection::new(Arc::new(server)).unwrap();
+        let mut server = Connection::from(ServerConnection::new(Arc::new(server)).unwrap());
         let name = "nsn".try_into().unwrap();
-        let mut client = rustls::ClientConnection::new(Arc::new(client), name).unwrap();
+        let mut client = Connection::from(ClientConnection::new(Arc::new(client), name).unwrap());
         while client.is_handshaking() || server.is_handshaking() {
-            let mut bytes = Vec::new();
-            while client.wants_write() {
-                client.write_tls(&mut bytes).unwrap();
-            }
-            let mut unread = &bytes[..];
-            while !unread.is_empty() {
-                server.read_tls(&mut unread).unwrap();
-                server.process_new_packets().unwrap();
-            }
-            let mut bytes = Vec::new();
-            while server.wants_write() {
-                server.write_tls(&mut bytes).unwrap();
-            }
-            let mut unread = &bytes[..];
-            while !unread.is_empty() {
-                client.read_tls(&mut unread).unwrap();
-                client.process_new_packets().unwrap();
-            }
+            transfer(&mut client, &mut server);
+            transfer(&mut server, &mut client);
         }
         server.negotiated_cipher_suite().unwrap().suite()
     }
