@@ -9,7 +9,10 @@ use lru::LruCache;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 use tokio::{net::UdpSocket, sync::mpsc, task::JoinSet, time::sleep_until};
@@ -55,9 +58,7 @@ impl PathDirection {
     fn arrival(&mut self, len: usize, link: &LinkProfile, now: Instant) -> Option<Instant> {
         let start = self.free.max(now);
         if let Some(rate) = link.rate {
-            let delay = start.saturating_duration_since(now).as_secs_f64();
-            let max_delay = Duration::try_from_secs_f64(seconds(link.queue, rate)).ok();
-            if max_delay.is_some_and(|max_delay| delay > max_delay.as_secs_f64()) {
+            if start.saturating_duration_since(now).as_secs_f64() > seconds(link.queue, rate) {
                 return None;
             }
             let len = u64::try_from(len).unwrap_or(u64::MAX);
@@ -78,7 +79,7 @@ fn seconds(bytes: u64, rate: u64) -> f64 {
 /// State shared by the tasks of a proxy.
 struct Path {
     link: Mutex<LinkProfile>,
-    cut: std::sync::atomic::AtomicBool,
+    cut: AtomicBool,
 }
 
 /// A path to one service. Ends when dropped.
@@ -122,13 +123,7 @@ impl DelayProxy {
 
     /// Starts or stops dropping all datagrams.
     pub fn cut(&self, cut: bool) {
-        self.path.cut.store(cut, std::sync::atomic::Ordering::Relaxed);
-    }
-}
-
-impl Path {
-    fn is_cut(&self) -> bool {
-        self.cut.load(std::sync::atomic::Ordering::Relaxed)
+        self.path.cut.store(cut, Relaxed);
     }
 }
 
@@ -167,12 +162,8 @@ impl Peer {
         running.spawn(deliver(Arc::clone(&back), None, queue, Arc::clone(path)));
         running.spawn(answer(back, Arc::clone(front), from, Arc::clone(path)));
         let now = Instant::now();
-        Ok(Self {
-            to_target,
-            direction: PathDirection { free: now },
-            last_seen: now,
-            _running: running,
-        })
+        let direction = PathDirection { free: now };
+        Ok(Self { to_target, direction, last_seen: now, _running: running })
     }
 }
 
@@ -184,7 +175,7 @@ async fn serve(front: Arc<UdpSocket>, target: SocketAddr, path: Arc<Path>) {
     loop {
         // On some systems, an unreachable peer makes the next call fail.
         let Ok((len, from)) = front.recv_from(&mut buffer).await else { continue };
-        if path.is_cut() {
+        if path.cut.load(Relaxed) {
             continue;
         }
         let now = Instant::now();
@@ -242,7 +233,7 @@ async fn deliver(
         if at > Instant::now() {
             sleep_until(at.into()).await;
         }
-        if path.is_cut() {
+        if path.cut.load(Relaxed) {
             continue;
         }
         // A failed send counts as packet loss.
