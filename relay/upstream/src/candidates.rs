@@ -120,7 +120,7 @@ impl Upstream {
 
     /// Asks a sibling relay whether it holds a blob, if there is a connection to it.
     async fn ask_sibling(&self, id: BlobId, source: Source) -> Option<Candidate> {
-        let connection = self.connector.open_connection(source.peer)?;
+        let connection = self.connector.pool.open(source.peer)?;
         let within = self.config.sibling_timeout;
         let timeouts = ExchangeTimeouts { header: within, stall: within };
         let exchange = async {

@@ -3,7 +3,7 @@
 
 use super::{
     Config, DialError, Source,
-    paths::{AvailablePaths, OverlayConfig, PathStats, PathView},
+    paths::{OverlayConfig, PathStats, PathView},
 };
 use crate::{
     metrics::Metrics,
@@ -23,9 +23,9 @@ use tokio::time::timeout;
 
 /// Connects to sources and records how each path performed.
 pub struct Connector {
-    pool: Pool,
+    pub(super) pool: Pool,
     overlay: Option<Arc<dyn Overlay>>,
-    paths: Mutex<PathStats>,
+    pub(super) paths: Mutex<PathStats>,
     config: OverlayConfig,
     unanswered: Duration,
     metrics: Metrics,
@@ -124,7 +124,7 @@ impl Connector {
     /// If no path could be opened.
     pub async fn connect(&self, source: &Source) -> Result<ConnectedLink, DialError> {
         let peer = source.peer;
-        let order = lock(&self.paths).order(peer, self.available_paths(source), Instant::now());
+        let order = lock(&self.paths).order(peer, &self.available_paths(source), Instant::now());
         let first = order.first().copied();
         let attempt = |path| async move {
             let connected = self.connect_via(path, source).await;
@@ -163,19 +163,11 @@ impl Connector {
             (PathKind::Overlay, Some(overlay)) => {
                 let within = self.config.open_timeout;
                 let opened = open(overlay, peer, within).await;
-                let link = |first| OverlayLink {
-                    overlay: Arc::clone(overlay),
-                    peer,
-                    within,
-                    first: Mutex::new(Some(first)),
-                };
-                opened.map_err(|source| DialError::Overlay { peer, source }).map(|first| {
-                    ConnectedLink {
-                        link: Link::Overlay(Arc::new(link(first))),
-                        // The underlying connection is older, and shared.
-                        reused: true,
-                    }
-                })
+                let first = opened.map_err(|source| DialError::Overlay { peer, source })?;
+                let (overlay, first) = (Arc::clone(overlay), Mutex::new(Some(first)));
+                let link = Link::Overlay(Arc::new(OverlayLink { overlay, peer, within, first }));
+                // The underlying connection is older, and shared.
+                Ok(ConnectedLink { link, reused: true })
             }
             (PathKind::Overlay, None) => Err(DialError::NoAddress(peer)),
         }
@@ -198,29 +190,15 @@ impl Connector {
         }
     }
 
-    /// Makes the next request to a peer open a new QUIC connection.
-    pub(super) fn forget(&self, peer: &PeerId) {
-        self.pool.forget(peer);
-    }
-
-    /// The paths available to a source.
-    pub(super) fn available_paths(&self, source: &Source) -> AvailablePaths {
-        AvailablePaths { quic: !source.addrs.is_empty(), overlay: self.overlay.is_some() }
+    /// The paths available to a source, QUIC first.
+    pub(super) fn available_paths(&self, source: &Source) -> Vec<PathKind> {
+        let quic = (!source.addrs.is_empty()).then_some(PathKind::Quic);
+        quic.into_iter().chain(self.overlay.as_ref().map(|_| PathKind::Overlay)).collect()
     }
 
     /// The paths to a source, for operators.
     pub(super) fn explain(&self, source: &Source) -> Vec<PathView> {
-        lock(&self.paths).explain(source.peer, self.available_paths(source), Instant::now())
-    }
-
-    /// The open QUIC connection to a peer, if any.
-    pub(super) fn open_connection(&self, peer: PeerId) -> Option<Connection> {
-        self.pool.open(peer)
-    }
-
-    /// Records the time to a source's first group.
-    pub(super) fn first(&self, peer: PeerId, path: PathKind, took: Duration, now: Instant) {
-        lock(&self.paths).first(peer, path, took, now);
+        lock(&self.paths).explain(source.peer, &self.available_paths(source), Instant::now())
     }
 
     /// Records that a source delivered what was requested, with the average time per group if there
@@ -239,11 +217,6 @@ impl Connector {
         paths.record_success(peer, path, now);
         drop(paths);
         self.metrics.upstream_deliveries_total.with_label_values(&[path.label()]).inc();
-    }
-
-    /// Records that a path works.
-    pub(super) fn record_answer(&self, peer: PeerId, path: PathKind, now: Instant) {
-        lock(&self.paths).record_success(peer, path, now);
     }
 
     /// Records that a path could not be opened, or broke.

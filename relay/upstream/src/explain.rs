@@ -9,10 +9,7 @@ use crate::{content::BlobId, sync::lock};
 use futures::StreamExt;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Instant};
 
 /// A node that may hold a blob.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
@@ -44,23 +41,16 @@ impl Upstream {
     /// The sources that a fetch of `id` would ask, in order. Waits for the directory, at most for
     /// the configured timeout.
     pub async fn explain(&self, id: BlobId) -> Vec<SourceView> {
-        let candidates: Vec<Candidate> = self
-            .candidates(id)
-            .filter_map(|candidates| std::future::ready(candidates.ok()))
-            .collect::<Vec<_>>()
-            .await
-            .concat();
-        let candidates: Vec<_> = candidates
-            .into_iter()
-            .filter(|candidate| candidate.source.peer != self.local_peer)
-            .collect();
+        let found: Vec<_> = self.candidates(id).collect().await;
+        let mut candidates: Vec<_> = found.into_iter().flatten().flatten().collect();
+        candidates.retain(|candidate| candidate.source.peer != self.local_peer);
         let ranked = lock(&self.stats).rank(id, candidates.clone(), Instant::now());
         let mut views: Vec<_> = ranked
             .iter()
             .map(|ranked| SourceView {
                 breaker_open: ranked.open,
                 expected_ms: Some(ranked.forecast.micros(USUAL_GROUPS) / 1000.0),
-                first_p95_ms: Some(millis(ranked.forecast.first_p95())),
+                first_p95_ms: Some(ranked.forecast.first_p95().as_secs_f64() * 1000.0),
                 ..self.view(&ranked.candidate)
             })
             .collect();
@@ -82,15 +72,11 @@ impl Upstream {
             named: *confirmed,
             seeder_score: source.seeder_score,
             load: source.load,
-            connected: self.connector.open_connection(source.peer).is_some(),
+            connected: self.connector.pool.open(source.peer).is_some(),
             ways: self.connector.explain(source),
             breaker_open: true,
             expected_ms: None,
             first_p95_ms: None,
         }
     }
-}
-
-fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1000.0
 }

@@ -4,10 +4,10 @@
 //! every `interval` while they answer, with a backoff while they do not. The [`Schedule`] decides;
 //! [`Upstream::watch_health`] sends the requests.
 
-use super::{Source, Upstream, breaker::SourceFault, paths::AvailablePaths};
+use super::{Source, Upstream, breaker::SourceFault};
 use crate::{
     sync::lock,
-    wire::{ExchangeError, ExchangeTimeouts, PathKind, Request, send_request},
+    wire::{ExchangeTimeouts, PathKind, Request, send_request},
 };
 use libp2p::PeerId;
 use nsn_base::backoff::backoff;
@@ -15,6 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::HashMap,
+    error::Error,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -110,11 +111,7 @@ impl Schedule {
     /// Records that a source has just delivered, which replaces the next check.
     pub(super) fn record_delivery(&mut self, source: &Source, now: Instant) {
         self.add_or_renew(source, now);
-        if let Some(check) = self.checks.get_mut(&source.peer) {
-            check.usable = true;
-            check.failures = 0;
-            check.due = now + self.config.interval;
-        }
+        self.record_result(source.peer, true, now);
     }
 
     fn insert(&mut self, source: &Source, until: Option<Instant>, now: Instant) {
@@ -191,22 +188,13 @@ impl Upstream {
         let peer = source.peer;
         // QUIC is always checked first, since it is preferred whenever it works. The overlay is
         // checked only if that fails, so that checks do not keep overlay connections open.
-        let AvailablePaths { quic, overlay } = self.connector.available_paths(&source);
-        let available = [quic.then_some(PathKind::Quic), overlay.then_some(PathKind::Overlay)];
-        let within = self.config.health.timeout;
-        for path in available.into_iter().flatten() {
-            let result = timeout(within, self.status(&source, path, within)).await;
+        for path in self.connector.available_paths(&source) {
+            let took = self.round_trip(&source, path, self.config.health.timeout).await;
             let now = Instant::now();
-            match result {
-                Ok(Ok(took)) => {
-                    self.connector.record_answer(peer, path, now);
-                    lock(&self.stats).record_answer(peer, took, now);
-                    return lock(&self.schedule).record_result(peer, true, now);
-                }
-                Ok(Err(reason)) => {
-                    tracing::debug!(target: "nsn::shards", %peer, %reason, "health check failed");
-                }
-                Err(_) => tracing::debug!(target: "nsn::shards", %peer, "health check timed out"),
+            if let Some(took) = took {
+                lock(&self.connector.paths).record_success(peer, path, now);
+                lock(&self.stats).record_answer(peer, took, now);
+                return lock(&self.schedule).record_result(peer, true, now);
             }
             self.connector.record_failure(peer, path, now);
         }
@@ -218,24 +206,31 @@ impl Upstream {
         lock(&self.schedule).record_result(peer, false, now);
     }
 
-    /// Requests a source's status and returns the response time, without the handshake.
-    pub(super) async fn status(
+    /// Requests a source's status and returns the response time, without the handshake; `None` if
+    /// that fails, or takes longer than `within` with the handshake.
+    pub(super) async fn round_trip(
         &self,
         source: &Source,
         path: PathKind,
         within: Duration,
-    ) -> Result<Duration, String> {
-        let connected =
-            self.connector.connect_via(path, source).await.map_err(|error| error.to_string())?;
+    ) -> Option<Duration> {
         let timeouts = ExchangeTimeouts { header: within, stall: within };
-        let sent_at = Instant::now();
-        let answer = async {
-            let answer = send_request(&connected.link, &Request::Status, timeouts).await?;
-            answer.body(MAX_STATUS_LEN, within, |_| {}).await
+        let status = async {
+            let link = self.connector.connect_via(path, source).await?.link;
+            let sent_at = Instant::now();
+            let answer = async {
+                let answer = send_request(&link, &Request::Status, timeouts).await?;
+                answer.body(MAX_STATUS_LEN, within, |_| {}).await
+            };
+            self.connector.exchange(&link, answer).await?;
+            Ok::<_, Box<dyn Error + Send + Sync>>(sent_at.elapsed())
         };
-        let answer = self.connector.exchange(&connected.link, answer).await;
-        answer.map_err(|error: ExchangeError| error.to_string())?;
-        Ok(sent_at.elapsed())
+        let result = timeout(within, status).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        if let Err(reason) = &result {
+            let peer = source.peer;
+            tracing::debug!(target: "nsn::shards", %peer, %reason, "status request failed");
+        }
+        result.ok()
     }
 }
 

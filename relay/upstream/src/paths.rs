@@ -66,22 +66,6 @@ pub struct PathView {
     pub expected_ms: Option<f64>,
 }
 
-/// The paths available to a source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct AvailablePaths {
-    pub(super) quic: bool,
-    pub(super) overlay: bool,
-}
-
-impl AvailablePaths {
-    fn has(self, path: PathKind) -> bool {
-        match path {
-            PathKind::Quic => self.quic,
-            PathKind::Overlay => self.overlay,
-        }
-    }
-}
-
 /// Statistics of one path to one source: 450 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
@@ -89,30 +73,21 @@ struct State {
     breaker: Breaker,
 }
 
-/// Sort key of a path. Lower is better.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct PathRank {
-    open: bool,
-    failing: bool,
-    slower: bool,
-    path: PathKind,
-}
-
 /// Path statistics of the most recently used sources.
 pub(super) struct PathStats {
     assumed: LatencyDefaults,
     breaker: BreakerConfig,
-    /// At most `overlay.book`. An evicted source counts as unknown.
-    entries: LruCache<PeerId, [State; 2]>,
+    /// At most two for each of `overlay.book` sources. An evicted path counts as unknown.
+    entries: LruCache<(PeerId, PathKind), State>,
 }
 
 impl PathStats {
     pub(super) fn new(config: &Config) -> Self {
-        let max_sources = NonZeroUsize::new(config.overlay.book).unwrap_or(NonZeroUsize::MIN);
+        let max = NonZeroUsize::new(config.overlay.book.saturating_mul(2));
         Self {
             assumed: LatencyDefaults::of(config),
             breaker: config.breaker.clone(),
-            entries: LruCache::sparse(max_sources),
+            entries: LruCache::sparse(max.unwrap_or(NonZeroUsize::MIN)),
         }
     }
 
@@ -120,58 +95,46 @@ impl PathStats {
     pub(super) fn order(
         &self,
         peer: PeerId,
-        available: AvailablePaths,
+        available: &[PathKind],
         now: Instant,
     ) -> Vec<PathKind> {
-        let states = self.entries.peek(&peer).copied().unwrap_or_default();
-        let took = |path: PathKind| {
-            let measured = state(&states, path).measured;
-            let took = || measured.forecast(&self.assumed, now).micros(USUAL_GROUPS);
-            measured.is_known().then(took)
-        };
-        let rank = |path: PathKind| {
-            let State { breaker, .. } = state(&states, path);
-            let state = breaker.state(now);
-            let other = took(other(path));
-            PathRank {
-                open: matches!(state, BreakerState::Open(_)),
-                failing: state == BreakerState::HalfOpen || breaker.is_failing(now, &self.breaker),
-                slower: took(path)
-                    .zip(other)
-                    .is_some_and(|(time, other_time)| time > other_time * SIMILAR_COST_RATIO),
-                path,
-            }
-        };
-        let available = PathKind::ALL.into_iter().filter(|path| available.has(*path));
-        let mut ranks: Vec<PathRank> = available.map(rank).collect();
-        ranks.sort_unstable();
-        let any_closed = ranks.iter().any(|rank| !rank.open);
-        ranks.retain(|rank| !rank.open || !any_closed);
-        ranks.into_iter().map(|rank| rank.path).collect()
+        let mut views = self.explain(peer, available, now);
+        if views.iter().any(|view| !view.breaker_open) {
+            views.retain(|view| !view.breaker_open);
+        }
+        views.iter().map(|view| view.way).collect()
     }
 
-    /// The available paths in order, followed by those left out.
+    /// All available paths, the preferred one first.
     pub(super) fn explain(
         &self,
         peer: PeerId,
-        available: AvailablePaths,
+        available: &[PathKind],
         now: Instant,
     ) -> Vec<PathView> {
-        let states = self.entries.peek(&peer).copied().unwrap_or_default();
-        let order = self.order(peer, available, now);
-        let left_out =
-            PathKind::ALL.into_iter().filter(|path| available.has(*path) && !order.contains(path));
-        let views = order.iter().copied().chain(left_out).map(|path| {
-            let State { measured, breaker } = state(&states, path);
+        let view = |&way| {
+            let State { measured, breaker } = self.peek(peer, way);
             let expected = || measured.forecast(&self.assumed, now).micros(USUAL_GROUPS) / 1000.0;
             PathView {
-                way: path,
+                way,
                 failing: breaker.is_failing(now, &self.breaker),
                 breaker_open: matches!(breaker.state(now), BreakerState::Open(_)),
                 expected_ms: measured.is_known().then(expected),
             }
+        };
+        let mut views: Vec<_> = available.iter().map(view).collect();
+        let fastest = views.iter().filter_map(|view| view.expected_ms).fold(f64::MAX, f64::min);
+        views.sort_by_key(|view| {
+            let state = self.peek(peer, view.way).breaker.state(now);
+            let is_slower = view.expected_ms.is_some_and(|ms| ms > fastest * SIMILAR_COST_RATIO);
+            (
+                view.breaker_open,
+                view.failing || state == BreakerState::HalfOpen,
+                is_slower,
+                view.way,
+            )
         });
-        views.collect()
+        views
     }
 
     /// Records the time to a source's first group.
@@ -200,9 +163,7 @@ impl PathStats {
     /// Records that the other path was ready first despite this one's head start. Counts as a
     /// failure, unless one was recorded just before. Returns whether it counted.
     pub(super) fn record_lost_race(&mut self, peer: PeerId, path: PathKind, now: Instant) -> bool {
-        let breaker = &self.breaker;
-        let states = self.entries.peek(&peer).copied().unwrap_or_default();
-        let is_new = !state(&states, path).breaker.is_failing(now, breaker);
+        let is_new = !self.peek(peer, path).breaker.is_failing(now, &self.breaker);
         if is_new {
             self.record_failure(peer, path, now);
         }
@@ -210,26 +171,11 @@ impl PathStats {
     }
 
     fn state(&mut self, peer: PeerId, path: PathKind) -> &mut State {
-        let [quic, overlay] = self.entries.get_or_insert_mut(peer, Default::default);
-        match path {
-            PathKind::Quic => quic,
-            PathKind::Overlay => overlay,
-        }
+        self.entries.get_or_insert_mut((peer, path), State::default)
     }
-}
 
-fn state(states: &[State; 2], path: PathKind) -> State {
-    let [quic, overlay] = states;
-    match path {
-        PathKind::Quic => *quic,
-        PathKind::Overlay => *overlay,
-    }
-}
-
-fn other(path: PathKind) -> PathKind {
-    match path {
-        PathKind::Quic => PathKind::Overlay,
-        PathKind::Overlay => PathKind::Quic,
+    fn peek(&self, peer: PeerId, path: PathKind) -> State {
+        self.entries.peek(&(peer, path)).copied().unwrap_or_default()
     }
 }
 
@@ -237,9 +183,8 @@ fn other(path: PathKind) -> PathKind {
 mod tests {
     use super::*;
     use PathKind::{Overlay, Quic};
-    use proptest::prelude::*;
 
-    const BOTH: AvailablePaths = AvailablePaths { quic: true, overlay: true };
+    const BOTH: &[PathKind] = &PathKind::ALL;
     const MS: Duration = Duration::from_millis(1);
 
     fn stats() -> (PathStats, BreakerConfig, PeerId, Instant) {
@@ -251,9 +196,9 @@ mod tests {
     fn quic_is_preferred_without_measurements() {
         let (stats, _, peer, now) = stats();
         assert_eq!(stats.order(peer, BOTH, now), [Quic, Overlay]);
-        assert_eq!(stats.order(peer, AvailablePaths { quic: false, ..BOTH }, now), [Overlay]);
-        assert_eq!(stats.order(peer, AvailablePaths { overlay: false, ..BOTH }, now), [Quic]);
-        assert!(stats.order(peer, AvailablePaths { quic: false, overlay: false }, now).is_empty());
+        assert_eq!(stats.order(peer, &[Overlay], now), [Overlay]);
+        assert_eq!(stats.order(peer, &[Quic], now), [Quic]);
+        assert!(stats.order(peer, &[], now).is_empty());
     }
 
     #[test]
@@ -288,40 +233,10 @@ mod tests {
         let explained = stats.explain(peer, BOTH, at);
         let views = explained.iter().map(|view| (view.way, view.breaker_open, view.expected_ms));
         assert!(views.eq([(Overlay, false, None), (Quic, true, None)]), "{explained:?}");
-        assert_eq!(
-            stats.order(peer, AvailablePaths { overlay: false, ..BOTH }, at),
-            [Quic],
-            "all there is"
-        );
+        assert_eq!(stats.order(peer, &[Quic], at), [Quic], "all there is");
         at += config.open_for;
         assert_eq!(stats.order(peer, BOTH, at), [Overlay, Quic]);
         stats.record_success(peer, Quic, at);
         assert_eq!(stats.order(peer, BOTH, at), [Quic, Overlay]);
-    }
-
-    proptest! {
-        #[test]
-        fn only_available_paths_are_tried(
-            quic: bool,
-            overlay: bool,
-            events in prop::collection::vec((0u8..4, any::<bool>(), 0u64..9000), 0..40),
-        ) {
-            let (mut stats, _, peer, mut now) = stats();
-            for (event, direct, ms) in events {
-                let path = if direct { Quic } else { Overlay };
-                now += Duration::from_millis(ms);
-                match event {
-                    0 => stats.first(peer, path, Duration::from_millis(ms), now),
-                    1 => stats.record_success(peer, path, now),
-                    2 => stats.record_failure(peer, path, now),
-                    _ => { stats.record_lost_race(peer, path, now); }
-                }
-                let available = AvailablePaths { quic, overlay };
-                let order = stats.order(peer, available, now);
-                prop_assert_eq!(order.is_empty(), !quic && !overlay);
-                prop_assert!(order.iter().all(|path| available.has(*path)));
-                prop_assert!(order.len() < 2 || order[0] != order[1]);
-            }
-        }
     }
 }

@@ -83,7 +83,7 @@ impl RunningAttempt<'_> {
         {
             lock(&upstream.stats).first(peer, took, now);
             if let Some(path) = self.path {
-                upstream.connector.first(peer, path, took, now);
+                lock(&upstream.connector.paths).first(peer, path, took, now);
             }
             upstream.metrics.upstream_first_group_seconds.observe(took.as_secs_f64());
         }

@@ -213,7 +213,7 @@ impl<'a> BlobFetch<'a> {
             return false;
         }
         let Some(candidate) = self.sources.take_denying() else { return false };
-        self.upstream.connector.forget(&candidate.source.peer);
+        self.upstream.connector.pool.forget(&candidate.source.peer);
         let range = self.next_range();
         self.ask(candidate, Task::Blob, range, AttemptReason::Failover, Instant::now());
         true
