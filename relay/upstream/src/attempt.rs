@@ -100,14 +100,8 @@ enum Stage {
 pub(super) fn attempt(
     request: AttemptRequest<'_>,
 ) -> BoxStream<'_, Result<AttemptEvent, AttemptError>> {
-    let initial = Some((request, Stage::Dial));
-    let steps = stream::unfold(initial, |state| async move {
-        let (request, stage) = state?;
-        match step(&request, stage).await {
-            Ok(Some((event, stage))) => Some((Ok(event), Some((request, stage)))),
-            Ok(None) => None,
-            Err(error) => Some((Err(error), None)),
-        }
+    let steps = stream::try_unfold((request, Stage::Dial), |(request, stage)| async move {
+        Ok(step(&request, stage).await?.map(|(event, stage)| (event, (request, stage))))
     });
     steps.boxed()
 }

@@ -28,13 +28,15 @@ use crate::{
     sync::lock,
     wire::{ExchangeError, ExchangeTimeouts, GROUP_LEN, GroupSpan, Priority, group_count},
 };
-use futures::{FutureExt, StreamExt, future::BoxFuture};
+use futures::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, OptionFuture},
+};
 use libp2p::PeerId;
 use nsn_base::clock::sleep_until;
 use nsn_store::Blob;
 use std::{
     collections::HashSet,
-    future::pending,
     pin::pin,
     sync::Arc,
     time::{Duration, Instant},
@@ -56,6 +58,8 @@ struct BlobFetch<'a> {
     /// Whether sources are asked with prefetch priority, because no request waits for the blob.
     prefetch: bool,
     sources: SourceQueue<'a>,
+    /// Sources that were too busy for a prefetch, to be asked again once a request waits.
+    deferred: Vec<Candidate>,
     /// At most `upstream.parallel`, plus silent ones.
     running: Vec<RunningAttempt<'a>>,
     /// Sources that claimed the current length of the blob.
@@ -120,6 +124,7 @@ impl<'a> BlobFetch<'a> {
             range,
             prefetch: partial.is_prefetch_only(),
             sources: SourceQueue::new(upstream, partial.id()),
+            deferred: Vec::new(),
             running: Vec::new(),
             claimants: HashSet::new(),
             failures: Vec::new(),
@@ -162,7 +167,7 @@ impl<'a> BlobFetch<'a> {
                     Some(result) => self.on_found(result),
                     None => self.has_pending_lookups = false,
                 },
-                result = await_lookup(&mut repeated_lookup), if repeated_lookup.is_some() => {
+                Some(result) = OptionFuture::from(repeated_lookup.as_mut()) => {
                     repeated_lookup = None;
                     self.lookup_failed = false;
                     self.on_found(result);
@@ -198,12 +203,8 @@ impl<'a> BlobFetch<'a> {
             } else {
                 let hedge = &self.upstream.config.hedge;
                 let all = self.running.iter().map(|running| {
-                    hedge_deadlines(
-                        &running.progress,
-                        self.groups_left(running),
-                        &best.forecast,
-                        hedge,
-                    )
+                    let groups_left = self.groups_left(running);
+                    hedge_deadlines(&running.progress, groups_left, &best.forecast, hedge)
                 });
                 let deadlines = all.max_by_key(|deadlines| (deadlines.slow, deadlines.silent))?;
                 let mut budget = lock(&self.upstream.budget);
@@ -428,13 +429,5 @@ impl<'a> BlobFetch<'a> {
             FetchError::NotFound if self.lookup_failed => FetchError::Failed,
             error => error,
         }
-    }
-}
-
-/// Result of the running lookup; never resolves if there is none.
-async fn await_lookup(lookup: &mut Option<BoxFuture<'_, LookupResult>>) -> LookupResult {
-    match lookup {
-        Some(lookup) => lookup.await,
-        None => pending().await,
     }
 }

@@ -88,7 +88,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use wire::{Code, ExchangeError, PathKind};
+use wire::{Code, ExchangeError};
 
 /// Settings of upstream fetches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -225,9 +225,6 @@ impl Upstream {
         metrics: Metrics,
     ) -> Self {
         let super_nodes = candidates::by_peer(&config.super_nodes);
-        for outcome in ["asked", "won", "lost"] {
-            metrics.hedges_total.with_label_values(&[outcome]);
-        }
         let schedule = Schedule::new(config.health.clone(), &super_nodes, Instant::now());
         Self {
             local_peer,
@@ -243,14 +240,6 @@ impl Upstream {
             memory: MemoryBudget::new(config.memory),
             config,
             metrics,
-        }
-    }
-
-    /// Counts verified bytes by path.
-    fn count_bytes(&self, path: Option<PathKind>, bytes: usize) {
-        if let Some(path) = path {
-            let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-            self.metrics.upstream_bytes_total.with_label_values(&[path.label()]).inc_by(bytes);
         }
     }
 
@@ -303,18 +292,14 @@ mod tests {
     use super::*;
     use crate::content::BlobId;
 
-    fn refused(code: Code) -> AttemptError {
-        let error = ExchangeError::Refused { code, busy: None };
-        AttemptError::Exchange { error, reused: false }
-    }
-
-    fn wrong() -> AttemptError {
-        let error = ExchangeError::WrongHash(BlobId([0; 32]));
+    fn failed(error: ExchangeError) -> AttemptError {
         AttemptError::Exchange { error, reused: false }
     }
 
     #[test]
     fn failures_combine_into_one_error() {
+        let refused = |code| failed(ExchangeError::Refused { code, busy: None });
+        let wrong = || failed(ExchangeError::WrongHash(BlobId([0; 32])));
         let not_found = || refused(Code::NotFound);
         let busy = || refused(Code::Busy);
         let internal = || refused(Code::Internal);

@@ -116,6 +116,9 @@ impl Metrics {
             )?,
             corrupt_blobs_total: store.corrupt_blobs_total.clone(),
         };
+        for outcome in ["asked", "won", "lost"] {
+            metrics.hedges_total.with_label_values(&[outcome]);
+        }
         for way in PathKind::ALL {
             for counters in [
                 &metrics.upstream_deliveries_total,

@@ -77,7 +77,10 @@ impl RunningAttempt<'_> {
     pub(super) fn group(&mut self, bytes: usize, now: Instant) {
         let (upstream, peer) = (self.guard.upstream, self.peer());
         self.progress.group(now);
-        upstream.count_bytes(self.path, bytes);
+        if let Some(path) = self.path {
+            let counter = upstream.metrics.upstream_bytes_total.with_label_values(&[path.label()]);
+            counter.inc_by(bytes as u64);
+        }
         if self.progress.groups == 1
             && let Some(took) = self.progress.first()
         {

@@ -30,8 +30,6 @@ pub(super) struct SourceQueue<'a> {
     asked: HashSet<PeerId>,
     /// Sources asked again on a new connection.
     redialled: HashSet<PeerId>,
-    /// Sources too busy for a prefetch.
-    deferred: Vec<Candidate>,
     /// Sources that delivered before and do not answer now.
     pub(super) unreachable: UnreachableSources,
     /// Number of providers that no longer have the blob.
@@ -53,7 +51,6 @@ impl<'a> SourceQueue<'a> {
             waiting: Vec::new(),
             asked: HashSet::new(),
             redialled: HashSet::new(),
-            deferred: Vec::new(),
             unreachable: UnreachableSources::new(upstream.config.search),
             misses: 0,
             all_looked_up: false,
@@ -134,17 +131,6 @@ impl<'a> SourceQueue<'a> {
             self.candidates.push(candidate);
         }
         self.rank();
-    }
-
-    /// Keeps a source that was too busy for a prefetch, to be asked again once a request waits for
-    /// the blob.
-    pub(super) fn defer_prefetch(&mut self, candidate: Candidate) {
-        self.deferred.push(candidate);
-    }
-
-    /// Removes and returns the sources that were too busy for a prefetch.
-    pub(super) fn take_deferred(&mut self) -> Vec<Candidate> {
-        std::mem::take(&mut self.deferred)
     }
 
     /// Records a failed attempt.

@@ -75,7 +75,7 @@ impl<'a> BlobFetch<'a> {
                     self.allow_retry(candidate);
                 }
             }
-            Some(_) if self.prefetch => self.sources.defer_prefetch(candidate),
+            Some(_) if self.prefetch => self.deferred.push(candidate),
             Some(_) => self.allow_retry(candidate),
             None => {}
         }
@@ -171,16 +171,9 @@ impl<'a> BlobFetch<'a> {
                     None => true,
                 }
         };
-        let (mut position, mut removed_before) = (0, 0);
-        let duplicates: Vec<_> = self
-            .running
-            .extract_if(.., |running| {
-                let is_cancelled = position != index && is_duplicate(running);
-                removed_before += usize::from(is_cancelled && position < index);
-                position += 1;
-                is_cancelled
-            })
-            .collect();
+        // The attempt at `index` is at the front, so it is no duplicate itself.
+        let removed_before = self.running.iter().take(index).filter(|it| is_duplicate(it)).count();
+        let duplicates: Vec<_> = self.running.extract_if(.., |it| is_duplicate(it)).collect();
         for running in duplicates {
             running.record_lost_race(winner);
             self.allow_retry(running.candidate);
@@ -225,7 +218,7 @@ impl<'a> BlobFetch<'a> {
         self.prefetch = false;
         let running = self.running.iter().filter(|running| running.task == Task::Blob);
         let mut candidates: Vec<_> = running.map(|running| running.candidate.clone()).collect();
-        candidates.extend(self.sources.take_deferred());
+        candidates.append(&mut self.deferred);
         self.sources.put_back(candidates);
     }
 
@@ -269,16 +262,9 @@ impl<'a> BlobFetch<'a> {
     /// Whether a source is being asked, or dialled at these addresses. An attempt that dials other
     /// addresses is dropped.
     fn is_attempted(&mut self, Source { peer, addrs, .. }: &Source) -> bool {
-        let Some(index) = self.running.iter().position(|running| running.peer() == *peer) else {
-            return false;
-        };
-        let attempt = self.running.get(index);
-        if attempt.is_some_and(|attempt| {
-            attempt.path.is_some() || attempt.candidate.source.addrs == *addrs
-        }) {
-            return true;
-        }
-        self.running.remove(index);
-        false
+        let is_outdated =
+            |it: &RunningAttempt<'_>| it.path.is_none() && it.candidate.source.addrs != *addrs;
+        self.running.retain(|running| running.peer() != *peer || !is_outdated(running));
+        self.running.iter().any(|running| running.peer() == *peer)
     }
 }
