@@ -24,10 +24,7 @@ use bytes::Bytes;
 use nsn_store::Blob;
 use received::ReceivedGroups;
 use std::{
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, AtomicI64},
-    },
+    sync::{Arc, Mutex, Weak, atomic::AtomicBool},
     time::Instant,
 };
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -35,10 +32,8 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 /// A blob that is being fetched.
 pub struct PartialBlob {
     id: BlobId,
-    started: Instant,
-    /// Start of the measured fetch time, in milliseconds after `started`: when a source had the blob
-    /// and memory was available.
-    since: AtomicI64,
+    /// Start of the measured fetch time: when a source had the blob and memory was available.
+    since: Mutex<Instant>,
     state: watch::Sender<State>,
     /// A source has the blob, but there is no memory for it yet.
     waiting_for_memory: AtomicBool,
@@ -87,8 +82,7 @@ impl PartialBlob {
     pub fn new(id: BlobId) -> Arc<Self> {
         Arc::new(Self {
             id,
-            started: Instant::now(),
-            since: AtomicI64::new(0),
+            since: Mutex::new(Instant::now()),
             state: watch::Sender::new(State::Unknown),
             waiting_for_memory: AtomicBool::new(false),
             readers: watch::Sender::default(),
@@ -292,31 +286,39 @@ impl BlobReader {
     /// # Errors
     /// The reason if the fill failed.
     pub async fn wait_complete(&self) -> Result<Arc<Blob>, FillError> {
+        self.wait(|state| match state {
+            State::Whole(whole) => Some(Arc::clone(whole)),
+            _ => None,
+        })
+        .await
+    }
+
+    /// Waits until `read` returns a value for the blob's state, or the fill has failed.
+    async fn wait<T>(&self, read: impl Fn(&State) -> Option<T>) -> Result<T, FillError> {
         let mut state = self.0.state.subscribe();
-        let ended =
-            state.wait_for(|state| matches!(state, State::Whole(_) | State::Failed { .. })).await;
-        match ended.as_deref() {
-            Ok(State::Whole(whole)) => Ok(Arc::clone(whole)),
-            Ok(State::Failed { error, .. }) => Err(*error),
-            Ok(State::Unknown | State::Partial(_)) | Err(_) => Err(FillError::Stopped),
+        loop {
+            let result = match &*state.borrow_and_update() {
+                State::Failed { error, .. } => Some(Err(*error)),
+                state => read(state).map(Ok),
+            };
+            if let Some(result) = result {
+                return result;
+            }
+            state.changed().await.map_err(|_| FillError::Stopped)?;
         }
     }
 
     /// Waits until more groups have arrived than a blob of `len` bytes has, and returns the length
     /// claimed then; `None` if the fetch ended before.
     pub async fn wait_longer_than(&self, len: u32) -> Option<u32> {
-        let mut state = self.0.state.subscribe();
-        let reached = state
-            .wait_for(|state| match state {
-                State::Unknown => false,
-                State::Partial(received) => received.received_count > group_count(len),
-                State::Whole(_) | State::Failed { .. } => true,
-            })
-            .await;
-        match reached.as_deref() {
-            Ok(State::Partial(received)) => Some(received.len),
+        let reached = self.wait(|state| match state {
+            State::Partial(received) if received.received_count > group_count(len) => {
+                Some(Some(received.len))
+            }
+            State::Whole(_) => Some(None),
             _ => None,
-        }
+        });
+        reached.await.ok()?
     }
 
     /// Waits for the first group, and returns the length under which it was verified.
@@ -324,19 +326,11 @@ impl BlobReader {
     /// # Errors
     /// The reason if the fill failed.
     pub async fn wait_for_length(&self) -> Result<u32, FillError> {
-        let mut state = self.0.state.subscribe();
-        let reached = state
-            .wait_for(|state| match state {
-                State::Unknown => false,
-                State::Partial(received) => received.received_count > 0,
-                State::Whole(_) | State::Failed { .. } => true,
-            })
-            .await;
-        match reached.as_deref() {
-            Ok(State::Failed { error, .. }) => Err(*error),
-            Ok(state) => state.len().ok_or(FillError::Stopped),
-            Err(_) => Err(FillError::Stopped),
-        }
+        self.wait(|state| match state {
+            State::Partial(received) if received.received_count == 0 => None,
+            state => state.len(),
+        })
+        .await
     }
 
     /// Reserves memory for the blob. All readers share the reservation, since they read the same
@@ -362,26 +356,18 @@ impl BlobReader {
     /// # Errors
     /// The reason if the fill failed.
     pub async fn groups(&self, first: u32, end: u32) -> Result<Vec<Bytes>, FillError> {
-        let mut state = self.0.state.subscribe();
-        let available = state
-            .wait_for(|state| match state {
-                State::Unknown => false,
-                State::Partial(received) => {
-                    received.group(first).is_some() || first >= group_count(received.len)
-                }
-                State::Whole(_) | State::Failed { .. } => true,
-            })
-            .await;
-        match available.as_deref() {
-            Ok(State::Partial(received)) => {
-                Ok((first..end).map_while(|index| received.group(index)).collect())
+        self.wait(|state| match state {
+            State::Partial(received)
+                if received.group(first).is_some() || first >= group_count(received.len) =>
+            {
+                Some((first..end).map_while(|index| received.group(index)).collect())
             }
-            Ok(State::Whole(whole)) => {
-                Ok((first..end).map_while(|index| whole.group(index)).collect())
+            State::Whole(whole) => {
+                Some((first..end).map_while(|index| whole.group(index)).collect())
             }
-            Ok(State::Failed { error, .. }) => Err(*error),
-            Ok(State::Unknown) | Err(_) => Err(FillError::Stopped),
-        }
+            _ => None,
+        })
+        .await
     }
 
     /// A node of the outboard by its pre-order index; `None` if there is no such node, or it has

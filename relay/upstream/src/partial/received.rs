@@ -1,6 +1,6 @@
 //! The groups of a blob that have arrived so far.
 
-use super::stall::{STALL_GRACE, millis};
+use super::stall::STALL_GRACE;
 use crate::{
     content::BlobId,
     wire::{Group, Node, Outboard, group_count, node_count},
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Minimum rate of a fetch: 4 groups, or 64 KiB, per second. That is half the rate of a video with
 /// 1 Mbit/s, so a slower fetch is of no use to a viewer.
-const LEAST_GROUPS_PER_SECOND: i64 = 4;
+const LEAST_GROUPS_PER_SECOND: u128 = 4;
 
 /// Received groups. Uses the blob's length, 0.4 % of it for nodes, and 33 bytes per group: up to 16
 /// MiB and 132 KiB, which the fill has reserved.
@@ -35,7 +35,7 @@ impl ReceivedGroups {
     /// Whether less data has arrived than the minimum rate requires, `after` this time.
     pub(super) fn is_behind(&self, after: Duration) -> bool {
         after >= STALL_GRACE
-            && i64::from(self.received_count) * 1000 < millis(after) * LEAST_GROUPS_PER_SECOND
+            && u128::from(self.received_count) * 1000 < after.as_millis() * LEAST_GROUPS_PER_SECOND
     }
 
     pub(super) fn group(&self, index: u32) -> Option<Bytes> {

@@ -1,8 +1,11 @@
 //! Whether the fetch of a blob is stalled, so that another fill may take its slot.
 
 use super::{PartialBlob, State};
-use crate::error::FillError;
-use std::{sync::atomic::Ordering, time::Duration};
+use crate::{error::FillError, sync::lock};
+use std::{
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
 
 /// Time after which the rate of a fetch is judged.
 pub(super) const STALL_GRACE: Duration = Duration::from_secs(5);
@@ -20,14 +23,12 @@ impl PartialBlob {
     }
 
     pub(super) fn restart_clock(&self) {
-        self.since.store(millis(self.started.elapsed()), Ordering::Relaxed);
+        *lock(&self.since) = Instant::now();
     }
 
     /// How long the fetch has had a source and memory, or has been looking for them.
     fn fetch_elapsed(&self) -> Duration {
-        let elapsed =
-            millis(self.started.elapsed()).saturating_sub(self.since.load(Ordering::Relaxed));
-        Duration::from_millis(elapsed.try_into().unwrap_or(0))
+        lock(&self.since).elapsed()
     }
 
     /// Whether the fetch has taken long enough for its rate to be judged.
@@ -71,10 +72,6 @@ impl PartialBlob {
     /// Pretends that the fetch started earlier, for tests.
     #[doc(hidden)]
     pub fn age(&self, by: Duration) {
-        self.since.fetch_sub(millis(by), Ordering::Relaxed);
+        *lock(&self.since) -= by;
     }
-}
-
-pub(super) fn millis(duration: Duration) -> i64 {
-    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX / 8)
 }
