@@ -247,16 +247,11 @@ mod tests {
         };
         let sources: Vec<_> = (0..6).map(source).collect();
         let bytes = manifest.encode();
-        let blob = Blob::new(
-            manifest.id().into(),
-            bytes.clone().into(),
-            Outboard::from_blob(&bytes).unwrap(),
-        )
-        .unwrap();
-        sources
-            .iter()
-            .chain(&sources[3..4])
-            .for_each(|source| holders.record_delivery(&blob, source));
+        let outboard = Outboard::from_blob(&bytes).unwrap();
+        let blob = Blob::new(manifest.id().into(), bytes.into(), outboard).unwrap();
+        for source in sources.iter().chain(&sources[3..4]) {
+            holders.record_delivery(&blob, source);
+        }
         let latest = lock(&holders.by_film).pop(&manifest.id()).unwrap().delivered;
         assert_eq!(latest.iter().flat_map(|it| it.load).collect::<Vec<_>>(), [3, 5, 4, 2]);
     }

@@ -124,12 +124,4 @@ impl LocalRegion {
             measured: lock(&self.measured).clone(),
         }
     }
-
-    fn choose(&self, region: Region) {
-        self.region.send_replace(Some(region));
-    }
-
-    fn set_measured(&self, measured: Vec<RegionRtt>) {
-        *lock(&self.measured) = measured;
-    }
 }

@@ -4,7 +4,7 @@ use super::{
     Config, LocalRegion,
     select::{Evaluation, RegionRtt, RegionSelector, by_region, median},
 };
-use crate::{Upstream, directory::SuperNode};
+use crate::{Upstream, directory::SuperNode, sync::lock};
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::sync::Arc;
 use tokio::time::sleep;
@@ -35,10 +35,7 @@ impl Runner {
                 sleep(pause).await;
             }
         };
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = measurements => {}
-        }
+        stop.run_until_cancelled(measurements).await;
     }
 
     async fn measure_and_select(&self, selector: &mut RegionSelector) -> Evaluation {
@@ -50,7 +47,7 @@ impl Runner {
         let evaluation = selector.evaluate(&measured);
         let chosen = selector.chosen();
         // Set before the selection, so that its observers find the measurements it is based on.
-        self.local_region.set_measured(measured.clone());
+        lock(&self.local_region.measured).clone_from(&measured);
         if let Some(nearest) = measured.iter().find(|nearest| Some(&nearest.region) == chosen) {
             self.upstream.metrics.region_round_trip_seconds.set(nearest.round_trip.as_secs_f64());
         }
@@ -62,7 +59,7 @@ impl Runner {
                 target: "nsn::shards", %region,
                 "region selected: it has the super-node with the lowest round-trip time"
             );
-            self.local_region.choose(region.clone());
+            self.local_region.region.send_replace(Some(region.clone()));
         }
         evaluation
     }

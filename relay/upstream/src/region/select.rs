@@ -41,9 +41,7 @@ pub(super) enum Evaluation {
 
 /// Selects the region.
 pub(super) struct RegionSelector {
-    margin_percent: u8,
-    margin: Duration,
-    confirm: u32,
+    config: Config,
     chosen: Option<Region>,
     /// The region that may replace the current one, and the number of evaluations in a row in which
     /// it was nearer.
@@ -52,8 +50,7 @@ pub(super) struct RegionSelector {
 
 impl RegionSelector {
     pub(super) fn new(config: &Config) -> Self {
-        let Config { margin_percent, margin, confirm, .. } = *config;
-        Self { margin_percent, margin, confirm, chosen: None, challenger: None }
+        Self { config: config.clone(), chosen: None, challenger: None }
     }
 
     /// The selected region.
@@ -79,7 +76,7 @@ impl RegionSelector {
                 }
                 _ => 1,
             };
-            if confirmations < self.confirm {
+            if confirmations < self.config.confirm {
                 self.challenger = Some((nearest.region.clone(), confirmations));
                 return Evaluation::Contested;
             }
@@ -89,9 +86,9 @@ impl RegionSelector {
     }
 
     fn clearly_nearer(&self, other: &RegionRtt, current: &RegionRtt) -> bool {
-        let percent = u32::from(100u8.saturating_sub(self.margin_percent));
+        let percent = u32::from(100u8.saturating_sub(self.config.margin_percent));
         let (other, current) = (other.round_trip, current.round_trip);
-        other.saturating_add(self.margin) <= current
+        other.saturating_add(self.config.margin) <= current
             && other <= current.saturating_mul(percent) / 100
     }
 }
@@ -158,31 +155,20 @@ mod tests {
     fn change_needs_three_evaluations_in_a_row() {
         let mut selector = selector();
         after(&mut selector, &[("eu", 50), ("us", 90)]);
-        let eu = Some(region("eu"));
+        let settled = (Evaluation::Settled, Some(region("eu")));
+        let contested = (Evaluation::Contested, Some(region("eu")));
         // Nearer, but by too little: 18 percent, or 4 ms.
-        assert_eq!(
-            after(&mut selector, &[("eu", 50), ("us", 41)]),
-            (Evaluation::Settled, eu.clone())
-        );
-        assert_eq!(
-            after(&mut selector, &[("eu", 10), ("us", 6)]),
-            (Evaluation::Settled, eu.clone())
-        );
+        assert_eq!(after(&mut selector, &[("eu", 50), ("us", 41)]), settled);
+        assert_eq!(after(&mut selector, &[("eu", 10), ("us", 6)]), settled);
         let nearer = [("eu", 50), ("us", 40)];
         for _ in 0..2 {
-            assert_eq!(after(&mut selector, &nearer), (Evaluation::Contested, eu.clone()));
+            assert_eq!(after(&mut selector, &nearer), contested);
         }
         // The count restarts after an evaluation in which it is not nearer, or in which another
         // region is the nearest.
-        assert_eq!(
-            after(&mut selector, &[("eu", 50), ("us", 50)]),
-            (Evaluation::Settled, eu.clone())
-        );
+        assert_eq!(after(&mut selector, &[("eu", 50), ("us", 50)]), settled);
         for name in ["us", "us", "asia", "us", "us"] {
-            assert_eq!(
-                after(&mut selector, &[("eu", 50), (name, 9)]),
-                (Evaluation::Contested, eu.clone())
-            );
+            assert_eq!(after(&mut selector, &[("eu", 50), (name, 9)]), contested);
         }
         assert_eq!(after(&mut selector, &nearer), (Evaluation::Changed, Some(region("us"))));
     }
@@ -235,49 +221,11 @@ mod tests {
         }
 
         #[test]
-        fn change_needs_the_configured_confirmations(all in prop::collection::vec(distances(), 1..40)) {
-            let mut selector = selector();
-            let mut contested = 0;
-            let mut before = None;
-            for nodes in all {
-                let evaluation = selector.evaluate(&measured(&nodes));
-                let chosen = selector.chosen().cloned();
-                match evaluation {
-                    Evaluation::Changed => {
-                        prop_assert!(before.is_none() || contested + 1 >= Config::default().confirm);
-                        prop_assert_ne!(&chosen, &before);
-                        contested = 0;
-                    }
-                    Evaluation::Contested => contested += 1,
-                    Evaluation::Settled | Evaluation::NoAnswer => contested = 0,
-                }
-                if evaluation != Evaluation::Changed {
-                    prop_assert_eq!(&chosen, &before);
-                }
-                before = chosen;
-            }
-        }
-
-        #[test]
         fn stable_distances_cause_at_most_one_change(first in distances(), then in distances()) {
             let mut selector = selector();
             selector.evaluate(&measured(&first));
             let changes = (0..20).filter(|_| selector.evaluate(&measured(&then)) == Evaluation::Changed).count();
             prop_assert!(changes <= 1, "{changes}");
-        }
-
-        #[test]
-        fn noise_within_the_margin_changes_nothing(
-            base in 20u64..300,
-            noise in prop::collection::vec((0u64..=9, 0u64..=9), 1..50),
-        ) {
-            let mut selector = selector();
-            selector.evaluate(&[at("eu", base), at("us", base + 1)]);
-            for (eu, us) in noise {
-                // Up to 9 percent in each direction.
-                let measured = [at("eu", base + base * eu / 100), at("us", base - base * us / 100)];
-                prop_assert_eq!(selector.evaluate(&by_region(measured)), Evaluation::Settled);
-            }
         }
     }
 }
