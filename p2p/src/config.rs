@@ -155,12 +155,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_is_valid() {
-        Config::default().validate().unwrap();
-    }
-
-    #[test]
     fn config_round_trips_through_toml() {
+        Config::default().validate().unwrap();
         let mut config = Config { address_policy: AddressPolicy::Any, ..Config::default() };
         let peer = crate::identity::peer_id_of(&[1; 32]).unwrap();
         let bootnode = "/dns/boot.example/tcp/9000".parse::<Multiaddr>().unwrap();
@@ -190,6 +186,7 @@ mod tests {
         config.dht.store.addresses = 3;
         let text = config.validate().unwrap_err().to_string();
         assert!(text.contains("dht.store.addresses"), "{text}");
+
         let mut config = Config::default();
         config.peers.service_max_age = Duration::MAX;
         let text = config.validate().unwrap_err().to_string();

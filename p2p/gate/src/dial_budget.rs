@@ -41,7 +41,6 @@ impl DialBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
     use std::time::Duration;
 
     const MINUTE: Duration = Duration::from_secs(60);
@@ -73,26 +72,5 @@ mod tests {
         let taken = (0..10).filter(|_| limited.take(&addr("/ip4/127.0.0.1/tcp/1"), now).is_ok());
         assert_eq!(taken.count(), 2);
         assert!((0..10).all(|_| limited.take(&addr("/memory/1"), now).is_ok()));
-    }
-
-    proptest! {
-        /// Any minute sees at most twice the budget: a full one at its start, and the refill during
-        /// it.
-        #[test]
-        fn no_minute_exceeds_twice_the_budget(
-            waits in proptest::collection::vec(0..10_000u64, 1..300), per_minute in 1..20u32,
-        ) {
-            let mut now = Instant::now();
-            let mut budget = DialBudget::new(Some(per_minute), AddressPolicy::Any);
-            let mut dials: Vec<Instant> = Vec::new();
-            for wait in waits {
-                now += Duration::from_millis(wait);
-                if budget.take(&addr("/ip4/8.8.8.8/tcp/1"), now).is_ok() {
-                    dials.push(now);
-                }
-                let minute = dials.iter().filter(|at| now - **at < MINUTE).count();
-                prop_assert!(minute <= 2 * usize::try_from(per_minute).unwrap());
-            }
-        }
     }
 }

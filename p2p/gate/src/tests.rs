@@ -1,7 +1,8 @@
 //! Tests of admission control with a simulated clock.
 
 use super::{
-    Admission, BanTarget, ConnectionRefusal, Direction, InboundDecision,
+    Admission, BanTarget, ConnectionRefusal, Direction,
+    InboundDecision::{self, Accept},
     admission::Timestamp,
     config::{Config, Settings},
     counts::EstablishedConnection,
@@ -29,6 +30,8 @@ fn ip(n: u16) -> IpAddr {
 fn id(n: usize) -> ConnectionId {
     ConnectionId::new_unchecked(n)
 }
+
+type Decision = Result<InboundDecision, ConnectionRefusal>;
 
 const GOOD: Option<Standing> = Some(Standing::NEUTRAL);
 
@@ -76,6 +79,15 @@ impl Scene {
         self.admission.tick(|_| None, self.now);
     }
 
+    fn inbound(&mut self, from: Option<IpAddr>, is_validated: bool) -> Decision {
+        self.admission.check_inbound(from, is_validated, self.now)
+    }
+
+    fn connection(&self, peer: PeerId, direction: Direction, at: IpAddr) -> EstablishedConnection {
+        let (remote, since) = (Some(at), self.now.instant);
+        EstablishedConnection { peer, direction, is_relayed: false, remote, since }
+    }
+
     /// An inbound connection that starts its handshake.
     fn start_handshake(&mut self, from: IpAddr) -> Result<ConnectionId, ConnectionRefusal> {
         self.admission.check_inbound(Some(from), true, self.now)?;
@@ -93,18 +105,8 @@ impl Scene {
     ) -> Result<(ConnectionId, Option<ConnectionId>), ConnectionRefusal> {
         let new = self.start_handshake(from)?;
         let decision = self.admission.admit_inbound(&peer, Some(from), standing, self.now);
-        let Ok(evicted) = decision else {
-            self.admission.counts.on_pending_ended(new);
-            return Err(decision.unwrap_err());
-        };
-        let connection = EstablishedConnection {
-            peer,
-            direction: Direction::Inbound,
-            is_relayed: false,
-            remote: Some(from),
-            since: self.now.instant,
-        };
-        self.admission.opened(new, connection, standing);
+        let evicted = decision.inspect_err(|_| self.admission.counts.on_pending_ended(new))?;
+        self.admission.opened(new, self.connection(peer, Direction::Inbound, from), standing);
         Ok((new, evicted))
     }
 }
@@ -188,9 +190,7 @@ fn spoofed_addresses_do_not_exhaust_limits() {
     for n in 0..10_000u16 {
         scene.wait(Duration::from_millis(1));
         // Spoofed clients never respond, so each handshake lasts until its timeout.
-        if scene.admission.check_inbound(Some(ip(n)), false, scene.now)
-            == Ok(InboundDecision::Accept)
-        {
+        if scene.inbound(Some(ip(n)), false) == Ok(Accept) {
             accepted += 1;
             scene.admission.counts.on_pending_inbound(id(accepted), Some(ip(n)));
         }
@@ -198,24 +198,16 @@ fn spoofed_addresses_do_not_exhaust_limits() {
     assert_eq!(accepted, 16, "a quarter of the handshake slots");
     scene.wait(Duration::from_secs(1));
     for n in 0..16 {
-        assert_eq!(
-            scene.admission.check_inbound(Some([9, 9, 9, n].into()), true, scene.now),
-            Ok(InboundDecision::Accept)
-        );
+        assert_eq!(scene.inbound(Some([9, 9, 9, n].into()), true), Ok(Accept));
     }
     // A single spoofed source does not use up its tokens either.
     let mut scene = Scene::new(|config| config.admission.source_rate = 1);
     for n in 0..100 {
-        if scene.admission.check_inbound(Some(ip(1)), false, scene.now)
-            == Ok(InboundDecision::Accept)
-        {
+        if scene.inbound(Some(ip(1)), false) == Ok(Accept) {
             scene.admission.counts.on_pending_inbound(id(n), Some(ip(1)));
         }
     }
-    assert_eq!(
-        scene.admission.check_inbound(Some(ip(1)), true, scene.now),
-        Ok(InboundDecision::Accept)
-    );
+    assert_eq!(scene.inbound(Some(ip(1)), true), Ok(Accept));
 }
 
 #[test]
@@ -243,16 +235,10 @@ fn in_process_connections_have_no_address_limits() {
         config.admission.max_per_ip = 1;
     });
     for n in 0..64 {
-        assert_eq!(
-            scene.admission.check_inbound(None, true, scene.now),
-            Ok(InboundDecision::Accept)
-        );
+        assert_eq!(scene.inbound(None, true), Ok(Accept));
         scene.admission.counts.on_pending_inbound(id(n), None);
     }
-    assert_eq!(
-        scene.admission.check_inbound(None, true, scene.now),
-        Err(ConnectionRefusal::Pending)
-    );
+    assert_eq!(scene.inbound(None, true), Err(ConnectionRefusal::Pending));
 }
 
 #[test]
@@ -262,14 +248,14 @@ fn circuits_share_the_quota_of_unknown_sources() {
         config.max_pending_inbound = 6;
     });
     for n in 0..3 {
-        assert_eq!(scene.admission.check_inbound_circuit(scene.now), Ok(InboundDecision::Accept));
+        assert_eq!(scene.admission.check_inbound_circuit(scene.now), Ok(Accept));
         scene.admission.counts.on_pending_inbound(id(n), None);
     }
     assert_eq!(scene.admission.check_inbound_circuit(scene.now), Err(ConnectionRefusal::Pending));
     for n in 0..3 {
         scene.admission.counts.on_pending_ended(id(n));
     }
-    assert_eq!(scene.admission.check_inbound_circuit(scene.now), Ok(InboundDecision::Accept));
+    assert_eq!(scene.admission.check_inbound_circuit(scene.now), Ok(Accept));
     assert_eq!(
         scene.admission.check_inbound_circuit(scene.now),
         Err(ConnectionRefusal::Rate),
@@ -378,13 +364,7 @@ fn dial_back_raises_the_peer_limit_briefly() {
     let dial = |scene: &Scene| scene.admission.check_dial(Some(&peer(1)), GOOD, scene.now);
     let open = |scene: &mut Scene| {
         scene.ids += 1;
-        let connection = EstablishedConnection {
-            peer: peer(1),
-            direction: Direction::Outbound,
-            is_relayed: false,
-            remote: Some(ip(1)),
-            since: scene.now.instant,
-        };
+        let connection = scene.connection(peer(1), Direction::Outbound, ip(1));
         scene.admission.opened(id(scene.ids), connection, GOOD);
     };
     open(&mut scene);

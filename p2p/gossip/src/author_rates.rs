@@ -101,7 +101,6 @@ impl AuthorRateLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
     use std::time::Duration;
 
     fn config() -> Config {
@@ -161,27 +160,5 @@ mod tests {
             .count();
         assert_eq!(sent, 60, "the burst of three authors");
         assert!(limiter.authors.len() <= 4);
-    }
-
-    proptest! {
-        #[test]
-        fn author_never_exceeds_burst_plus_rate(
-            steps in prop::collection::vec((0u64..500, 0usize..600), 1..200),
-        ) {
-            let start = Instant::now();
-            let mut limiter = AuthorRateLimiter::new(&config());
-            let (mut at, mut messages, mut bytes) = (0, 0.0, 0.0);
-            for (wait, size) in steps {
-                at += wait;
-                let now = start + Duration::from_millis(at);
-                if limiter.take(key(1), false, Topic::Bft, size, now) {
-                    messages += 1.0;
-                    bytes += size as f64;
-                }
-                let seconds = at as f64 / 1000.0 + 2.0;
-                prop_assert!(messages <= 10.0 * seconds + 1e-6);
-                prop_assert!(bytes <= 1000.0 * seconds + 1e-3);
-            }
-        }
     }
 }

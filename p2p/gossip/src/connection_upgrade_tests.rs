@@ -1,11 +1,11 @@
 //! Tests gossip over a connection that replaces another, as after an upgrade of a relayed one.
 
 use super::{
-    Channel, Config, GossipEvent, GossipMetrics, InstrumentedGossipsub, Topic,
+    Channel, Config, GossipEvent, InstrumentedGossipsub, Topic,
     control_limits_tests::{listen, over_quic},
     params,
 };
-use crate::{Identity, Protocols, poll_on_wake::PollOnWake, simulated_chain::GENESIS};
+use crate::poll_on_wake::PollOnWake;
 use futures::StreamExt;
 use libp2p::{
     Swarm,
@@ -21,16 +21,7 @@ use tokio::time::timeout;
 type Node = Swarm<PollOnWake<InstrumentedGossipsub>>;
 
 fn node(n: u8) -> Node {
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    let behaviour = params::behaviour(
-        Channel::Control,
-        &Config::default(),
-        &Protocols::new(&GENESIS),
-        &identity,
-        &GossipMetrics::unregistered(),
-        params::ControlLimits::OURS,
-    );
-    over_quic(&identity, PollOnWake(behaviour.unwrap()))
+    over_quic(n, &Config::default(), params::ControlLimits::OURS, PollOnWake)
 }
 
 fn subscribed(event: &SwarmEvent<GossipEvent>) -> bool {
@@ -69,15 +60,9 @@ async fn replacement_connection_carries_messages_both_ways() {
     let topics = Topic::ALL.into_iter().filter(|t| t.channel() == Channel::Control).count();
     until(&mut nodes, topics, subscribed).await;
     dial(&mut nodes);
-    until(&mut nodes, 1, |event: &SwarmEvent<GossipEvent>| {
-        matches!(event, SwarmEvent::ConnectionEstablished { .. })
-    })
-    .await;
+    until(&mut nodes, 1, |event| matches!(event, SwarmEvent::ConnectionEstablished { .. })).await;
     nodes[0].close_connection(first);
-    until(&mut nodes, 1, |event: &SwarmEvent<GossipEvent>| {
-        matches!(event, SwarmEvent::ConnectionClosed { .. })
-    })
-    .await;
+    until(&mut nodes, 1, |event| matches!(event, SwarmEvent::ConnectionClosed { .. })).await;
     for (n, node) in nodes.iter_mut().enumerate() {
         let topic = Topic::Tasks.hash();
         node.behaviour_mut().inner_mut().publish(topic, vec![u8::try_from(n).unwrap()]).unwrap();

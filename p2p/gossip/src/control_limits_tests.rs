@@ -69,25 +69,24 @@ fn swarm(n: usize, limits: ControlLimits) -> Swarm<InstrumentedGossipsub> {
         control_queue: 5_000,
         ..Config::default()
     };
-    let identity = Identity::from_secret([u8::try_from(n + 1).unwrap(); 32]).unwrap();
-    let behaviour = behaviour(
-        Channel::Control,
-        &config,
-        &Protocols::new(&GENESIS),
-        &identity,
-        &GossipMetrics::unregistered(),
-        limits,
-    );
-    over_quic(&identity, behaviour.unwrap())
+    over_quic(u8::try_from(n + 1).unwrap(), &config, limits, |behaviour| behaviour)
 }
 
-/// Creates a QUIC swarm with a single behaviour, which keeps its connections open.
-pub(super) fn over_quic<B: NetworkBehaviour>(identity: &Identity, behaviour: B) -> Swarm<B> {
+/// Creates a QUIC swarm with the wrapped behaviour of the control topics. It keeps its connections.
+pub(super) fn over_quic<B: NetworkBehaviour>(
+    secret: u8,
+    config: &Config,
+    limits: ControlLimits,
+    wrap: fn(InstrumentedGossipsub) -> B,
+) -> Swarm<B> {
+    let identity = Identity::from_secret([secret; 32]).unwrap();
+    let (protocols, metrics) = (Protocols::new(&GENESIS), GossipMetrics::unregistered());
+    let behaviour = behaviour(Channel::Control, config, &protocols, &identity, &metrics, limits);
     let transport = quic::tokio::Transport::new(quic::Config::new(identity.keypair()))
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
         .boxed();
     let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(TEST_TIMEOUT);
-    Swarm::new(transport, behaviour, identity.peer_id(), settings)
+    Swarm::new(transport, wrap(behaviour.unwrap()), identity.peer_id(), settings)
 }
 
 /// Listens on loopback, and returns the address.

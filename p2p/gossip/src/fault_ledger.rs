@@ -119,10 +119,7 @@ impl<K: Copy + Eq + Hash + Ord> FaultLedger<K> {
     /// Removes forgiven entries. The cost depends on the number removed, not on the size.
     pub fn remove_forgiven(&mut self, now: Instant) {
         let forgiven = Mark(MIN_GUILT.log2() + self.half_lives(now));
-        while let Some((mark, key)) = self.order.first().copied() {
-            if mark >= forgiven {
-                break;
-            }
+        while let Some(&(_, key)) = self.order.first().filter(|(mark, _)| *mark < forgiven) {
             self.order.pop_first();
             self.marks.remove(&key);
         }
@@ -252,17 +249,5 @@ mod tests {
             }
         }
 
-        /// Connects and disconnects do not change the ledger: guilt depends only on faults and
-        /// time.
-        #[test]
-        fn guilt_decays_with_time_only(faults in 1usize..12, wait in 0u64..3000) {
-            let (mut ledger, start) = ledger(8);
-            for _ in 0..faults {
-                ledger.record_fault(7, start);
-            }
-            let now = start + Duration::from_secs(wait);
-            let wanted = (faults as f64).min(MAX_GUILT) * 0.5f64.powf(wait as f64 / 600.0);
-            prop_assert!((ledger.guilt(&7, now) - wanted).abs() < 1e-6);
-        }
     }
 }

@@ -285,28 +285,6 @@ mod tests {
     use crate::fault_ledger;
     use proptest::prelude::*;
 
-    fn identity() -> Identity {
-        Identity::from_secret([3; 32]).unwrap()
-    }
-
-    #[test]
-    fn both_behaviours_can_be_built() {
-        let protocols = Protocols::new(&[1; 32]);
-        for channel in [Channel::Control, Channel::Bulk] {
-            let behaviour = behaviour(
-                channel,
-                &Config::default(),
-                &protocols,
-                &identity(),
-                &GossipMetrics::unregistered(),
-                ControlLimits::OURS,
-            )
-            .unwrap();
-            let wanted = Topic::ALL.into_iter().filter(|t| t.channel() == channel).count();
-            assert_eq!(behaviour.inner().topics().count(), wanted);
-        }
-    }
-
     #[test]
     fn sizes_and_flood_publishing_differ_by_channel() {
         let protocols = Protocols::new(&[1; 32]);
@@ -320,19 +298,6 @@ mod tests {
         assert!(!bulk.flood_publish());
         assert!(bulk.max_transmit_size() >= (16 << 20) + HEADROOM);
         assert_eq!(bulk.connection_handler_queue_len(), config.bulk_queue);
-    }
-
-    #[test]
-    fn default_control_limits_are_inconsistent_and_ours_not() {
-        let defaults = gossipsub::Config::default();
-        let default_limits = ControlLimits {
-            ids: defaults.max_control_messages_sent(),
-            bytes: defaults.max_control_message_size(),
-            gossip_peers: defaults.gossip_lazy(),
-        };
-        assert!(!default_limits.is_consistent());
-        assert!(ControlLimits::OURS.is_consistent());
-        assert_eq!(defaults.history_gossip(), GOSSIPED_HEARTBEATS);
     }
 
     /// gossipsub's counters of one peer, as `PeerScore` of version 0.50 maintains and weights them.

@@ -160,10 +160,9 @@ impl Gossip {
             identity: identity.clone(),
             chain: chain.clone(),
             key: identity.key(),
-            per_group: config.mesh_per_group.or(match policy {
-                AddressPolicy::Global => Some(PER_GROUP),
-                AddressPolicy::Any => None,
-            }),
+            per_group: config
+                .mesh_per_group
+                .or((policy == AddressPolicy::Global).then_some(PER_GROUP)),
             reputation,
             metrics,
             topics,
@@ -340,13 +339,9 @@ impl Gossip {
         let job = ValidationJob { topic, from, author, id, data, received: now };
         match self.validation.submit(job) {
             Ok(()) => metrics.validating.inc(),
-            Err(job) => {
-                behaviour.report_message_validation_result(
-                    &job.id,
-                    &job.from,
-                    MessageAcceptance::Ignore,
-                );
-                self.refused(Some(topic), Reason::Overloaded, &job.from);
+            Err(ValidationJob { id, .. }) => {
+                behaviour.report_message_validation_result(&id, &from, MessageAcceptance::Ignore);
+                self.refused(Some(topic), Reason::Overloaded, &from);
             }
         }
     }

@@ -265,22 +265,19 @@ pub(crate) mod tests {
     #[test]
     fn fresh_envelope_is_accepted() {
         let bytes = signed_envelope(Topic::Video, vec![2, 1], NOW - 5, 1000);
-        let verdict = validate_now(message(Topic::Video, &bytes), &Arc::default());
+        let job = message(Topic::Video, &bytes);
+        let data = job.data.clone();
+        let verdict = validate_now(job, &Arc::default());
         let Verdict::Accept(view) = verdict else { panic!("{verdict:?}") };
         assert_eq!((view.created_ms, &view.payload[..]), (NOW - 5, &[2, 1][..]));
+        assert!(data.as_ptr_range().contains(&view.payload.as_ptr()), "it is not copied");
     }
 
     #[test]
     fn garbage_is_rejected_and_other_versions_ignored() {
-        let reputation = Arc::new(StaticReputation::default());
-        assert_eq!(
-            validate_now(message(Topic::Tasks, &[1, 2, 3]), &reputation),
-            Verdict::Reject(Reason::Malformed)
-        );
-        assert_eq!(
-            validate_now(message(Topic::Tasks, &[9, 2, 3]), &reputation),
-            Verdict::Ignore(Reason::UnknownVersion)
-        );
+        let verdict = |data| validate_now(message(Topic::Tasks, data), &Arc::default());
+        assert_eq!(verdict(&[1, 2, 3]), Verdict::Reject(Reason::Malformed));
+        assert_eq!(verdict(&[9, 2, 3]), Verdict::Ignore(Reason::UnknownVersion));
     }
 
     #[test]
@@ -398,17 +395,6 @@ pub(crate) mod tests {
         );
         let own = validator.validate(&envelope(9, 1), now, NOW);
         assert!(matches!(own, Verdict::Ignore(Reason::OwnMessage)), "{own:?}");
-    }
-
-    #[test]
-    fn payload_borrows_from_the_message() {
-        let mut validator = validator(&Config::default(), &Arc::default());
-        let job = signed_job(1, vec![7; 1000], NOW, 1000);
-        let Verdict::Accept(message) = validator.validate(&job, Instant::now(), NOW) else {
-            panic!()
-        };
-        assert_eq!(message.payload, [7; 1000][..]);
-        assert!(job.data.as_ptr_range().contains(&message.payload.as_ptr()));
     }
 
     proptest! {

@@ -113,9 +113,7 @@ impl ValidationQueue {
         {
             return Err(job);
         }
-        self.jobs.try_send(job).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(job) | mpsc::error::TrySendError::Closed(job) => job,
-        })?;
+        self.jobs.try_send(job).map_err(mpsc::error::TrySendError::into_inner)?;
         self.all.begin(len);
         self.senders.entry(from).or_default().begin(len);
         Ok(())

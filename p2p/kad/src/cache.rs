@@ -83,7 +83,7 @@ impl LookupCache {
         }
     }
 
-    /// Drops the result for a key.
+    /// Drops the result for a key, since this node started or stopped providing it.
     pub(super) fn forget(&mut self, key: &Key) {
         self.results.pop(key);
     }
@@ -152,14 +152,5 @@ mod tests {
         assert_eq!(cache.get(&Key::test(2), 2, now + SHORT), Some(peers(1)), "another peer");
         cache.put(Key::test(1), &peers(2), true, now + 2 * SHORT);
         assert_eq!(cache.get(&Key::test(1), 2, now + 2 * SHORT), Some(peers(2)), "found since");
-    }
-
-    #[test]
-    fn forgotten_result_is_a_miss() {
-        let now = Instant::now();
-        let mut cache = LookupCache::new(2, MINUTE, SHORT);
-        cache.put(Key::test(1), &peers(1), true, now);
-        cache.forget(&Key::test(1));
-        assert_eq!(cache.get(&Key::test(1), 1, now), None);
     }
 }

@@ -134,7 +134,7 @@ pub(crate) struct LookupManager {
     peer_timeout: Duration,
     tell_timeout: Duration,
     max_requests: usize,
-    queries: QueryCoalescer<Waiter>,
+    pub(super) queries: QueryCoalescer<Waiter>,
     lookups: LookupPool<Purpose>,
     /// As many as the client has in flight, 150 bytes each.
     in_flight: HashMap<RequestId, InFlightRequest>,
@@ -203,16 +203,6 @@ impl LookupManager {
                 let _ = waiter.send(Err(FindError::Busy));
             }
         }
-    }
-
-    /// Drops cached results for a key that this node started or stopped providing.
-    pub(crate) fn invalidate(&mut self, key: &Key) {
-        self.queries.changed(key);
-    }
-
-    /// Handles a peer that could not be reached or whose connection was lost.
-    pub(crate) fn on_peer_unreachable(&mut self, peer: &PeerId, now: Instant) {
-        self.queries.on_peer_unreachable(peer, now);
     }
 
     fn start_find(
@@ -454,16 +444,6 @@ impl LookupManager {
                 _ => Ok(providers),
             });
         }
-    }
-
-    /// Lookups for callers in flight.
-    pub(crate) fn in_flight(&self) -> usize {
-        self.queries.in_flight()
-    }
-
-    /// Waiting callers.
-    pub(crate) fn waiting(&self) -> usize {
-        self.queries.waiting()
     }
 }
 

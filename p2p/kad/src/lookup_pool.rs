@@ -164,10 +164,7 @@ impl<P> LookupPool<P> {
     }
 
     fn wake(&mut self, now: Instant) {
-        while let Some((at, id)) = self.timers.first().copied() {
-            if at > now {
-                break;
-            }
+        while let Some(&(_, id)) = self.timers.first().filter(|(at, _)| *at <= now) {
             self.timers.pop_first();
             self.touch(id);
         }

@@ -34,12 +34,6 @@ struct Lookup<W> {
     waiters: Vec<(usize, W)>,
 }
 
-impl<W> Default for Lookup<W> {
-    fn default() -> Self {
-        Self { found: Vec::new(), waiters: Vec::new() }
-    }
-}
-
 impl<W> Lookup<W> {
     /// The highest number of peers that a caller requests.
     fn wanted(&self) -> usize {
@@ -56,7 +50,7 @@ pub(super) struct QueryCoalescer<W> {
     /// The queued lookups.
     queue: VecDeque<Key>,
     waiting: usize,
-    cache: LookupCache,
+    pub(super) cache: LookupCache,
 }
 
 impl<W> QueryCoalescer<W> {
@@ -95,7 +89,7 @@ impl<W> QueryCoalescer<W> {
         self.waiting += 1;
         let in_flight = self.in_flight();
         let is_shared = self.lookups.contains_key(&key);
-        let lookup = self.lookups.entry(key).or_default();
+        let lookup = self.lookups.entry(key).or_insert(Lookup { found: vec![], waiters: vec![] });
         lookup.waiters.push((limit, waiter));
         if is_shared {
             SubmitResult::Joined(lookup.wanted())
@@ -107,12 +101,6 @@ impl<W> QueryCoalescer<W> {
         }
     }
 
-    /// Handles a peer that could not be reached or whose connection was lost: cached results that
-    /// contain it are dropped.
-    pub(super) fn on_peer_unreachable(&mut self, peer: &PeerId, now: Instant) {
-        self.cache.lost(peer, now);
-    }
-
     /// Whether a queued lookup may start.
     pub(super) fn is_due(&self) -> bool {
         !self.queue.is_empty() && self.in_flight() < self.max_in_flight
@@ -120,7 +108,7 @@ impl<W> QueryCoalescer<W> {
 
     /// The next queued lookup that may start, and the number of peers to find.
     pub(super) fn next_queued(&mut self) -> Option<(Key, usize)> {
-        if self.in_flight() >= self.max_in_flight {
+        if !self.is_due() {
             return None;
         }
         let key = self.queue.pop_front()?;
@@ -143,16 +131,12 @@ impl<W> QueryCoalescer<W> {
                 lookup.found.push(peer);
             }
         }
-        let enough = |limit: usize| lookup.found.len() >= limit;
-        let waiters = std::mem::take(&mut lookup.waiters);
-        let (answered, waiting) = waiters.into_iter().partition(|(limit, _)| enough(*limit));
-        lookup.waiters = waiting;
-        let answered: Vec<(usize, W)> = answered;
+        let found = &lookup.found;
+        let answered = lookup.waiters.extract_if(.., |(limit, _)| found.len() >= *limit);
+        let answered: Vec<_> =
+            answered.map(|(limit, waiter)| (waiter, first_peers(found, limit))).collect();
         self.waiting -= answered.len();
         answered
-            .into_iter()
-            .map(|(limit, waiter)| (waiter, first_peers(&lookup.found, limit)))
-            .collect()
     }
 
     /// Whether all callers of a lookup have gone away, according to `is_gone`.
@@ -186,11 +170,6 @@ impl<W> QueryCoalescer<W> {
         Some(lookup)
     }
 
-    /// Drops the cached providers of a key, since this node started or stopped providing it.
-    pub(super) fn changed(&mut self, key: &Key) {
-        self.cache.forget(key);
-    }
-
     /// Lookups in flight.
     pub(super) fn in_flight(&self) -> usize {
         self.lookups.len() - self.queue.len()
@@ -213,7 +192,7 @@ fn first_peers(found: &[PeerId], limit: usize) -> Vec<PeerId> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{SubmitResult::*, *};
     use crate::fixtures::peer;
     use proptest::prelude::*;
     use std::time::Duration;
@@ -231,20 +210,17 @@ mod tests {
     fn equal_queries_share_one_lookup() {
         let now = Instant::now();
         let mut queries = queries();
-        assert_eq!(queries.submit(Key::test(1), 1, 10, now), SubmitResult::Start(1));
-        assert_eq!(queries.submit(Key::test(1), 2, 20, now), SubmitResult::Joined(2));
-        assert_eq!(queries.submit(Key::test(2), 1, 40, now), SubmitResult::Start(1), "another key");
+        assert_eq!(queries.submit(Key::test(1), 1, 10, now), Start(1));
+        assert_eq!(queries.submit(Key::test(1), 2, 20, now), Joined(2));
+        assert_eq!(queries.submit(Key::test(2), 1, 40, now), Start(1), "another key");
         assert_eq!(queries.found(&Key::test(1), [peer(1), peer(1)]), [(10, vec![peer(1)])]);
-        assert_eq!(
-            queries.submit(Key::test(1), 1, 30, now),
-            SubmitResult::Ready(30, vec![peer(1)])
-        );
+        assert_eq!(queries.submit(Key::test(1), 1, 30, now), Ready(30, vec![peer(1)]));
         assert_eq!(queries.found(&Key::test(1), [peer(2)]), [(20, vec![peer(1), peer(2)])]);
         assert!(queries.ended(&Key::test(1), false, now).is_empty());
         assert_eq!((queries.in_flight(), queries.waiting()), (1, 1));
         assert_eq!(
             queries.submit(Key::test(1), 2, 50, now),
-            SubmitResult::Ready(50, vec![peer(1), peer(2)]),
+            Ready(50, vec![peer(1), peer(2)]),
             "cached"
         );
     }
@@ -269,7 +245,7 @@ mod tests {
         assert_eq!(queries.ended(&Key::test(1), true, now), [(10, vec![peer(1)])]);
         assert_eq!(
             queries.submit(Key::test(1), 3, 11, now),
-            SubmitResult::Ready(11, vec![peer(1)]),
+            Ready(11, vec![peer(1)]),
             "all there are"
         );
     }
@@ -281,7 +257,7 @@ mod tests {
         queries.submit(Key::test(1), 3, 10, now);
         queries.found(&Key::test(1), [peer(1)]);
         assert_eq!(queries.failed(&Key::test(1)), [(10, vec![peer(1)])]);
-        assert_eq!(queries.submit(Key::test(1), 1, 11, now), SubmitResult::Start(1));
+        assert_eq!(queries.submit(Key::test(1), 1, 11, now), Start(1));
     }
 
     #[test]
@@ -290,9 +266,9 @@ mod tests {
         let mut queries = queries();
         queries.submit(Key::test(1), 1, 10, now);
         queries.ended(&Key::test(1), true, now);
-        assert_eq!(queries.submit(Key::test(1), 1, 11, now), SubmitResult::Ready(11, vec![]));
-        queries.changed(&Key::test(1));
-        assert_eq!(queries.submit(Key::test(1), 1, 12, now), SubmitResult::Start(1));
+        assert_eq!(queries.submit(Key::test(1), 1, 11, now), Ready(11, vec![]));
+        queries.cache.forget(&Key::test(1));
+        assert_eq!(queries.submit(Key::test(1), 1, 12, now), Start(1));
     }
 
     #[test]
@@ -300,11 +276,11 @@ mod tests {
         let now = Instant::now();
         let mut queries = queries();
         for n in 0..2 {
-            assert_eq!(queries.submit(Key::test(n), 1, n, now), SubmitResult::Start(1));
+            assert_eq!(queries.submit(Key::test(n), 1, n, now), Start(1));
         }
-        assert_eq!(queries.submit(Key::test(2), 1, 2, now), SubmitResult::Queued);
-        assert_eq!(queries.submit(Key::test(2), 3, 3, now), SubmitResult::Joined(3));
-        assert_eq!(queries.submit(Key::test(4), 1, 4, now), SubmitResult::Refused(4));
+        assert_eq!(queries.submit(Key::test(2), 1, 2, now), Queued);
+        assert_eq!(queries.submit(Key::test(2), 3, 3, now), Joined(3));
+        assert_eq!(queries.submit(Key::test(4), 1, 4, now), Refused(4));
         assert_eq!(queries.next_queued(), None);
         queries.failed(&Key::test(0));
         assert_eq!(
@@ -318,10 +294,7 @@ mod tests {
     #[test]
     fn limit_is_capped_at_the_maximum() {
         let mut queries = queries();
-        assert_eq!(
-            queries.submit(Key::test(1), usize::MAX, 1, Instant::now()),
-            SubmitResult::Start(3)
-        );
+        assert_eq!(queries.submit(Key::test(1), usize::MAX, 1, Instant::now()), Start(3));
         let found = queries.found(&Key::test(1), (1..9).map(peer));
         assert_eq!(found[0].1.len(), 3);
     }
@@ -341,9 +314,9 @@ mod tests {
                     0 | 1 => {
                         submitted += 1;
                         match queries.submit(Key::test(n), limit, n, now) {
-                            SubmitResult::Start(_) => running.push(Key::test(n)),
-                            SubmitResult::Ready(..) | SubmitResult::Refused(_) => answered += 1,
-                            SubmitResult::Joined(_) | SubmitResult::Queued => {}
+                            Start(_) => running.push(Key::test(n)),
+                            Ready(..) | Refused(_) => answered += 1,
+                            Joined(_) | Queued => {}
                         }
                     }
                     2 => if let Some(query) = running.first() {

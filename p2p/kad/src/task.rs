@@ -6,6 +6,7 @@ use super::{
     announce::Announcer,
     client::{self, Receipt, Reply},
     disk::DiskHandle,
+    lookup::Outcome,
     lookup_manager::{Finished, LookupManager, Purpose, failure_of},
     routing::{self, IdentifiedPeer},
     rpc::Contact,
@@ -144,13 +145,13 @@ impl Dht {
                 let provided = self.announcer.provide(key, class, (now, now_ms));
                 if provided.is_ok() {
                     behaviours.kad.store_mut().provide(key);
-                    self.lookups.invalidate(&key);
+                    self.lookups.queries.cache.forget(&key);
                 }
                 let _ = answer.send(provided);
             }
             Command::StopProviding { key, answer } => {
                 behaviours.kad.store_mut().stop_providing(&key);
-                self.lookups.invalidate(&key);
+                self.lookups.queries.cache.forget(&key);
                 let _ = answer.send(self.announcer.stop_providing(&key));
             }
             Command::Find { key, limit, answer } => {
@@ -169,7 +170,7 @@ impl Dht {
 
     /// Handles a peer that could not be reached or whose connection was lost.
     pub fn on_peer_unreachable(&mut self, peer: &PeerId, now: Instant) {
-        self.lookups.on_peer_unreachable(peer, now);
+        self.lookups.queries.cache.lost(peer, now);
     }
 
     /// Starts due lookups and handles completed ones. Called after every turn of the loop.
@@ -186,22 +187,7 @@ impl Dht {
             }
             match finished {
                 Finished::Lookup(Purpose::Announce(_), outcome) => {
-                    let is_complete = failure_of(&outcome).is_none();
-                    if let Some(batch) =
-                        self.announcer.on_closest(&outcome.closest, is_complete, now)
-                    {
-                        let (keys, client) =
-                            (Arc::<[_]>::from(batch.keys), &mut *behaviours.client);
-                        for peer in outcome.closest {
-                            self.lookups.send_provider_records(
-                                batch.round,
-                                peer,
-                                keys.clone(),
-                                client,
-                                now,
-                            );
-                        }
-                    }
+                    self.announce(outcome, behaviours.client, now)
                 }
                 Finished::Lookup(Purpose::Locate(peer), outcome) => {
                     self.outputs.push_back(Output::Located(peer, outcome.located));
@@ -232,6 +218,18 @@ impl Dht {
                 &mut behaviours,
                 now,
             );
+        }
+    }
+
+    /// Sends the keys of a round to the peers that its lookup has found.
+    fn announce(&mut self, outcome: Outcome, client: &mut client::Behaviour, now: Instant) {
+        let is_complete = failure_of(&outcome).is_none();
+        let Some(batch) = self.announcer.on_closest(&outcome.closest, is_complete, now) else {
+            return;
+        };
+        let keys = Arc::<[_]>::from(batch.keys);
+        for peer in outcome.closest {
+            self.lookups.send_provider_records(batch.round, peer, keys.clone(), client, now);
         }
     }
 
@@ -438,8 +436,8 @@ impl Dht {
             unannounced: sweep.unannounced,
             sweep,
             records: kad.store_mut().len(),
-            lookups: self.lookups.in_flight(),
-            waiting: self.lookups.waiting(),
+            lookups: self.lookups.queries.in_flight(),
+            waiting: self.lookups.queries.waiting(),
         }
     }
 }

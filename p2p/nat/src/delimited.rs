@@ -44,50 +44,12 @@ pub(super) mod tests {
     use super::*;
     use futures::{executor::block_on, io::Cursor};
     use proptest::prelude::*;
-    use std::{
-        pin::Pin,
-        task::{Context, Poll},
-    };
+    use tokio::io::{Join, join};
+    use tokio_util::compat::{Compat, TokioAsyncReadCompatExt};
 
-    /// A mock stream that records what is written and returns prepared bytes.
-    pub(crate) struct MockStream {
-        pub(crate) written: Vec<u8>,
-        input: Cursor<Vec<u8>>,
-    }
-
-    impl MockStream {
-        pub(crate) fn with_input(input: Vec<u8>) -> Self {
-            Self { written: Vec::new(), input: Cursor::new(input) }
-        }
-    }
-
-    impl AsyncRead for MockStream {
-        fn poll_read(
-            mut self: Pin<&mut Self>,
-            cx: &mut Context<'_>,
-            buf: &mut [u8],
-        ) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.input).poll_read(cx, buf)
-        }
-    }
-
-    impl AsyncWrite for MockStream {
-        fn poll_write(
-            mut self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-            buf: &[u8],
-        ) -> Poll<io::Result<usize>> {
-            self.written.extend_from_slice(buf);
-            Poll::Ready(Ok(buf.len()))
-        }
-
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
+    /// A stream that returns these bytes. Its `writer` has what was written.
+    pub(crate) fn with_input(input: Vec<u8>) -> Compat<Join<io::Cursor<Vec<u8>>, Vec<u8>>> {
+        join(io::Cursor::new(input), Vec::new()).compat()
     }
 
     fn text(length: usize) -> Vec<u8> {

@@ -59,6 +59,7 @@ use nsn_base::{
 use nsn_gate::ConnectionGate;
 pub use nsn_mapping::{AutoSwitch, StunOutcome};
 pub use nsn_turn::socket::{RelayedSocket, RelayedSockets};
+pub use optional_protocol::OptionalProtocol;
 use prometheus_endpoint::PrometheusError;
 pub use reachability::{AddressStatus, ReachabilityState, ReachabilityStatus};
 pub use relay::{

@@ -219,17 +219,13 @@ impl ObservedPorts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
+    use crate::test_support::peer;
 
     const TCP: NeededPorts = NeededPorts { udp: false, tcp: true };
     const BOTH: NeededPorts = NeededPorts { udp: true, tcp: true };
 
     fn addr(text: &str) -> Multiaddr {
         text.parse().unwrap()
-    }
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&[n; 32]).unwrap()
     }
 
     fn network(n: u8) -> IpGroup {

@@ -8,7 +8,7 @@ use libp2p::{
 use std::{convert::Infallible, option};
 
 /// The protocol; `None` where it is not offered.
-pub struct OptionalProtocol(pub(crate) Option<StreamProtocol>);
+pub struct OptionalProtocol(pub Option<StreamProtocol>);
 
 impl UpgradeInfo for OptionalProtocol {
     type Info = StreamProtocol;

@@ -61,8 +61,8 @@ pub(super) struct RelayClient {
     /// allows all.
     trusted: Option<HashSet<PeerId>>,
     reputation: Arc<dyn Reputation>,
-    reservations: Reservations,
-    shared: SharedPaths,
+    pub(super) reservations: Reservations,
+    pub(super) shared: SharedPaths,
     /// Whether this node serves the directory and relays; `None` before the first check.
     serves: Option<bool>,
     /// For each reservation at a relay with both families, the circuit address by IPv6. libp2p
@@ -102,7 +102,7 @@ impl RelayClient {
         let advertised =
             advertised.filter(|addr| policy.allows(addr) || policy.allows_circuit(addr));
         let advertised: Vec<Multiaddr> = advertised.map(strip_peer_id).collect();
-        self.shared.set_direct_addresses(peer, &advertised, now);
+        self.shared.lock().set_direct_addresses(peer, &advertised, now);
         let direct = dialled.filter(|addr| policy.allows(addr)).map(strip_peer_id);
         let has_ipv6 = advertised.iter().filter_map(ip_of).any(|ip| ip.is_ipv6());
         // The circuit address names the relay by IPv4 if possible, which most peers have.
@@ -113,27 +113,16 @@ impl RelayClient {
         self.reservations.on_identified(peer, RelayInfo { relay, addr, has_ipv6 }, now);
     }
 
-    pub(super) fn reservations(&mut self) -> &mut Reservations {
-        &mut self.reservations
-    }
-
-    pub(super) fn shared(&self) -> &SharedPaths {
-        &self.shared
-    }
-
     pub(super) fn views(&self, now: Instant) -> Vec<super::ReservationView> {
         self.reservations.views(&self.local, now)
-    }
-
-    pub(super) fn wanted(&self) -> usize {
-        self.reservations.wanted()
     }
 
     /// Takes circuit addresses of a peer from the directory.
     pub(super) fn learn(&self, hint: CircuitHint) {
         let policy = self.policy;
         let allowed = hint.addresses.into_iter().filter(|addr| policy.allows_circuit(addr));
-        self.shared.learn(&CircuitHint { peer: hint.peer, addresses: allowed.collect() });
+        let hint = CircuitHint { peer: hint.peer, addresses: allowed.collect() };
+        self.shared.lock().learn(&hint, false);
     }
 
     pub(super) fn on_circuits(&mut self, event: &client::Event, now: Instant) {

@@ -112,11 +112,11 @@ impl Nat {
         }
         let addresses = self.reachability.addresses();
         let ips = |operator| {
-            let own = addresses.iter().filter(move |it| match operator {
+            let own = addresses.iter().filter(move |(_, it)| match operator {
                 true => it.operator,
                 false => it.listened && it.status.is_advertised(),
             });
-            own.filter_map(|it| ip_of(it.addr)).filter(is_usable)
+            own.filter_map(|(addr, _)| ip_of(addr)).filter(is_usable)
         };
         let configured = ips(true).next().filter(|_| is_anywhere).map(at(AddressSource::Operator));
         let mapped = self.background.external_address(port_of(service, listen), family);

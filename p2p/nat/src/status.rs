@@ -2,9 +2,9 @@
 
 use super::{
     AddressView, Behaviour, ConnectionView, FamilyView, Method, Nat, Status,
-    reachability::AddressInfo,
+    reachability::AddressEntry,
 };
-use crate::{PeerId, address::ip_of};
+use crate::{Multiaddr, PeerId, address::ip_of};
 use nsn_base::{arrivals::Service, uplink::Family};
 use std::time::Instant;
 
@@ -12,21 +12,21 @@ impl Nat {
     /// The status of NAT traversal.
     pub fn status(&self, behaviour: &Behaviour, now: Instant) -> Status {
         let secs = |since: Instant| now.saturating_duration_since(since).as_secs();
-        let address = |info: AddressInfo<'_>| AddressView {
-            address: info.addr.to_string(),
+        let address = |(addr, info): (&Multiaddr, &AddressEntry)| AddressView {
+            address: addr.to_string(),
             standing: info.status,
             for_secs: secs(info.since),
             known_from: [
                 (info.operator, "operator"),
                 (info.listened, "listener"),
                 (info.mapped, "router"),
-                (info.observers > 0, "peers"),
+                (!info.observers.is_empty(), "peers"),
             ]
             .into_iter()
             .filter_map(|(applies, source)| applies.then_some(source))
             .collect(),
-            observed_by: info.observers,
-            reached_by: info.reached_by,
+            observed_by: info.observers.len(),
+            reached_by: info.reached_by.len(),
             failures: info.failures,
         };
         let (mappings, mapping_asks) = self.background.mapping_views(now);
@@ -53,9 +53,9 @@ impl Nat {
             mappings,
             mapping_asks,
             stun: self.background.stun_views(now),
-            connections: self.relayed.shared().methods().into_iter().map(connection).collect(),
+            connections: self.relayed.shared.lock().methods().into_iter().map(connection).collect(),
             reservations: self.relayed.views(now),
-            reservations_wanted: self.relayed.wanted(),
+            reservations_wanted: self.relayed.reservations.wanted(),
             circuits: behaviour.circuits(),
             turn: self.turn.view(now),
         }

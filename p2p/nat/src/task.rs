@@ -303,12 +303,12 @@ impl Nat {
 
     /// The last connection to a peer has closed.
     pub fn on_peer_disconnected(&mut self, peer: &PeerId, now: Instant) {
-        self.relayed.reservations().on_disconnected(peer, now);
+        self.relayed.reservations.on_disconnected(peer, now);
     }
 
     /// Records a round-trip time.
     pub fn on_ping(&mut self, peer: &PeerId, rtt: Duration) {
-        self.relayed.reservations().on_ping(peer, rtt);
+        self.relayed.reservations.on_ping(peer, rtt);
     }
 
     /// Handles identify information of a peer.
@@ -413,7 +413,7 @@ impl Nat {
         if trial || !blocked {
             self.udp_tried = Some(now);
         }
-        self.relayed.shared().set_udp_usable(!blocked, trial);
+        self.relayed.shared.set_udp_usable(!blocked, trial);
         self.turn.on_tick(&verdict, self.reflexive_addresses(), now);
         self.last_status = verdict;
         self.metrics.update(&self.reachability, &verdict);
@@ -430,7 +430,7 @@ impl Nat {
     fn reflexive_addresses(&self) -> Vec<SocketAddr> {
         let own_addrs = self.reachability.addresses();
         let own_addrs =
-            own_addrs.iter().filter_map(|info| Some(SocketAddr::new(ip_of(info.addr)?, 0)));
+            own_addrs.iter().filter_map(|(addr, _)| Some(SocketAddr::new(ip_of(addr)?, 0)));
         self.background.reflexive_addresses().chain(own_addrs).collect()
     }
 

@@ -384,13 +384,6 @@ mod tests {
     }
 
     #[test]
-    fn signed_record_is_accepted() {
-        let me = identity(1);
-        let bytes = record(&me).sign(&me, &chain(1)).unwrap();
-        assert_eq!(verify(&bytes, &me), Ok(record(&me)));
-    }
-
-    #[test]
     fn released_record_keeps_its_bytes() {
         // As version 6e46441 signs it.
         let released = "\

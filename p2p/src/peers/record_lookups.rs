@@ -176,7 +176,7 @@ impl<W> RecordLookups<W> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{RecordLookup::*, *};
     use crate::{
         identity::peer_id_of,
         peers::{Roles, Validity},
@@ -220,18 +220,14 @@ mod tests {
     fn callers_share_a_request_and_then_the_cache() {
         let now = Instant::now();
         let mut lookups = lookups();
-        assert_eq!(lookups.look_up(peer(1), &key(1), 10, now, NOW), RecordLookup::Start);
-        assert_eq!(lookups.look_up(peer(1), &key(1), 11, now, NOW), RecordLookup::Joined);
+        assert_eq!(lookups.look_up(peer(1), &key(1), 10, now, NOW), Start);
+        assert_eq!(lookups.look_up(peer(1), &key(1), 11, now, NOW), Joined);
         assert_eq!(lookups.on_record(&peer(1), record(1), now), [10, 11]);
         assert_eq!(
             lookups.look_up(peer(1), &key(1), 12, now, NOW + 99),
-            RecordLookup::Known(12, Box::new(record(1)))
+            Known(12, Box::new(record(1)))
         );
-        assert_eq!(
-            lookups.look_up(peer(1), &key(1), 13, now, NOW + 100),
-            RecordLookup::Start,
-            "expired"
-        );
+        assert_eq!(lookups.look_up(peer(1), &key(1), 13, now, NOW + 100), Start, "expired");
         assert_eq!(lookups.seen(&key(1)), Some(1));
     }
 
@@ -241,10 +237,10 @@ mod tests {
         let mut lookups = lookups();
         let age = Config::default().service_max_age;
         lookups.on_record(&peer(1), record(1), now);
-        let known = |n| RecordLookup::Known(n, Box::new(record(1)));
+        let known = |n| Known(n, Box::new(record(1)));
         let young = now + age - Duration::from_millis(1);
         assert_eq!(lookups.look_up(peer(1), &key(1), 1, young, NOW), known(1));
-        assert_eq!(lookups.look_up(peer(1), &key(1), 2, now + age, NOW), RecordLookup::Start);
+        assert_eq!(lookups.look_up(peer(1), &key(1), 2, now + age, NOW), Start);
         assert_eq!(lookups.on_record(&peer(1), record(1), now + age), [2]);
         assert_eq!(lookups.look_up(peer(1), &key(1), 3, now + age, NOW), known(3));
 
@@ -253,9 +249,9 @@ mod tests {
         lookups.on_record(&peer(1), without_address.clone(), then);
         let short = Config::default().service_max_age_without_address;
         assert!(short < age);
-        let known = RecordLookup::Known(5, Box::new(without_address));
+        let known = Known(5, Box::new(without_address));
         assert_eq!(lookups.look_up(peer(1), &key(1), 5, then, NOW), known);
-        assert_eq!(lookups.look_up(peer(1), &key(1), 4, then + short, NOW), RecordLookup::Start);
+        assert_eq!(lookups.look_up(peer(1), &key(1), 4, then + short, NOW), Start);
         assert_eq!(lookups.seen(&key(1)), Some(7), "older records are rejected from now on");
     }
 
@@ -264,9 +260,9 @@ mod tests {
         let now = Instant::now();
         let mut lookups = lookups();
         lookups.on_record(&peer(1), record(1), now);
-        assert_eq!(lookups.look_up_fresh(peer(1), 1, now), RecordLookup::Start);
-        assert_eq!(lookups.look_up_fresh(peer(1), 2, now), RecordLookup::Joined);
-        let known = RecordLookup::Known(3, Box::new(record(1)));
+        assert_eq!(lookups.look_up_fresh(peer(1), 1, now), Start);
+        assert_eq!(lookups.look_up_fresh(peer(1), 2, now), Joined);
+        let known = Known(3, Box::new(record(1)));
         assert_eq!(
             lookups.look_up(peer(1), &key(1), 3, now, NOW),
             known,
@@ -279,13 +275,13 @@ mod tests {
     fn full_tables_refuse_callers() {
         let now = Instant::now();
         let mut lookups = lookups();
-        assert_eq!(lookups.look_up(peer(1), &key(1), 1, now, NOW), RecordLookup::Start);
-        assert_eq!(lookups.look_up(peer(2), &key(2), 2, now, NOW), RecordLookup::Start);
-        assert_eq!(lookups.look_up(peer(3), &key(3), 3, now, NOW), RecordLookup::Refused(3));
-        assert_eq!(lookups.look_up(peer(1), &key(1), 4, now, NOW), RecordLookup::Joined);
-        assert_eq!(lookups.look_up(peer(1), &key(1), 5, now, NOW), RecordLookup::Refused(5));
+        assert_eq!(lookups.look_up(peer(1), &key(1), 1, now, NOW), Start);
+        assert_eq!(lookups.look_up(peer(2), &key(2), 2, now, NOW), Start);
+        assert_eq!(lookups.look_up(peer(3), &key(3), 3, now, NOW), Refused(3));
+        assert_eq!(lookups.look_up(peer(1), &key(1), 4, now, NOW), Joined);
+        assert_eq!(lookups.look_up(peer(1), &key(1), 5, now, NOW), Refused(5));
         assert_eq!(lookups.failed(&peer(2)), [2]);
-        assert_eq!(lookups.look_up(peer(3), &key(3), 6, now, NOW), RecordLookup::Start);
+        assert_eq!(lookups.look_up(peer(3), &key(3), 6, now, NOW), Start);
         for n in 1..=3 {
             lookups.on_record(&peer(n), record(n), now);
         }

@@ -4,24 +4,20 @@ use super::{
     OpenError, StreamAcceptor, Substream, behaviour::OpenRequest, reason,
     stream_limit::StreamLimiter,
 };
-use crate::PeerId;
-use futures::future::{Ready, ready};
+use crate::{PeerId, nat::OptionalProtocol};
 use libp2p::{
     Stream, StreamProtocol,
-    core::upgrade::{InboundUpgrade, ReadyUpgrade, UpgradeInfo},
+    core::upgrade::ReadyUpgrade,
     swarm::{
         ConnectionHandler, ConnectionHandlerEvent, StreamUpgradeError, SubstreamProtocol,
-        handler::{
-            ConnectionEvent, DialUpgradeError, FullyNegotiatedInbound, FullyNegotiatedOutbound,
-        },
+        handler::ConnectionEvent,
     },
 };
 use prometheus_endpoint::{CounterVec, U64};
 use std::{
     collections::VecDeque,
     convert::Infallible,
-    option,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 use tokio::sync::mpsc::error::TrySendError;
@@ -55,13 +51,12 @@ pub(crate) struct Handler {
     opening: VecDeque<OpenRequest>,
     /// When the last stream was opened or accepted.
     last_stream_at: Option<Instant>,
-    waker: Option<Waker>,
 }
 
 impl Handler {
     pub(super) fn new(shared: SharedState, peer: PeerId, relayed: bool) -> Self {
         let (queue, opening) = (VecDeque::new(), VecDeque::new());
-        Self { shared, peer, relayed, queue, opening, last_stream_at: None, waker: None }
+        Self { shared, peer, relayed, queue, opening, last_stream_at: None }
     }
 
     fn on_outbound_stream(&mut self, stream: Stream) {
@@ -117,14 +112,15 @@ type Event = ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, (), Infallible
 impl ConnectionHandler for Handler {
     type FromBehaviour = OpenRequest;
     type ToBehaviour = Infallible;
-    type InboundProtocol = OfferedProtocol;
+    type InboundProtocol = OptionalProtocol;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = ();
 
-    fn listen_protocol(&self) -> SubstreamProtocol<OfferedProtocol> {
+    /// The protocol is advertised only while a shard service accepts streams.
+    fn listen_protocol(&self) -> SubstreamProtocol<OptionalProtocol> {
         let offered = self.shared.acceptor.sender().map(|_| self.shared.protocol.clone());
-        SubstreamProtocol::new(OfferedProtocol(offered), ())
+        SubstreamProtocol::new(OptionalProtocol(offered), ())
             .with_timeout(self.shared.negotiation_timeout)
     }
 
@@ -137,12 +133,9 @@ impl ConnectionHandler for Handler {
 
     fn on_behaviour_event(&mut self, request: OpenRequest) {
         self.queue.push_back(request);
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+    fn poll(&mut self, _: &mut Context<'_>) -> Poll<Event> {
         while let Some(request) = self.queue.pop_front() {
             if request.answer.is_closed() {
                 continue;
@@ -153,50 +146,23 @@ impl ConnectionHandler for Handler {
                 SubstreamProtocol::new(upgrade, ()).with_timeout(self.shared.negotiation_timeout);
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
-        self.waker = Some(cx.waker().clone());
         Poll::Pending
     }
 
     fn on_connection_event(
         &mut self,
-        event: ConnectionEvent<'_, OfferedProtocol, ReadyUpgrade<StreamProtocol>>,
+        event: ConnectionEvent<'_, OptionalProtocol, ReadyUpgrade<StreamProtocol>>,
     ) {
         match event {
-            ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
-                protocol: stream,
-                ..
-            }) => self.on_inbound_stream(stream),
-            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
-                protocol: stream,
-                ..
-            }) => self.on_outbound_stream(stream),
-            ConnectionEvent::DialUpgradeError(DialUpgradeError { error, .. }) => {
-                self.on_outbound_error(&error);
+            ConnectionEvent::FullyNegotiatedInbound(opened) => {
+                self.on_inbound_stream(opened.protocol)
             }
+            ConnectionEvent::FullyNegotiatedOutbound(opened) => {
+                self.on_outbound_stream(opened.protocol)
+            }
+            ConnectionEvent::DialUpgradeError(failed) => self.on_outbound_error(&failed.error),
             // Failed negotiations of inbound streams need no handling here.
             _ => {}
         }
-    }
-}
-
-/// The protocol to advertise; `None` while no shard service accepts streams.
-pub(crate) struct OfferedProtocol(Option<StreamProtocol>);
-
-impl UpgradeInfo for OfferedProtocol {
-    type Info = StreamProtocol;
-    type InfoIter = option::IntoIter<StreamProtocol>;
-
-    fn protocol_info(&self) -> Self::InfoIter {
-        self.0.clone().into_iter()
-    }
-}
-
-impl InboundUpgrade<Stream> for OfferedProtocol {
-    type Output = Stream;
-    type Error = Infallible;
-    type Future = Ready<Result<Stream, Infallible>>;
-
-    fn upgrade_inbound(self, stream: Stream, _: StreamProtocol) -> Self::Future {
-        ready(Ok(stream))
     }
 }

@@ -304,9 +304,7 @@ mod tests {
     }
 
     fn framed(message: &[u8]) -> Vec<u8> {
-        let mut framed = length_prefix(message.len());
-        framed.extend_from_slice(message);
-        framed
+        [&length_prefix(message.len())[..], message].concat()
     }
 
     fn length_prefix(mut length: usize) -> Vec<u8> {

@@ -1,8 +1,7 @@
 //! Tests of the overlay's transport over coturn, with QUIC at a relayed address.
 
 use crate::{
-    Config, Identity, Metrics, Multiaddr, PeerId, Protocols,
-    connections::ConnectionGate,
+    Config, Deps, Multiaddr, PeerId, Protocols,
     nat::{RelayedSockets, SharedPaths},
     testnet, transport,
 };
@@ -11,7 +10,7 @@ use libp2p::{
     Swarm,
     core::{
         Endpoint,
-        muxing::{StreamMuxer, StreamMuxerBox},
+        muxing::{StreamMuxer, StreamMuxerBox, SubstreamBox},
         transport::{Boxed, DialOpts, ListenerId, PortUse, Transport, TransportEvent},
     },
     ping,
@@ -43,31 +42,13 @@ type Network = Boxed<(PeerId, StreamMuxerBox)>;
 fn network(n: u8, sockets: &RelayedSockets) -> (PeerId, Network) {
     let listen = vec!["/ip4/127.0.0.1/udp/0/quic-v1".parse().unwrap()];
     let config = Config { listen, ..testnet::config() };
-    let identity = Identity::from_secret([n; 32]).unwrap();
-    let metrics = Metrics::unregistered().unwrap();
-    let (ban_sender, _) = watch::channel(Vec::new());
-    let gate = ConnectionGate::new(
-        config.gate(),
-        identity.peer_id(),
-        vec![],
-        ban_sender,
-        metrics.gate.clone(),
-    );
+    let deps = testnet::deps(n);
+    let (gate, Deps { identity, metrics, .. }) = (&testnet::gate(&config, &deps), &deps);
     let paths = SharedPaths::new(&config.nat.strategies, metrics.nat.clone());
     let protocols = Protocols::new(&testnet::GENESIS);
-    let built = transport::build(
-        &config,
-        &identity,
-        &protocols,
-        transport::Deps {
-            gate: &gate,
-            paths: &paths,
-            sockets,
-            metrics: &metrics,
-            tasks: &nsn_base::Tasks::default(),
-        },
-    );
-    (identity.peer_id(), built.unwrap().0)
+    let tasks = &nsn_base::Tasks::default();
+    let shared = transport::Deps { gate, paths: &paths, sockets, metrics, tasks };
+    (identity.peer_id(), transport::build(&config, identity, &protocols, shared).unwrap().0)
 }
 
 /// A worker of TURN, which releases its allocation when this is dropped.
@@ -107,12 +88,8 @@ async fn allocation(coturn: &Coturn, transport: &str) -> (TestWorker, SocketAddr
 }
 
 /// Polls a transport, so that its connections make progress.
-fn drive(mut network: Network) {
-    tokio::spawn(async move {
-        loop {
-            network.select_next_some().await;
-        }
-    });
+fn drive(network: Network) {
+    tokio::spawn(network.for_each(async |_| {}));
 }
 
 /// Connects the two transports.
@@ -137,34 +114,26 @@ async fn connect(
     (inbound, outbound.unwrap(), from)
 }
 
+/// Writes [`BYTES`] of `sent` to a stream while it reads as many of `expected`.
+async fn transfer(stream: SubstreamBox, sent: u8, expected: u8) {
+    let (mut read, mut write) = stream.split();
+    let mut received = Vec::new();
+    let writes = async {
+        write.write_all(&vec![sent; BYTES]).await.unwrap();
+        write.close().await.unwrap();
+    };
+    tokio::join!(writes, read.read_to_end(&mut received)).1.unwrap();
+    assert!(received.len() == BYTES && received.iter().all(|byte| *byte == expected));
+}
+
 /// Sends [`BYTES`] in each direction at the same time, and checks them.
 async fn exchange(mut one: StreamMuxerBox, mut other: StreamMuxerBox) {
     let opened = poll_fn(|cx| Pin::new(&mut one).poll_outbound(cx)).await.unwrap();
-    let (mut read, mut write) = opened.split();
-    let first = async {
-        write.write_all(&vec![1; BYTES]).await.unwrap();
-        write.close().await.unwrap();
-    };
-    let first_reads = async {
-        let mut received = Vec::new();
-        read.read_to_end(&mut received).await.unwrap();
-        assert!(received.len() == BYTES && received.iter().all(|byte| *byte == 2));
-    };
     let second = async {
         let accepted = poll_fn(|cx| Pin::new(&mut other).poll_inbound(cx)).await.unwrap();
-        let (mut read, mut write) = accepted.split();
-        let reads = async {
-            let mut received = Vec::new();
-            read.read_to_end(&mut received).await.unwrap();
-            assert!(received.len() == BYTES && received.iter().all(|byte| *byte == 1));
-        };
-        let writes = async {
-            write.write_all(&vec![2; BYTES]).await.unwrap();
-            write.close().await.unwrap();
-        };
-        tokio::join!(reads, writes);
+        transfer(accepted, 2, 1).await;
     };
-    let all = async { tokio::join!(first, first_reads, second) };
+    let all = async { tokio::join!(transfer(opened, 1, 2), second) };
     timeout(TIMEOUT, all).await.expect("all bytes in time");
 }
 
@@ -181,10 +150,7 @@ async fn quic_transfers_data_over_a_relayed_address() {
         assert_ne!(from, quic_addr(relayed), "the dialler's own address is visible");
         drive(listener);
         drive(dialler);
-        let began = std::time::Instant::now();
         exchange(inbound.1, outbound.1).await;
-        let duration = began.elapsed();
-        eprintln!("{transport}: {BYTES} bytes each way in {duration:?}");
         assert!(running.metrics.bytes_sent.get() > BYTES as u64);
         assert!(running.metrics.bytes_received.get() > BYTES as u64);
     }
@@ -225,11 +191,9 @@ async fn swarms_connect_over_an_unadvertised_relayed_address() {
     let both = async {
         while pings < 5 || !closed {
             tokio::select! {
-                event = listener.select_next_some() => match event {
-                    SwarmEvent::NewListenAddr { address, .. } => panic!("{address} was advertised"),
-                    SwarmEvent::ListenerClosed { .. } => {}
-                    _ => {}
-                },
+                event = listener.select_next_some() => {
+                    assert!(!matches!(event, SwarmEvent::NewListenAddr { .. }), "{event:?}");
+                }
                 event = dialler.select_next_some() => match event {
                     SwarmEvent::Behaviour(ping::Event { result, .. }) => {
                         pings += usize::from(result.is_ok());

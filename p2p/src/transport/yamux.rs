@@ -155,6 +155,11 @@ mod tests {
         [Muxer::new(ours.compat(), Mode::Client), Muxer::new(theirs.compat(), Mode::Server)]
     }
 
+    fn completed<T>(polled: Poll<io::Result<T>>) -> T {
+        let Poll::Ready(result) = polled else { panic!("it is pending") };
+        result.unwrap()
+    }
+
     /// Polls both sides once. No waker is needed, since the test polls them in turn.
     fn poll_both(sides: &mut [Side; 2]) -> io::Result<()> {
         let mut cx = Context::from_waker(Waker::noop());
@@ -170,9 +175,7 @@ mod tests {
     fn unread_stream_is_limited_to_its_window() {
         let mut sides = sides();
         let mut cx = Context::from_waker(Waker::noop());
-        let Poll::Ready(Ok(mut stream)) = Pin::new(&mut sides[0]).poll_outbound(&mut cx) else {
-            panic!()
-        };
+        let mut stream = completed(Pin::new(&mut sides[0]).poll_outbound(&mut cx));
         let (mut sent, mut stuck) = (0, 0);
         while stuck < 1000 {
             match Pin::new(&mut stream).poll_write(&mut cx, &[0; 16 << 10]) {
@@ -183,9 +186,7 @@ mod tests {
         }
         assert_eq!(sent, DEFAULT_CREDIT as usize);
         // The data has arrived and can be read.
-        let Poll::Ready(Ok(mut inbound)) = Pin::new(&mut sides[1]).poll_inbound(&mut cx) else {
-            panic!()
-        };
+        let mut inbound = completed(Pin::new(&mut sides[1]).poll_inbound(&mut cx));
         let mut read = 0;
         let mut buffer = vec![0; 1 << 20];
         while let Poll::Ready(more) = Pin::new(&mut inbound).poll_read(&mut cx, &mut buffer) {
@@ -198,22 +199,16 @@ mod tests {
     fn received_data_is_readable_after_close() {
         let mut sides = sides();
         let mut cx = Context::from_waker(Waker::noop());
-        let Poll::Ready(Ok(mut stream)) = Pin::new(&mut sides[0]).poll_outbound(&mut cx) else {
-            panic!()
-        };
+        let mut stream = completed(Pin::new(&mut sides[0]).poll_outbound(&mut cx));
         assert!(Pin::new(&mut stream).poll_write(&mut cx, b"last words").is_ready());
         for _ in 0..4 {
             poll_both(&mut sides).unwrap();
         }
-        let Poll::Ready(Ok(mut inbound)) = Pin::new(&mut sides[1]).poll_inbound(&mut cx) else {
-            panic!()
-        };
+        let mut inbound = completed(Pin::new(&mut sides[1]).poll_inbound(&mut cx));
         drop(sides);
         let mut buffer = [0; 16];
-        let Poll::Ready(read) = Pin::new(&mut inbound).poll_read(&mut cx, &mut buffer) else {
-            panic!()
-        };
-        assert_eq!(&buffer[..read.unwrap()], b"last words");
+        let read = completed(Pin::new(&mut inbound).poll_read(&mut cx, &mut buffer));
+        assert_eq!(&buffer[..read], b"last words");
     }
 
     #[test]
@@ -222,10 +217,7 @@ mod tests {
         let mut cx = Context::from_waker(Waker::noop());
         let mut opened = Vec::new();
         for _ in 0..200 {
-            match Pin::new(&mut sides[0]).poll_outbound(&mut cx) {
-                Poll::Ready(stream) => opened.push(stream.unwrap()),
-                Poll::Pending => panic!(),
-            }
+            opened.push(completed(Pin::new(&mut sides[0]).poll_outbound(&mut cx)));
             let stream = opened.last_mut().unwrap();
             assert!(Pin::new(stream).poll_write(&mut cx, b"x").is_ready());
             for _ in 0..4 {
@@ -233,7 +225,6 @@ mod tests {
             }
         }
         assert_eq!(sides[1].waiting.len(), MAX_PENDING);
-        let reset = |stream: &mut yamux::Stream| stream.is_closed();
-        assert_eq!(opened.iter_mut().filter_map(|stream| reset(stream).then_some(())).count(), 72);
+        assert_eq!(opened.iter().filter(|stream| stream.is_closed()).count(), 72);
     }
 }

@@ -6,6 +6,7 @@
 //! more system calls. Since the overlay has its own QUIC transport, the allocation is a socket of a
 //! QUIC endpoint, and peers have the addresses that the server reports.
 
+use nsn_base::sync::lock;
 use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{RecvMeta, Transmit},
@@ -15,7 +16,7 @@ use std::{
     io::{self, IoSliceMut},
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
 };
 use tokio::sync::mpsc::{self, error::TrySendError};
@@ -82,7 +83,7 @@ impl AsyncUdpSocket for RelayedSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut incoming = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut incoming = lock(&self.incoming);
         let mut count = 0;
         let mut slots = bufs.iter_mut().zip(meta);
         let Some(mut slot) = slots.next() else { return Poll::Ready(Ok(0)) };
@@ -137,29 +138,24 @@ struct State {
 }
 
 impl RelayedSockets {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code that holds the lock panics.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Offers the socket of a new allocation to the transport, in place of a previous one.
     pub(super) fn offer(&self, socket: RelayedSocket) {
-        self.lock().offered = Some(socket);
+        lock(&self.0).offered = Some(socket);
     }
 
     /// Removes the socket and the routes after the end of the allocation.
     pub(super) fn withdraw(&self) {
-        *self.lock() = State::default();
+        *lock(&self.0) = State::default();
     }
 
     /// Takes the socket of this relayed address, if it was not taken yet.
     pub fn take(&self, at: SocketAddr) -> Option<RelayedSocket> {
-        self.lock().offered.take_if(|socket| socket.local == at)
+        lock(&self.0).offered.take_if(|socket| socket.local == at)
     }
 
     /// Makes the transport dial this address from the relayed one.
     pub fn route_via_relay(&self, to: SocketAddr) {
-        let routes = &mut self.lock().routes;
+        let routes = &mut lock(&self.0).routes;
         routes.retain(|known| *known != to);
         if routes.len() >= MAX_ROUTES {
             routes.pop_front();
@@ -169,6 +165,6 @@ impl RelayedSockets {
 
     /// Whether this address is dialled from the relayed one.
     pub fn is_routed_via_relay(&self, to: SocketAddr) -> bool {
-        self.lock().routes.contains(&to)
+        lock(&self.0).routes.contains(&to)
     }
 }

@@ -14,14 +14,14 @@ use libp2p::{
     core::upgrade::{DeniedUpgrade, ReadyUpgrade},
     swarm::{
         ConnectionHandler, ConnectionHandlerEvent, StreamUpgradeError, SubstreamProtocol,
-        handler::{ConnectionEvent, DialUpgradeError, FullyNegotiatedOutbound},
+        handler::ConnectionEvent,
     },
 };
 use prometheus_endpoint::{CounterVec, U64};
 use std::{
     collections::VecDeque,
     pin::Pin,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll},
 };
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
@@ -60,7 +60,6 @@ pub struct Handler {
     /// Timer of the idle stream that expires first.
     close_idle: Option<Pin<Box<Sleep>>>,
     done: VecDeque<FinishedRequest>,
-    waker: Option<Waker>,
 }
 
 impl Handler {
@@ -75,7 +74,6 @@ impl Handler {
             idle: Vec::new(),
             close_idle: None,
             done: VecDeque::new(),
-            waker: None,
         }
     }
 
@@ -203,9 +201,6 @@ impl ConnectionHandler for Handler {
 
     fn on_behaviour_event(&mut self, job: QueuedRequest) {
         self.queue.push_back(job);
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
@@ -235,7 +230,6 @@ impl ConnectionHandler for Handler {
                 continue;
             }
             self.poll_idle(cx);
-            self.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
     }
@@ -245,13 +239,10 @@ impl ConnectionHandler for Handler {
         event: ConnectionEvent<'_, DeniedUpgrade, ReadyUpgrade<StreamProtocol>>,
     ) {
         match event {
-            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
-                protocol: stream,
-                ..
-            }) => self.on_stream_opened(stream),
-            ConnectionEvent::DialUpgradeError(DialUpgradeError { error, .. }) => {
-                self.on_stream_failed(&error);
+            ConnectionEvent::FullyNegotiatedOutbound(opened) => {
+                self.on_stream_opened(opened.protocol)
             }
+            ConnectionEvent::DialUpgradeError(failed) => self.on_stream_failed(&failed.error),
             // There are no inbound streams, and kad tracks the protocols that the peer supports.
             _ => {}
         }

@@ -112,7 +112,7 @@ impl Event {
 }
 
 /// A request for a connection.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct QueuedRequest {
     id: RequestId,
     request: Request,
@@ -331,20 +331,14 @@ impl Behaviour {
 
     /// Fails the requests that waited for a connection until their deadline.
     pub(crate) fn expire(&mut self, now: Instant) {
-        while let Some((deadline, id, peer)) = self.waiting.first().copied() {
-            if deadline > now {
-                break;
-            }
+        while let Some(&(_, id, peer)) = self.waiting.first().filter(|first| first.0 <= now) {
             // If its peer was never dialled, this node was busy.
             let unconnected = self.unconnected.get(&peer);
             let queued =
                 unconnected.is_some_and(|unconnected| matches!(unconnected.dial, Dial::Queued));
             self.cancel(id, &peer);
-            self.end(
-                id,
-                Err(if queued { RequestFailure::Busy } else { RequestFailure::Timeout }),
-                None,
-            );
+            let failure = if queued { RequestFailure::Busy } else { RequestFailure::Timeout };
+            self.end(id, Err(failure), None);
             self.wake();
         }
     }
@@ -359,13 +353,7 @@ impl Behaviour {
     }
 
     fn pass_to_connection(&mut self, peer_id: PeerId, connection: Connection, job: QueuedRequest) {
-        let retry = match &job.request {
-            Request::Query(query) => {
-                let request = Request::Query(query.clone());
-                Some(QueuedRequest { id: job.id, request, deadline: job.deadline })
-            }
-            Request::AddProviders { .. } => None,
-        };
+        let retry = matches!(job.request, Request::Query(_)).then(|| job.clone());
         self.sent.insert(job.id, SentRequest { connection: connection.id, retry });
         self.lookup_connections.promote(&connection.id);
         let handler = NotifyHandler::One(connection.id);

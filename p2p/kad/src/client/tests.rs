@@ -2,7 +2,10 @@
 //! directory request.
 
 use super::*;
-use crate::{fixtures::peer, simulated_chain::GENESIS};
+use crate::{
+    fixtures::{connect, peer},
+    simulated_chain::GENESIS,
+};
 use futures::task::noop_waker_ref;
 use libp2p::{core::ConnectedPoint, multiaddr::Protocol};
 use proptest::prelude::*;
@@ -29,18 +32,7 @@ fn client(max_dials: usize, max_questions: usize) -> Behaviour {
 }
 
 fn established(client: &mut Behaviour, n: u8) {
-    let endpoint = ConnectedPoint::Dialer {
-        address: tcp(n),
-        role_override: Endpoint::Dialer,
-        port_use: PortUse::Reuse,
-    };
-    client.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
-        peer_id: peer(n),
-        connection_id: connection(n),
-        endpoint: &endpoint,
-        failed_addresses: &[],
-        other_established: 0,
-    }));
+    connect(client, n, connection(n), tcp(n));
 }
 
 fn closed(client: &mut Behaviour, n: u8) {

@@ -208,10 +208,10 @@ impl Lookup {
         let contacts = next.into_iter().flatten();
         let (_, distance) = contacts.min_by_key(|(path, distance)| (load(*path), *distance))?;
         let candidate = self.candidates.get_mut(&distance)?;
-        let timeout = timeout(&candidate.peer);
+        let timeout = timeout(&candidate.contact.peer);
         let late_at = now + timeout;
         candidate.state = State::Queried { late_at };
-        let (contact, path) = (candidate.contact(), candidate.path);
+        let (contact, path) = (candidate.contact.clone(), candidate.path);
         self.candidates.decrement_unqueried(path);
         let given_up_at = now + timeout.saturating_mul(GIVE_UP_FACTOR);
         self.waiting.push(InFlightQuery { peer: contact.peer, path, late_at, given_up_at });
@@ -359,12 +359,4 @@ impl Lookup {
             responses: self.responses,
         }
     }
-}
-
-/// Limits a contact's addresses to four: QUIC and TCP, over IPv4 and IPv6.
-fn limit_addresses(addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
-    const ADDRESSES: usize = 4;
-    let mut limited = addresses;
-    limited.truncate(ADDRESSES);
-    limited
 }

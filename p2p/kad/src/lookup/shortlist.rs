@@ -1,6 +1,6 @@
 //! Shortlist of a lookup: the known contacts in order of distance, and which of them count.
 
-use super::{MAX_PATHS, limit_addresses};
+use super::MAX_PATHS;
 use crate::{
     PeerId,
     address::IpGroup,
@@ -16,6 +16,8 @@ use std::{
 /// Maximum unqueried contacts of a path per peer to find: 60 with the default width of 20. A
 /// response names at most 20 contacts, so a single lying peer cannot displace all earlier ones.
 const UNQUERIED_PER_PEER: usize = 3;
+/// Maximum addresses of a contact: QUIC and TCP, over IPv4 and IPv6.
+const MAX_ADDRESSES: usize = 4;
 
 /// Failed or late referrals after which a network is distrusted, and the further ones allowed for
 /// each referral that responded. If a quarter of all peers is offline, 20 referrals contain 5
@@ -39,8 +41,7 @@ pub(super) enum State {
 /// A contact of the shortlist.
 #[derive(Debug)]
 pub(super) struct ShortlistEntry {
-    pub(super) peer: PeerId,
-    contact: Contact,
+    pub(super) contact: Contact,
     pub(super) path: usize,
     referrer: Referrer,
     /// Number of successive queries that led to it.
@@ -52,10 +53,6 @@ pub(super) struct ShortlistEntry {
 }
 
 impl ShortlistEntry {
-    pub(super) fn contact(&self) -> Contact {
-        self.contact.clone()
-    }
-
     /// Sets the network in which it was reached, which replaces the reported ones.
     pub(super) fn reached_in(&mut self, group: Option<IpGroup>) {
         if group.is_some() && !self.groups.is_empty() {
@@ -125,7 +122,7 @@ impl Shortlist {
     /// Adds a contact that was discovered on a path.
     pub(super) fn add(
         &mut self,
-        contact: Contact,
+        mut contact: Contact,
         path: usize,
         referrer: Referrer,
         hops: u32,
@@ -146,10 +143,9 @@ impl Shortlist {
             *count += 1;
         }
         self.by_peer.insert(contact.peer, distance);
-        let peer = contact.peer;
-        let contact = Contact { peer, addresses: limit_addresses(contact.addresses) };
+        contact.addresses.truncate(MAX_ADDRESSES);
         let state = State::Unqueried;
-        let candidate = ShortlistEntry { peer, contact, path, referrer, hops, state, groups };
+        let candidate = ShortlistEntry { contact, path, referrer, hops, state, groups };
         self.by_distance.insert(distance, candidate);
         Ok(())
     }
@@ -172,14 +168,15 @@ impl Shortlist {
                 }
             }
         }
-        candidate.contact.addresses = limit_addresses(addresses);
+        addresses.truncate(MAX_ADDRESSES);
+        candidate.contact.addresses = addresses;
         for group in groups {
             if !candidate.groups.contains(&group) {
                 candidate.groups.push(group);
             }
         }
         // At most one per address.
-        candidate.groups.truncate(MAX_GROUPS);
+        candidate.groups.truncate(MAX_ADDRESSES);
     }
 
     fn groups_of(&self, contact: &Contact) -> Vec<Option<IpGroup>> {
@@ -187,7 +184,7 @@ impl Shortlist {
             return Vec::new();
         }
         let mut groups = Vec::new();
-        for group in contact.addresses.iter().take(MAX_GROUPS).map(group_of) {
+        for group in contact.addresses.iter().take(MAX_ADDRESSES).map(group_of) {
             if !groups.contains(&group) {
                 groups.push(group);
             }
@@ -253,16 +250,12 @@ impl Shortlist {
             }
         }
         // Prefers the referrer of the new contact in a tie.
-        let max_count = counts.iter().map(|(_, count)| *count).max();
-        counts
-            .iter()
-            .find(|(_, count)| Some(*count) == max_count)
-            .map_or(new, |(referrer, _)| *referrer)
+        counts.iter().rev().max_by_key(|(_, count)| *count).map_or(new, |(referrer, _)| *referrer)
     }
 
     fn remove(&mut self, distance: &Distance, path: usize) {
         if let Some(removed) = self.by_distance.remove(distance) {
-            self.by_peer.remove(&removed.peer);
+            self.by_peer.remove(&removed.contact.peer);
             self.decrement_unqueried(path);
         }
     }
@@ -373,7 +366,7 @@ impl Shortlist {
         let mut networks = Networks::new(self.max_group);
         let responded = self.by_distance.values().filter(|c| c.state == State::Responded);
         let counted = responded.filter(|c| networks.admit(&c.groups));
-        counted.take(self.width).map(|c| (c.contact(), c.hops)).collect()
+        counted.take(self.width).map(|c| (c.contact.clone(), c.hops)).collect()
     }
 
     /// Number of contacts.
@@ -383,36 +376,23 @@ impl Shortlist {
     }
 }
 
-/// Maximum networks stored per contact.
-const MAX_GROUPS: usize = 4;
-
-/// Number of counted peers by network, for at most width times paths peers.
+/// The network of each counted peer, for at most width times paths peers.
 struct Networks {
     max: Option<usize>,
-    counts: Vec<(Option<IpGroup>, usize)>,
+    counted: Vec<Option<IpGroup>>,
 }
 
 impl Networks {
     fn new(max: Option<usize>) -> Self {
-        Self { max, counts: Vec::new() }
+        Self { max, counted: Vec::new() }
     }
 
     /// Counts a peer in the first of its networks below the limit. Returns whether there was one.
     fn admit(&mut self, groups: &[Option<IpGroup>]) -> bool {
         let Some(max) = self.max else { return true };
-        for group in groups {
-            match self.counts.iter_mut().find(|(counted, _)| counted == group) {
-                Some((_, count)) if *count >= max => {}
-                Some((_, count)) => {
-                    *count += 1;
-                    return true;
-                }
-                None => {
-                    self.counts.push((*group, 1));
-                    return true;
-                }
-            }
-        }
-        false
+        let count = |group| self.counted.iter().filter(|counted| *counted == group).count();
+        let free = groups.iter().find(|group| count(*group) < max);
+        self.counted.extend(free);
+        free.is_some()
     }
 }

@@ -28,6 +28,21 @@ fn contact(n: u32, group: u8) -> Contact {
     }
 }
 
+fn referrals(closer: Vec<Contact>) -> KadResponse {
+    KadResponse { closer, ..KadResponse::default() }
+}
+
+fn providers(peers: impl IntoIterator<Item = u32>) -> KadResponse {
+    let providers = peers.into_iter().map(|n| contact(n, 1)).collect();
+    KadResponse { providers, ..KadResponse::default() }
+}
+
+fn closest_first(peers: std::ops::Range<u32>, target: &Point) -> Vec<u32> {
+    let mut peers: Vec<u32> = peers.collect();
+    peers.sort_by_key(|n| Point::of_peer(&peer(*n)).distance(target));
+    peers
+}
+
 fn reached(contact: &Contact) -> Option<IpGroup> {
     crate::admission::group_of(contact.addresses.first()?)
 }
@@ -66,8 +81,7 @@ impl Net {
     }
 
     fn answer(&self, peer: &PeerId, target: &Point) -> KadResponse {
-        let closer = Self::nearest(&self.tables[peer], target).into_iter().cloned().collect();
-        KadResponse { closer, ..KadResponse::default() }
+        referrals(Self::nearest(&self.tables[peer], target).into_iter().cloned().collect())
     }
 
     fn seeds(&self, of: &PeerId, target: &Point) -> Vec<Contact> {
@@ -152,13 +166,11 @@ fn offline_peers_are_skipped() {
     let now = Instant::now();
     let mut lookup = Lookup::new(settings(1), Goal::Closest, local, target, seeds, now);
     let mut failed = Vec::new();
-    let mut queried = Vec::new();
     let outcome = loop {
         if let Some(end) = lookup.end(now) {
             break lookup.outcome(end);
         }
         let contact = lookup.next(now, |_| TIMEOUT).expect("it has not ended");
-        queried.push(contact.peer);
         if offline.contains(&contact.peer) {
             failed.push(contact.peer);
             lookup.on_failure(&contact.peer);
@@ -182,14 +194,10 @@ fn lookup_ends_with_enough_providers() {
     let mut lookup = Lookup::new(settings(3), Goal::Providers(2), local, target, seeds, now);
     lookup.add_known_provider(peer(90));
     let first = lookup.next(now, |_| TIMEOUT).unwrap();
-    let providers = |ns: &[u32]| KadResponse {
-        providers: ns.iter().map(|n| contact(*n, 1)).collect(),
-        ..KadResponse::default()
-    };
-    lookup.on_answer(&first.peer, None, providers(&[90]), |_| {});
+    lookup.on_answer(&first.peer, None, providers([90]), |_| {});
     assert_eq!(lookup.end(now), None, "one provider, reported twice");
     let second = lookup.next(now, |_| TIMEOUT).unwrap();
-    lookup.on_answer(&second.peer, None, providers(&[90, 91, 92]), |_| {});
+    lookup.on_answer(&second.peer, None, providers([90, 91, 92]), |_| {});
     assert_eq!(lookup.end(now), Some(End::Enough));
     assert_eq!(lookup.next(now, |_| TIMEOUT), None);
     let outcome = lookup.outcome(End::Enough);
@@ -205,10 +213,6 @@ fn one_path_cannot_supply_all_providers() {
     let mut lookup = Lookup::new(settings(3), Goal::Providers(6), local, target, seeds, now);
     let queried: Vec<PeerId> =
         (0..3).map(|_| lookup.next(now, |_| TIMEOUT).unwrap().peer).collect();
-    let providers = |ns: std::ops::Range<u32>| KadResponse {
-        providers: ns.map(|n| contact(n, 1)).collect(),
-        ..KadResponse::default()
-    };
     lookup.on_answer(&queried[0], None, providers(1000..1020), |_| {});
     assert_eq!(lookup.end(now), None, "a lying peer has reported twenty");
     assert_eq!(lookup.providers(), [peer(1000), peer(1001)]);
@@ -233,8 +237,7 @@ fn peer_lookup_collects_all_reported_addresses() {
     let [before, after] = [contact(5, 1), contact(5, 2)];
     assert_ne!(before.addresses, after.addresses);
     let respond = |lookup: &mut Lookup, from: usize, closer: &Contact| {
-        let response = KadResponse { closer: vec![closer.clone()], ..KadResponse::default() };
-        lookup.on_answer(&queried[from], None, response, |_| {});
+        lookup.on_answer(&queried[from], None, referrals(vec![closer.clone()]), |_| {});
     };
     respond(&mut lookup, 0, &before);
     assert_eq!(lookup.end(now), None, "others may know better");
@@ -257,7 +260,7 @@ fn one_response_adds_few_located_addresses() {
     let reported = |group| (1..9).flat_map(|n| contact(n, group).addresses).collect::<Vec<_>>();
     for (from, group) in queried.iter().zip(10..) {
         let closer = vec![Contact { peer: peer(99), addresses: reported(group) }];
-        lookup.on_answer(from, None, KadResponse { closer, ..KadResponse::default() }, |_| {});
+        lookup.on_answer(from, None, referrals(closer), |_| {});
     }
     let located = lookup.outcome(End::Enough).located;
     assert_eq!((located.len(), &located[..4]), (MAX_LOCATED, &reported(10)[..4]));
@@ -335,8 +338,7 @@ fn lookup_without_contacts_ends_at_once() {
 #[test]
 fn few_peers_of_one_network_count() {
     let (local, target, now) = (peer(0), target(1), Instant::now());
-    let mut by_distance: Vec<u32> = (1..200).collect();
-    by_distance.sort_by_key(|n| Point::of_peer(&peer(*n)).distance(&target));
+    let by_distance = closest_first(1..200, &target);
     // The 50 closest are all in one network, the others each in their own.
     let contacts: Vec<Contact> = by_distance
         .iter()
@@ -346,12 +348,8 @@ fn few_peers_of_one_network_count() {
     let diverse = Settings { max_group: Some(2), ..settings(3) };
     let seeds = contacts.iter().skip(60).take(3).cloned();
     let mut lookup = Lookup::new(diverse, Goal::Closest, local, target, seeds, now);
-    let (outcome, queried) = drive(&mut lookup, now, |_| {
-        Some(KadResponse {
-            closer: contacts.iter().take(80).cloned().collect(),
-            ..KadResponse::default()
-        })
-    });
+    let (outcome, queried) =
+        drive(&mut lookup, now, |_| Some(referrals(contacts.iter().take(80).cloned().collect())));
     assert_eq!(outcome.closest.len(), 20);
     let of_one = outcome.closest.iter().filter(|c| contacts[..50].contains(c)).count();
     assert_eq!(of_one, 2);
@@ -371,8 +369,7 @@ fn fake_providers_do_not_end_a_lookup() {
         let mut lookup = Lookup::new(diverse.clone(), goal, local, target, seeds, now);
         let (outcome, queried) = drive(&mut lookup, now, |to| {
             let named = if to.peer == peer(3) { &[90][..] } else { &invented };
-            let providers = named.iter().map(|n| contact(*n, 1)).collect();
-            Some(KadResponse { providers, ..KadResponse::default() })
+            Some(providers(named.iter().copied()))
         });
         assert_eq!((outcome.end, queried.len()), (End::Converged, 3), "no peer was left to query");
         assert_eq!(outcome.providers.len(), wanted, "other reported providers fill the result");
@@ -384,8 +381,7 @@ fn fake_providers_do_not_end_a_lookup() {
 #[test]
 fn lookup_stops_following_dead_referrals() {
     let (local, target, now) = (peer(0), target(1), Instant::now());
-    let mut by_distance: Vec<u32> = (1..200).collect();
-    by_distance.sort_by_key(|n| Point::of_peer(&peer(*n)).distance(&target));
+    let by_distance = closest_first(1..200, &target);
     // The 100 closest do not exist. A lying peer names them, each in another network; others name
     // the rest.
     let in_network = |at: usize| contact(by_distance[at], u8::try_from(at).unwrap());
@@ -402,7 +398,7 @@ fn lookup_stops_following_dead_referrals() {
             return None;
         }
         let named = if to.peer == liar { &invented[..20] } else { &honest[..20] };
-        Some(KadResponse { closer: named.to_vec(), ..KadResponse::default() })
+        Some(referrals(named.to_vec()))
     });
     assert_eq!(outcome.end, End::Converged);
     // Some honest peers are late when time passes, and are skipped.
@@ -433,13 +429,11 @@ fn reached_network_overrides_the_reported_one() {
 fn false_network_does_not_exclude_a_peer() {
     let (local, target, now) = (peer(0), target(1), Instant::now());
     let diverse = Settings { max_group: Some(1), parallelism: 1, ..settings(1) };
-    let mut near: Vec<u32> = (1..4).collect();
-    near.sort_by_key(|n| Point::of_peer(&peer(*n)).distance(&target));
+    let near = closest_first(1..4, &target);
     let [first, second, third] = near[..] else { panic!() };
     let seeds = [contact(first, 1), contact(third, 3)];
     let mut lookup = Lookup::new(diverse, Goal::Closest, local, target, seeds, now);
-    let response =
-        |group| KadResponse { closer: vec![contact(second, group)], ..KadResponse::default() };
+    let response = |group| referrals(vec![contact(second, group)]);
     assert_eq!(lookup.next(now, |_| TIMEOUT).unwrap().peer, peer(first));
     lookup.on_answer(&peer(first), group(1), response(1), |_| {});
     assert_eq!(lookup.next(now, |_| TIMEOUT).unwrap().peer, peer(third), "2 seems to be in 1");
@@ -452,8 +446,7 @@ fn false_network_does_not_exclude_a_peer() {
 fn false_addresses_do_not_displace_the_true_one() {
     let (local, target, now) = (peer(0), target(1), Instant::now());
     let both = Settings { parallelism: 2, ..settings(1) };
-    let mut near: Vec<u32> = (1..4).collect();
-    near.sort_by_key(|n| Point::of_peer(&peer(*n)).distance(&target));
+    let near = closest_first(1..4, &target);
     let [wanted, liar, honest] = near[..] else { panic!() };
     let seeds = [contact(liar, 1), contact(honest, 2)];
     let mut lookup = Lookup::new(both, Goal::Closest, local, target, seeds, now);
@@ -462,8 +455,7 @@ fn false_addresses_do_not_displace_the_true_one() {
     let at = |n: u8| contact(wanted, n).addresses;
     for (from, addresses) in [(liar, (10..14).flat_map(at).collect()), (honest, at(3))] {
         let closer = vec![Contact { peer: peer(wanted), addresses }];
-        let response = KadResponse { closer, ..KadResponse::default() };
-        lookup.on_answer(&peer(from), None, response, |_| {});
+        lookup.on_answer(&peer(from), None, referrals(closer), |_| {});
     }
     let queried = lookup.next(now, |_| TIMEOUT).unwrap();
     assert_eq!(queried.peer, peer(wanted));
@@ -477,11 +469,10 @@ fn rejected_contacts_are_reported() {
     let narrow = Settings { width: 1, ..settings(1) };
     let mut lookup = Lookup::new(narrow, Goal::Closest, local, target, seeds, now);
     lookup.next(now, |_| TIMEOUT).unwrap();
-    let mut others: Vec<u32> = (2..6).collect();
-    others.sort_by_key(|n| Point::of_peer(&peer(*n)).distance(&target));
+    let others = closest_first(2..6, &target);
     let closer = [0, 1].into_iter().chain(others).map(|n| contact(n, 1)).collect();
     let mut dropped = Vec::new();
-    let response = KadResponse { closer, ..KadResponse::default() };
+    let response = referrals(closer);
     lookup.on_answer(&peer(1), None, response.clone(), |reason| dropped.push(reason));
     // Three of the other four are kept.
     assert_eq!(dropped, [DropReason::Local, DropReason::Itself, DropReason::Far]);
@@ -540,7 +531,7 @@ proptest! {
                 Step::Answer(at, named) => if !open.is_empty() {
                     let peer = open.swap_remove(at % open.len());
                     let closer = named.into_iter().map(of).collect();
-                    lookup.on_answer(&peer, None, KadResponse { closer, ..KadResponse::default() }, |_| {});
+                    lookup.on_answer(&peer, None, referrals(closer), |_| {});
                 },
                 Step::Fail(at) => if !open.is_empty() {
                     lookup.on_failure(&open.swap_remove(at % open.len()));
@@ -586,7 +577,7 @@ proptest! {
                 owner.entry(*n).or_insert(paths[path]);
             }
             let closer = reported.into_iter().map(|n| contact(n, 1)).collect();
-            lookup.on_answer(peer, None, KadResponse { closer, ..KadResponse::default() }, |_| {});
+            lookup.on_answer(peer, None, referrals(closer), |_| {});
         }
         for (n, path) in owner {
             prop_assert_eq!(path_of(&mut lookup, &peer(n)), Some(path));

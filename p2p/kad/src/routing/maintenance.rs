@@ -4,15 +4,15 @@ use super::{
     Config, TableManager, TableRefusal,
     health::PeerLiveness,
     reachability_checks::{Check, CheckQueue, CheckReason, Full},
-    refresh::{self, Refresh, RefreshStatus, Target},
+    refresh::{self, Refresh, Target},
     replacement_cache::{Replacement, ReplacementCache},
-    table_addresses,
+    table_addresses, table_peers,
 };
 use crate::{
     Multiaddr, PeerId, Reputation, disk::PersistedContact, identity::key_of, keyspace::Point,
     rpc::Contact, task::Behaviour,
 };
-use libp2p::{kad::NodeStatus, swarm::ConnectionId};
+use libp2p::swarm::ConnectionId;
 use lru::LruCache;
 use std::{
     net::IpAddr,
@@ -76,8 +76,8 @@ pub(crate) struct TableMaintenance {
     own: Point,
     reachable_for: Duration,
     reached: LruCache<PeerId, Instant>,
-    checks: CheckQueue<ConnectionId>,
-    health: PeerLiveness,
+    pub(super) checks: CheckQueue<ConnectionId>,
+    pub(super) health: PeerLiveness,
     /// Time of the last search for peers without recent contact.
     last_search: Option<Instant>,
     replacements: ReplacementCache,
@@ -110,6 +110,11 @@ impl TableMaintenance {
 
     fn bucket(&self, peer: &PeerId) -> u32 {
         self.own.common_prefix(&Point::of_peer(peer))
+    }
+
+    fn on_reached(&mut self, peer: &PeerId, now: Instant) {
+        self.reached.push(*peer, now);
+        self.health.on_contact(peer, now);
     }
 
     fn is_reachable(&mut self, peer: &PeerId, now: Instant) -> bool {
@@ -145,15 +150,6 @@ impl TableMaintenance {
             Target::Bucket(bucket) => refresh::preimage(&self.own, bucket, seed),
         }
     }
-
-    /// The next check to start now.
-    pub(crate) fn next_check(&mut self, now: Instant) -> Option<Check> {
-        self.checks.next(now)
-    }
-
-    pub(crate) fn check_begun(&mut self, id: ConnectionId, check: Check) {
-        self.checks.begun(id, check);
-    }
 }
 
 impl TableManager {
@@ -169,8 +165,7 @@ impl TableManager {
         now: Instant,
     ) -> Result<bool, TableRefusal> {
         if identified.reached {
-            self.maintenance.reached.push(*peer, now);
-            self.maintenance.health.on_contact(peer, now);
+            self.maintenance.on_reached(peer, now);
         }
         let stored = table_addresses(kad, peer);
         let advertised = super::allowed_addresses(peer, identified.advertised, self.policy);
@@ -229,10 +224,7 @@ impl TableManager {
         now: Instant,
     ) -> Option<CheckResult> {
         match outcome {
-            DialOutcome::Reached => {
-                self.maintenance.reached.push(*peer, now);
-                self.maintenance.health.on_contact(peer, now);
-            }
+            DialOutcome::Reached => self.maintenance.on_reached(peer, now),
             DialOutcome::Failed => self.failed(kad, peer, now),
             DialOutcome::NotMade => {}
         }
@@ -301,11 +293,6 @@ impl TableManager {
         was_present
     }
 
-    /// Records a response of a peer.
-    pub(crate) fn on_response(&mut self, peer: &PeerId, now: Instant) {
-        self.maintenance.health.on_contact(peer, now);
-    }
-
     /// Dials a replacement for a free slot of a bucket.
     fn replace(&mut self, bucket: u32) {
         if let Some(Replacement { peer, addresses }) = self.maintenance.replacements.take(bucket) {
@@ -337,15 +324,7 @@ impl TableManager {
     }
 
     fn check_silent_peers(&mut self, kad: &mut Behaviour, now: Instant) {
-        let mut table = Vec::new();
-        for bucket in kad.kbuckets() {
-            table.extend(
-                bucket.iter().map(|entry| {
-                    (*entry.node.key.preimage(), entry.status == NodeStatus::Connected)
-                }),
-            );
-        }
-        self.maintenance.health.update(table.into_iter(), now);
+        self.maintenance.health.update(table_peers(kad).into_iter(), now);
         for peer in self.maintenance.health.due(now) {
             if self.maintenance.checks.contains(&peer) {
                 continue;
@@ -361,11 +340,8 @@ impl TableManager {
     /// Number of buckets with more peers than a lookup of this node's own key finds: those whose
     /// peers are not among the `k` closest in the table.
     fn depth(&self, kad: &mut Behaviour, k: usize) -> u32 {
-        let mut prefixes = Vec::new();
-        for bucket in kad.kbuckets() {
-            let points = bucket.iter().map(|entry| Point::of_peer(entry.node.key.preimage()));
-            prefixes.extend(points.map(|point| self.maintenance.own.common_prefix(&point)));
-        }
+        let mut prefixes: Vec<u32> =
+            table_peers(kad).iter().map(|(peer, _)| self.maintenance.bucket(peer)).collect();
         prefixes.sort_unstable_by(|a, b| b.cmp(a));
         // The bucket of the k-th closest peer; with fewer peers, there is none beyond.
         prefixes.get(k.saturating_sub(1)).copied().unwrap_or(0)
@@ -385,11 +361,6 @@ impl TableManager {
         if peers < self.limits.bucket {
             self.maintenance.refresh.on_growth(now);
         }
-    }
-
-    /// Handles the end of a refresh lookup.
-    pub(super) fn refreshed(&mut self, found: bool, now: Instant) -> RefreshStatus {
-        self.maintenance.refresh.ended(found, now)
     }
 
     /// The peers in the table to be saved: at most `max`, most recent contact first.

@@ -30,7 +30,7 @@ use crate::{
     rpc::Contact,
 };
 pub use config::Config;
-use libp2p::kad::{KBucketKey, KadPeer, RoutingUpdate};
+use libp2p::kad::{KBucketKey, KadPeer, NodeStatus, RoutingUpdate};
 use lru::LruCache;
 pub use maintenance::IdentifiedPeer;
 pub(super) use maintenance::TableMaintenance;
@@ -188,15 +188,21 @@ impl TableManager {
     }
 }
 
+/// The peers in the table, and whether each is connected.
+fn table_peers(kad: &mut Behaviour) -> Vec<(PeerId, bool)> {
+    let mut peers = Vec::new();
+    for bucket in kad.kbuckets() {
+        peers.extend(
+            bucket.iter().map(|it| (*it.node.key.preimage(), it.status == NodeStatus::Connected)),
+        );
+    }
+    peers
+}
+
 /// Removes all peers that are graylisted now.
 pub(super) fn remove_graylisted(kad: &mut Behaviour, reputation: &dyn Reputation) {
-    let mut removed: Vec<PeerId> = Vec::new();
-    for bucket in kad.kbuckets() {
-        let peers = bucket.iter().map(|entry| *entry.node.key.preimage());
-        removed.extend(peers.filter(|peer| graylisted(reputation, peer)));
-    }
-    for peer in removed {
-        kad.remove_peer(&peer);
+    for (peer, _) in table_peers(kad).iter().filter(|(peer, _)| graylisted(reputation, peer)) {
+        kad.remove_peer(peer);
     }
 }
 
@@ -241,32 +247,20 @@ pub(super) fn closest_contacts(kad: &mut Behaviour, target: &[u8], local: &PeerI
 mod tests {
     use super::*;
     use crate::{
-        Protocols, Standing, fixtures::peer, identity::peer_id_of,
+        Protocols, Standing,
+        fixtures::{connect, peer, tcp},
+        identity::peer_id_of,
         simulated_chain::StaticReputation,
     };
-    use libp2p::{
-        core::{ConnectedPoint, Endpoint, transport::PortUse},
-        multiaddr::Protocol,
-        swarm::{ConnectionId, FromSwarm, NetworkBehaviour, behaviour::ConnectionEstablished},
-    };
-    use std::time::Instant;
+    use libp2p::{multiaddr::Protocol, swarm::ConnectionId};
+    use std::time::{Duration, Instant};
 
     fn key(n: u8) -> [u8; 32] {
         [n; 32]
     }
 
-    fn tcp(port: u16) -> Multiaddr {
-        Multiaddr::from(std::net::Ipv4Addr::new(8, 8, 8, 8)).with(Protocol::Tcp(port))
-    }
-
     fn of_peer(n: u8, ports: &[u16]) -> Vec<Multiaddr> {
         ports.iter().map(|port| tcp(*port).with(Protocol::P2p(peer(n)))).collect()
-    }
-
-    fn routing(config: &crate::Config, policy: AddressPolicy) -> TableManager {
-        let maintenance =
-            TableMaintenance::new(peer(0), config.refresh, &config.table, Instant::now());
-        TableManager::new(DiversityLimits::new(config, policy), policy, maintenance)
     }
 
     /// A real kad with buckets of two entries, and its manager.
@@ -274,17 +268,60 @@ mod tests {
         kad: Behaviour,
         routing: TableManager,
         reputation: StaticReputation,
+        now: Instant,
     }
 
     impl Table {
         fn new(policy: AddressPolicy) -> Self {
-            let config = crate::Config { replication: 2, ..crate::Config::default() };
-            let chain = Protocols::new(&[1; 32]);
+            Self::with(&crate::Config { replication: 2, ..crate::Config::default() }, policy)
+        }
+
+        fn with(config: &crate::Config, policy: AddressPolicy) -> Self {
+            let maintenance =
+                TableMaintenance::new(peer(0), config.refresh, &config.table, Instant::now());
             Self {
-                kad: crate::behaviour(peer(0), &config, policy, &chain),
-                routing: routing(&config, policy),
+                kad: crate::behaviour(peer(0), config, policy, &Protocols::new(&[1; 32])),
+                routing: TableManager::new(
+                    DiversityLimits::new(config, policy),
+                    policy,
+                    maintenance,
+                ),
                 reputation: StaticReputation::default(),
+                now: Instant::now(),
             }
+        }
+
+        /// Like the driver, after a peer has identified itself.
+        fn identified(&mut self, n: u8, reached: bool) -> Result<bool, TableRefusal> {
+            self.advertise(n, reached, &[tcp(n.into())])
+        }
+
+        fn advertise(
+            &mut self,
+            n: u8,
+            reached: bool,
+            advertised: &[Multiaddr],
+        ) -> Result<bool, TableRefusal> {
+            let identified = IdentifiedPeer { ip: None, reached, advertised };
+            self.routing.identified(&mut self.kad, &peer(n), identified, &self.reputation, self.now)
+        }
+
+        /// Like the driver, after a dial has ended.
+        fn dialled(&mut self, id: usize, n: u8, outcome: DialOutcome) -> Option<CheckReason> {
+            let Self { kad, routing, reputation, now } = self;
+            let id = ConnectionId::new_unchecked(id);
+            Some(routing.on_dial_ended(kad, id, &peer(n), outcome, reputation, *now)?.reason)
+        }
+
+        /// The next peer to dial, and the reason.
+        fn dials(&mut self, id: usize) -> Option<(PeerId, CheckReason)> {
+            let check = self.routing.maintenance.checks.next(self.now)?;
+            self.routing.maintenance.checks.begun(ConnectionId::new_unchecked(id), check.clone());
+            Some((check.peer, check.reason))
+        }
+
+        fn tick(&mut self) {
+            self.routing.on_tick(&mut self.kad, self.now);
         }
 
         fn admit(&mut self, n: u8, addresses: &[Multiaddr]) -> Result<(), TableRefusal> {
@@ -292,18 +329,7 @@ mod tests {
         }
 
         fn connect(&mut self, n: u8) {
-            let endpoint = ConnectedPoint::Dialer {
-                address: tcp(1),
-                role_override: Endpoint::Dialer,
-                port_use: PortUse::Reuse,
-            };
-            self.kad.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
-                peer_id: peer(n),
-                connection_id: ConnectionId::new_unchecked(n.into()),
-                endpoint: &endpoint,
-                failed_addresses: &[],
-                other_established: 0,
-            }));
+            connect(&mut self.kad, n, ConnectionId::new_unchecked(n.into()), tcp(1));
         }
 
         fn bind(&self, n: u8) {
@@ -395,176 +421,127 @@ mod tests {
         assert_eq!(table.len(), 2);
     }
 
-    /// Like the driver, after a peer has identified itself.
-    fn identified(
-        table: &mut Table,
-        n: u8,
-        reached: bool,
-        now: Instant,
-    ) -> Result<bool, TableRefusal> {
-        let Table { kad, routing, reputation } = table;
-        let addresses = [tcp(n.into())];
-        let identified = IdentifiedPeer { ip: None, reached, advertised: &addresses };
-        routing.identified(kad, &peer(n), identified, reputation, now)
-    }
-
-    /// Like the driver, after a dial has ended.
-    fn dialled(
-        table: &mut Table,
-        id: usize,
-        n: u8,
-        outcome: DialOutcome,
-        now: Instant,
-    ) -> Option<CheckReason> {
-        let Table { kad, routing, reputation } = table;
-        let id = ConnectionId::new_unchecked(id);
-        let checked = routing.on_dial_ended(kad, id, &peer(n), outcome, reputation, now);
-        checked.map(|checked| checked.reason)
-    }
-
-    /// The next peer to dial, and the reason.
-    fn dials(table: &mut Table, id: usize, now: Instant) -> Option<(PeerId, CheckReason)> {
-        let check = table.routing.maintenance.next_check(now)?;
-        let dialled = (check.peer, check.reason);
-        table.routing.maintenance.check_begun(ConnectionId::new_unchecked(id), check);
-        Some(dialled)
-    }
-
     #[test]
     fn inbound_peer_is_admitted_after_a_successful_dial() {
-        let (mut table, now) = (Table::new(AddressPolicy::Global), Instant::now());
-        assert_eq!(identified(&mut table, 1, false, now), Ok(false));
+        let mut table = Table::new(AddressPolicy::Global);
+        assert_eq!(table.identified(1, false), Ok(false));
         assert_eq!(table.len(), 0);
-        assert_eq!(dials(&mut table, 1, now), Some((peer(1), CheckReason::Newcomer)));
-        assert_eq!(
-            dialled(&mut table, 1, 1, DialOutcome::Reached, now),
-            Some(CheckReason::Newcomer)
-        );
+        assert_eq!(table.dials(1), Some((peer(1), CheckReason::Newcomer)));
+        assert_eq!(table.dialled(1, 1, DialOutcome::Reached), Some(CheckReason::Newcomer));
         assert!(table.holds(1));
-        assert_eq!(identified(&mut table, 2, true, now), Ok(true), "reached by another dial");
-        assert_eq!(identified(&mut table, 3, false, now), Ok(false));
-        dials(&mut table, 2, now).unwrap();
-        dialled(&mut table, 2, 3, DialOutcome::Failed, now);
+        assert_eq!(table.identified(2, true), Ok(true), "reached by another dial");
+        assert_eq!(table.identified(3, false), Ok(false));
+        table.dials(2).unwrap();
+        table.dialled(2, 3, DialOutcome::Failed);
         assert!(!table.holds(3));
         // A peer known to be reachable is not dialled again when it reconnects.
         table.kad.remove_peer(&peer(1));
-        assert_eq!(identified(&mut table, 1, false, now), Ok(true));
+        assert_eq!(table.identified(1, false), Ok(true));
         table.kad.remove_peer(&peer(1));
-        let later = now + Config::default().reachable_for + std::time::Duration::from_secs(1);
-        assert_eq!(identified(&mut table, 1, false, later), Ok(false));
+        table.now += Config::default().reachable_for + Duration::from_secs(1);
+        assert_eq!(table.identified(1, false), Ok(false));
     }
 
     #[test]
     fn new_addresses_are_checked_before_use() {
-        let (mut table, now) = (Table::new(AddressPolicy::Global), Instant::now());
-        identified(&mut table, 1, true, now).unwrap();
-        let advertise = |table: &mut Table, ports: &[u16]| {
-            let Table { kad, routing, reputation } = table;
-            let addresses: Vec<_> = ports.iter().map(|port| tcp(*port)).collect();
-            let identified = IdentifiedPeer { ip: None, reached: false, advertised: &addresses };
-            routing.identified(kad, &peer(1), identified, reputation, now)
-        };
-        assert_eq!(advertise(&mut table, &[1, 2]), Ok(true), "one more");
-        assert_eq!(advertise(&mut table, &[3]), Ok(false));
-        assert_eq!(dials(&mut table, 1, now), Some((peer(1), CheckReason::Newcomer)));
+        let mut table = Table::new(AddressPolicy::Global);
+        table.identified(1, true).unwrap();
+        assert_eq!(table.advertise(1, false, &[tcp(1), tcp(2)]), Ok(true), "one more");
+        assert_eq!(table.advertise(1, false, &[tcp(3)]), Ok(false));
+        assert_eq!(table.dials(1), Some((peer(1), CheckReason::Newcomer)));
         assert_eq!(table_addresses(&mut table.kad, &peer(1)), of_peer(1, &[1, 2]));
-        dialled(&mut table, 1, 1, DialOutcome::Reached, now);
+        table.dialled(1, 1, DialOutcome::Reached);
         assert_eq!(table_addresses(&mut table.kad, &peer(1)), of_peer(1, &[3]));
         // Its old addresses must not be returned any longer, as it no longer advertises them.
-        assert_eq!(advertise(&mut table, &[4]), Ok(false));
-        assert_eq!(dials(&mut table, 2, now), Some((peer(1), CheckReason::Newcomer)));
-        dialled(&mut table, 2, 1, DialOutcome::Failed, now);
+        assert_eq!(table.advertise(1, false, &[tcp(4)]), Ok(false));
+        assert_eq!(table.dials(2), Some((peer(1), CheckReason::Newcomer)));
+        table.dialled(2, 1, DialOutcome::Failed);
         assert!(!table.holds(1));
     }
 
     #[test]
     fn refused_peer_is_not_dialled() {
-        let (mut table, now) = (Table::new(AddressPolicy::Global), Instant::now());
+        let mut table = Table::new(AddressPolicy::Global);
         table.reputation.set(key(1), Some(Standing { seeder: 0, ..Standing::NEUTRAL }));
-        assert_eq!(identified(&mut table, 1, false, now), Err(TableRefusal::Graylisted));
-        assert_eq!(dials(&mut table, 1, now), None);
+        assert_eq!(table.identified(1, false), Err(TableRefusal::Graylisted));
+        assert_eq!(table.dials(1), None);
     }
 
     #[test]
     fn dead_peer_is_replaced_from_the_cache() {
-        let (mut table, mut now) = (Table::new(AddressPolicy::Any), Instant::now());
+        let mut table = Table::new(AddressPolicy::Any);
         let [a, b, c] = table.neighbours();
         for n in [a, b, c] {
             table.connect(n);
         }
-        identified(&mut table, a, true, now).unwrap();
-        identified(&mut table, b, true, now).unwrap();
-        assert_eq!(identified(&mut table, c, true, now), Err(TableRefusal::BucketFull));
-        let Table { kad, routing, .. } = &mut table;
-        routing.on_tick(kad, now);
+        table.identified(a, true).unwrap();
+        table.identified(b, true).unwrap();
+        assert_eq!(table.identified(c, true), Err(TableRefusal::BucketFull));
+        table.tick();
         let settings = Config::default();
         for _ in 0..settings.max_failures {
             assert!(table.holds(a));
-            assert_eq!(dials(&mut table, 1, now), None);
-            table.routing.failed(&mut table.kad, &peer(a), now);
-            now += settings.stale_retry;
+            assert_eq!(table.dials(1), None);
+            table.routing.failed(&mut table.kad, &peer(a), table.now);
+            table.now += settings.stale_retry;
         }
         assert!(!table.holds(a) && table.holds(b));
-        assert_eq!(dials(&mut table, 1, now), Some((peer(c), CheckReason::Replacement)));
-        dialled(&mut table, 1, c, DialOutcome::Reached, now);
-        assert_eq!(identified(&mut table, c, true, now), Ok(true));
+        assert_eq!(table.dials(1), Some((peer(c), CheckReason::Replacement)));
+        table.dialled(1, c, DialOutcome::Reached);
+        assert_eq!(table.identified(c, true), Ok(true));
         assert_eq!(table.len(), 2);
     }
 
     #[test]
     fn full_bucket_causes_no_dials() {
-        let (mut table, mut now) = (Table::new(AddressPolicy::Any), Instant::now());
+        let mut table = Table::new(AddressPolicy::Any);
         let [a, b, c] = table.neighbours();
-        identified(&mut table, a, true, now).unwrap();
-        identified(&mut table, b, true, now).unwrap();
-        table.routing.on_tick(&mut table.kad, now);
-        now += Config::default().stale_after / 2;
+        table.identified(a, true).unwrap();
+        table.identified(b, true).unwrap();
+        table.tick();
+        table.now += Config::default().stale_after / 2;
         for reached in [false, true] {
-            assert_eq!(identified(&mut table, c, reached, now), Err(TableRefusal::BucketFull));
-            assert_eq!(dials(&mut table, 1, now), None);
+            assert_eq!(table.identified(c, reached), Err(TableRefusal::BucketFull));
+            assert_eq!(table.dials(1), None);
         }
     }
 
     #[test]
     fn silent_peer_stays_if_it_is_reachable() {
-        let (mut table, now) = (Table::new(AddressPolicy::Any), Instant::now());
-        identified(&mut table, 1, true, now).unwrap();
-        let tick = |table: &mut Table, now| table.routing.on_tick(&mut table.kad, now);
-        tick(&mut table, now);
-        assert_eq!(dials(&mut table, 1, now), None);
-        let later = now + Config::default().stale_after;
-        tick(&mut table, later);
-        tick(&mut table, later);
-        assert_eq!(dials(&mut table, 1, later), Some((peer(1), CheckReason::Stale)));
-        assert_eq!(dials(&mut table, 2, later), None);
-        assert_eq!(
-            dialled(&mut table, 1, 1, DialOutcome::Reached, later),
-            Some(CheckReason::Stale)
-        );
-        tick(&mut table, later);
-        assert_eq!(dials(&mut table, 2, later), None);
-        let contacts = table.routing.contacts(&mut table.kad, 10, later, 5_000_000);
+        let mut table = Table::new(AddressPolicy::Any);
+        table.identified(1, true).unwrap();
+        table.tick();
+        assert_eq!(table.dials(1), None);
+        table.now += Config::default().stale_after;
+        table.tick();
+        table.tick();
+        assert_eq!(table.dials(1), Some((peer(1), CheckReason::Stale)));
+        assert_eq!(table.dials(2), None);
+        assert_eq!(table.dialled(1, 1, DialOutcome::Reached), Some(CheckReason::Stale));
+        table.tick();
+        assert_eq!(table.dials(2), None);
+        let contacts = table.routing.contacts(&mut table.kad, 10, table.now, 5_000_000);
         let seen: Vec<_> = contacts.iter().map(|c| (c.peer, c.seen_ms)).collect();
         assert_eq!(seen, [(key(1), 5_000_000)]);
     }
 
     #[test]
     fn restored_contacts_are_dialled_latest_first() {
-        let (mut table, now) = (Table::new(AddressPolicy::Any), Instant::now());
+        let mut table = Table::new(AddressPolicy::Any);
         let saved = |n: u8| crate::disk::PersistedContact {
             peer: key(n),
             addresses: of_peer(n, &[1]),
             seen_ms: n.into(),
         };
-        identified(&mut table, 2, true, now).unwrap();
+        table.identified(2, true).unwrap();
         table.routing.maintenance.restore(vec![saved(1), saved(2), saved(3)], |saved| {
             let peer = peer_id_of(&saved.peer)?;
             Some(Contact { peer, addresses: saved.addresses })
         });
         let mut dialled = Vec::new();
         for id in 0..4 {
-            table.routing.on_tick(&mut table.kad, now);
-            dialled.extend(dials(&mut table, id, now));
+            table.tick();
+            dialled.extend(table.dials(id));
         }
         assert_eq!(dialled, [(peer(3), CheckReason::Restored), (peer(1), CheckReason::Restored)]);
         assert_eq!(table.len(), 1, "they must be reached first");
@@ -572,11 +549,7 @@ mod tests {
 
     #[test]
     fn peers_of_one_network_are_limited() {
-        let config = crate::Config::default();
-        let mut table = Table::new(AddressPolicy::Global);
-        table.kad =
-            crate::behaviour(peer(0), &config, AddressPolicy::Global, &Protocols::new(&[1; 32]));
-        table.routing = routing(&config, AddressPolicy::Global);
+        let mut table = Table::with(&crate::Config::default(), AddressPolicy::Global);
         let mut reasons = std::collections::HashSet::new();
         let mut entered = 0;
         for n in 1..=255 {
@@ -595,7 +568,7 @@ mod tests {
         let other: Multiaddr = "/ip4/9.9.9.9/tcp/1".parse().unwrap();
         let from = Some([8, 8, 1, 1].into());
         let admit = |table: &mut Table, from| {
-            let Table { kad, routing, reputation } = table;
+            let Table { kad, routing, reputation, .. } = table;
             routing.admit(kad, &peer(free), from, &[other.clone(), tcp(1)], reputation)
         };
         assert_eq!(admit(&mut table, from), Err(TableRefusal::GroupInBucket));

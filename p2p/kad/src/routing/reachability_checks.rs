@@ -140,18 +140,12 @@ impl<I: Copy + Eq + Hash> CheckQueue<I> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
+    use crate::fixtures::{peer, tcp};
     use proptest::prelude::*;
     use std::time::Duration;
 
     fn check(n: u8, port: u16) -> Check {
-        let addresses = vec![format!("/ip4/8.8.8.8/tcp/{port}").parse().unwrap()];
-        Check {
-            peer: peer_id_of(&[n; 32]).unwrap(),
-            addresses,
-            ip: None,
-            reason: CheckReason::Newcomer,
-        }
+        Check { peer: peer(n), addresses: vec![tcp(port)], ip: None, reason: CheckReason::Newcomer }
     }
 
     fn config() -> Config {

@@ -95,19 +95,20 @@ impl Refresh {
             self.remaining.extend((0..depth.min(MAX_BUCKETS)).map(Target::Bucket));
         }
         while let Some(target) = self.remaining.pop_front() {
-            let is_recent = match target {
-                Target::Own => false,
-                Target::Bucket(bucket) => self
-                    .last_lookups
-                    .get(&bucket)
-                    .is_some_and(|at| now.saturating_duration_since(*at) < self.every),
-            };
-            if !is_recent {
+            if !self.is_covered(target, now) {
                 self.current = Some(target);
                 return Some(target);
             }
         }
         None
+    }
+
+    /// Whether the target is a bucket with a recent lookup.
+    fn is_covered(&self, target: Target, now: Instant) -> bool {
+        let Target::Bucket(bucket) = target else { return false };
+        self.last_lookups
+            .get(&bucket)
+            .is_some_and(|at| now.saturating_duration_since(*at) < self.every)
     }
 
     /// Handles the end of the lookup; `found` says whether peers responded.
@@ -119,13 +120,8 @@ impl Refresh {
         }
         self.found |= found;
         // Recently covered buckets would be skipped later anyway.
-        self.remaining.retain(|target| match target {
-            Target::Own => true,
-            Target::Bucket(bucket) => self
-                .last_lookups
-                .get(bucket)
-                .is_none_or(|at| now.saturating_duration_since(*at) >= self.every),
-        });
+        let remaining = self.remaining.iter().filter(|target| !self.is_covered(**target, now));
+        self.remaining = remaining.copied().collect();
         if !self.remaining.is_empty() {
             self.next = now + self.pause;
             return RefreshStatus::Open;

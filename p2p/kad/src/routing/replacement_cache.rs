@@ -59,11 +59,10 @@ impl ReplacementCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
+    use crate::fixtures::{peer, tcp};
 
     fn candidate(n: u8, port: u16) -> Replacement {
-        let addresses = vec![format!("/ip4/8.8.8.8/tcp/{port}").parse().unwrap()];
-        Replacement { peer: peer_id_of(&[n; 32]).unwrap(), addresses }
+        Replacement { peer: peer(n), addresses: vec![tcp(port)] }
     }
 
     #[test]

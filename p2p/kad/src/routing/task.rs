@@ -37,12 +37,12 @@ impl Check {
 impl Dht {
     /// The next reachability check to start.
     pub fn next_check(&mut self, now: Instant) -> Option<Check> {
-        self.routing.maintenance.next_check(now)
+        self.routing.maintenance.checks.next(now)
     }
 
     /// Records the dial of a check, before it starts.
     pub fn check_begun(&mut self, id: ConnectionId, check: Check) {
-        self.routing.maintenance.check_begun(id, check);
+        self.routing.maintenance.checks.begun(id, check);
     }
 
     /// Handles a successful dial. If it was a reachability check, returns its reason: the
@@ -70,8 +70,9 @@ impl Dht {
         kad: &mut Behaviour,
         now: Instant,
     ) {
-        let checked =
-            self.routing.on_dial_ended(kad, id, peer, outcome(error), &*self.reputation, now);
+        let outcome =
+            classify_dial_error(error).map_or(DialOutcome::NotMade, |_| DialOutcome::Failed);
+        let checked = self.routing.on_dial_ended(kad, id, peer, outcome, &*self.reputation, now);
         if let Some(checked) = checked {
             self.count_check(&checked);
         }
@@ -87,7 +88,7 @@ impl Dht {
         now: Instant,
     ) {
         match failure {
-            None => self.routing.on_response(peer, now),
+            None => self.routing.maintenance.health.on_contact(peer, now),
             Some(
                 RequestFailure::Timeout
                 | RequestFailure::Unsupported
@@ -151,7 +152,7 @@ impl Dht {
     /// Handles the end of a refresh lookup; `found` says whether any peer responded.
     pub(crate) fn refreshed(&mut self, found: bool, now: Instant) {
         let [succeeded, failed] = REFRESHES;
-        let label = match self.routing.refreshed(found, now) {
+        let label = match self.routing.maintenance.refresh.ended(found, now) {
             RefreshStatus::Open => return,
             RefreshStatus::Succeeded => {
                 self.metrics.kad_bootstraps.inc();
@@ -160,13 +161,5 @@ impl Dht {
             RefreshStatus::Failed => failed,
         };
         self.metrics.kad_refreshes.with_label_values(&[label]).inc();
-    }
-}
-
-/// The outcome that a dial error stands for.
-fn outcome(error: &DialError) -> DialOutcome {
-    match classify_dial_error(error) {
-        Some(_) => DialOutcome::Failed,
-        None => DialOutcome::NotMade,
     }
 }

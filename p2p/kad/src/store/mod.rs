@@ -210,8 +210,7 @@ impl Store {
         let number = self.providers.number(provider);
         if let Some(number) = number {
             self.providers.set_rank(number, rank);
-            let known = self.records.of_key(&key).find(|(_, slot)| slot.provider() == number);
-            if let Some((id, _)) = known {
+            if let Some((id, _)) = self.records.find(&key, number) {
                 if let Some(provider) = self.providers.get_mut(number) {
                     self.records.renew(id, expires, &mut provider.records);
                 }
@@ -376,8 +375,8 @@ impl Store {
         let newest = self.tenths_at(now).saturating_add(self.ttl);
         let since = newest.saturating_sub(tenths(query.within));
         let is_present = |key: &Key| {
-            let mut of_key = self.records.of_key(key);
-            of_key.any(|(_, slot)| Some(slot.provider()) == number && slot.expires() >= since)
+            let record = number.and_then(|number| self.records.find(key, number));
+            record.is_some_and(|(_, slot)| slot.expires() >= since)
         };
         presence_query::to_bits(query.keys.iter().map(is_present))
     }
@@ -408,13 +407,10 @@ impl Store {
 
     /// Applies changed reputation, in at most as many steps as there are providers.
     pub fn on_reputation(&mut self, rank: impl Fn(&OverlayKey) -> ProviderRank) {
-        let changed: Vec<(u32, ProviderRank)> = self
-            .providers
-            .iter()
-            .map(|(number, provider)| (number, provider.rank(), rank(&provider.key)))
-            .filter(|(_, before, after)| before != after)
-            .map(|(number, _, after)| (number, after))
-            .collect();
+        let changed = self.providers.iter().filter_map(|(number, provider)| {
+            Some((number, rank(&provider.key))).filter(|(_, after)| *after != provider.rank())
+        });
+        let changed: Vec<_> = changed.collect();
         for (number, rank) in changed {
             self.providers.set_rank(number, rank);
         }
@@ -511,9 +507,7 @@ impl RecordStore for Store {
             }));
         }
         let (key, provider) = Key::from_presence_name(name)?;
-        let number = self.providers.number(&provider)?;
-        let mut of_key = self.records.of_key(&key);
-        let (_, slot) = of_key.find(|(_, slot)| slot.provider() == number)?;
+        let (_, slot) = self.records.find(&key, self.providers.number(&provider)?)?;
         let expires = Some(self.time_of(slot.expires()));
         Some(Cow::Owned(Record { key: name.clone(), value: Vec::new(), publisher: None, expires }))
     }
@@ -556,12 +550,7 @@ impl RecordStore for Store {
     fn remove_provider(&mut self, key: &RecordKey, provider: &PeerId) {
         let Some(key) = Key::from_record_key(key) else { return };
         let number = key_of(provider).and_then(|provider| self.providers.number(&provider));
-        let id = self
-            .records
-            .of_key(&key)
-            .find(|(_, slot)| Some(slot.provider()) == number)
-            .map(|(id, _)| id);
-        if let Some(id) = id {
+        if let Some((id, _)) = number.and_then(|number| self.records.find(&key, number)) {
             self.drop_record(id);
         }
     }

@@ -1,6 +1,9 @@
 //! The providers of the stored records, ordered by rank and number of records.
 
-use super::{ProviderRank, records::List};
+use super::{
+    ProviderRank,
+    records::{List, at},
+};
 use crate::{Multiaddr, OverlayKey, PeerId};
 use std::collections::{BTreeSet, HashMap};
 
@@ -47,11 +50,11 @@ impl Providers {
     }
 
     pub(super) fn get(&self, number: u32) -> Option<&Provider> {
-        self.entries.get(usize::try_from(number).ok()?)?.as_ref()
+        self.entries.get(at(number))?.as_ref()
     }
 
     pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut Provider> {
-        self.entries.get_mut(usize::try_from(number).ok()?)?.as_mut()
+        self.entries.get_mut(at(number))?.as_mut()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Provider)> {
@@ -67,9 +70,7 @@ impl Providers {
             // The configured limit is far below 2^32.
             u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX)
         });
-        if let Some(entry) =
-            usize::try_from(number).ok().and_then(|number| self.entries.get_mut(number))
-        {
+        if let Some(entry) = self.entries.get_mut(at(number)) {
             *entry = Some(provider);
         }
         self.numbers.insert(key, number);
@@ -78,8 +79,9 @@ impl Providers {
     }
 
     pub(super) fn remove(&mut self, number: u32) {
-        let entry = usize::try_from(number).ok().and_then(|number| self.entries.get_mut(number));
-        let Some(provider) = entry.and_then(Option::take) else { return };
+        let Some(provider) = self.entries.get_mut(at(number)).and_then(Option::take) else {
+            return;
+        };
         self.numbers.remove(&provider.key);
         self.ranked.remove(&(provider.rank, provider.count, number));
         self.free.push(number);
@@ -126,7 +128,7 @@ impl Providers {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{ProviderRank::*, *};
     use crate::identity::peer_id_of;
 
     fn providers(list: &[(ProviderRank, u32)]) -> Providers {
@@ -141,31 +143,30 @@ mod tests {
 
     #[test]
     fn largest_provider_of_the_lowest_rank_is_evicted() {
-        let all =
-            [(ProviderRank::Bound, 9), (ProviderRank::Unbound, 5), (ProviderRank::Unbound, 3)];
+        let all = [(Bound, 9), (Unbound, 5), (Unbound, 3)];
         let mut table = providers(&all);
-        assert_eq!(table.select_eviction_victim(ProviderRank::Bound, 8), Some(1));
-        assert_eq!(table.select_eviction_victim(ProviderRank::Unbound, 3), Some(1));
+        assert_eq!(table.select_eviction_victim(Bound, 8), Some(1));
+        assert_eq!(table.select_eviction_victim(Unbound, 3), Some(1));
         assert_eq!(
-            table.select_eviction_victim(ProviderRank::Unbound, 4),
+            table.select_eviction_victim(Unbound, 4),
             None,
             "they would evict each other in turn"
         );
-        assert_eq!(table.smallest_below(ProviderRank::Bound), Some(2));
-        assert_eq!(table.smallest_below(ProviderRank::Unbound), None);
-        table.set_rank(0, ProviderRank::Graylisted);
+        assert_eq!(table.smallest_below(Bound), Some(2));
+        assert_eq!(table.smallest_below(Unbound), None);
+        table.set_rank(0, Graylisted);
         assert_eq!(table.graylisted(), Some(0));
-        assert_eq!(table.select_eviction_victim(ProviderRank::Unbound, 99), Some(0));
+        assert_eq!(table.select_eviction_victim(Unbound, 99), Some(0));
         for number in [1, 2] {
             table.remove(number);
         }
-        table.set_rank(0, ProviderRank::Bound);
+        table.set_rank(0, Bound);
         assert_eq!(
-            table.select_eviction_victim(ProviderRank::Bound, 7),
+            table.select_eviction_victim(Bound, 7),
             Some(0),
             "bound providers are compared by size too"
         );
-        assert_eq!(table.select_eviction_victim(ProviderRank::Unbound, 0), None);
+        assert_eq!(table.select_eviction_victim(Unbound, 0), None);
         assert_eq!((table.len(), table.numbers.len(), table.ranked.len()), (1, 1, 1));
     }
 }

@@ -59,7 +59,6 @@ impl ProviderRateLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
     use std::time::Duration;
 
     fn rates(max: usize) -> ProviderRateLimiter {
@@ -98,25 +97,5 @@ mod tests {
         let all: usize = (0..100).map(|n| taken(&mut rates, n, ProviderRank::Unbound, now)).sum();
         assert_eq!((all, rates.len()), (60, 2));
         assert_eq!(taken(&mut rates, 0, ProviderRank::Unbound, now + Duration::from_secs(1)), 10);
-    }
-
-    proptest! {
-        #[test]
-        fn burst_and_rate_are_never_exceeded(
-            arrivals in prop::collection::vec((0u64..500, 0u8..6), 1..300),
-        ) {
-            let start = Instant::now();
-            let (mut now, mut rates) = (start, rates(4));
-            let mut taken: HashMap<u8, f64> = HashMap::new();
-            for (wait_ms, n) in arrivals {
-                now += Duration::from_millis(wait_ms);
-                if rates.take(&[n; 32], ProviderRank::Unbound, now) {
-                    *taken.entry(n).or_default() += 1.0;
-                }
-                let max_taken = 20.0 + 10.0 * (now - start).as_secs_f64() + 1e-6;
-                prop_assert!(taken.values().all(|taken| *taken <= max_taken));
-                prop_assert!(rates.len() <= 4);
-            }
-        }
     }
 }

@@ -137,6 +137,11 @@ impl Records {
         })
     }
 
+    /// The record of a key from the provider with this number.
+    pub(super) fn find(&self, key: &Key, provider: u32) -> Option<(u32, &Slot)> {
+        self.of_key(key).find(|(_, slot)| slot.provider == provider)
+    }
+
     /// The record that expires first.
     pub(super) fn oldest(&self) -> Option<u32> {
         self.by_age.first()
@@ -151,16 +156,9 @@ impl Records {
         of_provider: &mut List,
     ) -> u32 {
         let next_of_key = self.keys.get(&key).copied().unwrap_or(NONE);
-        let id = self.free_slot();
-        let Some(slot) = self.slots.get_mut(at(id)) else { return id };
-        *slot = Slot {
-            key,
-            provider,
-            expires,
-            next_of_key,
-            by_age: Links::UNLINKED,
-            of_provider: Links::UNLINKED,
-        };
+        let none = Links::UNLINKED;
+        let slot = Slot { key, provider, expires, next_of_key, by_age: none, of_provider: none };
+        let id = self.place(slot);
         self.keys.insert(key, id);
         self.len += 1;
         self.append(id, of_provider);
@@ -199,9 +197,11 @@ impl Records {
         }
     }
 
-    fn free_slot(&mut self) -> u32 {
-        if let Some(slot) = self.slots.get(at(self.first_free)) {
-            return std::mem::replace(&mut self.first_free, slot.next_of_key);
+    /// Stores a record in a free slot or a new one. Returns its number.
+    fn place(&mut self, slot: Slot) -> u32 {
+        if let Some(free) = self.slots.get_mut(at(self.first_free)) {
+            let next_free = std::mem::replace(free, slot).next_of_key;
+            return std::mem::replace(&mut self.first_free, next_free);
         }
         if self.slots.len() == self.slots.capacity() {
             // Doubling would leave up to half of it unused.
@@ -209,14 +209,7 @@ impl Records {
         }
         // The configured limit is far below 2^32.
         let id = u32::try_from(self.slots.len()).unwrap_or(NONE);
-        self.slots.push(Slot {
-            key: Key::from_bytes([0; 32]),
-            provider: NONE,
-            expires: 0,
-            next_of_key: NONE,
-            by_age: Links::UNLINKED,
-            of_provider: Links::UNLINKED,
-        });
+        self.slots.push(slot);
         id
     }
 
@@ -231,7 +224,7 @@ impl Records {
     }
 }
 
-fn at(id: u32) -> usize {
+pub(super) fn at(id: u32) -> usize {
     usize::try_from(id).unwrap_or(usize::MAX)
 }
 

@@ -1,5 +1,5 @@
-use super::*;
-use crate::fixtures::peer;
+use super::{ProviderRank::*, *};
+use crate::fixtures::{peer, tcp};
 use proptest::prelude::*;
 
 const TTL: Duration = Duration::from_secs(100);
@@ -9,7 +9,22 @@ fn limits() -> StoreLimits {
 }
 
 fn store(now: Instant) -> Store {
-    Store::new(peer(0), limits(), AddressPolicy::Global, TTL, now)
+    store_with(limits(), now)
+}
+
+fn store_with(limits: StoreLimits, now: Instant) -> Store {
+    Store::new(peer(0), limits, AddressPolicy::Global, TTL, now)
+}
+
+/// Adds a record of key `n` without addresses.
+fn add(
+    store: &mut Store,
+    n: u32,
+    provider: u8,
+    rank: ProviderRank,
+    now: Instant,
+) -> Result<(), RecordRefusal> {
+    store.add(&key(n), &peer(provider), &[], rank, now)
 }
 
 fn key(n: u32) -> RecordKey {
@@ -43,13 +58,13 @@ fn providers(store: &Store, n: u32, now: Instant) -> Vec<PeerId> {
 fn records_expire_after_their_lifetime() {
     let now = Instant::now();
     let mut store = store(now);
-    store.add(&key(1), &peer(1), &[], ProviderRank::Unbound, now).unwrap();
-    store.add(&key(1), &peer(2), &[], ProviderRank::Unbound, now + TTL / 2).unwrap();
+    add(&mut store, 1, 1, Unbound, now).unwrap();
+    add(&mut store, 1, 2, Unbound, now + TTL / 2).unwrap();
     assert_eq!(providers(&store, 1, now), [peer(2), peer(1)], "the newest first");
     assert_eq!(providers(&store, 1, now + TTL), [peer(2)]);
     assert_eq!(store.expire(now + TTL, 100), 1);
     assert_eq!(store.len(), 1);
-    store.add(&key(1), &peer(2), &[], ProviderRank::Unbound, now + TTL).unwrap();
+    add(&mut store, 1, 2, Unbound, now + TTL).unwrap();
     assert_eq!(store.expire(now + TTL + TTL / 2, 100), 0, "renewed");
     assert_eq!(store.expire(now + TTL + TTL, 100), 1);
     assert!(store.is_empty() && store.providers.len() == 0);
@@ -60,10 +75,10 @@ fn records_expire_after_their_lifetime() {
 fn suspended_time_counts_towards_expiry() {
     let now = Instant::now();
     let mut store = store(now);
-    store.add(&key(1), &peer(1), &[], ProviderRank::Unbound, now).unwrap();
+    add(&mut store, 1, 1, Unbound, now).unwrap();
     store.add_suspended_time(TTL / 2);
     assert_eq!(providers(&store, 1, now), [peer(1)]);
-    store.add(&key(1), &peer(2), &[], ProviderRank::Unbound, now).unwrap();
+    add(&mut store, 1, 2, Unbound, now).unwrap();
     let record = &store.providers_at(&Key::test(1), now)[0];
     assert_eq!((record.provider, record.expires), (peer(2), Some(now + TTL)));
     assert_eq!(providers(&store, 1, now + TTL / 2), [peer(2)]);
@@ -71,7 +86,7 @@ fn suspended_time_counts_towards_expiry() {
     assert_eq!(store.expire(now, 100), 2);
     // A clock that was decades behind.
     store.add_suspended_time(Duration::MAX);
-    store.add(&key(1), &peer(1), &[], ProviderRank::Unbound, now).unwrap();
+    add(&mut store, 1, 1, Unbound, now).unwrap();
     assert_eq!(store.expire(now, 100), 0);
     assert_eq!(providers(&store, 1, now), [peer(1)]);
 }
@@ -82,7 +97,7 @@ fn presence_query_reports_recent_records() {
     let mut store = store(now);
     for (n, provider, after) in [(1, 1, TTL / 4), (2, 1, TTL / 2), (3, 2, TTL / 2), (4, 1, TTL / 2)]
     {
-        store.add(&key(n), &peer(provider), &[], ProviderRank::Unbound, now + after).unwrap();
+        add(&mut store, n, provider, Unbound, now + after).unwrap();
     }
     let present = |provider: u8, seconds: u64| {
         let (provider, within) = ([provider; 32], Duration::from_secs(seconds));
@@ -102,10 +117,9 @@ fn presence_query_reports_recent_records() {
 fn new_addresses_apply_to_all_records() {
     let now = Instant::now();
     let mut store = store(now);
-    let at =
-        |port: u16| -> Vec<Multiaddr> { vec![format!("/ip4/8.8.8.8/tcp/{port}").parse().unwrap()] };
+    let at = |port| vec![tcp(port)];
     for n in 1..=2 {
-        store.add(&key(n), &peer(1), &at(1), ProviderRank::Unbound, now).unwrap();
+        store.add(&key(n), &peer(1), &at(1), Unbound, now).unwrap();
     }
     store.update_addresses(&peer(1), &at(2));
     store.update_addresses(&peer(1), &[]);
@@ -123,7 +137,7 @@ fn expiry_is_limited_per_call() {
     let now = Instant::now();
     let mut store = store(now);
     for n in 0..4 {
-        store.add(&key(n), &peer(1), &[], ProviderRank::Unbound, now).unwrap();
+        add(&mut store, n, 1, Unbound, now).unwrap();
     }
     assert_eq!(store.expire(now + TTL, 3), 3);
     assert_eq!(store.expire(now + TTL, 3), 1);
@@ -134,49 +148,27 @@ fn each_limit_has_its_refusal_reason() {
     let now = Instant::now();
     let mut store = store(now);
     for n in 1..=3 {
-        store.add(&key(1), &peer(n), &[], ProviderRank::Unbound, now).unwrap();
+        add(&mut store, 1, n, Unbound, now).unwrap();
     }
-    assert_eq!(
-        store.add(&key(1), &peer(4), &[], ProviderRank::Unbound, now),
-        Err(RecordRefusal::PerKey)
-    );
-    assert_eq!(
-        store.add(&key(1), &peer(3), &[], ProviderRank::Unbound, now),
-        Ok(()),
-        "renewal is not refused"
-    );
+    assert_eq!(add(&mut store, 1, 4, Unbound, now), Err(RecordRefusal::PerKey));
+    assert_eq!(add(&mut store, 1, 3, Unbound, now), Ok(()), "renewal is not refused");
     for n in 2..=4 {
-        store.add(&key(n), &peer(1), &[], ProviderRank::Unbound, now).unwrap();
+        add(&mut store, n, 1, Unbound, now).unwrap();
     }
-    assert_eq!(
-        store.add(&key(5), &peer(1), &[], ProviderRank::Unbound, now),
-        Err(RecordRefusal::PerProvider)
-    );
+    assert_eq!(add(&mut store, 5, 1, Unbound, now), Err(RecordRefusal::PerProvider));
     for n in 4..=5 {
-        store.add(&key(u32::from(n) + 20), &peer(n), &[], ProviderRank::Unbound, now).unwrap();
+        add(&mut store, u32::from(n) + 20, n, Unbound, now).unwrap();
     }
-    assert_eq!(
-        store.add(&key(30), &peer(6), &[], ProviderRank::Unbound, now),
-        Err(RecordRefusal::Providers)
-    );
-    store.add(&key(31), &peer(5), &[], ProviderRank::Unbound, now).unwrap();
-    store.add(&key(32), &peer(5), &[], ProviderRank::Unbound, now).unwrap();
+    assert_eq!(add(&mut store, 30, 6, Unbound, now), Err(RecordRefusal::Providers));
+    add(&mut store, 31, 5, Unbound, now).unwrap();
+    add(&mut store, 32, 5, Unbound, now).unwrap();
     assert_eq!(store.len(), 10);
-    assert_eq!(
-        store.add(&key(33), &peer(5), &[], ProviderRank::Unbound, now),
-        Err(RecordRefusal::Total)
-    );
+    assert_eq!(add(&mut store, 33, 5, Unbound, now), Err(RecordRefusal::Total));
     let short = RecordKey::new(&[1u8, 2, 3]);
-    assert_eq!(
-        store.add(&short, &peer(1), &[], ProviderRank::Unbound, now),
-        Err(RecordRefusal::KeySize)
-    );
+    assert_eq!(store.add(&short, &peer(1), &[], Unbound, now), Err(RecordRefusal::KeySize));
     let multihash = libp2p::multihash::Multihash::wrap(0x12, &[1; 32]).unwrap();
     let rsa = PeerId::from_multihash(multihash).unwrap();
-    assert_eq!(
-        store.add(&key(1), &rsa, &[], ProviderRank::Unbound, now),
-        Err(RecordRefusal::ForeignProvider)
-    );
+    assert_eq!(store.add(&key(1), &rsa, &[], Unbound, now), Err(RecordRefusal::ForeignProvider));
 }
 
 #[test]
@@ -185,7 +177,7 @@ fn flood_leaves_own_keys_intact() {
     let mut store = store(now);
     store.provide(Key::test(1));
     for n in 0..200u8 {
-        let _ = store.add(&key(u32::from(n) % 7), &peer(n.max(1)), &[], ProviderRank::Unbound, now);
+        let _ = add(&mut store, u32::from(n) % 7, n.max(1), Unbound, now);
     }
     assert!(store.len() <= 10);
     assert_eq!(providers(&store, 1, now).first(), Some(&peer(0)));
@@ -207,18 +199,16 @@ fn only_the_latest_allowed_addresses_are_stored() {
         "/ip4/8.8.8.8/tcp/2",
         "/ip4/8.8.8.8/tcp/3",
     ]);
-    store.add(&key(1), &peer(1), &sent, ProviderRank::Unbound, now).unwrap();
+    store.add(&key(1), &peer(1), &sent, Unbound, now).unwrap();
     assert_eq!(stored(&store), addrs(&["/ip4/8.8.8.8/tcp/1", "/ip4/8.8.8.8/tcp/2"]));
-    store
-        .add(&key(2), &peer(1), &addrs(&["/ip4/9.9.9.9/tcp/1"]), ProviderRank::Unbound, now)
-        .unwrap();
+    store.add(&key(2), &peer(1), &addrs(&["/ip4/9.9.9.9/tcp/1"]), Unbound, now).unwrap();
     assert_eq!(stored(&store), addrs(&["/ip4/9.9.9.9/tcp/1"]));
 }
 
 #[test]
 fn response_for_a_full_key_fits_kad() {
     let now = Instant::now();
-    let mut store = Store::new(peer(0), StoreLimits::default(), AddressPolicy::Global, TTL, now);
+    let mut store = store_with(StoreLimits::default(), now);
     let long = |host: usize, port: u16| -> Multiaddr {
         format!("/dns/{}/tcp/{port}", "a".repeat(host)).parse().unwrap()
     };
@@ -228,7 +218,7 @@ fn response_for_a_full_key_fits_kad() {
         (1..9).flat_map(|port| [long(too_long, port), long(longest, port)]).collect();
     assert_eq!((sent[0].len(), sent[1].len()), (MAX_ADDRESS_BYTES + 1, MAX_ADDRESS_BYTES));
     for n in 1..=40 {
-        let _ = store.add(&key(1), &peer(n), &sent, ProviderRank::Unbound, now);
+        let _ = store.add(&key(1), &peer(n), &sent, Unbound, now);
     }
     let records = store.providers_at(&Key::test(1), now);
     assert_eq!(records.len(), 20);
@@ -249,7 +239,7 @@ fn provider_can_read_back_its_record() {
     let now = Instant::now();
     let mut store = store(now);
     let key = Key::test(1);
-    store.add(&key.record_key(), &peer(1), &[], ProviderRank::Unbound, now).unwrap();
+    store.add(&key.record_key(), &peer(1), &[], Unbound, now).unwrap();
     let expiry = |n: u8| {
         let name = RecordKey::new(&key.presence_name(&[n; 32]));
         store.get(&name).map(|record| record.into_owned().expires)
@@ -264,24 +254,21 @@ fn bound_provider_evicts_an_unbound_one() {
     let now = Instant::now();
     let mut store = store(now);
     for n in 1..=3 {
-        store.add(&key(1), &peer(n), &[], ProviderRank::Unbound, now).unwrap();
+        add(&mut store, 1, n, Unbound, now).unwrap();
     }
-    store.add(&key(1), &peer(4), &[], ProviderRank::Bound, now).unwrap();
+    add(&mut store, 1, 4, Bound, now).unwrap();
     assert_eq!(providers(&store, 1, now).len(), 3);
     assert!(!providers(&store, 1, now).contains(&peer(1)), "the oldest of the unbound");
     // The limit is five providers.
     for n in 5..=6 {
-        store.add(&key(n.into()), &peer(n), &[], ProviderRank::Bound, now).unwrap();
+        add(&mut store, n.into(), n, Bound, now).unwrap();
     }
-    assert_eq!(
-        store.add(&key(9), &peer(7), &[], ProviderRank::Unbound, now),
-        Err(RecordRefusal::Providers)
-    );
-    store.add(&key(9), &peer(8), &[], ProviderRank::Bound, now).unwrap();
+    assert_eq!(add(&mut store, 9, 7, Unbound, now), Err(RecordRefusal::Providers));
+    add(&mut store, 9, 8, Bound, now).unwrap();
     assert_eq!(store.providers.len(), 5);
     for n in 20..40 {
-        let _ = store.add(&key(n), &peer(4), &[], ProviderRank::Bound, now);
-        let _ = store.add(&key(n), &peer(5), &[], ProviderRank::Bound, now);
+        let _ = add(&mut store, n, 4, Bound, now);
+        let _ = add(&mut store, n, 5, Bound, now);
     }
     assert_eq!(store.len(), 10);
     let removed = store.take_removed();
@@ -293,30 +280,16 @@ fn bound_provider_evicts_an_unbound_one() {
 #[test]
 fn full_store_evicts_from_the_largest_provider() {
     let now = Instant::now();
-    let mut store = Store::new(
-        peer(0),
-        StoreLimits { per_provider: 100, ..limits() },
-        AddressPolicy::Global,
-        TTL,
-        now,
-    );
+    let mut store = store_with(StoreLimits { per_provider: 100, ..limits() }, now);
     for n in 0..10 {
-        store.add(&key(n), &peer(1), &[], ProviderRank::Unbound, now).unwrap();
+        add(&mut store, n, 1, Unbound, now).unwrap();
     }
-    assert_eq!(
-        store.add(&key(99), &peer(1), &[], ProviderRank::Unbound, now),
-        Err(RecordRefusal::Total)
-    );
-    let mut refused = 0;
-    for n in 100..200 {
-        refused += usize::from(
-            store.add(&key(n), &peer(2), &[], ProviderRank::Unbound, now)
-                == Err(RecordRefusal::Total),
-        );
-    }
+    assert_eq!(add(&mut store, 99, 1, Unbound, now), Err(RecordRefusal::Total));
+    let results = (100..200).map(|n| add(&mut store, n, 2, Unbound, now));
+    let refused = results.filter(|result| *result == Err(RecordRefusal::Total)).count();
     assert_eq!(refused, 95, "both providers have five records");
     for n in 200..300 {
-        let _ = store.add(&key(n), &peer(3), &[], ProviderRank::Bound, now);
+        let _ = add(&mut store, n, 3, Bound, now);
     }
     let record_count = |store: &Store, n| {
         store.providers.number(&[n; 32]).and_then(|n| store.providers.get(n)).map(|p| p.count())
@@ -334,14 +307,12 @@ fn graylisted_records_are_hidden_and_removed() {
     let now = Instant::now();
     let mut store = store(now);
     for n in 0..4 {
-        store.add(&key(n), &peer(1), &[], ProviderRank::Bound, now).unwrap();
+        add(&mut store, n, 1, Bound, now).unwrap();
     }
-    store.add(&key(0), &peer(2), &[], ProviderRank::Unbound, now).unwrap();
-    store.on_reputation(|key| {
-        if *key == [1; 32] { ProviderRank::Graylisted } else { ProviderRank::Unbound }
-    });
+    add(&mut store, 0, 2, Unbound, now).unwrap();
+    store.on_reputation(|key| if *key == [1; 32] { Graylisted } else { Unbound });
     assert_eq!(providers(&store, 0, now), [peer(2)]);
-    let again = store.add(&key(5), &peer(1), &[], ProviderRank::Graylisted, now);
+    let again = add(&mut store, 5, 1, Graylisted, now);
     assert_eq!(again, Err(RecordRefusal::Graylisted));
     assert_eq!((store.expire(now, 3), store.expire(now, 3), store.len()), (3, 1, 1));
     assert_eq!(store.take_removed().graylisted, 4);
@@ -351,9 +322,9 @@ fn graylisted_records_are_hidden_and_removed() {
 fn rate_limit_applies_before_validation() {
     let now = Instant::now();
     let limits = StoreLimits { burst: 2, rate: 1, ..limits() };
-    let mut store = Store::new(peer(0), limits, AddressPolicy::Global, TTL, now);
+    let mut store = store_with(limits, now);
     let short = RecordKey::new(&[1u8]);
-    let add = |store: &mut Store, now| store.add(&short, &peer(1), &[], ProviderRank::Unbound, now);
+    let add = |store: &mut Store, now| store.add(&short, &peer(1), &[], Unbound, now);
     assert_eq!(add(&mut store, now), Err(RecordRefusal::KeySize));
     assert_eq!(add(&mut store, now), Err(RecordRefusal::KeySize));
     assert_eq!(add(&mut store, now), Err(RecordRefusal::Rate));
@@ -364,12 +335,12 @@ fn rate_limit_applies_before_validation() {
 fn record_takes_less_than_150_bytes() {
     let now = Instant::now();
     let limits = StoreLimits { bound_burst: 1_000_000, ..StoreLimits::default() };
-    let mut store = Store::new(peer(0), limits, AddressPolicy::Global, TTL, now);
+    let mut store = store_with(limits, now);
     for n in 0..450_000u32 {
         let mut name = [0; 32];
         name[..4].copy_from_slice(&n.to_le_bytes());
         let provider = peer(u8::try_from(n / 100_000 + 1).unwrap());
-        store.add(&RecordKey::new(&name), &provider, &[], ProviderRank::Bound, now).unwrap();
+        store.add(&RecordKey::new(&name), &provider, &[], Bound, now).unwrap();
     }
     let each = store.records.heap() / store.len();
     assert!(each < 150, "{each}");
@@ -395,7 +366,7 @@ fn restored_records_keep_their_expiry() {
     let mut state = saved_state(&[(1, 1, NOW_MS + 50_000), (1, 2, NOW_MS + 20_000)]);
     state.providers = vec![([1; 32], vec![private, address.clone()])];
     let saved = state.records.clone();
-    store.restore(&mut state, |_| ProviderRank::Unbound, now, NOW_MS);
+    store.restore(&mut state, |_| Unbound, now, NOW_MS);
     assert_eq!(store.to_persisted(now, NOW_MS).records, [saved[1], saved[0]]);
     let later = now + Duration::from_secs(20);
     let live = store.providers_at(&Key::test(1), later);
@@ -411,7 +382,7 @@ fn clock_set_back_does_not_extend_lifetimes() {
     let mut store = store(now);
     let mut state =
         saved_state(&[(1, 1, u64::MAX), (2, 1, NOW_MS + 101_000), (3, 1, NOW_MS + 100_000)]);
-    store.restore(&mut state, |_| ProviderRank::Unbound, now, NOW_MS);
+    store.restore(&mut state, |_| Unbound, now, NOW_MS);
     let written = store.to_persisted(now, NOW_MS).records;
     assert!(written.iter().all(|record| record.expires_ms == NOW_MS + 100_000));
     assert_eq!(store.expire(now + TTL, 10), 3);
@@ -426,7 +397,7 @@ fn restored_records_must_meet_current_limits() {
         &[&rows[..], &[(8, 2, NOW_MS), (9, 0, NOW_MS + 50_000), (9, 3, NOW_MS + 50_000)]].concat(),
     );
     let rank = |key: &OverlayKey| {
-        if *key == [3; 32] { ProviderRank::Graylisted } else { ProviderRank::Bound }
+        if *key == [3; 32] { Graylisted } else { Bound }
     };
     store.restore(&mut state, rank, now, NOW_MS);
     // The limit is four records of the first provider; one record has expired, one is this node's
@@ -447,19 +418,19 @@ proptest! {
         for (p, k, wait, what, bound) in ops {
             now += Duration::from_secs(wait.into());
             let of_bound = |store: &Store| -> u32 {
-                let bound = store.providers.iter().filter(|(_, p)| p.rank() == ProviderRank::Bound);
+                let bound = store.providers.iter().filter(|(_, p)| p.rank() == Bound);
                 bound.map(|(_, p)| p.count()).sum()
             };
             let before = of_bound(&store);
             // Some peers above 3 are bound.
-            let rank = if bound && p > 3 { ProviderRank::Bound } else { ProviderRank::Unbound };
+            let rank = if bound && p > 3 { Bound } else { Unbound };
             match what {
                 0 => { store.expire(now, 3); }
                 1 => store.remove_provider(&key(k), &peer(p)),
                 _ => {
                     let known = store.providers.number(&[p.max(1); 32]).is_some();
-                    let _ = store.add(&key(k), &peer(p.max(1)), &[], rank, now);
-                    if rank == ProviderRank::Unbound && !known {
+                    let _ = add(&mut store, k, p.max(1), rank, now);
+                    if rank == Unbound && !known {
                         prop_assert!(of_bound(&store) >= before);
                     }
                 }

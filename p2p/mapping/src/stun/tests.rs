@@ -15,7 +15,6 @@ use proptest::prelude::*;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::SocketAddr,
-    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{net::UdpSocket, sync::mpsc};
@@ -269,11 +268,11 @@ proptest! {
 
 // With real sockets.
 
-/// Maps a request to the server's responses.
-type Responder = dyn Fn(&[u8], SocketAddr) -> Vec<Vec<u8>> + Send + Sync;
-
-/// Starts a server on loopback that runs until the end of the test.
-async fn server(responder: Arc<Responder>) -> SocketAddr {
+/// Starts a server on loopback that runs until the end of the test. `responder` maps a request to
+/// its responses.
+async fn server(
+    responder: impl Fn(&[u8], SocketAddr) -> Vec<Vec<u8>> + Send + Sync + 'static,
+) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     tokio::spawn(async move {
@@ -287,8 +286,8 @@ async fn server(responder: Arc<Responder>) -> SocketAddr {
     address
 }
 
-fn valid_responder() -> Arc<Responder> {
-    Arc::new(|bytes, from| vec![success(request_id(bytes), Some(from), None)])
+fn respond(request: &[u8], from: SocketAddr) -> Vec<Vec<u8>> {
+    vec![success(request_id(request), Some(from), None)]
 }
 
 /// A worker with these retransmission timeouts in milliseconds, and its counters.
@@ -326,7 +325,7 @@ fn udp_sockets() -> usize {
 
 #[tokio::test]
 async fn socket_is_reused_until_the_next_discovery() {
-    let servers = [server(valid_responder()).await, server(valid_responder()).await];
+    let servers = [server(respond).await, server(respond).await];
     let before = udp_sockets();
     let (mut worker, _) = worker(servers.map(|at| at.to_string()).to_vec(), &[500]);
     let first = worker.round(true).await;
@@ -345,28 +344,18 @@ async fn socket_is_reused_until_the_next_discovery() {
 
 #[tokio::test]
 async fn invalid_responses_close_the_socket() {
-    let other_socket = Arc::new(std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
-    let from_other_socket: Arc<Responder> = {
-        let other_socket = other_socket.clone();
-        Arc::new(move |bytes, from| {
-            other_socket.send_to(&success(request_id(bytes), Some(from), None), from).unwrap();
-            vec![]
-        })
-    };
-    let redirector: Arc<Responder> = Arc::new(|bytes, _| vec![refusal(request_id(bytes), 300)]);
-    let truncated: Arc<Responder> =
-        Arc::new(|bytes, from| vec![success(request_id(bytes), Some(from), None)[..25].to_vec()]);
-    let oversized: Arc<Responder> = Arc::new(|_, _| vec![vec![0; 9000]]);
-    let wrong_id: Arc<Responder> = Arc::new(|_, from| vec![success([1; 12], Some(from), None)]);
-    let flood: Arc<Responder> = Arc::new(|_, _| vec![vec![0xff; 100]; 200]);
-    let servers = [
-        server(from_other_socket).await,
-        server(redirector).await,
-        server(truncated).await,
-        server(oversized).await,
-        server(wrong_id).await,
-        server(flood).await,
-    ];
+    let other_socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let from_other_socket = server(move |bytes, from| {
+        other_socket.send_to(&respond(bytes, from)[0], from).unwrap();
+        vec![]
+    })
+    .await;
+    let redirector = server(|bytes, _| vec![refusal(request_id(bytes), 300)]).await;
+    let truncated = server(|bytes, from| vec![respond(bytes, from)[0][..25].to_vec()]).await;
+    let oversized = server(|_, _| vec![vec![0; 9000]]).await;
+    let wrong_id = server(|_, from| vec![success([1; 12], Some(from), None)]).await;
+    let flood = server(|_, _| vec![vec![0xff; 100]; 200]).await;
+    let servers = [from_other_socket, redirector, truncated, oversized, wrong_id, flood];
     let before = udp_sockets();
     let (mut worker, outcomes) = worker(servers.map(|at| at.to_string()).to_vec(), &[300]);
     let round = worker.round(true).await;
@@ -388,16 +377,15 @@ async fn invalid_responses_close_the_socket() {
 
 #[tokio::test]
 async fn repeated_failing_rounds_leak_no_sockets() {
-    let garbage: Arc<Responder> = Arc::new(|_, _| vec![vec![0xff; 40]]);
     // The port is closed, which the kernel reports.
     let closed_port = {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         socket.local_addr().unwrap()
     };
-    let silent: Arc<Responder> = Arc::new(|_, _| vec![]);
-    let servers = [closed_port, server(garbage).await, server(silent).await]
-        .map(|at| at.to_string())
-        .to_vec();
+
+    let (garbage, silent) =
+        (server(|_, _| vec![vec![0xff; 40]]).await, server(|_, _| vec![]).await);
+    let servers = [closed_port, garbage, silent].map(|at| at.to_string()).to_vec();
     let before = udp_sockets();
     let (mut worker, _) = worker(servers, &[2]);
     for round in 0..200 {
@@ -410,9 +398,8 @@ async fn repeated_failing_rounds_leak_no_sockets() {
 
 #[tokio::test]
 async fn round_ends_when_its_channels_close() {
-    let silent: Arc<Responder> = Arc::new(|_, _| vec![]);
     let before = udp_sockets();
-    let addr = server(silent).await.to_string();
+    let addr = server(|_, _| vec![]).await.to_string();
     let ((requests, request_receiver), (result_sender, results)) =
         (mpsc::channel(1), mpsc::channel(1));
     let task = tokio::spawn(worker(vec![addr], &[10_000]).0.run(request_receiver, result_sender));
@@ -426,7 +413,7 @@ async fn round_ends_when_its_channels_close() {
 
 #[tokio::test]
 async fn unresolved_name_is_reported() {
-    let addr = server(valid_responder()).await;
+    let addr = server(respond).await;
     let servers = vec!["nobody.invalid:3478".to_owned(), addr.to_string()];
     let (mut worker, outcomes) = worker(servers, &[500]);
     let round = worker.round(true).await;
@@ -457,8 +444,8 @@ async fn coturn_reveals_the_mapping() {
 
 #[tokio::test]
 async fn probe_reports_each_server() {
-    let good = server(valid_responder()).await;
-    let silent = server(Arc::new(|_, _| Vec::new())).await;
+    let good = server(respond).await;
+    let silent = server(|_, _| vec![]).await;
     let stun = StunConfig {
         servers: vec![silent.to_string(), good.to_string(), "none.invalid:1".to_owned()],
         retransmit: vec![HumanDuration(Duration::from_millis(50))],

@@ -219,8 +219,8 @@ impl NetworkBehaviour for Behaviour {
             }
             FromSwarm::ConnectionClosed(closed) => {
                 self.connections.remove(&closed.connection_id);
-                let is_affected = |test: &&Test| test.connection_id == closed.connection_id;
-                let broken = self.tests.iter().filter(|(_, test)| is_affected(test));
+                let broken =
+                    self.tests.iter().filter(|(_, it)| it.connection_id == closed.connection_id);
                 let broken: Vec<u64> = broken.map(|(nonce, _)| *nonce).collect();
                 for nonce in broken {
                     self.on_request_ended(nonce, None);
@@ -266,18 +266,9 @@ impl NetworkBehaviour for Behaviour {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{identity::peer_id_of, test_support};
-    use libp2p::swarm::behaviour::{ConnectionClosed, ConnectionEstablished};
+    use crate::test_support::{self, closed, dialled, id, opened, peer};
 
     const LIMIT: Duration = Duration::from_secs(15);
-
-    fn peer(n: u8) -> PeerId {
-        peer_id_of(&[n; 32]).unwrap()
-    }
-
-    fn id(n: usize) -> ConnectionId {
-        ConnectionId::new_unchecked(n)
-    }
 
     fn udp() -> Multiaddr {
         "/ip4/8.8.8.8/udp/9000/quic-v1".parse().unwrap()
@@ -285,11 +276,6 @@ mod tests {
 
     fn tcp() -> Multiaddr {
         "/ip4/8.8.8.8/tcp/9000".parse().unwrap()
-    }
-
-    fn dialled(address: Multiaddr) -> ConnectedPoint {
-        let (role_override, port_use) = (Endpoint::Dialer, PortUse::Reuse);
-        ConnectedPoint::Dialer { address, role_override, port_use }
     }
 
     fn accepted(local_addr: Multiaddr) -> ConnectedPoint {
@@ -305,28 +291,18 @@ mod tests {
             Self { client: Behaviour::new(test_support::gate(), LIMIT) }
         }
 
-        fn opened(&mut self, n: usize, peer_id: PeerId, endpoint: &ConnectedPoint) {
-            self.client.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
-                peer_id,
-                connection_id: id(n),
-                endpoint,
-                failed_addresses: &[],
-                other_established: 0,
-            }));
-        }
-
-        fn closed(&mut self, n: usize, peer_id: PeerId, endpoint: &ConnectedPoint) {
-            self.client.on_swarm_event(FromSwarm::ConnectionClosed(ConnectionClosed {
-                peer_id,
-                connection_id: id(n),
-                endpoint,
-                cause: None,
-                remaining_established: 0,
-            }));
+        fn opened(&mut self, n: usize, peer: PeerId, endpoint: &ConnectedPoint) {
+            self.client.on_swarm_event(opened(id(n), peer, endpoint));
         }
 
         fn on_handler_event(&mut self, n: usize, peer: PeerId, event: HandlerEvent) {
             self.client.on_connection_handler_event(peer, id(n), event);
+        }
+
+        /// Delivers a nonce on the new connection 2.
+        fn dial_back(&mut self, from: PeerId, endpoint: &ConnectedPoint, nonce: u64) {
+            self.opened(2, from, endpoint);
+            self.on_handler_event(2, from, HandlerEvent::DialBackReceived { nonce });
         }
 
         /// Connects a server on connection 1 and requests a dial-back to `addr`. Returns the nonce.
@@ -358,8 +334,7 @@ mod tests {
     fn nonce_on_a_new_connection_confirms_the_address() {
         let mut scene = Scene::new();
         let nonce = scene.request(udp());
-        scene.opened(2, peer(1), &accepted(udp()));
-        scene.on_handler_event(2, peer(1), HandlerEvent::DialBackReceived { nonce });
+        scene.dial_back(peer(1), &accepted(udp()), nonce);
         scene.on_handler_event(1, peer(1), HandlerEvent::Ended { nonce, reached: Some(true) });
         assert_eq!(scene.take_result(), (Some(DialBack::Reached(peer(1))), vec![id(2)]));
     }
@@ -376,12 +351,7 @@ mod tests {
         ] {
             let mut scene = Scene::new();
             let nonce = scene.request(udp());
-            scene.opened(2, sender, &endpoint);
-            scene.on_handler_event(
-                2,
-                sender,
-                HandlerEvent::DialBackReceived { nonce: nonce ^ off },
-            );
+            scene.dial_back(sender, &endpoint, nonce ^ off);
             scene.on_handler_event(1, peer(1), HandlerEvent::Ended { nonce, reached: Some(true) });
             assert_eq!(scene.take_result(), (Some(DialBack::Unanswered), vec![]), "{endpoint:?}");
         }
@@ -403,8 +373,7 @@ mod tests {
 
         let mut scene = Scene::new();
         let nonce = scene.request(udp());
-        scene.opened(2, peer(1), &accepted(udp()));
-        scene.on_handler_event(2, peer(1), HandlerEvent::DialBackReceived { nonce });
+        scene.dial_back(peer(1), &accepted(udp()), nonce);
         scene.on_handler_event(1, peer(1), HandlerEvent::Ended { nonce, reached: Some(false) });
         assert_eq!(scene.take_result().0, Some(DialBack::Unanswered), "the nonce has arrived");
 
@@ -419,7 +388,7 @@ mod tests {
     fn disconnected_server_gives_no_result() {
         let mut scene = Scene::new();
         scene.request(udp());
-        scene.closed(1, peer(1), &dialled(tcp()));
+        scene.client.on_swarm_event(closed(id(1), peer(1), &dialled(tcp())));
         assert_eq!(scene.take_result().0, Some(DialBack::Unanswered));
         assert!(!scene.client.has_servers() && scene.client.tests.is_empty());
     }

@@ -9,16 +9,13 @@ use libp2p::{
     core::upgrade::ReadyUpgrade,
     swarm::{
         ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol,
-        handler::{
-            ConnectionEvent, DialUpgradeError, FullyNegotiatedInbound, FullyNegotiatedOutbound,
-            ProtocolsChange,
-        },
+        handler::{ConnectionEvent, ProtocolsChange},
     },
 };
 use std::{
     collections::VecDeque,
     io,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll},
     time::Duration,
 };
 use tokio::time::timeout;
@@ -65,7 +62,6 @@ pub struct Handler {
     /// Dial-backs whose nonce the behaviour is checking.
     unverified: Vec<(u64, Stream)>,
     events: VecDeque<HandlerEvent>,
-    waker: Option<Waker>,
 }
 
 impl Handler {
@@ -79,7 +75,6 @@ impl Handler {
             pending_reads: 0,
             unverified: Vec::new(),
             events: VecDeque::new(),
-            waker: None,
         }
     }
 
@@ -149,9 +144,6 @@ impl ConnectionHandler for Handler {
             }
             HandlerCommand::Accept { nonce } => self.accept(nonce),
         }
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
@@ -178,7 +170,6 @@ impl ConnectionHandler for Handler {
                 }
                 Poll::Ready(Some(StreamResult::Accepted)) => {}
                 Poll::Ready(None) | Poll::Pending => {
-                    self.waker = Some(cx.waker().clone());
                     return Poll::Pending;
                 }
             }
@@ -189,25 +180,16 @@ impl ConnectionHandler for Handler {
         &mut self,
         event: ConnectionEvent<'_, OptionalProtocol, ReadyUpgrade<StreamProtocol>>,
     ) {
-        let is_server = |mut protocols: libp2p::swarm::handler::ProtocolsAdded<'_>| {
-            protocols.any(|protocol| *protocol == wire::DIAL_REQUEST)
-        };
         match event {
-            ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
-                protocol: stream,
-                ..
-            }) => self.read(stream),
-            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
-                protocol: stream,
-                ..
-            }) => self.send_request(stream),
-            ConnectionEvent::DialUpgradeError(DialUpgradeError { .. }) => {
+            ConnectionEvent::FullyNegotiatedInbound(opened) => self.read(opened.protocol),
+            ConnectionEvent::FullyNegotiatedOutbound(opened) => self.send_request(opened.protocol),
+            ConnectionEvent::DialUpgradeError(_) => {
                 if let Some((_, nonce)) = self.negotiating.pop_front() {
                     self.events.push_back(HandlerEvent::Ended { nonce, reached: None });
                 }
             }
-            ConnectionEvent::RemoteProtocolsChange(ProtocolsChange::Added(protocols)) => {
-                if !self.inbound && is_server(protocols) {
+            ConnectionEvent::RemoteProtocolsChange(ProtocolsChange::Added(mut protocols)) => {
+                if !self.inbound && protocols.any(|protocol| *protocol == wire::DIAL_REQUEST) {
                     self.events.push_back(HandlerEvent::ServerSupport(true));
                 }
             }

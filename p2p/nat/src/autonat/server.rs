@@ -95,9 +95,7 @@ impl Behaviour {
         }
         (true, dialled)
     }
-}
 
-impl Behaviour {
     /// Ends a request without a dial. The inner behaviour would report the address as unreachable.
     /// Instead it is given a connection whose handler is dropped at once, which it reports as an
     /// internal error.
@@ -215,34 +213,16 @@ impl NetworkBehaviour for Behaviour {
 mod tests {
     use super::*;
     use crate::{
-        Identity,
         autonat::{client, handler::HandlerEvent},
         reachability::DialBack,
         test_support,
     };
     use libp2p::{
-        Swarm, Transport,
-        core::{
-            transport::{ListenerId, MemoryTransport},
-            upgrade::Version,
-        },
-        noise,
-        swarm::{self, SwarmEvent},
-        yamux,
+        Transport,
+        core::transport::{ListenerId, MemoryTransport},
+        swarm::SwarmEvent,
     };
     use tokio::time::timeout;
-
-    fn start<B: NetworkBehaviour>(n: u8, behaviour: B) -> Swarm<B> {
-        let identity = Identity::from_secret([n; 32]).unwrap();
-        let transport = MemoryTransport::default()
-            .upgrade(Version::V1)
-            .authenticate(noise::Config::new(identity.keypair()).unwrap())
-            .multiplex(yamux::Config::default())
-            .boxed();
-        let config = swarm::Config::with_tokio_executor()
-            .with_idle_connection_timeout(Duration::from_secs(60));
-        Swarm::new(transport, behaviour, identity.peer_id(), config)
-    }
 
     /// Like a firewall that drops packets: the dial neither succeeds nor fails.
     #[tokio::test]
@@ -253,8 +233,10 @@ mod tests {
         let (gate, served) = (test_support::gate(), test_support::metrics().served.clone());
         let mut server = Behaviour::new(&Config::default(), gate.clone(), served);
         server.answer_within = Duration::from_millis(200);
-        let mut server = start(1, server);
-        let mut client = start(2, client::Behaviour::new(gate, Duration::from_secs(60)));
+        let minute = Duration::from_secs(60);
+        let mut server = test_support::swarm(1, MemoryTransport::new(), server, minute);
+        let client = client::Behaviour::new(gate, minute);
+        let mut client = test_support::swarm(2, MemoryTransport::new(), client, minute);
         server.listen_on("/memory/7219302".parse().unwrap()).unwrap();
         client.dial("/memory/7219302".parse::<Multiaddr>().unwrap()).unwrap();
         let server_peer = *server.local_peer_id();

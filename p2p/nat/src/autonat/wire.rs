@@ -142,7 +142,7 @@ pub(super) async fn accept_dial_back(stream: &mut (impl AsyncWrite + Unpin)) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::delimited::tests::MockStream;
+    use crate::delimited::tests::with_input;
     use futures::{executor::block_on, io::Cursor};
     use proptest::prelude::*;
     use prost::Message as _;
@@ -152,9 +152,9 @@ mod tests {
     }
 
     fn exchange(input: Vec<u8>) -> (Option<bool>, Vec<u8>) {
-        let mut stream = MockStream::with_input(input);
+        let mut stream = with_input(input);
         let result = block_on(request_dial_back(&mut stream, &addr(), 7));
-        (result.ok(), stream.written)
+        (result.ok(), stream.get_ref().writer().clone())
     }
 
     fn response(status: i32, addr_idx: u32, dial_status: i32) -> Vec<u8> {
@@ -203,9 +203,9 @@ mod tests {
         let mut bytes = Cursor::new(vec![9, 0x09, 1, 2, 3, 4, 5, 6, 7, 8]);
         let nonce = block_on(read_dial_back(&mut bytes)).unwrap();
         assert_eq!(nonce, u64::from_le_bytes([1, 2, 3, 4, 5, 6, 7, 8]));
-        let mut stream = MockStream::with_input(Vec::new());
+        let mut stream = with_input(Vec::new());
         block_on(accept_dial_back(&mut stream)).unwrap();
-        assert_eq!(stream.written, [0]);
+        assert_eq!(*stream.get_ref().writer(), [0]);
         assert!(block_on(read_dial_back(&mut Cursor::new(vec![17; 18]))).is_err(), "too long");
     }
 

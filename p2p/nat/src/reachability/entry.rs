@@ -37,22 +37,22 @@ impl AddressStatus {
 
 /// An address of this node. Takes about 600 bytes, including the address.
 #[derive(Debug)]
-pub(super) struct AddressEntry {
+pub(crate) struct AddressEntry {
     /// Whether the operator configured it.
-    pub(super) operator: bool,
+    pub(crate) operator: bool,
     /// Whether it is a listen address.
-    pub(super) listened: bool,
+    pub(crate) listened: bool,
     /// Whether the router reports a port mapping with this external address.
-    pub(super) mapped: bool,
+    pub(crate) mapped: bool,
     /// Networks from which peers observe the address, with the last time.
-    pub(super) observers: Vec<(IpGroup, Instant)>,
-    pub(super) status: AddressStatus,
+    pub(crate) observers: Vec<(IpGroup, Instant)>,
+    pub(crate) status: AddressStatus,
     /// Servers that reached the address, with the last time.
-    pub(super) reached_by: Vec<(PeerId, Instant)>,
+    pub(crate) reached_by: Vec<(PeerId, Instant)>,
     /// Time of the last successful dial-back by any server.
     last_reached: Option<Instant>,
     /// Consecutive failed dial-backs.
-    pub(super) failures: u32,
+    pub(crate) failures: u32,
     /// Servers that failed to reach the address. The next request goes to another one.
     pub(super) avoid: Vec<PeerId>,
     /// Deadline of the current dial-back.
@@ -60,7 +60,7 @@ pub(super) struct AddressEntry {
     pub(super) next_test: Instant,
     /// Deadline for the next successful dial-back, after which the address is withdrawn.
     pub(super) deadline: Option<Instant>,
-    pub(super) since: Instant,
+    pub(crate) since: Instant,
 }
 
 impl AddressEntry {

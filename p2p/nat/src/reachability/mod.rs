@@ -16,7 +16,8 @@ mod entry;
 mod tests;
 mod verdict;
 
-use self::{entry::AddressEntry, verdict::Evidence};
+pub(crate) use self::entry::AddressEntry;
+use self::verdict::Evidence;
 pub use self::{
     entry::AddressStatus,
     verdict::{ReachabilityState, ReachabilityStatus},
@@ -98,20 +99,6 @@ pub(crate) struct Reach {
     pub(crate) ipv6: bool,
     /// Whether the operator has configured an address.
     pub(crate) is_configured: bool,
-}
-
-/// Snapshot of an address for the NAT status.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct AddressInfo<'a> {
-    pub(crate) addr: &'a Multiaddr,
-    pub(crate) status: AddressStatus,
-    pub(crate) operator: bool,
-    pub(crate) listened: bool,
-    pub(crate) mapped: bool,
-    pub(crate) observers: usize,
-    pub(crate) reached_by: usize,
-    pub(crate) failures: u32,
-    pub(crate) since: Instant,
 }
 
 /// The state machine. Takes 600 bytes for each candidate, listen address and configured address;
@@ -486,23 +473,9 @@ impl Reachability {
     }
 
     /// Returns all addresses, advertised ones first.
-    pub(crate) fn addresses(&self) -> Vec<AddressInfo<'_>> {
-        let mut addresses: Vec<AddressInfo<'_>> = self
-            .entries
-            .iter()
-            .map(|(addr, entry)| AddressInfo {
-                addr,
-                status: entry.status,
-                operator: entry.operator,
-                listened: entry.listened,
-                mapped: entry.mapped,
-                observers: entry.observers.len(),
-                reached_by: entry.reached_by.len(),
-                failures: entry.failures,
-                since: entry.since,
-            })
-            .collect();
-        addresses.sort_by_key(|info| (!info.status.is_advertised(), info.addr.to_vec()));
+    pub(crate) fn addresses(&self) -> Vec<(&Multiaddr, &AddressEntry)> {
+        let mut addresses: Vec<_> = self.entries.iter().collect();
+        addresses.sort_by_key(|(addr, entry)| (!entry.status.is_advertised(), addr.to_vec()));
         addresses
     }
 

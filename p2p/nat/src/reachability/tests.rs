@@ -3,8 +3,8 @@
 mod random;
 mod uplink;
 
-use super::*;
-use crate::identity::peer_id_of;
+use super::{ReachabilityState::*, *};
+use crate::test_support::peer as server;
 use nsn_mapping::{MappingBehaviour, NatType, StunOutcome, StunServerResult, infer_mapping};
 use std::{
     collections::BTreeSet,
@@ -29,10 +29,6 @@ fn addr(text: &str) -> Multiaddr {
 /// An external address of this node: 256 ports on each of a few IP addresses.
 fn outside(network: u8, port: u8) -> Multiaddr {
     addr(&format!("/ip4/8.8.8.{network}/udp/{}/quic-v1", 1000 + u16::from(port)))
-}
-
-fn server(n: u8) -> PeerId {
-    peer_id_of(&[n; 32]).unwrap()
 }
 
 fn network(n: u8) -> IpGroup {
@@ -124,17 +120,25 @@ impl Scene {
         self.on_event(Event::DialBack { addr: addr.clone(), outcome });
     }
 
+    fn confirm_mapping(&mut self, addr: &Multiaddr) {
+        self.on_event(Event::Mapped(addr.clone()));
+        self.finish_test(addr, DialBack::Reached(server(1)));
+    }
+
     fn observed(&mut self, addr: &Multiaddr, by: u8) {
         self.on_event(Event::Observed { addr: addr.clone(), network: network(by) });
     }
 
     fn status(&self, addr: &Multiaddr) -> Option<AddressStatus> {
-        let addresses = self.machine.addresses();
-        addresses.iter().find(|info| info.addr == addr).map(|info| info.status)
+        self.machine.entries.get(addr).map(|entry| entry.status)
     }
 
     fn verdict(&self) -> ReachabilityStatus {
         self.machine.verdict(self.now)
+    }
+
+    fn state_and_nat(&self) -> (ReachabilityState, NatType) {
+        (self.verdict().state, self.verdict().nat)
     }
 
     fn is_tested(&self, addr: &Multiaddr) -> bool {
@@ -154,7 +158,7 @@ fn mapping_is_confirmed_by_a_dial_back() {
     assert_eq!(scene.status(&mapped), Some(AddressStatus::Confirmed));
     assert!(scene.advertised.contains(&mapped));
     let verdict = scene.verdict();
-    assert_eq!((verdict.state, verdict.confidence), (ReachabilityState::Mapped, 50));
+    assert_eq!((verdict.state, verdict.confidence), (Mapped, 50));
 }
 
 #[test]
@@ -164,7 +168,7 @@ fn listen_address_is_withdrawn_while_dial_backs_fail() {
     scene.on_event(Event::Listening(private));
     scene.on_event(Event::Listening(own.clone()));
     assert_eq!(scene.advertised, BTreeSet::from([own.clone()]));
-    assert_eq!(scene.verdict().state, ReachabilityState::Public);
+    assert_eq!(scene.verdict().state, Public);
     scene.finish_test(&own, DialBack::Failed(server(1)));
     assert_eq!(scene.status(&own), Some(AddressStatus::Failing));
     assert!(scene.advertised.contains(&own), "a single failure is not enough");
@@ -193,15 +197,9 @@ fn configured_address_is_never_withdrawn() {
     scene.on_event(slept());
     scene.wait(secs(3600));
     assert!(scene.advertised.contains(&configured));
-    assert_eq!(
-        (scene.verdict().state, scene.verdict().confidence),
-        (ReachabilityState::Offline, 50)
-    );
+    assert_eq!((scene.verdict().state, scene.verdict().confidence), (Offline, 50));
     scene.on_event(Event::Connections { open: 1, udp: 1 });
-    assert_eq!(
-        (scene.verdict().state, scene.verdict().confidence),
-        (ReachabilityState::Public, 100)
-    );
+    assert_eq!((scene.verdict().state, scene.verdict().confidence), (Public, 100));
 }
 
 #[test]
@@ -222,11 +220,11 @@ fn private_address_behind_a_nat_is_not_public() {
     scene.on_event(Event::Connections { open: 2, udp: 2 });
     let own = addr("/ip4/10.0.0.1/udp/9000/quic-v1");
     scene.on_event(Event::Listening(own.clone()));
-    assert_eq!(scene.verdict().state, ReachabilityState::Public, "there is no other observation");
+    assert_eq!(scene.verdict().state, Public, "there is no other observation");
     for by in 1..=2 {
         scene.observed(&outside(1, by), by);
     }
-    assert_eq!(scene.verdict().state, ReachabilityState::Symmetric);
+    assert_eq!(scene.verdict().state, Symmetric);
     assert!(scene.advertised.contains(&own));
 }
 
@@ -247,8 +245,7 @@ fn unsolicited_dial_back_confirms_nothing() {
 fn failing_confirmed_address_is_withdrawn() {
     let mut scene = Scene::new();
     let external = outside(1, 1);
-    scene.on_event(Event::Mapped(external.clone()));
-    scene.finish_test(&external, DialBack::Reached(server(1)));
+    scene.confirm_mapping(&external);
     scene.wait(secs(299));
     assert!(!scene.is_tested(&external));
     scene.wait(secs(1));
@@ -265,8 +262,7 @@ fn failing_confirmed_address_is_withdrawn() {
 fn confirmation_expires_without_new_dial_backs() {
     let mut scene = Scene::new();
     let external = outside(1, 1);
-    scene.on_event(Event::Mapped(external.clone()));
-    scene.finish_test(&external, DialBack::Reached(server(1)));
+    scene.confirm_mapping(&external);
     scene.wait(secs(899));
     assert!(scene.advertised.contains(&external));
     scene.wait(secs(1));
@@ -277,8 +273,7 @@ fn confirmation_expires_without_new_dial_backs() {
 fn new_public_address_withdraws_the_old_one() {
     let mut scene = Scene::new();
     let before = outside(1, 1);
-    scene.on_event(Event::Mapped(before.clone()));
-    scene.finish_test(&before, DialBack::Reached(server(1)));
+    scene.confirm_mapping(&before);
     scene.on_event(Event::Stun(report(&[Some("8.8.8.1:5"), Some("8.8.8.1:5")])));
     assert!(scene.advertised.contains(&before));
     scene.on_event(Event::Stun(report(&[Some("8.8.8.2:5"), Some("8.8.8.2:5")])));
@@ -290,8 +285,7 @@ fn new_public_address_withdraws_the_old_one() {
 fn single_false_stun_response_only_causes_a_test() {
     let mut scene = Scene::new();
     let before = outside(1, 1);
-    scene.on_event(Event::Mapped(before.clone()));
-    scene.finish_test(&before, DialBack::Reached(server(1)));
+    scene.confirm_mapping(&before);
     scene.on_event(Event::Stun(report(&[Some("8.8.8.66:5"), None])));
     assert!(scene.advertised.contains(&before) && scene.is_tested(&before));
     scene.finish_test(&before, DialBack::Reached(server(2)));
@@ -303,8 +297,7 @@ fn single_false_stun_response_only_causes_a_test() {
     assert!(scene.advertised.is_empty());
     // Two contradictory responses have no effect.
     let mut scene = Scene::new();
-    scene.on_event(Event::Mapped(before.clone()));
-    scene.finish_test(&before, DialBack::Reached(server(1)));
+    scene.confirm_mapping(&before);
     scene.on_event(Event::Stun(report(&[Some("8.8.8.66:5"), Some("8.8.8.1:5")])));
     assert!(!scene.is_tested(&before));
 }
@@ -338,8 +331,7 @@ fn losing_all_connections_retests_all_addresses() {
     let mut scene = Scene::new();
     let external = outside(1, 1);
     scene.on_event(Event::Connections { open: 2, udp: 2 });
-    scene.on_event(Event::Mapped(external.clone()));
-    scene.finish_test(&external, DialBack::Reached(server(1)));
+    scene.confirm_mapping(&external);
     scene.on_event(Event::Connections { open: 1, udp: 1 });
     assert!(!scene.is_tested(&external));
     scene.stun.clear();
@@ -391,13 +383,10 @@ fn observed_addresses_reveal_the_nat_type() {
     let mut scene = Scene::new();
     scene.on_event(Event::Connections { open: 2, udp: 2 });
     scene.observed(&outside(1, 1), 1);
-    assert_eq!(scene.verdict().state, ReachabilityState::Unknown);
+    assert_eq!(scene.verdict().state, Unknown);
     scene.observed(&outside(1, 1), 2);
     let verdict = scene.verdict();
-    assert_eq!(
-        (verdict.state, verdict.nat, verdict.confidence),
-        (ReachabilityState::Cone, NatType::Cone, 75)
-    );
+    assert_eq!((verdict.state, verdict.nat, verdict.confidence), (Cone, NatType::Cone, 75));
     assert_eq!(verdict.public_ip, Some([8, 8, 8, 1].into()));
 
     let mut scene = Scene::new();
@@ -406,11 +395,11 @@ fn observed_addresses_reveal_the_nat_type() {
         scene.observed(&outside(1, n), n);
     }
     let verdict = scene.verdict();
-    assert_eq!((verdict.state, verdict.confidence), (ReachabilityState::Symmetric, 88));
+    assert_eq!((verdict.state, verdict.confidence), (Symmetric, 88));
     assert_eq!(verdict.mapping, Some(MappingBehaviour::Dependent));
     // Old observations expire.
     scene.wait(secs(600));
-    assert_eq!(scene.verdict().state, ReachabilityState::Unknown);
+    assert_eq!(scene.verdict().state, Unknown);
 }
 
 #[test]
@@ -418,18 +407,12 @@ fn stun_reveals_the_nat_type() {
     let mut scene = Scene::new();
     scene.on_event(Event::Connections { open: 1, udp: 1 });
     scene.on_event(Event::Stun(report(&[Some("8.8.8.1:5"), Some("8.8.8.1:5")])));
-    assert_eq!(
-        (scene.verdict().state, scene.verdict().nat),
-        (ReachabilityState::Cone, NatType::Cone)
-    );
+    assert_eq!(scene.state_and_nat(), (Cone, NatType::Cone));
     // A round without discovery keeps the previous result.
     scene.on_event(Event::Stun(StunReport { mapping: None, ..report(&[Some("8.8.8.1:5"), None]) }));
     assert_eq!(scene.verdict().nat, NatType::Cone);
     scene.on_event(Event::Stun(report(&[Some("8.8.8.2:5"), Some("8.8.8.2:6")])));
-    assert_eq!(
-        (scene.verdict().state, scene.verdict().nat),
-        (ReachabilityState::Symmetric, NatType::Symmetric)
-    );
+    assert_eq!(scene.state_and_nat(), (Symmetric, NatType::Symmetric));
 }
 
 #[test]
@@ -438,13 +421,13 @@ fn no_stun_response_with_tcp_means_udp_blocked() {
     scene.on_event(Event::Connections { open: 2, udp: 0 });
     scene.on_event(Event::Stun(report(&[None, None])));
     let verdict = scene.verdict();
-    assert_eq!((verdict.state, verdict.nat), (ReachabilityState::UdpBlocked, NatType::UdpBlocked));
+    assert_eq!((verdict.state, verdict.nat), (UdpBlocked, NatType::UdpBlocked));
     assert_eq!(verdict.confidence, 50);
     scene.on_event(Event::Stun(report(&[None, None])));
     assert_eq!(scene.verdict().confidence, 75);
     // A UDP connection shows that UDP works and the STUN servers are down.
     scene.on_event(Event::Connections { open: 2, udp: 1 });
-    assert_eq!(scene.verdict().state, ReachabilityState::Unknown);
+    assert_eq!(scene.verdict().state, Unknown);
 }
 
 #[test]
@@ -453,19 +436,19 @@ fn stun_error_shows_that_udp_works() {
     scene.on_event(Event::Connections { open: 2, udp: 0 });
     let refused = StunReport { has_response: true, ..report(&[None, None]) };
     scene.on_event(Event::Stun(refused));
-    assert_eq!(scene.verdict().state, ReachabilityState::Unknown);
+    assert_eq!(scene.verdict().state, Unknown);
 }
 
 #[test]
 fn node_without_connections_becomes_offline() {
     let mut scene = Scene::new();
     scene.on_event(Event::Stun(report(&[None, None])));
-    assert_eq!(scene.verdict().state, ReachabilityState::Unknown);
+    assert_eq!(scene.verdict().state, Unknown);
     scene.wait(secs(30));
     let verdict = scene.verdict();
-    assert_eq!((verdict.state, verdict.confidence), (ReachabilityState::Offline, 75));
+    assert_eq!((verdict.state, verdict.confidence), (Offline, 75));
     scene.on_event(Event::Stun(report(&[Some("8.8.8.1:5"), Some("8.8.8.1:5")])));
-    assert_eq!(scene.verdict().state, ReachabilityState::Cone, "the internet is reachable");
+    assert_eq!(scene.verdict().state, Cone, "the internet is reachable");
 }
 
 #[test]
@@ -475,18 +458,12 @@ fn firewalled_public_address_counts_as_cone() {
     let own = addr("/ip4/8.8.8.1/udp/9000/quic-v1");
     scene.on_event(Event::Listening(own.clone()));
     scene.on_event(Event::Stun(report(&[Some("8.8.8.1:5"), None])));
-    assert_eq!(
-        (scene.verdict().state, scene.verdict().nat),
-        (ReachabilityState::Public, NatType::None)
-    );
+    assert_eq!(scene.state_and_nat(), (Public, NatType::None));
     for n in 1..=2 {
         scene.wait(secs(10));
         scene.finish_test(&own, DialBack::Failed(server(n)));
     }
-    assert_eq!(
-        (scene.verdict().state, scene.verdict().nat),
-        (ReachabilityState::Cone, NatType::None)
-    );
+    assert_eq!(scene.state_and_nat(), (Cone, NatType::None));
 }
 
 #[test]
@@ -494,8 +471,7 @@ fn false_reports_do_not_evict_working_addresses() {
     let config = Config { max_candidates: 4, ..Config::default() };
     let mut scene = Scene::with(config, AddressPolicy::Global, &[]);
     let (works, external) = (outside(1, 1), outside(1, 2));
-    scene.on_event(Event::Mapped(works.clone()));
-    scene.finish_test(&works, DialBack::Reached(server(1)));
+    scene.confirm_mapping(&works);
     for n in 1..=3 {
         scene.observed(&external, n);
     }

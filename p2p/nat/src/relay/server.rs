@@ -16,9 +16,10 @@ use libp2p::{
         behaviour::{ConnectionClosed, ConnectionEstablished},
     },
 };
+use nsn_base::sync::lock;
 use std::{
     collections::{HashSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll, Waker},
     time::Instant,
 };
@@ -40,25 +41,7 @@ type Output = ToSwarm<Event, KeepAliveCommand<THandlerInEvent<relay::Behaviour>>
 
 /// Peers with an active reservation. Shared with the inner behaviour's rate limiter; its size is
 /// bounded by the configuration.
-#[derive(Clone, Default)]
-struct ReservedPeers(Arc<Mutex<HashSet<PeerId>>>);
-
-impl ReservedPeers {
-    fn lock(&self) -> MutexGuard<'_, HashSet<PeerId>> {
-        // A panic cannot leave the set inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether the peer may get or renew a reservation, with at most `max` in total.
-    fn has_capacity_for(&self, peer: &PeerId, max: usize) -> bool {
-        let reserved = self.lock();
-        reserved.contains(peer) || reserved.len() < max
-    }
-
-    fn len(&self) -> usize {
-        self.lock().len()
-    }
-}
+type ReservedPeers = Arc<Mutex<HashSet<PeerId>>>;
 
 /// The circuit relay server.
 pub struct Behaviour {
@@ -103,26 +86,26 @@ impl Behaviour {
     pub(crate) fn view(&self) -> CircuitsView {
         CircuitsView {
             offered: self.offered,
-            reservations: self.reserved.len(),
+            reservations: lock(&self.reserved).len(),
             carried: self.circuits,
         }
     }
 
     /// Whether the peer has an active reservation.
     pub(crate) fn has_reserved(&self, peer: &PeerId) -> bool {
-        self.reserved.lock().contains(peer)
+        lock(&self.reserved).contains(peer)
     }
 
     fn on_event(&mut self, event: &Event) {
         let [accepted, ..] = OUTCOMES;
         let (kind, outcome) = match event {
             Event::ReservationReqAccepted { src_peer_id, .. } => {
-                self.reserved.lock().insert(*src_peer_id);
+                lock(&self.reserved).insert(*src_peer_id);
                 ("reservation", accepted)
             }
             Event::ReservationReqDenied { status, .. } => ("reservation", outcome(status)),
             Event::ReservationTimedOut { src_peer_id } => {
-                self.reserved.lock().remove(src_peer_id);
+                lock(&self.reserved).remove(src_peer_id);
                 return self.update_metrics();
             }
             Event::CircuitReqAccepted { .. } => {
@@ -168,7 +151,7 @@ impl Behaviour {
     }
 
     fn update_metrics(&self) {
-        self.metrics.relay_reservations.set(gauge(self.reserved.len()));
+        self.metrics.relay_reservations.set(gauge(lock(&self.reserved).len()));
         self.metrics.relay_circuits.set(gauge(self.circuits));
     }
 
@@ -184,7 +167,7 @@ impl Behaviour {
                 let fictitious =
                     ConnectionClosed { connection_id: fictitious_connection(), ..closed };
                 self.inner.on_swarm_event(FromSwarm::ConnectionClosed(fictitious));
-                self.reserved.lock().remove(&closed.peer_id);
+                lock(&self.reserved).remove(&closed.peer_id);
                 self.update_metrics();
             }
             _ => {}
@@ -208,15 +191,7 @@ const MAX_PER_PEER: usize = 2;
 
 /// Converts the configuration into libp2p's limits.
 fn limits(config: &Config, reserved: ReservedPeers) -> relay::Config {
-    let Config {
-        max_reservations,
-        max_circuits,
-        max_circuit_bytes,
-        max_circuit_lasts,
-        reservation_lasts,
-        max_remembered,
-        ..
-    } = *config;
+    let Config { max_reservations, max_remembered, .. } = *config;
     let rate = |per_minute| Some(TokenRate::per_minute(per_minute));
     let mut sources = RateLimiter::new(rate(config.source_per_minute), None, max_remembered);
     let mut peers = RateLimiter::new(rate(config.peer_per_minute), None, max_remembered);
@@ -229,7 +204,8 @@ fn limits(config: &Config, reserved: ReservedPeers) -> relay::Config {
     let mut reservation_sources =
         RateLimiter::new(rate(config.reservations_per_minute), None, max_remembered);
     let reservations = move |peer: PeerId, addr: &Multiaddr, _| {
-        reserved.has_capacity_for(&peer, max_reservations)
+        let reserved = lock(&reserved);
+        (reserved.contains(&peer) || reserved.len() < max_reservations)
             && ip_of(addr).is_none_or(|ip| {
                 reservation_sources.take(SourcePrefix::from_ip(ip), Instant::now())
             })
@@ -240,13 +216,13 @@ fn limits(config: &Config, reserved: ReservedPeers) -> relay::Config {
         // connections.
         max_reservations: max_reservations.saturating_mul(MAX_PER_PEER + 1),
         max_reservations_per_peer: MAX_PER_PEER,
-        reservation_duration: reservation_lasts,
+        reservation_duration: config.reservation_lasts,
         reservation_rate_limiters: vec![Box::new(reservations)],
-        max_circuits,
+        max_circuits: config.max_circuits,
         // libp2p allows one more circuit than configured.
         max_circuits_per_peer: config.max_circuits_per_peer.saturating_sub(1),
-        max_circuit_duration: max_circuit_lasts,
-        max_circuit_bytes,
+        max_circuit_duration: config.max_circuit_lasts,
+        max_circuit_bytes: config.max_circuit_bytes,
         circuit_src_rate_limiters: vec![Box::new(circuits)],
     }
 }
@@ -262,10 +238,8 @@ impl NetworkBehaviour for Behaviour {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        let inner = &mut self.inner;
-        inner
-            .handle_established_inbound_connection(id, peer, local, remote)
-            .map(ManualKeepAlive::new)
+        let inner = self.inner.handle_established_inbound_connection(id, peer, local, remote)?;
+        Ok(ManualKeepAlive::new(inner))
     }
 
     fn handle_established_outbound_connection(
@@ -276,10 +250,9 @@ impl NetworkBehaviour for Behaviour {
         role: Endpoint,
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        let inner = &mut self.inner;
-        inner
-            .handle_established_outbound_connection(id, peer, addr, role, port)
-            .map(ManualKeepAlive::new)
+        let inner =
+            self.inner.handle_established_outbound_connection(id, peer, addr, role, port)?;
+        Ok(ManualKeepAlive::new(inner))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
@@ -319,42 +292,21 @@ mod tests {
     use futures::StreamExt;
     use libp2p::{
         Swarm, Transport,
-        core::{
-            muxing::StreamMuxerBox,
-            transport::{ListenerId, MemoryTransport, OrTransport},
-            upgrade::Version,
-        },
-        identity::Keypair,
+        core::transport::{ListenerId, MemoryTransport},
         multiaddr::Protocol,
-        noise,
-        swarm::{Config as Settings, SwarmEvent},
-        yamux,
+        swarm::SwarmEvent,
     };
     use std::time::Duration;
     use tokio::{sync::oneshot, time::timeout};
 
     const IDLE: Duration = Duration::from_millis(500);
 
-    fn settings() -> Settings {
-        Settings::with_tokio_executor()
-    }
-
-    fn memory(keypair: &Keypair) -> libp2p::core::transport::Boxed<(PeerId, StreamMuxerBox)> {
-        MemoryTransport::new()
-            .upgrade(Version::V1)
-            .authenticate(noise::Config::new(keypair).unwrap())
-            .multiplex(yamux::Config::default())
-            .boxed()
-    }
-
     /// Starts a relay with a short idle timeout. Returns it with its address.
     async fn relay(config: &Config) -> (Swarm<Behaviour>, Multiaddr) {
-        let keypair = Keypair::ed25519_from_bytes([1; 32]).unwrap();
-        let local = keypair.public().to_peer_id();
+        let local = test_support::keypair(1).public().to_peer_id();
         let mut behaviour = Behaviour::new(local, config, test_support::metrics());
         behaviour.on_reachable(true);
-        let settings = settings().with_idle_connection_timeout(IDLE);
-        let mut swarm = Swarm::new(memory(&keypair), behaviour, local, settings);
+        let mut swarm = test_support::swarm(1, MemoryTransport::new(), behaviour, IDLE);
         swarm.listen_on("/memory/0".parse().unwrap()).unwrap();
         let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await else {
             panic!("no address");
@@ -365,19 +317,10 @@ mod tests {
 
     /// Creates a client that requests a reservation and keeps its connection open.
     fn client(secret: u8, relay: &Multiaddr) -> (Swarm<relay::client::Behaviour>, ListenerId) {
-        let keypair = Keypair::ed25519_from_bytes([secret; 32]).unwrap();
-        let local = keypair.public().to_peer_id();
+        let local = test_support::keypair(secret).public().to_peer_id();
         let (circuits, behaviour) = relay::client::new(local);
-        let circuits = circuits
-            .upgrade(Version::V1)
-            .authenticate(noise::Config::new(&keypair).unwrap())
-            .multiplex(yamux::Config::default())
-            .boxed();
-        let transport = OrTransport::new(circuits, memory(&keypair))
-            .map(|either, _| either.into_inner())
-            .boxed();
-        let settings = settings().with_idle_connection_timeout(Duration::from_secs(600));
-        let mut swarm = Swarm::new(transport, behaviour, local, settings);
+        let transport = circuits.or_transport(MemoryTransport::new());
+        let mut swarm = test_support::swarm(secret, transport, behaviour, Duration::from_secs(600));
         let listener = swarm.listen_on(relay.clone().with(Protocol::P2pCircuit)).unwrap();
         (swarm, listener)
     }
@@ -394,16 +337,12 @@ mod tests {
         let client = tokio::spawn(async move {
             loop {
                 tokio::select! {
-                    _ = client.select_next_some() => {}
-                    Ok(()) = &mut reserved_receiver => {
-                        client.remove_listener(listener);
-                        break;
-                    }
-                }
+                _ = client.select_next_some() => {}
+                Ok(()) = &mut reserved_receiver => {
+                    client.remove_listener(listener);
+                    break; } }
             }
-            loop {
-                client.select_next_some().await;
-            }
+            client.for_each(async |_| {}).await;
         });
         let mut reserved_sender = Some(reserved_sender);
         let mut events = Vec::new();
@@ -434,13 +373,8 @@ mod tests {
         let reservation_lasts = Duration::from_secs(4);
         let config = Config { max_reservations: 1, reservation_lasts, ..Config::default() };
         let (mut relay, addr) = relay(&config).await;
-        let run = |mut client: Swarm<relay::client::Behaviour>| {
-            tokio::spawn(async move {
-                loop {
-                    client.select_next_some().await;
-                }
-            })
-        };
+        let run =
+            |client: Swarm<relay::client::Behaviour>| tokio::spawn(client.for_each(async |_| {}));
         let first = run(client(2, &addr).0);
         let (mut second, mut events) = (None, Vec::new());
         let renewed = async {

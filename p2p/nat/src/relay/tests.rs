@@ -1,7 +1,7 @@
 //! Tests of relay selection, without a network.
 
 use super::{Action, ClientConfig as Config, Need, RelayInfo, Reservations};
-use crate::{Multiaddr, PeerId, identity::peer_id_of};
+use crate::{Multiaddr, PeerId, test_support::peer};
 use libp2p::{core::transport::ListenerId, multiaddr::Protocol};
 use proptest::prelude::*;
 use std::{
@@ -10,10 +10,6 @@ use std::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn peer(n: u8) -> PeerId {
-    peer_id_of(&[n; 32]).unwrap()
-}
 
 /// An address; each `group` is a different network.
 fn addr(group: u8, host: u8) -> Multiaddr {
@@ -44,12 +40,8 @@ impl Scene {
     }
 
     fn poll(&mut self, needed: bool) -> Vec<Action> {
-        let priority = &self.priority;
-        self.relays.poll(
-            if needed { Need::All } else { Need::None },
-            |peer| priority.get(peer).copied(),
-            self.now,
-        )
+        let need = if needed { Need::All } else { Need::None };
+        self.relays.poll(need, |peer| self.priority.get(peer).copied(), self.now)
     }
 
     /// Requests the reservations that are due, each with a new listener.

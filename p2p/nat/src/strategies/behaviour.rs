@@ -19,10 +19,11 @@ use libp2p::{
         dummy,
     },
 };
+use nsn_base::sync::lock;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     convert::Infallible,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, Waker},
     time::Instant,
 };
@@ -45,29 +46,8 @@ impl SharedPaths {
         Self { paths, attempt_ended: Arc::default(), metrics }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Paths> {
-        // Nothing panics while holding the lock; after a panic the state would still be usable.
-        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Adds circuit addresses of a peer that a third party reported.
-    pub(crate) fn learn(&self, hint: &CircuitHint) {
-        self.lock().learn(hint, false);
-    }
-
-    /// Stores the addresses that a connected peer advertises and that may be dialled.
-    pub(crate) fn set_direct_addresses(&self, peer: PeerId, addresses: &[Multiaddr], now: Instant) {
-        self.lock().set_direct_addresses(peer, addresses, now);
-    }
-
-    /// Marks a dial as one through a TURN server, either the peer's or this node's own.
-    pub(crate) fn mark_turn_dial(&self, id: ConnectionId) {
-        self.lock().mark_turn_dial(id);
-    }
-
-    /// Sets the listen address of this node at a TURN server.
-    pub(crate) fn set_turn_address(&self, address: Option<Multiaddr>) {
-        self.lock().turn_address = address;
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Paths> {
+        lock(&self.paths)
     }
 
     /// Sets whether UDP works. While it does not, QUIC addresses are skipped, except for one
@@ -76,11 +56,6 @@ impl SharedPaths {
         let mut paths = self.lock();
         paths.udp_blocked = !is_usable;
         paths.udp_trial |= trial;
-    }
-
-    /// Returns the connected peers with the method of their best connection.
-    pub(crate) fn methods(&self) -> BTreeMap<PeerId, super::Method> {
-        self.lock().methods()
     }
 }
 

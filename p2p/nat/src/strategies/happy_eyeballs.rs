@@ -142,15 +142,14 @@ impl Transport for HappyEyeballs {
         let (peer, relayed) = (peer_of(&addr), is_circuit(&addr));
         let transport = if is_udp(&addr) { AttemptTransport::Quic } else { AttemptTransport::Tcp };
         let dial = self.inner.dial(addr, opts)?;
-        let registered = peer.map(|peer| self.shared.lock().attempt(peer, relayed, transport));
-        match registered.transpose() {
-            Ok(registered) => match registered.flatten() {
-                Some(id) => {
-                    let registered = Attempt { id, shared: self.shared.clone() };
-                    Ok(run_attempt(registered, Instant::now(), dial).boxed())
-                }
-                None => Ok(dial),
-            },
+        let Some(peer) = peer else { return Ok(dial) };
+        let registered = self.shared.lock().attempt(peer, relayed, transport);
+        match registered {
+            Ok(Some(id)) => {
+                let attempt = Attempt { id, shared: self.shared.clone() };
+                Ok(run_attempt(attempt, Instant::now(), dial).boxed())
+            }
+            Ok(None) => Ok(dial),
             Err(AttemptSkipped) => Err(TransportError::Other(io::Error::other(AttemptSkipped))),
         }
     }

@@ -118,15 +118,6 @@ struct Peer {
     retry: Option<(Instant, u32)>,
 }
 
-impl Peer {
-    fn add_to_history(&mut self, attempt: FinishedAttempt) {
-        if self.history.len() >= MAX_HISTORY {
-            self.history.pop_front();
-        }
-        self.history.push_back(attempt);
-    }
-}
-
 /// State of attempts, connections and known peers.
 pub(crate) struct Paths {
     config: Config,
@@ -141,7 +132,7 @@ pub(crate) struct Paths {
     /// Whether one attempt may test if UDP is still blocked.
     pub(super) udp_trial: bool,
     /// Listen address of this node at a TURN server.
-    pub(super) turn_address: Option<Multiaddr>,
+    pub(crate) turn_address: Option<Multiaddr>,
     /// All open connections.
     connections: HashMap<ConnectionId, Connection>,
 }
@@ -236,18 +227,12 @@ impl Paths {
 
     /// Marks a dial as hole punching.
     pub(super) fn mark_punch_dial(&mut self, id: ConnectionId) {
-        if self.punches.len() >= MAX_PUNCHES {
-            self.punches.pop_front();
-        }
-        self.punches.push_back(id);
+        push_bounded(&mut self.punches, id, MAX_PUNCHES);
     }
 
     /// Marks a dial or inbound connection as one through a TURN server.
-    pub(super) fn mark_turn_dial(&mut self, id: ConnectionId) {
-        if self.turn_dials.len() >= MAX_TURN_DIALS {
-            self.turn_dials.pop_front();
-        }
-        self.turn_dials.push_back(id);
+    pub(crate) fn mark_turn_dial(&mut self, id: ConnectionId) {
+        push_bounded(&mut self.turn_dials, id, MAX_TURN_DIALS);
     }
 
     /// Starts a dial: the next addresses passed to the transport belong to it. Returns the strategy
@@ -372,7 +357,8 @@ impl Paths {
                 _ => {}
             }
         }
-        entry.add_to_history(FinishedAttempt { strategy, outcome, duration, at: now });
+        let attempt = FinishedAttempt { strategy, outcome, duration, at: now };
+        push_bounded(&mut entry.history, attempt, MAX_HISTORY);
         Some((strategy, duration))
     }
 
@@ -394,12 +380,9 @@ impl Paths {
             entry.circuits.push(StoredCircuit { addr, firsthand: false, reports: 0 });
         }
         let duration = now.saturating_duration_since(since);
-        entry.add_to_history(FinishedAttempt {
-            strategy: Strategy::Relay,
-            outcome: SILENT,
-            duration,
-            at: now,
-        });
+        let attempt =
+            FinishedAttempt { strategy: Strategy::Relay, outcome: SILENT, duration, at: now };
+        push_bounded(&mut entry.history, attempt, MAX_HISTORY);
     }
 
     /// Returns the stored attempts of a peer, the oldest first.
@@ -419,4 +402,12 @@ impl Paths {
     pub(super) fn attempts(&self) -> usize {
         self.attempts.len()
     }
+}
+
+/// Appends to a queue of at most `max` items, whose oldest is dropped first.
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T, max: usize) {
+    if queue.len() >= max {
+        queue.pop_front();
+    }
+    queue.push_back(item);
 }

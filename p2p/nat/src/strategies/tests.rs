@@ -5,9 +5,12 @@ use super::{
     paths::{Action, AttemptId, AttemptTransport, ConnectionOrigin, Paths, StartTime},
 };
 use crate::{
-    Multiaddr, PeerId, address::CircuitHint, dial_error::AttemptSkipped, identity::peer_id_of,
+    Multiaddr,
+    address::CircuitHint,
+    dial_error::AttemptSkipped,
+    test_support::{id, peer},
 };
-use libp2p::{multiaddr::Protocol, swarm::ConnectionId};
+use libp2p::multiaddr::Protocol;
 use proptest::{
     collection::vec, prelude::any, prop_assert, prop_assert_eq, prop_oneof, proptest,
     strategy::Strategy as _,
@@ -25,20 +28,16 @@ const RELAYED: ConnectionOrigin = ConnectionOrigin { relayed: true, inbound: fal
 const DIALLED: ConnectionOrigin = ConnectionOrigin { relayed: false, inbound: false };
 const ACCEPTED: ConnectionOrigin = ConnectionOrigin { relayed: false, inbound: true };
 
-fn peer(n: u8) -> PeerId {
-    peer_id_of(&[n; 32]).unwrap()
-}
-
-fn id(n: usize) -> ConnectionId {
-    ConnectionId::new_unchecked(n)
-}
-
 fn direct(n: u8) -> Multiaddr {
     format!("/ip4/8.8.8.{n}/tcp/1").parse().unwrap()
 }
 
 fn circuit(relay: u8) -> Multiaddr {
     direct(relay).with(Protocol::P2p(peer(relay))).with(Protocol::P2pCircuit)
+}
+
+fn hint(addresses: impl IntoIterator<Item = Multiaddr>) -> CircuitHint {
+    CircuitHint { peer: peer(1), addresses: addresses.into_iter().collect() }
 }
 
 fn paths(tweak: impl FnOnce(&mut Config)) -> Paths {
@@ -54,12 +53,8 @@ fn attempt(paths: &mut Paths, relayed: bool) -> AttemptId {
 #[test]
 fn relay_that_timed_out_is_tried_last() {
     let (mut paths, now) = (paths(|_| {}), Instant::now());
-    let hint = |relays: &[u8]| CircuitHint {
-        peer: peer(1),
-        addresses: relays.iter().map(|relay| circuit(*relay)).collect(),
-    };
-    paths.learn(&hint(&[2, 3]), true);
-    paths.learn(&hint(&[4]), false);
+    paths.learn(&hint([2, 3].map(circuit)), true);
+    paths.learn(&hint([circuit(4)]), false);
     paths.on_established(id(1), peer(1), RELAYED, now);
     let later = now + Duration::from_secs(25);
     paths.on_circuit_timeout(id(1), &circuit(2), later);
@@ -68,7 +63,7 @@ fn relay_that_timed_out_is_tried_last() {
     let history = paths.history(&peer(1), later);
     assert_eq!((history[0].outcome, history[0].took_ms), ("silent", 25_000));
     // The peer still advertises both.
-    paths.learn(&hint(&[2, 3]), true);
+    paths.learn(&hint([2, 3].map(circuit)), true);
     assert_eq!(paths.circuits(&peer(1)), [3, 2, 4].map(circuit));
 }
 
@@ -100,10 +95,8 @@ fn tcp_is_delayed_until_quic_fails() {
     let [tcp, quic] =
         transports.map(|transport| paths.attempt(peer(1), false, transport).unwrap().unwrap());
     let after = Config::default().tcp_after;
-    assert_eq!(
-        (paths.start_time(tcp, now, now), paths.start_time(quic, now, now)),
-        (StartTime::At(now + after), StartTime::Now)
-    );
+    assert_eq!(paths.start_time(tcp, now, now), StartTime::At(now + after));
+    assert_eq!(paths.start_time(quic, now, now), StartTime::Now);
     assert_eq!(paths.start_time(tcp, now, now + after), StartTime::Now);
     paths.begin(quic, now);
     paths.end(quic, "unreachable", now);
@@ -141,10 +134,8 @@ fn recent_direct_failure_removes_the_head_start() {
     paths.begin_dial(id(2), peer(1));
     let direct_attempt = attempt(&mut paths, false);
     let relayed = attempt(&mut paths, true);
-    assert_eq!(
-        (paths.start_time(direct_attempt, now, now), paths.start_time(relayed, now, now)),
-        (StartTime::Now, StartTime::Now)
-    );
+    assert_eq!(paths.start_time(direct_attempt, now, now), StartTime::Now);
+    assert_eq!(paths.start_time(relayed, now, now), StartTime::Now);
     let later = now + Config::default().forget_failure;
     assert_eq!(paths.start_time(relayed, later, later), StartTime::At(later + HEAD_START));
     // An attempt that was only slower is not a failure.
@@ -237,20 +228,18 @@ fn history_has_outcome_and_duration() {
 #[test]
 fn firsthand_circuit_addresses_come_first() {
     let mut paths = paths(|_| {});
-    let hint =
-        |addresses: &[Multiaddr]| CircuitHint { peer: peer(1), addresses: addresses.to_vec() };
     let circuit_of = |n, target| circuit(n).with(Protocol::P2p(peer(target)));
     // Invalid: a circuit of another peer, a direct address, and a relay that is the peer itself.
     paths.learn(
-        &hint(&[circuit_of(2, 1), circuit(3), circuit_of(4, 9), direct(5), circuit(1)]),
+        &hint([circuit_of(2, 1), circuit(3), circuit_of(4, 9), direct(5), circuit(1)]),
         false,
     );
     assert_eq!(paths.circuits(&peer(1)), [circuit(2), circuit(3)]);
-    paths.learn(&hint(&[circuit(3)]), false);
+    paths.learn(&hint([circuit(3)]), false);
     assert_eq!(paths.circuits(&peer(1)), [circuit(3), circuit(2)], "it has more reports");
-    paths.learn(&hint(&[circuit(6)]), true);
+    paths.learn(&hint([circuit(6)]), true);
     assert_eq!(paths.circuits(&peer(1)), [circuit(6), circuit(3), circuit(2)]);
-    paths.learn(&hint(&[circuit(7)]), true);
+    paths.learn(&hint([circuit(7)]), true);
     assert_eq!(
         paths.circuits(&peer(1)).first(),
         Some(&circuit(7)),
@@ -261,11 +250,10 @@ fn firsthand_circuit_addresses_come_first() {
 #[test]
 fn false_reports_do_not_displace_confirmed_ones() {
     let mut paths = paths(|_| {});
-    let hint = |addresses: Vec<Multiaddr>| CircuitHint { peer: peer(1), addresses };
     for _ in 0..2 {
-        paths.learn(&hint(vec![circuit(2)]), false);
+        paths.learn(&hint([circuit(2)]), false);
     }
-    paths.learn(&hint((10..30).map(circuit).collect()), false);
+    paths.learn(&hint((10..30).map(circuit)), false);
     let circuits = paths.circuits(&peer(1));
     assert_eq!((circuits.first(), circuits.len()), (Some(&circuit(2)), 6));
 }

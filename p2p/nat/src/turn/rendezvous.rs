@@ -143,17 +143,9 @@ impl Rendezvous {
         self.local_candidates = candidates;
         if lost {
             // Dials to the old relayed address fail.
-            let waiting: Vec<PeerId> = self
-                .attempts
-                .iter()
-                .filter(|(_, attempt)| {
-                    matches!(attempt.step, Step::AwaitingDial | Step::Permitting(..))
-                })
-                .map(|(peer, _)| *peer)
-                .collect();
-            for peer in waiting {
-                self.end(&peer, RendezvousOutcome::Gone, None);
-            }
+            let is_waiting =
+                |it: &Attempt| matches!(it.step, Step::AwaitingDial | Step::Permitting(..));
+            self.end_all(is_waiting, RendezvousOutcome::Gone, None);
         }
     }
 
@@ -198,15 +190,7 @@ impl Rendezvous {
 
     /// Starts attempts that are due, and ends those that have timed out.
     pub(super) fn on_tick(&mut self, now: Instant) {
-        let timed_out: Vec<PeerId> = self
-            .attempts
-            .iter()
-            .filter(|(_, attempt)| attempt.ends <= now)
-            .map(|(peer, _)| *peer)
-            .collect();
-        for peer in timed_out {
-            self.end(&peer, RendezvousOutcome::Timeout, Some(now));
-        }
+        self.end_all(|attempt| attempt.ends <= now, RendezvousOutcome::Timeout, Some(now));
         if self.local_candidates.relayed.is_none() {
             return;
         }
@@ -396,6 +380,19 @@ impl Rendezvous {
         if let (Some(now), Some(entry)) = (failed_at, self.peers.get_mut(peer)) {
             entry.next_request = now + entry.retry_delay;
             entry.retry_delay = entry.retry_delay.saturating_mul(2).min(self.config.retry_max);
+        }
+    }
+
+    /// Ends the selected attempts, like [`Self::end`].
+    fn end_all(
+        &mut self,
+        is_selected: impl Fn(&Attempt) -> bool,
+        outcome: RendezvousOutcome,
+        failed_at: Option<Instant>,
+    ) {
+        let selected = self.attempts.iter().filter(|(_, attempt)| is_selected(attempt));
+        for peer in selected.map(|(peer, _)| *peer).collect::<Vec<_>>() {
+            self.end(&peer, outcome, failed_at);
         }
     }
 

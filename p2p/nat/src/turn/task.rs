@@ -203,7 +203,7 @@ impl TurnTask {
                 self.effects.push(Effect::Listen(quic_addr(relayed)));
             }
             TurnEvent::Lost { relayed } => {
-                self.shared.set_turn_address(None);
+                self.shared.lock().turn_address = None;
                 tracing::info!(target: "nsn::nat", %relayed, "TURN allocation ended");
                 self.mapped = None;
                 if let Some(id) = self.listener.take().and_then(|listener| listener.id) {
@@ -331,25 +331,13 @@ impl TurnTask {
             symmetric,
         });
         self.rendezvous.on_tick(now);
-        let wanted = self.worker.is_some()
-            && match (self.enabled, verdict.state) {
-                (AllocationMode::Never, _) => false,
-                (AllocationMode::Always, _) => true,
-                // Useless offline. While the NAT is unknown, an allocation may be needed.
-                (
-                    AllocationMode::Needed,
-                    ReachabilityState::Public
-                    | ReachabilityState::Mapped
-                    | ReachabilityState::Offline,
-                ) => false,
-                (
-                    AllocationMode::Needed,
-                    ReachabilityState::Unknown
-                    | ReachabilityState::Cone
-                    | ReachabilityState::Symmetric
-                    | ReachabilityState::UdpBlocked,
-                ) => true,
-            };
+        // Useless offline. While the NAT is unknown, an allocation may be needed.
+        let is_needed = !matches!(
+            verdict.state,
+            ReachabilityState::Public | ReachabilityState::Mapped | ReachabilityState::Offline
+        );
+        // There is no worker if allocations are never wanted.
+        let wanted = self.worker.is_some() && (is_needed || self.enabled == AllocationMode::Always);
         if wanted != self.wanted {
             self.wanted = wanted;
             self.pending_commands.push_front(TurnCommand::SetWanted(wanted));
@@ -409,7 +397,7 @@ impl TurnTask {
         match (result, &mut self.listener) {
             (Ok(id), Some(listener)) => {
                 listener.id = Some(id);
-                self.shared.set_turn_address(Some(quic_addr(listener.relayed)));
+                self.shared.lock().turn_address = Some(quic_addr(listener.relayed));
             }
             (Ok(_), None) => {}
             (Err(error), listener) => {
@@ -449,7 +437,7 @@ impl TurnTask {
         // An additional connection beside the circuit. Its failure says nothing about the peer.
         self.gate.allow_extra_connection(&peer);
         self.gate.register_address_probe(id);
-        self.shared.mark_turn_dial(id);
+        self.shared.lock().mark_turn_dial(id);
         self.dials.insert(id, (peer, from_relayed));
         self.effects.push(Effect::Dial(opts));
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     AddressPolicy, PeerId,
-    identity::peer_id_of,
+    test_support::peer,
     turn::{
         config::TurnUpgrade,
         metrics::RendezvousOutcome,
@@ -23,10 +23,6 @@ fn at(text: &str) -> SocketAddr {
 
 fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
-}
-
-fn peer(n: u8) -> PeerId {
-    peer_id_of(&[n; 32]).unwrap()
 }
 
 /// Two PeerIds in ascending order.

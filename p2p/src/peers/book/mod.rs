@@ -295,11 +295,15 @@ mod tests {
         let reached = addr(group, 99);
         let dialled = dialled.then_some(&reached);
         let ip = crate::address::ip_of(&reached);
-        book.record_connection(
-            &peer(n),
-            ConnectedPeerInfo { dialled, advertised, ip, is_update: false },
-            now,
-        );
+        let info = ConnectedPeerInfo { ip, ..info(dialled, advertised) };
+        book.record_connection(&peer(n), info, now);
+    }
+
+    fn info<'a>(
+        dialled: Option<&'a Multiaddr>,
+        advertised: &'a [Multiaddr],
+    ) -> ConnectedPeerInfo<'a> {
+        ConnectedPeerInfo { dialled, advertised, ip: None, is_update: false }
     }
 
     fn addresses(book: &Book, peer: &PeerId) -> Vec<Multiaddr> {
@@ -311,25 +315,15 @@ mod tests {
         let mut book = book(10, 10);
         let advertised: Vec<Multiaddr> = (1..=9).map(|n| addr(1, n)).collect();
         let dialled = addr(2, 1);
-        let first = ConnectedPeerInfo {
-            dialled: Some(&dialled),
-            advertised: &advertised,
-            ip: None,
-            is_update: false,
-        };
+        let first = info(Some(&dialled), &advertised);
         book.record_connection(&peer(1), first, 10);
         assert_eq!(addresses(&book, &peer(1)), [addr(2, 1), addr(1, 1), addr(1, 2), addr(1, 3)]);
         // The peer gets new addresses: the one that worked earlier comes last.
         let new_addrs = [addr(3, 1), addr(3, 2)];
-        let update =
-            ConnectedPeerInfo { dialled: None, advertised: &new_addrs, ip: None, is_update: true };
+        let update = ConnectedPeerInfo { is_update: true, ..info(None, &new_addrs) };
         book.record_connection(&peer(1), update, 20);
         assert_eq!(addresses(&book, &peer(1)), [addr(3, 1), addr(3, 2), addr(2, 1)]);
-        book.record_connection(
-            &peer(1),
-            ConnectedPeerInfo { dialled: Some(&new_addrs[1]), is_update: false, ..update },
-            30,
-        );
+        book.record_connection(&peer(1), info(Some(&new_addrs[1]), &new_addrs), 30);
         assert_eq!(addresses(&book, &peer(1)), [addr(3, 2), addr(3, 1), addr(2, 1)]);
         let view = book.view(&peer(1)).unwrap();
         assert_eq!((view.successes, view.last_success_ms, view.proven), (2, 30, true));
@@ -342,17 +336,12 @@ mod tests {
         let own = addr(1, 2).with(Protocol::P2p(peer(1)));
         let private: Multiaddr = "/ip4/10.0.0.1/tcp/1".parse().unwrap();
         let advertised = [of_other_peer.clone(), own, private.clone()];
-        let first = ConnectedPeerInfo {
-            dialled: Some(&private),
-            advertised: &advertised,
-            ip: None,
-            is_update: false,
-        };
+        let first = info(Some(&private), &advertised);
         book.record_connection(&peer(1), first, 1);
         assert_eq!(addresses(&book, &peer(1)), [addr(1, 2)]);
         book.record_connection(
             &peer(1),
-            ConnectedPeerInfo { advertised: &[of_other_peer, private.clone()], ..first },
+            info(Some(&private), &[of_other_peer, private.clone()]),
             2,
         );
         assert_eq!(book.len(), 0, "one without an address leaves");

@@ -1,8 +1,7 @@
 //! Configuration of sockets, TLS and QUIC.
 
-use super::unspecified;
 use crate::{Identity, IdleTimeouts, RunError, nat::RelayedSocket};
-use nsn_base::{ResetSecrets, Tasks};
+use nsn_base::{ResetSecrets, Tasks, address::any_port_towards};
 use quinn::{
     AsyncTimer, AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, TokioRuntime, TransportConfig,
     VarInt, VarIntBoundsExceeded,
@@ -130,7 +129,7 @@ impl Settings {
 
     /// Creates an endpoint for dialling addresses of the family of `to`. Requires a tokio runtime.
     pub(super) fn dialling(&self, to: SocketAddr) -> io::Result<Endpoint> {
-        Endpoint::new(endpoint_config(), None, socket(unspecified(to))?, self.runtime.clone())
+        Endpoint::new(endpoint_config(), None, socket(any_port_towards(to))?, self.runtime.clone())
     }
 }
 

@@ -31,7 +31,7 @@ use libp2p::{
 use nsn_base::Tasks;
 use std::{
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     pin::Pin,
     task::{Context, Poll, Waker},
     time::Duration,
@@ -246,14 +246,6 @@ fn peer_of(connection: &quinn::Connection) -> Option<PeerId> {
     Some(libp2p_tls::certificate::parse(chain.first()?).ok()?.peer_id())
 }
 
-/// The unspecified address and port of the same family.
-fn unspecified(addr: SocketAddr) -> SocketAddr {
-    match addr {
-        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -329,7 +321,7 @@ mod tests {
         let id = quinn::ConnectionIdGenerator::generate_cid(&mut ids);
         let socket = tokio::net::UdpSocket::bind(any).await.unwrap();
         for (endpoint, answers) in [(&other, false), (&dialling, false), (&own, true)] {
-            let to = (Ipv4Addr::LOCALHOST, endpoint.local_addr().unwrap().port());
+            let to = (std::net::Ipv4Addr::LOCALHOST, endpoint.local_addr().unwrap().port());
             socket.send_to(&[&[0x40][..], &id, &[7; 100]].concat(), to).await.unwrap();
             let limit = if answers { LIMIT } else { Duration::from_millis(200) };
             let answer = tokio::time::timeout(limit, socket.recv(&mut [0; 200])).await;
@@ -389,13 +381,9 @@ mod tests {
     #[tokio::test]
     async fn silent_peer_times_out_and_busy_one_stays() {
         let response_timeout = Duration::from_millis(400);
-        let hour = Duration::from_secs(3600);
-        let idle_timeouts = IdleTimeouts {
-            quic_unanswered: response_timeout,
-            quic_idle: hour,
-            ..limits().idle_timeouts
-        };
-        let limits = Limits { idle_timeouts, ..limits() };
+        let mut limits = limits();
+        limits.idle_timeouts.quic_unanswered = response_timeout;
+        limits.idle_timeouts.quic_idle = Duration::from_secs(3600);
         let (mut first, ..) = listening_with(1, limits).await;
         let (mut second, _, second_addr) = listening_with(2, limits).await;
         let (proxy_addr, forwarding) = start_proxy(quic_socket(&second_addr).unwrap()).await;

@@ -24,14 +24,14 @@ use tokio::{
 
 type SharedServer = Arc<Mutex<Server>>;
 
-/// Responses to a datagram.
-type Responder = dyn Fn(&[u8], SocketAddr) -> Vec<Vec<u8>> + Send + Sync;
-
 fn shared_server(behaviour: ServerBehaviour) -> SharedServer {
     Arc::new(Mutex::new(Server::new(behaviour)))
 }
 
-async fn udp(responder: Arc<Responder>) -> SocketAddr {
+/// A UDP server whose `responder` maps a datagram to its responses.
+async fn udp(
+    responder: impl Fn(&[u8], SocketAddr) -> Vec<Vec<u8>> + Send + Sync + 'static,
+) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let at = socket.local_addr().unwrap();
     tokio::spawn(async move {
@@ -47,7 +47,7 @@ async fn udp(responder: Arc<Responder>) -> SocketAddr {
 
 async fn udp_of(server: &SharedServer) -> SocketAddr {
     let server = server.clone();
-    udp(Arc::new(move |bytes, _| server.lock().unwrap().respond(bytes).into_iter().collect())).await
+    udp(move |bytes, _| server.lock().unwrap().respond(bytes).into_iter().collect()).await
 }
 
 /// A TCP server that handles each connection with `serve`.
@@ -63,6 +63,11 @@ where
         }
     });
     at
+}
+
+/// Reads a stream to its end, without a response.
+async fn ignore(mut stream: TcpStream) {
+    while matches!(stream.read(&mut [0; 100]).await, Ok(1..)) {}
 }
 
 /// A TCP server that sends `before` in front of each response.
@@ -91,6 +96,14 @@ async fn tcp_of(server: &SharedServer, before: &'static [u8]) -> SocketAddr {
         }
     })
     .await
+}
+
+async fn wait_for_descriptors(condition: impl Fn(usize) -> bool) {
+    let began = Instant::now();
+    while !condition(descriptors()) {
+        assert!(began.elapsed() < Duration::from_secs(20));
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// Waits until the simulated server's state fulfils a condition.
@@ -246,46 +259,34 @@ async fn full_queue_blocks_quic_until_drained() {
 
 #[tokio::test]
 async fn faulty_udp_servers_are_skipped() {
-    let other_socket = Arc::new(std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
-    let altered = |server: SharedServer, change: fn(Vec<u8>) -> Vec<Vec<u8>>| -> Arc<Responder> {
-        Arc::new(move |bytes, _| {
-            server.lock().unwrap().respond(bytes).map(change).unwrap_or_default()
-        })
-    };
-    let from_other_socket: Arc<Responder> = Arc::new(move |bytes, from| {
-        let response = Server::new(ServerBehaviour::default()).respond(bytes).unwrap();
-        other_socket.send_to(&response, from).unwrap();
+    let other_socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let from_other_socket = udp(move |bytes, from| {
+        other_socket.send_to(&Server::default().respond(bytes).unwrap(), from).unwrap();
         vec![]
-    });
-    let redirect_addr = Arc::new(OnceLock::<SocketAddr>::new());
-    let redirector: Arc<Responder> = {
-        let redirect_addr = redirect_addr.clone();
-        Arc::new(move |bytes, _| {
-            let redirects_to = redirect_addr.get().copied();
-            let behaviour = ServerBehaviour { redirects_to, ..ServerBehaviour::default() };
-            Server::new(behaviour).respond(bytes).into_iter().collect()
+    })
+    .await;
+    let resized = |length: fn(usize) -> usize| {
+        let server = shared_server(ServerBehaviour::default());
+        udp(move |bytes, _| {
+            let Some(mut response) = server.lock().unwrap().respond(bytes) else { return vec![] };
+            response.resize(length(response.len()), 0);
+            vec![response]
         })
     };
-    let plain = || shared_server(ServerBehaviour::default());
     let stale = shared_server(ServerBehaviour { nonce_lifetime: 1, ..ServerBehaviour::default() });
-    let silent: Arc<Responder> = Arc::new(|_, _| vec![]);
-    let flood: Arc<Responder> = Arc::new(|_, _| vec![vec![0xff; 100]; 300]);
-    let redirecting_server = udp(redirector).await;
-    redirect_addr.set(redirecting_server).unwrap();
+    let redirector = shared_server(ServerBehaviour::default());
+    let redirecting_server = udp_of(&redirector).await;
+    redirector.lock().unwrap().behaviour.redirects_to = Some(redirecting_server);
     // No socket is open there, which the kernel reports.
     let closed_port = (Ipv4Addr::LOCALHOST, free_port()).into();
     let last = shared_server(ServerBehaviour::default());
     let servers = [
         closed_port,
-        udp(silent).await,
-        udp(from_other_socket).await,
-        udp(altered(plain(), |response| vec![response[..response.len() - 4].to_vec()])).await,
-        udp(altered(plain(), |mut response| {
-            response.resize(9000, 0);
-            vec![response]
-        }))
-        .await,
-        udp(flood).await,
+        udp(|_, _| vec![]).await,
+        from_other_socket,
+        resized(|length| length - 4).await,
+        resized(|_| 9000).await,
+        udp(|_, _| vec![vec![0xff; 100]; 300]).await,
         redirecting_server,
         udp_of(&stale).await,
     ];
@@ -295,22 +296,17 @@ async fn faulty_udp_servers_are_skipped() {
         config.retry = Duration::from_secs(60);
     })
     .await;
-    let count = |running: &TestWorker, outcome| running.metrics.count_lost(outcome);
     running.wait_for_state(|state| state.last == Some(TurnOutcome::StaleNonce)).await;
-    assert_eq!(count(&running, TurnOutcome::Timeout), 6);
-    assert_eq!(count(&running, TurnOutcome::Redirect), 1);
-    assert_eq!(count(&running, TurnOutcome::StaleNonce), 1);
+    assert_eq!(running.metrics.count_lost(TurnOutcome::Timeout), 6);
+    assert_eq!(running.metrics.count_lost(TurnOutcome::Redirect), 1);
+    assert_eq!(running.metrics.count_lost(TurnOutcome::StaleNonce), 1);
     for error in
         [TurnMessageError::WrongAddress, TurnMessageError::Malformed, TurnMessageError::Oversized]
     {
         assert!(running.metrics.count_bad(error) >= 1, "{error:?}");
     }
     // No socket of an abandoned server is left. The credentials file may be open for a moment.
-    let began = Instant::now();
-    while descriptors() != before {
-        assert!(began.elapsed() < Duration::from_secs(20));
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_for_descriptors(|open| open == before).await;
     running.stop().await;
     // If one of the servers is correct, it is found.
     let uris = [servers[1], servers[6], udp_of(&last).await].map(|at| format!("turn:{at}"));
@@ -334,10 +330,7 @@ async fn faulty_tcp_servers_are_distinguished() {
     })
     .await;
     let hangs_up = tcp(|stream| async move { drop(stream) }).await;
-    let silent = tcp(|mut stream| async move {
-        while matches!(stream.read(&mut [0; 100]).await, Ok(1..)) {}
-    })
-    .await;
+    let silent = tcp(ignore).await;
     let before = descriptors();
     let servers = [closed_port, garbage, endless, hangs_up, silent];
     let uris = servers.map(|at| format!("turn:{at}?transport=tcp"));
@@ -356,11 +349,7 @@ async fn faulty_tcp_servers_are_distinguished() {
     assert_eq!(running.metrics.count_lost(TurnOutcome::Timeout), 2);
     running.stop().await;
     // The test's own servers close their sockets when they notice.
-    let began = Instant::now();
-    while descriptors() > before {
-        assert!(began.elapsed() < Duration::from_secs(20));
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_for_descriptors(|open| open <= before).await;
 }
 
 #[tokio::test]
@@ -405,11 +394,8 @@ async fn unresolved_names_and_invalid_credentials_are_reported() {
 
 #[tokio::test]
 async fn shutdown_does_not_wait_for_the_server() {
-    let silent = udp(Arc::new(|_, _| vec![])).await;
-    let silent_tcp = tcp(|mut stream| async move {
-        while matches!(stream.read(&mut [0; 100]).await, Ok(1..)) {}
-    })
-    .await;
+    let silent = udp(|_, _| vec![]).await;
+    let silent_tcp = tcp(ignore).await;
     for uri in [format!("turn:{silent}"), format!("turn:{silent_tcp}?transport=tcp")] {
         let running = TestWorker::start(&[uri], SECRET, |config| {
             config.retransmit = vec![crate::human_duration::HumanDuration(Duration::from_secs(10))];

@@ -116,7 +116,7 @@ proptest! {
             prop_assert!(running <= config.max_tests);
             let verdict = scene.verdict();
             prop_assert!(verdict.confidence <= 100);
-            prop_assert_eq!(verdict.confidence == 0, verdict.state == ReachabilityState::Unknown);
+            prop_assert_eq!(verdict.confidence == 0, verdict.state == Unknown);
         }
     }
 }

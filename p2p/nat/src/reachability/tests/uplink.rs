@@ -21,9 +21,9 @@ fn open_ipv6_does_not_make_a_node_public() {
     scene.observed(&outside(1, 1), 1);
     scene.observed(&own_v6(), 2);
     scene.observed(&outside(1, 1), 3);
-    assert_eq!(scene.verdict().state, ReachabilityState::Cone);
+    assert_eq!(scene.verdict().state, Cone);
     scene.on_event(changed(Uplink { v4: None, ..HOME }, Family::V4));
-    assert_eq!(scene.verdict().state, ReachabilityState::Public, "IPv6 alone");
+    assert_eq!(scene.verdict().state, Public, "IPv6 alone");
 }
 
 #[test]

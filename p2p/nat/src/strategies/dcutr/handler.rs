@@ -7,15 +7,12 @@ use libp2p::{
     StreamProtocol,
     core::upgrade::ReadyUpgrade,
     swarm::{
-        ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol,
-        handler::{
-            ConnectionEvent, DialUpgradeError, FullyNegotiatedInbound, FullyNegotiatedOutbound,
-        },
+        ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol, handler::ConnectionEvent,
     },
 };
 use std::{
     io,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll},
     time::Duration,
 };
 use tokio::time::timeout;
@@ -44,7 +41,6 @@ pub struct Handler {
     start_requested: bool,
     outbound: Option<Exchange>,
     inbound: Option<Exchange>,
-    waker: Option<Waker>,
 }
 
 impl Handler {
@@ -56,7 +52,6 @@ impl Handler {
             start_requested: false,
             outbound: None,
             inbound: None,
-            waker: None,
         }
     }
 }
@@ -82,9 +77,6 @@ impl ConnectionHandler for Handler {
 
     fn on_behaviour_event(&mut self, _: StartSync) {
         self.start_requested = true;
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
     }
 
     fn poll(
@@ -105,7 +97,6 @@ impl ConnectionHandler for Handler {
                 return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(event));
             }
         }
-        self.waker = Some(cx.waker().clone());
         Poll::Pending
     }
 
@@ -114,24 +105,18 @@ impl ConnectionHandler for Handler {
         event: ConnectionEvent<'_, OptionalProtocol, ReadyUpgrade<StreamProtocol>>,
     ) {
         match event {
-            ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
-                protocol: mut stream,
-                ..
-            }) => {
-                let observed_addrs = self.observed_addrs.list();
-                let exchange = async move { wire::respond(&mut stream, &observed_addrs).await };
+            ConnectionEvent::FullyNegotiatedInbound(mut opened) => {
+                let addrs = self.observed_addrs.list();
+                let exchange = async move { wire::respond(&mut opened.protocol, &addrs).await };
                 self.inbound = Some(with_timeout(self.limit, exchange).boxed());
             }
-            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
-                protocol: mut stream,
-                ..
-            }) => {
-                let observed_addrs = self.observed_addrs.list();
-                let exchange = async move { wire::initiate(&mut stream, &observed_addrs).await };
+            ConnectionEvent::FullyNegotiatedOutbound(mut opened) => {
+                let addrs = self.observed_addrs.list();
+                let exchange = async move { wire::initiate(&mut opened.protocol, &addrs).await };
                 self.outbound = Some(with_timeout(self.limit, exchange).boxed());
             }
-            ConnectionEvent::DialUpgradeError(DialUpgradeError { error, .. }) => {
-                let error = io::Error::other(error.to_string());
+            ConnectionEvent::DialUpgradeError(failed) => {
+                let error = io::Error::other(failed.error.to_string());
                 self.outbound = Some(std::future::ready(Err(error)).boxed());
             }
             _ => {}

@@ -4,7 +4,8 @@ use crate::{
     Multiaddr,
     address::{ip_of, is_udp},
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use nsn_base::sync::lock;
+use std::sync::{Arc, Mutex};
 
 /// Maximum number of addresses offered for hole punching; 100 bytes each. A node has one per
 /// transport and network.
@@ -22,16 +23,11 @@ struct ObservedAddr {
 pub(crate) struct ObservedAddrs(Arc<Mutex<Vec<ObservedAddr>>>);
 
 impl ObservedAddrs {
-    fn lock(&self) -> MutexGuard<'_, Vec<ObservedAddr>> {
-        // Nothing panics while holding the lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds an address. Returns whether it is the first one with this IP address and transport.
     /// Further ports do not count, since a symmetric NAT uses a different one for each peer.
     pub(super) fn add(&self, addr: &Multiaddr, is_confirmed: bool) -> bool {
         let key = |addr: &Multiaddr| (ip_of(addr), is_udp(addr));
-        let mut addrs = self.lock();
+        let mut addrs = lock(&self.0);
         let is_new = !addrs.iter().any(|known| key(&known.addr) == key(addr));
         let was_confirmed = addrs.iter().any(|known| known.addr == *addr && known.is_confirmed);
         addrs.retain(|known| known.addr != *addr);
@@ -54,17 +50,17 @@ impl ObservedAddrs {
 
     /// Removes an address that is no longer reachable.
     pub(super) fn withdraw(&self, addr: &Multiaddr) {
-        self.lock().retain(|known| known.addr != *addr);
+        lock(&self.0).retain(|known| known.addr != *addr);
     }
 
     /// Removes unconfirmed addresses after a network change. Confirmed ones are checked by
     /// dial-backs.
     pub(super) fn clear_unconfirmed(&self) {
-        self.lock().retain(|known| known.is_confirmed);
+        lock(&self.0).retain(|known| known.is_confirmed);
     }
 
     pub(super) fn list(&self) -> Vec<Multiaddr> {
-        self.lock().iter().map(|known| known.addr.clone()).collect()
+        lock(&self.0).iter().map(|known| known.addr.clone()).collect()
     }
 }
 

@@ -1,28 +1,18 @@
 //! Tests of hole punching, without a network.
 
 use super::*;
-use crate::{identity::peer_id_of, test_support};
+use crate::test_support::{self, closed, dialled, id, opened, peer};
 use libp2p::{
     core::ConnectedPoint,
     multiaddr::Protocol,
     swarm::{
         DialError, DialFailure,
-        behaviour::{
-            ConnectionClosed, ConnectionEstablished, ExternalAddrConfirmed, ExternalAddrExpired,
-        },
+        behaviour::{ExternalAddrConfirmed, ExternalAddrExpired},
     },
 };
 use std::io;
 
 const TRIES: u8 = 3;
-
-fn peer(n: u8) -> PeerId {
-    peer_id_of(&[n; 32]).unwrap()
-}
-
-fn id(n: usize) -> ConnectionId {
-    ConnectionId::new_unchecked(n)
-}
 
 fn udp(n: u8) -> Multiaddr {
     format!("/ip4/8.8.8.{n}/udp/1/quic-v1").parse().unwrap()
@@ -40,9 +30,7 @@ fn inbound(relayed: bool) -> ConnectedPoint {
 
 /// An outbound connection through a relay.
 fn outbound() -> ConnectedPoint {
-    let (role_override, port_use) = (Endpoint::Dialer, PortUse::Reuse);
-    let address = tcp(9).with(Protocol::P2pCircuit);
-    ConnectedPoint::Dialer { address, role_override, port_use }
+    dialled(tcp(9).with(Protocol::P2pCircuit))
 }
 
 /// Event that the behaviour emits.
@@ -64,23 +52,11 @@ impl Scene {
     }
 
     fn opened(&mut self, n: usize, endpoint: &ConnectedPoint) {
-        self.0.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
-            peer_id: peer(1),
-            connection_id: id(n),
-            endpoint,
-            failed_addresses: &[],
-            other_established: 0,
-        }));
+        self.0.on_swarm_event(opened(id(n), peer(1), endpoint));
     }
 
     fn closed(&mut self, n: usize, endpoint: &ConnectedPoint) {
-        self.0.on_swarm_event(FromSwarm::ConnectionClosed(ConnectionClosed {
-            peer_id: peer(1),
-            connection_id: id(n),
-            endpoint,
-            cause: None,
-            remaining_established: 0,
-        }));
+        self.0.on_swarm_event(closed(id(n), peer(1), endpoint));
     }
 
     fn on_sync(&mut self, n: usize, is_initiator: bool, addresses: &[Multiaddr]) {
@@ -179,13 +155,7 @@ fn direct_connection_stops_hole_punching() {
     scene.0.add_observed_addr(&udp(9));
     scene.opened(1, &inbound(true));
     let dial = scene.complete_sync(1);
-    scene.0.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
-        peer_id: peer(1),
-        connection_id: dial,
-        endpoint: &inbound(false),
-        failed_addresses: &[],
-        other_established: 1,
-    }));
+    scene.0.on_swarm_event(opened(dial, peer(1), &inbound(false)));
     assert!(scene.0.dials.is_empty());
     scene.0.add_observed_addr(&tcp(9));
     assert_eq!(scene.events(), [], "it is connected directly");

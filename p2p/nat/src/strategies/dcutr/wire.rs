@@ -75,7 +75,7 @@ pub(super) async fn respond(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::delimited::tests::MockStream;
+    use crate::delimited::tests::with_input;
     use proptest::prelude::*;
     use prost::Message as _;
 
@@ -92,14 +92,13 @@ mod tests {
 
     #[tokio::test]
     async fn peers_exchange_observed_addresses() {
-        let mut stream = MockStream::with_input(connect(&[at(2)]));
+        let mut stream = with_input(connect(&[at(2)]));
         assert_eq!(initiate(&mut stream, &[at(1)]).await.unwrap(), [at(2)]);
-        assert_eq!(stream.written, [connect(&[at(1)]), SYNC_MESSAGE.to_vec()].concat());
+        assert_eq!(*stream.get_ref().writer(), [connect(&[at(1)]), SYNC_MESSAGE.to_vec()].concat());
 
-        let mut stream =
-            MockStream::with_input([connect(&[at(1)]), SYNC_MESSAGE.to_vec()].concat());
+        let mut stream = with_input([connect(&[at(1)]), SYNC_MESSAGE.to_vec()].concat());
         assert_eq!(respond(&mut stream, &[at(2)]).await.unwrap(), [at(1)]);
-        assert_eq!(stream.written, connect(&[at(2)]));
+        assert_eq!(*stream.get_ref().writer(), connect(&[at(2)]));
     }
 
     #[tokio::test]
@@ -108,12 +107,12 @@ mod tests {
         let circuit: Multiaddr = format!("{relay}/p2p-circuit").parse().unwrap();
         let mut message = HolePunch::connect(&[circuit, at(1)]);
         message.addresses.push(vec![0xff; 9]);
-        let mut stream = MockStream::with_input(message.encode_length_delimited_to_vec());
+        let mut stream = with_input(message.encode_length_delimited_to_vec());
         assert_eq!(initiate(&mut stream, &[]).await.unwrap(), [at(1)]);
 
-        assert!(initiate(&mut MockStream::with_input(SYNC_MESSAGE.to_vec()), &[]).await.is_err());
+        assert!(initiate(&mut with_input(SYNC_MESSAGE.to_vec()), &[]).await.is_err());
         let twice = connect(&[at(1)]).repeat(2);
-        assert!(respond(&mut MockStream::with_input(twice), &[]).await.is_err());
+        assert!(respond(&mut with_input(twice), &[]).await.is_err());
     }
 
     proptest! {
@@ -121,8 +120,8 @@ mod tests {
         fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
             runtime.block_on(async {
-                let _ = initiate(&mut MockStream::with_input(bytes.clone()), &[]).await;
-                let _ = respond(&mut MockStream::with_input(bytes), &[]).await;
+                let _ = initiate(&mut with_input(bytes.clone()), &[]).await;
+                let _ = respond(&mut with_input(bytes), &[]).await;
             });
         }
     }
