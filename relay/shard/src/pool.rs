@@ -126,6 +126,12 @@ pub enum DialError {
     },
 }
 
+impl From<transport::TlsError> for DialError {
+    fn from(error: transport::TlsError) -> Self {
+        Self::Tls(Arc::new(error))
+    }
+}
+
 impl DialError {
     /// The refusal, if the service closed the connection because it is busy; otherwise this error.
     ///
@@ -198,7 +204,9 @@ impl Pool {
         }
         let Source { peer, addrs, .. } = source;
         let windows = transport::Windows::SHARDS;
-        let dialled = dial(&self.endpoint, &self.identity, *peer, addrs, windows, &self.config)
+        let tls =
+            transport::client_config(&self.identity, *peer, windows, self.config.idle_timeout)?;
+        let dialled = dial(&self.endpoint, &tls, addrs, &self.config)
             .await
             .map_err(|mut errors| errors.pop().unwrap_or(DialError::NoAddress(*peer)));
         let failure = |error| DialFailure { at: Instant::now(), addrs: addrs.clone(), error };
@@ -237,16 +245,12 @@ pub(crate) async fn close(endpoint: &Endpoint) {
 ///
 /// # Errors
 /// The error of each address, in order of failure; empty if there is no address.
-pub(crate) async fn dial(
+pub async fn dial(
     endpoint: &Endpoint,
-    identity: &Keypair,
-    peer: PeerId,
+    tls: &quinn::ClientConfig,
     addrs: &[SocketAddr],
-    windows: transport::Windows,
     config: &PoolConfig,
 ) -> Result<Connection, Vec<DialError>> {
-    let tls = transport::client_config(identity, peer, windows, config.idle_timeout)
-        .map_err(|error| vec![DialError::Tls(Arc::new(error))])?;
     let within = config.connect_timeout;
     let attempt = |addr| {
         let connecting = endpoint.connect_with(tls.clone(), addr, transport::SERVER_NAME);

@@ -374,7 +374,9 @@ impl Prober {
     async fn connect(&self, peer: &Peer, windows: Windows) -> Result<Connection, AttemptFailure> {
         let Self { endpoint, config } = self;
         let identity = Keypair::generate_ed25519();
-        let dialled = pool::dial(endpoint, &identity, peer.id, &peer.addrs, windows, &config.pool);
+        let tls = transport::client_config(&identity, peer.id, windows, config.pool.idle_timeout)
+            .map_err(|error| not_connected(peer.id, vec![error.into()]))?;
+        let dialled = pool::dial(endpoint, &tls, &peer.addrs, &config.pool);
         dialled.await.map_err(|errors| not_connected(peer.id, errors))
     }
 }

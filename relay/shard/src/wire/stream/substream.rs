@@ -203,7 +203,7 @@ impl ClientStream {
         if self.left == 0 {
             let mut code = [0];
             self.io.read_exact(&mut code).await.map_err(broken)?;
-            if let [code @ 1..] = code {
+            if let [code @ 1..=u8::MAX] = code {
                 return Err(StreamError::Reset(code));
             }
             self.ended = true;
