@@ -12,8 +12,14 @@ const SPEEDS = [0.5, 0.75, 1, 1.25, 1.5, 2];
 /** Milliseconds without the pointer after which a frame hides its menus. */
 const IDLE = 2500;
 
-/** Milliseconds for which the pictures of other films wait for the film's first one. */
-const OTHERS_WAIT = 1000;
+/** Milliseconds for which the rest of the page waits for the film's first picture. */
+const PICTURE_WAIT = 1000;
+
+/** Milliseconds of waiting for data after which a smaller quality is chosen. */
+const SLOW = 1200;
+
+/** Rate of the connection in bit/s, until it is measured or was too slow. */
+const ASSUMED_RATE = 5e6;
 
 /** Removes the listeners of a page when another one takes its place. */
 let page = new AbortController();
@@ -78,6 +84,7 @@ function addMessages(video) {
     // The error of a stream has no address to ask.
     const onError = () => (video.src.startsWith('blob:') ? say('This browser cannot decode the film.') : void explain());
     video.addEventListener('error', onError);
+    video.addEventListener('emptied', () => say(''));
     if (video.error) onError();
 }
 
@@ -147,27 +154,62 @@ function addPosition(video) {
 }
 
 /**
- * Plays the playlist if the page names one and the browser can. Otherwise each language is a file of its own.
+ * Calls `onSlow` when a film that should play has waited for data too long.
+ * @param {HTMLVideoElement} video
+ * @param {() => void} onSlow
+ */
+function watchSpeed(video, onSlow) {
+    let waited = 0;
+    const timer = setInterval(() => {
+        // Short waits add up, and are forgotten at a tenth of that speed.
+        const isWaiting = !video.paused && video.readyState < video.HAVE_FUTURE_DATA;
+        waited = Math.max(0, waited + (isWaiting ? 100 : -10));
+        if (waited < SLOW) return;
+        clearInterval(timer);
+        onSlow();
+    }, 100);
+    page.signal.addEventListener('abort', () => clearInterval(timer));
+}
+
+/**
+ * Adds the choice of quality and language. A film begins with the file of its first quality, which gives the first
+ * picture sooner than a script can. It changes to the playlist if the viewer chooses a quality, or the file arrives
+ * too slowly. Until then each language is a file of its own.
  * @param {HTMLVideoElement} video
  */
 async function addSources(video) {
     const { playlist } = video.dataset;
     const sounds = document.querySelector('select[name=audio]');
     const sound = () => (sounds instanceof HTMLSelectElement ? sounds.value : '');
-    const open = async () => playlist && (await import('./stream.js')).openStream(video, playlist, sound(), say);
-    const stream = await open().catch(() => undefined);
-    if (stream) {
-        menu('quality', stream.qualities.length > 1 ? ['Automatic', ...stream.qualities] : [], 0, (index) => stream.setQuality(index - 1));
-        // Fragments may be a little later than the file.
-        for (const track of video.querySelectorAll('track')) track.src = track.src.replace(/(\/subtitles\.[^.]+)\.vtt$/, '$1.hls.vtt');
-    }
+    /** Plays the playlist anew; set once it plays. @type {(() => unknown) | undefined} */
+    let reopen;
     sounds?.addEventListener('change', () => {
-        if (stream) return stream.setSound(sound());
+        if (reopen) return reopen();
         const { currentTime, paused } = video;
         video.src = video.src.replace(/([0-9a-f]{64})(\.\w+|\/audio\.[\w.-]+)$/, `$1/audio.${sound()}.mp4`);
         video.addEventListener('loadedmetadata', () => (video.currentTime = currentTime), { once: true });
         if (!paused) video.play().catch(() => undefined);
     });
+    if (!playlist) return;
+    const isOlder = video.preload === 'none';
+    if (!isOlder) await firstPicture(video);
+    const stream = await import('./stream.js').then((it) => it.readStream(video, playlist, say)).catch(() => undefined);
+    if (!stream) return;
+    let quality = -1;
+    /** @param {number} rate */
+    const open = (rate) => {
+        // Fragments may be a little later than the file.
+        if (!reopen) for (const track of video.querySelectorAll('track')) track.src = track.src.replace(/(\/subtitles\.[^.]+)\.vtt$/, '$1.hls.vtt');
+        reopen = () => open(ASSUMED_RATE);
+        stream.open(quality, sound(), rate).catch(() => say('The film does not arrive. Reload the page to go on.'));
+    };
+    menu('quality', stream.qualities.length > 1 ? ['Automatic', ...stream.qualities] : [], 0, (index) => {
+        quality = index - 1;
+        open(ASSUMED_RATE);
+    });
+    // The browser may play another quality than the first.
+    if (isOlder || video.error) open(ASSUMED_RATE);
+    else watchSpeed(video, () => reopen ?? open(0));
 }
 
 /** @param {HTMLVideoElement} video */
@@ -199,23 +241,24 @@ function addCopyButtons() {
 }
 
 /**
- * Loads the pictures of other films when this one has its first picture, since they would delay it.
+ * Resolves when the film has its first picture, or should have. What else the page loads would delay it.
  * @param {HTMLVideoElement | null} video
  */
-function showOthersAfter(video) {
-    const others = document.querySelector('.watch .films');
-    const show = () => others?.classList.add('shown');
-    if (!video || video.readyState >= video.HAVE_CURRENT_DATA) return show();
-    video.addEventListener('loadeddata', show);
-    setTimeout(show, OTHERS_WAIT);
-}
+const firstPicture = (video) =>
+    new Promise((resolve) => {
+        if (!video || video.readyState >= video.HAVE_CURRENT_DATA) return resolve(undefined);
+        video.addEventListener('loadeddata', resolve);
+        setTimeout(resolve, PICTURE_WAIT);
+    });
 
 /** @param {boolean} isChosen Whether the viewer has clicked on this film. */
 async function addPlayer(isChosen) {
     addCopyButtons();
     const video = document.querySelector('video');
-    showOthersAfter(video);
+    const others = document.querySelector('.watch .films');
+    void firstPicture(video).then(() => others?.classList.add('shown'));
     if (!video) return;
+    if (video.dataset.live) return (await import('./live.js')).follow(video, page.signal);
     addMessages(video);
     addKeys(video);
     if (isEmbedded) {
@@ -226,7 +269,7 @@ async function addPlayer(isChosen) {
         video.tabIndex = 0;
         video.focus({ preventScroll: true, focusVisible: false });
     }
-    await addSources(video);
+    void addSources(video);
     addSubtitles(video);
     addPosition(video);
     // A browser that refuses shows its button.
@@ -246,6 +289,7 @@ async function openFilm(address) {
     page = new AbortController();
     const before = document.querySelector('video');
     before?.removeAttribute('src');
+    before?.replaceChildren();
     before?.load();
     history.pushState(null, '', address);
     shown = location.pathname;

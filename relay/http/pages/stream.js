@@ -1,15 +1,13 @@
 /**
  * Plays the playlist of a film with Media Source Extensions, in the quality that the connection allows.
- * It knows the playlists of `content publish` only: fragmented MP4 in byte ranges. That keeps it small enough
- * to load before the first picture.
+ * It knows the playlists of `content publish` only: fragmented MP4 in byte ranges.
  */
 
 /** Seconds that are loaded ahead. */
 const AHEAD = 30;
 
-/** Part of the measured rate that a quality may need, and the rate in bit/s until one is measured. */
+/** Part of the measured rate that a quality may need. */
 const SHARE = 0.7;
-const FIRST_RATE = 5e6;
 
 /** Milliseconds after which a segment that arrives too slowly is given up. */
 const PATIENCE = 1500;
@@ -25,6 +23,7 @@ const ATTEMPTS = 6;
  * @typedef {Bytes & { start: number, end: number }} Segment
  * @typedef {{ index: Bytes, segments: Segment[] }} List
  * @typedef {{ url: string, type: string, rate: number, label: string, list?: Promise<List> | undefined }} Rendition
+ * @typedef {(rate: number) => Rendition} Choice
  */
 
 /** @param {string} line @param {string} name */
@@ -42,19 +41,9 @@ async function get(url, options) {
 
 /** @param {Bytes} bytes @param {AbortSignal} signal */
 function load({ url, range }, signal) {
-    const [began, response] = [performance.now(), get(url, { headers: { range }, signal, cache: 'no-store' })];
+    const response = get(url, { headers: { range }, signal, cache: 'no-store' });
     response.catch(() => undefined);
-    return { began, response };
-}
-
-/**
- * Requests the beginning of a list while the media source opens, which waits for the page's first layout.
- * @typedef {ReturnType<typeof loadEarly>} Early
- * @param {List | undefined} list
- */
-function loadEarly(list) {
-    const [loading, first] = [new AbortController(), list ? [list.index, ...list.segments.slice(0, 1)] : []];
-    return { loading, responses: new Map(first.map((bytes) => [bytes, load(bytes, loading.signal)])) };
+    return response;
 }
 
 /** @param {Rendition} rendition @returns {Promise<List>} */
@@ -93,26 +82,23 @@ class Feed {
     /** The rendition whose index the buffer has. @type {Rendition | undefined} */
     current;
     isComplete = false;
-    mustClear = false;
-    rate = FIRST_RATE;
+    loading = new AbortController();
 
     /**
      * @param {HTMLVideoElement} video
      * @param {SourceBuffer} buffer
-     * @param {(rate: number) => Rendition} choose
-     * @param {Early} early
+     * @param {Choice} choose
+     * @param {number} rate Of the connection in bit/s, until it is measured.
      */
-    constructor(video, buffer, choose, early) {
+    constructor(video, buffer, choose, rate) {
         this.video = video;
         this.buffer = buffer;
         this.choose = choose;
-        this.early = early.responses;
-        this.loading = early.loading;
+        this.rate = rate;
     }
 
-    /** Goes on at the present time. @param {boolean} mustClear Whether what is loaded is of another choice. */
-    restart(mustClear) {
-        this.mustClear ||= mustClear;
+    /** Goes on at the present time. */
+    restart() {
         this.isComplete = false;
         this.loading.abort();
     }
@@ -142,10 +128,6 @@ class Feed {
     /** Loads the next segment. Returns false if none is needed now. @param {AbortSignal} signal */
     async step(signal) {
         const { video, buffer } = this;
-        if (this.mustClear) {
-            this.mustClear = false;
-            await this.update(() => buffer.remove(0, Infinity));
-        }
         const [rendition, now] = [this.choose(this.rate), video.currentTime];
         const { index, segments } = await listOf(rendition);
         signal.throwIfAborted();
@@ -156,13 +138,11 @@ class Feed {
         // Until the film is started, its first picture is enough.
         const ahead = video.paused && video.played.length === 0 ? 1 : AHEAD;
         if (!segment || (this.offset !== undefined && until + this.offset > now + ahead)) return false;
-        const early = this.early;
-        this.early = new Map();
-        const { began, response } = early.get(segment) ?? load(segment, signal);
+        const [began, response] = [performance.now(), load(segment, signal)];
         if (rendition !== this.current) {
             // WebKitGTK lacks this, and takes the new index without it.
             if (this.current && this.current.type !== rendition.type && 'changeType' in buffer) buffer.changeType(rendition.type);
-            await this.append((early.get(index) ?? load(index, signal)).response);
+            await this.append(load(index, signal));
             this.current = rendition;
         }
         /** @param {number} length */
@@ -172,7 +152,7 @@ class Feed {
             if (performance.now() < began + PATIENCE || rate >= rendition.rate || this.choose(rate) === rendition) return;
             // The segment arrives more slowly than it plays, and a smaller quality may be chosen.
             this.rate = rate;
-            this.restart(false);
+            this.restart();
             signal.throwIfAborted();
         });
         // A slower connection counts at once, a faster one by half.
@@ -205,19 +185,18 @@ class Feed {
                 pause = 1000 * Math.min(Math.max(failures, 1), ATTEMPTS);
             }
             if (pause > 0 && !signal.aborted) await once(AbortSignal.any([signal, AbortSignal.timeout(pause)]), 'abort');
-            if (signal.aborted) [this.loading, this.until, this.early] = [new AbortController(), undefined, new Map()];
+            if (signal.aborted) [this.loading, this.until] = [new AbortController(), undefined];
         }
     }
 }
 
 /**
- * Plays the playlist at `address`. Fails before it changes the player if the browser cannot play it.
+ * Reads the playlist at `address`. Fails if the browser cannot play it.
  * @param {HTMLVideoElement} video
  * @param {string} address
- * @param {string} language Label of the sound track to begin with.
  * @param {(text: string) => void} say Shows why the film does not play.
  */
-export async function openStream(video, address, language, say) {
+export async function readStream(video, address, say) {
     if (!('any' in AbortSignal)) throw new Error('this browser is too old');
     const response = await get(address);
     const text = await response.text();
@@ -245,19 +224,48 @@ export async function openStream(video, address, language, say) {
     if (!lowest || otherCodecs.length > 0 || (firstSound && !MediaSource.isTypeSupported(firstSound.type))) {
         throw new Error('this browser does not play the playlist');
     }
-    let fixed = -1;
-    /** @type {((rate: number) => Rendition)[]} */
-    const choices = [(rate) => qualities[fixed] ?? qualities.find((it) => it.rate < rate * SHARE) ?? lowest];
-    if (firstSound) choices.push(() => sounds.find(({ label }) => label === language) ?? firstSound);
-    const lists = await Promise.all(choices.map((choose) => listOf(choose(FIRST_RATE))));
-    const [[list], early] = [lists, lists.map(loadEarly)];
+    // What is before this time was cut off, but decoders need it.
+    const start = Number(attribute(/^#EXT-X-START.*/m.exec(text)?.[0] ?? '', 'TIME-OFFSET'));
+    return {
+        qualities: qualities.map(({ label }) => label),
+        /**
+         * Plays the playlist from the player's present time on. Each choice gets a new media source, since
+         * WebKitGTK sometimes stops if the buffer of a playing film is cleared.
+         * @param {number} quality Index in `qualities`; -1 leaves the choice to the connection.
+         * @param {string} language Label of the sound track.
+         * @param {number} rate Of the connection in bit/s, until it is measured.
+         */
+        open(quality, language, rate) {
+            /** @type {Choice[]} */
+            const choices = [(rate) => qualities[quality] ?? qualities.find((it) => it.rate < rate * SHARE) ?? lowest];
+            if (firstSound) choices.push(() => sounds.find(({ label }) => label === language) ?? firstSound);
+            return play(video, choices, start, rate, say);
+        },
+    };
+}
 
+/** Time at which the next media source begins, while a player loads its first picture. @type {WeakMap<HTMLVideoElement, number>} */
+const pending = new WeakMap();
+
+/**
+ * Gives the player a media source with a buffer for each choice.
+ * @param {HTMLVideoElement} video
+ * @param {Choice[]} choices
+ * @param {number} start Earliest time to begin at.
+ * @param {number} rate
+ * @param {(text: string) => void} say
+ */
+async function play(video, choices, start, rate, say) {
+    const [list] = await Promise.all(choices.map((choose) => listOf(choose(rate))));
     const [source, wasPlaying] = [new MediaSource(), !video.paused];
+    pending.set(video, Math.max(pending.get(video) ?? video.currentTime, start));
+    URL.revokeObjectURL(video.src);
     video.src = URL.createObjectURL(source);
     video.preload = 'auto';
+    if (wasPlaying) video.play().catch(() => undefined);
     await once(source, 'sourceopen');
     source.duration = list?.segments.at(-1)?.end ?? 0;
-    const feeds = choices.map((choose, at) => new Feed(video, source.addSourceBuffer(choose(FIRST_RATE).type), choose, early[at] ?? loadEarly(undefined)));
+    const feeds = choices.map((choose) => new Feed(video, source.addSourceBuffer(choose(rate).type), choose, rate));
     let inGapSince = Infinity;
     const onStep = () => {
         const now = video.currentTime;
@@ -270,28 +278,12 @@ export async function openStream(video, address, language, say) {
         if (isInGap && performance.now() > inGapSince + GAP_WAIT) video.currentTime = next.start + 0.001;
     };
     for (const feed of feeds) void feed.run(source, onStep, say);
-    video.addEventListener('seeking', () => feeds.forEach((feed) => feed.restart(false)));
-    // What is before this time was cut off, but decoders need it.
-    const start = Number(attribute(/^#EXT-X-START.*/m.exec(text)?.[0] ?? '', 'TIME-OFFSET'));
-    if (start > 0) video.addEventListener('loadeddata', () => (video.currentTime = start), { once: true });
-    if (wasPlaying) video.play().catch(() => undefined);
-    /** @param {Feed | undefined} feed */
-    const change = (feed) => {
-        feed?.restart(true);
-        // Decoders drop what they have at a jump.
-        video.currentTime += 0.001;
-    };
-    return {
-        qualities: qualities.map(({ label }) => label),
-        /** @param {number} index Of `qualities`; -1 leaves the choice to the connection. */
-        setQuality(index) {
-            fixed = index;
-            if (index >= 0) change(feeds[0]);
-        },
-        /** @param {string} label */
-        setSound(label) {
-            language = label;
-            change(feeds[1]);
-        },
-    };
+    const closed = new AbortController();
+    source.addEventListener('sourceclose', () => closed.abort());
+    video.addEventListener('seeking', () => feeds.forEach((feed) => feed.restart()), { signal: closed.signal });
+    // WebKitGTK never ends a jump in a stream that has no picture yet.
+    await once(video, 'loadeddata');
+    const time = pending.get(video);
+    pending.delete(video);
+    if (time) video.currentTime = time;
 }

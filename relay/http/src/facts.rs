@@ -58,10 +58,10 @@ pub(crate) struct Facts {
     pub(crate) len: u64,
     /// Address of its playlist, if it has one.
     pub(crate) playlist: Option<String>,
-    /// Whether a script should play the playlist: it has several qualities, or its files start late.
-    pub(crate) is_streamed: bool,
-    /// The playlists that the script most likely reads next: of two qualities, and of the first sound.
-    pub(crate) first_lists: Vec<String>,
+    /// Whether the playlist has several qualities, so that a script can change from the file to it.
+    pub(crate) has_qualities: bool,
+    /// Whether a script should play the playlist from the start, since the files of an older film start late.
+    pub(crate) is_older: bool,
     pub(crate) poster: Option<String>,
     /// Its sound tracks, if it has several: each as a whole film.
     pub(crate) sounds: Vec<Track>,
@@ -115,16 +115,13 @@ impl Facts {
         self.poster =
             names.iter().find(|it| it.starts_with("poster.")).map(|name| format!("{id}/{name}"));
         self.playlist = names.contains(&PLAYLIST).then(|| format!("{id}/{PLAYLIST}"));
-        let (qualities, sounds) = (tracks("quality.", ".m3u8"), tracks("audio.", ".m3u8"));
-        self.is_streamed = self.playlist.is_some() && qualities.len() > 1;
-        let first = qualities.into_iter().take(2).chain(sounds.into_iter().take(1));
-        self.first_lists = first.map(|list| list.address).collect();
+        self.has_qualities = tracks("quality.", ".m3u8").len() > 1;
     }
 
     /// Follows the playlist of an older film to its subtitles, and to the file of its best quality.
     async fn add_playlist(&mut self, reading: &Reading, id: ContentId) -> Result<(), ReadError> {
         let text = read_playlist(reading, id).await?;
-        (self.playlist, self.is_streamed) = (Some(self.file.clone()), true);
+        (self.playlist, self.is_older) = (Some(self.file.clone()), true);
         let (mut best, mut bandwidth) = ((0, text.clone()), 0);
         let named = text.lines().filter_map(|line| {
             if let Some(rate) = attribute(line, "BANDWIDTH") {

@@ -47,7 +47,7 @@ pub(super) fn page(
             grid(site, &more.iter().collect::<Vec<_>>(), "films")
         );
     }
-    let head = links::head(site, card) + &preload_stream(site, card);
+    let head = links::head(site, card);
     site.page(&Parts { title: card.title(), search: "", head, class: "watch", main })
 }
 
@@ -65,13 +65,7 @@ pub(super) fn embedded(
 {choices}</div>
 "#
     );
-    site.frame(&Parts {
-        title: card.title(),
-        search: "",
-        head: preload_stream(site, card),
-        class: "embed",
-        main,
-    })
+    site.frame(&Parts { title: card.title(), class: "embed", main, ..Parts::default() })
 }
 
 /// Says why there is no player.
@@ -115,21 +109,6 @@ pub(super) fn missing(
     with_status(status, if is_embedded { site.frame(&parts) } else { site.page(&parts) })
 }
 
-/// Loads the playlists and their script before the player asks for them, which saves two round trips.
-fn preload_stream(site: &Site<'_>, card: &Card) -> String {
-    let (root, facts) = (&site.root, &card.facts);
-    let Some(playlist) = facts.playlist.as_ref().filter(|_| facts.is_streamed) else {
-        return String::new();
-    };
-    let preload = |list| {
-        format!(
-            "<link rel=\"preload\" href=\"{root}v1/content/{list}\" as=\"fetch\" crossorigin>\n"
-        )
-    };
-    let lists: String = std::iter::once(playlist).chain(&facts.first_lists).map(preload).collect();
-    format!("<link rel=\"modulepreload\" href=\"{root}web/stream.js\">\n{lists}")
-}
-
 /// The sound track for a language, or else the first.
 fn chosen<'a>(facts: &'a Facts, audio: Option<&str>) -> Option<&'a Track> {
     let wanted =
@@ -155,11 +134,12 @@ fn stage(site: &Site<'_>, card: &Card, audio: Option<&str>, preload: &str) -> St
             let poster = card.image().or_else(|| (card.kind == Kind::Sound).then(|| card.cover()));
             let poster =
                 poster.map(|it| format!(" poster=\"{}{it}\"", site.root)).unwrap_or_default();
-            // The script opens the playlist instead, so the file must not load before it.
-            let loading = match facts.playlist.as_ref().filter(|_| facts.is_streamed) {
-                Some(playlist) => format!(r#"preload="none" data-playlist="{contents}{playlist}""#),
-                None => format!(r#"preload="{preload}""#),
-            };
+            // The script opens an older film's playlist at once, so the file must not load before it.
+            let preload = if facts.is_older { "none" } else { preload };
+            let playlist =
+                facts.playlist.as_ref().filter(|_| facts.has_qualities || facts.is_older);
+            let playlist = playlist.map(|it| format!(r#" data-playlist="{contents}{it}""#));
+            let loading = format!(r#"preload="{preload}"{}"#, playlist.unwrap_or_default());
             let tracks: String =
                 facts.subtitles.iter().map(|it| subtitle_track(&contents, it)).collect();
             let codecs = facts.probe.uncommon.iter().map(|codec| {

@@ -148,13 +148,16 @@ for (const name of browsers()) {
             await open('');
             await browser.click(link('Late sound'));
             await state('the best quality', ({ height, time }) => height === 360 && time > 1);
+            await until('pictures of other films', () => browser.run(() => document.querySelector('.films img').checkVisibility()));
             await choose('quality', '90p');
             await choose('subtitles', 'Deutsch');
-            await state('the small quality', ({ height, cue }) => height === 90 && cue === CUE);
+            await state('the small quality', ({ height, cue, time }) => height === 90 && cue === CUE && time > 1);
             await browser.run(() => void (document.querySelector('video').currentTime = 10.5));
             await until('the end', () => browser.run(() => document.querySelector('video').ended));
             await browser.click(link('Train'));
             await state('the converted film', ({ height, cue }) => height === 480 && cue === CUE);
+            await choose('quality', '480p');
+            await state('the playlist', ({ source, cue }) => source.startsWith('blob:') && cue === CUE);
             await choose('audio', 'Français');
             const isLoaded = () => performance.getEntriesByType('resource').some(({ name }) => name.endsWith('audio.fr.m3u8'));
             await until('the other language', () => browser.run(isLoaded));

@@ -1,7 +1,6 @@
 /**
  * Time from opening a page until Chromium has the first picture: the watch page of the node in `NSN_NODE`, beside
- * nginx with a plain `<video>` and the same file. Fails if the watch page takes 10 % and 50 ms longer. A film with two
- * qualities may take 100 ms longer: its script can open a media source only after the page's first layout.
+ * nginx with a plain `<video>` and the same file. Fails if the watch page takes 10 % and 50 ms longer.
  */
 /* global addEventListener, window */
 import { spawn } from 'node:child_process';
@@ -51,8 +50,8 @@ try {
     }
     const medians = times.map((all) => Math.round(all.toSorted((one, other) => one - other)[LOADS / 2]));
     Object.keys(pages).forEach((name, at) => console.log(`first picture, ${name}: ${medians[at]} ms`));
-    const [plain, single, streamed] = medians;
-    if (single > Math.max(plain * 1.1, plain + 50) || streamed > Math.max(plain * 1.1, plain + 100)) process.exitCode = 1;
+    const [plain, ...ours] = medians;
+    if (Math.max(...ours) > Math.max(plain * 1.1, plain + 50)) process.exitCode = 1;
 } finally {
     await browser.close();
     node.kill();
