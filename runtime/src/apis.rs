@@ -13,7 +13,7 @@ use pallet_audits::reporter::sr25519::{
     AuthorityId as ReporterId, AuthoritySignature as ReporterSignature,
 };
 use pallet_audits_runtime_api::{Duty, Report};
-use pallet_catalogue_runtime_api::{Content, ContentId, Earnings, StorageNode, Summary};
+use pallet_catalogue_runtime_api::{Channel, Content, ContentId, Earnings, StorageNode, Summary};
 use pallet_reputation_runtime_api::{OverlayKey, PeerChange, PeerEarned, PeerScore, Scores};
 use pallet_transaction_payment::{FeeDetails, RuntimeDispatchInfo};
 use pallet_validators::KeyOwnerProofs;
@@ -285,6 +285,12 @@ impl_runtime_apis! {
 
         fn storage_nodes(after: Option<u32>, limit: u32) -> Vec<StorageNode<AccountId>> {
             Catalogue::storage_nodes(after, limit)
+        }
+    }
+
+    impl pallet_catalogue_runtime_api::ChannelApi<Block, AccountId> for Runtime {
+        fn channel(account: AccountId) -> Option<Channel> {
+            Catalogue::channel(&account)
         }
     }
 

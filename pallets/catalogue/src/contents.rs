@@ -23,6 +23,11 @@ pub(crate) fn number_of_key(key: [u8; 4]) -> u32 {
     !u32::from_be_bytes(key)
 }
 
+/// Whether `text` is UTF-8 without control characters.
+pub(crate) fn is_line(text: &[u8]) -> bool {
+    core::str::from_utf8(text).is_ok_and(|text| !text.chars().any(char::is_control))
+}
+
 impl<T: Config> Pallet<T> {
     /// Registers a content, see [`Call::publish`](crate::Call::publish).
     pub(crate) fn register_content(
@@ -39,8 +44,7 @@ impl<T: Config> Pallet<T> {
         ensure!((1..=MAX_WEEKS).contains(&weeks), Error::<T>::BadTime);
         let is_printable = media_type.iter().all(|byte| (b' '..=b'~').contains(byte));
         ensure!(is_printable, Error::<T>::BadMediaType);
-        let text = core::str::from_utf8(&title).map_err(|_| Error::<T>::BadTitle)?;
-        ensure!(!text.chars().any(char::is_control), Error::<T>::BadTitle);
+        ensure!(is_line(&title), Error::<T>::BadTitle);
 
         let (terms, now) = (Settings::<T>::get(), Self::now());
         let week = terms.week_of(now);

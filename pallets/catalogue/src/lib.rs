@@ -9,7 +9,8 @@
 //! - **Rent.** The rent of a week is shared by room times delivered audit windows. A storage node collects it with [`Call::claim_rent`].
 //! - **Audits.** The pallet learns from `pallet-audits` whether a storage node has delivered its
 //!   contents, and pauses it from [`FAILED_WINDOWS`] failures in a row until it delivers a window.
-//! - **Deposits.** Contents and storage nodes cost a deposit, which is returned when the storage is
+//! - **Channels.** An account may have a name, a picture and a key for live streams ([`Call::set_channel`]).
+//! - **Deposits.** Contents, channels and storage nodes cost a deposit, which is returned when the storage is
 //!   free again. Deposits and rent are burned, and minted when they are paid out, so that a
 //!   publication changes few storage entries. [`Totals::reserve`] limits what can be minted.
 //! - **Removal.** `on_idle` removes contents four weeks after their end, so that storage nodes and
@@ -23,6 +24,7 @@
 //! | `totals` | bytes, rent and units over all contents and storage nodes |
 //! | `room` | the room that copies can use |
 //! | `contents` | calls about contents |
+//! | `channels` | calls about channels |
 //! | `nodes` | calls about storage nodes, results of audits, and withdrawn bindings |
 //! | `payments` | rent and deposits |
 //! | `retention` | removal of contents that ended |
@@ -37,6 +39,7 @@ extern crate alloc;
 
 #[cfg(feature = "runtime-benchmarks")]
 mod benchmarking;
+mod channels;
 mod contents;
 pub mod migrations;
 mod nodes;
@@ -59,10 +62,10 @@ mod tests;
 pub use benchmarking::BenchmarkHelper;
 pub use nodes::FAILED_WINDOWS;
 pub use pallet::*;
-pub use pallet_catalogue_runtime_api::{ContentId, State};
+pub use pallet_catalogue_runtime_api::{ContentId, Profile, State};
 pub use room::Classes;
 pub use totals::{Change, Totals};
-pub use types::{Balance, Cause, Income, Node, Registration, Sweep, Terms};
+pub use types::{Balance, Cause, ChannelRecord, Income, Node, Registration, Sweep, Terms};
 pub use weights::WeightInfo;
 
 // Needed by the code that the macros generate. Our own code is in the other modules, except for
@@ -82,8 +85,8 @@ pub mod pallet {
     use sp_runtime::Percent;
 
     use super::{
-        Balance, Cause, Classes, ContentId, Income, Node, Registration, Sweep, Terms, Totals,
-        WeightInfo,
+        Balance, Cause, ChannelRecord, Classes, ContentId, Income, Node, Profile, Registration,
+        Sweep, Terms, Totals, WeightInfo,
     };
 
     const STORAGE_VERSION: StorageVersion = StorageVersion::new(2);
@@ -182,6 +185,10 @@ pub mod pallet {
     /// Progress of the weekly removal of contents that ended.
     #[pallet::storage]
     pub type Sweeping<T: Config> = StorageValue<_, Sweep>;
+
+    /// Channels. Their changes have no events, since released commands cannot decode new ones.
+    #[pallet::storage]
+    pub type Channels<T: Config> = StorageMap<_, Blake2_128Concat, T::AccountId, ChannelRecord>;
 
     /// Times of a chain, fixed at genesis.
     #[pallet::genesis_config]
@@ -344,6 +351,12 @@ pub mod pallet {
         /// There is no rent to claim yet, and the deposit is returned only some time after the
         /// storage node was retired.
         NothingToClaim,
+        /// The account has no channel.
+        NoChannel,
+        /// The channel is barred, and can be neither changed nor deleted.
+        ChannelBarred,
+        /// The name is empty, longer than 64 bytes, not UTF-8, or has control characters.
+        BadName,
     }
 
     #[pallet::call]
@@ -463,6 +476,37 @@ pub mod pallet {
         pub fn claim_rent(origin: OriginFor<T>, key: OverlayKey) -> DispatchResult {
             let account = ensure_signed(origin)?;
             Self::pay_node(account, key)
+        }
+
+        /// Creates or changes the channel of the calling account, or deletes it with `None`. A channel holds
+        /// the deposit of a content.
+        ///
+        /// # Errors
+        /// If the name is invalid, the channel is barred, or the account cannot pay.
+        #[pallet::call_index(8)]
+        // It reads and writes a part of what `publish` does, with a smaller entry.
+        #[pallet::weight(T::WeightInfo::publish())]
+        pub fn set_channel(origin: OriginFor<T>, profile: Option<Profile>) -> DispatchResult {
+            let account = ensure_signed(origin)?;
+            Self::change_channel(&account, profile)
+        }
+
+        /// Bars a channel, so that no node carries its streams, or allows it again.
+        ///
+        /// # Errors
+        /// If the origin is not allowed, or the account has no channel.
+        #[pallet::call_index(9)]
+        // It reads and writes a part of what `take_down` does, with a smaller entry.
+        #[pallet::weight(T::WeightInfo::take_down())]
+        pub fn bar_channel(
+            origin: OriginFor<T>,
+            account: T::AccountId,
+            barred: bool,
+        ) -> DispatchResult {
+            T::AdminOrigin::ensure_origin(origin)?;
+            let channel = Channels::<T>::get(&account).ok_or(Error::<T>::NoChannel)?;
+            Channels::<T>::insert(account, ChannelRecord { barred, ..channel });
+            Ok(())
         }
     }
 

@@ -8,8 +8,8 @@ use pallet_reputation::Bindings;
 use sp_runtime::DispatchError;
 
 use crate::{
-    Classes, Config, Contents, Earned, Ledger, NumberOf, Pallet, RoomOf, Sizes, StorageNodes,
-    Unseeded,
+    Channels, Classes, Config, Contents, Earned, Ledger, NumberOf, Pallet, RoomOf, Sizes,
+    StorageNodes, Unseeded,
     contents::{content_key, number_of_key},
     nodes::node_key,
     totals::Totals,
@@ -28,6 +28,7 @@ impl<T: Config> Pallet<T> {
         let owed_to_nodes = Self::check_nodes(&totals)?;
         let owed = content_deposits
             .saturating_add(owed_to_nodes)
+            .saturating_add(Channels::<T>::iter_values().map(|channel| channel.deposit).sum())
             .saturating_add(totals.carry)
             .saturating_add(Self::check_future_rent(&totals)?);
         ensure!(totals.reserve == owed, "the reserve is not what is owed");

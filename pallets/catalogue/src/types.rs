@@ -75,6 +75,21 @@ impl<AccountId> Registration<AccountId> {
     }
 }
 
+/// The channel of an account.
+#[derive(Clone, Debug, Decode, Encode, Eq, MaxEncodedLen, PartialEq, TypeInfo)]
+pub struct ChannelRecord {
+    /// Name.
+    pub name: BoundedVec<u8, ConstU32<MAX_TITLE>>,
+    /// A published picture.
+    pub picture: Option<ContentId>,
+    /// Public Ed25519 key that signs its live streams.
+    pub live_key: Option<[u8; 32]>,
+    /// Whether nodes must not carry it. Its account can neither change nor delete it then.
+    pub barred: bool,
+    /// Amount that the account paid for this entry in the state.
+    pub deposit: Balance,
+}
+
 /// A storage node, or a former one.
 #[derive(Clone, Copy, Debug, Decode, Encode, Eq, MaxEncodedLen, PartialEq, TypeInfo)]
 pub struct Node {

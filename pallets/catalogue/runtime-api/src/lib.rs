@@ -178,7 +178,36 @@ pub struct Earnings {
     pub failed: u8,
 }
 
+/// What an account says about its channel.
+#[derive(Clone, Debug, Decode, DecodeWithMemTracking, Encode, Eq, PartialEq, TypeInfo)]
+pub struct Profile {
+    /// Name, 1 to [`MAX_TITLE`] bytes of UTF-8 without control characters. It need not be unique.
+    pub name: Vec<u8>,
+    /// A published picture.
+    pub picture: Option<ContentId>,
+    /// Public Ed25519 key that signs the channel's live streams.
+    pub live_key: Option<[u8; 32]>,
+}
+
+/// The channel of an account.
+#[derive(Clone, Debug, Decode, DecodeWithMemTracking, Encode, Eq, PartialEq, TypeInfo)]
+pub struct Channel {
+    /// What its account has set.
+    pub profile: Profile,
+    /// Whether nodes must not carry it.
+    pub barred: bool,
+}
+
 sp_api::decl_runtime_apis! {
+    /// Channels in the state of a block, since `spec_version` 5.
+    pub trait ChannelApi<AccountId>
+    where
+        AccountId: Codec,
+    {
+        /// The channel of `account`, if it has one.
+        fn channel(account: AccountId) -> Option<Channel>;
+    }
+
     /// What storage nodes earn, in the state of a block. Not part of [`CatalogueApi`], since released
     /// nodes accept only version 1 of that.
     pub trait StorageApi {

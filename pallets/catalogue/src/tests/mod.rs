@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `contents` | calls about contents, and all their errors |
+//! | `channels` | calls about channels |
 //! | `nodes` | calls about storage nodes, audits and withdrawn bindings |
 //! | `rent` | who pays and who earns how much |
 //! | `migration` | the upgrade from storage version 1 |
@@ -10,6 +11,7 @@
 //! | `pages` | the runtime API |
 //! | `random` | random calls, checked against the invariants |
 
+mod channels;
 mod contents;
 mod migration;
 mod nodes;
