@@ -9,12 +9,16 @@ use crate::{
     boxes::{boxed, fields},
     fragment::{Fragment, cuts, split},
     index,
-    input::{Input, Stream},
+    input::{Input, Sample, Stream},
     playlist,
     subtitles::to_webvtt,
     table::{PLAYLIST, Table},
 };
-use std::{ops::Range, time::Duration};
+use std::{
+    io::{Read, Seek, SeekFrom},
+    ops::Range,
+    time::Duration,
+};
 
 /// What belongs to a film. Languages are [tags](crate::language::is_tag).
 #[derive(Debug, Default)]
@@ -191,6 +195,32 @@ impl Film {
         file.add(PLAYLIST.into(), list);
         Ok(())
     }
+}
+
+/// What makes an ordinary film of a fragmented file if it is written before it: an index of all samples, and
+/// the header of an `mdat` box that has the whole file as its payload.
+///
+/// # Errors
+/// See [`Input::read`].
+pub fn index_of_fragments<F: Read + Seek>(file: &mut F) -> Result<Vec<u8>, Error> {
+    let (input, len) = (Input::read(file, 0)?, file.seek(SeekFrom::End(0))?);
+    let head_for = |start: u64| {
+        let fragment = |samples| {
+            let end = start + <[Sample]>::last(samples).map_or(0, Sample::end);
+            Fragment { samples, cut: 0, duration: Duration::ZERO, bytes: 0..end }
+        };
+        let tracks = input.streams.iter().map(|stream| {
+            let chunks = stream.samples.chunk_by(|one, next| one.end() == next.position);
+            let (language, fragments) =
+                (stream.track.language.clone(), chunks.map(fragment).collect());
+            Rendition { stream, language, label: String::new(), is_quality: true, fragments }
+        });
+        let tracks: Vec<_> = tracks.collect();
+        let (first, sounds) = tracks.split_first().ok_or(Error::Damaged)?;
+        head(first, sounds, 0, start + len)
+    };
+    // The length of the index does not depend on the positions in it.
+    head_for(head_for(0)?.len() as u64)
 }
 
 /// The sound tracks that playlists name. hls.js plays nothing if it lacks the codec of one.

@@ -14,11 +14,11 @@ const MIN_MICROS: i64 = 4_000_000;
 
 /// Fields of `trun`: version 1, with the position of the data, and for each sample its duration, length,
 /// flags and composition offset.
-const RUN: u32 = 0x100_0f01;
+pub(crate) const RUN: u32 = 0x100_0f01;
 
 /// Flags of a sample that can be decoded on its own, and of one that depends on others.
-const SYNC_FLAGS: u32 = 0x200_0000;
-const NON_SYNC_FLAGS: u32 = 0x100_0000 | NON_SYNC;
+pub(crate) const SYNC_FLAGS: u32 = 0x200_0000;
+pub(crate) const NON_SYNC_FLAGS: u32 = 0x100_0000 | NON_SYNC;
 
 /// Samples of one track that can be played on their own.
 pub(crate) struct Fragment<'a> {

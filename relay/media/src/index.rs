@@ -13,7 +13,7 @@ use crate::{
 const WIDE: u32 = 0x100_0000;
 
 /// 1, with 16 bits after the point.
-const ONE: u32 = 0x1_0000;
+pub(crate) const ONE: u32 = 0x1_0000;
 
 /// The beginning of a file whose samples are those in the fragments of these tracks. Players play the
 /// first track of each kind.
@@ -45,7 +45,8 @@ pub(crate) fn of_fragments(track: &Rendition<'_>) -> Result<Vec<u8>, Error> {
     movie(b"iso6\0\0\0\0iso6mp41", 0, &[trak(track, (1, true, 0), &[], &[])?, extends].concat())
 }
 
-fn movie(brands: &[u8], millis: u64, children: &[u8]) -> Result<Vec<u8>, Error> {
+/// `ftyp` and `moov` with these boxes.
+pub(crate) fn movie(brands: &[u8], millis: u64, children: &[u8]) -> Result<Vec<u8>, Error> {
     // Speed, volume, a matrix that changes nothing, and no id for further tracks.
     let rest =
         [ONE, ONE << 8, 0, 0, ONE, 0, 0, 0, ONE, 0, 0, 0, ONE << 14, 0, 0, 0, 0, 0, 0, u32::MAX];
@@ -81,7 +82,7 @@ fn trak(
 }
 
 /// The tables of the samples in these chunks.
-fn tables(chunks: &[Fragment<'_>]) -> Result<Vec<u8>, Error> {
+pub(crate) fn tables(chunks: &[Fragment<'_>]) -> Result<Vec<u8>, Error> {
     let samples = || chunks.iter().flat_map(|chunk| chunk.samples);
     let mut tables = table(b"stts", 0, runs(samples().map(|it| it.duration)))?;
     if samples().any(|it| it.offset != 0) {

@@ -5,6 +5,7 @@
 //! - [`index_to_front`] rearranges an MP4 file so that it starts without reading its end.
 //! - [`Film`] joins [`Input`]s, subtitles and a poster in one film file, whose [`Table`] names its parts.
 //! - [`probe`] reads what a page says about a film: its length and its size.
+//! - [`rtmp`] receives the frames of an encoder, and [`live`] makes parts of them, and at the end a film.
 //! - [`subtitles`] converts SubRip and SubStation Alpha to WebVTT.
 
 mod boxes;
@@ -17,9 +18,11 @@ mod fragment;
 mod index;
 mod input;
 pub mod language;
+pub mod live;
 mod movie;
 mod playlist;
 mod probe;
+pub mod rtmp;
 #[cfg(test)]
 mod samples;
 pub mod subtitles;
@@ -27,7 +30,7 @@ pub mod table;
 
 pub use check::{Finding, check};
 pub use faststart::index_to_front;
-pub use film::{Film, FilmFile, Loss};
+pub use film::{Film, FilmFile, Loss, index_of_fragments};
 pub use input::Input;
 pub use probe::{Probe, UncommonCodec, probe};
 pub use table::Table;
