@@ -1,7 +1,7 @@
 //! Announces what this node stores: lists it at intervals, and hands the list to the directory,
 //! which finds the difference.
 //!
-//! The list has the contents whose manifests are in the origin, then the shards of published
+//! The list has the live channels, the contents whose manifests are in the origin, then the shards of published
 //! contents, then the cached blobs that were used last. So a directory that is too small has the
 //! contents, through which relays find the shards too.
 
@@ -10,6 +10,7 @@ use crate::{
     content::{BlobId, ContentId, ProviderRecord, ShardId},
     deny::DenyList,
     directory::{Directory, ProvideClass},
+    live::Live,
     metrics::Metrics,
     store::Origin,
 };
@@ -60,6 +61,7 @@ pub(crate) struct Announcer {
     pub(crate) origin: Option<Arc<Origin>>,
     /// Also `None` if cached blobs are not announced.
     pub(crate) cache: Option<Arc<Cache>>,
+    pub(crate) live: Arc<Live>,
     /// What is not served, and therefore not announced.
     pub(crate) deny: DenyList,
     /// Signals a publication, which does not wait for the next list.
@@ -82,7 +84,9 @@ impl Announcer {
     async fn announce(&self) {
         let mut cached = CachedBlobs::default();
         loop {
-            let mut records = self.origin_records();
+            let live = |id| (ProviderRecord::Shard(ShardId(id)), ProvideClass::Kept);
+            let mut records: Vec<_> = self.live.provided().into_iter().map(live).collect();
+            records.extend(self.origin_records(records.len()));
             if let Some(cache) = &self.cache {
                 let max = self.directory.max_records(ProvideClass::Cached);
                 let is_served = |id| {
@@ -105,9 +109,10 @@ impl Announcer {
         }
     }
 
-    fn origin_records(&self) -> Vec<(ProviderRecord, ProvideClass)> {
+    /// `used` records of their class are taken already.
+    fn origin_records(&self, used: usize) -> Vec<(ProviderRecord, ProvideClass)> {
         let Some(origin) = &self.origin else { return Vec::new() };
-        let max = self.directory.max_records(ProvideClass::Kept);
+        let max = self.directory.max_records(ProvideClass::Kept).saturating_sub(used);
         let mut records = origin.records(self.config.shards, max.saturating_add(1));
         match records.len() > max {
             true => self.problems.report(

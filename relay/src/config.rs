@@ -1,8 +1,8 @@
 //! Settings of the shard service, grouped by subsystem.
 
 use crate::{
-    announce, cache, content::publish, error::BuildError, fill, keep, prefetch, region, server,
-    store, traffic, upstream,
+    announce, cache, content::publish, error::BuildError, fill, keep, live, prefetch, region,
+    server, store, traffic, upstream,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,8 @@ pub struct Config {
     pub publish: publish::Config,
     /// Keeping contents for the network, on a super-node that is registered as a storage node.
     pub keep: keep::Config,
+    /// Live streams.
+    pub live: live::Config,
 }
 
 impl Config {
@@ -175,6 +177,7 @@ impl Config {
             positive("publish.publishes", self.publish.publishes),
             positive("keep.parallel", self.keep.parallel),
             positive("keep.offers", self.keep.offers),
+            positive("live.bytes_per_second", self.live.bytes_per_second),
             at_least_a_second("keep.count_every", self.keep.count_every),
             (
                 "publish.shard_len",

@@ -100,6 +100,12 @@ impl DenyList {
         denied.has(ContentId(id)) || denied.shards.contains_key(&id)
     }
 
+    /// Whether an account is denied, and with it its channel.
+    pub(crate) fn has_account(&self, account: &Account) -> bool {
+        let denied = self.0.denied.read().unwrap_or_else(PoisonError::into_inner);
+        denied.listed.accounts.contains(account)
+    }
+
     pub(crate) fn status(&self) -> DenyStatus {
         let denied = self.0.denied.read().unwrap_or_else(PoisonError::into_inner);
         DenyStatus {

@@ -16,6 +16,7 @@ use crate::{
     fill,
     handle::{Phase, Relay},
     keep::{self, StorageNode},
+    live::{self, Live},
     lookup::{CacheAndFills, Lookup},
     metrics::Metrics,
     overlay::Overlay,
@@ -102,6 +103,7 @@ enum Subsystem {
     Presence,
     Storage,
     DenyList,
+    Live,
 }
 
 impl Subsystem {
@@ -120,6 +122,7 @@ impl Subsystem {
             Self::Presence => "search for lost contents",
             Self::Storage => "storage node",
             Self::DenyList => "deny list",
+            Self::Live => "live streams",
         }
     }
 }
@@ -201,9 +204,11 @@ impl Driver {
             Some(_) => Some(self.connector()?),
             None => None,
         };
+        // Streams have connections of their own, so that their parts do not wait behind films.
+        let to_parents = self.cache.as_ref().map(|_| self.connector()).transpose()?;
         let phase = self.phase.clone();
         let withhold = self.withhold;
-        let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector);
+        let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector, to_parents);
         tracing::info!(target: "nsn::shards", addr = %listen_addr, "shard service is listening");
         if withhold {
             tracing::warn!(
@@ -258,6 +263,7 @@ impl Driver {
         listeners: transport::Listeners,
         upstream: Arc<Upstream>,
         connector: Option<Connector>,
+        to_parents: Option<Connector>,
     ) -> RunningSubsystems {
         let mut tasks = JoinSet::new();
         let stop_server = CancellationToken::new();
@@ -265,7 +271,22 @@ impl Driver {
         let config = self.config;
 
         let published = Arc::new(Notify::new());
+        let deps = live::Deps {
+            catalogue: self.catalogue.clone(),
+            directory: Arc::clone(&self.directory),
+            connector: to_parents,
+            super_nodes: upstream.configured().to_vec(),
+            local_peer: self.identity.public().to_peer_id(),
+            origin: self.origin.clone(),
+            deny: self.deny.clone(),
+            published: Arc::clone(&published),
+            metrics: self.metrics.clone(),
+            problems: self.problems.clone(),
+        };
+        let live = Live::new(config.live, deps);
+        tasks.spawn(Arc::clone(&live).run(stop_rest.clone()).map(|()| Subsystem::Live));
         let announcer = Announcer {
+            live: Arc::clone(&live),
             config: config.announce,
             directory: Arc::clone(&self.directory),
             origin: self.origin.clone(),
@@ -367,6 +388,7 @@ impl Driver {
             films: Arc::clone(&self.films),
             origin: self.origin,
             relay,
+            live,
             shares: MemoryQuotas::new(memory.clone()),
             memory,
             reservations: SharedReservations::default(),

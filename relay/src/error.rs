@@ -128,6 +128,12 @@ pub enum Refusal {
     NoRoom,
     /// An offered content has another length than registered.
     WrongLength,
+    /// The maximum number of live streams is reached.
+    Channels,
+    /// The maximum number of relays that follow a live stream is reached.
+    Followers,
+    /// The maximum number of requests that play a live stream or wait for it is reached.
+    Waiting,
     /// The service is shutting down.
     ShuttingDown,
     /// The service has an internal fault.
@@ -154,6 +160,9 @@ impl Refusal {
             | Self::SourceMemory
             | Self::UpstreamBusy
             | Self::Offers
+            | Self::Channels
+            | Self::Followers
+            | Self::Waiting
             | Self::Prefetch
             | Self::NewViewer => Code::Busy,
             Self::Connections
@@ -203,6 +212,9 @@ impl Refusal {
             Self::NotAssigned => "not_assigned",
             Self::NoRoom => "no_room",
             Self::WrongLength => "wrong_length",
+            Self::Channels => "live_channels",
+            Self::Followers => "live_followers",
+            Self::Waiting => "live_waiting",
             Self::ShuttingDown => "shutting_down",
             Self::Internal => "internal",
         }

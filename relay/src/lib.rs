@@ -62,7 +62,8 @@
 //! - the prefetcher (`warm.parallel`) and the region selection;
 //! - the announcer, the publisher (`publish.publishes`), and the maintenance of cache and origin
 //!   (`repair`);
-//! - the storage node ([`keep`]), if the node reads the chain.
+//! - the storage node ([`keep`]), if the node reads the chain;
+//! - one for each [`live`] channel.
 //!
 //! [`traffic`] limits the service from outside: it drains it when the month's traffic is used up.
 
@@ -78,6 +79,7 @@ pub mod fill;
 mod handle;
 mod host_memory;
 mod keep;
+pub mod live;
 mod lookup;
 mod metrics;
 pub mod offer;
@@ -92,7 +94,7 @@ mod tests;
 pub mod traffic;
 
 pub use catalogue::{
-    Catalogue, CatalogueError, CatalogueView, ContentState, LocalNode, RegisteredContent,
+    Catalogue, CatalogueError, CatalogueView, Channel, ContentState, LocalNode, RegisteredContent,
 };
 pub use config::Config;
 pub use content::{BlobId, ContentId, Manifest, Progress, ProviderRecord, ShardId, Stage};

@@ -1,4 +1,4 @@
-//! Finds a blob: in the origin, in the relay's cache, or by a fill.
+//! Finds a blob: in a live stream, in the origin, in the relay's cache, or by a fill.
 //!
 //! A result reserves memory until its response is sent, so that slow readers use a bounded amount.
 //! Readers of a blob in memory or in a fill share one reservation, since they read the same bytes;
@@ -11,6 +11,7 @@ use crate::{
     deny::DenyList,
     error::Refusal,
     fill::{Fills, JoinResult},
+    live::Live,
     metrics::Metrics,
     quota::{ClientId, MemoryQuotas, QuotaGuard, SharedReservations},
     store::{Origin, films::Films},
@@ -36,6 +37,7 @@ pub(crate) struct Lookup {
     pub(crate) films: Arc<Films>,
     pub(crate) origin: Option<Arc<Origin>>,
     pub(crate) relay: Option<CacheAndFills>,
+    pub(crate) live: Arc<Live>,
     pub(crate) memory: MemoryBudget,
     pub(crate) reservations: SharedReservations,
     pub(crate) shares: MemoryQuotas,
@@ -150,6 +152,12 @@ impl Lookup {
     async fn find(&self, request: LookupRequest, fill: bool) -> Result<LookupHit, Refusal> {
         if self.deny.contains(request.id) {
             return Err(Refusal::Denied);
+        }
+        if let Some(part) = self.live.blob(request.id) {
+            let (id, len) = (request.id, part.len());
+            let memory = self.reservations.get_or_reserve(&self.memory, id, len);
+            let held = self.reserve(request.client, Some(id), len, memory).await?;
+            return Ok(LookupHit { body: Body::Memory(part), source: ServedFrom::Memory, held });
         }
         let in_origin = self.in_origin(request).await;
         if let Some(relay) = self.relay.as_ref().filter(|_| fill)

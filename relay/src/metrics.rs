@@ -84,6 +84,17 @@ pub struct Metrics {
     /// Contents deleted from a storage node, by `reason`: they have `ended`, or `moved` to other
     /// nodes. `failed` counts deletions that the disk prevented.
     pub storage_deletions_total: CounterVec<U64>,
+    /// Running live streams that this node carries.
+    pub live_channels: Gauge<U64>,
+    /// HTTP requests that play a live stream or wait for it.
+    pub live_waiting: Gauge<U64>,
+    /// Longest time from the sender of a running stream to this node.
+    pub live_delay_seconds: Gauge<F64>,
+    /// Bytes of live streams that were fetched from senders and parents.
+    pub live_fetched_bytes_total: Counter<U64>,
+    /// Answers of senders and parents that were refused, by `reason`: an invalid `head`, one with a wrong
+    /// `time`, or a wrong `part`.
+    pub live_refused_total: CounterVec<U64>,
     /// Metrics of fetches, sources and the relay's region.
     pub upstream: upstream::Metrics,
     /// Metrics of the stores on disk and of the cache.
@@ -204,6 +215,18 @@ impl Metrics {
             storage_deletions_total: make.counters(
                 "storage_deletions_total",
                 "Contents deleted from a storage node",
+                "reason",
+            )?,
+            live_channels: make.gauge("live_channels", "Running live streams that are carried")?,
+            live_waiting: make
+                .gauge("live_waiting", "Requests that play or await a live stream")?,
+            live_delay_seconds: make
+                .gauge("live_delay_seconds", "Longest delay of a live stream")?,
+            live_fetched_bytes_total: make
+                .counter("live_fetched_bytes_total", "Fetched bytes of live streams")?,
+            live_refused_total: make.counters(
+                "live_refused_total",
+                "Refused heads and parts",
                 "reason",
             )?,
             upstream: upstream::Metrics::new(&make, &store)?,

@@ -1,5 +1,6 @@
 //! Publishing without a super-node: offers a local file to storage nodes, which fetch it over the
-//! connection that this side has opened. So it works behind any NAT.
+//! connection that this side has opened. So it works behind any NAT. The sender of a live stream uses
+//! such a [`ReverseConnection`] too.
 //!
 //! ```text
 //!  this program                              storage node
@@ -14,7 +15,7 @@ pub use crate::content::publish::{LocalContent, ReadAt};
 
 use crate::{
     client::{Address, Config, ViewError},
-    content::{BlobId, ContentId},
+    content::ContentId,
     sync::lock,
     transport::{self, Windows, split_segments},
     wire::{
@@ -23,12 +24,13 @@ use crate::{
     },
 };
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use libp2p::identity::Keypair;
 use nsn_shard::{
     liveness::unless_dead,
     pool::{DialError, dial},
 };
-use quinn::{Connection, Endpoint, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
@@ -41,43 +43,115 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time to read a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum length of a `Kept` response.
-const MAX_KEPT: u64 = 4096;
+/// Maximum length of a node's response.
+const MAX_RESPONSE: u64 = 4096;
 
-/// The offered contents.
-type Contents = Arc<Mutex<Vec<Arc<LocalContent>>>>;
+/// What a client serves to the node that it has connected to.
+pub trait Answers: Send + Sync + 'static {
+    /// The body of the response to a request; `None` if the client does not have it.
+    fn answer(&self, request: Request) -> BoxFuture<'_, Option<Bytes>>;
+}
 
-/// A connection to a storage node that fetches contents from this program. It is closed when this
-/// is dropped, and does not reconnect.
-pub struct Offerer {
+/// A connection over which a node sends requests to its client too. It is closed when this is dropped, and
+/// does not reconnect.
+pub struct ReverseConnection {
     connection: Connection,
     endpoint: Endpoint,
-    contents: Contents,
     config: Config,
     _serving: JoinSet<()>,
 }
 
-impl Offerer {
-    /// Connects to a storage node, with a new key pair.
+impl ReverseConnection {
+    /// Connects to a node as `identity`.
     ///
     /// # Errors
     /// When no socket is available, the node does not answer, or another peer answers.
-    pub async fn connect(address: Address, config: Config) -> Result<Self, ViewError> {
+    pub async fn connect(
+        address: Address,
+        identity: &Keypair,
+        config: Config,
+        answers: Arc<dyn Answers>,
+    ) -> Result<Self, ViewError> {
         let endpoint =
             transport::client_endpoint(config.socket_buffer).map_err(ViewError::Socket)?;
-        let identity = Keypair::generate_ed25519();
-        let idle_timeout = config.pool.idle_timeout;
-        let tls = transport::offering_config(&identity, address.peer, idle_timeout)
+        let tls = transport::offering_config(identity, address.peer, config.pool.idle_timeout)
             .map_err(DialError::from)?;
         let dialled = dial(&endpoint, &tls, &[address.socket], &config.pool).await;
         let connection = dialled.map_err(|mut errors| {
             let error = errors.pop().unwrap_or(DialError::NoAddress(address.peer));
             error.into_refusal().map_or_else(ViewError::from, ViewError::from)
         })?;
-        let contents = Contents::default();
         let mut serving = JoinSet::new();
-        serving.spawn(serve(connection.clone(), Arc::clone(&contents)));
-        Ok(Self { connection, endpoint, contents, config, _serving: serving })
+        serving.spawn(serve(connection.clone(), answers));
+        Ok(Self { connection, endpoint, config, _serving: serving })
+    }
+
+    /// Sends a request whose response is short.
+    ///
+    /// # Errors
+    /// See [`ExchangeError`].
+    pub async fn request(&self, request: &Request) -> Result<Bytes, ExchangeError> {
+        let Config { header_timeout, stall_timeout: stall, .. } = self.config;
+        let header =
+            if matches!(request, Request::Offer { .. }) { ACCEPT_TIMEOUT } else { header_timeout };
+        let response = send_request(&self.connection, request, ExchangeTimeouts { header, stall });
+        let response = unless_dead(&self.connection, self.config.pool.unanswered, response).await?;
+        response.body(MAX_RESPONSE, stall, |_| {}).await
+    }
+
+    /// The code and the text with which the node has closed the connection, if it has.
+    pub fn close_reason(&self) -> Option<(Code, String)> {
+        let ConnectionError::ApplicationClosed(close) = self.connection.close_reason()? else {
+            return None;
+        };
+        Some((
+            close.error_code.try_into().ok()?,
+            String::from_utf8_lossy(&close.reason).into_owned(),
+        ))
+    }
+
+    /// Closes the connection, and waits at most half a second until the close is delivered.
+    pub async fn close(self) {
+        self.connection.close(Code::Ok.into(), b"");
+        let _ = timeout(Duration::from_millis(500), self.endpoint.wait_idle()).await;
+    }
+}
+
+/// The offered contents.
+#[derive(Default)]
+struct Contents(Mutex<Vec<Arc<LocalContent>>>);
+
+impl Answers for Contents {
+    fn answer(&self, request: Request) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(async move {
+            let Request::Get { id, .. } = request else { return None };
+            let contents = lock(&self.0).clone();
+            for content in contents {
+                if let Some(bytes) = content.read(id).await {
+                    return Some(bytes);
+                }
+            }
+            None
+        })
+    }
+}
+
+/// A connection to a storage node that fetches contents from this program.
+pub struct Offerer {
+    connection: ReverseConnection,
+    contents: Arc<Contents>,
+}
+
+impl Offerer {
+    /// Connects to a storage node, with a new key pair.
+    ///
+    /// # Errors
+    /// See [`ReverseConnection::connect`].
+    pub async fn connect(address: Address, config: Config) -> Result<Self, ViewError> {
+        let (identity, contents) = (Keypair::generate_ed25519(), Arc::<Contents>::default());
+        let connection =
+            ReverseConnection::connect(address, &identity, config, contents.clone()).await?;
+        Ok(Self { connection, contents })
     }
 
     /// Offers a content. Returns once the node has accepted it, and fetches the shards.
@@ -90,14 +164,12 @@ impl Offerer {
     pub async fn offer(&self, content: &Arc<LocalContent>) -> Result<(), ExchangeError> {
         let id = content.id();
         {
-            let mut contents = lock(&self.contents);
+            let mut contents = lock(&self.contents.0);
             if !contents.iter().any(|other| other.id() == id) {
                 contents.push(Arc::clone(content));
             }
         }
-        let timeouts =
-            ExchangeTimeouts { header: ACCEPT_TIMEOUT, stall: self.config.stall_timeout };
-        self.request(&Request::Offer { content: id }, timeouts).await?;
+        self.connection.request(&Request::Offer { content: id }).await?;
         Ok(())
     }
 
@@ -107,9 +179,8 @@ impl Offerer {
     /// # Errors
     /// See [`ExchangeError`]. Nodes that cannot be storage nodes refuse with [`Code::BadRequest`].
     pub async fn kept(&self, contents: &[ContentId]) -> Result<Vec<u8>, ExchangeError> {
-        let Config { header_timeout: header, stall_timeout: stall, .. } = self.config;
-        let request = Request::Kept { contents: contents.to_vec() };
-        let shares = self.request(&request, ExchangeTimeouts { header, stall }).await?;
+        let shares =
+            self.connection.request(&Request::Kept { contents: contents.to_vec() }).await?;
         if shares.len() == contents.len() {
             Ok(shares.into())
         } else {
@@ -119,49 +190,39 @@ impl Offerer {
         }
     }
 
-    async fn request(
-        &self,
-        request: &Request,
-        timeouts: ExchangeTimeouts,
-    ) -> Result<Bytes, ExchangeError> {
-        let response = send_request(&self.connection, request, timeouts);
-        let response = unless_dead(&self.connection, self.config.pool.unanswered, response).await?;
-        response.body(MAX_KEPT, timeouts.stall, |_| {}).await
-    }
-
-    /// Closes the connection, and waits at most half a second until the close is delivered.
+    /// See [`ReverseConnection::close`].
     pub async fn close(self) {
-        self.connection.close(Code::Ok.into(), b"");
-        let _ = timeout(Duration::from_millis(500), self.endpoint.wait_idle()).await;
+        self.connection.close().await;
     }
 }
 
-/// Answers the requests of the storage node until the connection ends.
-async fn serve(connection: Connection, contents: Contents) {
+/// Answers the requests of the node until the connection ends.
+async fn serve(connection: Connection, answers: Arc<dyn Answers>) {
     let mut requests = JoinSet::new();
     loop {
         tokio::select! {
             stream = connection.accept_bi() => {
                 let Ok((send, receive)) = stream else { return };
-                requests.spawn(answer(send, receive, Arc::clone(&contents)));
+                requests.spawn(answer(send, receive, Arc::clone(&answers)));
             }
             Some(_) = requests.join_next(), if !requests.is_empty() => {}
         }
     }
 }
 
-async fn answer(mut send: SendStream, mut receive: RecvStream, contents: Contents) {
+async fn answer(mut send: SendStream, mut receive: RecvStream, answers: Arc<dyn Answers>) {
     let request = timeout(REQUEST_TIMEOUT, read_frame::<Request>(&mut receive)).await;
     let (header, body) = match request {
-        Ok(Ok(Request::Get { id, range: None, encoding: Encoding::Raw, .. })) => {
-            match read(&contents, id).await {
-                Some(bytes) => {
-                    let len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-                    (Response::ok(len, len, Some(ServedFrom::Disk)), bytes)
-                }
-                None => (Response::refusal(Code::NotFound), Bytes::new()),
+        Ok(Ok(
+            request @ (Request::Get { range: None, encoding: Encoding::Raw, .. }
+            | Request::Follow { .. }),
+        )) => match answers.answer(request).await {
+            Some(bytes) => {
+                let len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+                (Response::ok(len, len, Some(ServedFrom::Disk)), bytes)
             }
-        }
+            None => (Response::refusal(Code::NotFound), Bytes::new()),
+        },
         _ => (Response::refusal(Code::BadRequest), Bytes::new()),
     };
     let Ok(header) = encode_frame(&header) else { return };
@@ -171,14 +232,4 @@ async fn answer(mut send: SendStream, mut receive: RecvStream, contents: Content
         let _ = send.finish();
         let _ = send.stopped().await;
     }
-}
-
-async fn read(contents: &Contents, id: BlobId) -> Option<Bytes> {
-    let contents = lock(contents).clone();
-    for content in contents {
-        if let Some(bytes) = content.read(id).await {
-            return Some(bytes);
-        }
-    }
-    None
 }

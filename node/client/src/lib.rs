@@ -22,12 +22,14 @@ mod account;
 pub mod amount;
 pub mod api;
 mod catalogue;
+mod channel;
 mod content;
 pub mod doctor;
 pub mod exit;
 #[cfg(test)]
 mod fake_node;
 pub mod inbox;
+mod live;
 pub mod node_key;
 mod peer;
 mod progress;
@@ -59,6 +61,13 @@ pub enum Command {
     #[command(subcommand)]
     Content(content::Command),
 
+    /// Stream live from OBS or ffmpeg, and publish the film at the end.
+    ///
+    /// It prints `live` when a stream begins, and the content id of its film. Ctrl-C ends the stream.
+    Live(live::Command),
+    /// Set the name and picture of an account's channel, or show one.
+    #[command(subcommand)]
+    Channel(channel::Command),
     /// See what a relay or super-node does, and control it.
     #[command(subcommand)]
     Relay(relay::Command),
@@ -88,6 +97,8 @@ impl Command {
     pub fn run(&self) -> Result<(), Error> {
         match self {
             Self::Content(command) => run(command.run()),
+            Self::Live(command) => run(Box::pin(command.run())),
+            Self::Channel(command) => run(command.run()),
             Self::Relay(command) => run(command.run()),
             Self::Storage(command) => run(command.run()),
             Self::Peer(command) => run(command.run()),

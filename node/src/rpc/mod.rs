@@ -1,9 +1,10 @@
-//! JSON-RPC methods: those of every Substrate node (`sdk`), and five groups of this node.
+//! JSON-RPC methods: those of every Substrate node (`sdk`), and six groups of this node.
 //!
 //! - `node_v1_*`: the node as a whole ([`node`]).
 //! - `p2p_v1_*`: the overlay of this node ([`p2p`]).
 //! - `relay_v1_*`: its shard service ([`relay`]).
 //! - `content_v1_*`: publishing and finding content ([`content`]).
+//! - `live_v1_*`: channels and live streams ([`live`]).
 //! - `storage_v1_*`: this node as a storage node ([`storage`]).
 //!
 //! These groups report on *this node* and its video network, and `rpc.discover` describes them
@@ -13,6 +14,7 @@
 //! publishes its own in a signed service record.
 
 pub mod content;
+pub mod live;
 pub mod node;
 mod openrpc;
 pub mod p2p;
@@ -146,6 +148,7 @@ pub fn module(
     executor: SubscriptionTaskExecutor,
 ) -> Result<RpcModule<()>, Box<dyn std::error::Error + Send + Sync>> {
     use content::ContentApiServer;
+    use live::LiveApiServer;
     use node::NodeApiServer;
     use p2p::P2pApiServer;
     use pallet_transaction_payment_rpc::{TransactionPayment, TransactionPaymentApiServer};
@@ -172,6 +175,7 @@ pub fn module(
     module.merge(p2p::P2p::new(offchain.clone()).into_rpc())?;
     module.merge(relay::RelayRpc::new(offchain.clone()).into_rpc())?;
     module.merge(content::Content::new(offchain.clone()).into_rpc())?;
+    module.merge(live::LiveRpc(offchain.clone()).into_rpc())?;
     module.merge(storage::Storage::new(offchain).into_rpc())?;
     let document = document();
     parameters::refuse_unknown(&mut module, &document)?;
@@ -187,6 +191,7 @@ fn document() -> openrpc::Document {
     p2p::describe(&mut document);
     relay::describe(&mut document);
     content::describe(&mut document);
+    live::describe(&mut document);
     storage::describe(&mut document);
     document
 }

@@ -85,18 +85,18 @@ impl Pieces for BlobReader {
     }
 }
 
-/// A body of `length` bytes. Each piece is read when the client's connection has room for it.
+/// A body of `length` bytes, or an endless one. Each piece is read when the client's connection has room for it.
 pub(crate) fn streamed(
     reader: impl Pieces,
-    length: u64,
+    length: Option<u64>,
     client: &Client,
     entry: LogEntry,
 ) -> ResponseBody {
-    entry.set_length(length);
+    entry.set_length(length.unwrap_or(u64::MAX));
     let guard = client.stall_watch.response(client.stall_timeout);
     let state = (reader, client.send_buffer.clone(), guard, entry);
     let frames =
-        stream::try_unfold(state, |(mut reader, send_buffer, mut guard, entry)| async move {
+        stream::try_unfold(state, move |(mut reader, send_buffer, mut guard, entry)| async move {
             {
                 let mut room = pin!(send_buffer.has_room());
                 if timeout(SLOW_AFTER, room.as_mut()).await.is_err() {
@@ -106,7 +106,11 @@ pub(crate) fn streamed(
             }
             guard.accepted();
             let piece = reader.next_piece().await.inspect_err(|error| entry.set_error(error))?;
-            let Some(piece) = piece else { return Ok(None) };
+            let Some(piece) = piece else {
+                // An endless body is complete when its reader ends.
+                entry.set_length(length.unwrap_or(0));
+                return Ok(None);
+            };
             let bytes = u64::try_from(piece.len()).unwrap_or(u64::MAX);
             guard.sent(bytes, Instant::now());
             entry.add_bytes(bytes);

@@ -32,6 +32,8 @@ pub(crate) enum Failure {
     NotContent,
     /// The content has no part of this name.
     NoPart,
+    /// The channel has no stream now, or another one.
+    NotLive,
     /// No range is within the content, whose length this is.
     Range(u64),
     /// Something that should not happen.
@@ -67,6 +69,7 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
             (StatusCode::NOT_FOUND, "this is the id of a shard, not of a content")
         }
         Failure::NoPart => (StatusCode::NOT_FOUND, "the content has no such part"),
+        Failure::NotLive => (StatusCode::NOT_FOUND, "the channel is not live now"),
         Failure::Range(_) => {
             (StatusCode::RANGE_NOT_SATISFIABLE, "the range is not within the content")
         }
@@ -75,7 +78,9 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
     };
     let code = match failure {
         Failure::Route(_) | Failure::Method => Code::BadRequest,
-        Failure::NotCached | Failure::NotContent | Failure::NoPart => Code::NotFound,
+        Failure::NotCached | Failure::NotContent | Failure::NoPart | Failure::NotLive => {
+            Code::NotFound
+        }
         Failure::Range(_) => Code::Range,
         Failure::Internal => Code::Internal,
         Failure::Refused(refused) => refused.refusal.code(),

@@ -27,6 +27,7 @@ mod failure;
 mod forwarded;
 mod joined;
 mod library;
+mod live;
 mod media;
 mod metrics;
 mod pages;

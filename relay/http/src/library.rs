@@ -17,7 +17,7 @@ use tokio::{
 };
 use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
-/// Maximum number of registrations in memory, of about 350 bytes each.
+/// Maximum number of registrations in memory, of about 420 bytes each.
 const MAX_REGISTRATIONS: u32 = 100_000;
 
 /// Maximum number of registrations that are read at once.
@@ -48,6 +48,8 @@ pub(crate) struct Entry {
     /// Number of its registration, and the estimated end of the paid time.
     pub(crate) number: Option<u32>,
     pub(crate) ends_ms: Option<u64>,
+    /// Address of the account that has registered it, or whose stream it was on this node.
+    publisher: Option<String>,
 }
 
 impl Entry {
@@ -57,17 +59,36 @@ impl Entry {
         let stem = stem.filter(|(stem, _)| !stem.is_empty() && essence != media_type_of(""));
         let title = stem.map_or(name, |(stem, _)| stem).to_owned();
         let (id, folded) = (id.parse().ok()?, fold(name));
-        Some(Self { id, title, folded, media_type, len, listed_ms, number: None, ends_ms: None })
+        Some(Self {
+            id,
+            title,
+            folded,
+            media_type,
+            len,
+            listed_ms,
+            number: None,
+            ends_ms: None,
+            publisher: None,
+        })
     }
 
     fn of_content(it: ListedContent) -> Option<Self> {
-        Self::new(&it.content_id, &it.name, it.media_type, it.total_len, it.published_ms)
+        let publisher =
+            it.media_type.split_once(";channel=").map(|(_, address)| address.to_owned());
+        let entry =
+            Self::new(&it.content_id, &it.name, it.media_type, it.total_len, it.published_ms)?;
+        Some(Self { publisher, ..entry })
     }
 
     fn of_registration(it: ListedRegistration) -> Option<Self> {
         let entry =
             Self::new(&it.content_id, &it.title, it.media_type, it.total_len, it.registered_ms)?;
-        Some(Self { number: Some(it.number), ends_ms: Some(it.ends_ms), ..entry })
+        Some(Self {
+            number: Some(it.number),
+            ends_ms: Some(it.ends_ms),
+            publisher: Some(it.publisher),
+            ..entry
+        })
     }
 }
 
@@ -85,6 +106,8 @@ pub(crate) struct Selection {
     pub(crate) after: Option<ContentId>,
     /// Begins with the first registration that has a lower number.
     pub(crate) before: Option<u32>,
+    /// Only those of the account with this address.
+    pub(crate) publisher: Option<String>,
 }
 
 impl Selection {
@@ -96,6 +119,7 @@ impl Selection {
             self.before.is_some_and(|before| it.number.is_none_or(|it| it >= before))
         };
         let rest = all.iter().skip(after.map_or(0, |at| at + 1)).skip_while(is_newer);
+        let rest = rest.filter(|it| self.publisher.is_none() || it.publisher == self.publisher);
         rest.filter(move |it| {
             Some(it.id) == id || words.iter().all(|word| it.folded.contains(word))
         })

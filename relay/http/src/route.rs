@@ -24,10 +24,29 @@ pub(crate) enum Route {
     Registered { before: Option<u32> },
     /// `/v1/relays?region=NAME`: relays of a region, as JSON.
     Relays { region: Option<String> },
+    /// `/v1/live/ADDRESS…`: the stream of the channel whose account has this address.
+    Live(String, LivePath),
     /// `/health`: whether this node serves.
     Health,
     /// A page, or something that belongs to one.
     Page(Page),
+}
+
+/// What follows the address in a path of a live stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LivePath {
+    /// `.mp4`: the beginning, and all parts from the newest key picture on.
+    Endless,
+    /// `.m3u8`: the master playlist.
+    Master,
+    /// `/head[?after=TIME]`: the first signed head after that time.
+    Head { after: u64 },
+    /// `/STREAM/live.m3u8`: the media playlist.
+    Playlist { stream: u64 },
+    /// `/STREAM/init.mp4`.
+    Beginning { stream: u64 },
+    /// `/STREAM/FIRST-LAST.mp4`: these parts, joined.
+    Parts { stream: u64, first: u32, end: u32 },
 }
 
 /// What a path of the pages names.
@@ -43,6 +62,8 @@ pub(crate) enum Page {
     Poster(ContentId),
     /// `/v1/oembed?url=ADDRESS[&maxwidth=PIXELS][&maxheight=PIXELS]`.
     Preview { id: ContentId, max_size: (Option<u32>, Option<u32>) },
+    /// `/channel/ADDRESS[.rss|.json]`: the address, and the extension.
+    Channel(String, String),
     /// `/feed.xml`: the newest films.
     Feed,
     /// `/web/NAME`: a file of the pages.
@@ -85,6 +106,7 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
             search: query(uri, "q").unwrap_or_default().chars().take(MAX_SEARCH).collect(),
             after: query(uri, "after").map(|id| content_id(&id)).transpose()?,
             before: number("before")?,
+            publisher: None,
         }))),
         ("health", "") => Ok(Route::Health),
         ("watch", id) if id.ends_with(".m3u") => Ok(Route::Page(Page::Playlist(content_id(id)?))),
@@ -93,6 +115,16 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
             Ok(Route::Page(Page::Player { id, is_embedded: first == "embed", audio }))
         }
         ("poster", id) => Ok(Route::Page(Page::Poster(content_id(id)?))),
+        ("channel", name) => match name
+            .trim_end_matches('/')
+            .split_once('.')
+            .unwrap_or((name.trim_end_matches('/'), ""))
+        {
+            (address, form @ ("" | "rss" | "json")) => {
+                Ok(Route::Page(Page::Channel(address.into(), form.into())))
+            }
+            _ => Err(RouteError::Unknown),
+        },
         ("feed.xml", "") => Ok(Route::Page(Page::Feed)),
         ("web", name) if !name.is_empty() => Ok(Route::Page(Page::Asset(name.to_owned()))),
         ("v1", rest) => match rest.split_once('/').unwrap_or((rest, "")) {
@@ -108,6 +140,7 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
                 from: number("from")?.unwrap_or(0),
                 to: number("to")?,
             }),
+            ("live", rest) => live_route(rest, uri).ok_or(RouteError::Unknown),
             ("contents", "") => Ok(Route::Contents),
             ("registered", "") => Ok(Route::Registered { before: number("before")? }),
             ("relays", "") => Ok(Route::Relays { region: query(uri, "region") }),
@@ -124,6 +157,34 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
         },
         _ => Err(RouteError::Unknown),
     }
+}
+
+/// The route of what follows `/v1/live/`.
+fn live_route(rest: &str, uri: &Uri) -> Option<Route> {
+    let (address, rest) = rest.split_at(rest.find(['.', '/'])?);
+    let path = match rest {
+        ".mp4" => LivePath::Endless,
+        ".m3u8" => LivePath::Master,
+        "/head" => {
+            LivePath::Head { after: query(uri, "after").map_or(Some(0), |it| it.parse().ok())? }
+        }
+        _ => {
+            let (stream, name) = rest.strip_prefix('/')?.split_once('/')?;
+            match (stream.parse().ok()?, name) {
+                (stream, "live.m3u8") => LivePath::Playlist { stream },
+                (stream, "init.mp4") => LivePath::Beginning { stream },
+                (stream, _) => {
+                    let (first, last) = name.strip_suffix(".mp4")?.split_once('-')?;
+                    LivePath::Parts {
+                        stream,
+                        first: first.parse().ok()?,
+                        end: last.parse::<u32>().ok()?.checked_add(1)?,
+                    }
+                }
+            }
+        }
+    };
+    Some(Route::Live(address.to_owned(), path))
 }
 
 /// Parses `ID` or `ID.EXTENSION`. Players want an extension, and the content's type does not depend
@@ -167,7 +228,8 @@ mod tests {
         assert_eq!(parse(&format!("/embed/{id}")), player(Some(content), true));
         assert_eq!(parse("/watch/film"), player(None, false));
         assert_eq!(parse("/v1/relays?region=eu"), Ok(Route::Relays { region: Some("eu".into()) }));
-        let selection = Selection { search: "a é".into(), after: None, before: Some(7) };
+        let selection =
+            Selection { search: "a é".into(), after: None, before: Some(7), publisher: None };
         assert_eq!(parse("/?before=7&q=a+%C3%A9"), Ok(Route::Page(Page::List(selection))));
         assert_eq!(parse("/v1/registered"), Ok(Route::Registered { before: None }));
         assert_eq!(parse("/v1/registered?before=film"), Err(RouteError::Query));

@@ -7,6 +7,7 @@ use crate::{
     content::{ContentReader, ReadError, Reading},
     failure::{Failure, failure_response},
     forwarded::TrustedProxies,
+    live,
     media::{self, MediaPolicy},
     metrics::Metrics,
     pages::Pages,
@@ -170,6 +171,9 @@ impl Front {
                 Ok(relays) => Ok(json(&relays)),
                 Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
             },
+            Route::Live(address, path) => {
+                Box::pin(live::answer(client, request, &address, path, entry)).await
+            }
             Route::Health => Ok(self.health()),
             Route::Page(page) => Box::pin(self.pages.answer(client, request, page)).await,
         }
@@ -258,7 +262,7 @@ impl Front {
             response.headers_mut().insert(X_CACHE, HeaderValue::from_static(x_cache));
             entry.set_source(source);
             let length = range.end - range.start;
-            *response.body_mut() = streamed(reader, length, client, entry.clone());
+            *response.body_mut() = streamed(reader, Some(length), client, entry.clone());
         }
         let headers = response.headers_mut();
         let MediaPolicy { content_type, is_inline } = media::policy(media_type);
@@ -332,7 +336,8 @@ impl Front {
         headers.insert(CACHE_CONTROL, IMMUTABLE);
         headers.insert(ETAG, header(&format!("\"{}\"", request.id))?);
         headers.insert(X_CACHE, HeaderValue::from_static(cache_label(last.source())));
-        *response.body_mut() = streamed(BlobReader::new(bodies), length, client, entry.clone());
+        *response.body_mut() =
+            streamed(BlobReader::new(bodies), Some(length), client, entry.clone());
         Ok(response)
     }
 }
@@ -353,7 +358,7 @@ async fn find_film(reading: &Reading, id: ContentId) -> Result<Arc<Film>, Failur
 }
 
 /// A request for a blob as it is stored.
-fn whole(id: BlobId, fill: bool) -> GatewayRequest {
+pub(crate) fn whole(id: BlobId, fill: bool) -> GatewayRequest {
     let (encoding, priority) = (Encoding::Raw, Priority::Play);
     GatewayRequest { id, range: None, encoding, priority, fill }
 }

@@ -1,6 +1,7 @@
 //! The shard protocol and its clients: what a viewer, a relay and a super-node have in common.
 //!
 //! - [`content`]: ids of blobs, and the manifest that lists the shards of a content;
+//! - [`live`]: the signed list of the newest parts of a live stream;
 //! - [`wire`]: the protocol `nsn-shard/1`, in which each group of 16 KiB can be verified on arrival;
 //! - [`transport`] and [`overlay`]: the two paths that carry it, QUIC and streams of the overlay;
 //! - [`pool`], [`race`] and [`liveness`]: connections to shard services;
@@ -12,6 +13,7 @@ pub mod client;
 pub mod content;
 #[doc(hidden)]
 pub mod delay_proxy;
+pub mod live;
 pub mod liveness;
 pub mod overlay;
 pub mod pool;

@@ -25,6 +25,7 @@ use crate::{
     body::BodyEncoder,
     content::BlobId,
     error::Refusal,
+    live::{Live, Viewer},
     lookup::BodyReservation,
     pacing::{DEFAULT_WEIGHT, UplinkPacer, peer_at},
     quota::{ClientId, Slot},
@@ -184,6 +185,11 @@ impl Gateway {
         self.0.config.stall_timeout
     }
 
+    /// The live streams.
+    pub fn live(&self) -> &Arc<Live> {
+        &self.0.lookup.live
+    }
+
     /// What was served in the last minute, over all protocols. Cheap.
     pub fn recent(&self) -> Summary {
         self.0.access_log.recent()
@@ -241,6 +247,27 @@ impl GatewayClient {
     /// the service was started again.
     pub fn draining(&self) -> CancellationToken {
         self.0.shared.draining.clone()
+    }
+
+    /// The live streams.
+    pub fn live(&self) -> &Live {
+        &self.0.shared.lookup.live
+    }
+
+    /// Becomes a viewer of the channel whose account has this address. Its parts are read by [`Self::get`].
+    ///
+    /// # Errors
+    /// If there is no such channel, it is withheld, or a limit is reached.
+    pub async fn watch(&self, address: &str) -> Result<Viewer, Refused> {
+        let ClientConnection { shared, viewer, .. } = &*self.0;
+        let joined =
+            shared.lookup.live.join(address, viewer.client, shared.config.requests_per_source);
+        joined.await.map_err(|refusal| self.refuse(refusal))
+    }
+
+    /// Counts a refusal, and adds when and where to retry.
+    pub fn refuse(&self, refusal: Refusal) -> Refused {
+        Refused::new(&self.0.shared, refusal)
     }
 
     /// Whether the operator denies a manifest or shard.

@@ -14,13 +14,14 @@ use crate::{
     lookup::LookupHit,
     quota::Slot,
     wire::{
-        self, Code, MAX_HAS, ReadFrameError, RequestReceiver, Response, ResponseSender,
+        self, Busy, Code, MAX_HAS, ReadFrameError, RequestReceiver, Response, ResponseSender,
         ServiceStatus, read_frame,
     },
 };
 use bytes::Bytes;
 use codec::Encode;
-use libp2p::PeerId;
+use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
+use nsn_base::clock::unix_ms;
 use quinn::Connection;
 use std::{sync::Arc, time::Instant};
 use tokio::time::timeout;
@@ -169,6 +170,16 @@ impl RequestHandler {
                 Ok(self.send_small(body).await)
             }
             wire::Request::Offer { content } => self.accept(content).await,
+            wire::Request::Follow { channel, after, viewers } => {
+                self.follow(channel, after, viewers).await
+            }
+            wire::Request::Live { channel } => {
+                let connection = self.connection.clone().ok_or(Refusal::NotAssigned)?;
+                let rate =
+                    self.shared.lookup.live.accept(channel, self.viewer.peer, &connection).await?;
+                // The sender asks for the status each second, so its connection is never idle.
+                Ok(self.send_small((unix_ms(), rate).encode().into()).await)
+            }
             wire::Request::Status => {
                 let status = ServiceStatus {
                     origin: self.shared.lookup.origin.is_some(),
@@ -199,6 +210,36 @@ impl RequestHandler {
             }
         }
         Ok(sent)
+    }
+
+    /// Sends the next head of a live stream. A relay that finds no place learns of others that have one.
+    async fn follow(
+        &mut self,
+        channel: [u8; 32],
+        after: u64,
+        viewers: Option<u32>,
+    ) -> Result<Result<(), SendError>, Refusal> {
+        let (live, peer) = (Arc::clone(&self.shared.lookup.live), self.viewer.peer);
+        let is_bound = self.shared.reputation.score(&peer).is_some();
+        let window = tokio::select! {
+            window = live.follow(channel, after, viewers, (peer, is_bound)) => window,
+            () = self.reply.wait_cancelled() => return Ok(Err(SendError::Gone)),
+            () = self.shared.draining.cancelled() => Err(Refusal::ShuttingDown),
+        };
+        if matches!(window, Err(Refusal::Followers)) {
+            self.shared.count(Refusal::Followers);
+            let others = live
+                .followers(&channel)
+                .into_iter()
+                .map(|peer| Multiaddr::from(Protocol::P2p(peer)).to_vec());
+            let busy = Some(Busy { retry_after_ms: 0, others: others.collect() });
+            return Ok(self
+                .reply
+                .send(&Response { busy, ..Response::refusal(Code::Busy) }, Bytes::new())
+                .await);
+        }
+        let body = window?.map(|window| [&[window.depth][..], &window.signed].concat());
+        Ok(self.send_small(body.unwrap_or_default().into()).await)
     }
 
     /// `wants_cost`: whether the client asked for the cost.

@@ -42,7 +42,7 @@ pub use metrics::{MetricFactory, Metrics, inc_and_should_log};
 pub use open_blob::{MAX_GROUPS_PER_READ, OpenBlob};
 pub(crate) use origin::MAX_NAME;
 pub use origin::{
-    DamagedContent, Origin, OriginError, OriginStatus, PublishedContent, RemoveError,
+    DamagedContent, Origin, OriginError, OriginStatus, PublishedContent, Recording, RemoveError,
     RemovedContent, Replica, ReplicaFetch,
 };
 pub(crate) use origin::{Draft, Room};

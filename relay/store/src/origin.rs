@@ -13,6 +13,7 @@
 mod care;
 mod drafts;
 mod index;
+mod recording;
 mod replicas;
 mod room;
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub use care::DamagedContent;
 pub(crate) use drafts::Draft;
 pub use drafts::{RemoveError, RemovedContent};
 pub(crate) use index::Room;
+pub use recording::Recording;
 pub use replicas::{Replica, ReplicaFetch};
 
 use super::{BlobStore, FolderLock, OpenBlob, OpenStoreError, ReadError};

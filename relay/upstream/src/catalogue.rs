@@ -34,6 +34,14 @@ pub trait Catalogue: Send + Sync + 'static {
         numbers: Vec<u32>,
     ) -> BoxFuture<'_, Result<Vec<RegisteredContent>, CatalogueError>>;
 
+    /// The channel of an account; `None` if it has none, as on a chain without channels.
+    fn channel(
+        &self,
+        _account: [u8; 32],
+    ) -> BoxFuture<'_, Result<Option<Channel>, CatalogueError>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Current addresses of peers, from their service records. Those without a record are left out.
     fn sources(&self, peers: Vec<PeerId>) -> BoxFuture<'_, Vec<Source>>;
 
@@ -88,6 +96,23 @@ pub struct RegisteredContent {
     pub media_type: String,
     /// Public key of the account that registered it.
     pub publisher: [u8; 32],
+}
+
+/// The channel of an account.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Channel {
+    /// Public key of the account.
+    pub account: [u8; 32],
+    /// Its address.
+    pub address: String,
+    /// Name, as the account wrote it.
+    pub name: String,
+    /// A published picture.
+    pub picture: Option<ContentId>,
+    /// Public Ed25519 key that signs its live streams.
+    pub live_key: Option<[u8; 32]>,
+    /// Whether no node may carry it.
+    pub is_barred: bool,
 }
 
 /// State of a registered content.

@@ -243,6 +243,11 @@ impl Upstream {
         }
     }
 
+    /// The super-nodes from the settings.
+    pub fn configured(&self) -> &[Source] {
+        &self.super_nodes
+    }
+
     /// Closes the connections to other nodes.
     pub async fn close(&self) {
         self.connector.close().await;

@@ -6,10 +6,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// SIGINT, SIGTERM and SIGHUP, each unless the process was started with it ignored. They would
 /// otherwise end the process before it has removed its temporary files or said how to resume.
-pub(super) struct Interrupt(Vec<Signal>);
+pub(crate) struct Interrupt(Vec<Signal>);
 
 impl Interrupt {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
@@ -22,7 +22,7 @@ impl Interrupt {
     }
 
     /// Completes when one of the signals arrives.
-    pub(super) async fn received(&mut self) {
+    pub(crate) async fn received(&mut self) {
         future::poll_fn(|context| {
             if self.0.iter_mut().any(|signal| signal.poll_recv(context).is_ready()) {
                 Poll::Ready(())

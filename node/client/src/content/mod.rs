@@ -33,8 +33,10 @@ use self::{
     show::Show,
 };
 pub(crate) use self::{
+    interrupt::Interrupt,
     known::{GivenId, describe_known, registration},
     parts::PartsArgs,
+    publish::registration::{Entry, Registrar, parse_title},
     source::addresses_of,
 };
 use super::{Error, print_line, print_remark, text::escape};

@@ -3,7 +3,7 @@
 mod advice;
 mod convert;
 mod film;
-mod registration;
+pub(super) mod registration;
 mod super_node;
 mod upload;
 

@@ -25,12 +25,12 @@ use libp2p::PeerId;
 use nsn_chain_view::BlockRef;
 use nsn_p2p::{OverlayKey, identity::peer_id_of};
 use nsn_relay::{
-    BlobId, CatalogueError, CatalogueView, ContentId, ContentState, DirectoryError,
+    BlobId, CatalogueError, CatalogueView, Channel, ContentId, ContentState, DirectoryError,
     RegisteredContent, Source, placement::plan::NEXT_IN_LINE,
 };
 use nsn_runtime::{
     AccountId, Hash,
-    catalogue::{CatalogueApi, Content, MAX_PAGE, State, StorageNode},
+    catalogue::{CatalogueApi, ChannelApi, Content, MAX_PAGE, State, StorageNode},
     opaque::Block,
 };
 use sp_api::{ApiError, ApiExt as _, ProvideRuntimeApi};
@@ -336,6 +336,25 @@ impl nsn_relay::Catalogue for Catalogue {
                 CatalogueError("the chain's runtime has no catalogue of contents".to_owned())
             })?;
             Ok(contents.into_iter().map(registered).collect())
+        })
+    }
+
+    fn channel(&self, key: [u8; 32]) -> BoxFuture<'_, Result<Option<Channel>, CatalogueError>> {
+        let read = move |api: &RuntimeApi, at| match api
+            .has_api::<dyn ChannelApi<Block, AccountId>>(at)?
+        {
+            true => api.channel(at, key.into()),
+            false => Ok(None),
+        };
+        Box::pin(async move {
+            Ok(self.read(read).await.map_err(failed)?.flatten().map(|channel| Channel {
+                account: key,
+                address: AccountId::from(key).to_string(),
+                name: text(&channel.profile.name),
+                picture: channel.profile.picture.map(|id| ContentId(BlobId(id))),
+                live_key: channel.profile.live_key,
+                is_barred: channel.barred,
+            }))
         })
     }
 

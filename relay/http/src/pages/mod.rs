@@ -3,6 +3,7 @@
 //! This module collects what a page needs; the others are functions from that to text. Links are relative, so
 //! that the pages also work in a folder of another site. Films play without a script.
 
+mod channel;
 mod colours;
 mod links;
 mod list;
@@ -24,7 +25,7 @@ use crate::{
 };
 use futures::{StreamExt, stream};
 use http::{Request, Response, StatusCode, header::HOST};
-use nsn_relay::{ContentId, gateway::GatewayClient, wire::Priority};
+use nsn_relay::{Channel, ContentId, gateway::GatewayClient, wire::Priority};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -42,6 +43,9 @@ const FACTS_WAIT: Duration = Duration::from_millis(150);
 /// Time that the page of a player waits for the list below it.
 const MORE_WAIT: Duration = Duration::from_millis(20);
 
+/// Time that the page of a channel waits for its stream, which a relay has to find first.
+const STREAM_WAIT: Duration = Duration::from_millis(700);
+
 /// Time to find the facts of one content. A player is shown without them.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -53,7 +57,8 @@ const MAX_CONTENTS: usize = 4;
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Files of the pages: name, media type and content.
-const ASSETS: [(&str, &str, &str); 3] = [
+const ASSETS: [(&str, &str, &str); 4] = [
+    ("live.js", "text/javascript; charset=utf-8", include_str!("../../pages/live.js")),
     ("player.js", "text/javascript; charset=utf-8", include_str!("../../pages/player.js")),
     ("stream.js", "text/javascript; charset=utf-8", include_str!("../../pages/stream.js")),
     ("icon.svg", SVG, include_str!("../../pages/icon.svg")),
@@ -111,6 +116,11 @@ impl Pages {
                     (Err(failure), _) => watch::missing(&site, &failure, is_embedded),
                 }
             }
+            Page::Channel(address, form) => match gateway.live().channel(&address).await {
+                Ok(channel) => self.channel(&site, gateway, &channel, &form).await,
+                Err(refusal) if form.is_empty() => channel::missing(&site, refusal),
+                Err(refusal) => return Err(Failure::Refused(gateway.refuse(refusal))),
+            },
             Page::Playlist(id) => links::playlist(&site, &self.film(gateway, id).await?),
             Page::Preview { id, max_size } => {
                 json(&links::preview(&site, &self.film(gateway, id).await?, max_size))
@@ -133,6 +143,31 @@ impl Pages {
                 document(media_type, SHORT_LIVED, *text)
             }
         })
+    }
+
+    /// A channel in the form that an extension names.
+    async fn channel(
+        &self,
+        site: &Site<'_>,
+        gateway: &GatewayClient,
+        channel: &Channel,
+        form: &str,
+    ) -> Response<ResponseBody> {
+        let window = async {
+            let viewer = gateway.watch(&channel.address).await.ok()?;
+            timeout(STREAM_WAIT, viewer.window_after(0)).await.ok()?.ok()?
+        };
+        let selection =
+            Selection { publisher: Some(channel.address.clone()), ..Selection::default() };
+        let (window, (mut films, _)) = tokio::join!(window, self.cards(gateway, &selection));
+        films.retain(|card| card.kind.plays());
+        let view =
+            channel::View { channel, head: window.as_ref().map(|it| &it.head), films: &films };
+        match form {
+            "rss" => channel::feed(site, &view),
+            "json" => channel::data(&view),
+            _ => channel::page(site, &view),
+        }
     }
 
     fn site<B>(&self, client: &Client, request: &Request<B>) -> Site<'_> {

@@ -67,6 +67,26 @@ pub enum Request {
         /// Id of the content.
         content: ContentId,
     },
+    /// Requests the next [head](crate::live::Head) of a live stream. The body is the number of steps from the
+    /// sender to the service in one byte, and the signed head. It is empty if none comes within 3 s.
+    #[codec(index = 6)]
+    Follow {
+        /// Account of the channel.
+        channel: [u8; 32],
+        /// Time of the newest head that the client has; 0 if it has none.
+        after: u64,
+        /// Number of viewers at and below the client. `None` asks for a place among the followers without
+        /// taking it.
+        viewers: Option<u32>,
+    },
+    /// Offers a live stream to a super-node, from a client whose identity is the channel's live key. The node
+    /// sends `Follow` and `Get` over the same QUIC connection. The body is its time in milliseconds since 1970 and
+    /// the bytes per second that it takes, as two `u64`.
+    #[codec(index = 7)]
+    Live {
+        /// Account of the channel.
+        channel: [u8; 32],
+    },
 }
 
 /// Priority of a request among those of one viewer. An overloaded service refuses lower priorities

@@ -42,7 +42,17 @@ pub(super) struct DraftState {
     /// The journal's ids: blobs that belong to no content.
     written: Vec<BlobId>,
     /// Reserved room that is not used yet.
-    promised: Room,
+    pub(super) promised: Room,
+}
+
+impl Draft {
+    /// A draft for which `promised` is reserved.
+    pub(super) fn new(promised: Room) -> Self {
+        Self {
+            journal: new_journal(),
+            state: Mutex::new(DraftState { promised, ..DraftState::default() }),
+        }
+    }
 }
 
 /// A content that was removed.
@@ -75,8 +85,7 @@ impl Origin {
     /// If there is too little room.
     pub(crate) async fn begin(&self, room: Room) -> Result<Draft, OriginError> {
         self.reserve(room).await?;
-        let state = DraftState { promised: room, ..DraftState::default() };
-        Ok(Draft { journal: new_journal(), state: Mutex::new(state) })
+        Ok(Draft::new(room))
     }
 
     /// Stores a blob for a publication.

@@ -20,6 +20,9 @@ use crate::{
     tx::{CallError, Chain, Signer},
 };
 
+const DEFAULT_COPIES: u8 = 3;
+const DEFAULT_WEEKS: u32 = 52;
+
 /// Arguments about the registration of a content.
 #[derive(Debug, Args)]
 pub(super) struct RegistrationArgs {
@@ -37,7 +40,7 @@ pub(super) struct RegistrationArgs {
         long,
         value_name = "N",
         requires = "payer",
-        default_value_t = 3,
+        default_value_t = DEFAULT_COPIES,
         value_parser = value_parser!(u8).range(i64::from(*COPIES.start())..=i64::from(*COPIES.end()))
     )]
     copies: u8,
@@ -47,7 +50,7 @@ pub(super) struct RegistrationArgs {
         long,
         value_name = "N",
         requires = "payer",
-        default_value_t = 52,
+        default_value_t = DEFAULT_WEEKS,
         value_parser = value_parser!(u32).range(1..=i64::from(MAX_WEEKS))
     )]
     weeks: u32,
@@ -57,15 +60,15 @@ pub(super) struct RegistrationArgs {
 }
 
 /// What the chain stores about a content.
-pub(super) struct Entry<'a> {
-    pub(super) id: ContentId,
-    pub(super) bytes: u64,
-    pub(super) media_type: &'a str,
-    pub(super) title: &'a str,
+pub(crate) struct Entry<'a> {
+    pub(crate) id: ContentId,
+    pub(crate) bytes: u64,
+    pub(crate) media_type: &'a str,
+    pub(crate) title: &'a str,
 }
 
 /// Registers contents with one account.
-pub(super) struct Registrar {
+pub(crate) struct Registrar {
     chain: Chain,
     signer: Signer,
     copies: u8,
@@ -82,15 +85,12 @@ impl RegistrationArgs {
     /// Reads the key file and connects to the chain. `None` if nothing is to be registered.
     pub(super) async fn connect(&self, node: &ClientArgs) -> Result<Option<Registrar>, Error> {
         let Some(file) = self.key_file.as_ref().or(self.register.as_ref()) else { return Ok(None) };
-        let signer = Signer::from_file(file)?;
-        let chain = Chain::connect(&node.rpc_url).await?;
-        chain.check_growth(Some(signer.account())).await?;
+        let (copies, weeks, is_upload) = (self.copies, self.weeks, self.is_upload());
         Ok(Some(Registrar {
-            chain,
-            signer,
-            copies: self.copies,
-            weeks: self.weeks,
-            is_upload: self.is_upload(),
+            copies,
+            weeks,
+            is_upload,
+            ..Registrar::with_defaults(file, node).await?
         }))
     }
 
@@ -108,6 +108,13 @@ impl RegistrationArgs {
 }
 
 impl Registrar {
+    /// Reads the key file and connects to the chain, for contents that a super-node has.
+    pub(crate) async fn with_defaults(file: &Path, node: &ClientArgs) -> Result<Self, Error> {
+        let (signer, chain) = (Signer::from_file(file)?, Chain::connect(&node.rpc_url).await?);
+        chain.check_growth(Some(signer.account())).await?;
+        Ok(Self { chain, signer, copies: DEFAULT_COPIES, weeks: DEFAULT_WEEKS, is_upload: false })
+    }
+
     /// The price of contents with these lengths that are not registered yet, and what the account has.
     pub(super) async fn describe_total(&self, lens: &[u64]) -> Result<String, Error> {
         let terms = Terms::read(&self.chain).await?;
@@ -124,7 +131,7 @@ impl Registrar {
 
     /// Registers a content, or pays the weeks that an earlier registration lacks, and waits until that is
     /// final. Prints the end of the paid time.
-    pub(super) async fn register(
+    pub(crate) async fn register(
         &self,
         file: &Path,
         entry: &Entry<'_>,
@@ -263,7 +270,8 @@ fn fits(text: &str, max: u32) -> bool {
     u32::try_from(text.len()).is_ok_and(|len| len <= max)
 }
 
-fn parse_title(text: &str) -> Result<String, String> {
+/// Parses a title, or the name of a channel.
+pub(crate) fn parse_title(text: &str) -> Result<String, String> {
     let title = text.trim();
     if title.is_empty() || title.chars().any(char::is_control) {
         return Err("a title is a line of text".into());

@@ -1,0 +1,165 @@
+//! `nsn-node channel`: the name, picture and live key of an account.
+
+use clap::{Args, Subcommand};
+use nsn_relay::ContentId;
+use nsn_runtime::{
+    AccountId, Balance, Runtime, RuntimeCall,
+    catalogue::{Channel, Profile},
+};
+use serde_json::json;
+use sp_runtime::traits::Get as _;
+
+use super::{
+    Error,
+    content::parse_title,
+    rpc::ClientArgs,
+    submission::{OwnerArgs, SignArgs, Submission, parse_account},
+    text::escape,
+    tx::Chain,
+};
+
+/// Version of the first runtime with channels.
+const FIRST_VERSION: u32 = 5;
+
+/// Subcommands of `nsn-node channel`.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Create or change the channel of the signing account. A channel holds a deposit.
+    Set(Set),
+    /// Show the channel of an account.
+    Show(Show),
+    /// Delete the channel of the signing account, which gets its deposit back.
+    Remove(Remove),
+    /// Bar a channel, as the chain's root: no node carries its streams.
+    Bar(Bar),
+}
+
+/// `channel set`.
+#[derive(Debug, Args)]
+pub struct Set {
+    /// Name, at most 64 bytes. A new channel needs one.
+    #[arg(long, value_name = "TEXT", value_parser = parse_title)]
+    name: Option<String>,
+
+    /// Content id of a published picture, which is shown while there is no stream.
+    #[arg(long, value_name = "ID")]
+    picture: Option<ContentId>,
+
+    /// Revoke the live key, for example a stolen one. `nsn-node live --account` sets a new one.
+    #[arg(long)]
+    revoke_key: bool,
+
+    #[command(flatten)]
+    owner: OwnerArgs,
+}
+
+/// `channel show`.
+#[derive(Debug, Args)]
+pub struct Show {
+    /// The account, in SS58.
+    #[arg(value_name = "ADDRESS", value_parser = parse_account)]
+    account: AccountId,
+
+    #[command(flatten)]
+    node: ClientArgs,
+}
+
+/// `channel remove`.
+#[derive(Debug, Args)]
+pub struct Remove {
+    #[command(flatten)]
+    sign: SignArgs,
+}
+
+/// `channel bar`.
+#[derive(Debug, Args)]
+pub struct Bar {
+    /// The account, in SS58.
+    #[arg(value_name = "ADDRESS", value_parser = parse_account)]
+    account: AccountId,
+
+    /// Allow the channel again.
+    #[arg(long)]
+    undo: bool,
+
+    #[command(flatten)]
+    sign: SignArgs,
+}
+
+impl Command {
+    pub(crate) async fn run(&self) -> Result<(), Error> {
+        let submission =
+            |(call, amount), done| Submission { call, amount, done, fields: Vec::new() };
+        match self {
+            Self::Set(Set { name, picture, revoke_key, owner }) => {
+                let (session, account) = owner.connect().await?;
+                let known = read(&session.chain, &account).await?.map(|it| it.profile);
+                let name =
+                    name.clone().map(Into::into).or_else(|| Some(known.as_ref()?.name.clone()));
+                let profile = Profile {
+                    name: name
+                        .ok_or_else(|| Error::Argument("a new channel needs --name".into()))?,
+                    picture: picture.map(|id| id.0.0).or_else(|| known.as_ref()?.picture),
+                    live_key: known.as_ref().and_then(|it| it.live_key).filter(|_| !revoke_key),
+                };
+                let done = format!("the channel of {account} is set");
+                session.submit(submission(set_call(Some(profile), known.is_none()), done)).await
+            }
+            Self::Show(show) => show.run().await,
+            Self::Remove(Remove { sign }) => {
+                let removal = submission(set_call(None, false), "the channel is deleted".into());
+                sign.connect().await?.submit(removal).await
+            }
+            Self::Bar(Bar { account, undo, sign }) => {
+                let call =
+                    pallet_catalogue::Call::bar_channel { account: account.clone(), barred: !undo };
+                let call =
+                    RuntimeCall::Sudo(pallet_sudo::Call::sudo { call: Box::new(call.into()) });
+                let done = format!(
+                    "the channel of {account} is {}",
+                    if *undo { "allowed" } else { "barred" }
+                );
+                sign.connect().await?.submit(submission((call, 0), done)).await
+            }
+        }
+    }
+}
+
+impl Show {
+    async fn run(&self) -> Result<(), Error> {
+        let (chain, account) =
+            (Chain::connect(&self.node.rpc_url).await?, self.account.to_string());
+        let Some(Channel { profile, barred }) = read(&chain, &self.account).await? else {
+            return Err(Error::Argument(format!(
+                "{account} has no channel: `nsn-node channel set` creates one"
+            )));
+        };
+        let name = String::from_utf8_lossy(&profile.name);
+        let [picture, live_key] = [profile.picture, profile.live_key].map(|it| it.map(hex::encode));
+        let mut lines = vec![format!("name:    {}", escape(&name)), format!("account: {account}")];
+        lines.extend(picture.iter().map(|id| format!("picture: {id}")));
+        lines.extend(
+            live_key.iter().map(|key| format!("embed:   <nsn-video src=\"{account}/{key}\">")),
+        );
+        lines.extend(barred.then(|| "It is barred: no node carries its streams.".into()));
+        let json = json!({ "account": account, "name": name, "picture": picture, "live_key": live_key, "is_barred": barred });
+        self.node.print(json, lines.join("\n"))
+    }
+}
+
+/// The channel of an account at the best block.
+pub(super) async fn read(chain: &Chain, account: &AccountId) -> Result<Option<Channel>, Error> {
+    if chain.spec_version() < FIRST_VERSION {
+        return Err(Error::Argument(format!(
+            "the runtime of the chain {:?} is too old for channels: its root replaces it with `nsn-node chain upgrade`",
+            chain.name()
+        )));
+    }
+    chain.call_runtime("ChannelApi_channel", account).await
+}
+
+/// The call that sets a channel, and the deposit that it takes.
+pub(super) fn set_call(profile: Option<Profile>, is_new: bool) -> (RuntimeCall, Balance) {
+    let deposit: Balance = <Runtime as pallet_catalogue::Config>::ContentDeposit::get();
+    (pallet_catalogue::Call::set_channel { profile }.into(), if is_new { deposit } else { 0 })
+}

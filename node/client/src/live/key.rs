@@ -1,0 +1,84 @@
+//! The file of a live key: the address of the account, and 64 hexadecimal digits of an Ed25519 secret.
+
+use std::{fs::File, path::Path};
+
+use libp2p::identity::ed25519::{Keypair, SecretKey};
+use nsn_base::text_file;
+use nsn_runtime::{AccountId, catalogue::Profile};
+
+use crate::{
+    Error, channel, node_key, parse_account, print_remark,
+    rpc::ClientArgs,
+    tx::{Chain, Signer},
+};
+
+/// The key that signs the streams of an account.
+pub(super) struct LiveKey {
+    pub(super) account: AccountId,
+    pub(super) pair: Keypair,
+}
+
+impl LiveKey {
+    pub(super) fn read(file: &Path) -> Result<Self, Error> {
+        let fail = |cause: &str| {
+            let advice = "`nsn-node live --account FILE` creates one if there is no such file";
+            Error::Argument(format!(
+                "cannot use the live key {}: {cause}; {advice}",
+                file.display()
+            ))
+        };
+        let bytes = File::open(file)
+            .and_then(node_key::read_all)
+            .map_err(|error| fail(&error.to_string()))?;
+        Self::parse(&bytes)
+            .ok_or_else(|| fail("it is not an address followed by 64 hexadecimal digits"))
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let text = text_file::decode(bytes).ok()?;
+        let (address, secret) = text.trim().split_once(char::is_whitespace)?;
+        let secret = SecretKey::try_from_bytes(node_key::parse_hex(secret).ok()?).ok()?;
+        Some(Self { account: parse_account(address).ok()?, pair: secret.into() })
+    }
+
+    /// Reads or creates the key, and makes it that of the account's channel, which is created if there is none.
+    pub(super) async fn set_up(
+        file: &Path,
+        account: &Path,
+        name: Option<&str>,
+        node: &ClientArgs,
+    ) -> Result<Self, Error> {
+        let (signer, chain) = (Signer::from_file(account)?, Chain::connect(&node.rpc_url).await?);
+        let (account, known) = (signer.account(), channel::read(&chain, signer.account()).await?);
+        if !file.exists() {
+            node_key::write(
+                file,
+                format!("{account}\n{}\n", hex::encode(SecretKey::generate())).as_bytes(),
+            )?;
+            print_remark(format_args!("created the live key {}", file.display()));
+        }
+        let (key, known) = (Self::read(file)?, known.map(|channel| channel.profile));
+        if key.account != *account {
+            let (file, other) = (file.display(), key.account);
+            return Err(Error::Argument(format!(
+                "{file} is the live key of {other}: name another file with --key"
+            )));
+        }
+        let new_name = || format!("Channel {:.6}", account.to_string()).into();
+        let profile = Profile {
+            name: name
+                .map(Into::into)
+                .or_else(|| Some(known.as_ref()?.name.clone()))
+                .unwrap_or_else(new_name),
+            picture: known.as_ref().and_then(|it| it.picture),
+            live_key: Some(key.pair.public().to_bytes()),
+        };
+        if known.as_ref() != Some(&profile) {
+            print_remark("setting the channel on the chain, which usually takes 10 seconds");
+            chain.check_growth(Some(account)).await?;
+            let (call, deposit) = channel::set_call(Some(profile), known.is_none());
+            chain.submit(&signer, call, deposit).await?;
+        }
+        Ok(key)
+    }
+}

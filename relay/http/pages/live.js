@@ -1,0 +1,89 @@
+/**
+ * The player of a channel's page: starts with the stream, opens it again after a failure, stays near its newest
+ * picture, and leads to its film.
+ */
+
+/** Seconds of buffer above which it plays faster, at which speed, and above which it opens the stream anew. */
+const ENOUGH = 0.9;
+const FASTER = 1.1;
+const TOO_MUCH = 6;
+
+/** Milliseconds between two looks at the buffer, and their number for one decision: the buffer grows in steps. */
+const LOOK = 250;
+const LOOKS = 8;
+
+/** Milliseconds between two requests for the channel's state while nothing plays. */
+const POLL = 1500;
+
+/** Milliseconds without a new picture after which the stream is opened anew. */
+const STUCK = 15_000;
+
+/** @typedef {{ stream: { stream: number, is_ended: boolean, film: string | null } | null }} Channel */
+
+/** @param {number} millis */
+const sleep = (millis) => new Promise((resolve) => setTimeout(resolve, millis));
+
+/**
+ * Opens the stream at its newest key picture. Browsers start it by themselves only without sound.
+ * @param {HTMLVideoElement} video
+ */
+function open(video) {
+    const source = (/** @type {string} */ extension) =>
+        Object.assign(document.createElement('source'), { src: `${video.dataset.live}.${extension}?at=${Date.now()}` });
+    video.replaceChildren(source('mp4'), source('m3u8'));
+    video.load();
+    video.play().catch((/** @type {Error} */ error) => {
+        if (error.name !== 'NotAllowedError') return;
+        video.muted = true;
+        video.play().catch(() => undefined);
+    });
+}
+
+/**
+ * Returns when the stream has ended, has failed, or is far behind.
+ * @param {HTMLVideoElement} video
+ * @param {AbortSignal} signal
+ */
+async function play(video, signal) {
+    /** @type {number[]} */
+    let ahead = [];
+    for (let [time, movedAt] = [0, performance.now()]; !signal.aborted; await sleep(LOOK)) {
+        const { buffered, currentTime, paused } = video;
+        if (video.ended || video.error || performance.now() > movedAt + STUCK) return;
+        if (currentTime !== time || paused) [time, movedAt] = [currentTime, performance.now()];
+        // Players of HLS keep their own distance.
+        if (paused || buffered.length === 0 || !video.currentSrc.includes('.mp4')) continue;
+        ahead = [buffered.end(buffered.length - 1) - currentTime, ...ahead].slice(0, LOOKS);
+        const least = ahead.length === LOOKS ? Math.min(...ahead) : 0;
+        if (least > TOO_MUCH && time > 0) return;
+        video.playbackRate = least > ENOUGH ? FASTER : 1;
+    }
+}
+
+/**
+ * Follows the channel until `signal`.
+ * @param {HTMLVideoElement} video
+ * @param {AbortSignal} signal
+ */
+export async function follow(video, signal) {
+    const status = document.querySelector('[role=status]');
+    for (; !signal.aborted; await sleep(video.currentTime > 0 && !video.ended ? LOOK : POLL)) {
+        const answer = await fetch(video.dataset.channel ?? '', { signal }).catch(() => undefined);
+        /** @type {Channel | undefined} */
+        const channel = await answer?.json().catch(() => undefined);
+        const stream = channel?.stream;
+        if (stream && !stream.is_ended) {
+            status?.replaceChildren('Live now');
+            open(video);
+            await play(video, signal);
+            continue;
+        }
+        if (video.currentSrc) video.replaceChildren();
+        if (video.currentTime > 0) video.load();
+        const film = stream?.film && Object.assign(document.createElement('a'), { href: `../watch/${stream.film}`, text: 'Watch its film' });
+        const reason = answer?.status === 451 ? 'This channel is not shown here' : channel ? 'Not live now' : 'The node does not answer';
+        const text = stream ? 'The stream has ended. ' : reason;
+        // Screen readers announce each change.
+        if (status?.textContent !== text + (film ? film.text : '')) status?.replaceChildren(text, film || '');
+    }
+}

@@ -1,0 +1,196 @@
+//! The head of a live stream: a signed list of its newest parts. `docs/protocol.md` has the layout.
+//!
+//! Parts are ordinary blobs. Whatever passes a head on cannot change it, so nodes and pages need not trust
+//! the relay that they follow.
+
+use crate::content::{BlobId, ContentId, MAX_BLOB_LEN, ShardId, manifest::ShardEntry};
+use bytes::Bytes;
+use codec::{Decode, DecodeAll, Encode};
+use libp2p::identity::ed25519;
+use std::time::Duration;
+
+/// The only supported version.
+pub const VERSION: u8 = 1;
+
+/// Maximum number of parts in a head: about 35 s, within which a follower can make up for an outage.
+pub const MAX_PARTS: usize = 64;
+
+/// Maximum length of a signed head in bytes.
+pub const MAX_HEAD_LEN: u64 = 4096;
+
+/// Maximum difference between the time of a head and the clock of a node.
+pub const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// Time for which a request waits for a new head. A sender signs one at least every 2 s.
+pub const HEAD_WAIT: Duration = Duration::from_secs(3);
+
+/// Time without parts or heads after which a stream has ended.
+pub const STREAM_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// What is signed before a head.
+const CONTEXT: &[u8] = b"nsn/live/1";
+
+/// The id under which the directory lists the nodes that carry the channel of an account.
+pub fn live_id(account: &[u8; 32]) -> BlobId {
+    BlobId(blake3::derive_key("nsn live 1", account))
+}
+
+/// Media type of the film of a stream. It names the channel by the `address` of its account.
+pub fn film_type(has_pictures: bool, address: &str) -> String {
+    format!("{}/mp4;channel={address}", if has_pictures { "video" } else { "audio" })
+}
+
+/// A part of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct PartEntry {
+    /// Its id and length. In the stream's film it is a shard.
+    pub shard: ShardEntry,
+    /// Duration in milliseconds.
+    pub millis: u16,
+    /// Whether a player can begin with it.
+    pub is_key: bool,
+}
+
+/// The state of a stream at one time.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Head {
+    /// [`VERSION`].
+    pub version: u8,
+    /// Account of the channel.
+    pub channel: [u8; 32],
+    /// Id of the stream: its start in milliseconds since 1970.
+    pub stream: u64,
+    /// Time of signing in milliseconds since 1970. It orders the heads of a channel.
+    pub time: u64,
+    /// Whether no further part follows.
+    pub is_ended: bool,
+    /// What players need before any part.
+    pub beginning: ShardEntry,
+    /// Number of parts before those of this head.
+    pub first: u32,
+    /// Number of key parts among them, which numbers the segments of HLS.
+    pub groups: u32,
+    /// The newest parts, at most [`MAX_PARTS`].
+    pub parts: Vec<PartEntry>,
+    /// The film of an ended stream.
+    pub film: Option<ContentId>,
+}
+
+/// Why a head is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HeadError {
+    /// It cannot be decoded, exceeds a limit, or is of another channel.
+    #[error("the head is invalid")]
+    Invalid,
+    /// The channel's live key has not signed it.
+    #[error("the head is not signed with the channel's live key")]
+    Signature,
+    /// Its time is more than [`MAX_AGE`] from the clock.
+    #[error("the time of the head is more than a minute from this machine's clock")]
+    Time,
+}
+
+impl Head {
+    /// The signature and the head, as they are sent.
+    pub fn sign(&self, key: &ed25519::Keypair) -> Bytes {
+        let head = self.encode();
+        [key.sign(&[CONTEXT, &head].concat()), head].concat().into()
+    }
+
+    /// Checks and decodes a signed head of `channel`, at the time `now_ms`.
+    ///
+    /// # Errors
+    /// See [`HeadError`].
+    pub fn verify(
+        signed: &[u8],
+        channel: &[u8; 32],
+        key: &[u8; 32],
+        now_ms: u64,
+    ) -> Result<Self, HeadError> {
+        let (signature, mut bytes) = signed.split_at_checked(64).ok_or(HeadError::Invalid)?;
+        let key = ed25519::PublicKey::try_from_bytes(key).map_err(|_| HeadError::Signature)?;
+        if !key.verify(&[CONTEXT, bytes].concat(), signature) {
+            return Err(HeadError::Signature);
+        }
+        let head = Self::decode_all(&mut bytes).map_err(|_| HeadError::Invalid)?;
+        let is_valid = head.version == VERSION
+            && head.channel == *channel
+            && head.parts.len() <= MAX_PARTS
+            && head.groups <= head.first
+            && head.first < u32::MAX / 2
+            && head.blobs_from(0).all(|blob| (1..=MAX_BLOB_LEN).contains(&blob.len));
+        match is_valid {
+            false => Err(HeadError::Invalid),
+            true if Duration::from_millis(head.time.abs_diff(now_ms)) > MAX_AGE => {
+                Err(HeadError::Time)
+            }
+            true => Ok(head),
+        }
+    }
+
+    /// Number of the part after its last one.
+    pub fn end(&self) -> u32 {
+        self.first + u32::try_from(self.parts.len()).unwrap_or(0)
+    }
+
+    /// Average rate of its parts in bytes per second.
+    pub fn rate(&self) -> u64 {
+        let sum = |of: fn(&PartEntry) -> u64| self.parts.iter().map(of).sum::<u64>();
+        sum(|it| it.shard.len.into()) * 1000 / sum(|it| it.millis.into()).max(1)
+    }
+
+    /// Its parts from the number `start` on, with their numbers.
+    pub fn parts_from(&self, start: u32) -> impl DoubleEndedIterator<Item = (u32, &PartEntry)> {
+        (self.first..self.end()).zip(&self.parts).filter(move |(number, _)| *number >= start)
+    }
+
+    /// The beginning, and its parts from the number `start` on.
+    pub fn blobs_from(&self, start: u32) -> impl Iterator<Item = ShardEntry> {
+        [self.beginning].into_iter().chain(self.parts_from(start).map(|(_, part)| part.shard))
+    }
+}
+
+/// The id and length of a blob of at most [`MAX_BLOB_LEN`] bytes.
+pub fn entry_of(blob: &[u8]) -> ShardEntry {
+    ShardEntry { id: ShardId(BlobId::of(blob)), len: u32::try_from(blob.len()).unwrap_or(u32::MAX) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_changed_byte_or_wrong_time_is_refused() {
+        let (key, shard) = (ed25519::Keypair::generate(), entry_of(b"part"));
+        let head = Head {
+            version: VERSION,
+            channel: [1; 32],
+            stream: 5,
+            time: 100_000,
+            is_ended: true,
+            beginning: shard,
+            first: 9,
+            groups: 3,
+            parts: vec![PartEntry { shard, millis: 600, is_key: true }; MAX_PARTS],
+            film: Some(ContentId(BlobId([2; 32]))),
+        };
+        let verify =
+            |signed: &[u8], now| Head::verify(signed, &[1; 32], &key.public().to_bytes(), now);
+        let signed = head.sign(&key);
+        assert!(signed.len() as u64 <= MAX_HEAD_LEN);
+        assert_eq!(verify(&signed, 160_000).as_ref(), Ok(&head));
+        assert_eq!(
+            [verify(&signed, 160_001), verify(&signed, 39_999)],
+            [const { Err(HeadError::Time) }; 2]
+        );
+        for at in (0..signed.len()).step_by(29) {
+            let mut changed = signed.to_vec();
+            changed[at] ^= 1;
+            assert_eq!(verify(&changed, 100_000), Err(HeadError::Signature));
+        }
+        for invalid in [Head { channel: [2; 32], ..head.clone() }, Head { first: u32::MAX, ..head }]
+        {
+            assert_eq!(verify(&invalid.sign(&key), 100_000), Err(HeadError::Invalid));
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! Live streams: carries the channels that viewers watch here, or that are sent to this super-node.
+//!
+//! ```text
+//!  sender ◀─ Follow, Get ─ super-node ◀─ Follow, Get ─ relay ◀─ Follow, Get ─ relay
+//!  depth 0                 depth 1                     depth 2 ◀─ HTTP ─ viewers
+//! ```
+//!
+//! Each channel has one task, its `carrier`. It asks its parent for the next signed head, fetches the new parts
+//! once, and then replaces the channel's [`Window`], which wakes viewers and followers. These read the parts
+//! from memory as ordinary blobs, under the limits of the server. `docs/design/live.md` has the reasons.
+
+mod carrier;
+mod channel;
+mod parents;
+mod window;
+
+pub use channel::{StreamStatus, Viewer};
+pub use nsn_shard::live::*;
+pub use window::{Segment, Window};
+
+use crate::{
+    catalogue::{Catalogue, Channel},
+    content::BlobId,
+    deny::DenyList,
+    directory::Directory,
+    error::Refusal,
+    metrics::Metrics,
+    quota::{ClientId, Slots},
+    store::{Blob, Origin},
+    sync::lock,
+    upstream::{Connector, Source},
+    wire::Code,
+};
+use carrier::Carrier;
+use channel::Carried;
+use libp2p::{PeerId, identity::ed25519};
+use nsn_base::Problems;
+use quinn::Connection;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, Weak},
+    time::{Duration, Instant},
+};
+use tokio::{
+    sync::{Notify, Semaphore, broadcast},
+    time::sleep,
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+/// Maximum number of channels without a stream that viewers wait for. Each costs a lookup every few seconds.
+const MAX_OFFLINE: usize = 64;
+
+/// Maximum concurrent reads of the chain for requests.
+const MAX_READERS: usize = 4;
+
+/// Delay from which a stream is late, and the time after which that, or a refusal, is no longer news.
+const LATE: Duration = Duration::from_secs(5);
+const PROBLEM_TIME: Duration = Duration::from_secs(60);
+
+/// Settings of live streams.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    /// Addresses of the accounts that may send their streams to this super-node from other machines. It keeps
+    /// their films. From this machine, any channel may. Default: none.
+    pub accept: Vec<String>,
+    /// Maximum number of streams that are sent to this super-node at a time. Default: 4.
+    pub streams: usize,
+    /// Maximum number of streams that this relay carries for viewers, each with up to 48 MiB in memory; 0 for
+    /// none. Default: 16.
+    pub channels: usize,
+    /// Maximum number of relays that get a stream from this node; each costs its rate. Default: 32.
+    pub followers: usize,
+    /// Maximum number of HTTP requests that play a stream or wait for it. Default: 8,192.
+    pub waiting: usize,
+    /// Maximum average rate of a stream, in bytes per second. Default: 1,250,000, which is 10 Mbit/s.
+    pub bytes_per_second: u64,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        let accept = Vec::new();
+        Self {
+            accept,
+            streams: 4,
+            channels: 16,
+            followers: 32,
+            waiting: 8192,
+            bytes_per_second: 1_250_000,
+        }
+    }
+}
+
+/// A change of a stream that this node carries.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case", tag = "event")]
+#[schemars(rename = "StreamEvent")]
+pub enum Event {
+    /// This node has begun to carry it.
+    Started(StreamStatus),
+    /// It has ended, or this node no longer carries it.
+    Ended(StreamStatus),
+    /// Its film is published.
+    Film(StreamStatus),
+}
+
+pub(crate) struct Deps {
+    /// `None` without a chain, and so without channels.
+    pub(crate) catalogue: Option<Arc<dyn Catalogue>>,
+    pub(crate) directory: Arc<dyn Directory>,
+    /// Path to parents; `None` unless this node is a relay.
+    pub(crate) connector: Option<Connector>,
+    /// Super-nodes from the settings.
+    pub(crate) super_nodes: Vec<Source>,
+    pub(crate) local_peer: PeerId,
+    pub(crate) origin: Option<Arc<Origin>>,
+    pub(crate) deny: DenyList,
+    /// Signals the announcer that there is a new stream or film.
+    pub(crate) published: Arc<Notify>,
+    pub(crate) metrics: Metrics,
+    pub(crate) problems: Problems,
+}
+
+/// The live streams of a shard service.
+pub struct Live {
+    config: Config,
+    deps: Deps,
+    /// The accounts of `config.accept`.
+    accepted: Vec<[u8; 32]>,
+    channels: Mutex<HashMap<[u8; 32], Arc<Carried>>>,
+    /// The blobs of all windows.
+    blobs: Mutex<HashMap<BlobId, Weak<Blob>>>,
+    waiting: Slots,
+    readers: Semaphore,
+    /// When a stream or a viewer was last refused for lack of room.
+    full_at: Mutex<Option<Instant>>,
+    events: broadcast::Sender<Event>,
+    carriers: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl Live {
+    pub(crate) fn new(config: Config, deps: Deps) -> Arc<Self> {
+        let parse = |address: &String| {
+            let account = deps.catalogue.as_ref()?.parse_account(address);
+            if account.is_none() {
+                tracing::warn!(target: "nsn::shards", ?address, "shards.live.accept has an invalid address: correct it");
+            }
+            account
+        };
+        Arc::new(Self {
+            accepted: config.accept.iter().filter_map(parse).collect(),
+            channels: Mutex::default(),
+            blobs: Mutex::default(),
+            waiting: Slots::new(config.waiting, Refusal::Waiting, Refusal::SourceRequests),
+            readers: Semaphore::new(MAX_READERS),
+            full_at: Mutex::default(),
+            events: broadcast::Sender::new(64),
+            carriers: TaskTracker::new(),
+            stop: CancellationToken::new(),
+            config,
+            deps,
+        })
+    }
+
+    /// Keeps metrics and problems up to date until `stop`. Then, or when it is dropped, the carriers end.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let carriers = self.stop.clone().drop_guard();
+        let mut in_time_at = Instant::now();
+        while stop.run_until_cancelled(sleep(Duration::from_secs(1))).await.is_some() {
+            let (streams, Deps { metrics, problems, .. }) = (self.streams(), &self.deps);
+            let running = || streams.iter().filter(|it| !it.is_ended);
+            let delay = Duration::from_millis(running().map(|it| it.delay_ms).max().unwrap_or(0));
+            metrics.live_channels.set(running().count() as u64);
+            metrics.live_waiting.set(self.waiting.used() as u64);
+            metrics.live_delay_seconds.set(delay.as_secs_f64());
+            lock(&self.blobs).retain(|_, blob| blob.strong_count() > 0);
+            if delay < LATE {
+                in_time_at = Instant::now();
+            }
+            match in_time_at.elapsed() > PROBLEM_TIME {
+                true => problems.report(
+                    "live_late",
+                    "a live stream has been more than 5 s late for a minute",
+                    "check this machine's clock, its line, and the uplink of the sender; `live_v1_list` names the stream",
+                ),
+                false => problems.clear("live_late"),
+            }
+            match lock(&self.full_at).is_some_and(|at| at.elapsed() < PROBLEM_TIME) {
+                true => problems.report(
+                    "live_full",
+                    "live streams or their viewers are refused, since a limit is reached",
+                    "raise streams, channels or waiting in [shards.live]",
+                ),
+                false => problems.clear("live_full"),
+            }
+        }
+        drop(carriers);
+        self.carriers.close();
+        self.carriers.wait().await;
+    }
+
+    /// The streams that this node carries.
+    pub fn streams(&self) -> Vec<StreamStatus> {
+        let carried: Vec<_> = lock(&self.channels).values().cloned().collect();
+        carried.iter().filter_map(|carried| carried.status()).collect()
+    }
+
+    /// Changes of these streams from now on.
+    pub fn events(&self) -> broadcast::Receiver<Event> {
+        self.events.subscribe()
+    }
+
+    /// The channel of the account with this address, at the finalised block.
+    ///
+    /// # Errors
+    /// If there is none, or if it is barred or denied.
+    pub async fn channel(&self, address: &str) -> Result<Arc<Channel>, Refusal> {
+        let account = self.deps.catalogue.as_ref().and_then(|chain| chain.parse_account(address));
+        self.find(account.ok_or(Refusal::NotFound)?).await
+    }
+
+    /// Adds a viewer to a channel, and begins to carry it. `max` is the limit of requests of one client.
+    pub(crate) async fn join(
+        self: &Arc<Self>,
+        address: &str,
+        client: ClientId,
+        max: u32,
+    ) -> Result<Viewer, Refusal> {
+        let slot = self
+            .waiting
+            .take(client, self.waiting.client_limit(max))
+            .map_err(|it| self.full(it))?;
+        let channel = self.channel(address).await?;
+        let mut channels = lock(&self.channels);
+        if !channels.contains_key(&channel.account)
+            && channels.len() >= MAX_OFFLINE + self.config.channels
+        {
+            return Err(self.full(Refusal::Channels));
+        }
+        Ok(Viewer::new(self.carry(&mut channels, channel), slot))
+    }
+
+    /// Lets the sender at the other end of `connection` replace an earlier one. `peer` must be the channel's
+    /// live key. Returns the rate that this node takes, in bytes per second.
+    pub(crate) async fn accept(
+        self: &Arc<Self>,
+        account: [u8; 32],
+        peer: PeerId,
+        connection: &Connection,
+    ) -> Result<u64, Refusal> {
+        let is_local = connection.remote_address().ip().to_canonical().is_loopback();
+        if self.deps.origin.is_none() || !(is_local || self.accepted.contains(&account)) {
+            return Err(Refusal::NotAssigned);
+        }
+        let channel = self.read(account).await?;
+        let key = channel.live_key.and_then(|key| ed25519::PublicKey::try_from_bytes(&key).ok());
+        if key.map(|key| PeerId::from_public_key(&key.into())) != Some(peer) {
+            return Err(Refusal::NotRegistered);
+        }
+        let mut channels = lock(&self.channels);
+        let others = channels
+            .iter()
+            .filter(|(other, it)| **other != account && it.sender.borrow().is_some());
+        if others.count() >= self.config.streams {
+            return Err(self.full(Refusal::Channels));
+        }
+        let carried = self.carry(&mut channels, Arc::clone(&channel));
+        carried.state.send_modify(|state| state.channel = channel);
+        if let Some(earlier) = carried.sender.send_replace(Some(connection.clone())) {
+            earlier.close(Code::Limited.into(), b"another sender has taken over");
+        }
+        Ok(self.config.bytes_per_second)
+    }
+
+    /// Answers the `Follow` request of a relay: the first window after the time `after`, or none within
+    /// [`HEAD_WAIT`]. With a number of `viewers`, the relay takes a place; without, it only asks for one.
+    pub(crate) async fn follow(
+        &self,
+        account: [u8; 32],
+        after: u64,
+        viewers: Option<u32>,
+        (peer, is_bound): (PeerId, bool),
+    ) -> Result<Option<Arc<Window>>, Refusal> {
+        let carried = lock(&self.channels).get(&account).cloned().ok_or(Refusal::NotFound)?;
+        let depth = carried.state.borrow().window.as_ref().map(|window| window.depth);
+        let max = if depth.ok_or(Refusal::NotFound)? < window::MAX_DEPTH {
+            self.config.followers
+        } else {
+            0
+        };
+        if !lock(&carried.audience).admit(peer, is_bound, viewers, max, Instant::now()) {
+            return Err(Refusal::Followers);
+        }
+        carried.window_after(after).await
+    }
+
+    /// Some of the relays that follow a channel here, for a relay that finds no place.
+    pub(crate) fn followers(&self, account: &[u8; 32]) -> Vec<PeerId> {
+        lock(&self.channels)
+            .get(account)
+            .map(|it| lock(&it.audience).some_followers())
+            .unwrap_or_default()
+    }
+
+    /// The beginning or a part of a stream.
+    pub(crate) fn blob(&self, id: BlobId) -> Option<Arc<Blob>> {
+        lock(&self.blobs).get(&id)?.upgrade()
+    }
+
+    /// The ids that the directory should list for this node: those of streams near their sender, and those of
+    /// accepted accounts, so that relays know this super-node when a sender changes to it.
+    pub(crate) fn provided(&self) -> Vec<BlobId> {
+        let is_near = |it: &Carried| {
+            it.state.borrow().window.as_ref().is_some_and(|window| window.depth <= 2)
+        };
+        let channels = lock(&self.channels);
+        let near =
+            channels.iter().filter(|(account, it)| is_near(it) && !self.accepted.contains(account));
+        near.map(|(account, _)| account).chain(&self.accepted).map(live_id).collect()
+    }
+
+    fn full(&self, refusal: Refusal) -> Refusal {
+        if refusal != Refusal::SourceRequests {
+            *lock(&self.full_at) = Some(Instant::now());
+        }
+        refusal
+    }
+
+    /// A channel as its carrier knows it, or else from the chain.
+    async fn find(&self, account: [u8; 32]) -> Result<Arc<Channel>, Refusal> {
+        let known =
+            || lock(&self.channels).get(&account).map(|it| Arc::clone(&it.state.borrow().channel));
+        if let Some(channel) = known() {
+            return Ok(channel);
+        }
+        // The first of a crowd reads it for all.
+        let _permit = self.readers.acquire().await;
+        match known() {
+            Some(channel) => Ok(channel),
+            None => self.read(account).await,
+        }
+    }
+
+    async fn read(&self, account: [u8; 32]) -> Result<Arc<Channel>, Refusal> {
+        let chain = self.deps.catalogue.as_ref().ok_or(Refusal::NotFound)?;
+        let channel = chain
+            .channel(account)
+            .await
+            .map_err(|_| Refusal::Internal)?
+            .ok_or(Refusal::NotFound)?;
+        let is_withheld = channel.is_barred || self.deps.deny.has_account(&account);
+        if is_withheld { Err(Refusal::Denied) } else { Ok(Arc::new(channel)) }
+    }
+
+    /// The state of a channel; starts its carrier if there is none.
+    fn carry(
+        self: &Arc<Self>,
+        channels: &mut HashMap<[u8; 32], Arc<Carried>>,
+        channel: Arc<Channel>,
+    ) -> Arc<Carried> {
+        let carried = channels.entry(channel.account).or_insert_with(|| {
+            let carried = Arc::new(Carried::new(channel));
+            let carrier = Box::pin(Carrier::new(Arc::clone(self), Arc::clone(&carried)).run());
+            self.carriers.spawn(self.stop.clone().run_until_cancelled_owned(carrier));
+            carried
+        });
+        Arc::clone(carried)
+    }
+}
