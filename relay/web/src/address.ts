@@ -1,5 +1,6 @@
 /** Ids of contents, and the addresses at which the service worker answers for them. */
 
+import { parseChannel, type Channel } from './head.js';
 import type { Options } from './relays.js';
 
 const PREFIX = '/nsn/';
@@ -24,6 +25,8 @@ export interface WorkerPath {
     readonly options: Options;
     /** The element that is to get events; empty if there is none. */
     readonly player: string;
+    /** Set if the path names a live stream, as `ADDRESS/LIVE_KEY`. The id is the address then. */
+    readonly channel?: Channel;
 }
 
 /**
@@ -40,11 +43,12 @@ export function workerPath(id: string, { relays = [], rpc, region }: Options, pl
 
 /** Reads a path that `workerPath` made, or one of a part below it; `undefined` if it is another one. */
 export function parseWorkerPath(path: string): WorkerPath | undefined {
-    const [query, name, part, ...more] = path.startsWith(PREFIX) ? path.slice(PREFIX.length).split('/') : [];
-    const id = parseId(name ?? '');
+    const [query, name = '', part, ...more] = path.startsWith(PREFIX) ? path.slice(PREFIX.length).split('/') : [];
+    const channel = parseChannel(`${name}/${part ?? ''}`);
+    const id = channel?.address ?? parseId(name);
     if (id === undefined || more.length > 0) return undefined;
     const parameters = new URLSearchParams(query);
     const [rpc, region] = [parameters.get('rpc') ?? undefined, parameters.get('region') ?? undefined];
     const options = { relays: parameters.getAll('relay'), rpc, region };
-    return { id, part, options, player: parameters.get('player') ?? '' };
+    return { id, part, options, player: parameters.get('player') ?? '', ...(channel && { channel }) };
 }

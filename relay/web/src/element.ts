@@ -2,17 +2,19 @@
  * `<nsn-video src="ID" region="eu" controls>`: a `<video>` whose bytes are verified in the page.
  *
  * It has the attributes, properties, methods and events of `<video>`, and `<track>` children. The
- * addresses of tracks and of the poster may be content ids too.
+ * addresses of tracks and of the poster may be content ids too. `src="ADDRESS/LIVE_KEY"` plays a channel.
  */
 
 import { parseId } from './address.js';
 import { WORKER } from './control.js';
 import { NsnError, type Code } from './error.js';
 import { describe, isPlayable, type Film } from './film.js';
+import { parseChannel, type Channel } from './head.js';
 import { hasMediaSource, playHls, type Player } from './hls.js';
+import { playLive } from './live-player.js';
 import type { ErrorDetail, Message, RelayDetail } from './messages.js';
-import { RelayPool, type Options } from './relays.js';
-import { findSource, type Source } from './source.js';
+import { RelayPool, type Options, type Relay } from './relays.js';
+import { bestRelay, findSource, type Source } from './source.js';
 
 /** Attributes that the player inside gets as they are. */
 const VIDEO = (
@@ -98,6 +100,8 @@ export class NsnVideo extends Base {
     /** What belongs to the film, if hls.js does not play it, and the end of the request for that. */
     private film: Film | undefined;
     private described: Promise<void> | undefined;
+    /** Ends the channel that plays. */
+    private live: AbortController | undefined;
     /** Says why the film does not play. */
     private readonly message = document.createElement('p');
     /** Time at which the element was taken out of its page, which ends all its work. */
@@ -193,7 +197,8 @@ export class NsnVideo extends Base {
     private close(): void {
         workers()?.removeEventListener('message', this.onMessage);
         this.hls?.destroy();
-        this.source = this.hls = this.film = this.described = this.verified = this.relay = undefined;
+        this.live?.abort();
+        this.live = this.source = this.hls = this.film = this.described = this.verified = this.relay = undefined;
         this.message.textContent = '';
     }
 
@@ -207,12 +212,13 @@ export class NsnVideo extends Base {
         this.close();
         this.leftAt = undefined;
         workers()?.addEventListener('message', this.onMessage);
-        const id = parseId(this.src);
+        const channel = parseChannel(this.src);
+        const id = channel?.address ?? parseId(this.src);
         try {
             if (id === undefined) {
                 this.unload();
                 if (this.src === '') return;
-                throw new NsnError('bad_request', 'src is not a content id');
+                throw new NsnError('bad_request', 'src is neither a content id nor a channel');
             }
             const worker = this.getAttribute('worker') ?? WORKER;
             const source = await findSource(this.options(), worker, this.player);
@@ -227,13 +233,40 @@ export class NsnVideo extends Base {
             }
             this.setPoster();
             this.copyTracks();
-            await this.start(source.address(id), turn);
-            if (time > 0) this.video.currentTime = time;
+            const film = channel ? await this.playChannel(channel, source) : id;
+            if (turn !== this.turn) return;
+            await this.start(source.address(film), turn);
+            if (time > 0 && !channel) this.video.currentTime = time;
         } catch (error) {
             if (turn !== this.turn) return;
             this.fail(error);
             this.dispatchEvent(new Event('error'));
         }
+    }
+
+    /** Plays the streams of a channel. Returns the film of one that has ended. */
+    private async playChannel(channel: Channel, source: Source): Promise<string> {
+        const [{ address: id, key }, { signal }] = [channel, (this.live = new AbortController())];
+        if (key === undefined && !source.plain) this.setVerified({ id, verified: false, reason: 'src has no live key' });
+        if (!this.hasAttribute('poster')) void this.showPicture(id, source, signal).catch(() => undefined);
+        const address = (relay: Relay): string => {
+            this.message.textContent = '';
+            return key === undefined || source.plain ? `${relay.url}/v1/live/${id}.mp4` : source.address(`${id}/${key}`);
+        };
+        const onWait = (error: NsnError | undefined): void => {
+            if (error) this.fail(error);
+            else this.message.textContent = 'This channel is not live now.';
+        };
+        const film = await playLive(channel, this.options(), { video: this.video, address, onWait }, signal);
+        [this.live, this.message.textContent] = [undefined, ''];
+        return film;
+    }
+
+    /** Shows the picture that a relay names for a channel. */
+    private async showPicture(address: string, source: Source, signal: AbortSignal): Promise<void> {
+        const answer = await fetch(`${(await bestRelay(this.options())).url}/channel/${address}.json`, { signal });
+        const id = parseId(String(((await answer.json()) as { picture?: unknown }).picture));
+        if (id !== undefined) this.video.poster = source.address(id);
     }
 
     /** Tells the page and the viewer why the film does not play, unless that was done. */
@@ -246,6 +279,8 @@ export class NsnVideo extends Base {
 
     private async onError(): Promise<void> {
         const { turn, video } = this;
+        // A stream is opened again.
+        if (this.live) return;
         await this.described;
         // An older film has gone on with its file.
         if (turn !== this.turn || !video.error || (!this.message.textContent && this.changeRelay())) return;

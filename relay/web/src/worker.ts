@@ -7,15 +7,16 @@
 
 import { parseWorkerPath, type WorkerPath } from './address.js';
 import { NsnError, type Code } from './error.js';
+import { respondLive } from './live.js';
 import { isMedia } from './media.js';
 import { CLAIM, type Message } from './messages.js';
 import { findPart, PLAYLIST, whole } from './parts.js';
-import { Reader } from './reader.js';
+import { Reader, type OnRelay } from './reader.js';
 import { isFromStart, respond } from './respond.js';
 
 declare const self: ServiceWorkerGlobalScope;
 
-async function answer(event: FetchEvent, { id, part: name, options, player }: WorkerPath): Promise<Response> {
+async function answer(event: FetchEvent, { id, part: name, options, player, channel }: WorkerPath): Promise<Response> {
     // To all pages: sent to `event.clientId` alone, messages got lost in Firefox 153. Others ignore them.
     const notify = (message: Message): void => {
         void self.clients.matchAll().then((clients) => {
@@ -27,12 +28,14 @@ async function answer(event: FetchEvent, { id, part: name, options, player }: Wo
         notify({ player, type: 'nsn-error', detail: { id, code, reason } });
         return code;
     };
-    const reader = new Reader(options, (relay, error) => {
+    const onRelay: OnRelay = (relay, error) => {
         const detail = { id, relay, code: error?.code, reason: error?.message };
         notify({ player, type: 'nsn-relay', detail });
-    });
+    };
     const { headers, signal, url } = event.request;
     const range = headers.get('range');
+    if (channel) return respondLive(channel, options, onRelay, range);
+    const reader = new Reader(options, onRelay);
     try {
         const wantsPlaylist = name === undefined && new URL(url).pathname.endsWith('.m3u8');
         const isWhole = name === undefined && !wantsPlaylist;

@@ -1,0 +1,80 @@
+/** Plays a channel in a `<video>`: waits for its stream, opens it again after a failure, and stays near its end. */
+
+import { NsnError } from './error.js';
+import { nextHead, type Channel, type Head } from './head.js';
+import { RelayPool, type Options, type Relay } from './relays.js';
+
+/** Seconds of buffer above which it plays faster, at which speed, and above which it opens the stream anew. */
+const ENOUGH = 0.9;
+const FASTER = 1.1;
+const TOO_MUCH = 6;
+
+/** Ms between two looks at the buffer, and their number for one decision: the buffer grows in steps. */
+const LOOK = 250;
+const LOOKS = 8;
+
+/** Ms without a new picture after which the stream is opened anew. */
+const STUCK = 15_000;
+
+const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
+
+export interface LivePlayer {
+    readonly video: HTMLVideoElement;
+    /** The address of the stream, of which `relay` has a head. */
+    readonly address: (relay: Relay) => string;
+    /** Gets why nothing plays: an error, or none if there is no stream. */
+    readonly onWait: (error: NsnError | undefined) => void;
+}
+
+/** Returns when the stream has ended, has failed, or is far behind. */
+async function watch(video: HTMLVideoElement, signal: AbortSignal): Promise<void> {
+    let ahead: number[] = [];
+    for (let [time, movedAt] = [0, performance.now()]; !signal.aborted; ) {
+        await sleep(LOOK);
+        const { buffered, currentTime, paused } = video;
+        if (video.ended || video.error || performance.now() > movedAt + STUCK) return;
+        if (currentTime !== time || paused) [time, movedAt] = [currentTime, performance.now()];
+        if (paused || buffered.length === 0) continue;
+        ahead = [buffered.end(buffered.length - 1) - currentTime, ...ahead].slice(0, LOOKS);
+        const least = ahead.length === LOOKS ? Math.min(...ahead) : 0;
+        if (least > TOO_MUCH) return;
+        video.playbackRate = least > ENOUGH ? FASTER : 1;
+    }
+}
+
+/** Plays the streams of a channel until `signal`. Returns the film of one that was shown to its end. */
+export async function playLive(channel: Channel, options: Options, player: LivePlayer, signal: AbortSignal): Promise<string> {
+    const [{ video }, pool, tried] = [player, RelayPool.of(options), new Set<Relay>()];
+    let [time, shown, isPlaying] = [0, 0, !video.paused];
+    let error: NsnError | undefined;
+    for (;;) {
+        const relay = await pool.next(tried, signal);
+        if (!relay) {
+            player.onWait(tried.size > 0 ? error : new NsnError('unreachable', 'no relay is known'));
+            tried.clear();
+            await sleep(4 * LOOK);
+            continue;
+        }
+        let head: Head | undefined;
+        try {
+            [head, error] = [await nextHead(relay, channel, time, signal), undefined];
+        } catch (caught) {
+            error = NsnError.from(caught);
+            pool.failed(relay, error);
+        }
+        signal.throwIfAborted();
+        time = head?.time ?? time;
+        if (head?.film !== undefined && head.stream === shown) return head.film;
+        if (!head || head.isEnded) {
+            tried.add(relay);
+            continue;
+        }
+        // A new address, since browsers would play what they have loaded before.
+        [video.src, shown] = [`${player.address(relay)}?at=${String(time)}`, head.stream];
+        if (isPlaying) video.play().catch(() => undefined);
+        await watch(video, signal);
+        signal.throwIfAborted();
+        [isPlaying, video.playbackRate] = [video.played.length > 0 || isPlaying, 1];
+        tried.clear();
+    }
+}
