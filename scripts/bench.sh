@@ -30,7 +30,7 @@ chain="nsn-chain-view:chain:chain.feed,chain.snapshot,chain.slash_to_score_ms
     pallet-audits:liars:chain.liars nsn-runtime:report_weight:chain.report_block_weight"
 overlay="nsn-testnet:overlay:overlay."
 dht="nsn-testnet:dht:dht."
-relay="nsn-load:relay:relay."
+relay="nsn-load:relay:relay.hit,relay.miss,relay.coalesce,relay.failover_ms,relay.hedge,relay.crash,relay.absent,relay.index"
 web="nsn-load:web:web.players,web.download,web.first_frame,web.seek,web.fair_share,web.slots_missed"
 keep="nsn-placement:placement:keep.assign,keep.churn pallet-catalogue:year:keep.year
     nsn-load:keep:keep.announce,keep.slots_missed"
@@ -226,6 +226,16 @@ run_nat() {
         failed+=(nat.times)
 }
 
+# Runs the benchmark $1 of live streams, which is the scenario $2 of scripts/live.sh.
+run_live() {
+    wanted "$1" || return 0
+    if [ -z "${NSN_NODE:-}" ]; then
+        cargo build --release --locked -p nsn-node || die "the node could not be built"
+        export NSN_NODE="$CARGO_TARGET_DIR/release/nsn-node"
+    fi
+    scripts/live.sh "$2" ${quick[@]+45} | take_results || failed+=("$1")
+}
+
 # Builds the web player, which the browsers of the benchmarks load.
 build_player() {
     scripts/setup.sh --web
@@ -244,6 +254,8 @@ for each in $groups; do
     [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s || build_player
     run_group "$each"
     [ "$each" != web ] || run_verifier
+    [ "$each" != web ] || run_live web.live_delay delay
+    [ "$each" != relay ] || run_live relay.live_viewers viewers
     [ "$each" != nat ] || run_nat
 done
 

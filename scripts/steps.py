@@ -115,6 +115,7 @@ STEPS = [
     ),
     Step("documents", "scripts/documents.py", "README.md docs scripts/documents.py scripts/run.sh scripts/media", fast=True),
     Step("browsers", "scripts/web.sh", "relay/web relay/http/pages scripts/web.sh scripts/media", fast=True),
+    Step("live streams", "scripts/live.sh", "relay/web scripts/live.sh scripts/media"),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
     Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
 ]
@@ -136,6 +137,8 @@ LONG = [
     Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
     Step("runtime for a release", "nice -n 19 scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True),
     Step("browsers", "scripts/web.sh --long", alone=True),
+    Step("live streams", "NSN_RELEASED=$(scripts/released.sh) scripts/live.sh --long", alone=True),
+    Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay", alone=True),
     Step("shared uplink", "scripts/natlab.sh share", alone=True),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),

@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Tests and measures live streams with the binary in NSN_NODE: real nodes on loopback, and ffmpeg as the encoder.
+#
+#   scripts/live.sh                    Chromium, VLC and mpv play on while each part of the network fails (two minutes)
+#   scripts/live.sh --long             also Firefox
+#   scripts/live.sh delay [SECONDS]    the delay in all four, at the sender's node and behind a lossy line [1800]
+#   scripts/live.sh viewers [SECONDS]  1,000 viewers at two relays, beside a validator [120]
+#
+# The last two print their results as JSON, and fail if a target is missed.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/lib.sh
+
+[ -x "${NSN_NODE:-}" ] || die "NSN_NODE does not name nsn-node" "scripts/test.sh --only 'live streams' builds and names it."
+export NSN_BROWSERS=chromium
+programs=(--web)
+case "${1:-}" in
+    "" | viewers) ;;
+    --long | delay) NSN_BROWSERS=chromium,firefox programs+=(--browsers) ;;
+    *) die "unknown argument $1" "Usage: scripts/live.sh [--long | delay [SECONDS] | viewers [SECONDS]]" ;;
+esac
+scripts/setup.sh "${programs[@]}" >&2
+ulimit -n "$(ulimit -Hn)"
+
+# A copy, since scripts/web.sh may install and build in relay/web at the same time.
+copy=$(mktemp -d)
+trap 'rm -rf "$copy"' EXIT
+git ls-files -z --cached --others --exclude-standard relay/web scripts/media scripts/ports.py | xargs -0 cp --parents -t "$copy"
+cd "$copy/relay/web"
+{ npm_packages && node build.js; } >&2
+case "${1:-}" in
+    delay | viewers) node "test/live/$1.js" "${@:2}" ;;
+    *) npm run --silent test:live ;;
+esac
