@@ -167,7 +167,7 @@ impl Fields<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples::{HugeFile, boxed};
+    use crate::samples::{boxed, sparse_file};
     use std::io::Cursor;
 
     fn kinds(file: &mut (impl Read + Seek)) -> Result<Vec<BoxType>, Error> {
@@ -196,8 +196,7 @@ mod tests {
             assert!(matches!(kinds(&mut Cursor::new(&file)), Err(Error::Damaged)), "{len}");
             assert!(Boxes(&file).next().is_none());
         }
-        let mut file = HugeFile::new(1 << 40);
-        file.put(0, &[&0u32.to_be_bytes()[..], b"moov"].concat());
+        let mut file = sparse_file(2 * MAX_READ, &[(4, b"moov")]);
         let mut boxes = FileBoxes::new(&mut file).unwrap();
         let index = boxes.next_box().unwrap().unwrap();
         assert!(matches!(boxes.read(&index), Err(Error::TooLarge)));

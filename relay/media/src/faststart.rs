@@ -133,7 +133,7 @@ impl Mover<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples::{Film, HugeFile, boxed, joined};
+    use crate::samples::{Film, boxed, joined, sparse_file};
     use proptest::prelude::*;
     use std::io::{Cursor, SeekFrom};
 
@@ -190,11 +190,10 @@ mod tests {
         let film = Film::new(&[true, false]);
         let chunks = u64::from(u32::MAX) - 1000;
         let index = film.index(chunks);
-        let mut file = HugeFile::new(chunks + 1000 + index.len() as u64);
         // Data of unknown length up to the index has a length of 64 bits.
-        file.put(0, &[&1u32.to_be_bytes()[..], b"mdat", &(chunks + 1000).to_be_bytes()].concat());
-        file.put(chunks, &film.data());
-        file.put(chunks + 1000, &index);
+        let header = [&1u32.to_be_bytes()[..], b"mdat", &(chunks + 1000).to_be_bytes()].concat();
+        let parts = [(0, &header[..]), (chunks, &film.data()), (chunks + 1000, &index)];
+        let mut file = sparse_file(chunks + 1000 + index.len() as u64, &parts);
         let pieces = index_to_front(&mut file).unwrap().unwrap();
         let [Piece::Bytes(moved), Piece::Range(0, rest)] = &pieces[..] else {
             panic!("{pieces:?}")

@@ -2,7 +2,7 @@
 
 use crate::Piece;
 pub(crate) use crate::boxes::fields;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::{fs::File, os::unix::fs::FileExt};
 
 /// A box.
 pub(crate) fn boxed(kind: &[u8; 4], payload: &[u8]) -> Vec<u8> {
@@ -100,44 +100,10 @@ impl Film {
     }
 }
 
-/// A file of any length that is zero except for a few places.
-pub(crate) struct HugeFile {
-    len: u64,
-    at: u64,
-    parts: Vec<(u64, Vec<u8>)>,
-}
-
-impl HugeFile {
-    pub(crate) fn new(len: u64) -> Self {
-        Self { len, at: 0, parts: Vec::new() }
-    }
-
-    pub(crate) fn put(&mut self, at: u64, bytes: &[u8]) {
-        self.parts.push((at, bytes.to_vec()));
-    }
-}
-
-impl Read for HugeFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = buffer.len().min(usize::try_from(self.len.saturating_sub(self.at)).unwrap());
-        for (at, byte) in (self.at..).zip(&mut buffer[..len]) {
-            let part = self.parts.iter().rev().find_map(|(start, bytes)| {
-                bytes.get(usize::try_from(at.checked_sub(*start)?).unwrap())
-            });
-            *byte = part.copied().unwrap_or(0);
-        }
-        self.at += len as u64;
-        Ok(len)
-    }
-}
-
-impl Seek for HugeFile {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.at = match to {
-            SeekFrom::Start(at) => at,
-            SeekFrom::End(offset) => self.len.strict_add_signed(offset),
-            SeekFrom::Current(offset) => self.at.strict_add_signed(offset),
-        };
-        Ok(self.at)
-    }
+/// A sparse file of `len` bytes, which is zero except for these bytes at their positions.
+pub(crate) fn sparse_file(len: u64, parts: &[(u64, &[u8])]) -> File {
+    let file = tempfile::tempfile().unwrap();
+    file.set_len(len).unwrap();
+    parts.iter().for_each(|(at, bytes)| file.write_all_at(bytes, *at).unwrap());
+    file
 }
