@@ -2,7 +2,7 @@
 //! a payload, which may consist of boxes.
 
 use crate::Error;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 
 pub(crate) type BoxType = [u8; 4];
 
@@ -60,7 +60,7 @@ impl<'a, F: Read + Seek> FileBoxes<'a, F> {
             return Ok(None);
         }
         self.allowed = self.allowed.checked_sub(1).ok_or(Error::TooLarge)?;
-        let bytes = self.read_at(start, 2 * HEADER as u64)?;
+        let bytes = read_at(self.file, start, 2 * HEADER as u64)?;
         let (kind, header, len) = header(&bytes, left).ok_or(Error::Damaged)?;
         self.next = start.saturating_add(len);
         Ok(Some(FileBox { kind, start, payload: start + header as u64, end: self.next }))
@@ -72,17 +72,17 @@ impl<'a, F: Read + Seek> FileBoxes<'a, F> {
         if len > MAX_READ {
             return Err(Error::TooLarge);
         }
-        let payload = self.read_at(found.payload, len)?;
+        let payload = read_at(self.file, found.payload, len)?;
         if payload.len() as u64 == len { Ok(payload) } else { Err(Error::Damaged) }
     }
+}
 
-    /// Reads `len` bytes, or less at the end of the file.
-    fn read_at(&mut self, start: u64, len: u64) -> Result<Vec<u8>, Error> {
-        let mut bytes = Vec::new();
-        self.file.seek(SeekFrom::Start(start))?;
-        self.file.by_ref().take(len).read_to_end(&mut bytes)?;
-        Ok(bytes)
-    }
+/// Reads `len` bytes, or less at the end of the file.
+pub(crate) fn read_at(file: &mut (impl Read + Seek), start: u64, len: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.seek(SeekFrom::Start(start))?;
+    file.take(len).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// A box in memory.

@@ -2,10 +2,10 @@
 
 use crate::{
     Error,
-    boxes::FileBoxes,
+    boxes::{FileBoxes, read_at},
     movie::{Movie, TrackKind},
 };
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek};
 
 /// Bytes at the beginning of a file that tell its container.
 const HEAD: u64 = 1024;
@@ -42,9 +42,7 @@ pub enum Finding {
 /// # Errors
 /// The file cannot be read.
 pub fn check<F: Read + Seek>(file: &mut F) -> io::Result<Vec<Finding>> {
-    let mut head = Vec::new();
-    file.seek(SeekFrom::Start(0))?;
-    file.by_ref().take(HEAD).read_to_end(&mut head)?;
+    let head = read_at(file, 0, HEAD)?;
     let mut findings = match is_mp4(&head).then(|| check_mp4(file)) {
         Some(Err(Error::Io(error))) => return Err(error),
         Some(Err(_)) => vec![Finding::Damaged],
@@ -79,10 +77,8 @@ fn check_mp4<F: Read + Seek>(file: &mut F) -> Result<Vec<Finding>, Error> {
             _ => {}
         }
     }
-    let movie = match movie {
-        Some(movie) => movie,
-        None if is_image => return Ok(Vec::new()),
-        None => return Err(Error::Damaged),
+    let Some(movie) = movie else {
+        return if is_image { Ok(Vec::new()) } else { Err(Error::Damaged) };
     };
     let mut findings = Vec::new();
     if is_data_first && !movie.is_fragmented {
@@ -194,12 +190,14 @@ mod tests {
         }
 
         #[test]
-        fn damaged_films_are_answered(at in 0usize..4000, bytes: [u8; 4], index_first: bool) {
+        fn damaged_films_are_answered(at in 0usize..4000, bytes: [u8; 4]) {
             let film = Film::new(&[false, true]);
-            let mut file = if index_first { film.index_first() } else { film.index_last() };
-            let at = at % (file.len() - 4);
-            file[at..at + 4].copy_from_slice(&bytes);
-            findings(&file);
+            for mut file in [film.index_first(), film.index_last()] {
+                let at = at % (file.len() - 4);
+                file[at..at + 4].copy_from_slice(&bytes);
+                findings(&file);
+                let _ = crate::index_to_front(&mut Cursor::new(&file));
+            }
         }
     }
 }

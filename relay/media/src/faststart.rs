@@ -3,7 +3,7 @@
 
 use crate::{
     Error, Piece,
-    boxes::{BoxType, Boxes, FileBoxes, MemoryBox, find},
+    boxes::{BoxType, Boxes, Fields, FileBoxes, MemoryBox, boxed, fields, find},
 };
 use std::io::{Read, Seek};
 
@@ -36,98 +36,69 @@ pub fn index_to_front<F: Read + Seek>(file: &mut F) -> Result<Option<Vec<Piece>>
     // Wider positions at most double the index. Where they may be needed, all tables get them.
     let longest = boxes.len.saturating_add(moov.len() as u64).saturating_add(8);
     let is_wide = longest > u32::MAX.into();
+    let new_index = |shift: Shift<'_>| boxed(b"moov", &[&moved(&moov, &PATH, is_wide, shift)?]);
     // The length of the new index does not depend on the positions in it.
-    let mut moved = Mover { is_wide, shift: &|position| position, out: Vec::new() };
-    moved.boxed(*b"moov", |moved| moved.add(&moov, &PATH))?;
-    let new_len = moved.out.len() as u64;
+    let new_len = new_index(&|position| position)?.len() as u64;
     let shift = |position: u64| match position {
         _ if position < front => position,
         _ if position < index.start => position.saturating_add(new_len),
         _ => position.saturating_add(new_len).saturating_sub(index.end - index.start),
     };
-    let mut moved = Mover { is_wide, shift: &shift, out: Vec::new() };
-    moved.boxed(*b"moov", |moved| moved.add(&moov, &PATH))?;
 
-    let mut pieces = vec![Piece::Range(0, 0..front), Piece::Bytes(moved.out)];
+    let mut pieces = vec![Piece::Range(0, 0..front), Piece::Bytes(new_index(&shift)?)];
     pieces.extend([Piece::Range(0, front..index.start), Piece::Range(0, index.end..boxes.len)]);
     pieces.retain(|piece| piece.byte_len() > 0);
     Ok(Some(pieces))
 }
 
-/// Writes an index with other positions.
-struct Mover<'a> {
-    /// Whether positions of 32 bits get 64.
+/// Gives the new position of a byte.
+type Shift<'a> = &'a dyn Fn(u64) -> u64;
+
+/// A payload with other positions. The boxes that `path` begins with lead to them. With `is_wide`,
+/// positions of 32 bits get 64.
+fn moved(
+    payload: &[u8],
+    path: &[&BoxType],
     is_wide: bool,
-    /// The new position of a byte.
-    shift: &'a dyn Fn(u64) -> u64,
-    out: Vec<u8>,
+    shift: Shift<'_>,
+) -> Result<Vec<u8>, Error> {
+    let (mut boxes, mut out) = (Boxes(payload), Vec::new());
+    for child in boxes.by_ref() {
+        match (path.split_first(), &child.kind) {
+            (Some((next, rest)), kind) if kind == *next => {
+                out.extend(boxed(kind, &[&moved(child.payload, rest, is_wide, shift)?])?);
+            }
+            (None, b"stco" | b"co64") => out.extend(moved_table(&child, is_wide, shift)?),
+            // Positions of encryption data.
+            (None, b"saio") => return Err(Error::Encrypted),
+            _ => out.extend_from_slice(child.whole),
+        }
+    }
+    // Some programs end lists with a zero.
+    if boxes.0.len() >= 8 {
+        return Err(Error::Damaged);
+    }
+    out.extend_from_slice(boxes.0);
+    Ok(out)
 }
 
-impl Mover<'_> {
-    /// Adds a box whose payload is written by `payload`.
-    fn boxed(
-        &mut self,
-        kind: BoxType,
-        payload: impl FnOnce(&mut Self) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        let start = self.out.len();
-        self.out.extend([0; 4]);
-        self.out.extend(kind);
-        payload(self)?;
-        let len = u32::try_from(self.out.len() - start).map_err(|_| Error::TooLarge)?;
-        let field = self.out.get_mut(start..).and_then(|written| written.first_chunk_mut());
-        *field.ok_or(Error::TooLarge)? = len.to_be_bytes();
-        Ok(())
-    }
-
-    /// Adds boxes. Those that `path` begins with lead to the positions.
-    fn add(&mut self, payload: &[u8], path: &[&BoxType]) -> Result<(), Error> {
-        let mut boxes = Boxes(payload);
-        for child in boxes.by_ref() {
-            match (path.split_first(), &child.kind) {
-                (Some((next, rest)), kind) if kind == *next => {
-                    self.boxed(child.kind, |moved| moved.add(child.payload, rest))?;
-                }
-                (None, b"stco" | b"co64") => self.add_positions(&child)?,
-                // Positions of encryption data.
-                (None, b"saio") => return Err(Error::Encrypted),
-                _ => self.out.extend_from_slice(child.whole),
-            }
+/// The box with the new positions of a track's chunks.
+fn moved_table(table: &MemoryBox<'_>, is_wide: bool, shift: Shift<'_>) -> Result<Vec<u8>, Error> {
+    let was_wide = table.kind == *b"co64";
+    let is_wide = was_wide || is_wide;
+    let (mut entries, mut out) = (Fields(table.payload), Vec::new());
+    let (version, count) = entries.u32().zip(entries.u32()).ok_or(Error::Damaged)?;
+    for _ in 0..count {
+        let position = if was_wide { entries.u64() } else { entries.u32().map(u64::from) };
+        let position = shift(position.ok_or(Error::Damaged)?);
+        if is_wide {
+            out.extend(position.to_be_bytes());
+        } else {
+            // Only a position beyond the end of the file does not fit.
+            out.extend(u32::try_from(position).map_err(|_| Error::Damaged)?.to_be_bytes());
         }
-        // Some programs end lists with a zero.
-        if boxes.0.len() >= 8 {
-            return Err(Error::Damaged);
-        }
-        self.out.extend_from_slice(boxes.0);
-        Ok(())
     }
-
-    /// Adds the positions of a track's chunks.
-    fn add_positions(&mut self, table: &MemoryBox<'_>) -> Result<(), Error> {
-        let was_wide = table.kind == *b"co64";
-        let is_wide = was_wide || self.is_wide;
-        let (header, entries) = table.payload.split_at_checked(8).ok_or(Error::Damaged)?;
-        let count = header.last_chunk().map_or(0, |count| u32::from_be_bytes(*count));
-        let entries = entries.chunks_exact(if was_wide { 8 } else { 4 });
-        if entries.len() < usize::try_from(count).map_err(|_| Error::Damaged)? {
-            return Err(Error::Damaged);
-        }
-        self.boxed(if is_wide { *b"co64" } else { *b"stco" }, |moved| {
-            moved.out.extend_from_slice(header);
-            for entry in entries.take(count as usize) {
-                let position = entry.iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
-                let position = (moved.shift)(position);
-                if is_wide {
-                    moved.out.extend(position.to_be_bytes());
-                } else {
-                    // Only a position beyond the end of the file does not fit.
-                    let position = u32::try_from(position).map_err(|_| Error::Damaged)?;
-                    moved.out.extend(position.to_be_bytes());
-                }
-            }
-            Ok(())
-        })
-    }
+    boxed(if is_wide { b"co64" } else { b"stco" }, &[&fields(&[version, count]), &out])
 }
 
 #[cfg(test)]
@@ -251,14 +222,6 @@ mod tests {
             let at = (before.len() + film.index(0).len() + after.len() + 8) as u64;
             let file = [&before[..], &film.index(at), &after, &data].concat();
             assert_intact(&assembled(&file).unwrap());
-        }
-
-        #[test]
-        fn damaged_indexes_are_answered(at in 0usize..4000, bytes: [u8; 4]) {
-            let mut file = Film::new(&[false, true]).index_last();
-            let at = at % (file.len() - 4);
-            file[at..at + 4].copy_from_slice(&bytes);
-            let _ = index_to_front(&mut Cursor::new(&file));
         }
     }
 }

@@ -2,7 +2,7 @@
 //! file that is read, so the tables of an index are skipped.
 
 use crate::{
-    boxes::{BoxType, Fields, header},
+    boxes::{BoxType, Fields, header, read_at},
     codec::{Codec, sample_entry},
 };
 use std::{
@@ -58,10 +58,7 @@ pub fn probe<F: Read + Seek>(file: &mut F) -> io::Result<Probe> {
 }
 
 fn read<F: Read + Seek>(file: &mut F, range: Range<u64>) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    file.seek(SeekFrom::Start(range.start))?;
-    file.by_ref().take((range.end - range.start).min(MAX_READ)).read_to_end(&mut bytes)?;
-    Ok(bytes)
+    read_at(file, range.start, (range.end - range.start).min(MAX_READ))
 }
 
 /// Position of the payload of the first box at a path.
