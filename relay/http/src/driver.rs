@@ -7,7 +7,7 @@ use crate::{
     config::{Config, DEFAULT_LISTEN},
     metrics::Metrics,
     pages::Pages,
-    server::{self, Listener, bind},
+    server::{self, bind},
     service::Front,
     tls::{self, CertificateFiles, Certificates},
 };
@@ -142,12 +142,12 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
     let abort = CancellationToken::new();
     let serve = {
         let (stop, abort) = (shutdown.clone(), abort.clone());
-        move |listener| {
+        move |listener, tls| {
             let (front, stop, abort) = (Arc::clone(&front), stop.clone(), abort.clone());
-            server::serve(listener, front, config.idle_timeout, stop, abort)
+            server::serve(listener, tls, front, config.idle_timeout, stop, abort)
         }
     };
-    serving.spawn(serve(Listener { socket: plain, tls: None }));
+    serving.spawn(serve(plain, None));
     if let Some((addr, bound, tls)) = https {
         let (status, stop) = (status.clone(), shutdown.clone());
         serving.spawn(async move {
@@ -157,7 +157,7 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
                 tracing::info!(target: "nsn::http", %addr, "HTTPS is served");
                 status.send_if_modified(|status| status.https.replace(addr) != Some(addr));
             }
-            serve(Listener { socket, tls: Some(tls) }).await;
+            serve(socket, Some(tls)).await;
         });
     }
     let ended = tokio::select! {

@@ -10,6 +10,7 @@ use crate::{
     tls,
 };
 use http::StatusCode;
+use http_body_util::BodyExt;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -23,21 +24,19 @@ use std::{
     future::poll_fn,
     io,
     net::{IpAddr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::Arc,
     task::Context,
     time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::{interval, timeout},
 };
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Time for a TLS handshake, and for the headers of a request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,13 +75,6 @@ const MAX_PENDING: usize = 1024;
 /// the month ends.
 const CAPPED_WAIT: u64 = 600;
 
-/// A listening socket and what is spoken there.
-pub(crate) struct Listener {
-    pub(crate) socket: TcpListener,
-    /// `None` for plain HTTP.
-    pub(crate) tls: Option<Arc<ServerConfig>>,
-}
-
 /// Binds a TCP socket with a backlog for bursts of viewers.
 pub(crate) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     let domain = socket2::Domain::for_address(addr);
@@ -98,20 +90,22 @@ pub(crate) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Serves connections until `stop`, then lets running responses finish until `abort`.
+/// Serves connections until `stop`, then lets running responses finish until `abort`. `tls` is `None` for
+/// plain HTTP.
 pub(crate) async fn serve(
-    listener: Listener,
+    listener: TcpListener,
+    tls: Option<Arc<ServerConfig>>,
     front: Arc<Front>,
     idle_timeout: Duration,
     stop: CancellationToken,
     abort: CancellationToken,
 ) {
-    let pending = Arc::new(AtomicUsize::new(0));
+    let pending = Arc::new(Semaphore::new(MAX_PENDING));
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
-            accepted = listener.socket.accept() => accepted,
+            accepted = listener.accept() => accepted,
             // The panic hook has reported a panic; other connections are not affected.
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
         };
@@ -123,15 +117,14 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        if let (Some(_), Some(gateway)) = (&listener.tls, &*front.gateway.borrow()) {
+        if let (Some(_), Some(gateway)) = (&tls, &*front.gateway.borrow()) {
             gateway.arrivals().record(Service::Https, addr.ip(), Instant::now());
         }
-        if pending.load(Relaxed) >= MAX_PENDING {
+        let Ok(handshake) = Arc::clone(&pending).try_acquire_owned() else {
             front.metrics.count_refused("handshakes");
             continue;
-        }
-        let handshake = CountGuard::new(&pending);
-        let (front, tls, stop) = (Arc::clone(&front), listener.tls.clone(), stop.clone());
+        };
+        let (front, tls, stop) = (Arc::clone(&front), tls.clone(), stop.clone());
         connections.spawn(async move {
             serve_connection(stream, addr.ip(), tls, handshake, front, idle_timeout, stop).await;
         });
@@ -142,22 +135,6 @@ pub(crate) async fn serve(
         () = abort.cancelled() => {}
     }
     connections.shutdown().await;
-}
-
-/// Counts something until dropped.
-struct CountGuard(Arc<AtomicUsize>);
-
-impl CountGuard {
-    fn new(count: &Arc<AtomicUsize>) -> Self {
-        count.fetch_add(1, Relaxed);
-        Self(Arc::clone(count))
-    }
-}
-
-impl Drop for CountGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Relaxed);
-    }
 }
 
 /// Counts an open connection until dropped.
@@ -173,7 +150,7 @@ async fn serve_connection(
     stream: TcpStream,
     addr: IpAddr,
     tls: Option<Arc<ServerConfig>>,
-    handshake: CountGuard,
+    handshake: OwnedSemaphorePermit,
     front: Arc<Front>,
     idle_timeout: Duration,
     stop: CancellationToken,
@@ -312,7 +289,7 @@ async fn serve_requests(
     idle_timeout: Duration,
     stop: CancellationToken,
 ) {
-    let running = Arc::new(AtomicUsize::new(0));
+    let running = TaskTracker::new();
     let (uplink, socket) = (
         front.gateway.borrow().as_ref().map(|it| Arc::clone(it.uplink())),
         client.send_buffer.clone(),
@@ -322,14 +299,20 @@ async fn serve_requests(
     let draining = client.gateway.draining();
     let metrics = front.metrics.clone();
     let service = service_fn({
-        let running = Arc::clone(&running);
+        let running = running.clone();
         move |request: hyper::Request<Incoming>| {
             let (front, client) = (Arc::clone(&front), client.clone());
-            let guard = CountGuard::new(&running);
+            let token = running.token();
             async move {
                 let response = front.respond(client, request).await;
-                // Counted until the last byte of the body.
-                let response = response.map(|body| Counted { body, _guard: guard });
+                // The body holds the token, so that the request counts until its last byte. Unlike
+                // `map_frame`, `map_err` keeps the length of a body.
+                let response = response.map(|body| {
+                    body.map_err(move |error| {
+                        let _running = &token;
+                        error
+                    })
+                });
                 Ok::<_, std::convert::Infallible>(response)
             }
         }
@@ -389,7 +372,7 @@ async fn serve_requests(
                     // Dropping the connection ends its responses and frees their memory.
                     return tracing::debug!(target: "nsn::http", "client reads too slowly");
                 }
-                if running.load(Relaxed) > 0 {
+                if !running.is_empty() {
                     last_active = now;
                 } else if closing_since.is_some_and(|since| now - since >= HANDSHAKE_TIMEOUT) {
                     // The client does not answer the goodbye.
@@ -418,31 +401,5 @@ fn violation(error: &(dyn Error + 'static)) -> Option<&'static str> {
         // Errors of h2 that are not from the socket: invalid frames, and floods of valid ones.
         let source = error.source()?;
         (!source.is::<io::Error>()).then_some("http2")
-    }
-}
-
-/// A body that counts as a running request until it is dropped.
-struct Counted<B> {
-    body: B,
-    _guard: CountGuard,
-}
-
-impl<B: hyper::body::Body + Unpin> hyper::body::Body for Counted<B> {
-    type Data = B::Data;
-    type Error = B::Error;
-
-    fn poll_frame(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> std::task::Poll<Option<Result<hyper::body::Frame<Self::Data>, Self::Error>>> {
-        std::pin::Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> hyper::body::SizeHint {
-        self.body.size_hint()
     }
 }
