@@ -3,6 +3,7 @@
 
 use crate::{content::ReadError, metrics::Metrics, stall::StallWatch};
 use http::{Request, StatusCode, Version};
+use nsn_base::sync::lock;
 use nsn_relay::{
     Refusal,
     gateway::{End, GatewayClient, HttpRequest, HttpResponse, Target, masked, source_label},
@@ -10,7 +11,7 @@ use nsn_relay::{
 };
 use std::{
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -101,16 +102,16 @@ impl LogEntry {
     }
 
     pub(crate) fn set_target(&self, target: Option<Target>) {
-        self.progress().target = target;
+        lock(&self.0.progress).target = target;
     }
 
     pub(crate) fn set_priority(&self, priority: Priority) {
-        self.progress().priority = Some(priority);
+        lock(&self.0.progress).priority = Some(priority);
     }
 
     /// Sets the status. `length` is that of a body which is sent at once.
     pub(crate) fn set_status(&self, status: StatusCode, length: Option<u64>) {
-        let mut progress = self.progress();
+        let mut progress = lock(&self.0.progress);
         progress.status = Some(status);
         if let Some(length) = length {
             (progress.length, progress.bytes) = (length, length);
@@ -121,41 +122,36 @@ impl LogEntry {
     /// Sets the length of a body that is streamed. The response is complete when as much was sent:
     /// HTTP/1.1 does not ask for the end of a body whose length it knows.
     pub(crate) fn set_length(&self, length: u64) {
-        self.progress().length = length;
+        lock(&self.0.progress).length = length;
     }
 
     pub(crate) fn set_source(&self, source: Option<ServedFrom>) {
-        self.progress().source = source;
+        lock(&self.0.progress).source = source;
     }
 
     pub(crate) fn set_refusal(&self, refusal: Refusal) {
-        self.progress().refusal = Some(refusal);
+        lock(&self.0.progress).refusal = Some(refusal);
     }
 
     /// Counts bytes that were passed on to the client's connection.
     pub(crate) fn add_bytes(&self, bytes: u64) {
-        let mut progress = self.progress();
+        let mut progress = lock(&self.0.progress);
         progress.bytes = progress.bytes.saturating_add(bytes);
         progress.first_byte.get_or_insert_with(|| self.0.began.elapsed());
         self.0.metrics.bytes_total.inc_by(bytes);
     }
 
     pub(crate) fn set_error(&self, error: &ReadError) {
-        self.progress().error = Some(match error {
+        lock(&self.0.progress).error = Some(match error {
             ReadError::Refused(refused) => refused.refusal,
             ReadError::NotContent | ReadError::Internal => Refusal::Internal,
         });
-    }
-
-    /// It is consistent after a panic too, since each change is an assignment.
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let progress = self.progress.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let progress = lock(&self.progress);
         let is_aborted = progress.status.is_none() || progress.bytes < progress.length;
         let (end, label) = match progress.error {
             Some(refusal) => (End::Failed(refusal), refusal.label()),

@@ -1,12 +1,13 @@
 //! What the HTTP front asks the rest of the node.
 
 use futures::future::BoxFuture;
+use nsn_base::sync::lock;
 use nsn_relay::{ContentId, store::PublishedContent};
 use serde::Serialize;
 use std::{
     cmp::Reverse,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
@@ -149,7 +150,7 @@ impl CachedCatalogue {
 
     /// The newest contents that were published here, newest first and up to a second old.
     pub(crate) fn contents(&self, now: Instant) -> Arc<[ListedContent]> {
-        let mut cached = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = lock(&self.contents);
         match &*cached {
             Some((made_at, contents)) if now.duration_since(*made_at) < LIST_FOR => {
                 Arc::clone(contents)

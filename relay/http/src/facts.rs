@@ -2,12 +2,13 @@
 
 use crate::content::{ReadError, Reading};
 use lru::LruCache;
+use nsn_base::sync::lock;
 use nsn_media::{Probe, language, probe, table::PLAYLIST};
 use nsn_relay::{ContentId, content::extension_of, store::films::Film};
 use std::{
     io::{self, Read, Seek, SeekFrom},
     num::NonZeroUsize,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -239,7 +240,7 @@ impl FactsCache {
     }
 
     pub(crate) fn get(&self, id: ContentId) -> Option<Arc<Facts>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        lock(&self.0).get(&id).cloned()
     }
 
     /// The facts of a content that this node serves, read now if they are not known.
@@ -253,7 +254,7 @@ impl FactsCache {
             return Ok(known);
         }
         let facts = Arc::new(Box::pin(Facts::read(reading, &film)).await?);
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).put(id, Arc::clone(&facts));
+        lock(&self.0).put(id, Arc::clone(&facts));
         Ok(facts)
     }
 }

@@ -4,10 +4,11 @@
 //! the client, and a second TLS record for the nine bytes of the frame's header. So these flushes do
 //! nothing, and the task that drives the connection flushes when h2 has nothing more to write.
 
+use nsn_base::sync::lock;
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -21,6 +22,7 @@ pub(crate) struct Joined<S>(Shared<S>);
 /// Writes what a [`Joined`] connection holds.
 pub(crate) struct Flusher<S>(Shared<S>);
 
+/// Only the task of the connection locks it, so it never waits.
 type Shared<S> = Arc<Mutex<Buffered<S>>>;
 
 struct Buffered<S> {
@@ -34,11 +36,6 @@ struct Buffered<S> {
 pub(crate) fn joined<S>(stream: S) -> (Joined<S>, Flusher<S>) {
     let shared = Arc::new(Mutex::new(Buffered { stream, buffer: Vec::new(), written: 0 }));
     (Joined(Arc::clone(&shared)), Flusher(shared))
-}
-
-/// Only the task of the connection uses it, so it never waits.
-fn lock<S>(shared: &Shared<S>) -> MutexGuard<'_, Buffered<S>> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<S: AsyncWrite + Unpin> Buffered<S> {
@@ -126,46 +123,23 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Joined<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::future::poll_fn;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
-
-    /// Records the length of each write.
-    #[derive(Default)]
-    struct Recorder(Vec<usize>);
-
-    impl AsyncWrite for Recorder {
-        fn poll_write(
-            mut self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-            bytes: &[u8],
-        ) -> Poll<io::Result<usize>> {
-            self.0.push(bytes.len());
-            Poll::Ready(Ok(bytes.len()))
-        }
-
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-    }
+    use std::{cell::RefCell, future::poll_fn};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, sink};
+    use tokio_util::io::InspectWriter;
 
     #[tokio::test]
     async fn frames_fill_whole_records() {
-        let (mut connection, flusher) = joined(Recorder::default());
+        let writes = RefCell::new(Vec::new());
+        let record = |bytes: &[u8]| writes.borrow_mut().push(bytes.len());
+        let (mut connection, flusher) = joined(InspectWriter::new(sink(), record));
         let frame = vec![0; 16 * 1024 + 9];
         for _ in 0..10 {
             connection.write_all(&frame).await.unwrap();
             connection.flush().await.unwrap();
         }
-        assert_eq!(lock(&flusher.0).stream.0, [CAPACITY; 2]);
+        assert_eq!(*writes.borrow(), [CAPACITY; 2]);
         poll_fn(|cx| flusher.poll_flush(cx)).await.unwrap();
-        assert_eq!(
-            lock(&flusher.0).stream.0,
-            [CAPACITY, CAPACITY, 10 * frame.len() - 2 * CAPACITY]
-        );
+        assert_eq!(*writes.borrow(), [CAPACITY, CAPACITY, 10 * frame.len() - 2 * CAPACITY]);
         assert_eq!(lock(&flusher.0).buffer.capacity(), 0);
     }
 

@@ -2,8 +2,7 @@
 
 use http::StatusCode;
 use prometheus_endpoint::{
-    Counter, CounterVec, Gauge, Opts, PrometheusError, Registry, U64, prometheus::core::Collector,
-    register,
+    Counter, CounterVec, Gauge, Opts, PrometheusError, Registry, U64, register,
 };
 
 /// Metrics, registered once, so that counters continue when the service is restarted.
@@ -23,6 +22,10 @@ impl Metrics {
     /// # Errors
     /// If they are registered already.
     pub fn new(registry: Option<&Registry>) -> Result<Self, PrometheusError> {
+        let registry = &registry.cloned().unwrap_or_default();
+        let by = |label, name, help| {
+            register(CounterVec::new(Opts::new(name, help), &[label])?, registry)
+        };
         let connections = Gauge::new("nsn_http_connections", "Open connections of HTTP clients")?;
         let bytes =
             Counter::new("nsn_http_bytes_total", "Bytes of bodies passed on to HTTP clients")?;
@@ -31,21 +34,19 @@ impl Metrics {
             "Unix time at which the HTTPS certificate expires; 0 without one",
         )?;
         Ok(Self {
-            certificate_expiry: registered(certificate_expiry, registry)?,
-            connections: registered(connections, registry)?,
-            requests_total: counters(registry, "requests_total", "Requests, by status", "status")?,
-            bytes_total: registered(bytes, registry)?,
-            connections_refused_total: counters(
-                registry,
-                "connections_refused_total",
+            certificate_expiry: register(certificate_expiry, registry)?,
+            connections: register(connections, registry)?,
+            requests_total: by("status", "nsn_http_requests_total", "Requests, by status")?,
+            bytes_total: register(bytes, registry)?,
+            connections_refused_total: by(
+                "reason",
+                "nsn_http_connections_refused_total",
                 "Connections that were refused, or closed for an invalid request, by reason",
-                "reason",
             )?,
-            responses_aborted_total: counters(
-                registry,
-                "responses_aborted_total",
-                "Responses that ended before their last byte, by reason",
+            responses_aborted_total: by(
                 "reason",
+                "nsn_http_responses_aborted_total",
+                "Responses that ended before their last byte, by reason",
             )?,
         })
     }
@@ -57,23 +58,4 @@ impl Metrics {
     pub(crate) fn count_refused(&self, reason: &str) {
         self.connections_refused_total.with_label_values(&[reason]).inc();
     }
-}
-
-fn registered<T: Clone + Collector + 'static>(
-    metric: T,
-    registry: Option<&Registry>,
-) -> Result<T, PrometheusError> {
-    match registry {
-        Some(registry) => register(metric, registry),
-        None => Ok(metric),
-    }
-}
-
-fn counters(
-    registry: Option<&Registry>,
-    name: &str,
-    help: &str,
-    label: &str,
-) -> Result<CounterVec<U64>, PrometheusError> {
-    registered(CounterVec::new(Opts::new(format!("nsn_http_{name}"), help), &[label])?, registry)
 }

@@ -4,7 +4,7 @@ use crate::acme_http::https_client;
 use bytes::Bytes;
 use http::{StatusCode, Uri};
 use http_body_util::Empty;
-use nsn_base::Problems;
+use nsn_base::{Problems, dial_error::causes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{fmt, time::Duration};
@@ -63,11 +63,10 @@ impl PublicUrl {
     async fn check(&self) -> Result<(), String> {
         let health = format!("{self}/health").parse::<Uri>().map_err(|error| error.to_string())?;
         let client = https_client::<Empty<Bytes>>(None).map_err(|error| error.to_string())?;
-        let response = client.get(health).await.map_err(|error| {
-            let causes =
-                std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-            causes.last().map(ToString::to_string).unwrap_or_default()
-        })?;
+        let response = client
+            .get(health)
+            .await
+            .map_err(|error| causes(&error).last().map(ToString::to_string).unwrap_or_default())?;
         // Every answer of a node has this header. 503 is that of one that drains.
         let is_node = response.headers().contains_key("timing-allow-origin")
             && [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status());

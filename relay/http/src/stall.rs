@@ -5,9 +5,10 @@
 //! too slow. Many clients read in bursts: players that have enough for now, and `curl --limit-rate`.
 //! So a client may use some of the time that it has saved before.
 
+use nsn_base::sync::lock;
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -41,7 +42,7 @@ pub(crate) struct StallGuard {
 impl StallWatch {
     /// Adds a response. Its client gets `limit` for each 64 KiB.
     pub(crate) fn response(&self, limit: Duration) -> StallGuard {
-        let mut deadlines = self.lock();
+        let mut deadlines = lock(&self.0);
         let id = deadlines.next_id;
         deadlines.next_id = id.wrapping_add(1);
         StallGuard { watch: self.clone(), id, limit, deadline: Instant::now() }
@@ -49,19 +50,14 @@ impl StallWatch {
 
     /// Whether a response has passed its deadline. Then the connection has to be closed.
     pub(crate) fn check(&self, now: Instant) -> bool {
-        let mut deadlines = self.lock();
+        let mut deadlines = lock(&self.0);
         deadlines.has_stalled |= deadlines.waiting.values().any(|deadline| *deadline < now);
         deadlines.has_stalled
     }
 
     /// The result of the last check.
     pub(crate) fn has_stalled(&self) -> bool {
-        self.lock().has_stalled
-    }
-
-    /// The deadlines are consistent after a panic too, since each change is a single call.
-    fn lock(&self) -> MutexGuard<'_, Deadlines> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).has_stalled
     }
 }
 
@@ -72,12 +68,12 @@ impl StallGuard {
         let saved = self.deadline.saturating_duration_since(now);
         let saved = saved.min(self.limit.saturating_mul(MAX_SAVED));
         self.deadline = now + saved + self.limit.saturating_mul(units);
-        self.watch.lock().waiting.insert(self.id, self.deadline);
+        lock(&self.watch.0).waiting.insert(self.id, self.deadline);
     }
 
     /// Stops the time: the client has accepted what was sent.
     pub(crate) fn accepted(&self) {
-        self.watch.lock().waiting.remove(&self.id);
+        lock(&self.watch.0).waiting.remove(&self.id);
     }
 }
 
@@ -103,7 +99,7 @@ mod tests {
         assert!(watch.check(now + 3 * second));
         drop(slow);
         assert!(watch.has_stalled());
-        assert!(watch.lock().waiting.is_empty());
+        assert!(lock(&watch.0).waiting.is_empty());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The certificate for HTTPS: read from files, which may change, or set by the ACME client.
 
-use nsn_base::{Problems, host::user_name};
+use nsn_base::{Problems, host::user_name, sync::lock};
 use prometheus_endpoint::{Gauge, U64};
 use rustix::process::geteuid;
 use rustls::{
@@ -18,7 +18,7 @@ use std::{
     io,
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, Mutex},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::{sync::watch, time::sleep};
@@ -138,7 +138,7 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
 pub(crate) struct Certificates {
     current: watch::Sender<Option<Arc<Certificate>>>,
     /// Certificates for running ACME validations, by the name that the ACME server asks for.
-    challenges: RwLock<HashMap<String, Arc<CertifiedKey>>>,
+    challenges: Mutex<HashMap<String, Arc<CertifiedKey>>>,
 }
 
 impl Certificates {
@@ -155,13 +155,12 @@ impl Certificates {
 
     /// Presents a certificate to the ACME server that validates `name`.
     pub(crate) fn set_challenge(&self, name: String, key: CertifiedKey) {
-        let mut challenges = self.challenges.write().unwrap_or_else(PoisonError::into_inner);
-        challenges.insert(name, Arc::new(key));
+        lock(&self.challenges).insert(name, Arc::new(key));
     }
 
     /// Ends all validations.
     pub(crate) fn clear_challenges(&self) {
-        self.challenges.write().unwrap_or_else(PoisonError::into_inner).clear();
+        lock(&self.challenges).clear();
     }
 
     /// Names at which clients accept the certificate at this time.
@@ -215,8 +214,7 @@ pub(crate) fn is_acme(hello: &ClientHello<'_>) -> bool {
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         if is_acme(&hello) {
-            let challenges = self.challenges.read().unwrap_or_else(PoisonError::into_inner);
-            return challenges.get(&hello.server_name()?.to_ascii_lowercase()).cloned();
+            return lock(&self.challenges).get(&hello.server_name()?.to_ascii_lowercase()).cloned();
         }
         // Clients name no server if its address is an IP address, so there is one certificate for
         // all names.
