@@ -31,10 +31,8 @@ pub(crate) fn requested(header: Option<&str>, total: u64) -> Requested {
     }
     let mut first = None;
     for text in set.split(',').map(str::trim).filter(|text| !text.is_empty()) {
-        match parse(text, total) {
-            Ok(found) => first = first.or(found),
-            Err(Invalid) => return Requested::Whole,
-        }
+        let Some(range) = parse(text, total) else { return Requested::Whole };
+        first = first.or((!range.is_empty()).then_some(range));
     }
     first.map_or(Requested::Unsatisfiable, Requested::Part)
 }
@@ -52,34 +50,23 @@ pub(crate) fn select(ranges: &[Range<u64>], wanted: &Range<u64>) -> Vec<Range<u6
     ranges.iter().filter_map(&mut within).collect()
 }
 
-/// The text is not a byte range.
-struct Invalid;
-
-/// Parses `FIRST-LAST`, `FIRST-` or `-LENGTH`. `None` if the range is not within the content.
-fn parse(text: &str, total: u64) -> Result<Option<Range<u64>>, Invalid> {
-    let (first, last) = text.split_once('-').ok_or(Invalid)?;
-    let (first, last) = (first.trim(), last.trim());
-    let range = match (first.is_empty(), last.is_empty()) {
-        (true, true) => return Err(Invalid),
-        (true, false) => total.saturating_sub(number(last)?)..total,
-        (false, true) => number(first)?..total,
-        (false, false) => {
+/// Parses `FIRST-LAST`, `FIRST-` or `-LENGTH`. The range is empty if it is not within the content.
+fn parse(text: &str, total: u64) -> Option<Range<u64>> {
+    let (first, last) = text.split_once('-')?;
+    match (first.trim(), last.trim()) {
+        ("", length) => Some(total.saturating_sub(number(length)?)..total),
+        (first, "") => Some(number(first)?..total),
+        (first, last) => {
             let (first, last) = (number(first)?, number(last)?);
-            if last < first {
-                return Err(Invalid);
-            }
-            first..last.saturating_add(1).min(total)
+            (first <= last).then(|| first..last.saturating_add(1).min(total))
         }
-    };
-    Ok((!range.is_empty()).then_some(range))
+    }
 }
 
 /// Parses digits. A number that is too large for a content counts as the largest.
-fn number(digits: &str) -> Result<u64, Invalid> {
-    if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
-        return Err(Invalid);
-    }
-    Ok(digits.parse().unwrap_or(u64::MAX))
+fn number(digits: &str) -> Option<u64> {
+    let is_number = !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
+    is_number.then(|| digits.parse().unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

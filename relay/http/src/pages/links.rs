@@ -81,33 +81,26 @@ pub(super) fn iframe(
 
 /// The answer of oEmbed 1.0.
 pub(super) fn preview(site: &Site<'_>, card: &Card, max_size: (Option<u32>, Option<u32>)) -> Value {
-    let mut answer = json!({
-        "version": "1.0",
-        "type": "link",
-        "title": card.title(),
-        "provider_name": site.name,
-        "provider_url": format!("{}/", site.url),
-    });
-    if let Some(fields) = answer.as_object_mut().filter(|_| card.kind.plays()) {
+    let mut fields = vec![
+        ("version", json!("1.0")),
+        ("type", json!(if card.kind.plays() { "video" } else { "link" })),
+        ("title", json!(card.title())),
+        ("provider_name", json!(site.name)),
+        ("provider_url", json!(format!("{}/", site.url))),
+    ];
+    if card.kind.plays() {
         let (html, width, height) = iframe(site, card, max_size);
-        let mut more = vec![
-            ("type", json!("video")),
-            ("html", json!(html)),
-            ("width", json!(width)),
-            ("height", json!(height)),
-        ];
+        fields.extend([("html", json!(html)), ("width", json!(width)), ("height", json!(height))]);
         // Sites show it in place of the frame.
         if let Some(image) = card.image() {
-            let url = json!(format!("{}/{image}", site.url));
-            more.extend([
-                ("thumbnail_url", url),
+            fields.extend([
+                ("thumbnail_url", json!(format!("{}/{image}", site.url))),
                 ("thumbnail_width", json!(width)),
                 ("thumbnail_height", json!(height)),
             ]);
         }
-        fields.extend(more.into_iter().map(|(name, value)| (name.to_owned(), value)));
     }
-    answer
+    fields.into_iter().collect()
 }
 
 /// The newest films as Atom (RFC 4287).
