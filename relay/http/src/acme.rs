@@ -6,8 +6,8 @@
 //! in the node's data directory, since ACME servers limit how often they issue one.
 
 use crate::{
-    acme_http::AcmeHttp,
-    tls::{Certificate, CertificateError, Certificates, PROBLEM},
+    acme_http::{AcmeHttp, https_client},
+    tls::{Certificate, CertificateError, CertificateFiles, Certificates, PROBLEM},
 };
 use instant_acme::{
     Account, AccountCredentials, AuthorizationState, AuthorizationStatus, ChallengeType,
@@ -17,7 +17,7 @@ use nsn_base::Problems;
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
 use rustls::{
     crypto::aws_lc_rs,
-    pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
 use schemars::JsonSchema;
@@ -145,18 +145,15 @@ enum AcmeError {
 }
 
 /// Requests and renews the certificate.
+#[derive(Clone)]
 pub(crate) struct Client {
-    config: Config,
-    dir: PathBuf,
-    certificates: Arc<Certificates>,
+    pub(crate) config: Config,
+    /// Where it keeps its files.
+    pub(crate) dir: PathBuf,
+    pub(crate) certificates: Arc<Certificates>,
 }
 
 impl Client {
-    /// A client that keeps its files in `dir`.
-    pub(crate) fn new(config: Config, dir: PathBuf, certificates: Arc<Certificates>) -> Self {
-        Self { config, dir, certificates }
-    }
-
     /// Presents a valid certificate, and renews it in time. `public_ip` is the address at which port 443
     /// was reached. Never returns.
     pub(crate) async fn run(
@@ -176,8 +173,7 @@ impl Client {
                     );
                     return std::future::pending().await;
                 };
-                let client = Self::new(config, self.dir.clone(), Arc::clone(&self.certificates));
-                Box::pin(client.keep_current(&problems)).await;
+                Box::pin(Self { config, ..self.clone() }.keep_current(&problems)).await;
             };
             // An address that is unproven for a while mostly stays the same.
             let has_moved = |ip: &Option<IpAddr>| ip.is_some() && self.config.at(*ip) != config;
@@ -231,27 +227,22 @@ impl Client {
         renew_at
     }
 
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.join(name)
-    }
-
     /// The certificate of an earlier run, if it is for the same names.
     fn load(&self) -> Option<Certificate> {
-        let names = fs::read_to_string(self.path("names")).ok()?;
+        let names = fs::read_to_string(self.dir.join("names")).ok()?;
         if names.lines().ne(self.config.names.iter()) {
             return None;
         }
-        let chain = fs::read_to_string(self.path("certificate.pem")).ok()?;
-        let key = fs::read(self.path("key.pem")).ok()?;
-        issued(&chain, PrivateKeyDer::from_pem_slice(&key).ok()?).ok()
+        let (certificate, key) = (self.dir.join("certificate.pem"), self.dir.join("key.pem"));
+        CertificateFiles { certificate, key }.load().ok()
     }
 
     async fn account(&self) -> Result<Account, AcmeError> {
-        let http = AcmeHttp::new(self.config.server_ca.as_deref())?;
-        let builder = Account::builder_with_http(Box::new(http));
+        let http =
+            https_client(self.config.server_ca.as_deref()).map_err(instant_acme::Error::Other)?;
+        let builder = Account::builder_with_http(Box::new(AcmeHttp(http)));
         // Each ACME server has an account of its own.
-        let name = account_file(&self.config.directory);
-        let path = self.path(&name);
+        let path = self.dir.join(account_file(&self.config.directory));
         if let Ok(saved) = fs::read(&path)
             && let Ok(credentials) = serde_json::from_slice::<AccountCredentials>(&saved)
         {
@@ -314,10 +305,12 @@ impl Client {
         request.distinguished_name = DistinguishedName::new();
         order.finalize_csr(request.serialize_request(&key)?.der()).await?;
         let chain = order.poll_certificate(&RetryPolicy::default()).await?;
-        let issued = issued(&chain, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;
-        write_secret(&self.path("key.pem"), key.serialize_pem().as_bytes())?;
-        write_secret(&self.path("certificate.pem"), chain.as_bytes())?;
-        write_secret(&self.path("names"), self.config.names.join("\n").as_bytes())?;
+        let der: Result<_, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
+        let der = der.map_err(|error| CertificateError::Encoding(error.to_string()))?;
+        let issued = Certificate::new(der, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;
+        write_secret(&self.dir.join("key.pem"), key.serialize_pem().as_bytes())?;
+        write_secret(&self.dir.join("certificate.pem"), chain.as_bytes())?;
+        write_secret(&self.dir.join("names"), self.config.names.join("\n").as_bytes())?;
         Ok(issued)
     }
 }
@@ -361,13 +354,6 @@ fn challenge_key(name: &str, digest: &[u8]) -> Result<CertifiedKey, AcmeError> {
     let key = aws_lc_rs::default_provider().key_provider.load_private_key(key);
     // Not `from_der`, which rejects the critical extension of these certificates.
     Ok(CertifiedKey::new(vec![certificate.der().clone()], key.map_err(CertificateError::from)?))
-}
-
-/// Reads an issued chain.
-fn issued(chain: &str, key: PrivateKeyDer<'static>) -> Result<Certificate, AcmeError> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-    let chain = chain.map_err(|error| CertificateError::Encoding(error.to_string()))?;
-    Ok(Certificate::new(chain, key)?)
 }
 
 /// When two thirds of a certificate's life are over, or half of one of less than ten days.
@@ -445,7 +431,7 @@ mod tests {
         write_secret(&dir.path().join("names"), b"films.example").unwrap();
         let client = |name: &str| {
             let config = Config { names: vec![name.to_owned()], ..Config::default() };
-            Client::new(config, dir.path().to_owned(), Arc::default())
+            Client { config, dir: dir.path().to_owned(), certificates: Arc::default() }
         };
         assert!(client("films.example").load().is_some());
         assert!(client("other.example").load().is_none());

@@ -16,14 +16,7 @@ use rustls::{
 use std::{path::Path, pin::Pin, sync::Arc};
 
 /// The client of `instant_acme`, with this node's TLS provider.
-pub(crate) struct AcmeHttp(Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>);
-
-impl AcmeHttp {
-    /// See [`https_client`].
-    pub(crate) fn new(ca: Option<&Path>) -> Result<Self, Error> {
-        https_client(ca).map(Self).map_err(Error::Other)
-    }
-}
+pub(crate) struct AcmeHttp(pub(crate) Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>);
 
 /// A client that trusts the certificates in the PEM file `ca`, or those of the system.
 pub(crate) fn https_client<B: Body<Data: Send> + Send>(

@@ -98,10 +98,10 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
             let files = CertificateFiles { certificate, key };
             files.refresh(&certificates, &problems);
             let (certificates, problems) = (Arc::clone(&certificates), problems.clone());
-            tasks.spawn(files.watch(certificates, problems, tls::CHECK_INTERVAL));
+            tasks.spawn(files.watch(certificates, problems));
         } else {
-            let client =
-                acme::Client::new(config.acme.clone(), data_dir, Arc::clone(&certificates));
+            let (config, certificates) = (config.acme.clone(), Arc::clone(&certificates));
+            let client = acme::Client { config, dir: data_dir, certificates };
             tasks.spawn(client.run(public_ip, problems.clone()));
         }
         let (status, expiry) = (status.clone(), metrics.certificate_expiry.clone());

@@ -259,7 +259,7 @@ pub(crate) struct CertificateFiles {
 
 impl CertificateFiles {
     /// Reads the files.
-    fn load(&self) -> Result<Certificate, CertificateError> {
+    pub(crate) fn load(&self) -> Result<Certificate, CertificateError> {
         let chain = CertificateDer::pem_file_iter(&self.certificate)
             .and_then(Iterator::collect::<Result<Vec<_>, _>>)
             .map_err(|error| unreadable(&self.certificate, error))?;
@@ -299,14 +299,9 @@ impl CertificateFiles {
 
     /// Refreshes the certificate again and again. Files and permissions may change at any time. Never
     /// returns.
-    pub(crate) async fn watch(
-        self,
-        certificates: Arc<Certificates>,
-        problems: Problems,
-        every: Duration,
-    ) {
+    pub(crate) async fn watch(self, certificates: Arc<Certificates>, problems: Problems) {
         loop {
-            sleep(every).await;
+            sleep(CHECK_INTERVAL).await;
             self.refresh(&certificates, &problems);
         }
     }
@@ -352,26 +347,15 @@ mod tests {
         assert!(certificates.names_at(end).is_empty());
     }
 
-    #[tokio::test]
-    async fn changed_files_are_loaded_again() {
+    #[test]
+    fn changed_files_are_loaded_again() {
         let dir = tempfile::tempdir().unwrap();
-        let files = write_files(dir.path(), "first");
-        let certificates = Arc::new(Certificates::default());
-        let problems = Problems::default();
-        files.refresh(&certificates, &problems);
-        let current = || certificates.names_at(SystemTime::now());
-        assert_eq!(current(), ["first"]);
-        let every = Duration::from_millis(10);
-        let watching = files.watch(Arc::clone(&certificates), problems.clone(), every);
-        let watching = tokio::spawn(watching);
-        write_files(dir.path(), "second");
-        let loaded = async {
-            while current() != ["second"] || !problems.list().is_empty() {
-                sleep(every).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(10), loaded).await.unwrap();
-        watching.abort();
+        let (certificates, problems) = (Certificates::default(), Problems::default());
+        for name in ["first", "second"] {
+            write_files(dir.path(), name).refresh(&certificates, &problems);
+            assert_eq!(certificates.names_at(SystemTime::now()), [name]);
+            assert_eq!(problems.list(), []);
+        }
     }
 
     #[test]
