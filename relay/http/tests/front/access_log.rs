@@ -1,16 +1,13 @@
 //! The access log of a node, as far as it is about HTTP.
 
-use crate::node::{Node, body, noise};
-use std::{fs, time::Duration};
-use tokio::time::{sleep, timeout};
+use crate::node::{Node, body, eventually, noise};
+use std::fs;
 
 #[tokio::test]
 async fn each_http_request_has_one_line() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
-    let mut shards = nsn_relay::Config::default();
-    shards.server.access_log.file = Some(path.clone());
-    let node = Node::with(shards, nsn_http::Config::default()).await;
+    let node = Node::with_server(|server| server.access_log.file = Some(path.clone())).await;
     let id = node.publish("film.mp4", &noise(3_000_000)).await;
     let missing = "ab".repeat(32);
     for (path, header) in [
@@ -22,12 +19,7 @@ async fn each_http_request_has_one_line() {
         body(node.get(&path, &[header]).await).await;
     }
     let read = || fs::read_to_string(&path).unwrap_or_default();
-    let written = async {
-        while read().lines().count() < 4 {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(10), written).await.unwrap();
+    eventually(10, async || read().lines().count() >= 4).await;
     let log = read();
     let lines: Vec<_> = log.lines().collect();
     let expected = [

@@ -1,8 +1,10 @@
 //! A certificate from a real ACME server: the one that is built into Caddy.
 
-use crate::node::Node;
-use http::Request;
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use crate::{
+    node::{Node, eventually},
+    programs::{find, serve},
+    tls,
+};
 use nsn_base::host::free_port;
 use serde_json::json;
 use std::{
@@ -14,7 +16,7 @@ use std::{
 };
 use tokio::{
     process::{Child, Command},
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 /// ACME servers validate a name at port 443, so the node gets a loopback address of its own.
@@ -31,8 +33,10 @@ impl AcmeServer {
     /// `None` if the test cannot run on this machine.
     async fn start(dir: &Path) -> Option<Self> {
         if let Err(error) = TcpListener::bind((ADDRESS, 443)) {
-            return skipped(&format!("port 443 cannot be opened: {error}"));
+            eprintln!("SKIPPED, nothing was tested: port 443 cannot be opened: {error}");
+            return None;
         }
+        let mut command = Command::new(find("caddy")?);
         let port = free_port();
         let route = json!({ "match": [{ "host": ["localhost"] }], "handle": [{ "handler": "acme_server" }] });
         let server = json!({
@@ -52,35 +56,13 @@ impl AcmeServer {
         });
         let file = dir.join("caddy.json");
         fs::write(&file, config.to_string()).unwrap();
-        let process = Command::new("caddy")
-            .args(["run", "--config"])
-            .arg(file)
-            .env("XDG_CONFIG_HOME", dir)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .kill_on_drop(true)
-            .spawn();
-        let process = match process {
-            Ok(process) => process,
-            Err(error) => return skipped(&format!("caddy does not run: {error}")),
-        };
+        command.args(["run", "--config"]).arg(file).env("XDG_CONFIG_HOME", dir);
+        let process = serve(command.stderr(Stdio::null()), port).await;
         let directory = format!("https://localhost:{port}/acme/local/directory");
         let ca = dir.join("pki/authorities/local/root.crt");
-        let server = Self { _process: process, directory, ca };
-        let ready = async {
-            while !server.ca.exists() || TcpListener::bind(("127.0.0.1", port)).is_ok() {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(Duration::from_secs(20), ready).await.expect("caddy does not start");
-        Some(server)
+        assert!(eventually(20, async || ca.exists()).await, "caddy has no CA");
+        Some(Self { _process: process, directory, ca })
     }
-}
-
-/// Explains why nothing is tested.
-fn skipped<T>(reason: &str) -> Option<T> {
-    eprintln!("SKIPPED, nothing was tested: {reason}");
-    None
 }
 
 #[tokio::test]
@@ -102,8 +84,6 @@ async fn certificate_for_an_ip_address_is_ordered() {
     let status = timeout(Duration::from_secs(20), issued).await.expect("no certificate").unwrap();
     assert_eq!(status.names, [ADDRESS.to_string()]);
     drop(status);
-    let client = Client::builder(TokioExecutor::new()).build(crate::tls::connector(&acme.ca, true));
-    let request = Request::get(format!("https://{ADDRESS}/health"))
-        .body(http_body_util::Empty::<bytes::Bytes>::new());
-    assert_eq!(client.request(request.unwrap()).await.unwrap().status(), 200);
+    let url = format!("https://{ADDRESS}/health").parse().unwrap();
+    assert_eq!(tls::client(&acme.ca, true).get(url).await.unwrap().status(), 200);
 }

@@ -7,7 +7,7 @@ use crate::{
 use bytes::Bytes;
 use futures::{StreamExt, future, stream};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Empty};
+use http_body_util::Empty;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -100,7 +100,7 @@ async fn many_ranges_of_one_byte_are_answered() {
             let response =
                 requests.send_request(request.body(Empty::new()).unwrap()).await.unwrap();
             assert_eq!(response.status(), StatusCode::PARTIAL_CONTENT);
-            response.into_body().collect().await.unwrap().to_bytes()
+            body(response).await
         }
     };
     let received: Vec<Bytes> = stream::iter(0..film.len()).map(read).buffered(500).collect().await;
@@ -109,9 +109,7 @@ async fn many_ranges_of_one_byte_are_answered() {
 
 #[tokio::test]
 async fn slow_reader_is_cut_off() {
-    let mut shards = nsn_relay::Config::default();
-    shards.server.stall_timeout = Duration::from_millis(50);
-    let node = Node::with(shards, nsn_http::Config::default()).await;
+    let node = Node::with_server(|server| server.stall_timeout = Duration::from_millis(50)).await;
     // More than the buffers of both sockets hold.
     let id = node.publish("film.mp4", &noise(24 * 1024 * 1024)).await;
     let mut stream = connect(&node).await;
@@ -223,9 +221,7 @@ async fn handshakes_beyond_the_limit_are_refused() {
 
 #[tokio::test]
 async fn connection_beyond_the_limit_gets_an_answer() {
-    let mut shards = nsn_relay::Config::default();
-    shards.server.max_connections = 1;
-    let node = Node::with(shards, nsn_http::Config::default()).await;
+    let node = Node::with_server(|server| server.max_connections = 1).await;
     let first = connect(&node).await;
     node.has_metric("connections", 1).await;
     let refused = node.get("/health", &[]).await;

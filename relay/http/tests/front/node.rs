@@ -5,7 +5,7 @@ use futures::{
     FutureExt,
     future::{self, BoxFuture},
 };
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper_util::{
@@ -99,7 +99,7 @@ pub(crate) struct Node {
     /// Those of the front.
     pub(crate) problems: Problems,
     pub(crate) traffic: watch::Sender<traffic::Status>,
-    relay: Relay,
+    pub(crate) relay: Relay,
     dir: TempDir,
     registry: Registry,
     client: Client<HttpConnector, Empty<Bytes>>,
@@ -113,6 +113,13 @@ impl Node {
 
     pub(crate) async fn with(shards: nsn_relay::Config, http: nsn_http::Config) -> Self {
         Self::run(shards, http, None).await
+    }
+
+    /// Starts a node with other settings of its shard server.
+    pub(crate) async fn with_server(change: impl FnOnce(&mut nsn_relay::server::Config)) -> Self {
+        let mut shards = nsn_relay::Config::default();
+        change(&mut shards.server);
+        Self::with(shards, nsn_http::Config::default()).await
     }
 
     /// Starts a relay that fetches from this node, and prefetches nothing.
@@ -186,26 +193,14 @@ impl Node {
     /// Waits until a metric of the front has a value.
     pub(crate) async fn has_metric(&self, metric: &str, expected: u32) {
         let line = format!("nsn_http_{metric} {expected}\n");
-        let counted = async {
-            while !self.metrics().contains(&line) {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let is_counted = timeout(Duration::from_secs(10), counted).await.is_ok();
+        let is_counted = eventually(10, async || self.metrics().contains(&line)).await;
         assert!(is_counted, "{line}{}", self.metrics());
     }
 
     /// Waits for a problem of the front.
     pub(crate) async fn problem(&self) -> Problem {
-        let reported = async {
-            loop {
-                match self.problems.list().pop() {
-                    Some(problem) => return problem,
-                    None => sleep(Duration::from_millis(10)).await,
-                }
-            }
-        };
-        timeout(Duration::from_secs(10), reported).await.expect("no problem")
+        eventually(10, async || !self.problems.list().is_empty()).await;
+        self.problems.list().pop().expect("no problem")
     }
 
     /// The metrics as Prometheus reads them.
@@ -234,16 +229,6 @@ impl Node {
             .content_id
     }
 
-    /// Drains the shard service.
-    pub(crate) fn drain(&self) {
-        self.relay.drain();
-    }
-
-    /// Adds a content to the deny list.
-    pub(crate) async fn deny(&self, id: ContentId) {
-        self.relay.deny(&id.to_string(), "").await.unwrap();
-    }
-
     /// Sends a request to a path.
     pub(crate) async fn send(
         &self,
@@ -262,6 +247,23 @@ impl Node {
     pub(crate) async fn get(&self, path: &str, headers: &[(&str, &str)]) -> Response<Incoming> {
         self.send("GET", path, headers).await
     }
+
+    /// The text at a path of `films.example`, which must exist.
+    pub(crate) async fn text(&self, path: &str) -> String {
+        let response = self.get(path, &[("host", "films.example")]).await;
+        assert_eq!(response.status(), StatusCode::OK, "{path}");
+        String::from_utf8(body(response).await.to_vec()).unwrap()
+    }
+}
+
+/// Whether a condition holds within some seconds.
+pub(crate) async fn eventually(seconds: u64, holds: impl AsyncFn() -> bool) -> bool {
+    let held = async {
+        while !holds().await {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(seconds), held).await.is_ok()
 }
 
 /// The whole body.

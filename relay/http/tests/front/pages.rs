@@ -1,16 +1,10 @@
 //! The pages as programs read them. `relay/web/test/pages` uses them in browsers.
 
-use crate::node::{Node, body, noise};
+use crate::node::{Node, noise};
 use http::StatusCode;
 use serde_json::Value;
 
 const SAMPLE: &[u8] = include_bytes!("../../../../scripts/media/sample.mp4");
-
-async fn text(node: &Node, path: &str) -> String {
-    let response = node.get(path, &[("host", "films.example")]).await;
-    assert_eq!(response.status(), StatusCode::OK, "{path}");
-    String::from_utf8(body(response).await.to_vec()).unwrap()
-}
 
 #[tokio::test]
 async fn links_have_title_length_and_an_absolute_address() {
@@ -19,7 +13,7 @@ async fn links_have_title_length_and_an_absolute_address() {
     let id = node.publish("A \"lake\" & <b>\u{1b}.mp4", SAMPLE).await;
     let (link, title) =
         (format!("http://films.example/watch/{id}"), "A &quot;lake&quot; &amp; &lt;b&gt;\u{fffd}");
-    let page = text(&node, &format!("/watch/{id}")).await;
+    let page = node.text(&format!("/watch/{id}")).await;
     for (name, value) in
         [("title", title), ("url", &link), ("description", "12 seconds"), ("video:height", "360")]
     {
@@ -27,7 +21,7 @@ async fn links_have_title_length_and_an_absolute_address() {
     }
     let (_, preview) = page.split_once("+oembed\" href=\"http://films.example").unwrap();
     let preview = format!("{}&maxwidth=320", preview.split_once('"').unwrap().0);
-    let answer: Value = serde_json::from_str(&text(&node, &preview).await).unwrap();
+    let answer: Value = serde_json::from_str(&node.text(&preview).await).unwrap();
     assert_eq!((&answer["type"], &answer["height"]), (&"video".into(), &180.into()));
     assert!(
         answer["html"]
@@ -39,13 +33,13 @@ async fn links_have_title_length_and_an_absolute_address() {
         node.get(&format!("{preview}&format=xml"), &[]).await.status(),
         StatusCode::NOT_IMPLEMENTED
     );
-    let feed = text(&node, "/feed.xml").await;
+    let feed = node.text("/feed.xml").await;
     assert!(
         feed.contains(&format!("<id>{link}</id><title>{title}</title>"))
             && feed.contains("Club &lt;1&gt;"),
         "{feed}"
     );
-    let playlist = text(&node, &format!("/watch/{id}.m3u")).await;
+    let playlist = node.text(&format!("/watch/{id}.m3u")).await;
     assert!(
         playlist.ends_with(&format!("<b>\u{fffd}\nhttp://films.example/v1/content/{id}.mp4\n")),
         "{playlist}"
@@ -67,19 +61,23 @@ async fn only_the_embedded_player_may_be_framed() {
 }
 
 #[tokio::test]
-async fn denied_film_leaves_all_pages() {
+async fn denied_film_is_refused_and_leaves_all_pages() {
     let list = tempfile::NamedTempFile::new().unwrap();
     let shards =
         nsn_relay::Config { deny_list: Some(list.path().into()), ..nsn_relay::Config::default() };
     let node = Node::with(shards, nsn_http::Config::default()).await;
     let id = node.publish("secret.mp4", SAMPLE).await;
-    assert!(text(&node, &format!("/embed/{id}")).await.contains("secret"));
-    assert!(text(&node, "/?q=secret").await.contains(">0:12<"));
-    node.deny(id).await;
+    assert!(node.text(&format!("/embed/{id}")).await.contains("secret"));
+    assert!(node.text("/?q=secret").await.contains(">0:12<"));
+    let content = format!("/v1/content/{id}");
+    assert_eq!(node.get(&content, &[]).await.status(), StatusCode::OK);
+    node.relay.deny(&id.to_string(), "").await.unwrap();
+    let head = node.send("HEAD", &content, &[]).await;
+    assert_eq!(head.status(), StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS);
     for path in ["/", "/feed.xml"] {
-        assert!(!text(&node, path).await.contains("secret"), "{path}");
+        assert!(!node.text(path).await.contains("secret"), "{path}");
     }
-    for path in ["/watch/", "/embed/", "/poster/", "/v1/oembed?url="] {
+    for path in ["/v1/content/", "/watch/", "/embed/", "/poster/", "/v1/oembed?url="] {
         let status = node.get(&format!("{path}{id}"), &[]).await.status();
         assert_eq!(status, StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS, "{path}");
     }
@@ -91,7 +89,7 @@ async fn relay_finds_the_length_at_the_end_of_a_film() {
     let padding = [&3_000_008_u32.to_be_bytes()[..], b"free", &noise(3_000_000)].concat();
     let id = origin.publish("film.mp4", &[&padding, SAMPLE].concat()).await;
     let relay = origin.start_relay().await;
-    let page = text(&relay, &format!("/watch/{id}")).await;
+    let page = relay.text(&format!("/watch/{id}")).await;
     assert!(page.contains("12 seconds") && page.contains("Untitled"), "{page}");
     let saved = relay.get(&format!("/v1/content/{id}?download"), &[]).await;
     let name = format!("attachment; filename=\"{}.mp4\"", &id.to_string()[..12]);

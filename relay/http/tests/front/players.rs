@@ -66,10 +66,8 @@ async fn mpv_plays_the_end_of_the_film() {
 #[tokio::test]
 async fn slow_players_hold_no_memory() {
     let Some(curl) = find("curl") else { return };
-    let mut shards = nsn_relay::Config::default();
     // Enough for eight players that hold two shards each.
-    shards.server.body_memory = 16 * 1024 * 1024;
-    let node = Node::with(shards, nsn_http::Config::default()).await;
+    let node = Node::with_server(|server| server.body_memory = 16 * 1024 * 1024).await;
     let id = node.publish("film.mp4", &noise(64 * 1024 * 1024)).await;
     let url = format!("http://{}/v1/content/{id}.mp4", node.status.http.unwrap());
     let players = (1..=50).map(|host| {

@@ -1,10 +1,10 @@
 //! Installed programs that tests run together with a node.
 
-use std::{env, net::Ipv4Addr, path::PathBuf, process::Stdio, time::Duration};
+use crate::node::eventually;
+use std::{env, net::Ipv4Addr, path::PathBuf, process::Stdio};
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
-    time::{sleep, timeout},
 };
 
 /// Finds a program. If it is missing, the test is skipped, or fails if `NSN_REQUIRE_WEB` is set.
@@ -26,11 +26,7 @@ pub(crate) fn find(name: &str) -> Option<PathBuf> {
 /// Starts a server, and waits until it listens on a port of loopback. It is killed when dropped.
 pub(crate) async fn serve(command: &mut Command, port: u16) -> Child {
     let server = command.stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap();
-    let listens = async {
-        while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_err() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    assert!(timeout(Duration::from_secs(20), listens).await.is_ok(), "{command:?} does not listen");
+    let listens = async || TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_ok();
+    assert!(eventually(20, listens).await, "{command:?} does not listen");
     server
 }

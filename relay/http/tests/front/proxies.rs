@@ -1,15 +1,14 @@
 //! The configurations for nginx and Caddy in docs/https.md, in front of a node.
 
 use crate::{
-    node::{Node, noise},
+    node::{Node, body, noise},
     programs::{find, serve},
     tls,
 };
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Empty};
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use http_body_util::Empty;
 use nsn_base::host::free_port;
 use std::{fs, path::Path};
 use tokio::process::Command;
@@ -46,9 +45,7 @@ async fn watch(node: &Node, certificates: &Path, port: u16) {
     let film = noise(3_000_000);
     let id = node.publish("film.mp4", &film).await;
     for http2 in [false, true] {
-        let client = Client::builder(TokioExecutor::new())
-            .http2_only(http2)
-            .build::<_, Empty<Bytes>>(tls::connector(&certificates.join("chain.pem"), http2));
+        let client = tls::client(&certificates.join("chain.pem"), http2);
         let read = |range: String| {
             let request =
                 Request::get(format!("https://localhost:{port}/films/v1/content/{id}.mp4"));
@@ -58,7 +55,7 @@ async fn watch(node: &Node, certificates: &Path, port: u16) {
                 let response = response.await.unwrap();
                 assert_eq!(response.status(), StatusCode::PARTIAL_CONTENT);
                 assert_eq!(response.headers()["access-control-allow-origin"], "*");
-                response.into_body().collect().await.unwrap().to_bytes()
+                body(response).await
             }
         };
         assert!(read("bytes=0-".into()).await == film);
@@ -69,7 +66,7 @@ async fn watch(node: &Node, certificates: &Path, port: u16) {
         // The links of a page stay in the folder.
         let page =
             client.get(format!("https://localhost:{port}/films/watch/{id}").parse().unwrap());
-        let page = page.await.unwrap().into_body().collect().await.unwrap().to_bytes();
+        let page = body(page.await.unwrap()).await;
         let page = String::from_utf8_lossy(&page);
         assert!(
             page.contains(&format!("<video src=\"../v1/content/{id}.mp4\""))

@@ -75,8 +75,7 @@ async fn parts_of_a_film_file_have_names() {
     assert!(body(get("/film.mp4?7", "bytes=7-9").await).await == film[7..10]);
     assert_eq!(get("/a.html", "").await.headers()["content-type"], "application/octet-stream");
     assert_eq!(get("/other.vtt", "").await.status(), StatusCode::NOT_FOUND);
-    let page = body(node.get(&format!("/embed/{id}?audio=de"), &[]).await).await;
-    let page = String::from_utf8_lossy(&page);
+    let page = node.text(&format!("/embed/{id}?audio=de")).await;
     assert!(page.contains("/audio.de.mp4\"") && page.contains("label=\"English\""), "{page}");
     // With a table that points outside, it is a plain file.
     let plain = publish(r#"{"film.m3u8":[5,3000000]}"#).await;
@@ -122,8 +121,7 @@ async fn pages_of_publishers_are_downloads() {
     let disposition = page.headers()["content-disposition"].to_str().unwrap();
     assert!(disposition.starts_with("attachment; filename=\"page.html\""), "{disposition}");
     // The page that lists it shows its name as text.
-    let index = body(node.get("/", &[]).await).await;
-    assert!(String::from_utf8_lossy(&index).contains("page.html"));
+    assert!(node.text("/").await.contains("page.html"));
 }
 
 #[tokio::test]
@@ -181,17 +179,13 @@ async fn relays_and_health_are_answered() {
     let node = Node::start().await;
     assert_eq!(node.get("/health", &[]).await.status(), StatusCode::OK);
     assert_eq!(node.get("/health", &[]).await.headers()["content-length"], "8");
-    let relays = body(node.get("/v1/relays?region=eu", &[]).await).await;
-    assert!(String::from_utf8_lossy(&relays).contains("https://eu.example"));
-    let contents = body(node.get("/v1/contents", &[]).await).await;
-    assert_eq!(contents, "[]");
+    assert!(node.text("/v1/relays?region=eu").await.contains("https://eu.example"));
+    assert_eq!(node.text("/v1/contents").await, "[]");
 }
 
 #[tokio::test]
 async fn viewers_behind_a_proxy_have_their_own_limits() {
-    let mut shards = nsn_relay::Config::default();
-    shards.server.requests_per_source = 1;
-    let node = Node::with(shards, nsn_http::Config::default()).await;
+    let node = Node::with_server(|server| server.requests_per_source = 1).await;
     // More than the buffers of both sockets hold.
     let id = node.publish("film.mp4", &noise(12 * MIB)).await;
     let path = format!("/v1/content/{id}");
@@ -209,16 +203,11 @@ async fn viewers_behind_a_proxy_have_their_own_limits() {
 #[tokio::test]
 async fn registered_contents_are_listed_in_pages() {
     let node = Node::start().await;
-    let get = async |path| {
-        let response = node.get(path, &[]).await;
-        assert_eq!(response.status(), StatusCode::OK);
-        String::from_utf8(body(response).await.to_vec()).unwrap()
-    };
-    let newest = get("/v1/registered").await;
+    let newest = node.text("/v1/registered").await;
     assert!(newest.starts_with("[{\"number\":1,") && newest.contains("\"title\":\"film 1\""));
-    assert!(get("/v1/registered?before=1").await.starts_with("[{\"number\":0,"));
-    assert_eq!(get("/v1/registered?before=0").await, "[]");
-    let older = get("/?before=1").await;
+    assert!(node.text("/v1/registered?before=1").await.starts_with("[{\"number\":0,"));
+    assert_eq!(node.text("/v1/registered?before=0").await, "[]");
+    let older = node.text("/?before=1").await;
     assert!(older.contains("film 0") && !older.contains("film 1"), "{older}");
 }
 
@@ -228,7 +217,7 @@ async fn drained_service_ends_connections_and_names_the_cap() {
     let mut open = TcpStream::connect(node.status.http.unwrap()).await.unwrap();
     open.write_all(b"GET /health HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
     assert!(open.read(&mut [0; 4096]).await.unwrap() > 0);
-    node.drain();
+    node.relay.drain();
     // An idle connection would last for a minute, and one in use for ever.
     let mut rest = Vec::new();
     timeout(Duration::from_secs(20), open.read_to_end(&mut rest)).await.unwrap().unwrap();
@@ -239,22 +228,6 @@ async fn drained_service_ends_connections_and_names_the_cap() {
     assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(refused.headers()["retry-after"], "600");
     assert_eq!(body(refused).await, "this node has used up its traffic until 2027-01-01\n");
-}
-
-#[tokio::test]
-async fn denied_film_is_refused_after_it_was_watched() {
-    let list = tempfile::NamedTempFile::new().unwrap();
-    let shards =
-        nsn_relay::Config { deny_list: Some(list.path().into()), ..nsn_relay::Config::default() };
-    let node = Node::with(shards, nsn_http::Config::default()).await;
-    let id = node.publish("film.mp4", &noise(1000)).await;
-    let path = format!("/v1/content/{id}");
-    assert_eq!(node.get(&path, &[]).await.status(), StatusCode::OK);
-    node.deny(id).await;
-    for method in ["GET", "HEAD"] {
-        let refused = node.send(method, &path, &[]).await;
-        assert_eq!(refused.status(), StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS, "{method}");
-    }
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
-use crate::node::{Node, noise};
+use crate::node::{Node, body, noise};
 use bytes::Bytes;
 use http::{Request, Version};
-use http_body_util::{BodyExt, Empty};
+use http_body_util::Empty;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
@@ -21,8 +21,11 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// Connects to servers whose certificates the PEM file `ca` vouches for, with one version of HTTP.
-pub(crate) fn connector(ca: &Path, http2: bool) -> HttpsConnector<HttpConnector> {
+/// A client for servers whose certificates the PEM file `ca` vouches for, with one version of HTTP.
+pub(crate) fn client(
+    ca: &Path,
+    http2: bool,
+) -> Client<HttpsConnector<HttpConnector>, Empty<Bytes>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca).unwrap()).unwrap();
     let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -31,7 +34,9 @@ pub(crate) fn connector(ca: &Path, http2: bool) -> HttpsConnector<HttpConnector>
         .with_root_certificates(roots)
         .with_no_client_auth();
     let builder = HttpsConnectorBuilder::new().with_tls_config(tls).https_only();
-    if http2 { builder.enable_http2().build() } else { builder.enable_http1().build() }
+    let connector =
+        if http2 { builder.enable_http2().build() } else { builder.enable_http1().build() };
+    Client::builder(TokioExecutor::new()).http2_only(http2).build(connector)
 }
 
 /// Settings for HTTPS on a free port, with a certificate in `dir`. Returns the path of the
@@ -60,24 +65,19 @@ async fn https_serves_both_versions_of_http() {
     let id = node.publish("film.mp4", &film).await;
     let port = node.status.https.unwrap().port();
     for version in [Version::HTTP_11, Version::HTTP_2] {
-        let http2 = version == Version::HTTP_2;
-        let client = Client::builder(TokioExecutor::new())
-            .http2_only(http2)
-            .build::<_, Empty<Bytes>>(connector(&certificate, http2));
+        let client = client(&certificate, version == Version::HTTP_2);
         let url = format!("https://localhost:{port}/v1/content/{id}");
         let request = Request::get(url).header("range", "bytes=1000-").body(Empty::new()).unwrap();
         let response = client.request(request).await.unwrap();
         assert_eq!((response.status().as_u16(), response.version()), (206, version));
-        assert!(response.into_body().collect().await.unwrap().to_bytes() == film[1000..]);
+        assert!(body(response).await == film[1000..]);
     }
 }
 
 /// Status of `/health` over HTTPS; `None` if the handshake fails.
 async fn health(ca: &Path, port: u16) -> Option<u16> {
-    let client =
-        Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector(ca, true));
     let url = format!("https://localhost:{port}/health");
-    let response = client.get(url.parse().unwrap()).await;
+    let response = client(ca, true).get(url.parse().unwrap()).await;
     response.ok().map(|response| response.status().as_u16())
 }
 
