@@ -3,11 +3,9 @@
 use std::{fs, net::UdpSocket, os::unix::fs::symlink};
 
 use jsonrpsee::rpc_params;
+use serde_json::Value;
 
-use crate::{
-    harness::{Node, Setup, free_port, get, make_file, publish, run, same},
-    main_job::origin,
-};
+use crate::harness::{Node, Setup, free_port, get, make_file, origin, publish, run};
 
 /// Runs `nsn-node` with arguments that must fail, and returns its standard error.
 async fn refused(args: &[&str]) -> String {
@@ -45,28 +43,19 @@ async fn unwritable_data_directory_is_named() {
     let dir = tempfile::tempdir().unwrap();
     // A file in place of the directory, since permissions do not stop tests that run as root.
     fs::write(dir.path().join("chains"), b"").unwrap();
-    let text = refused(&[
-        "--dev",
-        "--base-path",
-        dir.path().to_str().unwrap(),
-        "--rpc-port=0",
-        "--port=0",
-        "--no-prometheus",
-    ])
-    .await;
+    let base = dir.path().to_str().unwrap();
+    let text =
+        refused(&["--dev", "--base-path", base, "--rpc-port=0", "--port=0", "--no-prometheus"])
+            .await;
     assert!(text.contains("chains") && text.contains("--base-path"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_inbox_only_affects_publishing() {
-    let dir = tempfile::tempdir().unwrap();
-    let base = dir.path().join("node");
-    fs::create_dir(&base).unwrap();
-    symlink(dir.path().join("not-mounted"), base.join("inbox")).unwrap();
-    let node = Node::start(&Setup::dev(
-        &base,
-        &["--alice", "--validator", "--force-authoring", "--super-node"],
-    ));
+    let setup = Setup::validator(&["--super-node"]);
+    fs::create_dir(&setup.base).unwrap();
+    symlink(setup.base.with_file_name("not-mounted"), setup.base.join("inbox")).unwrap();
+    let node = Node::start(&setup);
     node.wait_height(1).await;
     let error = node.try_call("content_v1_inbox", rpc_params![]).await.unwrap_err().to_string();
     assert!(error.contains("inbox") && error.contains("mounted"), "{error}");
@@ -74,16 +63,10 @@ async fn missing_inbox_only_affects_publishing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn port_in_use_is_named_beside_running_chain() {
-    let dir = tempfile::tempdir().unwrap();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
-    let setup = Setup::dev(
-        &dir.path().join("node"),
-        &["--alice", "--validator", "--force-authoring", "--relay"],
-    );
-    let mut setup = setup;
-    let index = setup.args.iter().position(|arg| arg == "--shard-listen-addr").unwrap();
-    setup.args[index + 1] = address.to_string();
+    let mut setup = Setup::validator(&["--relay"]);
+    *setup.value("--shard-listen-addr") = address.to_string();
     let node = Node::start(&setup);
     let line = node.wait_log(&format!("UDP {address} is in use by another program"));
     assert!(line.contains("--shard-listen-addr"), "{line}");
@@ -96,8 +79,8 @@ async fn port_in_use_is_named_beside_running_chain() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_regular_files_of_the_inbox_are_published() {
     let dir = tempfile::tempdir().unwrap();
-    let origin = origin(dir.path());
-    let inbox = origin.call("content_v1_inbox", rpc_params![]).await;
+    let origin = origin();
+    let inbox = origin.query("content_v1_inbox").await;
     let inbox = std::path::PathBuf::from(inbox.as_str().unwrap());
     make_file(&dir.path().join("secret"), 100);
     symlink(dir.path().join("secret"), inbox.join("link")).unwrap();
@@ -107,22 +90,19 @@ async fn only_regular_files_of_the_inbox_are_published() {
         let jsonrpsee::core::ClientError::Call(refusal) = &error else { panic!("{error}") };
         assert_eq!(refusal.code(), nsn_client::api::code::BAD_ARGUMENT, "{name}: {error}");
     }
-    let list = origin.call("content_v1_list", rpc_params![]).await;
+    let list = origin.query("content_v1_list").await;
     assert_eq!(list, serde_json::json!([]), "nothing was published");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn safe_rpc_refuses_unsafe_methods() {
-    let dir = tempfile::tempdir().unwrap();
-    let node =
-        Node::start(&Setup::dev(&dir.path().join("n"), &["--super-node", "--rpc-methods=safe"]));
-    for method in ["content_v1_publish", "content_v1_publishProgress", "content_v1_cancelPublish"] {
-        let error = node.try_call(method, rpc_params!["x"]).await.unwrap_err();
-        assert!(error.to_string().contains("unsafe"), "{method}: {error}");
-    }
+    let node = Node::start(&Setup::dev(&["--super-node", "--rpc-methods=safe"]));
     node.try_call("content_v1_inbox", rpc_params![]).await.unwrap_err();
-    node.call_until("p2p_v1_status", rpc_params![], |_| true).await;
+    node.query_until("p2p_v1_status", |_| true).await;
     for (method, params) in [
+        ("content_v1_publish", rpc_params!["x"]),
+        ("content_v1_publishProgress", rpc_params!["x"]),
+        ("content_v1_cancelPublish", rpc_params!["x"]),
         ("content_v1_remove", rpc_params!["00".repeat(32)]),
         ("node_v1_problems", rpc_params![]),
         ("p2p_v1_peers", rpc_params![]),
@@ -137,15 +117,14 @@ async fn safe_rpc_refuses_unsafe_methods() {
         ("relay_v1_purge", rpc_params!["00".repeat(32)]),
         ("relay_v1_drain", rpc_params![]),
     ] {
-        let error = node.try_call(method, params).await.unwrap_err();
-        assert!(error.to_string().contains("unsafe"), "{method}: {error}");
+        node.refuses(method, params, "unsafe").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_content_and_wrong_peer_are_errors() {
     let dir = tempfile::tempdir().unwrap();
-    let origin = origin(dir.path());
+    let origin = origin();
     let from = origin.shard_addr().await;
     let out = dir.path().join("out");
     let text = get(&"00".repeat(32), &from, &out).await.unwrap_err();
@@ -155,14 +134,11 @@ async fn unknown_content_and_wrong_peer_are_errors() {
     let text = get("1234", &from, &out).await.unwrap_err();
     assert!(text.contains("64 hex digits"), "{text}");
 
-    let stranger = Setup::dev(&dir.path().join("other"), &["--super-node"]);
-    let stranger = Node::start(&stranger);
+    let stranger = Node::start(&Setup::dev(&["--super-node"]));
     let wrong_key = stranger.shard_addr().await;
     let peer = wrong_key.rsplit('/').next().unwrap();
     let wrong_peer_addr = format!("{}/p2p/{peer}", from.split("/p2p/").next().unwrap());
-    let film = dir.path().join("film");
-    make_file(&film, 1000);
-    let id = publish(&origin, &film).await["content_id"].as_str().unwrap().to_owned();
+    let id = origin.publish_film("film", 1000).await.id;
     let text = get(&id, &wrong_peer_addr, &out).await.unwrap_err();
     assert!(text.contains("invalid peer certificate"), "{text}");
 }
@@ -170,54 +146,33 @@ async fn unknown_content_and_wrong_peer_are_errors() {
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_shard_is_reported_until_restored_or_republished() {
     let dir = tempfile::tempdir().unwrap();
-    let origin = origin(dir.path());
-    let file = dir.path().join("film");
-    make_file(&file, 3 * 1024 * 1024);
-    let id = publish(&origin, &file).await["content_id"].as_str().unwrap().to_owned();
-    let shard = blake3::hash(&fs::read(&file).unwrap()[..1024 * 1024]).to_hex().to_string();
-    // The outboard has the same file name in another directory.
-    let path = find(&origin.base.join("shards").join(&shard[..2]), &shard);
+    let origin = origin();
+    let film = origin.publish_film("film", 3 * 1024 * 1024).await;
+    let shard = blake3::hash(&fs::read(&film.file).unwrap()[..1024 * 1024]).to_hex().to_string();
+    let path = origin.base.join("shards").join(&shard[..2]).join(&shard);
     let intact = fs::read(&path).unwrap();
     let mut bytes = intact.clone();
     bytes[500_000] ^= 1;
     fs::write(&path, bytes).unwrap();
 
     let out = dir.path().join("out");
-    let text = get(&id, &origin.shard_addr().await, &out).await.unwrap_err();
+    let text = get(&film.id, &origin.shard_addr().await, &out).await.unwrap_err();
     assert!(text.contains(&format!("cannot fetch shard {shard}")), "{text}");
     assert!(!out.exists(), "no file with wrong content");
-    let damaged = |list: &serde_json::Value| list[0]["damaged_shards"] == 1;
-    origin.call_until("content_v1_list", rpc_params![], damaged).await;
-    let named = |problems: &serde_json::Value| {
+    let damaged = |list: &Value| list[0]["damaged_shards"] == 1;
+    origin.query_until("content_v1_list", damaged).await;
+    let named = |problems: &Value| {
         let problems = problems.as_array().unwrap().iter();
         let mut damaged = problems.filter(|problem| problem["kind"] == "content_damaged");
         damaged.any(|problem| problem["message"].as_str().unwrap().contains("film"))
     };
-    origin.call_until("node_v1_problems", rpc_params![], named).await;
+    origin.query_until("node_v1_problems", named).await;
 
     // From a backup, without a restart.
     fs::write(&path, &intact).unwrap();
-    get(&id, &origin.shard_addr().await, &out).await.unwrap();
-    assert!(same(&file, &out));
-    fs::remove_file(&out).unwrap();
+    film.fetch_from(&origin).await;
 
     fs::remove_file(&path).unwrap();
-    publish(&origin, &file).await;
-    get(&id, &origin.shard_addr().await, &out).await.unwrap();
-    assert!(same(&file, &out));
-}
-
-fn find(root: &std::path::Path, name: &str) -> std::path::PathBuf {
-    let mut folders = vec![root.to_path_buf()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
-            let entry = entry.unwrap();
-            if entry.file_type().unwrap().is_dir() {
-                folders.push(entry.path());
-            } else if entry.file_name().to_str() == Some(name) {
-                return entry.path();
-            }
-        }
-    }
-    panic!("no file {name} under {}", root.display());
+    publish(&origin, &film.file).await;
+    film.fetch_from(&origin).await;
 }

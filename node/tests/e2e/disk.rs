@@ -7,8 +7,6 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use jsonrpsee::rpc_params;
-
 use crate::{
     faults::has_root,
     harness::{Node, Setup},
@@ -72,8 +70,7 @@ impl Drop for Disk {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_names_its_full_disk() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::dev(&dir.path().join("node"), &["--no-overlay", "--alice"]);
+    let mut setup = Setup::dev(&["--no-overlay", "--alice"]);
     let Some(disk) = Disk::mount(&setup.base, 200) else { return };
     setup.runner = disk.enter();
     let node = Node::start(&setup);
@@ -95,10 +92,7 @@ async fn node_names_its_full_disk() {
     node.wait_height(2).await;
     assert!(!node.log_text().contains("building block #0"), "only a new database needs it");
     // Even an empty disk of this size is too small for long.
-    node.call_until("node_v1_problems", rpc_params![], |problems| {
-        problems.as_array().unwrap().iter().any(|problem| problem["kind"] == "disk_low")
-    })
-    .await;
+    node.wait_problem("disk_low").await;
     assert!((64e6..210e6).contains(&node.metric("nsn_disk_free_bytes")));
     assert_eq!(node.metric("nsn_disk_size_bytes"), f64::from(200 << 20));
     assert!(node.stop().1.success());

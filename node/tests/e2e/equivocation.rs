@@ -2,24 +2,14 @@
 
 use std::{fs, process::Command};
 
-use codec::{Decode as _, Encode as _};
-use jsonrpsee::rpc_params;
 use pallet_reputation_runtime_api::{NEUTRAL_SCORE, Scores};
 use sp_keyring::Sr25519Keyring::{self, Alice, Bob};
 
-use crate::{
-    harness::{Node, Setup, fast},
-    main_job::chain_addrs,
-};
+use crate::harness::{Node, Setup};
 
 /// Scores of `validator` at the newest finalised block of `node`.
 pub(crate) async fn finalised_scores(node: &Node, validator: Sr25519Keyring) -> Option<Scores> {
-    let head = node.call("chain_getFinalizedHead", rpc_params![]).await;
-    let encoded_account = format!("0x{}", hex::encode(validator.to_account_id().encode()));
-    let call = rpc_params!["ReputationApi_account_scores", encoded_account, head];
-    let answer = node.call("state_call", call).await;
-    let bytes = hex::decode(answer.as_str().unwrap().trim_start_matches("0x")).unwrap();
-    Option::decode(&mut &bytes[..]).unwrap()
+    node.call_runtime("ReputationApi_account_scores", validator.to_account_id()).await
 }
 
 /// Starts two nodes with the session keys of one validator, which vote for different blocks in the
@@ -33,7 +23,7 @@ pub(crate) async fn start_equivocating(setup: impl Fn(&str, &[&str]) -> Setup) -
     // Without this option, a validator signs nothing before it has a peer.
     let nodes = ["ahead", "behind"].map(|name| Node::start(&setup(name, &["--force-authoring"])));
     for node in &nodes {
-        node.call_until("grandpa_roundState", rpc_params![], |state| {
+        node.query_until("grandpa_roundState", |state| {
             let best = &state["best"];
             best["round"] == 1 && best["prevotes"]["currentWeight"] == 1
         })
@@ -45,28 +35,24 @@ pub(crate) async fn start_equivocating(setup: impl Fn(&str, &[&str]) -> Setup) -
 /// Scores of `validator` in the first finalised block of `node` that has any.
 pub(crate) async fn first_scores(node: &Node, validator: Sr25519Keyring) -> Scores {
     loop {
-        let before = node.call("chain_getFinalizedHead", rpc_params![]).await;
+        let before = node.query("chain_getFinalizedHead").await;
         if let Some(scores) = finalised_scores(node, validator).await {
             return scores;
         }
-        node.call_until("chain_getFinalizedHead", rpc_params![], |head| *head != before).await;
+        node.query_until("chain_getFinalizedHead", |head| *head != before).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn equivocating_validator_loses_reputation() {
     let dir = tempfile::tempdir().unwrap();
-    let setup = |name: &str, args: &[&str]| {
-        Setup::of_chain(&fast("local"), &dir.path().join(name), &["--no-overlay"]).with(args)
-    };
+    let setup = |name: &str, args: &[&str]| Setup::local(&dir.path().join(name), args);
     let equivocating = start_equivocating(|name, args| setup(name, args).with(&["--alice"])).await;
 
     // A third node receives the votes of both.
     let mut witness = setup("witness", &["--bob"]);
     for node in &equivocating {
-        for addr in chain_addrs(node).await {
-            witness = witness.with(&["--bootnodes", &addr]);
-        }
+        witness = witness.with_each("--bootnodes", &node.chain_addrs().await);
     }
     let witness = Node::start(&witness);
     witness.wait_log("Submitted equivocation report");
@@ -80,11 +66,9 @@ async fn equivocating_validator_loses_reputation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn moved_validator_ends_on_its_old_machine() {
     let dir = tempfile::tempdir().unwrap();
-    let setup = |name: &str, args: &[&str]| {
-        Setup::of_chain(&fast("local"), &dir.path().join(name), &["--no-overlay"]).with(args)
-    };
+    let setup = |name: &str, args: &[&str]| Setup::local(&dir.path().join(name), args);
     let bob = Node::start(&setup("bob", &["--bob"]));
-    let bootnode = chain_addrs(&bob).await.remove(0);
+    let bootnode = bob.chain_addrs().await.remove(0);
     let alice = |machine: &str| setup(machine, &["--alice", "--bootnodes", &bootnode]);
     let old = Node::start(&alice("old"));
     old.wait_finalized(1).await;

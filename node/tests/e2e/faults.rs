@@ -10,8 +10,6 @@ pub(crate) use clock::Clock;
 
 use std::{path::Path, process::Command};
 
-use crate::harness::Setup;
-
 /// Whether a test has what it needs. Where nothing may be skipped, as in CI, a lack fails it.
 pub(crate) fn is_there(found: bool, what: &str) -> bool {
     let required = std::env::var("NSN_REQUIRE_NATLAB").is_ok_and(|value| value == "1");
@@ -38,10 +36,4 @@ fn strace(trace: &Path, options: &[&str]) -> Option<Vec<String>> {
     let trace = trace.to_str().unwrap();
     let command = all.iter().chain([&trace]).chain(options).map(|word| (*word).to_owned());
     is_there(found, "strace").then(|| command.collect())
-}
-
-/// A validator that is also the super-node.
-fn origin(dir: &Path) -> Setup {
-    let args = ["--alice", "--validator", "--force-authoring", "--super-node"];
-    Setup::dev(&dir.join("origin"), &args)
 }

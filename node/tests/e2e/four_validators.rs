@@ -1,12 +1,6 @@
 //! A network of four validators, the smallest that tolerates the failure of one. Sessions have four
 //! blocks, one for each validator.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
-
-use jsonrpsee::rpc_params;
 use nsn_runtime::SessionKeys;
 use pallet_reputation_runtime_api::NEUTRAL_SCORE;
 use serde_json::{Value, json};
@@ -15,19 +9,13 @@ use sp_keyring::{Ed25519Keyring, Sr25519Keyring};
 use crate::{
     disk::Disk,
     equivocation::{first_scores, start_equivocating},
-    harness::{Node, Setup, fast, run},
-    main_job::chain_addrs,
+    harness::{NODE, Node, Setup, chain_spec, fast, key_file, problem, stdout, stop_all},
 };
 
 const SESSION: u64 = 4;
 
 /// The problem that finality stands still.
 const STALLED: &str = "finality_stalled";
-
-const ALICE: usize = 0;
-const BOB: usize = 1;
-const CHARLIE: usize = 2;
-const DAVE: usize = 3;
 
 /// A validator, and the option that gives a node its session keys.
 type Validator = (&'static str, Sr25519Keyring, Ed25519Keyring);
@@ -39,19 +27,8 @@ pub(crate) const VALIDATORS: [Validator; 4] = [
     ("--dave", Sr25519Keyring::Dave, Ed25519Keyring::Dave),
 ];
 
-/// Writes the specification of the chain into `dir`.
-async fn specification(dir: &Path) -> PathBuf {
-    let exported = run(&["export-chain-spec", "--chain", &fast("local")]).await;
-    let mut spec: Value = serde_json::from_slice(&exported.stdout).unwrap();
-    set_validators(&mut spec, &VALIDATORS);
-    spec["genesis"]["runtimeGenesis"]["patch"]["validators"]["sessionLength"] = json!(SESSION);
-    let file = dir.join("chain.json");
-    fs::write(&file, spec.to_string()).unwrap();
-    file
-}
-
-/// Replaces the validators in the specification of a chain.
-pub(crate) fn set_validators(spec: &mut Value, validators: &[Validator]) {
+/// Replaces the validators in the genesis of a chain.
+pub(crate) fn set_validators(genesis: &mut Value, validators: &[Validator]) {
     let keys = validators.iter().map(|(_, sr25519, ed25519)| {
         let keys = SessionKeys {
             aura: sr25519.public().into(),
@@ -60,12 +37,12 @@ pub(crate) fn set_validators(spec: &mut Value, validators: &[Validator]) {
         };
         json!([sr25519.to_account_id(), sr25519.to_account_id(), keys])
     });
-    spec["genesis"]["runtimeGenesis"]["patch"]["session"]["keys"] = keys.collect();
+    genesis["patch"]["session"]["keys"] = keys.collect();
 }
 
 struct Network {
     dir: tempfile::TempDir,
-    spec: PathBuf,
+    spec: String,
     /// Addresses of the first nodes, which all others connect to.
     bootnodes: Vec<String>,
 }
@@ -73,45 +50,45 @@ struct Network {
 impl Network {
     async fn without_nodes() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let spec = specification(dir.path()).await;
+        let spec = chain_spec(dir.path(), &NODE, &fast("local"), |genesis| {
+            set_validators(genesis, &VALIDATORS);
+            genesis["patch"]["validators"]["sessionLength"] = json!(SESSION);
+        })
+        .await;
         Self { dir, spec, bootnodes: Vec::new() }
     }
 
     /// Starts Alice's node.
     async fn new() -> (Self, Node) {
         let mut network = Self::without_nodes().await;
-        let alice = Node::start(&network.setup("alice", ALICE));
-        network.bootnodes = chain_addrs(&alice).await;
+        let alice = Node::start(&network.setup("alice"));
+        network.bootnodes = alice.chain_addrs().await;
         (network, alice)
     }
 
-    /// A node with the keys of `validator` and the base path `name`.
-    fn setup(&self, name: &str, validator: usize) -> Setup {
-        let args = ["--no-overlay", VALIDATORS[validator].0];
-        let spec = self.spec.to_str().unwrap();
-        let mut setup = Setup::of_chain(spec, &self.dir.path().join(name), &args);
-        for addr in &self.bootnodes {
-            setup = setup.with(&["--bootnodes", addr]);
-        }
-        setup
+    /// A node with the base path `name`.
+    fn setup_at(&self, name: &str, args: &[&str]) -> Setup {
+        Setup::of_chain(&self.spec, &self.dir.path().join(name), args)
+            .with(&["--no-overlay"])
+            .with_each("--bootnodes", &self.bootnodes)
     }
-}
 
-/// Whether `problems`, an answer of `node_v1_problems`, has one of this kind.
-fn has(problems: &Value, kind: &str) -> bool {
-    problems.as_array().unwrap().iter().any(|problem| problem["kind"] == kind)
+    /// The node of a validator, such as `bob`.
+    fn setup(&self, name: &str) -> Setup {
+        self.setup_at(name, &[&format!("--{name}")])
+    }
 }
 
 /// Lets one validator after the other fail: one is killed and absent for `sessions`, and the disk of
 /// another is full.
 async fn fail_one_at_a_time(sessions: u64) {
     let (network, alice) = Network::new().await;
-    let bob = Node::start(&network.setup("bob", BOB));
-    let mut charlie = network.setup("charlie", CHARLIE);
+    let bob = Node::start(&network.setup("bob"));
+    let mut charlie = network.setup("charlie");
     let disk = Disk::mount(&charlie.base, 200);
     charlie.runner = disk.as_ref().map_or_else(Vec::new, Disk::enter);
     let charlie_node = Node::start(&charlie);
-    let dave = network.setup("dave", DAVE);
+    let dave = network.setup("dave");
     let dave_node = Node::start(&dave);
     alice.wait_finalized(2).await;
 
@@ -132,9 +109,7 @@ async fn fail_one_at_a_time(sessions: u64) {
     let charlie_node = Node::start(&charlie);
     charlie_node.wait_height(alice.finalized().await).await;
     charlie_node.wait_finalized(1).await;
-    for node in [alice, bob, charlie_node, dave_node] {
-        assert!(node.stop().1.success());
-    }
+    stop_all([alice, bob, charlie_node, dave_node]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,50 +126,44 @@ async fn finality_survives_a_long_absence() {
 #[tokio::test(flavor = "multi_thread")]
 async fn finality_survives_an_equivocating_validator() {
     let mut network = Network::without_nodes().await;
-    let equivocating = start_equivocating(|name, args| network.setup(name, DAVE).with(args)).await;
+    let equivocating =
+        start_equivocating(|name, args| network.setup_at(name, args).with(&["--dave"])).await;
     for node in &equivocating {
-        network.bootnodes.extend(chain_addrs(node).await);
+        network.bootnodes.extend(node.chain_addrs().await);
     }
     // The first round lasts until a third validator votes, so this node receives both votes.
-    let alice = Node::start(&network.setup("alice", ALICE));
+    let alice = Node::start(&network.setup("alice"));
     alice.wait_log("Submitted equivocation report");
-    let _others = [("bob", BOB), ("charlie", CHARLIE)]
-        .map(|(name, validator)| Node::start(&network.setup(name, validator)));
+    let _others = ["bob", "charlie"].map(|name| Node::start(&network.setup(name)));
     assert!(first_scores(&alice, Sr25519Keyring::Dave).await.validator < NEUTRAL_SCORE);
     alice.wait_finalized(2 * SESSION).await;
 }
 
 /// Waits until `node` reports that finality stands still, and checks its log and `nsn-node doctor`.
 async fn check_stalled(node: &Node) {
-    while !has(&node.call("node_v1_problems", rpc_params![]).await, STALLED) {
+    while problem(&node.query("node_v1_problems").await, STALLED).is_none() {
         // With half of the authors, this takes longer than one timeout.
         node.wait_height(node.height().await + 1).await;
     }
     node.wait_log("no block is being finalised");
-    let doctor = run(&["doctor", "--rpc-url", &node.rpc_url]).await;
-    let text = String::from_utf8(doctor.stdout).unwrap();
-    assert_eq!(doctor.status.code(), Some(1), "{text}");
-    assert!(text.contains("o block is being finalised"), "{text}");
+    node.assert_doctor_says("o block is being finalised").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes over two minutes; scripts/test.sh --long runs it"]
 async fn stalled_finality_returns_with_the_validators() {
     let (network, alice) = Network::new().await;
-    let _bob = Node::start(&network.setup("bob", BOB));
+    let _bob = Node::start(&network.setup("bob"));
     let start_two = |args: &[&str]| {
-        [("charlie", CHARLIE), ("dave", DAVE)]
-            .map(|(name, validator)| Node::start(&network.setup(name, validator).with(args)))
+        ["charlie", "dave"].map(|name| Node::start(&network.setup(name).with(args)))
     };
     // They make blocks, so that the chain grows as fast as usual, but do not vote.
     let silent = start_two(&["--no-grandpa"]);
     check_stalled(&alice).await;
-    for node in silent {
-        assert!(node.stop().1.success());
-    }
+    stop_all(silent);
     let _voting = start_two(&[]);
     alice.wait_finalized(20).await;
-    alice.call_until("node_v1_problems", rpc_params![], |all| !has(all, STALLED)).await;
+    alice.wait_solved(STALLED).await;
 }
 
 /// The section "Finality stands still" of `docs/validator.md`, for two validators that never return.
@@ -202,21 +171,17 @@ async fn stalled_finality_returns_with_the_validators() {
 #[ignore = "takes six minutes; scripts/test.sh --long runs it"]
 async fn runbook_restores_finality_without_lost_validators() {
     let (network, alice) = Network::new().await;
-    let [bob, charlie, dave] = [("bob", BOB), ("charlie", CHARLIE), ("dave", DAVE)]
-        .map(|(name, validator)| Node::start(&network.setup(name, validator)));
+    let [bob, charlie, dave] =
+        ["bob", "charlie", "dave"].map(|name| Node::start(&network.setup(name)));
     alice.wait_finalized(2).await;
     charlie.sigkill();
     dave.sigkill();
     check_stalled(&alice).await;
 
-    let root = network.dir.path().join("root");
-    fs::write(&root, "//Alice").unwrap();
+    let root = key_file(network.dir.path(), Sr25519Keyring::Alice);
     let as_root = async |command: &str, argument: &str| {
-        let root = root.to_str().unwrap();
-        let args =
-            ["validator", command, argument, "--key-file", root, "--rpc-url", &alice.rpc_url];
-        let out = run(&args).await;
-        assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+        let args = ["validator", command, argument, "--key-file", root.to_str().unwrap()];
+        stdout(alice.run(&args).await);
     };
     for lost in [Sr25519Keyring::Charlie, Sr25519Keyring::Dave] {
         as_root("remove", &lost.to_account_id().to_string()).await;

@@ -1,24 +1,38 @@
-//! Starts nodes, queries them, and terminates them by process id at the end of each test.
+//! Starts nodes, queries them, runs commands, and terminates them by process id at the end of
+//! each test.
 
 use std::{
-    io::{BufRead, BufReader, Read},
+    collections::BTreeSet,
+    fs,
+    io::{BufRead, BufReader, Read, Write as _},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
     sync::{Arc, Condvar, LazyLock, Mutex},
     time::{Duration, Instant},
 };
 
+use codec::{Decode, Encode};
 use jsonrpsee::{
-    core::{ClientError, client::ClientT, params::ArrayParams},
+    core::{
+        ClientError, DeserializeOwned,
+        client::{ClientT, Subscription, SubscriptionClientT as _},
+        params::ArrayParams,
+    },
     http_client::{HttpClient, HttpClientBuilder},
     rpc_params,
+    ws_client::{WsClient, WsClientBuilder},
 };
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 pub(crate) use nsn_base::host::free_port;
+use nsn_runtime::{Hash, RuntimeCall};
 use serde_json::Value;
+use sp_keyring::Sr25519Keyring;
+use tempfile::TempDir;
+
+use crate::tx;
 
 /// Timeout for anything that a healthy node does within seconds. It is long because CI machines
 /// have two cores and run other tests concurrently.
@@ -32,6 +46,9 @@ pub(crate) static NODE: LazyLock<String> = LazyLock::new(|| {
         test.ancestors().nth(2).unwrap().join("nsn-node").to_str().unwrap().to_owned()
     })
 });
+
+/// Options of a validator that makes blocks without peers.
+pub(crate) const VALIDATOR: [&str; 3] = ["--alice", "--validator", "--force-authoring"];
 
 /// Log of a node.
 #[derive(Default)]
@@ -89,43 +106,79 @@ pub(crate) struct Setup {
     pub(crate) program: String,
     /// Command that runs the node, such as [`Disk::enter`]; empty for none.
     pub(crate) runner: Vec<String>,
+    /// Temporary folder that contains the base path. It lasts as long as the setup or a node of it.
+    pub(crate) folder: Option<Arc<TempDir>>,
 }
 
 impl Setup {
-    /// A node of the fast dev chain, without mDNS, on ports of its own.
-    pub(crate) fn dev(base: &Path, args: &[&str]) -> Self {
-        Self::of_chain(&fast("dev"), base, args)
+    /// A node of the fast dev chain, with its base path in a temporary folder of its own.
+    pub(crate) fn dev(args: &[&str]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let setup = Self::of_chain(&fast("dev"), &folder.path().join("node"), args);
+        Self { folder: Some(Arc::new(folder)), ..setup }
+    }
+
+    /// The validator of the fast dev chain.
+    pub(crate) fn validator(args: &[&str]) -> Self {
+        Self::dev(&VALIDATOR).with(args)
+    }
+
+    /// A validator that is also the super-node.
+    pub(crate) fn origin() -> Self {
+        Self::validator(&["--super-node", "--rpc-methods=unsafe"])
+    }
+
+    /// A node of the fast local chain, without an overlay.
+    pub(crate) fn local(base: &Path, args: &[&str]) -> Self {
+        Self::of_chain(&fast("local"), base, &["--no-overlay"]).with(args)
     }
 
     /// A node of `chain`, without mDNS, on ports of its own.
     pub(crate) fn of_chain(chain: &str, base: &Path, args: &[&str]) -> Self {
         let overlay = free_port();
-        let mut all: Vec<String> = [
-            "--chain",
-            chain,
-            "--no-mdns",
-            "--no-telemetry",
-            "--rpc-port=0",
-            "--port=0",
-            "--prometheus-port",
-            &free_port().to_string(),
-            "--overlay-listen-addr",
-            &format!("/ip4/127.0.0.1/udp/{overlay}/quic-v1"),
-            "--overlay-listen-addr",
-            &format!("/ip4/127.0.0.1/tcp/{overlay}"),
-            "--shard-listen-addr",
-            &format!("127.0.0.1:{}", free_port()),
-            "--unsafe-force-node-key-generation",
-        ]
-        .map(str::to_owned)
-        .to_vec();
-        all.extend(args.iter().map(|arg| (*arg).to_owned()));
-        Self { base: base.to_path_buf(), args: all, program: NODE.clone(), runner: Vec::new() }
+        let (base, program) = (base.into(), NODE.clone());
+        Self { base, args: Vec::new(), program, runner: Vec::new(), folder: None }
+            .with(&["--chain", chain, "--no-mdns", "--no-telemetry", "--rpc-port=0", "--port=0"])
+            .with(&["--prometheus-port", &free_port().to_string()])
+            .with(&["--overlay-listen-addr", &format!("/ip4/127.0.0.1/udp/{overlay}/quic-v1")])
+            .with(&["--overlay-listen-addr", &format!("/ip4/127.0.0.1/tcp/{overlay}")])
+            .with(&["--shard-listen-addr", &format!("127.0.0.1:{}", free_port())])
+            .with(&["--unsafe-force-node-key-generation"])
+            .with(args)
     }
 
     pub(crate) fn with(mut self, args: &[&str]) -> Self {
         self.args.extend(args.iter().map(|arg| (*arg).to_owned()));
         self
+    }
+
+    /// Adds `option` once for each of `values`.
+    pub(crate) fn with_each(self, option: &str, values: &[String]) -> Self {
+        values.iter().fold(self, |setup, value| setup.with(&[option, value]))
+    }
+
+    /// Adds the addresses of `bootnode` in both networks.
+    pub(crate) async fn joining(mut self, bootnode: &Node) -> Self {
+        self.args.extend(bootnode.bootnode_options().await);
+        self
+    }
+
+    /// Adds a settings file beside the base path, which must be inside a temporary folder.
+    pub(crate) fn with_settings(self, text: &str) -> Self {
+        let file = self.write_settings(text);
+        self.with(&["--nsn-config", file.to_str().unwrap()])
+    }
+
+    /// Replaces the text of the settings file. Returns its path.
+    pub(crate) fn write_settings(&self, text: &str) -> PathBuf {
+        let file = self.base.with_extension("toml");
+        fs::write(&file, text).unwrap();
+        file
+    }
+
+    /// The first value of an option that has the form `--name value`.
+    pub(crate) fn value(&mut self, option: &str) -> &mut String {
+        self.args.iter_mut().skip_while(|arg| *arg != option).nth(1).unwrap()
     }
 
     /// The command that runs this node.
@@ -144,8 +197,9 @@ pub(crate) struct Node {
     log: Arc<Log>,
     pub(crate) rpc_url: String,
     rpc: HttpClient,
-    metrics_url: Option<String>,
     pub(crate) base: PathBuf,
+    args: Vec<String>,
+    _folder: Option<Arc<TempDir>>,
 }
 
 impl Node {
@@ -164,9 +218,8 @@ impl Node {
         let address = line.split("addr=").nth(1).unwrap().split([',', ' ']).next().unwrap();
         let rpc_url = format!("http://{address}");
         let rpc = HttpClientBuilder::default().request_timeout(TIMEOUT).build(&rpc_url).unwrap();
-        let port = setup.args.iter().skip_while(|arg| *arg != "--prometheus-port").nth(1);
-        let metrics_url = port.map(|port| format!("127.0.0.1:{port}"));
-        Self { child, log, rpc_url, rpc, metrics_url, base: setup.base.clone() }
+        let (base, args) = (setup.base.clone(), setup.args.clone());
+        Self { child, log, rpc_url, rpc, base, args, _folder: setup.folder.clone() }
     }
 
     /// A JSON-RPC call that must succeed.
@@ -207,14 +260,83 @@ impl Node {
         }
     }
 
+    /// Like [`call`](Self::call), without parameters.
+    pub(crate) async fn query(&self, method: &str) -> Value {
+        self.call(method, rpc_params![]).await
+    }
+
+    /// Like [`call_until`](Self::call_until), without parameters.
+    pub(crate) async fn query_until(&self, method: &str, good: impl Fn(&Value) -> bool) -> Value {
+        self.call_until(method, rpc_params![], good).await
+    }
+
+    /// Asserts that a JSON-RPC call fails with an error that contains `text`.
+    pub(crate) async fn refuses(&self, method: &str, params: ArrayParams, text: &str) {
+        let error = self.try_call(method, params).await.expect_err(method);
+        assert!(error.to_string().contains(text), "{method}: {error}");
+    }
+
+    /// Calls a function of the runtime at the finalised block.
+    pub(crate) async fn call_runtime<T: Decode>(&self, name: &str, arguments: impl Encode) -> T {
+        let head = self.query("chain_getFinalizedHead").await;
+        let params = rpc_params![name, format!("0x{}", hex::encode(arguments.encode())), head];
+        T::decode(&mut &*decoded(&self.call("state_call", params).await)).unwrap()
+    }
+
+    pub(crate) async fn websocket(&self) -> WsClient {
+        WsClientBuilder::default().build(self.rpc_url.replace("http://", "ws://")).await.unwrap()
+    }
+
+    /// Runs a command of `nsn-node` for this node.
+    pub(crate) async fn run(&self, args: &[&str]) -> Output {
+        run(&[args, &["--rpc-url", &self.rpc_url]].concat()).await
+    }
+
+    /// Asserts that `nsn-node doctor` finds a problem, and that its report contains `text`.
+    pub(crate) async fn assert_doctor_says(&self, text: &str) {
+        let out = self.run(&["doctor"]).await;
+        let report = String::from_utf8(out.stdout).unwrap();
+        assert!(out.status.code() == Some(1) && report.contains(text), "{}: {report}", out.status);
+    }
+
+    /// Publishes a new file, which it writes beside the base path, into the same temporary folder.
+    pub(crate) async fn publish_film(&self, name: &str, len: usize) -> Film {
+        let file = self.base.with_file_name(name);
+        make_file(&file, len);
+        let id = publish(self, &file).await["content_id"].as_str().unwrap().to_owned();
+        Film { file, id }
+    }
+
+    /// Submits a transaction, without waiting for its block.
+    pub(crate) async fn submit(&self, call: RuntimeCall, signer: Sr25519Keyring, nonce: u32) {
+        let version = self.query("state_getRuntimeVersion").await;
+        let version = serde_json::from_value(version["specVersion"].clone()).unwrap();
+        let extrinsic = tx::signed(call, signer, nonce, self.genesis().await, version);
+        let extrinsic = format!("0x{}", hex::encode(extrinsic.encode()));
+        self.call("author_submitExtrinsic", rpc_params![extrinsic]).await;
+    }
+
+    /// Binds the node key `secret` to `account`, in the first transaction of that account.
+    pub(crate) async fn bind(&self, secret: &[u8; 32], account: Sr25519Keyring) {
+        self.submit(tx::bind(secret, account, self.genesis().await), account, 0).await;
+    }
+
+    pub(crate) async fn genesis(&self) -> Hash {
+        serde_json::from_value(self.block_hash(0).await).unwrap()
+    }
+
+    pub(crate) async fn block_hash(&self, number: u64) -> Value {
+        self.call("chain_getBlockHash", rpc_params![number]).await
+    }
+
     /// Number of the best block.
     pub(crate) async fn height(&self) -> u64 {
-        number(&self.call("chain_getHeader", rpc_params![]).await)
+        number(&self.query("chain_getHeader").await)
     }
 
     /// Number of the last finalised block.
     pub(crate) async fn finalized(&self) -> u64 {
-        let head = self.call("chain_getFinalizedHead", rpc_params![]).await;
+        let head = self.query("chain_getFinalizedHead").await;
         number(&self.call("chain_getHeader", rpc_params![head]).await)
     }
 
@@ -230,50 +352,77 @@ impl Node {
 
     /// Waits until the best block is at least `height`.
     pub(crate) async fn wait_height(&self, height: u64) {
-        self.call_until("chain_getHeader", rpc_params![], |header| number(header) >= height).await;
+        self.query_until("chain_getHeader", |header| number(header) >= height).await;
+    }
+
+    /// The PeerId, once the overlay is running.
+    pub(crate) async fn peer_id(&self) -> Value {
+        self.query_until("p2p_v1_status", |_| true).await["peer_id"].take()
+    }
+
+    /// Loopback addresses in the block network, with `/p2p/`.
+    pub(crate) async fn chain_addrs(&self) -> Vec<String> {
+        let addrs = self.query("system_localListenAddresses").await;
+        let all = addrs.as_array().unwrap().iter().map(|addr| addr.as_str().unwrap().to_owned());
+        all.filter(|addr| addr.contains("127.0.0.1")).collect()
+    }
+
+    /// Options by which other nodes find this one in both networks.
+    pub(crate) async fn bootnode_options(&self) -> Vec<String> {
+        let (overlay, chain) = (self.overlay_addrs().await, self.chain_addrs().await);
+        let overlay = overlay.iter().map(|addr| format!("--overlay-bootnodes={addr}"));
+        overlay.chain(chain.iter().map(|addr| format!("--bootnodes={addr}"))).collect()
     }
 
     /// The overlay's addresses, each with `/p2p/`.
     pub(crate) async fn overlay_addrs(&self) -> Vec<String> {
-        let status = self
-            .call_until("p2p_v1_status", rpc_params![], |status| {
-                status["listen_addrs"].as_array().is_some_and(|all| !all.is_empty())
-            })
-            .await;
+        let status = self.query_until("p2p_v1_status", is_listening).await;
         let peer = status["peer_id"].as_str().unwrap();
-        let addrs = status["listen_addrs"].as_array().unwrap();
-        addrs
-            .iter()
-            .map(|addr| {
-                let addr = addr.as_str().unwrap();
-                if addr.contains("/p2p/") { addr.into() } else { format!("{addr}/p2p/{peer}") }
-            })
-            .collect()
+        let addrs = status["listen_addrs"].as_array().unwrap().iter().map(|addr| {
+            let addr = addr.as_str().unwrap();
+            if addr.contains("/p2p/") { addr.into() } else { format!("{addr}/p2p/{peer}") }
+        });
+        addrs.collect()
     }
 
     /// The shard service's address, with `/p2p/`.
     pub(crate) async fn shard_addr(&self) -> String {
-        let status = self
-            .call_until("relay_v1_status", rpc_params![], |status| {
-                status["listen_addrs"].as_array().is_some_and(|all| !all.is_empty())
-            })
-            .await;
+        let status = self.query_until("relay_v1_status", is_listening).await;
         status["listen_addrs"][0].as_str().unwrap().to_owned()
     }
 
     /// Waits until at least `count` overlay peers are connected.
     pub(crate) async fn wait_overlay_peers(&self, count: u64) {
-        self.call_until("p2p_v1_status", rpc_params![], |status| {
-            status["connected_peers"].as_u64().is_some_and(|peers| peers >= count)
-        })
-        .await;
+        let has_enough = |status: &Value| status["connected_peers"].as_u64() >= Some(count);
+        self.query_until("p2p_v1_status", has_enough).await;
+    }
+
+    /// Waits until the directory names providers of a content, and returns them.
+    pub(crate) async fn wait_providers(&self, id: &str) -> Value {
+        self.call_until("content_v1_findProviders", rpc_params![id], |all| all[0].is_object()).await
+    }
+
+    /// Waits until the node reports a problem of this kind, and returns its message.
+    pub(crate) async fn wait_problem(&self, kind: &str) -> String {
+        let all = self.query_until("node_v1_problems", |all| problem(all, kind).is_some()).await;
+        problem(&all, kind).unwrap()["message"].as_str().unwrap().to_owned()
+    }
+
+    /// Waits until the node reports no problem of this kind.
+    pub(crate) async fn wait_solved(&self, kind: &str) {
+        self.query_until("node_v1_problems", |all| problem(all, kind).is_none()).await;
     }
 
     /// Value of a metric, summed over its labels; 0 if it does not exist.
     pub(crate) fn metric(&self, name: &str) -> f64 {
-        let text = http_get(self.metrics_url.as_deref().unwrap(), "/metrics");
+        self.labelled(name, "")
+    }
+
+    /// Like [`metric`](Self::metric), of the values whose labels contain `label`.
+    pub(crate) fn labelled(&self, name: &str, label: &str) -> f64 {
+        let text = self.metrics_text();
         text.lines()
-            .filter(|line| !line.starts_with('#'))
+            .filter(|line| line.contains(label))
             .filter(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' '])))
             .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
             .sum()
@@ -281,7 +430,9 @@ impl Node {
 
     /// All metrics as text.
     pub(crate) fn metrics_text(&self) -> String {
-        http_get(self.metrics_url.as_deref().unwrap(), "/metrics")
+        let port = self.args.iter().skip_while(|arg| *arg != "--prometheus-port").nth(1).unwrap();
+        let response = http_get(&format!("127.0.0.1:{port}"), "/metrics", "");
+        response.split_once("\r\n\r\n").unwrap().1.to_owned()
     }
 
     /// Waits for a log line that contains `text`.
@@ -330,9 +481,106 @@ impl Drop for Node {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            eprintln!("---- log of {} ----\n{}", self.base.display(), self.log_text());
+            eprintln!("---- log of {} ----\n{}", self.args.join(" "), self.log_text());
         }
     }
+}
+
+/// A published file.
+pub(crate) struct Film {
+    pub(crate) file: PathBuf,
+    pub(crate) id: String,
+}
+
+impl Film {
+    /// Fetches it from an address, and compares the copy with the file. Returns the JSON output.
+    pub(crate) async fn fetch(&self, from: &str) -> Value {
+        let copy = self.file.with_extension("copy");
+        let fetched = get(&self.id, from, &copy).await.unwrap();
+        assert!(same(&self.file, &copy));
+        fs::remove_file(copy).unwrap();
+        fetched
+    }
+
+    /// Like [`fetch`](Self::fetch), from the shard service of `node`.
+    pub(crate) async fn fetch_from(&self, node: &Node) -> Value {
+        self.fetch(&node.shard_addr().await).await
+    }
+}
+
+/// Starts a node without blocking the other tasks of a test.
+pub(crate) async fn start(setup: Setup) -> Node {
+    tokio::task::spawn_blocking(move || Node::start(&setup)).await.unwrap()
+}
+
+/// Starts a validator that is also the super-node.
+pub(crate) fn origin() -> Node {
+    Node::start(&Setup::origin())
+}
+
+/// Setup of a relay that knows only a bootnode.
+pub(crate) async fn relay_setup(bootnode: &Node, args: &[&str]) -> Setup {
+    Setup::dev(&["--relay"]).with(args).joining(bootnode).await
+}
+
+/// Starts a relay, and waits until it is connected to `bootnode`.
+pub(crate) async fn start_relay(bootnode: &Node, args: &[&str]) -> Node {
+    let relay = Node::start(&relay_setup(bootnode, args).await);
+    relay.wait_overlay_peers(1).await;
+    relay
+}
+
+/// Stops nodes one after the other. Each must exit with success.
+pub(crate) fn stop_all(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        assert!(node.stop().1.success());
+    }
+}
+
+/// Writes the specification that `program` has for `chain` into `dir`, after `edit` has changed its
+/// `runtimeGenesis`. Returns the path.
+pub(crate) async fn chain_spec(
+    dir: &Path,
+    program: &str,
+    chain: &str,
+    edit: impl FnOnce(&mut Value),
+) -> String {
+    let exported = run_program(program, &["export-chain-spec", "--chain", chain]).await;
+    let mut spec = outcome(exported).unwrap();
+    edit(&mut spec["genesis"]["runtimeGenesis"]);
+    let file = dir.join("chain.json");
+    fs::write(&file, spec.to_string()).unwrap();
+    file.display().to_string()
+}
+
+/// Writes the key file of one of the well-known accounts into `dir`.
+pub(crate) fn key_file(dir: &Path, account: Sr25519Keyring) -> PathBuf {
+    let file = dir.join(format!("{account}.key"));
+    fs::write(&file, format!("//{}", <&str>::from(account))).unwrap();
+    file
+}
+
+/// Subscribes to a gossip topic.
+pub(crate) async fn subscribe<T: DeserializeOwned>(
+    client: &WsClient,
+    topic: &str,
+) -> Result<Subscription<T>, ClientError> {
+    client.subscribe("p2p_v1_subscribe", rpc_params![topic], "p2p_v1_unsubscribe").await
+}
+
+/// Whether the status of the overlay or of the shard service has an address.
+pub(crate) fn is_listening(status: &Value) -> bool {
+    status["listen_addrs"][0].is_string()
+}
+
+/// The problem of this kind in an answer of `node_v1_problems`.
+pub(crate) fn problem<'a>(problems: &'a Value, kind: &str) -> Option<&'a Value> {
+    problems.as_array().unwrap().iter().find(|problem| problem["kind"] == kind)
+}
+
+/// The bytes that `0x` and hexadecimal digits stand for.
+pub(crate) fn decoded(text: &Value) -> Vec<u8> {
+    hex::decode(text.as_str().unwrap().trim_start_matches("0x")).unwrap()
 }
 
 /// Number of the block with the JSON `header`.
@@ -358,15 +606,28 @@ pub(crate) async fn run_program(program: &str, args: &[&str]) -> Output {
     tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
 }
 
+/// Standard output of a command that must have succeeded.
+#[track_caller]
+pub(crate) fn stdout(out: Output) -> String {
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    String::from_utf8(out.stdout).unwrap()
+}
+
+/// The JSON output of a command, or standard error if it has failed.
+pub(crate) fn outcome(out: Output) -> Result<Value, String> {
+    if out.status.success() {
+        Ok(serde_json::from_slice(&out.stdout).unwrap())
+    } else {
+        Err(String::from_utf8(out.stderr).unwrap())
+    }
+}
+
 /// Runs a command that signs with a key file. Returns its JSON output, or its error.
 pub(crate) async fn signed(node: &Node, args: &[&str], key_file: &Path) -> Result<Value, String> {
     let options = ["--key-file", key_file.to_str().unwrap(), "--rpc", &node.rpc_url, "--json"];
     let out = run(&[args, &options].concat()).await;
-    if out.status.success() {
-        return Ok(serde_json::from_slice(&out.stdout).unwrap());
-    }
-    assert_eq!(out.status.code(), Some(1));
-    Err(String::from_utf8_lossy(&out.stderr).into_owned())
+    assert!(matches!(out.status.code(), Some(0 | 1)), "{out:?}");
+    outcome(out)
 }
 
 /// Repeats a check until it returns a value, every half a second.
@@ -384,23 +645,14 @@ pub(crate) async fn until<T>(limit: Duration, what: &str, check: impl AsyncFn() 
 /// Publishes `file` on `node`. Returns the JSON output.
 pub(crate) async fn publish(node: &Node, file: &Path) -> Value {
     // JSON-RPC starts before the shard service.
-    node.call_until("relay_v1_status", rpc_params![], |_| true).await;
-    let out =
-        run(&["content", "publish", file.to_str().unwrap(), "--rpc-url", &node.rpc_url, "--json"])
-            .await;
-    assert!(out.status.success(), "{}\n{}", String::from_utf8_lossy(&out.stderr), node.log_text());
-    serde_json::from_slice(&out.stdout).unwrap()
+    node.query_until("relay_v1_status", |_| true).await;
+    outcome(node.run(&["content", "publish", file.to_str().unwrap(), "--json"]).await).unwrap()
 }
 
 /// Fetches a content from `from` into `to`. Returns the JSON output, or standard error if it fails.
 pub(crate) async fn get(id: &str, from: &str, to: &Path) -> Result<Value, String> {
-    let out =
-        run(&["content", "get", id, "--from", from, "-o", to.to_str().unwrap(), "--json"]).await;
-    if out.status.success() {
-        Ok(serde_json::from_slice(&out.stdout).unwrap())
-    } else {
-        Err(String::from_utf8_lossy(&out.stderr).into_owned())
-    }
+    let to = to.to_str().unwrap();
+    outcome(run(&["content", "get", id, "--from", from, "-o", to, "--json"]).await)
 }
 
 /// Writes a file of `len` pseudo-random bytes, so that all shards differ.
@@ -410,20 +662,36 @@ pub(crate) fn make_file(path: &Path, len: usize) {
         .update(path.as_os_str().as_encoded_bytes())
         .finalize_xof()
         .fill(&mut bytes);
-    std::fs::write(path, bytes).unwrap();
+    fs::write(path, bytes).unwrap();
 }
 
 /// Whether two files have the same bytes.
 pub(crate) fn same(a: &Path, b: &Path) -> bool {
-    std::fs::read(a).unwrap() == std::fs::read(b).unwrap()
+    fs::read(a).unwrap() == fs::read(b).unwrap()
 }
 
-fn http_get(address: &str, path: &str) -> String {
-    use std::io::Write as _;
+/// Paths of all files below `folder`, relative to it.
+pub(crate) fn files(folder: &Path) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_name().unwrap().to_str().unwrap();
+        if path.is_dir() {
+            found.extend(files(&path).iter().map(|file| format!("{name}/{file}")));
+        } else {
+            found.insert(name.to_owned());
+        }
+    }
+    found
+}
+
+/// The whole response to a request. `headers` are further lines, each with its end.
+pub(crate) fn http_get(address: &str, path: &str, headers: &str) -> String {
     let mut stream = std::net::TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n")
+        .unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }

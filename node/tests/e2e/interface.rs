@@ -27,11 +27,7 @@ use std::{
 
 use futures::StreamExt as _;
 use jsonrpsee::{
-    core::{
-        ClientError,
-        client::{ClientT as _, Subscription, SubscriptionClientT as _},
-        params::ObjectParams,
-    },
+    core::{ClientError, client::ClientT as _, params::ObjectParams},
     rpc_params,
     types::error::INVALID_PARAMS_CODE,
 };
@@ -42,10 +38,8 @@ use serde_json::Value;
 use sp_keyring::Sr25519Keyring;
 
 use crate::{
-    harness::{Node, Setup, TIMEOUT, free_port, get, make_file, run},
-    main_job::{chain_addrs, joining},
+    harness::{Node, Setup, TIMEOUT, free_port, get, make_file, run, stdout, subscribe},
     released::{VERSIONS, recorded, unpack},
-    topics,
 };
 
 /// Interfaces, one a line: section, name, and what else programs rely on.
@@ -79,10 +73,10 @@ async fn released_interfaces_are_kept() {
         }
     }
     // The released chain has the runtime of its version. A new chain has that of the program.
-    let node = Node::start(&Setup::dev(&dir.path().join("new"), &["--alice", "--relay"]));
+    let node = Node::start(&Setup::dev(&["--alice", "--relay"]));
     runtime::collect(&node, &mut found).await;
     methods(&node, &released, &mut found).await;
-    let drained = node.call_until("relay_v1_drain", rpc_params![], |_| true).await;
+    let drained = node.query_until("relay_v1_drain", |_| true).await;
     fields("answer", "relay_v1_drain", &drained, &mut found);
     drop(node);
 
@@ -90,17 +84,15 @@ async fn released_interfaces_are_kept() {
     unpack(VERSIONS.last().unwrap(), dir.path());
     let unreachable = format!("/ip4/127.0.0.1/tcp/{}/p2p/{BANNED}", free_port());
     // A deny list that cannot be read is a problem for the operator.
-    fs::write(&settings, format!("shards.deny_list = {:?}", dir.path())).unwrap();
+    let settings = format!("shards.deny_list = {:?}", dir.path());
     let args = ["--alice", "--validator", "--super-node", "--region=eu", "--rpc-methods=unsafe"];
     let origin = Setup::of_chain("dev", &dir.path().join("v"), &args);
     let origin = origin.with(&["--overlay-bootnodes", &unreachable]);
-    let origin = Node::start(&origin.with(&["--nsn-config", settings.to_str().unwrap()]));
+    let origin = Node::start(&origin.with_settings(&settings));
     // Without a region, the relay measures super-nodes.
-    let settings = dir.path().join("relay.toml");
-    fs::write(&settings, "shards.region.retry = \"1s\"").unwrap();
-    let args = ["--relay", "--rpc-methods=unsafe", "--nsn-config", settings.to_str().unwrap()];
-    let relay = Setup::of_chain("dev", &dir.path().join("r"), &args);
-    let relay = Node::start(&joining(relay, &origin).await);
+    let relay = Setup::of_chain("dev", &dir.path().join("r"), &["--relay", "--rpc-methods=unsafe"]);
+    let relay = relay.with_settings("shards.region.retry = \"1s\"");
+    let relay = Node::start(&relay.joining(&origin).await);
     relay.wait_overlay_peers(1).await;
     let content = exercise(&origin, &relay, dir.path(), &mut found).await;
     protocols(&origin, &mut found).await;
@@ -244,14 +236,13 @@ pub(crate) async fn config(file: &Path) -> Value {
         // Version 2c9b1cb has no `--all` and prints all settings.
         out = run(&["config", "--nsn-config", file]).await;
     }
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    toml::from_str(&String::from_utf8(out.stdout).unwrap()).unwrap()
+    toml::from_str(&stdout(out)).unwrap()
 }
 
 /// Adds the JSON-RPC methods, each with the parameters of `released` that it still takes.
 async fn methods(node: &Node, released: &Lines, lines: &mut Lines) {
-    let client = topics::client(node).await;
-    let methods = node.call("rpc_methods", rpc_params![]).await;
+    let client = node.websocket().await;
+    let methods = node.query("rpc_methods").await;
     for method in methods["methods"].as_array().unwrap() {
         let method = method.as_str().unwrap();
         let start = format!("method {method} ");
@@ -284,7 +275,7 @@ async fn methods(node: &Node, released: &Lines, lines: &mut Lines) {
 /// something. Returns the content id.
 async fn exercise(origin: &Node, relay: &Node, dir: &Path, lines: &mut Lines) -> String {
     origin.shard_addr().await;
-    let inbox = origin.call("content_v1_inbox", rpc_params![]).await;
+    let inbox = origin.query("content_v1_inbox").await;
     make_file(&Path::new(inbox.as_str().unwrap()).join("film.mp4"), 50_000_000);
     let publishing = origin.call("content_v1_publish", rpc_params!["film.mp4"]);
     tokio::pin!(publishing);
@@ -298,10 +289,9 @@ async fn exercise(origin: &Node, relay: &Node, dir: &Path, lines: &mut Lines) ->
     fields("answer", "content_v1_publish", &published, lines);
     let id = published["content_id"].as_str().unwrap().to_owned();
 
-    let listed = |found: &Value| found.as_array().is_some_and(|all| !all.is_empty());
-    relay.call_until("content_v1_findProviders", rpc_params![&id], listed).await;
+    relay.wait_providers(&id).await;
     get(&id, &relay.shard_addr().await, &dir.join("film.mp4")).await.unwrap();
-    let contents = origin.call("content_v1_list", rpc_params![]).await;
+    let contents = origin.query("content_v1_list").await;
     let mut ids = contents.as_array().unwrap().iter().map(|content| &content["content_id"]);
     let other = ids.find(|other| **other != *id).unwrap();
     let cached = |explained: &Value| explained["why"].is_string();
@@ -324,10 +314,8 @@ async fn exercise(origin: &Node, relay: &Node, dir: &Path, lines: &mut Lines) ->
         fields("answer", method, &node.call(method, params).await, lines);
     }
 
-    let client = topics::client(relay).await;
-    let topic = rpc_params!["tasks"];
-    let mut messages: Subscription<Value> =
-        client.subscribe("p2p_v1_subscribe", topic, "p2p_v1_unsubscribe").await.unwrap();
+    let client = relay.websocket().await;
+    let mut messages = subscribe::<Value>(&client, "tasks").await.unwrap();
     let sent = origin.call_until("p2p_v1_publish", rpc_params!["tasks", "0x01"], |_| true).await;
     fields("answer", "p2p_v1_publish", &sent, lines);
     let message = tokio::time::timeout(TIMEOUT, messages.next()).await.expect("in time");
@@ -338,9 +326,9 @@ async fn exercise(origin: &Node, relay: &Node, dir: &Path, lines: &mut Lines) ->
 /// Adds the fields that `node` answers about itself, its peer `other` and `content`, and its
 /// metrics.
 async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
-    let other = other.call("system_localPeerId", rpc_params![]).await;
+    let other = other.query("system_localPeerId").await;
     let is_known = |registered: &Value| registered[0].is_object();
-    let registered = node.call_until("content_v1_registered", rpc_params![], is_known).await;
+    let registered = node.query_until("content_v1_registered", is_known).await;
     let registered = &registered[0]["content_id"];
     for (method, params) in [
         ("content_v1_announced", rpc_params![]),
@@ -389,11 +377,11 @@ async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
 /// Adds the protocols of the overlay, of the block network and of the shard service, and the
 /// gossip topics.
 async fn protocols(node: &Node, lines: &mut Lines) {
-    let genesis = node.call("chain_getBlockHash", rpc_params![0]).await;
+    let genesis = node.block_hash(0).await;
     let genesis = genesis.as_str().unwrap().trim_start_matches("0x");
     let chain = format!("/nsn/{}", &genesis[..8]);
     let overlay = node.overlay_addrs().await.into_iter().find(|addr| addr.contains("/tcp/"));
-    let blocks = chain_addrs(node).await.into_iter().find(|addr| !addr.contains("/ws"));
+    let blocks = node.chain_addrs().await.into_iter().find(|addr| !addr.contains("/ws"));
     for (network, addr) in [("overlay", overlay), ("blocks", blocks)] {
         for protocol in offered(&addr.unwrap(), &chain).await {
             let name = protocol.replace(genesis, "GENESIS").replace(&chain, "/nsn/CHAIN");
@@ -401,20 +389,17 @@ async fn protocols(node: &Node, lines: &mut Lines) {
         }
     }
 
-    let status = node.call("relay_v1_status", rpc_params![]).await;
+    let status = node.query("relay_v1_status").await;
     let shards = status["listen_addr"].as_str().unwrap().parse().unwrap();
     if accepts(shards, "nsn-shard/1").await {
         lines.insert("protocol shards nsn-shard/1".to_owned());
     }
 
-    let client = topics::client(node).await;
-    let status = node.call("p2p_v1_status", rpc_params![]).await;
+    let client = node.websocket().await;
+    let status = node.query("p2p_v1_status").await;
     for topic in status["topics"].as_array().unwrap() {
         let name = format!("/nsn/{}/1.0.0", topic["topic"].as_str().unwrap());
-        let params = rpc_params![&name];
-        let messages: Result<Subscription<Value>, ClientError> =
-            client.subscribe("p2p_v1_subscribe", params, "p2p_v1_unsubscribe").await;
-        if messages.is_ok() {
+        if subscribe::<Value>(&client, &name).await.is_ok() {
             lines.insert(format!("protocol topic {name}"));
         }
     }

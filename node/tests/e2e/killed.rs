@@ -3,18 +3,17 @@
 use std::{
     collections::BTreeSet,
     env, fs,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::Output,
     time::{Duration, Instant},
 };
 
-use jsonrpsee::rpc_params;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 use tokio::{task::JoinHandle, time::sleep};
 
 use crate::{
-    harness::{Node, Setup, make_file, run, same},
+    harness::{Node, Setup, fast, files, make_file, run, same, stdout},
     released::content_id,
 };
 
@@ -65,7 +64,8 @@ impl World {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, "mine").unwrap();
         }
-        let setup = Setup::dev(&dir.path().join("node"), &["--super-node", "--rpc-methods=unsafe"]);
+        let args = ["--super-node", "--rpc-methods=unsafe"];
+        let setup = Setup::of_chain(&fast("dev"), &dir.path().join("node"), &args);
         Self { dir, setup, films: Vec::new() }
     }
 
@@ -100,7 +100,7 @@ impl World {
 
     /// Checks what a started node has: all contents, complete, and nothing else.
     async fn check(&mut self, node: &Node) {
-        let contents = node.call("content_v1_list", rpc_params![]).await;
+        let contents = node.query("content_v1_list").await;
         let contents = contents.as_array().unwrap();
         // Older versions do not report them.
         let damaged = |content: &Value| content["damaged_shards"].as_u64().unwrap_or(0);
@@ -140,21 +140,6 @@ impl World {
 fn spawn(args: &[&str]) -> JoinHandle<Output> {
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
     tokio::spawn(async move { run(&args.iter().map(String::as_str).collect::<Vec<_>>()).await })
-}
-
-/// Paths of all files below `folder`, relative to it.
-pub(crate) fn files(folder: &Path) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_str().unwrap();
-        if path.is_dir() {
-            found.extend(files(&path).iter().map(|file| format!("{name}/{file}")));
-        } else {
-            found.insert(name.to_owned());
-        }
-    }
-    found
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,8 +190,7 @@ async fn killed_node_keeps_contents_and_leaves_nothing() {
                 // A connected viewer goes on when the node is back; otherwise, the same command resumes.
                 if !client.await.unwrap().status.success() {
                     node.shard_addr().await;
-                    let again = world.fetch(&world.films[film], &from).await.unwrap();
-                    assert!(again.status.success(), "{}", String::from_utf8_lossy(&again.stderr));
+                    stdout(world.fetch(&world.films[film], &from).await.unwrap());
                 }
                 assert!(same(&world.films[film].file, &world.fetched()));
                 let beside = ["film.mp4", "film.mp4.part", "notes.txt"].map(str::to_owned);

@@ -2,25 +2,18 @@
 
 use jsonrpsee::rpc_params;
 use nix::sys::signal::Signal;
+use serde_json::Value;
 
-use crate::{
-    audits::labelled,
-    harness::{Node, Setup, TIMEOUT, run},
-    main_job::relay_setup,
-};
+use crate::harness::{Node, Setup, TIMEOUT, outcome, relay_setup, run, stdout, stop_all};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_a_service_restarts_it_beside_the_chain() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::dev(
-        &dir.path().join("node"),
-        &["--alice", "--validator", "--force-authoring", "--relay", "--test-panic", "overlay=2"],
-    ));
+    let node = Node::start(&Setup::validator(&["--relay", "--test-panic", "overlay=2"]));
     node.wait_log("panicked: asked for by --test-panic");
     let height = node.height().await;
     node.wait_height(height + 2).await;
     // The restarted overlay answers.
-    node.call_until("p2p_v1_status", rpc_params![], |_| true).await;
+    node.query_until("p2p_v1_status", |_| true).await;
     assert_eq!(node.metric("nsn_service_failures_total"), 1.0);
     assert_eq!(
         node.metric("nsn_service_up"),
@@ -32,11 +25,8 @@ async fn panic_in_a_service_restarts_it_beside_the_chain() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_failure_exit_stops_the_node() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::dev(
-        &dir.path().join("node"),
-        &["--alice", "--validator", "--service-failure=exit", "--test-panic", "overlay=1"],
-    ));
+    let args = ["--alice", "--validator", "--service-failure=exit", "--test-panic", "overlay=1"];
+    let node = Node::start(&Setup::dev(&args));
     node.wait_log("stopping the node (--service-failure=exit)");
     let start = std::time::Instant::now();
     while node.try_call("system_name", rpc_params![]).await.is_ok() {
@@ -47,13 +37,9 @@ async fn service_failure_exit_stops_the_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn signals_and_second_node_leave_it_running() {
-    let dir = tempfile::tempdir().unwrap();
-    let settings = dir.path().join("nsn.toml");
-    std::fs::write(&settings, "").unwrap();
-    let args = ["--relay", "--nsn-config", settings.to_str().unwrap()];
-    let setup = Setup::dev(&dir.path().join("node"), &args);
+    let setup = Setup::dev(&["--relay"]).with_settings("");
     let node = Node::start(&setup);
-    std::fs::write(&settings, "shards.server.bytes_per_second = \"5 MB\"\n").unwrap();
+    setup.write_settings("shards.server.bytes_per_second = \"5 MB\"\n");
     // Service managers and log rotation send these.
     for signal in [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGHUP] {
         node.signal(signal);
@@ -66,9 +52,9 @@ async fn signals_and_second_node_leave_it_running() {
         assert!(!out.status.success());
         String::from_utf8(out.stderr).unwrap()
     };
-    let text = refused(Setup::dev(&setup.base, &[])).await;
+    let text = refused(Setup { base: setup.base.clone(), ..Setup::dev(&[]) }).await;
     assert!(text.contains("another nsn-node uses this data folder"), "{text}");
-    let mut same_port = Setup::dev(&dir.path().join("other"), &[]);
+    let mut same_port = Setup::dev(&[]);
     let port = node.rpc_url.rsplit(':').next().unwrap();
     let rpc_port = same_port.args.iter_mut().find(|arg| arg.starts_with("--rpc-port")).unwrap();
     *rpc_port = format!("--rpc-port={port}");
@@ -79,27 +65,16 @@ async fn signals_and_second_node_leave_it_running() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rpc_errors_name_the_missing_option() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::dev(
-        &dir.path().join("node"),
-        &["--alice", "--validator", "--force-authoring", "--no-overlay"],
-    ));
+    let node = Node::start(&Setup::validator(&["--no-overlay"]));
     node.wait_height(1).await;
-    let error = node.try_call("p2p_v1_status", rpc_params![]).await.unwrap_err();
-    assert!(error.to_string().contains("--no-overlay"), "{error}");
-    let error = node.try_call("relay_v1_status", rpc_params![]).await.unwrap_err();
-    assert!(error.to_string().contains("--relay"), "{error}");
-    let error = node.try_call("content_v1_publish", rpc_params!["x"]).await.unwrap_err();
-    assert!(error.to_string().contains("--super-node"), "{error}");
+    node.refuses("p2p_v1_status", rpc_params![], "--no-overlay").await;
+    node.refuses("relay_v1_status", rpc_params![], "--relay").await;
+    node.refuses("content_v1_publish", rpc_params!["x"], "--super-node").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoint_has_metrics_of_every_service() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::dev(
-        &dir.path().join("node"),
-        &["--alice", "--validator", "--force-authoring", "--super-node", "--relay"],
-    ));
+    let node = Node::start(&Setup::validator(&["--super-node", "--relay"]));
     node.shard_addr().await;
     node.overlay_addrs().await;
     node.wait_height(1).await;
@@ -119,8 +94,7 @@ async fn endpoint_has_metrics_of_every_service() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn session_keys_rotate_with_proof_of_ownership() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::dev(&dir.path().join("node"), &["--rpc-methods=unsafe"]));
+    let node = Node::start(&Setup::dev(&["--rpc-methods=unsafe"]));
     let owner = sp_keyring::Sr25519Keyring::Alice.to_account_id();
     let owner = format!("0x{}", hex::encode(<_ as AsRef<[u8]>>::as_ref(&owner)));
     let generated = node.call("author_rotateKeysWithOwner", rpc_params![owner]).await;
@@ -142,64 +116,48 @@ async fn substrate_subcommands_work() {
     assert!(node.stop().1.success());
 
     let blocks = dir.path().join("blocks");
-    let exported = run(&[
-        "export-blocks",
-        "--chain=dev",
-        "--base-path",
-        base_arg,
-        "--to=1",
-        blocks.to_str().unwrap(),
-    ])
-    .await;
-    assert!(exported.status.success(), "{}", String::from_utf8_lossy(&exported.stderr));
+    let on_chain = async |args: &[&str]| {
+        stdout(run(&[args, &["--chain=dev", "--base-path", base_arg]].concat()).await)
+    };
+    on_chain(&["export-blocks", "--to=1", blocks.to_str().unwrap()]).await;
     assert!(std::fs::metadata(&blocks).unwrap().len() > 0);
-    let checked = run(&["check-block", "--chain=dev", "--base-path", base_arg, "1"]).await;
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
-    let purged = run(&["purge-chain", "--chain=dev", "--base-path", base_arg, "-y"]).await;
-    assert!(purged.status.success(), "{}", String::from_utf8_lossy(&purged.stderr));
+    on_chain(&["check-block", "1"]).await;
+    on_chain(&["purge-chain", "-y"]).await;
 
     for command in [&["build-spec", "--chain=local"], &["export-chain-spec", "--chain=local"]] {
-        let spec = run(command).await;
-        let spec: serde_json::Value = serde_json::from_slice(&spec.stdout).unwrap();
-        assert_eq!(spec["chainType"], "Local", "{command:?}");
+        assert_eq!(outcome(run(command).await).unwrap()["chainType"], "Local", "{command:?}");
     }
-    let config = run(&["config", "--relay", "--relay-cache-size=5GiB", "--json"]).await;
-    let config: serde_json::Value = serde_json::from_slice(&config.stdout).unwrap();
+    let config =
+        outcome(run(&["config", "--relay", "--relay-cache-size=5GiB", "--json"]).await).unwrap();
     assert_eq!(config["relay"], true);
     assert_eq!(config["shards"]["cache"]["capacity"], 5_u64 << 30);
     // Without --chain, the settings are those for a public chain.
     assert_eq!(config["overlay"]["address_policy"], "global");
-    let config = run(&["config", "--chain=local", "--json"]).await;
-    let config: serde_json::Value = serde_json::from_slice(&config.stdout).unwrap();
+    let config = outcome(run(&["config", "--chain=local", "--json"]).await).unwrap();
     assert_eq!(config["overlay"]["address_policy"], "any");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ban_survives_restart_until_it_is_lifted() {
-    let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::dev(
-        &dir.path().join("origin"),
-        &["--alice", "--validator", "--force-authoring", "--rpc-methods=unsafe"],
-    );
+    let setup = Setup::validator(&["--rpc-methods=unsafe"]);
     let banning = Node::start(&setup);
-    let banned = Node::start(&relay_setup(dir.path(), &banning, &[]).await);
+    let banned = Node::start(&relay_setup(&banning, &[]).await);
     banning.wait_overlay_peers(1).await;
-    let peer = banned.call("p2p_v1_status", rpc_params![]).await["peer_id"].clone();
+    let peer = banned.peer_id().await;
 
     let ban = banning.call("p2p_v1_ban", rpc_params![&peer, 3600, "spam"]).await;
     assert_eq!((&ban["peer"], &ban["reason"]), (&peer, &"spam".into()));
-    let alone = |status: &serde_json::Value| status["connected_peers"] == 0;
-    banning.call_until("p2p_v1_status", rpc_params![], alone).await;
+    let alone = |status: &Value| status["connected_peers"] == 0;
+    banning.query_until("p2p_v1_status", alone).await;
     for (target, expected) in [("8.8.8", "a PeerId, an IPv4 address"), ("::/64", "is not banned")] {
-        let error = banning.try_call("p2p_v1_unban", rpc_params![target]).await.unwrap_err();
-        assert!(error.to_string().contains(expected), "{error}");
+        banning.refuses("p2p_v1_unban", rpc_params![target], expected).await;
     }
 
     assert!(banning.stop().1.success());
     let banning = Node::start(&setup);
-    banning.call_until("p2p_v1_bans", rpc_params![], |bans| bans[0]["peer"] == peer).await;
+    banning.query_until("p2p_v1_bans", |bans| bans[0]["peer"] == peer).await;
     // The banned peer keeps dialling and is refused.
-    let refused = || labelled(&banning, "nsn_p2p_connections_refused_total", "\"banned\"");
+    let refused = || banning.labelled("nsn_p2p_connections_refused_total", "\"banned\"");
     let until = std::time::Instant::now() + TIMEOUT;
     while refused() < 1.0 {
         assert!(std::time::Instant::now() < until, "the banned peer never tried again");
@@ -207,7 +165,5 @@ async fn ban_survives_restart_until_it_is_lifted() {
     }
     assert_eq!(banning.call("p2p_v1_unban", rpc_params![&peer]).await, ban);
     banning.wait_overlay_peers(1).await;
-    for node in [banning, banned] {
-        assert!(node.stop().1.success());
-    }
+    stop_all([banning, banned]);
 }

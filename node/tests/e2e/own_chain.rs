@@ -10,7 +10,7 @@ use std::{
 use jsonrpsee::rpc_params;
 use serde_json::{Value, json};
 
-use crate::harness::{NODE, Node, Setup, free_port, run, signed};
+use crate::harness::{NODE, Node, Setup, files, free_port, run, signed, stdout};
 
 /// The `bash` code blocks of a section of `docs/own-chain.md`.
 fn commands(section: &str) -> String {
@@ -31,18 +31,9 @@ fn bash(script: &str, dir: &Path) -> Output {
 }
 
 /// All files below `dir` with their contents.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(files(&path));
-        } else {
-            let content = fs::read(&path).unwrap();
-            found.insert(path, content);
-        }
-    }
-    found
+fn read_all(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = files(dir).into_iter().map(|name| dir.join(name));
+    paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
 /// The phrases of the accounts, and those in the keystores of the nodes.
@@ -69,9 +60,9 @@ async fn chain_created_by_documented_commands_finalises() {
     let (first, second) = tokio::task::spawn_blocking(move || {
         let out = bash(&script, &folder);
         assert!(out.status.success(), "{script}\n{}", String::from_utf8_lossy(&out.stderr));
-        let first = files(&folder);
+        let first = read_all(&folder);
         assert!(!bash(&script, &folder).status.success());
-        (first, files(&folder))
+        (first, read_all(&folder))
     })
     .await
     .unwrap();
@@ -92,11 +83,11 @@ async fn chain_created_by_documented_commands_finalises() {
 
     // Finality needs the votes of both validators, so this shows that the session keys of both
     // work.
-    let genesis = one.call("chain_getBlockHash", rpc_params![0]).await;
+    let genesis = one.block_hash(0).await;
     for node in [&one, &two] {
-        node.call_until("chain_getFinalizedHead", rpc_params![], |head| *head != genesis).await;
+        node.query_until("chain_getFinalizedHead", |head| *head != genesis).await;
     }
-    let properties = one.call("system_properties", rpc_params![]).await;
+    let properties = one.query("system_properties").await;
     let expected = json!({ "ss58Format": 42, "tokenDecimals": 12, "tokenSymbol": "UNIT" });
     assert_eq!(properties, expected);
 }
@@ -104,10 +95,7 @@ async fn chain_created_by_documented_commands_finalises() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_operator_joins_with_a_key_file() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::dev(
-        &dir.path().join("node"),
-        &["--alice", "--validator", "--force-authoring"],
-    ));
+    let node = Node::start(&Setup::validator(&[]));
     let [root, own] = ["root.key", "own.key"].map(|name| dir.path().join(name));
     // Saved by an editor on Windows.
     fs::write(&root, "\u{feff}//Alice\r\n").unwrap();
@@ -148,8 +136,7 @@ async fn new_operator_joins_with_a_key_file() {
     let error = signed(&node, &add, &root).await.unwrap_err();
     assert!(error.contains("Validators.AlreadyValidator"), "{error}");
 
-    let remove = ["validator", "remove", &address, "--print-call", "--rpc-url", &node.rpc_url];
-    let call = String::from_utf8(run(&remove).await.stdout).unwrap();
+    let call = stdout(node.run(&["validator", "remove", &address, "--print-call"]).await);
     // Sudo.sudo (6, 0) with Validators.remove (8, 1).
     assert!(call.starts_with("0x06000801"), "{call}");
     let error = signed(&node, &["validator", "note-stalled", "1"], &root).await.unwrap_err();
@@ -158,9 +145,7 @@ async fn new_operator_joins_with_a_key_file() {
 
 /// The overlay key of a node, in hexadecimal.
 async fn key_of(node: &Node) -> String {
-    let status = node.call_until("p2p_v1_status", rpc_params![], |_| true).await;
-    let peer = status["peer_id"].clone();
+    let peer = node.peer_id().await;
     let reputation = node.call("p2p_v1_reputation", rpc_params![peer]).await;
-    let key = reputation["finalized"]["peer"]["key"].as_str().unwrap().to_owned();
-    key.trim_start_matches("0x").to_owned()
+    reputation["finalized"]["peer"]["key"].as_str().unwrap().trim_start_matches("0x").to_owned()
 }

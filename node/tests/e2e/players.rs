@@ -6,12 +6,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use jsonrpsee::rpc_params;
 
 use crate::{
     faults::is_there,
-    harness::{Node, run},
-    main_job::{origin, relay_setup},
+    harness::{origin, start_relay, stdout},
 };
 
 /// Arguments of ffmpeg for a film of ten minutes and 60 MB, which is more than the buffers of a connection
@@ -53,20 +51,17 @@ async fn play_together(each: u32, seconds: u64) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let origin = origin(dir.path());
-    let relay = Node::start(&relay_setup(dir.path(), &origin, &[]).await);
-    relay.wait_overlay_peers(1).await;
+    let origin = origin();
+    let relay = start_relay(&origin, &[]).await;
     let film = dir.path().join("film.mp4");
     assert!(
         Command::new("ffmpeg").args(FILM.split_whitespace()).arg(&film).status().unwrap().success()
     );
     let film = film.to_str().unwrap();
-    let out =
-        run(&["content", "publish", film, "--quality", film, "--rpc-url", &origin.rpc_url]).await;
-    let id = String::from_utf8(out.stdout).unwrap().lines().last().unwrap().to_owned();
-    let is_listed = |found: &serde_json::Value| found[0].is_object();
-    relay.call_until("content_v1_findProviders", rpc_params![&id], is_listed).await;
-    let status = relay.call("relay_v1_status", rpc_params![]).await;
+    let out = stdout(origin.run(&["content", "publish", film, "--quality", film]).await);
+    let id = out.lines().last().unwrap();
+    relay.wait_providers(id).await;
+    let status = relay.query("relay_v1_status").await;
     let url = format!("http://{}/v1/content/{id}", status["http"]["http"].as_str().unwrap());
 
     let play = async |(number, (name, script)): (u32, &(&str, &str))| {

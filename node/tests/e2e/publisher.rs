@@ -4,26 +4,26 @@ use std::{
     collections::BTreeSet,
     fs,
     net::{Ipv6Addr, UdpSocket},
-    path::Path,
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
 
 use jsonrpsee::rpc_params;
 use nix::sys::signal::Signal;
+use serde_json::Value;
 
-use crate::{
-    harness::{NODE, Node, Setup, TIMEOUT, get, make_file, publish, run, same, signal_to},
-    killed::files,
+use crate::harness::{
+    Film, NODE, Node, Setup, TIMEOUT, files, get, make_file, outcome, publish, run, same,
+    signal_to, stdout,
 };
 
 /// Starts a super-node whose shard service listens on all addresses, of both families if this machine
 /// has IPv6.
-fn super_node(dir: &Path) -> Node {
-    let mut setup = Setup::dev(&dir.join("node"), &["--super-node", "--rpc-methods=unsafe"]);
-    let shards = setup.args.iter().position(|arg| arg == "--shard-listen-addr").unwrap();
+fn super_node() -> Node {
+    let mut setup = Setup::dev(&["--super-node", "--rpc-methods=unsafe"]);
     let any = if has_ipv6() { "[::]" } else { "0.0.0.0" };
-    setup.args[shards + 1] = setup.args[shards + 1].replace("127.0.0.1", any);
+    let shards = setup.value("--shard-listen-addr");
+    *shards = shards.replace("127.0.0.1", any);
     Node::start(&setup)
 }
 
@@ -34,7 +34,7 @@ fn has_ipv6() -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn film_is_published_once_fetched_anywhere_and_removed() {
     let dir = tempfile::tempdir().unwrap();
-    let node = super_node(dir.path());
+    let node = super_node();
     let [film, copy, target] =
         ["film.mp4", "copy.mp4", "8f3a77c0"].map(|name| dir.path().join(name));
     make_file(&target, 2_500_000);
@@ -43,7 +43,7 @@ async fn film_is_published_once_fetched_anywhere_and_removed() {
     std::os::unix::fs::symlink(&target, &film).unwrap();
     let published = publish(&node, &film).await;
     assert_eq!((&published["known_as"], &published["temporary"]), (&().into(), &false.into()));
-    let listed = node.call("content_v1_list", rpc_params![]).await;
+    let listed = node.query("content_v1_list").await;
     assert_eq!([&listed[0]["name"], &listed[0]["media_type"]], ["film.mp4", "video/mp4"]);
     let stored = files(&node.base.join("shards"));
     let again = publish(&node, &copy).await;
@@ -55,27 +55,22 @@ async fn film_is_published_once_fetched_anywhere_and_removed() {
     let id = published["content_id"].as_str().unwrap();
     let folder = dir.path().join("films");
     fs::create_dir(&folder).unwrap();
-    let to = ["-o", folder.to_str().unwrap(), "--rpc-url", &node.rpc_url];
     for id in [format!(" 0x{} ", id.to_uppercase()), id[..12].to_owned()] {
-        let out = run(&[&["content", "get", &id], &to[..]].concat()).await;
-        assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+        stdout(node.run(&["content", "get", &id, "-o", folder.to_str().unwrap()]).await);
     }
     assert_eq!(files(&folder), BTreeSet::from(["film.mp4".into()]), "complete, so kept");
     assert!(same(&film, &folder.join("film.mp4")));
-    let out = run(&["content", "get", id, "-o", "-", "--rpc-url", &node.rpc_url]).await;
+    let out = node.run(&["content", "get", id, "-o", "-"]).await;
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
     assert!(out.stdout == fs::read(&film).unwrap(), "the content and nothing else");
-    let status = node.call("relay_v1_status", rpc_params![]).await;
+    let status = node.query("relay_v1_status").await;
     let addrs: Vec<_> =
         status["listen_addrs"].as_array().unwrap().iter().map(|a| a.as_str().unwrap()).collect();
     let loopback = ["/ip4/127.0.0.1/", "/ip6/::1/"];
     for ip in &loopback[..if has_ipv6() { 2 } else { 1 }] {
         let from = addrs.iter().find(|addr| addr.starts_with(ip));
         let from = from.unwrap_or_else(|| panic!("no {ip} in {addrs:?}"));
-        let out = dir.path().join("out");
-        get(id, from, &out).await.unwrap();
-        assert!(same(&film, &out));
-        fs::remove_file(out).unwrap();
+        Film { file: film.clone(), id: id.to_owned() }.fetch(from).await;
     }
 
     // The beginning of an id may be that of another film.
@@ -84,10 +79,9 @@ async fn film_is_published_once_fetched_anywhere_and_removed() {
         let error = String::from_utf8_lossy(&out.stderr);
         assert!(!out.status.success() && error.contains(&format!("{id} (film.mp4)")), "{error}");
     }
-    let out = run(&["content", "remove", id, "--json", "--rpc-url", &node.rpc_url]).await;
-    let removed: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
+    let removed = outcome(node.run(&["content", "remove", id, "--json"]).await).unwrap();
     assert_eq!((&removed["name"], &removed["shards"]), (&"film.mp4".into(), &3.into()));
-    assert_eq!(node.call("content_v1_list", rpc_params![]).await, serde_json::json!([]));
+    assert_eq!(node.query("content_v1_list").await, serde_json::json!([]));
     assert_eq!(files(&node.base.join("shards")), BTreeSet::from(["lock".into()]));
     let error = get(id, &node.shard_addr().await, &folder.join("gone")).await.unwrap_err();
     assert!(error.contains("not found"), "{error}");
@@ -96,7 +90,7 @@ async fn film_is_published_once_fetched_anywhere_and_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_publication_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let node = super_node(dir.path());
+    let node = super_node();
     node.shard_addr().await;
     let before = files(&node.base.join("shards"));
     // Takes seconds to read, but no room on the disk.
@@ -107,7 +101,7 @@ async fn interrupted_publication_leaves_nothing() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let is_running = |progress: &serde_json::Value| progress.is_object();
+    let is_running = |progress: &Value| progress.is_object();
     node.call_until("content_v1_publishProgress", rpc_params!["film.mp4"], is_running).await;
     // Like Ctrl-C.
     signal_to(&client, Signal::SIGINT);

@@ -6,28 +6,18 @@ use jsonrpsee::rpc_params;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::{
-    harness::{Node, Setup, TIMEOUT, make_file, publish, run, until},
-    main_job::{origin, relay_setup},
-};
+use crate::harness::{Node, Setup, TIMEOUT, origin, run, start_relay, stdout, until};
 
 /// Runs a command on `node`, and returns its output.
 async fn relay(node: &Node, args: &[&str]) -> String {
-    let args = [&["relay"][..], args, &["--rpc-url", &node.rpc_url]].concat();
-    let done = run(&args).await;
-    assert!(done.status.success(), "{args:?}: {}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8(done.stdout).unwrap()
+    stdout(node.run(&[&["relay"], args].concat()).await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_show_and_control_a_relay() {
-    let dir = tempfile::tempdir().unwrap();
-    let origin = origin(dir.path());
-    let node = Node::start(&relay_setup(dir.path(), &origin, &["--rpc-methods=unsafe"]).await);
-    node.wait_overlay_peers(1).await;
-    let file = dir.path().join("film");
-    make_file(&file, 3_000_000);
-    let id = publish(&origin, &file).await["content_id"].as_str().unwrap().to_owned();
+    let origin = origin();
+    let node = start_relay(&origin, &["--rpc-methods=unsafe"]).await;
+    let id = origin.publish_film("film", 3_000_000).await.id;
     let found = |explained: &Value| explained["sources"][0]["peer_id"].is_string();
     node.call_until("relay_v1_explain", rpc_params![&id], found).await;
 
@@ -35,7 +25,7 @@ async fn commands_show_and_control_a_relay() {
     let status = relay(&node, &["status"]).await;
     assert!(status.contains("serving, as relay") && status.contains(" MiB pinned"), "{status}");
     let listed = |served: &Value| served["contents"][0]["id"] == id;
-    node.call_until("relay_v1_served", rpc_params![], listed).await;
+    node.query_until("relay_v1_served", listed).await;
     let top = relay(&node, &["top"]).await;
     assert!(top.contains(&id[..12]), "{top}");
     let health = run(&["health", "--rpc", &node.rpc_url]).await;
@@ -46,7 +36,7 @@ async fn commands_show_and_control_a_relay() {
     let list = node.base.join("denied.txt");
     assert!(denied.contains(list.to_str().unwrap()), "{denied}");
     assert!(fs::read_to_string(&list).unwrap().ends_with("court order\n"));
-    let shown = run(&["content", "show", &id, "--rpc-url", &node.rpc_url]).await;
+    let shown = node.run(&["content", "show", &id]).await;
     assert!(!shown.status.success(), "a denied content is not served");
     assert!(relay(&node, &["drain"]).await.starts_with("drained"));
 }
@@ -54,7 +44,7 @@ async fn commands_show_and_control_a_relay() {
 /// Status of the HTTP response for a content.
 pub(crate) async fn http_status(node: &Node, id: &str) -> String {
     let listens = |status: &Value| status["http"]["http"].is_string();
-    let status = node.call_until("relay_v1_status", rpc_params![], listens).await;
+    let status = node.query_until("relay_v1_status", listens).await;
     let url = format!("http://{}/v1/content/{id}", status["http"]["http"].as_str().unwrap());
     let answer = async || {
         let options = ["--silent", "--output", "/dev/null", "--write-out", "%{http_code}", &url];
@@ -68,18 +58,11 @@ pub(crate) async fn http_status(node: &Node, id: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn denied_films_stay_denied_after_restarts() {
     let dir = tempfile::tempdir().unwrap();
-    let [settings, shared] = ["nsn.toml", "shared.txt"].map(|name| dir.path().join(name));
-    fs::write(&settings, "").unwrap();
-    let args = ["--super-node", "--rpc-methods=unsafe", "--nsn-config", settings.to_str().unwrap()];
-    let setup = Setup::dev(&dir.path().join("node"), &args);
+    let shared = dir.path().join("shared.txt");
+    let setup = Setup::dev(&["--super-node", "--rpc-methods=unsafe"]).with_settings("");
     let node = Node::start(&setup);
-    let mut ids = Vec::new();
-    for name in ["one", "two"] {
-        let file = dir.path().join(name);
-        make_file(&file, 100_000);
-        ids.push(publish(&node, &file).await["content_id"].as_str().unwrap().to_owned());
-    }
-    let [one, two] = ids.try_into().unwrap();
+    let one = node.publish_film("one", 100_000).await.id;
+    let two = node.publish_film("two", 100_000).await.id;
     assert_eq!(http_status(&node, &one).await, "200");
     relay(&node, &["deny", &one]).await;
     assert_eq!(http_status(&node, &one).await, "451");
@@ -89,7 +72,7 @@ async fn denied_films_stay_denied_after_restarts() {
     let own = setup.base.join("denied.txt");
     fs::write(&own, fs::read_to_string(&own).unwrap() + "film.mp4\n").unwrap();
     fs::write(&shared, &two).unwrap();
-    fs::write(&settings, format!("shards.deny_list = {shared:?}")).unwrap();
+    setup.write_settings(&format!("shards.deny_list = {shared:?}"));
     for fault in ["line 3", "No such file"] {
         let node = Node::start(&setup);
         assert_eq!(
@@ -97,7 +80,7 @@ async fn denied_films_stay_denied_after_restarts() {
             ["451", "451"]
         );
         let is_named = |problems: &Value| problems.to_string().contains(fault);
-        node.call_until("node_v1_problems", rpc_params![], is_named).await;
+        node.query_until("node_v1_problems", is_named).await;
         assert!(node.stop().1.success());
         let _ = (fs::remove_file(&own), fs::remove_file(&shared));
     }
@@ -105,33 +88,25 @@ async fn denied_films_stay_denied_after_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn capped_service_returns_when_the_cap_is_raised() {
-    let dir = tempfile::tempdir().unwrap();
-    let settings = dir.path().join("nsn.toml");
-    fs::write(&settings, "shards.traffic.monthly_bytes = 1\n").unwrap();
-    let args = ["--super-node", "--rpc-methods=unsafe", "--nsn-config", settings.to_str().unwrap()];
-    let setup = Setup::dev(&dir.path().join("node"), &args);
+    let setup = Setup::dev(&["--super-node", "--rpc-methods=unsafe"])
+        .with_settings("shards.traffic.monthly_bytes = 1");
     let node = Node::start(&setup);
-    let file = dir.path().join("film");
-    make_file(&file, 100_000);
-    let id = publish(&node, &file).await["content_id"].as_str().unwrap().to_owned();
-    assert!(run(&["content", "show", &id, "--rpc-url", &node.rpc_url]).await.status.success());
+    let id = node.publish_film("film", 100_000).await.id;
+    assert!(node.run(&["content", "show", &id]).await.status.success());
     let capped =
         |status: &Value| status["phase"] == "drained" && status["traffic"]["capped"] == true;
-    node.call_until("relay_v1_status", rpc_params![], capped).await;
-    let doctor = run(&["doctor", "--rpc-url", &node.rpc_url]).await;
-    let report = String::from_utf8_lossy(&doctor.stdout);
-    assert!(report.contains("traffic has reached its limit"), "{report}");
-    assert_eq!(doctor.status.code(), Some(1));
+    node.query_until("relay_v1_status", capped).await;
+    node.assert_doctor_says("traffic has reached its limit").await;
     assert!(node.stop().1.success());
 
     let node = Node::start(&setup);
-    node.call_until("relay_v1_status", rpc_params![], capped).await;
-    fs::write(&settings, "shards.traffic.monthly_bytes = \"1TB\"\n").unwrap();
+    node.query_until("relay_v1_status", capped).await;
+    setup.write_settings("shards.traffic.monthly_bytes = \"1TB\"");
     node.signal(Signal::SIGHUP);
     let serving =
         |status: &Value| status["phase"] == "serving" && status["traffic"]["capped"] == false;
-    node.call_until("relay_v1_status", rpc_params![], serving).await;
-    assert!(run(&["content", "show", &id, "--rpc-url", &node.rpc_url]).await.status.success());
+    node.query_until("relay_v1_status", serving).await;
+    assert!(node.run(&["content", "show", &id]).await.status.success());
     assert_eq!(node.metric("nsn_service_failures_total"), 0.0);
     assert!(node.stop().1.success());
 }

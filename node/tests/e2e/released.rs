@@ -11,9 +11,8 @@ use jsonrpsee::rpc_params;
 use serde_json::Value;
 
 use crate::{
-    harness::{Node, Setup, get},
+    harness::{Node, Setup, files, get, stop_all},
     interface::config,
-    killed::files,
 };
 
 /// Released versions, oldest first. Each has a folder in `tests/released`; see the README there.
@@ -56,11 +55,10 @@ async fn open(version: &str) {
 
     // Alone, the relay gets no blocks, so that its scores do not decay. Known peers expire by their
     // age, and that of this data grows.
-    let settings = dir.path().join("settings.toml");
-    fs::write(&settings, "overlay.peers.book.max_age = \"100years\"").unwrap();
+    let settings = "overlay.peers.book.max_age = \"100years\"";
     let options = |node: &str| -> Vec<&str> { strings(&facts["options"][node]).collect() };
     let relay = Setup::of_chain("dev", &dir.path().join("r"), &options("r"));
-    let relay = Node::start(&relay.with(&["--nsn-config", settings.to_str().unwrap()]));
+    let relay = Node::start(&relay.with_settings(settings));
     let finalized = &facts["finalized"];
     let peer = &finalized["peer"]["key"];
     let is_known = |answer: &Value| answer["finalized"]["number"].as_u64() > Some(0);
@@ -71,7 +69,7 @@ async fn open(version: &str) {
     }
     let relay_addr = relay.shard_addr().await;
     let is_listed = |status: &Value| status["region"] == facts["relay"]["region"];
-    let status = relay.call_until("relay_v1_status", rpc_params![], is_listed).await;
+    let status = relay.query_until("relay_v1_status", is_listed).await;
     let entries = |status: &Value| status["relay"]["cache"]["entries"].clone();
     assert_eq!(entries(&status), entries(&facts["relay"]));
     let explained = relay.call("relay_v1_explain", rpc_params![&facts["pinned"]]).await;
@@ -80,7 +78,7 @@ async fn open(version: &str) {
         let denied = facts["relay"]["denied"][kind].as_u64().unwrap_or(0);
         assert_eq!(status["denied"][kind], denied, "denied {kind}");
     }
-    assert_eq!(relay.call("p2p_v1_bans", rpc_params![]).await, facts["bans"]);
+    assert_eq!(relay.query("p2p_v1_bans").await, facts["bans"]);
     for entry in book["peers"].as_array().unwrap() {
         let known = relay.call("p2p_v1_peer", rpc_params![&entry["peer"]]).await;
         let known: Vec<_> = strings(&known["book"]["addresses"]).collect();
@@ -92,28 +90,27 @@ async fn open(version: &str) {
 
     let origin = Node::start(&Setup::of_chain("dev", &dir.path().join("v"), &options("v")));
     let origin_addr = origin.shard_addr().await;
-    let contents = origin.call("content_v1_list", rpc_params![]).await;
+    let contents = origin.query("content_v1_list").await;
     check_list(&contents, &facts["contents"]);
     for content in contents.as_array().unwrap() {
         assert_eq!(content["damaged_shards"], 0);
     }
     for (node, role) in [(&origin, "super_node"), (&relay, "relay")] {
-        let status = node.call_until("p2p_v1_status", rpc_params![], |_| true).await;
-        assert_eq!(status["peer_id"], facts["peer_id"][role], "{role}");
-        let hash = node.call("chain_getBlockHash", rpc_params![&finalized["number"]]).await;
+        assert_eq!(node.peer_id().await, facts["peer_id"][role], "{role}");
+        let hash = node.block_hash(finalized["number"].as_u64().unwrap()).await;
         assert_eq!(hash, finalized["hash"], "{role}");
     }
     for number in 0..=finalized["number"].as_u64().unwrap() {
-        let hash = origin.call("chain_getBlockHash", rpc_params![number]).await;
+        let hash = origin.block_hash(number).await;
         let block = origin.call("chain_getBlock", rpc_params![hash]).await;
         assert!(block["block"]["extrinsics"].is_array(), "block {number} was lost");
     }
     // An empty list is returned once a new block is finalised.
-    let registered = origin.call_until("content_v1_registered", rpc_params![], |_| true).await;
+    let registered = origin.query_until("content_v1_registered", |_| true).await;
     check_list(&registered, &facts["registered"]);
     for (field, value) in facts["storage"].as_object().into_iter().flatten() {
         let is_kept = |status: &Value| status[field] == *value;
-        origin.call_until("storage_v1_status", rpc_params![], is_kept).await;
+        origin.query_until("storage_v1_status", is_kept).await;
     }
     let denied: Vec<&str> = strings(&facts["denied"]).collect();
     let published = contents.as_array().unwrap().iter();
@@ -134,9 +131,7 @@ async fn open(version: &str) {
     // The chain continues.
     let height = origin.height().await;
     origin.wait_height(height + 2).await;
-    for node in [origin, relay] {
-        assert!(node.stop().1.success());
-    }
+    stop_all([origin, relay]);
     for (day, bytes) in sent.as_object().into_iter().flatten() {
         let now = read_json(&traffic)[day].as_u64();
         assert!(now >= bytes.as_u64(), "{day}: {now:?} instead of {bytes} bytes");

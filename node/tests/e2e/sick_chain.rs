@@ -1,8 +1,6 @@
 //! Databases and keys that do not fit a node, and commands that sign while the chain stands still or another
 //! command signs.
 
-use std::{fs, path::PathBuf};
-
 use codec::Decode as _;
 use futures::future::join_all;
 use jsonrpsee::rpc_params;
@@ -10,30 +8,26 @@ use nsn_client::tx::Chain;
 use nsn_runtime::{AccountId, Balance, Runtime, RuntimeCall, UNIT, VERSION};
 use serde_json::{Value, json};
 use sp_core::crypto::Ss58Codec as _;
-use sp_keyring::Sr25519Keyring::{self, Alice, Bob};
+use sp_keyring::Sr25519Keyring::{Alice, Bob};
 
 use crate::{
-    harness::{Node, Setup, fast, make_file, run, signed},
-    killed::files,
-    main_job::chain_addrs,
+    harness::{Node, Setup, fast, files, key_file, make_file, run, signed, stdout},
     tx,
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn archive_stays_one_without_its_option() {
     let dir = tempfile::tempdir().unwrap();
-    let setup = |args: &[&str]| Setup::dev(dir.path(), &["--no-overlay"]).with(args);
+    let setup =
+        |args: &[&str]| Setup::of_chain(&fast("dev"), dir.path(), &["--no-overlay"]).with(args);
     let node = Node::start(&setup(&["--state-pruning=archive"]));
     assert!(node.stop().1.success());
     let node = Node::start(&setup(&[]));
-    let methods = node.call("rpc_methods", rpc_params![]).await;
+    let methods = node.query("rpc_methods").await;
     assert!(methods["methods"].as_array().unwrap().contains(&"archive_v1_body".into()));
     assert!(node.stop().1.success());
 
-    let other = setup(&["--state-pruning=300"]);
-    let base = other.base.to_str().unwrap().to_owned();
-    let args: Vec<&str> = other.args.iter().map(String::as_str).collect();
-    let refused = run(&[&["--base-path", &base], &args[..]].concat()).await;
+    let refused = setup(&["--state-pruning=300"]).command().output().unwrap();
     assert!(!refused.status.success());
     let text = String::from_utf8(refused.stderr).unwrap();
     assert!(text.contains("purge-chain") && text.contains("--state-pruning"), "{text}");
@@ -41,17 +35,12 @@ async fn archive_stays_one_without_its_option() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_node_with_the_same_keys_is_reported() {
-    let dir = tempfile::tempdir().unwrap();
-    let setup = |name: &str| Setup::dev(&dir.path().join(name), &["--no-overlay", "--alice"]);
-    let first = Node::start(&setup("first"));
-    let bootnode = chain_addrs(&first).await.remove(0);
-    let second = Node::start(&setup("second").with(&["--bootnodes", &bootnode]));
-    let is_reported = |problems: &Value| {
-        let kinds = problems.as_array().unwrap().iter().map(|problem| &problem["kind"]);
-        kinds.into_iter().any(|kind| kind == "session_keys_used_twice")
-    };
+    let setup = || Setup::dev(&["--no-overlay", "--alice"]);
+    let first = Node::start(&setup());
+    let bootnode = first.chain_addrs().await.remove(0);
+    let second = Node::start(&setup().with(&["--bootnodes", &bootnode]));
     for node in [&first, &second] {
-        node.call_until("node_v1_problems", rpc_params![], is_reported).await;
+        node.wait_problem("session_keys_used_twice").await;
     }
 }
 
@@ -70,37 +59,24 @@ async fn balance(node: &Node, account: &AccountId) -> Balance {
     chain.read::<Account>(&key).await.unwrap().map_or(0, |account| account.data.free)
 }
 
-/// Key files of these accounts in `dir`.
-fn key_files<const N: usize>(dir: &tempfile::TempDir, of: [Sr25519Keyring; N]) -> [PathBuf; N] {
-    of.map(|account| {
-        let file = dir.path().join(format!("{account}.key"));
-        fs::write(&file, format!("//{}", <&str>::from(account))).unwrap();
-        file
-    })
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_on_a_still_chain_is_paid_once() {
     let dir = tempfile::tempdir().unwrap();
-    let [key] = key_files(&dir, [Alice]);
+    let key = key_file(dir.path(), Alice);
     let (recipient, address) = stranger();
-    let setup = |name: &str, args: &[&str]| {
-        Setup::of_chain(&fast("local"), &dir.path().join(name), &["--no-overlay"]).with(args)
-    };
+    let setup = |name: &str, args: &[&str]| Setup::local(&dir.path().join(name), args);
     let alice = Node::start(&setup("alice", &["--alice"]));
-    let bootnode = chain_addrs(&alice).await.remove(0);
+    let bootnode = alice.chain_addrs().await.remove(0);
     let bob = setup("bob", &["--bob", "--bootnodes", &bootnode]);
     let node = Node::start(&bob);
     alice.wait_finalized(1).await;
     let send = |amount| ["account", "send", &address, amount];
-    let print = ["--print-call", "--rpc-url", &alice.rpc_url];
-    let call = run(&[&send("1")[..], &print].concat()).await.stdout;
-    let call = hex::decode(String::from_utf8(call).unwrap().trim().trim_start_matches("0x"));
+    let call = stdout(alice.run(&[&send("1")[..], &["--print-call"]].concat()).await);
+    let call = hex::decode(call.trim().trim_start_matches("0x"));
     let call = RuntimeCall::decode(&mut &*call.unwrap()).unwrap();
-    let genesis = alice.call("chain_getBlockHash", rpc_params![0]).await;
-    let genesis = serde_json::from_value(genesis).unwrap();
+    let genesis = alice.genesis().await;
     node.sigkill();
-    alice.call_until("system_health", rpc_params![], |health| health["peers"] == 0).await;
+    alice.query_until("system_health", |health| health["peers"] == 0).await;
 
     // What an interrupted command leaves.
     let transfer = tx::signed(call, Alice, 0, genesis, VERSION.spec_version);
@@ -122,7 +98,7 @@ async fn transfer_on_a_still_chain_is_paid_once() {
         }
         let keys = |file: &&String| file.contains("/keystore/");
         assert!(files(&alice.base).iter().filter(keys).eq(before.iter().filter(keys)));
-        let pool = alice.call("author_pendingExtrinsics", rpc_params![]).await;
+        let pool = alice.query("author_pendingExtrinsics").await;
         assert_eq!(pool, json!([transfer]));
         assert_eq!(serde_json::from_slice::<Value>(&seen.stdout).unwrap()["waiting"], 1);
         Node::start(&bob)
@@ -134,10 +110,10 @@ async fn transfer_on_a_still_chain_is_paid_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_of_one_account_may_run_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let [alice, bob] = key_files(&dir, [Alice, Bob]);
+    let [alice, bob] = [Alice, Bob].map(|account| key_file(dir.path(), account));
     let (recipient, address) = stranger();
     let args = ["--alice", "--validator", "--super-node", "--rpc-methods=unsafe"];
-    let node = Node::start(&Setup::dev(&dir.path().join("node"), &args));
+    let node = Node::start(&Setup::dev(&args));
     // Two of them are the same, and the larger ones would displace the others from the pool.
     let amounts = ["1", "1", "20", "300", "4000.5"];
     let sent = join_all(amounts.map(async |amount| {

@@ -101,8 +101,7 @@ async fn node_without_blocks_knows_no_films() {
         ("content_v1_registration", rpc_params![&id]),
         ("content_v1_storageNodes", rpc_params![&id]),
     ] {
-        let error = node.try_call(method, params).await.unwrap_err().to_string();
-        assert!(error.contains("does not know what is registered"), "{method}: {error}");
+        node.refuses(method, params, "does not know what is registered").await;
     }
     assert!(node.stop().1.success());
 }

@@ -29,11 +29,9 @@ use sp_keyring::Sr25519Keyring::{
     self, AliceStash, Bob, BobStash, Charlie, CharlieStash, Dave, Eve, Ferdie, One, Two,
 };
 
-use crate::{
-    harness::{
-        NODE, Node, Setup, TIMEOUT, fast, get, make_file, run, run_program, same, signed, until,
-    },
-    main_job::chain_addrs,
+use crate::harness::{
+    Film, NODE, Node, Setup, TIMEOUT, VALIDATOR, chain_spec, decoded, fast, files, get, key_file,
+    make_file, outcome, run_program, signed, start, stdout, until,
 };
 
 /// Accounts of the storage nodes, in the order in which these join.
@@ -63,7 +61,7 @@ fn repair_time(film_len: usize) -> Duration {
 /// A chain with one validator. It is also a super-node, but no storage node.
 struct Network {
     dir: tempfile::TempDir,
-    spec: PathBuf,
+    spec: String,
     validator: Node,
     /// Options by which other nodes find the validator.
     bootnodes: Vec<String>,
@@ -78,28 +76,6 @@ struct StorageNode {
     peer_id: String,
 }
 
-struct Film {
-    file: PathBuf,
-    id: String,
-}
-
-/// Writes the specification of the chain into `dir`, with the runtime of `program`. A week has `week` blocks.
-async fn specification(dir: &Path, program: &str, week: u32) -> PathBuf {
-    let chain = if program == *NODE { fast("dev") } else { "dev".to_owned() };
-    let exported = run_program(program, &["export-chain-spec", "--chain", &chain]).await;
-    let mut spec: Value = serde_json::from_slice(&exported.stdout).unwrap();
-    spec["genesis"]["runtimeGenesis"]["patch"]["catalogue"]["grace"] = json!(GRACE);
-    spec["genesis"]["runtimeGenesis"]["patch"]["catalogue"]["weekLength"] = json!(week);
-    let file = dir.join("chain.json");
-    fs::write(&file, spec.to_string()).unwrap();
-    file
-}
-
-/// Starts a node without blocking the other tasks of a test.
-async fn start(setup: Setup) -> Node {
-    tokio::task::spawn_blocking(move || Node::start(&setup)).await.unwrap()
-}
-
 impl Network {
     async fn new() -> Self {
         Self::with_week(7 * nsn_runtime::DAYS).await
@@ -112,37 +88,30 @@ impl Network {
     /// A chain with the runtime of `program`, whose weeks have so many `blocks`.
     async fn created_by(program: &str, blocks: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let spec = specification(dir.path(), program, blocks).await;
+        let chain = if program == *NODE { fast("dev") } else { "dev".to_owned() };
+        let spec = chain_spec(dir.path(), program, &chain, |genesis| {
+            genesis["patch"]["catalogue"]["grace"] = json!(GRACE);
+            genesis["patch"]["catalogue"]["weekLength"] = json!(blocks);
+        })
+        .await;
         // A window of the fast chain has five seconds for its probes.
-        let settings = dir.path().join("validator.toml");
-        fs::write(&settings, "[audit]\ndeadline = '2s'\nrecord_timeout = '2s'\nparallel = 32")
-            .unwrap();
-        let args =
-            ["--alice", "--validator", "--force-authoring", "--super-node", "--rpc-methods=unsafe"];
-        let setup = Setup::of_chain(spec.to_str().unwrap(), &dir.path().join("validator"), &args);
-        let validator = start(setup.with(&["--nsn-config", settings.to_str().unwrap()])).await;
-        let mut bootnodes = Vec::new();
-        for addr in validator.overlay_addrs().await {
-            bootnodes.extend(["--overlay-bootnodes".to_owned(), addr]);
-        }
-        for addr in chain_addrs(&validator).await {
-            bootnodes.extend(["--bootnodes".to_owned(), addr]);
-        }
+        let settings = "[audit]\ndeadline = '2s'\nrecord_timeout = '2s'\nparallel = 32";
+        let setup = Setup::of_chain(&spec, &dir.path().join("validator"), &VALIDATOR);
+        let setup = setup.with(&["--super-node", "--rpc-methods=unsafe"]).with_settings(settings);
+        let validator = start(setup).await;
+        let bootnodes = validator.bootnode_options().await;
         Self { dir, spec, validator, bootnodes, program: NODE.clone() }
     }
 
     fn setup(&self, name: &str, args: &[&str]) -> Setup {
-        let bootnodes: Vec<_> = self.bootnodes.iter().map(String::as_str).collect();
-        let base = self.dir.path().join(name);
-        let setup = Setup::of_chain(self.spec.to_str().unwrap(), &base, args).with(&bootnodes);
+        let mut setup = Setup::of_chain(&self.spec, &self.dir.path().join(name), args);
+        setup.args.extend_from_slice(&self.bootnodes);
         Setup { program: self.program.clone(), ..setup }
     }
 
     /// A key file of one of the well-known accounts.
     fn key_file(&self, account: Sr25519Keyring) -> PathBuf {
-        let file = self.dir.path().join(format!("{account}.key"));
-        fs::write(&file, format!("//{}", <&str>::from(account))).unwrap();
-        file
+        key_file(self.dir.path(), account)
     }
 
     /// Starts a super-node and registers it as a storage node of `operator`.
@@ -153,9 +122,17 @@ impl Network {
         let key = self.key_file(operator);
         signed(&node, &["peer", "bind"], &key).await.unwrap();
         signed(&node, &["storage", "register", "--room", "64GiB"], &key).await.unwrap();
-        let status = node.call("p2p_v1_status", rpc_params![]).await;
-        let peer_id = status["peer_id"].as_str().unwrap().to_owned();
+        let peer_id = node.peer_id().await.as_str().unwrap().to_owned();
         StorageNode { node, operator, peer_id }
+    }
+
+    /// Adds a storage node for each of `operators`, all at once.
+    async fn add_storage_nodes(
+        &self,
+        operators: &[Sr25519Keyring],
+        args: &[&str],
+    ) -> Vec<StorageNode> {
+        join_all(operators.iter().map(|operator| self.add_storage_node(*operator, args))).await
     }
 
     /// Publishes a new film from a machine without a node, which is off afterwards.
@@ -179,58 +156,35 @@ impl Network {
         let (key, copies) = (self.key_file(account), copies.to_string());
         let file = ["content", "publish", file.to_str().unwrap(), option, key.to_str().unwrap()];
         let terms = ["--copies", &copies, "--weeks", "4", "--json"];
-        let node = ["--rpc-url", &self.validator.rpc_url];
-        let out = run(&[&file[..], &terms, &node].concat()).await;
-        if out.status.success() {
-            return Ok(serde_json::from_slice(&out.stdout).unwrap());
-        }
-        Err(String::from_utf8_lossy(&out.stderr).into_owned())
+        outcome(self.validator.run(&[&file[..], &terms].concat()).await)
     }
 
     /// What an account has, apart from deposits, in the smallest unit.
     async fn balance(&self, account: Sr25519Keyring) -> u128 {
         let address = account.to_account_id().to_ss58check();
-        let args = ["account", "balance", &address, "--json", "--rpc-url", &self.validator.rpc_url];
-        let answer: Value = serde_json::from_slice(&run(&args).await.stdout).unwrap();
-        answer["free"].as_str().unwrap().parse().unwrap()
-    }
-
-    /// Calls a function of the runtime at the finalised block.
-    async fn call_runtime<T: codec::Decode>(
-        &self,
-        function: &str,
-        arguments: impl codec::Encode,
-    ) -> T {
-        let head = self.validator.call("chain_getFinalizedHead", rpc_params![]).await;
-        let params = rpc_params![function, format!("0x{}", hex::encode(arguments.encode())), head];
-        T::decode(&mut &*decoded(&self.validator.call("state_call", params).await)).unwrap()
+        let out = self.validator.run(&["account", "balance", &address, "--json"]).await;
+        outcome(out).unwrap()["free"].as_str().unwrap().parse().unwrap()
     }
 
     /// What the finalised chain lists about a storage node.
     async fn listed(&self, peer_id: &str) -> catalogue::StorageNode<AccountId> {
-        let nodes: Vec<catalogue::StorageNode<AccountId>> = self
-            .call_runtime("CatalogueApi_storage_nodes", (None::<u32>, catalogue::MAX_PAGE))
-            .await;
-        nodes
-            .into_iter()
-            .find(|node| peer_id_of(&node.key).unwrap().to_string() == peer_id)
-            .unwrap()
+        let page = (None::<u32>, catalogue::MAX_PAGE);
+        let nodes: Vec<catalogue::StorageNode<AccountId>> =
+            self.validator.call_runtime("CatalogueApi_storage_nodes", page).await;
+        let mut nodes = nodes.into_iter();
+        nodes.find(|node| peer_id_of(&node.key).unwrap().to_string() == peer_id).unwrap()
     }
 
     async fn earnings(&self, peer_id: &str) -> catalogue::Earnings {
         let key = self.listed(peer_id).await.key;
-        self.call_runtime::<Option<_>>("StorageApi_earnings", key).await.unwrap()
+        self.validator.call_runtime::<Option<_>>("StorageApi_earnings", key).await.unwrap()
     }
 
     /// Waits until the chain has paused a storage node, or has ended its pause.
     async fn wait_pause(&self, peer_id: &str, is_paused: bool) {
         let has_changed = async || (self.listed(peer_id).await.dropped == is_paused).then_some(());
-        until(
-            2 * TIMEOUT,
-            if is_paused { "the pause" } else { "the end of the pause" },
-            has_changed,
-        )
-        .await;
+        let what = if is_paused { "the pause" } else { "the end of the pause" };
+        until(2 * TIMEOUT, what, has_changed).await;
     }
 
     /// When the chain took a storage node off the list of those that get contents: the time of that
@@ -238,7 +192,7 @@ impl Network {
     async fn removal_time(&self, peer_id: &str) -> Option<SystemTime> {
         let validator = &self.validator;
         let block = self.listed(peer_id).await.until?;
-        let hash = validator.call("chain_getBlockHash", rpc_params![block]).await;
+        let hash = validator.block_hash(block.into()).await;
         let now = format!("0x{}", hex::encode(pallet_timestamp::Now::<Runtime>::hashed_key()));
         let now = decoded(&validator.call("state_getStorage", rpc_params![now, hash]).await);
         Some(SystemTime::UNIX_EPOCH + Duration::from_millis(u64::decode(&mut &*now).unwrap()))
@@ -249,12 +203,9 @@ impl Network {
         let setup = self.setup(&format!("relay-{}", rand::random::<u32>()), &["--relay"]);
         let (base, relay) = (setup.base.clone(), start(setup).await);
         relay.wait_overlay_peers(1).await;
-        let copy = self.dir.path().join("copy.mp4");
-        get(&film.id, &relay.shard_addr().await, &copy).await.unwrap();
-        assert!(same(&film.file, &copy));
+        film.fetch_from(&relay).await;
         relay.sigkill();
         fs::remove_dir_all(base).unwrap();
-        fs::remove_file(copy).unwrap();
     }
 }
 
@@ -277,19 +228,14 @@ impl StorageNode {
     }
 }
 
-/// The bytes that `0x` and hexadecimal digits stand for.
-fn decoded(text: &Value) -> Vec<u8> {
-    hex::decode(text.as_str().unwrap().trim_start_matches("0x")).unwrap()
-}
-
 /// Number of nodes that have a whole content.
 async fn copies(nodes: &[StorageNode], id: &str) -> usize {
     let stored = join_all(nodes.iter().map(|node| node.stored(id))).await;
     stored.into_iter().filter(|part| *part == u8::MAX).count()
 }
 
-async fn wait_copies(nodes: &[StorageNode], film: &Film) {
-    let all_exist = async || (copies(nodes, &film.id).await >= COPIES).then_some(());
+async fn wait_copies(nodes: &[StorageNode], id: &str) {
+    let all_exist = async || (copies(nodes, id).await >= COPIES).then_some(());
     until(TIMEOUT, "copies of the film", all_exist).await;
 }
 
@@ -321,10 +267,9 @@ async fn play(relay: Node, id: ContentId) -> Infallible {
 async fn lose_storage_nodes(nodes: usize, losses: usize, film_len: usize, retires: bool) {
     let network = Network::new().await;
     let (first, replacements) = OPERATORS.split_at(nodes);
-    let joining = first.iter().map(|operator| network.add_storage_node(*operator, &[]));
-    let mut nodes = join_all(joining).await;
+    let mut nodes = network.add_storage_nodes(first, &[]).await;
     let film = network.publish("film.mp4", film_len).await;
-    wait_copies(&nodes, &film).await;
+    wait_copies(&nodes, &film.id).await;
     let repair = repair_time(film_len);
 
     let relay = start(network.setup("relay", &["--relay", "--rpc-methods=unsafe"])).await;
@@ -348,7 +293,7 @@ async fn lose_storage_nodes(nodes: usize, losses: usize, film_len: usize, retire
             }
             let removal = async || network.removal_time(&lost).await;
             let removed = until(3 * TIMEOUT, "the end of a lost storage node", removal).await;
-            wait_copies(&nodes, &film).await;
+            wait_copies(&nodes, &film.id).await;
             let took = removed.elapsed().unwrap();
             eprintln!("{COPIES} copies {took:?} after the block");
             assert!(took < repair, "{took:?}");

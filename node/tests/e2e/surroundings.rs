@@ -10,7 +10,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jsonrpsee::rpc_params;
 use nsn_relay::{
     client::{Config, ViewError, Viewer},
     wire::{Code, ExchangeError},
@@ -19,19 +18,8 @@ use serde_json::{Value, json};
 
 use crate::{
     faults::has_root,
-    harness::{NODE, Node, Setup, make_file, publish, run},
-    main_job::{origin, relay_setup_at},
+    harness::{NODE, Node, Setup, make_file, origin, outcome, relay_setup, run, stdout},
 };
-
-/// Waits until the node reports a problem of this kind, and returns its message.
-async fn problem(node: &Node, kind: &str) -> String {
-    let find = |problems: &Value| {
-        let problem = problems.as_array()?.iter().find(|problem| problem["kind"] == kind)?;
-        Some(problem["message"].as_str()?.to_owned())
-    };
-    let is_reported = |problems: &Value| find(problems).is_some();
-    find(&node.call_until("node_v1_problems", rpc_params![], is_reported).await).unwrap()
-}
 
 #[test]
 fn user_without_a_home_is_asked_for_a_folder() {
@@ -47,7 +35,7 @@ fn user_without_a_home_is_asked_for_a_folder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn growing_film_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let node = origin(dir.path());
+    let node = origin();
     let film = dir.path().join("live.ts");
     make_file(&film, 50_000_000);
     let mut end = OpenOptions::new().append(true).open(&film).unwrap();
@@ -57,18 +45,16 @@ async fn growing_film_is_refused() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
-    let out =
-        run(&["content", "publish", film.to_str().unwrap(), "--rpc-url", &node.rpc_url]).await;
+    let out = node.run(&["content", "publish", film.to_str().unwrap()]).await;
     growing.abort();
     let text = String::from_utf8_lossy(&out.stderr);
     assert!(!out.status.success() && text.contains("changed while it was"), "{text}");
-    assert_eq!(node.call("content_v1_list", rpc_params![]).await, json!([]));
+    assert_eq!(node.query("content_v1_list").await, json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn eighty_viewers_behind_one_address_are_served() {
-    let dir = tempfile::tempdir().unwrap();
-    let relay = Node::start(&Setup::dev(dir.path(), &["--relay"]));
+    let relay = Node::start(&Setup::dev(&["--relay"]));
     let address = relay.shard_addr().await.parse().unwrap();
     let mut viewers = Vec::new();
     while viewers.len() < 80 {
@@ -86,12 +72,8 @@ async fn eighty_viewers_behind_one_address_are_served() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_relay_says_when_to_retry() {
-    let dir = tempfile::tempdir().unwrap();
-    let settings = dir.path().join("nsn.toml");
-    let text = "shards.server.max_connections = 2\nshards.server.shed_retry_after = \"7s\"\n";
-    fs::write(&settings, text).unwrap();
-    let args = ["--relay", "--nsn-config", settings.to_str().unwrap()];
-    let relay = Node::start(&Setup::dev(&dir.path().join("node"), &args));
+    let settings = "shards.server.max_connections = 2\nshards.server.shed_retry_after = \"7s\"\n";
+    let relay = Node::start(&Setup::dev(&["--relay"]).with_settings(settings));
     let address = relay.shard_addr().await.parse().unwrap();
     let connect = async || Viewer::connect(address, None, Config::default()).await.unwrap();
     let served = [connect().await, connect().await];
@@ -108,33 +90,25 @@ async fn full_relay_says_when_to_retry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn socket_buffer_cut_by_the_kernel_is_reported() {
-    let dir = tempfile::tempdir().unwrap();
-    let settings = dir.path().join("nsn.toml");
-    fs::write(&settings, "shards.server.socket_buffer = 1073741824\n").unwrap();
-    let args = ["--relay", "--nsn-config", settings.to_str().unwrap()];
-    let mut setup = Setup::dev(&dir.path().join("node"), &args);
+    let settings = "shards.server.socket_buffer = 1073741824";
+    let mut setup = Setup::dev(&["--relay"]).with_settings(settings);
     if rustix::process::geteuid().is_root() {
         // Root may exceed the kernel's limit.
         let without = ["setpriv", "--inh-caps=-net_admin", "--bounding-set=-net_admin"];
         setup.runner = without.map(str::to_owned).into();
     }
-    let text = problem(&Node::start(&setup), "socket_buffer").await;
+    let text = Node::start(&setup).wait_problem("socket_buffer").await;
     assert!(text.contains("1073741824"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes over half a minute until the first search; scripts/test.sh --long runs it"]
 async fn copies_of_a_node_name_each_other() {
-    let dir = tempfile::tempdir().unwrap();
-    let bootnode = origin(dir.path());
+    let bootnode = origin();
     let key = ["--node-key", &"2b".repeat(32)];
-    let mut copies = Vec::new();
-    for name in ["original", "copy"] {
-        let setup = relay_setup_at(&dir.path().join(name), &bootnode, &key).await;
-        copies.push(Node::start(&setup));
-    }
-    for copy in &copies {
-        let text = problem(copy, "duplicate_key").await;
+    let start = async || Node::start(&relay_setup(&bootnode, &key).await);
+    for copy in &[start().await, start().await] {
+        let text = copy.wait_problem("duplicate_key").await;
         assert!(text.contains("it was seen at"), "{text}");
     }
 }
@@ -158,22 +132,19 @@ async fn error_of_a_stun_server_proves_that_udp_works() {
             }
         }
     });
-    let dir = tempfile::tempdir().unwrap();
-    let settings = dir.path().join("nsn.toml");
-    fs::write(&settings, format!("overlay.nat.stun.servers = [\"{address}\"]\n")).unwrap();
+    let settings = format!("overlay.nat.stun.servers = [\"{address}\"]");
     // Connected over TCP only, so that nothing else shows that UDP works.
     let over_tcp = |mut setup: Setup| {
         let udp = setup.args.iter().position(|arg| arg.contains("/udp/")).unwrap();
         setup.args.drain(udp - 1..=udp);
         setup
     };
-    let bootnode = Node::start(&over_tcp(Setup::dev(&dir.path().join("bootnode"), &[])));
-    let args = ["--nsn-config", settings.to_str().unwrap()];
-    let setup = relay_setup_at(&dir.path().join("relay"), &bootnode, &args).await;
+    let bootnode = Node::start(&over_tcp(Setup::dev(&[])));
+    let setup = relay_setup(&bootnode, &[]).await.with_settings(&settings);
     let node = Node::start(&over_tcp(setup));
     node.wait_overlay_peers(1).await;
     let was_asked = |status: &Value| status["stun"][0]["last"] == "refused";
-    let status = node.call_until("p2p_v1_natStatus", rpc_params![], was_asked).await;
+    let status = node.query_until("p2p_v1_natStatus", was_asked).await;
     assert_ne!(status["nat"], "udp_blocked", "{status}");
 }
 
@@ -188,7 +159,7 @@ async fn service_manager_hears_from_a_healthy_node() {
         let length = manager.recv(&mut message).expect("systemd would kill the node");
         String::from_utf8_lossy(&message[..length]).into_owned()
     };
-    let mut setup = Setup::dev(&dir.path().join("node"), &["--relay"]);
+    let mut setup = Setup::dev(&["--relay"]);
     let path = format!("NOTIFY_SOCKET={}", path.display());
     setup.runner = ["env", &path, "WATCHDOG_USEC=1000000"].map(str::to_owned).into();
     let node = Node::start(&setup);
@@ -206,16 +177,12 @@ async fn files_are_read_as_editors_save_them() {
     let settings = dir.path().join("nsn.toml");
     fs::write(&settings, "\u{feff}[shards.cache]\r\ncapacity = \"20GiB\"\r\n").unwrap();
     let out = run(&["config", "--json", "--nsn-config", settings.to_str().unwrap()]).await;
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    let config: Value = serde_json::from_slice(&out.stdout).unwrap();
+    let config = outcome(out).unwrap();
     assert_eq!(config["shards"]["cache"]["capacity"], 20_u64 << 30);
 
     let key = dir.path().join("key");
-    let inspect = async || {
-        let out = run(&["key", "inspect-node-key", "--file", key.to_str().unwrap()]).await;
-        assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-        String::from_utf8(out.stdout).unwrap()
-    };
+    let inspect =
+        async || stdout(run(&["key", "inspect-node-key", "--file", key.to_str().unwrap()]).await);
     let secret = "2b".repeat(32);
     fs::write(&key, &secret).unwrap();
     let peer = inspect().await;
@@ -226,13 +193,11 @@ async fn files_are_read_as_editors_save_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_node_is_missed_within_seconds() {
     let dir = tempfile::tempdir().unwrap();
-    let settings = dir.path().join("nsn.toml");
-    fs::write(&settings, "shards.server.bytes_per_second_per_viewer = 1000000\n").unwrap();
-    let args = ["--super-node", "--rpc-methods=unsafe", "--nsn-config", settings.to_str().unwrap()];
-    let node = Node::start(&Setup::dev(&dir.path().join("node"), &args));
-    let [film, out, log] = ["film.mp4", "out", "log"].map(|name| dir.path().join(name));
-    make_file(&film, 40_000_000);
-    let id = publish(&node, &film).await["content_id"].as_str().unwrap().to_owned();
+    let setup = Setup::dev(&["--super-node", "--rpc-methods=unsafe"]);
+    let node =
+        Node::start(&setup.with_settings("shards.server.bytes_per_second_per_viewer = 1000000"));
+    let [out, log] = ["out", "log"].map(|name| dir.path().join(name));
+    let id = node.publish_film("film.mp4", 40_000_000).await.id;
     let mut viewer = Command::new(&*NODE)
         .args(["content", "get", &id, "--from", &node.shard_addr().await, "-o"])
         .arg(out)
@@ -240,7 +205,7 @@ async fn killed_node_is_missed_within_seconds() {
         .spawn()
         .unwrap();
     let is_fetched = |status: &Value| status["bytes_served"].as_u64() > Some(0);
-    node.call_until("relay_v1_status", rpc_params![], is_fetched).await;
+    node.query_until("relay_v1_status", is_fetched).await;
     node.sigkill();
     let killed = Instant::now();
     // It says so after three seconds without data.

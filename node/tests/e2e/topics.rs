@@ -5,46 +5,30 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jsonrpsee::{
-    core::client::{Subscription, SubscriptionClientT},
-    rpc_params,
-    ws_client::{WsClient, WsClientBuilder},
-};
+use jsonrpsee::{core::client::Subscription, rpc_params};
 use nsn_node::rpc::p2p::TopicMessage;
+use serde_json::Value;
 
-use crate::{
-    harness::{Node, Setup, TIMEOUT},
-    main_job::{origin, relay_setup},
-};
-
-async fn subscribe(client: &WsClient, topic: &str) -> Subscription<TopicMessage> {
-    let params = rpc_params![topic];
-    client.subscribe("p2p_v1_subscribe", params, "p2p_v1_unsubscribe").await.unwrap()
-}
-
-pub(crate) async fn client(node: &Node) -> WsClient {
-    WsClientBuilder::default().build(node.rpc_url.replace("http://", "ws://")).await.unwrap()
-}
+use crate::harness::{Node, Setup, TIMEOUT, origin, relay_setup, start_relay, subscribe};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn published_message_reaches_subscriber_of_another_node() {
-    let dir = tempfile::tempdir().unwrap();
-    let publisher = origin(dir.path());
-    let subscriber = Node::start(&relay_setup(dir.path(), &publisher, &[]).await);
-    let rpc_client = client(&subscriber).await;
-    let mut tasks = subscribe(&rpc_client, "tasks").await;
-    let mut recipes = subscribe(&rpc_client, "/nsn/recipes/1.0.0").await;
+    let publisher = origin();
+    let subscriber = Node::start(&relay_setup(&publisher, &[]).await);
+    let rpc_client = subscriber.websocket().await;
+    let mut tasks = subscribe(&rpc_client, "tasks").await.unwrap();
+    let mut recipes = subscribe(&rpc_client, "/nsn/recipes/1.0.0").await.unwrap();
 
-    let heard = |status: &serde_json::Value| {
+    let heard = |status: &Value| {
         let topics = status["topics"].as_array().unwrap();
         topics.iter().all(|topic| topic["subscribers"] == 1)
     };
-    publisher.call_until("p2p_v1_status", rpc_params![], heard).await;
+    publisher.query_until("p2p_v1_status", heard).await;
     for (topic, payload) in [("tasks", "0x0102"), ("recipes", "0x"), ("tasks", "0xff")] {
         publisher.call("p2p_v1_publish", rpc_params![topic, payload]).await;
     }
 
-    let publisher_id = publisher.call("p2p_v1_status", rpc_params![]).await["peer_id"].clone();
+    let publisher_id = publisher.peer_id().await;
     let next = async |heard: &mut Subscription<TopicMessage>| {
         let message = tokio::time::timeout(TIMEOUT, heard.next()).await.expect("received in time");
         let message = message.unwrap().unwrap();
@@ -58,12 +42,10 @@ async fn published_message_reaches_subscriber_of_another_node() {
     assert_eq!(next(&mut recipes).await, ("recipes".into(), vec![]));
 
     tasks.unsubscribe().await.unwrap();
-    let unknown = subscriber.try_call("p2p_v1_publish", rpc_params!["weather", "0x00"]).await;
-    let text = unknown.unwrap_err().to_string();
-    assert!(text.contains("unknown gossip topic"), "{text}");
-    let topic: Result<Subscription<TopicMessage>, _> = rpc_client
-        .subscribe("p2p_v1_subscribe", rpc_params!["weather"], "p2p_v1_unsubscribe")
+    subscriber
+        .refuses("p2p_v1_publish", rpc_params!["weather", "0x00"], "unknown gossip topic")
         .await;
+    let topic = subscribe::<TopicMessage>(&rpc_client, "weather").await;
     assert!(topic.err().unwrap().to_string().contains("use recipes, video"));
 
     assert!(publisher.stop().1.success());
@@ -94,13 +76,11 @@ async fn publish_until_heard(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn subscription_continues_after_overlay_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let publisher = origin(dir.path());
+    let publisher = origin();
     let args = ["--test-panic", "overlay=6"];
-    let subscriber = Node::start(&relay_setup(dir.path(), &publisher, &args).await);
-    subscriber.wait_overlay_peers(1).await;
-    let client = client(&subscriber).await;
-    let mut tasks = subscribe(&client, "tasks").await;
+    let subscriber = start_relay(&publisher, &args).await;
+    let client = subscriber.websocket().await;
+    let mut tasks = subscribe(&client, "tasks").await.unwrap();
     publish_until_heard(&publisher, &mut tasks, "0x01").await;
     subscriber.wait_log("panicked: asked for by --test-panic");
     publish_until_heard(&publisher, &mut tasks, "0x02").await;
@@ -108,36 +88,29 @@ async fn subscription_continues_after_overlay_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn subscription_waits_for_the_overlay() {
-    let dir = tempfile::tempdir().unwrap();
-    let publisher = origin(dir.path());
-    let setup = relay_setup(dir.path(), &publisher, &[]).await;
+    let publisher = origin();
+    let setup = relay_setup(&publisher, &[]).await;
     let addr = setup.args.iter().find_map(|arg| arg.strip_prefix("/ip4/127.0.0.1/tcp/")).unwrap();
     // The overlay cannot start while its port is taken.
     let port = TcpListener::bind(("127.0.0.1", addr.parse().unwrap())).unwrap();
     let subscriber = Node::start(&setup);
     subscriber.wait_log("service failed; restarting it after the pause");
-    let client = client(&subscriber).await;
-    let mut tasks = subscribe(&client, "tasks").await;
+    let client = subscriber.websocket().await;
+    let mut tasks = subscribe(&client, "tasks").await.unwrap();
     drop(port);
     publish_until_heard(&publisher, &mut tasks, "0x01").await;
 
-    let alone = Node::start(&Setup::dev(&dir.path().join("alone"), &["--no-overlay"]));
-    let params = rpc_params!["tasks"];
-    let refused: Result<Subscription<TopicMessage>, _> = self::client(&alone)
-        .await
-        .subscribe("p2p_v1_subscribe", params, "p2p_v1_unsubscribe")
-        .await;
+    let alone = Node::start(&Setup::dev(&["--no-overlay"]));
+    let refused = subscribe::<TopicMessage>(&alone.websocket().await, "tasks").await;
     assert!(refused.err().unwrap().to_string().contains("without --no-overlay"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn message_above_the_size_limit_is_rejected() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = origin(dir.path());
-    node.call_until("p2p_v1_status", rpc_params![], |_| true).await;
+    let node = origin();
+    node.query_until("p2p_v1_status", |_| true).await;
     let payload = format!("0x{}", "00".repeat((1 << 20) + 1));
-    let error = node.try_call("p2p_v1_publish", rpc_params!["tasks", &payload]).await.unwrap_err();
-    assert!(error.to_string().contains("exceeds the limit"), "{error}");
-    let error = node.try_call("p2p_v1_publish", rpc_params!["tasks", "0x00"]).await.unwrap_err();
-    assert!(error.to_string().contains("no connected peer subscribes to tasks"), "{error}");
+    node.refuses("p2p_v1_publish", rpc_params!["tasks", &payload], "exceeds the limit").await;
+    let small = rpc_params!["tasks", "0x00"];
+    node.refuses("p2p_v1_publish", small, "no connected peer subscribes to tasks").await;
 }

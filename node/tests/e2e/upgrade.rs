@@ -15,10 +15,8 @@ use sp_keyring::Sr25519Keyring::Alice;
 
 use crate::{
     audits::seeder_of,
-    harness::{Node, Setup, fast, get, make_file, number, publish, run, same},
-    main_job::{chain_addrs, joining},
+    harness::{NODE, Node, Setup, chain_spec, fast, key_file, number, stop_all},
     released::{VERSIONS, unpack},
-    topics,
 };
 
 /// Key of the runtime's code in the state: `:code`.
@@ -26,11 +24,9 @@ const CODE: &str = "0x3a636f6465";
 
 /// Runs `nsn-node chain upgrade` with the runtime in `file`. Returns standard error if it fails.
 pub(crate) async fn upgrade(node: &Node, file: &Path) -> Result<(), String> {
-    let root = file.with_extension("root");
-    fs::write(&root, "//Alice").unwrap();
+    let root = key_file(file.parent().unwrap(), Alice);
     let [file, root] = [file, &root].map(|path| path.to_str().unwrap());
-    let args = ["chain", "upgrade", file, "--key-file", root, "--rpc-url", &node.rpc_url];
-    let out = run(&args).await;
+    let out = node.run(&["chain", "upgrade", file, "--key-file", root]).await;
     if out.status.success() { Ok(()) } else { Err(String::from_utf8(out.stderr).unwrap()) }
 }
 
@@ -40,7 +36,7 @@ pub(crate) fn is_new(version: &Value) -> bool {
 
 /// Hash of the runtime's code in the state of a block.
 async fn code_hash(node: &Node, block: u64) -> Value {
-    let hash = node.call("chain_getBlockHash", rpc_params![block]).await;
+    let hash = node.block_hash(block).await;
     node.call("state_getStorageHash", rpc_params![CODE, hash]).await
 }
 
@@ -63,7 +59,7 @@ async fn check_slots(node: &Node) {
 
 /// The AURA slot of a block.
 pub(crate) async fn slot(node: &Node, block: u64) -> u64 {
-    let hash = node.call("chain_getBlockHash", rpc_params![block]).await;
+    let hash = node.block_hash(block).await;
     let header = node.call("chain_getHeader", rpc_params![hash]).await;
     // The first item of the digest: 6 for `PreRuntime`, `aura`, the length 8, and the slot.
     let item = header["digest"]["logs"][0].as_str().unwrap();
@@ -82,19 +78,17 @@ async fn runtime_upgrade_interrupts_nothing() {
     unpack(VERSIONS[0], dir.path());
     let args = ["--alice", "--validator", "--super-node", "--region=eu", "--rpc-methods=unsafe"];
     let origin = Node::start(&Setup::of_chain("dev", &path("v"), &args));
-    let settings = path("relay.toml");
-    fs::write(&settings, "shards.server.bytes_per_second_per_viewer = 100_000").unwrap();
-    let args = ["--relay", "--region=eu", "--nsn-config", settings.to_str().unwrap()];
-    let relay = Setup::of_chain("dev", &path("r"), &args);
-    let relay = Node::start(&joining(relay, &origin).await);
+    let relay = Setup::of_chain("dev", &path("r"), &["--relay", "--region=eu"]);
+    let relay = relay.with_settings("shards.server.bytes_per_second_per_viewer = 100_000");
+    let relay = Node::start(&relay.joining(&origin).await);
     relay.wait_overlay_peers(1).await;
     let nodes = [&origin, &relay];
     for node in nodes {
-        assert!(!is_new(&node.call("state_getRuntimeVersion", rpc_params![]).await));
-        node.call_until("content_v1_registered", rpc_params![], |list| *list == json!([])).await;
+        assert!(!is_new(&node.query("state_getRuntimeVersion").await));
+        node.query_until("content_v1_registered", |list| *list == json!([])).await;
     }
 
-    let client = topics::client(&relay).await;
+    let client = relay.websocket().await;
     let subscribe = async |method: &str, params| -> Subscription<Value> {
         let end = method.replace("subscribe", "unsubscribe");
         client.subscribe(method, params, &end).await.unwrap()
@@ -103,23 +97,18 @@ async fn runtime_upgrade_interrupts_nothing() {
     let mut versions = subscribe("state_subscribeRuntimeVersion", rpc_params![]).await;
     let mut tasks = subscribe("p2p_v1_subscribe", rpc_params!["tasks"]).await;
 
-    let film = path("film.mp4");
-    make_file(&film, 5_000_000);
-    let id = publish(&origin, &film).await["content_id"].as_str().unwrap().to_owned();
-    let (from, watched) = (relay.shard_addr().await, path("watched.mp4"));
-    let viewer = {
-        let (id, watched) = (id.clone(), watched.clone());
-        tokio::spawn(async move { get(&id, &from, &watched).await })
-    };
+    let film = origin.publish_film("film.mp4", 5_000_000).await;
+    let from = relay.shard_addr().await;
+    let viewer = tokio::spawn(async move { film.fetch(&from).await });
     let runtime = path("runtime.wasm");
     fs::write(&runtime, WASM_BINARY.unwrap()).unwrap();
     upgrade(&origin, &runtime).await.unwrap();
     for node in nodes {
-        node.call_until("state_getRuntimeVersion", rpc_params![], is_new).await;
+        node.query_until("state_getRuntimeVersion", is_new).await;
     }
     assert!(!viewer.is_finished(), "the viewer should have fetched during the upgrade");
 
-    assert_eq!(relay.call("content_v1_registered", rpc_params![]).await, json!([]));
+    assert_eq!(relay.query("content_v1_registered").await, json!([]));
     check_slots(&origin).await;
     let upgraded = origin.height().await;
     // Subscriptions.
@@ -129,22 +118,19 @@ async fn runtime_upgrade_interrupts_nothing() {
     assert_eq!(tasks.next().await.unwrap().unwrap()["payload"], "0x01");
     // Audits, and their effect on reputation. The first change may come from the window in which
     // the runtime changed.
-    let relay_peer = relay.call("p2p_v1_status", rpc_params![]).await["peer_id"].clone();
-    let peers = origin.call("p2p_v1_peers", rpc_params![]).await;
+    let relay_peer = relay.peer_id().await;
+    let peers = origin.query("p2p_v1_peers").await;
     let mut score = seeder_of(&peers, &relay_peer);
     for _ in 0..2 {
         let is_higher = |peers: &Value| seeder_of(peers, &relay_peer) > score;
-        let peers = origin.call_until("p2p_v1_peers", rpc_params![], is_higher).await;
+        let peers = origin.query_until("p2p_v1_peers", is_higher).await;
         score = seeder_of(&peers, &relay_peer);
     }
     // Video.
-    viewer.await.unwrap().unwrap();
-    assert!(same(&film, &watched));
+    viewer.await.unwrap();
     let error = upgrade(&origin, &runtime).await.unwrap_err();
     assert!(error.contains("higher spec_version"), "{error}");
-    for node in [origin, relay] {
-        assert!(node.stop().1.success());
-    }
+    stop_all([origin, relay]);
 }
 
 /// Later upgrades of this runtime: its `system_version` is 3, so new code waits for the next block.
@@ -156,20 +142,14 @@ async fn scheduled_runtime_costs_no_slot() {
     // Another custom section at the end: id 0, the length, and a name of one byte.
     let code = [WASM_BINARY.unwrap(), &[0, 2, 1, b'x']].concat();
     // Compiles it into the cache, as above.
-    let spec = run(&["export-chain-spec", "--chain", &fast("dev")]).await;
-    let mut spec: Value = serde_json::from_slice(&spec.stdout).unwrap();
-    spec["genesis"]["runtimeGenesis"]["code"] = format!("0x{}", hex::encode(&code)).into();
-    fs::write(path("spec"), spec.to_string()).unwrap();
-    let spec = path("spec");
-    let other = Setup::of_chain(spec.to_str().unwrap(), &path("other"), &["--no-overlay"]);
-    drop(Node::start(&other));
+    let set_code =
+        |genesis: &mut Value| genesis["code"] = format!("0x{}", hex::encode(&code)).into();
+    let spec = chain_spec(dir.path(), &NODE, &fast("dev"), set_code).await;
+    drop(Node::start(&Setup::of_chain(&spec, &path("other"), &["--no-overlay"])));
 
-    let author = Node::start(&Setup::dev(&path("author"), &["--no-overlay", "--alice"]));
-    let mut follower = Setup::dev(&path("follower"), &["--no-overlay"]);
-    for addr in chain_addrs(&author).await {
-        follower = follower.with(&["--bootnodes", &addr]);
-    }
-    let follower = Node::start(&follower);
+    let author = Node::start(&Setup::dev(&["--no-overlay", "--alice"]));
+    let follower = Setup::dev(&["--no-overlay"]);
+    let follower = Node::start(&follower.with_each("--bootnodes", &author.chain_addrs().await));
     author.wait_height(3).await;
 
     // `nsn-node chain upgrade` refuses a runtime with the same version.
@@ -188,7 +168,5 @@ async fn scheduled_runtime_costs_no_slot() {
     }
     check_slots(&author).await;
     follower.wait_finalized(1).await;
-    for node in [author, follower] {
-        assert!(node.stop().1.success());
-    }
+    stop_all([author, follower]);
 }

@@ -8,21 +8,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use jsonrpsee::{
-    core::client::{Subscription, SubscriptionClientT as _},
-    rpc_params,
-};
+use jsonrpsee::rpc_params;
 use serde_json::Value;
 use sp_keyring::Sr25519Keyring;
 
 use crate::{
-    audits::{SESSION, labelled},
+    audits::SESSION,
     four_validators::{VALIDATORS, set_validators},
-    harness::{NODE, Node, Setup, TIMEOUT, make_file, run_program, same},
-    main_job::joining,
+    harness::{
+        NODE, Node, Setup, TIMEOUT, chain_spec, key_file, make_file, outcome, run_program, same,
+        subscribe,
+    },
     released::VERSIONS,
-    reputation::{genesis, submit},
-    topics, tx,
     upgrade::slot,
 };
 
@@ -50,9 +47,7 @@ impl Peer {
     /// Runs a command of its version, and returns the JSON output.
     async fn run(&self, args: &[&str]) -> Value {
         let out = run_program(&self.program, &[args, &["--json"]].concat()).await;
-        let error = String::from_utf8_lossy(&out.stderr);
-        assert!(out.status.success(), "{} {args:?}: {error}", self.program);
-        serde_json::from_slice(&out.stdout).unwrap()
+        outcome(out).unwrap_or_else(|error| panic!("{} {args:?}: {error}", self.program))
     }
 
     /// Publishes a new file, and returns it with its content id.
@@ -79,26 +74,24 @@ impl Peer {
 /// Starts a node of each version on a new chain, whose first runtime is that of `creator`.
 async fn start(dir: &Path, creator: &str) -> Vec<Peer> {
     let programs = programs();
-    let exported = run_program(creator, &["export-chain-spec", "--chain=local"]).await;
-    let mut spec: Value = serde_json::from_slice(&exported.stdout).unwrap();
-    set_validators(&mut spec, &VALIDATORS[..programs.len()]);
-    let file = dir.join("chain.json");
-    fs::write(&file, spec.to_string()).unwrap();
+    let validators = &VALIDATORS[..programs.len()];
+    let spec =
+        chain_spec(dir, creator, "local", |genesis| set_validators(genesis, validators)).await;
 
     let mut peers: Vec<Peer> = Vec::new();
     for (program, (option, account, _)) in programs.into_iter().zip(VALIDATORS) {
         let secret = *blake3::hash(option.as_bytes()).as_bytes();
         let args = [option, "--super-node", "--relay", "--node-key", &hex::encode(secret)];
         let base = dir.join(account.to_string());
-        let mut setup = Setup::of_chain(file.to_str().unwrap(), &base, &args);
+        let mut setup = Setup::of_chain(&spec, &base, &args);
         setup.program.clone_from(&program);
         if let Some(first) = peers.first() {
-            setup = joining(setup, &first.node).await;
+            setup = setup.joining(&first.node).await;
         }
         let node = Node::start(&setup);
-        let status = node.call_until("p2p_v1_status", rpc_params![], |_| true).await;
-        submit(&node, tx::bind(&secret, account, genesis(&node).await), account, 0).await;
-        peers.push(Peer { program, account, node, id: status["peer_id"].clone() });
+        let id = node.peer_id().await;
+        node.bind(&secret, account).await;
+        peers.push(Peer { program, account, node, id });
     }
     for peer in &peers {
         peer.node.wait_overlay_peers(peers.len() as u64 - 1).await;
@@ -115,10 +108,8 @@ fn others<'a>(peers: &'a [Peer], peer: &'a Peer) -> impl Iterator<Item = &'a Pee
 async fn exchange_messages(peers: &[Peer]) {
     let mut subscriptions = Vec::new();
     for peer in peers {
-        let client = topics::client(&peer.node).await;
-        let tasks =
-            client.subscribe("p2p_v1_subscribe", rpc_params!["tasks"], "p2p_v1_unsubscribe");
-        let tasks: Subscription<Value> = tasks.await.unwrap();
+        let client = peer.node.websocket().await;
+        let tasks = subscribe::<Value>(&client, "tasks").await.unwrap();
         subscriptions.push((client, tasks));
     }
     for peer in peers {
@@ -127,7 +118,7 @@ async fn exchange_messages(peers: &[Peer]) {
             let subscribers = topics.filter_map(|topic| topic["subscribers"].as_u64());
             subscribers.max() == Some(peers.len() as u64 - 1)
         };
-        peer.node.call_until("p2p_v1_status", rpc_params![], is_known).await;
+        peer.node.query_until("p2p_v1_status", is_known).await;
         peer.node.call("p2p_v1_publish", rpc_params!["tasks", "0x01"]).await;
     }
     for (peer, (_client, tasks)) in peers.iter().zip(&mut subscriptions) {
@@ -165,26 +156,21 @@ async fn keep_films(first: &Peer, storage_nodes: &[Peer]) {
         sources.push(peer.node.shard_addr().await);
     }
     let base = first.node.base.with_file_name("relay");
-    let (chain, settings) = (base.with_file_name("chain.json"), base.with_extension("toml"));
-    fs::write(&settings, format!("shards.upstream.super_nodes = {sources:?}")).unwrap();
-    let args = ["--relay", "--nsn-config", settings.to_str().unwrap()];
-    let mut setup = Setup::of_chain(chain.to_str().unwrap(), &base, &args);
+    let chain = base.with_file_name("chain.json");
+    let mut setup = Setup::of_chain(chain.to_str().unwrap(), &base, &["--relay"])
+        .with_settings(&format!("shards.upstream.super_nodes = {sources:?}"));
     setup.program.clone_from(&first.program);
-    let relay = Node::start(&joining(setup, &first.node).await);
+    let relay = Node::start(&setup.joining(&first.node).await);
 
-    let key_file = |peer: &Peer| {
-        let file = peer.node.base.join("key");
-        fs::write(&file, format!("//{}", <&str>::from(peer.account))).unwrap();
-        file.to_str().unwrap().to_owned()
-    };
+    let key_of = |peer: &Peer| key_file(&peer.node.base, peer.account).display().to_string();
     for peer in storage_nodes {
-        let options = ["--units=1", "--key-file", &key_file(peer), "--rpc-url", &peer.node.rpc_url];
+        let options = ["--units=1", "--key-file", &key_of(peer), "--rpc-url", &peer.node.rpc_url];
         peer.run(&[&["storage", "register"], &options[..]].concat()).await;
     }
     let copies = format!("--copies={}", storage_nodes.len());
     for peer in storage_nodes {
         // Returns when all copies exist.
-        let film = peer.publish("kept.mp4", &["--account", &key_file(peer), &copies]).await;
+        let film = peer.publish("kept.mp4", &["--account", &key_of(peer), &copies]).await;
         for other in storage_nodes {
             for viewer in [first, peer] {
                 let got = viewer.get(&film, &other.node).await;
@@ -206,9 +192,9 @@ async fn audit(peers: &[Peer]) {
             other.node.call_until("p2p_v1_reputation", rpc_params![&peer.id], is_higher).await;
         }
         let probes = peer.node.metric("nsn_audit_probes_total");
-        let served = labelled(&peer.node, "nsn_audit_probes_total", "outcome=\"served\"");
+        let served = peer.node.labelled("nsn_audit_probes_total", "outcome=\"served\"");
         // A film that is registered and not delivered yet counts against no storage node.
-        let excused = labelled(&peer.node, "nsn_audit_probes_total", "outcome=\"unavailable\"");
+        let excused = peer.node.labelled("nsn_audit_probes_total", "outcome=\"unavailable\"");
         assert!(served > 0.0 && served + excused == probes, "{}", peer.node.metrics_text());
     }
 }
@@ -216,7 +202,7 @@ async fn audit(peers: &[Peer]) {
 /// Checks that each validator makes blocks, and that all of them finalise the same.
 async fn check_blocks(peers: &[Peer]) {
     let height = peers[0].node.finalized().await;
-    let hash = peers[0].node.call("chain_getBlockHash", rpc_params![height]).await;
+    let hash = peers[0].node.block_hash(height).await;
     let mut authors = BTreeSet::new();
     for block in 1..=height {
         authors.insert(slot(&peers[0].node, block).await % peers.len() as u64);
@@ -225,7 +211,7 @@ async fn check_blocks(peers: &[Peer]) {
     for peer in peers {
         // Needs the votes of more than two thirds of the validators: with three, of all.
         peer.node.wait_finalized(1).await;
-        assert_eq!(peer.node.call("chain_getBlockHash", rpc_params![height]).await, hash);
+        assert_eq!(peer.node.block_hash(height).await, hash);
     }
 }
 

@@ -10,7 +10,7 @@ use jsonrpsee::{
 };
 use serde_json::{Value, json};
 
-use crate::harness::{Node, Setup, run};
+use crate::harness::{Node, Setup};
 
 /// Origin of a wallet extension in Chromium.
 const WALLET: &str = "chrome-extension://mopnmbcafieddcagagdcbnhejhlodfdd";
@@ -94,8 +94,7 @@ async fn clients_of_a_proxy_get_the_safe_methods() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_page_may_send_json_and_read_the_answer() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::dev(dir.path(), &["--rpc-cors=https://films.example"]));
+    let node = Node::start(&Setup::dev(&["--rpc-cors=https://films.example"]));
     // `fetch` asks first whether it may send JSON.
     let ask = [
         "Origin: https://stranger.example",
@@ -127,11 +126,7 @@ async fn http_clients_have_a_rate_limit_each() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_knows_that_a_busy_node_is_running() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(&Setup::dev(dir.path(), &["--rpc-max-connections=1"]));
+    let node = Node::start(&Setup::dev(&["--rpc-max-connections=1"]));
     let _only = websocket(&node, "http://localhost").await;
-    let out = run(&["doctor", "--rpc-url", &node.rpc_url]).await;
-    let text = String::from_utf8_lossy(&out.stdout);
-    assert_eq!(out.status.code(), Some(1), "{text}");
-    assert!(text.contains("--rpc-max-connections"), "{text}");
+    node.assert_doctor_says("--rpc-max-connections").await;
 }

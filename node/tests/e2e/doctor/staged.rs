@@ -3,7 +3,7 @@
 //! A node has several faults where they do not hide each other. Most checks of the chain wait until a
 //! node has been in sync for 20 slots, so the nodes start together.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, time::Duration};
 
 use jsonrpsee::rpc_params;
 use pallet_reputation::Outcome;
@@ -12,9 +12,9 @@ use sp_keyring::Sr25519Keyring::{Alice, Bob};
 use super::{code, examine, json};
 use crate::{
     faults::Clock,
-    harness::{Node, Setup, fast, free_port, get, make_file, publish, signed, until},
-    main_job::{chain_addrs, origin, relay_setup_at},
-    reputation::submit,
+    harness::{
+        Node, Setup, fast, free_port, get, key_file, origin, relay_setup, signed, start, until,
+    },
     tx,
 };
 
@@ -37,71 +37,41 @@ async fn expect(node: &Node, check: &str, cause: &str) {
     .await;
 }
 
-/// Starts nodes at the same time.
-async fn start_all<const N: usize>(setups: [Setup; N]) -> [Node; N] {
-    let starting = setups.map(|setup| tokio::task::spawn_blocking(move || Node::start(&setup)));
-    let mut nodes = Vec::new();
-    for node in starting {
-        nodes.push(node.await.unwrap());
-    }
-    nodes.try_into().unwrap_or_else(|_| unreachable!())
-}
-
-/// Writes a settings file, and returns the option that names it.
-fn settings(dir: &Path, name: &str, text: &str) -> String {
-    let file = dir.join(name);
-    fs::write(&file, text).unwrap();
-    format!("--nsn-config={}", file.display())
-}
-
-/// The value of an option that `setup` has in the form `--name value`.
-fn value<'a>(setup: &'a Setup, option: &str) -> &'a str {
-    setup.args.iter().skip_while(|arg| *arg != option).nth(1).unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_names_faults_of_relays() {
     let dir = tempfile::tempdir().unwrap();
-    let origin = origin(dir.path());
+    let origin = origin();
     origin.wait_finalized(1).await;
     let healthy = json(&examine(&origin.rpc_url, &["--json"]).await);
     for finding in healthy["findings"].as_array().unwrap() {
         assert!(finding["verdict"] != "problem" && finding["verdict"] != "warning", "{finding}");
     }
 
-    let sick = settings(
-        dir.path(),
-        "sick.toml",
-        &format!(
-            "http.https_listen_addr = \"127.0.0.1:{}\"\n\
-             http.acme.names = [\"films.example\"]\n\
-             http.acme.directory = \"https://127.0.0.1:{}/\"\n\
-             shards.deny_list = {:?}\n",
-            free_port(),
-            free_port(),
-            dir.path().join("denied.txt")
-        ),
+    let settings = format!(
+        "http.https_listen_addr = \"127.0.0.1:{}\"\n\
+         http.acme.names = [\"films.example\"]\n\
+         http.acme.directory = \"https://127.0.0.1:{}/\"\n\
+         shards.deny_list = {:?}\n",
+        free_port(),
+        free_port(),
+        dir.path().join("denied.txt")
     );
     fs::write(dir.path().join("denied.txt"), "no id\n").unwrap();
-    let sick = relay_setup_at(&dir.path().join("sick"), &origin, &["--region=eu", &sick]).await;
+    let sick = relay_setup(&origin, &["--region=eu"]).await;
+    let sick = sick.with_settings(&settings);
 
     // No disk has this much free space.
-    let full = "shards.store.reserve = \"1000TiB\"\nshards.cache.free_headroom = 0\n";
-    let full = settings(dir.path(), "full.toml", full);
-    let full = relay_setup_at(&dir.path().join("full"), &origin, &["--validator", &full]).await;
+    let settings = "shards.store.reserve = \"1000TiB\"\nshards.cache.free_headroom = 0\n";
+    let full = relay_setup(&origin, &["--validator"]).await;
+    let full = full.with_settings(settings);
 
     let taken = origin.shard_addr().await;
     let taken = taken.split('/').nth(4).unwrap();
-    let mut blocked = relay_setup_at(&dir.path().join("blocked"), &origin, &["--validator"]).await;
+    let mut blocked = relay_setup(&origin, &["--validator"]).await;
     let http = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let shards = value(&blocked, "--shard-listen-addr").to_owned();
-    let overlay = value(&blocked, "--overlay-listen-addr").split('/').nth(4).unwrap().to_owned();
+    let overlay = blocked.value("--overlay-listen-addr").split('/').nth(4).unwrap().to_owned();
     let _overlay = std::net::UdpSocket::bind(format!("127.0.0.1:{overlay}")).unwrap();
-    for arg in &mut blocked.args {
-        if *arg == shards {
-            *arg = format!("127.0.0.1:{taken}");
-        }
-    }
+    *blocked.value("--shard-listen-addr") = format!("127.0.0.1:{taken}");
     let blocked = blocked.with(&["--http-listen-addr", &http.local_addr().unwrap().to_string()]);
 
     let turn = format!(
@@ -109,44 +79,34 @@ async fn doctor_names_faults_of_relays() {
          overlay.nat.turn.servers = [\"turn:127.0.0.1:{}\"]\n",
         free_port()
     );
-    let turn = settings(dir.path(), "turn.toml", &turn);
-    let args = ["--alice", "--validator", &turn];
-    let mut stranger = Setup::of_chain(&fast("local"), &dir.path().join("stranger"), &args);
-    for addr in origin.overlay_addrs().await {
-        stranger = stranger.with(&["--overlay-bootnodes", &addr]);
-    }
+    let stranger =
+        Setup::of_chain(&fast("local"), &dir.path().join("stranger"), &["--alice", "--validator"])
+            .with_settings(&turn)
+            .with_each("--overlay-bootnodes", &origin.overlay_addrs().await);
 
-    let mut late = relay_setup_at(&dir.path().join("late"), &origin, &[]).await;
+    let mut late = relay_setup(&origin, &[]).await;
     let clock = Clock::new(dir.path(), -60);
     late.runner = clock.iter().flat_map(Clock::runner).collect();
-    let [sick, full, blocked, stranger, late] =
-        start_all([sick, full, blocked, stranger, late]).await;
+    let (sick, full, blocked, stranger, late) =
+        tokio::join!(start(sick), start(full), start(blocked), start(stranger), start(late));
 
-    let films = ["one", "two"].map(|name| dir.path().join(name));
-    for film in &films {
-        make_file(film, 2_500_000);
-    }
-    let first = publish(&origin, &films[0]).await["content_id"].as_str().unwrap().to_owned();
-    let out = dir.path().join("out");
+    let first = origin.publish_film("one", 2_500_000).await;
     // Files are written there first.
     let folder = sick.base.join("relay/tmp");
     fs::remove_dir(&folder).unwrap();
     fs::write(&folder, "no folder").unwrap();
     for relay in [&sick, &full] {
         relay.wait_overlay_peers(1).await;
-        get(&first, &relay.shard_addr().await, &out).await.unwrap();
-        fs::remove_file(&out).unwrap();
+        first.fetch_from(relay).await;
     }
 
-    let second = publish(&origin, &films[1]).await["content_id"].as_str().unwrap().to_owned();
-    let shard = blake3::hash(&fs::read(&films[1]).unwrap()[..1 << 20]).to_hex().to_string();
+    let second = origin.publish_film("two", 2_500_000).await;
+    let shard = blake3::hash(&fs::read(&second.file).unwrap()[..1 << 20]).to_hex().to_string();
     fs::write(origin.base.join("shards").join(&shard[..2]).join(&shard), "damaged").unwrap();
-    get(&second, &origin.shard_addr().await, &out).await.unwrap_err();
+    get(&second.id, &origin.shard_addr().await, &dir.path().join("out")).await.unwrap_err();
 
-    submit(&origin, tx::record(Alice, Outcome::AuditFailed, 7), Alice, 0).await;
-    let key_file = dir.path().join("bob");
-    fs::write(&key_file, "//Bob").unwrap();
-    signed(&full, &["validator", "set-keys"], &key_file).await.unwrap();
+    origin.submit(tx::record(Alice, Outcome::AuditFailed, 7), Alice, 0).await;
+    signed(&full, &["validator", "set-keys"], &key_file(dir.path(), Bob)).await.unwrap();
 
     expect(&origin, "content_damaged", "\"two\"").await;
     expect(&sick, "deny_list", "line 1").await;
@@ -173,11 +133,10 @@ async fn doctor_names_faults_of_relays() {
 async fn doctor_names_faults_of_validators() {
     let dir = tempfile::tempdir().unwrap();
     let setup = |name: &str, args: &[&str]| {
-        Setup::of_chain(&fast("local"), &dir.path().join(name), &["--no-overlay", "--validator"])
-            .with(args)
+        Setup::local(&dir.path().join(name), args).with(&["--validator"])
     };
     let alice = Node::start(&setup("alice", &["--alice", "--force-authoring"]));
-    let bootnode = chain_addrs(&alice).await.remove(0);
+    let bootnode = alice.chain_addrs().await.remove(0);
     // It makes Bob's blocks, but does not vote.
     let partial = setup("partial", &["--bootnodes", &bootnode, "--rpc-methods=unsafe"]);
     let partial = Node::start(&partial);

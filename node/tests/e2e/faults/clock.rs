@@ -7,15 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jsonrpsee::rpc_params;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::{is_there, origin};
-use crate::{
-    harness::{NODE, Node, get, make_file, publish, same, signal_to},
-    main_job::relay_setup,
-};
+use super::is_there;
+use crate::harness::{Film, NODE, Node, Setup, get, relay_setup, same, signal_to};
 
 const HOUR: i64 = 3600;
 
@@ -66,28 +62,21 @@ impl Clock {
 async fn jump_and_return(seconds: i64) {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = Clock::new(dir.path(), 0) else { return };
-    let origin = Node::start(&origin(dir.path()));
-    let mut setup = relay_setup(dir.path(), &origin, &[]).await;
+    let origin = Node::start(&Setup::validator(&["--super-node"]));
+    let mut setup = relay_setup(&origin, &[]).await;
     setup.runner = clock.runner();
     let relay = Node::start(&setup);
     relay.wait_overlay_peers(1).await;
     relay.wait_height(1).await;
-    let [film, out] = ["film.mp4", "out.mp4"].map(|name| dir.path().join(name));
-    make_file(&film, 2_500_000);
-    let id = publish(&origin, &film).await["content_id"].as_str().unwrap().to_owned();
-    get(&id, &relay.shard_addr().await, &out).await.unwrap();
-    fs::remove_file(&out).unwrap();
+    let film = origin.publish_film("film.mp4", 2_500_000).await;
+    film.fetch_from(&relay).await;
 
-    let is_reported = |problems: &Value| {
-        problems.as_array().unwrap().iter().any(|it| it["kind"] == "clock_wrong")
-    };
     clock.set(seconds);
-    relay.call_until("node_v1_problems", rpc_params![], is_reported).await;
-    get(&id, &relay.shard_addr().await, &out).await.unwrap();
-    assert!(same(&film, &out));
+    relay.wait_problem("clock_wrong").await;
+    film.fetch_from(&relay).await;
 
     clock.set(0);
-    relay.call_until("node_v1_problems", rpc_params![], |problems| !is_reported(problems)).await;
+    relay.wait_solved("clock_wrong").await;
     relay.wait_height(origin.height().await + 1).await;
     let log = relay.stop().2;
     assert!(!log.contains("panicked"), "{log}");
@@ -108,29 +97,26 @@ async fn relay_survives_a_clock_that_jumps_back() {
 async fn relay_and_viewer_go_on_after_sleeping() {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = Clock::new(dir.path(), 0) else { return };
-    let settings = dir.path().join("nsn.toml");
-    fs::write(&settings, "shards.server.bytes_per_second_per_viewer = 1000000\n").unwrap();
-    let mut setup = origin(dir.path());
+    let mut setup = Setup::validator(&["--super-node"]);
     setup.runner = clock.runner();
     let origin = Node::start(&setup);
-    let args = ["--nsn-config", settings.to_str().unwrap()];
-    let mut setup = relay_setup(dir.path(), &origin, &args).await;
+    let limit = "shards.server.bytes_per_second_per_viewer = 1000000";
+    let mut setup = relay_setup(&origin, &[]).await.with_settings(limit);
     setup.runner = clock.runner();
     let relay = Node::start(&setup);
     relay.wait_overlay_peers(1).await;
-    let [film, out, again] = ["film.mp4", "out.mp4", "again.mp4"].map(|name| dir.path().join(name));
-    make_file(&film, 5_000_000);
-    let id = publish(&origin, &film).await["content_id"].as_str().unwrap().to_owned();
+    let [out, again] = ["out.mp4", "again.mp4"].map(|name| dir.path().join(name));
+    let Film { file: film, id } = origin.publish_film("film.mp4", 5_000_000).await;
     let from = relay.shard_addr().await;
     let runner = clock.runner();
     let mut viewer = Command::new(&runner[0]);
     viewer.args(&runner[1..]).args([NODE.as_str(), "content", "get", &id, "--from", &from, "-o"]);
     let mut viewer = viewer.arg(&out).stderr(Stdio::null()).spawn().unwrap();
     let is_fetched = |status: &Value| status["bytes_served"].as_u64() > Some(0);
-    relay.call_until("relay_v1_status", rpc_params![], is_fetched).await;
+    relay.query_until("relay_v1_status", is_fetched).await;
     let known = async || {
-        let status = relay.call("p2p_v1_status", rpc_params![]).await;
-        let cached = relay.call("relay_v1_status", rpc_params![]).await["relay"]["cache"].take();
+        let status = relay.query("p2p_v1_status").await;
+        let cached = relay.query("relay_v1_status").await["relay"]["cache"].take();
         let numbers =
             [&status["routing_table"], &status["directory"]["records"], &cached["entries"]];
         numbers.map(|number| number.as_u64().unwrap())

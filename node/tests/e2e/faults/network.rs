@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use jsonrpsee::rpc_params;
 use nix::sched::{CloneFlags, unshare};
+use serde_json::Value;
 
 use super::has_root;
-use crate::harness::{Node, Setup, fast, get, make_file, publish, same};
+use crate::harness::{Node, Setup, fast};
 
 /// Starts a node that listens on all addresses, as by default, and publishes and fetches a film.
 /// `script` sets up the network of its machine, which has the address `own`.
@@ -21,23 +21,17 @@ fn works_with(script: &str, own: &str) {
     assert!(Command::new("sh").args(["-ec", &script]).status().unwrap().success());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let dir = tempfile::tempdir().unwrap();
-        let mut setup = Setup::dev(&dir.path().join("node"), &[]);
+        let mut setup = Setup::dev(&[]);
         let args =
             "--alice --validator --force-authoring --super-node --relay --no-mdns --no-telemetry";
         setup.args = args.split(' ').map(str::to_owned).collect();
         let chain = format!("--chain={}", fast("dev"));
         let node = Node::start(&setup.with(&[&chain, "--unsafe-force-node-key-generation"]));
-        let [film, out] = ["film.mp4", "out.mp4"].map(|name| dir.path().join(name));
-        make_file(&film, 2_500_000);
-        let id = publish(&node, &film).await["content_id"].as_str().unwrap().to_owned();
-        let status = node.call("p2p_v1_status", rpc_params![]).await;
-        let from = format!("{own}/udp/9003/quic-v1/p2p/{}", status["peer_id"].as_str().unwrap());
-        get(&id, &from, &out).await.unwrap();
-        assert!(same(&film, &out));
-        let is_listed =
-            |status: &serde_json::Value| status["listen_addrs"].to_string().contains(own);
-        node.call_until("p2p_v1_status", rpc_params![], is_listed).await;
+        let film = node.publish_film("film.mp4", 2_500_000).await;
+        let peer = node.peer_id().await;
+        film.fetch(&format!("{own}/udp/9003/quic-v1/p2p/{}", peer.as_str().unwrap())).await;
+        let is_listed = |status: &Value| status["listen_addrs"].to_string().contains(own);
+        node.query_until("p2p_v1_status", is_listed).await;
         node.wait_height(1).await;
     });
 }

@@ -11,8 +11,7 @@ use std::{
 
 use crate::{
     faults::strace,
-    harness::{NODE, Node, get, make_file, publish, run, same, until},
-    main_job::{origin, relay_setup},
+    harness::{NODE, Node, origin, relay_setup, stdout, until},
 };
 
 /// The calls by which files change, and those that report to a client.
@@ -117,21 +116,16 @@ async fn reported_films_and_state_survive_power_failures() {
     let dir = tempfile::tempdir().unwrap();
     let trace = dir.path().join("trace");
     let Some(runner) = strace(&trace, &["-y", "-s", "400", "-e", CALLS]) else { return };
-    let [own, other, back] = ["own.mp4", "other.mp4", "back.mp4"].map(|name| dir.path().join(name));
-    make_file(&own, 2_500_000);
-    make_file(&other, 2_500_000);
-    let origin = origin(dir.path());
-    let mut setup = relay_setup(dir.path(), &origin, &["--super-node"]).await;
+    let origin = origin();
+    let mut setup = relay_setup(&origin, &["--super-node"]).await;
     setup.runner = runner;
     let node = Node::start(&setup);
     let shards = node.shard_addr().await;
-    publish(&node, &own).await;
+    node.publish_film("own.mp4", 2_500_000).await;
     node.wait_overlay_peers(1).await;
-    let id = publish(&origin, &other).await["content_id"].as_str().unwrap().to_owned();
-    get(&id, &shards, &back).await.unwrap();
-    assert!(same(&other, &back));
-    let out = run(&["relay", "deny", &id, "--rpc-url", &node.rpc_url]).await;
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    let other = origin.publish_film("other.mp4", 2_500_000).await;
+    other.fetch(&shards).await;
+    stdout(node.run(&["relay", "deny", &other.id]).await);
     assert!(node.stop().1.success());
 
     let trace = read_trace(&trace).await;

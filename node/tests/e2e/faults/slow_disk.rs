@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use super::{origin, strace};
+use super::strace;
 use crate::{
-    harness::{Node, get, make_file, publish, same},
+    harness::{Node, Setup},
     upgrade::slot,
 };
 
@@ -12,18 +12,14 @@ use crate::{
 /// long. `slow` returns strace's options for a base path.
 async fn works_in_time(slow: impl Fn(&Path) -> Vec<String>) {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = origin(dir.path()).with(&["--relay"]);
+    let mut setup = Setup::validator(&["--super-node", "--relay"]);
     let options = slow(&setup.base);
     let options: Vec<_> = options.iter().map(String::as_str).collect();
     let Some(runner) = strace(&dir.path().join("trace"), &options) else { return };
     setup.runner = runner;
     let node = Node::start(&setup);
     node.wait_height(1).await;
-    let [film, out] = ["film.mp4", "out.mp4"].map(|name| dir.path().join(name));
-    make_file(&film, 3_500_000);
-    let id = publish(&node, &film).await["content_id"].as_str().unwrap().to_owned();
-    get(&id, &node.shard_addr().await, &out).await.unwrap();
-    assert!(same(&film, &out));
+    node.publish_film("film.mp4", 3_500_000).await.fetch_from(&node).await;
     node.wait_height(6).await;
     let slots = slot(&node, 6).await - slot(&node, 1).await;
     // Other tests run beside this one, so it may miss some.

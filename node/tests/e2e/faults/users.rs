@@ -9,8 +9,8 @@ use std::{
 
 use serde_json::Value;
 
-use super::{has_root, is_there, origin};
-use crate::harness::{NODE, Node, make_file, run_program, same};
+use super::{has_root, is_there};
+use crate::harness::{NODE, Node, Setup, make_file, outcome, run_program, same};
 
 const ROOT: u32 = 0;
 const SERVICE: u32 = 65_001;
@@ -43,9 +43,7 @@ fn as_user(user: u32, umask: &str, locales: &Path, locale: &str) -> Vec<String> 
 async fn run(user: &[String], program: &str, node: &Node, args: &[&str]) -> Result<Value, String> {
     let words: Vec<_> = user.iter().map(String::as_str).collect();
     let options = ["--rpc-url", &node.rpc_url, "--json"];
-    let out = run_program(words[0], &[&words[1..], &[program], args, &options].concat()).await;
-    let error = String::from_utf8(out.stderr).unwrap();
-    if out.status.success() { Ok(serde_json::from_slice(&out.stdout).unwrap()) } else { Err(error) }
+    outcome(run_program(words[0], &[&words[1..], &[program], args, &options].concat()).await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +72,7 @@ async fn service_and_publishers_are_different_users() {
     make_file(&film, 2_500_000);
     chown(&film, Some(PUBLISHER), Some(PUBLISHER)).unwrap();
     let [source, target] = [&film, &back].map(|path| path.to_str().unwrap());
-    let mut setup = origin(&state);
+    let mut setup = Setup { base: state.join("origin"), ..Setup::validator(&["--super-node"]) };
     program.clone_into(&mut setup.program);
     for (umask, locale) in [("077", "tr_TR.UTF-8"), ("027", "C")] {
         let variable = format!("XDG_CACHE_HOME={}", cache.display());

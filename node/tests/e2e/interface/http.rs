@@ -1,14 +1,7 @@
 //! Paths of the HTTP front, with the status, the headers and the fields of their responses.
 
-use std::{
-    io::{Read as _, Write as _},
-    net::TcpStream,
-};
-
-use jsonrpsee::rpc_params;
-
 use super::{Lines, fields};
-use crate::harness::{Node, TIMEOUT};
+use crate::harness::{Node, http_get};
 
 /// `ID` stands for a content. A manifest is a blob too.
 const PATHS: [&str; 14] = [
@@ -33,10 +26,10 @@ const COMMON: [&str; 4] = ["connection", "content-length", "date", "transfer-enc
 
 /// Adds what `node` answers about the content `id`.
 pub(super) async fn collect(node: &Node, id: &str, lines: &mut Lines) {
-    let status = node.call("relay_v1_status", rpc_params![]).await;
+    let status = node.query("relay_v1_status").await;
     let address = status["http"]["http"].as_str().unwrap();
     for path in PATHS {
-        let response = get(address, &path.replace("ID", id));
+        let response = http_get(address, &path.replace("ID", id), "Range: bytes=0-9\r\n");
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         let mut head = head.lines();
         let status = head.next().unwrap().split(' ').nth(1).unwrap();
@@ -53,15 +46,4 @@ pub(super) async fn collect(node: &Node, id: &str, lines: &mut Lines) {
             fields("http", path, &answer, lines);
         }
     }
-}
-
-/// The response to a request for the first bytes of a path.
-fn get(address: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let headers = format!("Host: {address}\r\nRange: bytes=0-9\r\nConnection: close");
-    write!(stream, "GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response).unwrap();
-    String::from_utf8_lossy(&response).into_owned()
 }

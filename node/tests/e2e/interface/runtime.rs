@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use codec::Decode as _;
 use frame_metadata::{RuntimeMetadata, RuntimeMetadataPrefixed, v15::StorageEntryType};
-use jsonrpsee::rpc_params;
 use scale_info::{Field, PortableRegistry, TypeDef, Variant, form::PortableForm};
 
 use super::Lines;
@@ -13,11 +12,8 @@ use crate::harness::Node;
 /// Adds the calls, events, errors, storage, constants, transaction extensions and APIs of the
 /// runtime.
 pub(super) async fn collect(node: &Node, lines: &mut Lines) {
-    let version = format!("0x{}", hex::encode(15_u32.to_le_bytes()));
-    let params = rpc_params!["Metadata_metadata_at_version", version];
-    let answer = node.call("state_call", params).await;
-    let answer = hex::decode(answer.as_str().unwrap().trim_start_matches("0x")).unwrap();
-    let metadata = Option::<Vec<u8>>::decode(&mut &answer[..]).unwrap().unwrap();
+    let metadata: Option<Vec<u8>> = node.call_runtime("Metadata_metadata_at_version", 15_u32).await;
+    let metadata = metadata.unwrap();
     let metadata = RuntimeMetadataPrefixed::decode(&mut &metadata[..]).unwrap().1;
     let RuntimeMetadata::V15(metadata) = metadata else { panic!("not version 15") };
     let mut types = Types { registry: &metadata.types, enums: BTreeSet::new(), lines };

@@ -7,13 +7,7 @@ use nsn_client::tx::{Chain, Signer};
 use nsn_runtime::RuntimeCall;
 
 use super::*;
-use crate::{
-    audits::seeder_of,
-    harness::{NODE, publish},
-    killed::files,
-    relay_commands::http_status,
-    released::content_id,
-};
+use crate::{audits::seeder_of, relay_commands::http_status, released::content_id};
 
 /// Blocks of an audit window, and the number after which a content has been audited in a whole one and
 /// the reports are tallied.
@@ -49,15 +43,10 @@ pub(super) async fn submit(node: &Node, account: Sr25519Keyring, call: RuntimeCa
 #[tokio::test(flavor = "multi_thread")]
 async fn film_of_another_chain_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let args =
-        ["--alice", "--validator", "--force-authoring", "--super-node", "--rpc-methods=unsafe"];
-    let setup = Setup::dev(&dir.path().join("node"), &args);
+    let setup = Setup::origin();
     let node = Node::start(&setup);
-    let file = dir.path().join("film");
-    make_file(&file, 100_000);
-    let id = publish(&node, &file).await["content_id"].as_str().unwrap().to_owned();
-    let key = dir.path().join("key");
-    fs::write(&key, "//Bob").unwrap();
+    let id = node.publish_film("film", 100_000).await.id;
+    let key = key_file(dir.path(), Bob);
     signed(&node, &["peer", "bind"], &key).await.unwrap();
     signed(&node, &["storage", "register", "--units", "1"], &key).await.unwrap();
     let retirement = pallet_catalogue::Call::retire { number: 0 };
@@ -71,11 +60,10 @@ async fn film_of_another_chain_is_left_alone() {
     fs::write(marks.join(&id), (1_u8, 0_u32, true).encode()).unwrap();
     let node = Node::start(&setup);
     let is_listed = |status: &Value| status["other_chains"][0]["content_id"] == id;
-    node.call_until("storage_v1_status", rpc_params![], is_listed).await;
+    node.query_until("storage_v1_status", is_listed).await;
     assert_eq!(http_status(&node, &id).await, "200");
     let others = async |args: &[&str]| {
-        let args = [&["storage", "other-chains", "--rpc-url", &node.rpc_url], args].concat();
-        String::from_utf8(run(&args).await.stdout).unwrap()
+        stdout(node.run(&[&["storage", "other-chains"], args].concat()).await)
     };
     let listed = others(&[]).await;
     assert!(listed.starts_with(&id) && listed.contains("1 content of other chains"), "{listed}");
@@ -87,29 +75,20 @@ async fn film_of_another_chain_is_left_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_disk_is_a_problem() {
     let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::dev(&dir.path().join("node"), &["--super-node", "--rpc-methods=unsafe"]);
+    let setup = Setup::dev(&["--super-node", "--rpc-methods=unsafe"]);
     let node = Node::start(&setup);
-    let file = dir.path().join("film");
-    make_file(&file, 100_000);
-    publish(&node, &file).await;
+    node.publish_film("film", 100_000).await;
     let (folder, away) = (setup.base.join("shards"), dir.path().join("away"));
-    let wait = async |node: &Node, is_expected: bool| {
-        let is_reported = |problems: &Value| {
-            let mut problems = problems.as_array().unwrap().iter();
-            problems.any(|problem| problem["kind"] == "contents_missing") == is_expected
-        };
-        node.call_until("node_v1_problems", rpc_params![], is_reported).await;
-    };
     fs::rename(&folder, &away).unwrap();
-    wait(&node, true).await;
+    node.wait_problem("contents_missing").await;
     fs::rename(&away, &folder).unwrap();
-    wait(&node, false).await;
+    node.wait_solved("contents_missing").await;
     assert!(node.stop().1.success());
 
     fs::rename(&folder, &away).unwrap();
     let node = Node::start(&setup);
-    wait(&node, true).await;
-    let doctor = run(&["doctor", "--rpc-url", &node.rpc_url]).await;
+    node.wait_problem("contents_missing").await;
+    let doctor = node.run(&["doctor"]).await;
     let report = String::from_utf8_lossy(&doctor.stdout);
     assert!(report.contains("has 0 contents, but had 1"), "{report}");
     assert!(node.stop().1.success());
@@ -121,9 +100,7 @@ async fn missing_disk_is_a_problem() {
 async fn undelivered_contents_harm_no_storage_node() {
     let network = Network::new().await;
     let validator = &network.validator;
-    let joining =
-        OPERATORS[..COPIES].iter().map(|operator| network.add_storage_node(*operator, &[]));
-    let nodes = join_all(joining).await;
+    let nodes = network.add_storage_nodes(&OPERATORS[..COPIES], &[]).await;
 
     let began = Instant::now();
     let accounts = (0_u32..10).zip(Sr25519Keyring::iter());
@@ -140,19 +117,17 @@ async fn undelivered_contents_harm_no_storage_node() {
     let film = network.publish("film.mp4", 20_000_000).await;
     let own = network.dir.path().join("own.mp4");
     make_file(&own, 20_000_000);
-    let id = network.publish_file(&own, "--register", PUBLISHER, COPIES).await.unwrap();
-    let own = Film { file: own, id: id["content_id"].as_str().unwrap().to_owned() };
-    for film in [&film, &own] {
-        wait_copies(&nodes, film).await;
-    }
-    let status = nodes[0].node.call("storage_v1_status", rpc_params![]).await;
+    let own = network.publish_file(&own, "--register", PUBLISHER, COPIES).await.unwrap();
+    wait_copies(&nodes, &film.id).await;
+    wait_copies(&nodes, own["content_id"].as_str().unwrap()).await;
+    let status = nodes[0].node.query("storage_v1_status").await;
     assert_eq!((&status["contents"], &status["whole"]), (&10_002.into(), &2.into()), "{status}");
 
     while validator.finalized().await < registered + AUDITED {
         validator.wait_finalized(1).await;
     }
     assert!(validator.metric("nsn_audit_probes_total") > 0.0);
-    let peers = validator.call("p2p_v1_peers", rpc_params![]).await;
+    let peers = validator.query("p2p_v1_peers").await;
     for node in nodes {
         let score = seeder_of(&peers, &node.peer_id.clone().into());
         assert!(score >= Some(500), "{}: {peers}", node.operator);
@@ -165,9 +140,7 @@ async fn undelivered_contents_harm_no_storage_node() {
 async fn unfinished_and_barred_contents_leave_nothing() {
     let network = Network::new().await;
     let validator = &network.validator;
-    let joining =
-        OPERATORS[..COPIES].iter().map(|operator| network.add_storage_node(*operator, &[]));
-    let mut nodes = join_all(joining).await;
+    let mut nodes = network.add_storage_nodes(&OPERATORS[..COPIES], &[]).await;
     let shards = |node: &StorageNode| node.node.base.join("shards");
     let empty = files(&shards(&nodes[0]));
 
@@ -197,7 +170,7 @@ async fn unfinished_and_barred_contents_leave_nothing() {
         (&id.as_str().into(), COPIES)
     );
     network.publish_file(&file, "--account", OPERATORS[0], COPIES).await.unwrap_err();
-    let registered = validator.call("content_v1_registered", rpc_params![]).await;
+    let registered = validator.query("content_v1_registered").await;
     assert_eq!(registered.as_array().unwrap().len(), 1, "{registered}");
 
     // Retired, and published again before all nodes have deleted it.

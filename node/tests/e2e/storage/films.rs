@@ -5,19 +5,15 @@ use crate::released::unpack;
 
 /// Runs a command for a node. Returns its output, or its error, each with the remarks.
 async fn command(node: &Node, line: &str) -> Result<String, String> {
-    let args: Vec<_> = line.split(' ').chain(["--rpc-url", &node.rpc_url]).collect();
-    let out = run(&args).await;
+    let out = node.run(&line.split(' ').collect::<Vec<_>>()).await;
     let text = String::from_utf8([out.stderr, out.stdout].concat()).unwrap();
     if out.status.success() { Ok(text) } else { Err(text) }
 }
 
 async fn registered(node: &Node, is_good: impl Fn(&[Value]) -> bool) -> Vec<Value> {
     let is_good = |list: &Value| is_good(list.as_array().unwrap());
-    node.call_until("content_v1_registered", rpc_params![], is_good)
-        .await
-        .as_array()
-        .unwrap()
-        .clone()
+    let list = node.query_until("content_v1_registered", is_good).await;
+    list.as_array().unwrap().clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,8 +26,7 @@ async fn commands_reach_all_parts_of_older_films() {
     // The newest come first. Both films have five contents; only the older one was published here.
     let [talk, film] = [1, 6].map(|at| before[at]["content_id"].as_str().unwrap());
     node.call_until("content_v1_storageNodes", rpc_params![talk], |_| true).await;
-    let (key, saved) = (dir.path().join("key"), dir.path().join("saved"));
-    fs::write(&key, "//Dave").unwrap();
+    let (key, saved) = (key_file(dir.path(), Dave), dir.path().join("saved"));
     fs::create_dir(&saved).unwrap();
     let count =
         async |line: String, word| command(&node, &line).await.unwrap().matches(word).count();
@@ -55,7 +50,7 @@ async fn commands_reach_all_parts_of_older_films() {
 #[ignore = "takes over two minutes; scripts/test.sh --long runs it"]
 async fn film_is_one_content_all_its_life() {
     let network = Network::with_week(30).await;
-    let nodes = join_all(OPERATORS[..2].iter().map(|it| network.add_storage_node(*it, &[]))).await;
+    let nodes = network.add_storage_nodes(&OPERATORS[..2], &[]).await;
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/media/sample.mp4");
     let (validator, subtitles) = (&network.validator, network.dir.path().join("film.srt"));
     fs::write(&subtitles, "1\n00:00:01,000 --> 00:00:02,000\nHi\n").unwrap();

@@ -4,7 +4,7 @@ use super::{
     bad_input::{batch, registration, submit},
     *,
 };
-use crate::{audits::seeder_of, harness::publish};
+use crate::audits::seeder_of;
 
 /// Blocks of an audit window.
 const WINDOW: u64 = 10;
@@ -31,15 +31,13 @@ async fn fill(network: &Network, nodes: &[StorageNode], films: usize) -> Vec<Lin
     const LEN: usize = 20_000;
     let (validator, mut ids) = (&network.validator, Vec::new());
     for film in 0..films {
-        let file = network.dir.path().join(format!("{film}.bin"));
-        make_file(&file, LEN);
-        ids.push(publish(validator, &file).await["content_id"].as_str().unwrap().to_owned());
+        ids.push(validator.publish_film(&format!("{film}.bin"), LEN).await.id);
     }
     let calls = ids.iter().map(|id| registration(id.parse::<ContentId>().unwrap().0.0, LEN as u64));
     submit(validator, PUBLISHER, batch(calls.collect())).await;
     for node in nodes {
         let is_filled = async || {
-            let status = node.node.call("storage_v1_status", rpc_params![]).await;
+            let status = node.node.query("storage_v1_status").await;
             (status["contents"] != 0 && status["whole"] == status["contents"]).then_some(())
         };
         until(4 * TIMEOUT, "the films of a storage node", is_filled).await;
@@ -72,9 +70,7 @@ async fn paid_shares(roles: &[Role], films: usize, windows: u64, absence: u64) -
     let operators: Vec<_> = operators.take(roles.len()).collect();
     let mut nodes = Vec::new();
     for operators in operators.chunks(6) {
-        nodes.extend(
-            join_all(operators.iter().map(|it| network.add_storage_node(*it, &args))).await,
-        );
+        nodes.extend(network.add_storage_nodes(operators, &args).await);
     }
     let lines = fill(&network, &nodes, films).await;
     for (at, role) in roles.iter().enumerate() {
@@ -102,9 +98,8 @@ async fn paid_shares(roles: &[Role], films: usize, windows: u64, absence: u64) -
     let first = validator.height().await / WINDOW + 1;
     wait_window(first).await;
     let before = earnings().await;
-    let score = async || {
-        seeder_of(&validator.call("p2p_v1_peers", rpc_params![]).await, &peers[0].clone().into())
-    };
+    let score =
+        async || seeder_of(&validator.query("p2p_v1_peers").await, &peers[0].clone().into());
     let (score_before, absent) = (score().await.unwrap(), nodes.remove(0));
     assert!(absent.node.stop().1.success());
     network.wait_pause(&absent.peer_id, true).await;
@@ -125,10 +120,10 @@ async fn paid_shares(roles: &[Role], films: usize, windows: u64, absence: u64) -
         safe.iter().any(|line| line.nodes[..COPIES].iter().any(|at| roles[*at] == Role::Refusing))
     );
     for line in safe {
-        wait_copies(&nodes, &Film { file: PathBuf::new(), id: line.id.clone() }).await;
+        wait_copies(&nodes, &line.id).await;
     }
     let has_returned = async || {
-        let status = run(&["storage", "status", "--rpc-url", &nodes[0].node.rpc_url]).await.stdout;
+        let status = nodes[0].node.run(&["storage", "status"]).await.stdout;
         String::from_utf8(status).ok().filter(|status| !status.contains("paused"))
     };
     let status = until(TIMEOUT, "the end of the problem", has_returned).await;

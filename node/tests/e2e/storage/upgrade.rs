@@ -37,19 +37,12 @@ async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
     let mut nodes = vec![network.add_storage_node(OPERATORS[0], &[]).await];
     network.program.clone_from(released);
     let (network, validator) = (&network, &network.validator);
-    nodes.extend(
-        join_all(OPERATORS[1..4].iter().map(|it| network.add_storage_node(*it, &[]))).await,
-    );
+    nodes.extend(network.add_storage_nodes(&OPERATORS[1..4], &[]).await);
     // A command of the released program.
     let command = async |args: &[&str], option: &str, account| {
         let key = network.key_file(account);
         let rest = [option, key.to_str().unwrap(), "--json", "--rpc-url", &validator.rpc_url];
-        let out = run_program(released, &[args, &rest].concat()).await;
-        let error = String::from_utf8_lossy(&out.stderr).into_owned();
-        serde_json::from_slice::<Value>(&out.stdout)
-            .ok()
-            .filter(|_| out.status.success())
-            .ok_or(error)
+        outcome(run_program(released, &[args, &rest].concat()).await)
     };
     let publish = async |name: &str| {
         let file = network.dir.path().join(name);
@@ -73,7 +66,7 @@ async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
     assert!(node.stop().1.success());
     network.wait_pause(&peer_id, true).await;
     nodes.push(network.add_storage_node(OPERATORS[4], &[]).await);
-    wait_copies(&nodes, &films[0]).await;
+    wait_copies(&nodes, &first).await;
     let retired = nodes.remove(1);
     command(&["storage", "retire", "--peer", &retired.peer_id], "--key-file", retired.operator)
         .await
@@ -91,7 +84,7 @@ async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
     let upgrading = async {
         upgrade(validator, &runtime).await.unwrap();
         for node in &nodes {
-            node.node.call_until("state_getRuntimeVersion", rpc_params![], is_new).await;
+            node.node.query_until("state_getRuntimeVersion", is_new).await;
         }
     };
     // What was signed for the old runtime and missed its last block has no effect, and is repeated.
@@ -111,7 +104,7 @@ async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
     network.wait_pause(&peer_id, false).await;
     nodes.push(StorageNode { node, operator, peer_id });
     for node in &nodes {
-        if node.node.call("storage_v1_status", rpc_params![]).await["contents"] == 0 {
+        if node.node.query("storage_v1_status").await["contents"] == 0 {
             continue;
         }
         let is_paid = async || (network.earnings(&node.peer_id).await.expected > 0).then_some(());
@@ -124,7 +117,7 @@ async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
     }
     assert_eq!(network.earnings(&retired.peer_id).await.deposit, 0);
     for film in &films {
-        wait_copies(&nodes, film).await;
+        wait_copies(&nodes, &film.id).await;
         network.check_through_new_relay(film).await;
     }
     assert!(!playing.is_finished(), "{:?}", playing.await);
