@@ -71,13 +71,15 @@ pub enum CutError {
     Part(#[from] Error),
 }
 
-/// The times at which the tracks end.
+/// Where a stream ends so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ends {
-    /// Of the pictures, in milliseconds.
+    /// Time of the pictures, in milliseconds.
     pub pictures: u64,
-    /// Of the sound, in samples.
+    /// Time of the sound, in samples.
     pub sound: u64,
+    /// Number of the last part. VLC takes a gap in these numbers for a break.
+    pub number: u32,
 }
 
 /// A part of a stream.
@@ -153,6 +155,8 @@ pub struct Cutter {
     sound: Run,
     /// Time of the latest key picture that began a part.
     group_start: u64,
+    /// Number of the last part.
+    number: u32,
 }
 
 impl Cutter {
@@ -169,7 +173,7 @@ impl Cutter {
         }
         let start = self.pictures.start.max(self.to_millis(self.sound.start));
         self.clock = self.clock.map(|(millis, _)| (millis, start));
-        self.group_start = start;
+        (self.group_start, self.number) = (start, ends.number);
     }
 
     /// Takes a frame. Returns a part if one ends before it.
@@ -214,7 +218,8 @@ impl Cutter {
     /// # Errors
     /// If it is longer than 4 GiB.
     pub fn cut(&mut self) -> Result<Option<Part>, Error> {
-        let ends = Ends { pictures: self.pictures.end, sound: self.sound.end };
+        let number = self.number.wrapping_add(1);
+        let ends = Ends { pictures: self.pictures.end, sound: self.sound.end, number };
         let pictures = std::mem::replace(&mut self.pictures, Run::at(ends.pictures));
         let sound = std::mem::replace(&mut self.sound, Run::at(ends.sound));
         let (millis, is_key) = match (pictures.samples.first(), sound.samples.is_empty()) {
@@ -225,9 +230,7 @@ impl Cutter {
             ),
             (None, true) => return Ok(None),
         };
-        // The number only has to grow.
-        let number =
-            u32::try_from(pictures.start.max(self.to_millis(sound.start)) + 1).unwrap_or(u32::MAX);
+        self.number = number;
         let moof = |data: usize| {
             let trafs =
                 [pictures.traf(PICTURES, data)?, sound.traf(SOUND, data + pictures.data.len())?];

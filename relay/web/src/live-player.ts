@@ -4,9 +4,9 @@ import { NsnError } from './error.js';
 import { nextHead, type Channel, type Head } from './head.js';
 import { RelayPool, type Options, type Relay } from './relays.js';
 
-/** Seconds of buffer above which it plays faster, at which speed, and above which it opens the stream anew. */
+/** Seconds of buffer above which it plays 10 % faster, 25 % faster, and opens the stream anew. */
 const ENOUGH = 0.9;
-const FASTER = 1.1;
+const MUCH = 1.8;
 const TOO_MUCH = 6;
 
 /** Ms between two looks at the buffer, and their number for one decision: the buffer grows in steps. */
@@ -32,13 +32,18 @@ async function watch(video: HTMLVideoElement, signal: AbortSignal): Promise<void
     for (let [time, movedAt] = [0, performance.now()]; !signal.aborted; ) {
         await sleep(LOOK);
         const { buffered, currentTime, paused } = video;
+        if (paused && !video.ended && video.played.length > 0) {
+            // The viewer has paused. What failed meanwhile is noticed when it goes on.
+            movedAt = performance.now();
+            continue;
+        }
         if (video.ended || video.error || performance.now() > movedAt + STUCK) return;
         if (currentTime !== time || paused) [time, movedAt] = [currentTime, performance.now()];
         if (paused || buffered.length === 0) continue;
         ahead = [buffered.end(buffered.length - 1) - currentTime, ...ahead].slice(0, LOOKS);
         const least = ahead.length === LOOKS ? Math.min(...ahead) : 0;
         if (least > TOO_MUCH) return;
-        video.playbackRate = least > ENOUGH ? FASTER : 1;
+        video.playbackRate = least > MUCH ? 1.25 : least > ENOUGH ? 1.1 : 1;
     }
 }
 

@@ -126,9 +126,10 @@ impl Recording {
     }
 
     pub(super) fn ends(&self) -> Ends {
+        let number = u32::try_from(self.entries.len().saturating_sub(1)).unwrap_or(0);
         self.entries
             .last()
-            .map(|(_, (_, pictures, sound))| Ends { pictures: *pictures, sound: *sound })
+            .map(|&(_, (_, pictures, sound))| Ends { pictures, sound, number })
             .unwrap_or_default()
     }
 
@@ -178,7 +179,7 @@ mod tests {
             bytes: vec![n; 10],
             millis: 600,
             is_key: n % 2 == 1,
-            ends: Ends { pictures: n.into(), sound: 0 },
+            ends: Ends { pictures: n.into(), sound: 0, number: n.into() },
         };
         for (file, len, last) in
             [("stream.mp4", 995, 98), ("list", 70 * ENTRY_LEN + 9, 69), ("stream.mp4", 700, 69)]

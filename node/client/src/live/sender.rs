@@ -38,8 +38,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time that a super-node may take for the parts of one head before the encoder is slowed down.
 const MAX_BACKLOG: Duration = Duration::from_secs(10);
 
-/// Attempts at the start. The super-node may have finalised a new channel later than the node at --rpc.
-const FIRST_ATTEMPTS: usize = 6;
+/// Time without an answer after which the next super-node is tried.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time for attempts at the start. The super-node may finalise a new channel later than the node at --rpc.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A blob that super-nodes may request.
 #[derive(Clone)]
@@ -90,8 +93,10 @@ impl Sender {
 
     /// Fails unless one of the super-nodes takes the channel.
     pub(super) async fn check(self: &Arc<Self>) -> Result<(), Error> {
-        let mut reasons = Vec::new();
-        for address in self.nodes.iter().cycle().take(FIRST_ATTEMPTS.max(self.nodes.len())) {
+        let (mut reasons, start) = (Vec::new(), Instant::now());
+        let goes_on =
+            |(n, _): &(usize, _)| *n < self.nodes.len() || start.elapsed() < START_TIMEOUT;
+        for (_, address) in self.nodes.iter().cycle().enumerate().take_while(goes_on) {
             match self.connect(*address).await {
                 Ok(connection) => {
                     connection.close().await;
@@ -147,8 +152,8 @@ impl Sender {
     /// Offers the channel to a super-node. The error is for the user.
     async fn connect(self: &Arc<Self>, address: Address) -> Result<ReverseConnection, String> {
         let (node, identity) = (address.socket, self.key.pair.clone().into());
-        let connection =
-            ReverseConnection::connect(address, &identity, Config::default(), self.clone());
+        let config = Config { header_timeout: ANSWER_TIMEOUT, ..Config::default() };
+        let connection = ReverseConnection::connect(address, &identity, config, self.clone());
         let connection = connection.await.map_err(|error| error.to_string())?;
         let answer =
             connection.request(&Request::Live { channel: self.key.account.clone().into() }).await;

@@ -103,13 +103,14 @@ impl Streamer {
             }
             let input = tokio::select! {
                 biased;
-                () = interrupt.received() => { is_last = true; Some(Input::Closed) }
+                () = interrupt.received() => { is_last = true; None }
                 () = std::future::ready(()), if earlier.is_some() => None,
                 input = inputs.recv(), if !is_behind => input,
                 () = sleep(TICK) => None,
             };
             let step = async {
                 match (input, earlier) {
+                    _ if is_last => return self.disconnect().await.and(self.finish().await),
                     (Some(input), _) => self.take(input).await?,
                     (None, Some(stream)) => self.resume(stream).await?,
                     (None, None)
@@ -122,7 +123,7 @@ impl Streamer {
                     }
                     (None, None) => {}
                 }
-                if is_last { self.finish().await } else { Ok(()) }
+                Ok(())
             };
             tokio::select! {
                 biased;
@@ -155,18 +156,22 @@ impl Streamer {
             }
             Input::Frame(frame) => self.push(frame).await?,
             Input::Closed => {
-                if let Some(part) =
-                    self.encoder.as_mut().and_then(|(_, cutter)| cutter.cut().ok()?)
-                {
-                    self.record(&part).await?;
-                }
-                if let Some((socket, _)) = self.encoder.take() {
-                    let _ = socket.shutdown(Shutdown::Both);
-                    print_remark(
-                        "encoder disconnected; Ctrl-C ends the stream, as do 2 minutes without an encoder",
-                    );
-                }
+                self.disconnect().await?;
+                print_remark(
+                    "encoder disconnected; Ctrl-C ends the stream, as do 2 minutes without an encoder",
+                );
             }
+        }
+        Ok(())
+    }
+
+    /// Records the encoder's last frames, and closes its connection.
+    async fn disconnect(&mut self) -> Result<(), Error> {
+        if let Some(part) = self.encoder.as_mut().and_then(|(_, cutter)| cutter.cut().ok()?) {
+            self.record(&part).await?;
+        }
+        if let Some((socket, _)) = self.encoder.take() {
+            let _ = socket.shutdown(Shutdown::Both);
         }
         Ok(())
     }

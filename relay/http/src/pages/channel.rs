@@ -47,7 +47,7 @@ pub(super) fn page(site: &Site<'_>, view: &View<'_>) -> Response<ResponseBody> {
 <video data-live="{live}" data-channel="{root}channel/{address}.json"{poster} controls playsinline aria-label="{name}">{sources}</video>
 </div>
 <h1><bdi>{name}</bdi></h1>
-<p class="facts"><strong role="status">{state}</strong> · Account {address}</p>
+<p class="facts"><strong role="status">{state}</strong> · Account <code>{address}</code></p>
 <div class="choices">
 <a class="button" href="{root}channel/{address}.rss">Feed</a>
 <details><summary>Share</summary>

@@ -58,6 +58,7 @@ proptest! {
             if file.is_empty() {
                 file = format.beginning().unwrap();
             }
+            prop_assert!(parts.iter().zip(ends.number + 1..).all(|(it, n)| it.bytes[20..24] == n.to_be_bytes()));
             ends = parts.last().unwrap().ends;
             file.extend(parts.into_iter().flat_map(|part| part.bytes));
         }
@@ -68,7 +69,7 @@ proptest! {
             for sample in &stream.samples {
                 let last = film[usize::try_from(sample.end()).unwrap() - 1];
                 let is_right = if stream.is_video() { last == 1 } else { matches!(last, 2 | 0x0e) };
- prop_assert!(is_right);
+                prop_assert!(is_right);
             }
         }
     }

@@ -28,7 +28,7 @@ async function startLiar(relay) {
         const answer = await fetch(relay.url + request.url).catch(() => undefined);
         const bytes = Buffer.from((await answer?.arrayBuffer().catch(() => undefined)) ?? []);
         if (bytes.length > 200 && liar.lie?.test(request.url)) [bytes[200], liar.lie] = [bytes[200] ^ 1, undefined];
-        response.writeHead(answer?.status ?? 502, { 'access-control-allow-origin': '*' }).end(bytes);
+        response.writeHead(answer?.status ?? 502, Object.fromEntries(answer?.headers ?? [])).end(bytes);
     }).unref();
     await once(liar.listen(0, '127.0.0.1'), 'listening');
     return Object.assign(liar, { url: `http://127.0.0.1:${liar.address().port}` });
