@@ -2,6 +2,7 @@
  * `web.live_delay`: time from the encoder's input to the screen in Chromium, Firefox, VLC and mpv, at the sender's
  * node and at a relay 50 ms away with 1 % loss. The argument is the duration in seconds.
  */
+import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { until } from '../pages/remote.js';
 import { ALICE, startLine, startNode, startSender, stopAll } from './network.js';
@@ -18,8 +19,9 @@ let hasFailed = true;
 try {
     const node = await startNode('node', '--super-node', { chain: 'dev' });
     const line = await startLine(node, 50, 0.01);
-    const settings = `[shards.upstream]\nsuper_nodes = ["${line.address}"]\n`;
-    const relay = await startNode('relay', '--relay --no-overlay', { join: node, chain: 'dev', settings });
+    // With this policy, the relay ignores the direct address that the node advertises.
+    const settings = `[overlay]\naddress_policy = "global"\n[shards.upstream]\nsuper_nodes = ["${line.address}"]\n`;
+    const relay = await startNode('relay', '--relay', { join: { chainAddress: node.chainAddress }, chain: 'dev', settings });
     const sender = await startSender('sender', node, '--account', 'account.key');
     const [, src] = /src="(.*)"/.exec(await node.command('channel', 'show', ALICE));
     sender.encode();
@@ -44,6 +46,7 @@ try {
         for (const { delays, delay } of players) delays.push(Math.min(await delay(), 999));
         if (players[0].delays.length % 10 === 1) console.error(players.map(({ delays }) => delays.at(-1).toFixed(1)).join(' '));
     }
+    assert.ok(line.received > (await relay.metric('nsn_relay_live_fetched_bytes_total')), 'the relay has avoided the line');
     for (const { bench, target, delays } of players) {
         const sorted = delays.map((delay) => Number(delay.toFixed(1))).sort((one, other) => one - other);
         const detail = { median: sorted[sorted.length >> 1], late: sorted.filter((delay) => delay > target).length, readings: sorted.length };

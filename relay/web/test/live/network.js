@@ -53,14 +53,16 @@ export async function startNode(name, roles, { join: first, settings = '', chain
     const overlay = `/ip4/127.0.0.1/udp/${overlayPort}/quic-v1`;
     const more = program === process.env.NSN_NODE ? `--http-listen-addr 127.0.0.1:${httpPort} -lnsn::shards=info` : '';
     const options = `${roles} ${common} ${ports} --overlay-listen-addr ${overlay} ${more}`.trim().split(' ');
-    const joining = first ? ['--bootnodes', first.chainAddress, '--overlay-bootnodes', first.overlayAddress] : ['--alice', '--validator', '--force-authoring'];
+    const overlayPeers = first?.overlayAddress ? ['--overlay-bootnodes', first.overlayAddress] : [];
+    const joining = first ? ['--bootnodes', first.chainAddress, ...overlayPeers] : ['--alice', '--validator', '--force-authoring'];
     const child = start(name, program, [...options, ...joining]);
     const [rpc, url] = [`http://127.0.0.1:${rpcPort}`, `http://127.0.0.1:${httpPort}`];
     const call = async (method, ...params) => {
         const body = JSON.stringify({ jsonrpc: '2.0', id: 1, method, params });
         return (await (await fetch(rpc, { method: 'POST', headers: { 'content-type': 'application/json' }, body })).json()).result;
     };
-    const address = await until(`the start of ${name}`, async () => (await call('relay_v1_status')).listen_addrs[0], 90);
+    const address = await until(`the start of ${name}`, async () => child.exitCode !== null || (await call('relay_v1_status')).listen_addrs[0], 90);
+    if (child.exitCode !== null) throw new Error(`${name} has ended`);
     const peer = address.split('/').at(-1);
     return {
         ...{ child, rpc, url, call, address, peer, shardPort },
@@ -90,16 +92,19 @@ export async function startSender(name, node, ...options) {
 
 /**
  * A line to the shard service of a node, with a `delay` in ms and a `loss` in each direction. It counts the bytes
- * that clients send.
+ * that clients send and receive.
  */
 export async function startLine(node, delay, loss) {
     const [front, backs] = [createSocket('udp4').unref(), new Map()];
-    const line = { sent: 0 };
+    const line = { sent: 0, received: 0 };
     const pass = (send) => Math.random() >= loss && setTimeout(send, delay);
     front.on('message', (bytes, { port }) => {
         if (!backs.has(port)) {
             backs.set(port, createSocket('udp4').unref());
-            backs.get(port).on('message', (bytes) => pass(() => front.send(bytes, port, '127.0.0.1'))).bind(0, '127.0.0.1');
+            backs.get(port).bind(0, '127.0.0.1').on('message', (bytes) => {
+                line.received += bytes.length + 28;
+                pass(() => front.send(bytes, port, '127.0.0.1'));
+            });
         }
         // With the headers of IP and UDP.
         line.sent += bytes.length + 28;
