@@ -32,6 +32,9 @@ const MAX_SAMPLES: usize = 1000;
 /// Jump of the encoder's time, in milliseconds, that counts as a pause and is left out.
 const MAX_JUMP: u64 = 2000;
 
+/// Milliseconds by which another connection begins later. Reordered pictures are shown after their track's end.
+const REORDERING: u32 = 300;
+
 /// Milliseconds that sound may be off before frames are added or dropped.
 const MAX_SKEW: u64 = 50;
 
@@ -171,7 +174,10 @@ impl Cutter {
         for (run, start) in [(&mut self.pictures, ends.pictures), (&mut self.sound, ends.sound)] {
             (run.start, run.end) = (start, start + run.end - run.start);
         }
-        let start = self.pictures.start.max(self.to_millis(self.sound.start));
+        let mut start = self.pictures.start.max(self.to_millis(self.sound.start));
+        if let Some([.., offset]) = self.pictures.samples.first_mut().filter(|_| ends.number > 0) {
+            (*offset, start) = (offset.wrapping_add(REORDERING), start + u64::from(REORDERING));
+        }
         self.clock = self.clock.map(|(millis, _)| (millis, start));
         (self.group_start, self.number) = (start, ends.number);
     }

@@ -123,7 +123,7 @@ test('live', async (context) => {
         await allGoOn('after the sender');
         encoder.kill('SIGKILL');
         await until('no encoder', async () => (await sender.log()).includes('encoder disconnected'));
-        encoder = sender.encode('256:144');
+        encoder = sender.encode('320:160');
         await allGoOn('after another picture size');
         first.child.kill('SIGKILL');
         await allGoOn('after the super-node');
