@@ -247,6 +247,7 @@ for (const name of browsers()) {
 
         await context.test('a slow connection gets the small quality', async () => {
             await open('');
+            await browser.page.setCacheEnabled(false);
             await browser.page.emulateNetworkConditions({ download: 75_000, upload: 75_000, latency: 20 });
             await browser.click(link('Late sound'));
             await state('the small quality', ({ height }) => height === 90);
