@@ -1,6 +1,7 @@
 /**
  * `web.live_delay`: time from the encoder's input to the screen in Chromium, Firefox, VLC and mpv, at the sender's
- * node and at a relay 50 ms away with 1 % loss. The argument is the duration in seconds.
+ * node and at a relay behind a line with a round trip of 50 ms and 1 % loss each way. The argument is the duration
+ * in seconds. The readings go to the standard error.
  */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -18,7 +19,7 @@ const players = [];
 let hasFailed = true;
 try {
     const node = await startNode('node', '--super-node', { chain: 'dev' });
-    const line = await startLine(node, 50, 0.01);
+    const line = await startLine(node, 25, 0.01);
     // With this policy, the relay ignores the direct address that the node advertises.
     const settings = `[overlay]\naddress_policy = "global"\n[shards.upstream]\nsuper_nodes = ["${line.address}"]\n`;
     const relay = await startNode('relay', '--relay', { join: { chainAddress: node.chainAddress }, chain: 'dev', settings });
@@ -44,7 +45,7 @@ try {
     await sleep(SETTLE * 1000);
     for (const end = Date.now() + SECONDS * 1000; Date.now() < end; await sleep(INTERVAL * 1000)) {
         for (const { delays, delay } of players) delays.push(Math.min(await delay(), 999));
-        if (players[0].delays.length % 10 === 1) console.error(players.map(({ delays }) => delays.at(-1).toFixed(1)).join(' '));
+        console.error(players.map(({ delays }) => delays.at(-1).toFixed(1)).join(' '));
     }
     assert.ok(line.received > (await relay.metric('nsn_relay_live_fetched_bytes_total')), 'the relay has avoided the line');
     for (const { bench, target, delays } of players) {

@@ -17,8 +17,9 @@ function readClock(bits) {
     if (video.readyState < 2) return undefined;
     window.canvas ??= Object.assign(document.createElement('canvas'), { width: 10 * bits, height: 10 }).getContext('2d', { willReadFrequently: true });
     window.canvas.drawImage(video, 0, 0, 10 * bits, 100);
+    const now = Date.now();
     const { data } = window.canvas.getImageData(0, 5, 10 * bits, 1);
-    return [Date.now(), Array.from({ length: bits }, (_, bit) => data[(10 * bit + 5) * 4 + 1])];
+    return [now, Array.from({ length: bits }, (_, bit) => data[(10 * bit + 5) * 4 + 1])];
 }
 
 /** Opens a page in a browser. */
