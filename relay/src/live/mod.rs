@@ -63,19 +63,21 @@ const PROBLEM_TIME: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Addresses of the accounts that may send their streams to this super-node from other machines. It keeps
-    /// their films. From this machine, any channel may. Default: none.
+    /// Addresses of the accounts that may send their streams to this super-node from other
+    /// machines. It keeps their films. From this machine, any channel may. Default: none.
     pub accept: Vec<String>,
     /// Maximum number of streams that are sent to this super-node at a time. Default: 4.
     pub streams: usize,
-    /// Maximum number of streams that this relay carries for viewers, each with up to 48 MiB in memory; 0 for
-    /// none. Default: 16.
+    /// Maximum number of streams that this relay carries for viewers, each with up to 48 MiB in
+    /// memory; 0 for none. Default: 16.
     pub channels: usize,
-    /// Maximum number of relays that get a stream from this node; each costs its rate. Default: 32.
+    /// Maximum number of relays that get a stream from this node; each costs its rate.
+    /// Default: 32.
     pub followers: usize,
     /// Maximum number of HTTP requests that play a stream or wait for it. Default: 8,192.
     pub waiting: usize,
-    /// Maximum average rate of a stream, in bytes per second. Default: 1,250,000, which is 10 Mbit/s.
+    /// Maximum average rate of a stream, in bytes per second. Default: 1,250,000, which is
+    /// 10 Mbit/s.
     pub bytes_per_second: u64,
 }
 
