@@ -24,6 +24,28 @@ const STUCK = 15_000;
 const sleep = (millis) => new Promise((resolve) => setTimeout(resolve, millis));
 
 /**
+ * Plays an endless MP4 response through a media source. Firefox drops half of its pictures when it loads it itself.
+ * @param {HTMLVideoElement} video
+ * @param {string} url
+ */
+async function feed(video, url) {
+    const source = new MediaSource();
+    const event = (/** @type {EventTarget} */ target, /** @type {string} */ type) =>
+        new Promise((resolve) => target.addEventListener(type, resolve, { once: true }));
+    video.src = URL.createObjectURL(source);
+    await event(source, 'sourceopen');
+    URL.revokeObjectURL(video.src);
+    const buffer = source.addSourceBuffer('video/mp4');
+    const write = async (/** @type {BufferSource} */ piece) => {
+        buffer.appendBuffer(piece);
+        await event(buffer, 'updateend');
+        if (buffer.buffered.length > 0 && video.currentTime < buffer.buffered.start(0)) video.currentTime = buffer.buffered.start(0);
+    };
+    await fetch(url).then(({ body }) => body?.pipeTo(new WritableStream({ write }))).catch(() => undefined);
+    if (source.readyState === 'open') source.endOfStream(video.readyState > 0 ? undefined : 'network');
+}
+
+/**
  * Opens the stream at its newest key picture. Browsers start it by themselves only without sound.
  * @param {HTMLVideoElement} video
  */
@@ -31,7 +53,8 @@ function open(video) {
     const source = (/** @type {string} */ extension) =>
         Object.assign(document.createElement('source'), { src: `${video.dataset.live}.${extension}?at=${Date.now()}` });
     video.replaceChildren(source('mp4'), source('m3u8'));
-    video.load();
+    if (navigator.userAgent.includes('Firefox')) void feed(video, source('mp4').src);
+    else video.load();
     video.play().catch((/** @type {Error} */ error) => {
         if (error.name !== 'NotAllowedError') return;
         video.muted = true;
@@ -57,7 +80,7 @@ async function play(video, signal) {
         if (video.ended || video.error || performance.now() > movedAt + STUCK) return;
         if (currentTime !== time || paused) [time, movedAt] = [currentTime, performance.now()];
         // Players of HLS keep their own distance.
-        if (paused || buffered.length === 0 || !video.currentSrc.includes('.mp4')) continue;
+        if (paused || buffered.length === 0 || video.currentSrc.includes('.m3u8')) continue;
         ahead = [buffered.end(buffered.length - 1) - currentTime, ...ahead].slice(0, LOOKS);
         const least = ahead.length === LOOKS ? Math.min(...ahead) : 0;
         if (least > TOO_MUCH && time > 0) return;
@@ -84,6 +107,7 @@ export async function follow(video, signal) {
             continue;
         }
         if (video.currentSrc) video.replaceChildren();
+        video.removeAttribute('src');
         if (video.currentTime > 0) video.load();
         const film = stream?.film && Object.assign(document.createElement('a'), { href: `../watch/${stream.film}`, text: 'Watch its film' });
         const reason = answer?.status === 451 ? 'This channel is not shown here' : channel ? 'Not live now' : 'The node does not answer';

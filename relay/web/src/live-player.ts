@@ -26,6 +26,26 @@ export interface LivePlayer {
     readonly onWait: (error: NsnError | undefined) => void;
 }
 
+/** Plays an endless MP4 response through a media source. Firefox drops half of its pictures when it loads it itself. */
+async function feed(video: HTMLVideoElement, url: string): Promise<void> {
+    const source = new MediaSource();
+    const event = (target: EventTarget, type: string): Promise<Event> =>
+        new Promise((resolve) => {
+            target.addEventListener(type, resolve, { once: true });
+        });
+    video.src = URL.createObjectURL(source);
+    await event(source, 'sourceopen');
+    URL.revokeObjectURL(video.src);
+    const buffer = source.addSourceBuffer('video/mp4');
+    const write = async (piece: BufferSource): Promise<void> => {
+        buffer.appendBuffer(piece);
+        await event(buffer, 'updateend');
+        if (buffer.buffered.length > 0 && video.currentTime < buffer.buffered.start(0)) video.currentTime = buffer.buffered.start(0);
+    };
+    await fetch(url).then(({ body }) => body?.pipeTo(new WritableStream({ write }))).catch(() => undefined);
+    if (source.readyState === 'open') source.endOfStream(video.readyState > 0 ? undefined : 'network');
+}
+
 /** Returns when the stream has ended, has failed, or is far behind. */
 async function watch(video: HTMLVideoElement, signal: AbortSignal): Promise<void> {
     let ahead: number[] = [];
@@ -75,7 +95,10 @@ export async function playLive(channel: Channel, options: Options, player: LiveP
             continue;
         }
         // A new address, since browsers would play what they have loaded before.
-        [video.src, shown] = [`${player.address(relay)}?at=${String(time)}`, head.stream];
+        const url = `${player.address(relay)}?at=${String(time)}`;
+        if (navigator.userAgent.includes('Firefox')) void feed(video, url);
+        else video.src = url;
+        shown = head.stream;
         if (isPlaying) video.play().catch(() => undefined);
         await watch(video, signal);
         signal.throwIfAborted();

@@ -15,6 +15,9 @@ const SECONDS = Number(process.argv[2] ?? 1800);
 const INTERVAL = 3;
 const SETTLE = 15;
 
+/** Share of the pictures that a browser may leave out. At a speed above 1, it leaves out some. */
+const MAX_DROPPED = 0.05;
+
 const players = [];
 let hasFailed = true;
 try {
@@ -48,11 +51,12 @@ try {
         console.error(players.map(({ delays }) => delays.at(-1).toFixed(1)).join(' '));
     }
     assert.ok(line.received > (await relay.metric('nsn_relay_live_fetched_bytes_total')), 'the relay has avoided the line');
-    for (const { bench, target, delays } of players) {
+    for (const { bench, target, delays, dropped } of players) {
         const sorted = delays.map((delay) => Number(delay.toFixed(1))).sort((one, other) => one - other);
         const detail = { median: sorted[sorted.length >> 1], late: sorted.filter((delay) => delay > target).length, readings: sorted.length };
+        detail.dropped = await dropped?.();
         console.log(JSON.stringify({ bench, value: sorted.at(-1), unit: 's', better: 'lower', target, detail }));
-        if (detail.late > 0) process.exitCode = 1;
+        if (detail.late > 0 || detail.dropped > MAX_DROPPED) process.exitCode = 1;
     }
     hasFailed = false;
 } finally {

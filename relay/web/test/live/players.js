@@ -1,4 +1,7 @@
-/** Players that people use. Each has `delay`, which reads the clock in the picture that it shows. */
+/**
+ * Players that people use. Each has `delay`, which reads the clock in the picture that it shows. Browsers report the
+ * share of pictures that they have `dropped`.
+ */
 /* global window */
 import { mkdtemp, readFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
@@ -30,7 +33,12 @@ export async function openPage(name, url) {
         const clock = await browser.run(readClock, BITS);
         return clock ? delayOf(clock) : Infinity;
     };
-    return { ...browser, delay };
+    const dropped = () =>
+        browser.run(() => {
+            const quality = (document.querySelector('nsn-video')?.video ?? document.querySelector('video')).getVideoPlaybackQuality();
+            return Number((quality.droppedVideoFrames / quality.totalVideoFrames).toFixed(3));
+        });
+    return { ...browser, delay, dropped };
 }
 
 /** Opens a site with `<nsn-video>` in a browser. The page collects the element's events in `events`. */
