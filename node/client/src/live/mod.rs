@@ -91,7 +91,7 @@ impl Command {
         };
         let registrar = match self.account.as_ref().zip(self.register.clone()) {
             Some((account, title)) => {
-                Some((Registrar::with_defaults(account, &self.node).await?, title))
+                Some((Registrar::with_defaults(account, &self.node).await?.checked().await?, title))
             }
             None => None,
         };

@@ -107,12 +107,25 @@ impl RegistrationArgs {
     }
 }
 
+fn require_storage_nodes(terms: &Terms) -> Result<(), Error> {
+    if terms.summary.units == 0 {
+        let advice = "`nsn-node storage register` makes one of a super-node";
+        return Err(Error::Argument(format!("the chain has no storage nodes yet; {advice}")));
+    }
+    Ok(())
+}
+
 impl Registrar {
     /// Reads the key file and connects to the chain, for contents that a super-node has.
     pub(crate) async fn with_defaults(file: &Path, node: &ClientArgs) -> Result<Self, Error> {
         let (signer, chain) = (Signer::from_file(file)?, Chain::connect(&node.rpc_url).await?);
         chain.check_growth(Some(signer.account())).await?;
         Ok(Self { chain, signer, copies: DEFAULT_COPIES, weeks: DEFAULT_WEEKS, is_upload: false })
+    }
+
+    /// Fails if no film could be registered now.
+    pub(crate) async fn checked(self) -> Result<Self, Error> {
+        require_storage_nodes(&Terms::read(&self.chain).await?).map(|()| self)
     }
 
     /// The price of contents with these lengths that are not registered yet, and what the account has.
@@ -174,12 +187,7 @@ impl Registrar {
         bar: &mut Bar,
     ) -> Result<bool, Error> {
         let name = file.display();
-        if terms.summary.units == 0 {
-            return Err(Error::Argument(
-                "the chain has no storage nodes yet; `nsn-node storage register` makes one of a super-node"
-                    .into(),
-            ));
-        }
+        require_storage_nodes(terms)?;
         let accounts = catalogue::accounts(&self.chain).await?;
         if let Some(accounts) =
             accounts.filter(|accounts| (1..self.copies.into()).contains(accounts))
