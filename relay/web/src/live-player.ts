@@ -2,6 +2,7 @@
 
 import { NsnError } from './error.js';
 import { nextHead, type Channel, type Head } from './head.js';
+import { KEEP_ALIVE } from './messages.js';
 import { RelayPool, type Options, type Relay } from './relays.js';
 
 /** Seconds of buffer above which it plays 10 % faster, 25 % faster, and opens the stream anew. */
@@ -49,8 +50,9 @@ async function feed(video: HTMLVideoElement, url: string): Promise<void> {
 /** Returns when the stream has ended, has failed, or is far behind. */
 async function watch(video: HTMLVideoElement, signal: AbortSignal): Promise<void> {
     let ahead: number[] = [];
-    for (let [time, movedAt] = [0, performance.now()]; !signal.aborted; ) {
+    for (let [time, movedAt, looks] = [0, performance.now(), 0]; !signal.aborted; looks++) {
         await sleep(LOOK);
+        if ('serviceWorker' in navigator && looks % LOOKS === 0) navigator.serviceWorker.controller?.postMessage(KEEP_ALIVE);
         const { buffered, currentTime, paused } = video;
         if (paused && !video.ended && video.played.length > 0) {
             // The viewer has paused. What failed meanwhile is noticed when it goes on.

@@ -51,10 +51,10 @@ try {
         console.error(players.map(({ delays }) => delays.at(-1).toFixed(1)).join(' '));
     }
     assert.ok(line.received > (await relay.metric('nsn_relay_live_fetched_bytes_total')), 'the relay has avoided the line');
-    for (const { bench, target, delays, dropped } of players) {
+    for (const { bench, target, delays, dropped, sources } of players) {
         const sorted = delays.map((delay) => Number(delay.toFixed(1))).sort((one, other) => one - other);
         const detail = { median: sorted[sorted.length >> 1], late: sorted.filter((delay) => delay > target).length, readings: sorted.length };
-        detail.dropped = await dropped?.();
+        if (sources) Object.assign(detail, { dropped: await dropped(), reopened: sources.size - 1 });
         console.log(JSON.stringify({ bench, value: sorted.at(-1), unit: 's', better: 'lower', target, detail }));
         if (detail.late > 0 || detail.dropped > MAX_DROPPED) process.exitCode = 1;
     }

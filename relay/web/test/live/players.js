@@ -1,6 +1,6 @@
 /**
  * Players that people use. Each has `delay`, which reads the clock in the picture that it shows. Browsers report the
- * share of pictures that they have `dropped`.
+ * share of pictures that they have `dropped`, and the `sources` that they have played.
  */
 /* global window */
 import { mkdtemp, readFile } from 'node:fs/promises';
@@ -22,15 +22,17 @@ function readClock(bits) {
     window.canvas.drawImage(video, 0, 0, 10 * bits, 100);
     const now = Date.now();
     const { data } = window.canvas.getImageData(0, 5, 10 * bits, 1);
-    return [now, Array.from({ length: bits }, (_, bit) => data[(10 * bit + 5) * 4 + 1])];
+    return [now, Array.from({ length: bits }, (_, bit) => data[(10 * bit + 5) * 4 + 1]), video.currentSrc];
 }
 
 /** Opens a page in a browser. */
 export async function openPage(name, url) {
     const browser = await control(name, folder);
     await browser.goto(url);
+    const sources = new Set();
     const delay = async () => {
         const clock = await browser.run(readClock, BITS);
+        if (clock) sources.add(clock[2]);
         return clock ? delayOf(clock) : Infinity;
     };
     const dropped = () =>
@@ -38,7 +40,7 @@ export async function openPage(name, url) {
             const quality = (document.querySelector('nsn-video')?.video ?? document.querySelector('video')).getVideoPlaybackQuality();
             return Number((quality.droppedVideoFrames / quality.totalVideoFrames).toFixed(3));
         });
-    return { ...browser, delay, dropped };
+    return { ...browser, delay, dropped, sources };
 }
 
 /** Opens a site with `<nsn-video>` in a browser. The page collects the element's events in `events`. */
