@@ -112,6 +112,7 @@ mod tests {
             let line = example.split(['#', '>']).next().unwrap();
             let line = line
                 .replace("CONTENT_ID", &"ab".repeat(32))
+                .replace("PEER_ID", &libp2p::PeerId::random().to_string())
                 .replace("ADDRESS", "5FHneW46xGXgs5mUiveU4sbTyGBzmstUspZC92UhjJM694ty");
             parse_line(&line).unwrap_or_else(|error| panic!("{example}: {error}"));
         }
