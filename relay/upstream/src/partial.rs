@@ -143,12 +143,10 @@ impl PartialBlob {
     /// # Errors
     /// If a different length was claimed before.
     pub fn claim_length(&self, len: u32) -> Result<(), LengthConflict> {
-        if self.claimed_len().is_none() {
-            self.restart_clock();
-        }
         let mut result = Ok(());
         self.state.send_if_modified(|state| match state {
             State::Unknown => {
+                self.restart_clock();
                 *state = State::Partial(ReceivedGroups::new(len));
                 true
             }

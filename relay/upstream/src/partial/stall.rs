@@ -1,9 +1,9 @@
 //! Whether the fetch of a blob is stalled, so that another fill may take its slot.
 
 use super::{PartialBlob, State};
-use crate::{error::FillError, sync::lock};
+use crate::error::FillError;
 use std::{
-    sync::atomic::Ordering,
+    sync::{MutexGuard, PoisonError, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -23,12 +23,17 @@ impl PartialBlob {
     }
 
     pub(super) fn restart_clock(&self) {
-        *lock(&self.since) = Instant::now();
+        *self.since() = Instant::now();
+    }
+
+    /// Locks the clock. `sync::lock` would let tests of interleavings yield while the state is locked.
+    fn since(&self) -> MutexGuard<'_, Instant> {
+        self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How long the fetch has had a source and memory, or has been looking for them.
     fn fetch_elapsed(&self) -> Duration {
-        lock(&self.since).elapsed()
+        self.since().elapsed()
     }
 
     /// Whether the fetch has taken long enough for its rate to be judged.
@@ -72,6 +77,6 @@ impl PartialBlob {
     /// Pretends that the fetch started earlier, for tests.
     #[doc(hidden)]
     pub fn age(&self, by: Duration) {
-        *lock(&self.since) -= by;
+        *self.since() -= by;
     }
 }
