@@ -129,7 +129,7 @@ test('methods answer as described', async () => {
     assert.ok(ajv.validate(JSON.parse(schema), document), ajv.errorsText());
     ajv.addSchema(document, 'document');
 
-    const groups = /^(content|node|p2p|relay|storage)_/;
+    const groups = /^(content|live|node|p2p|relay|storage)_/;
     const own = (await origin.call('rpc_methods')).methods.filter((name) => groups.test(name));
     assert.deepEqual(document.methods.map(({ name }) => name).sort(), own.sort());
 
