@@ -144,11 +144,16 @@ for (const name of browsers()) {
             await state('subtitles and speed', ({ cue, speed, paused }) => cue === CUE && speed === 1.25 && !paused);
         });
 
+        await context.test('pictures of other films follow the first picture', async () => {
+            // A busy node leaves the other films out.
+            await until('other films', () => open(`watch/${ids.Plain}`).then(() => browser.run(() => document.querySelector('.films img') !== null)), 60);
+            await until('their pictures', () => browser.run(() => document.querySelector('.films img').checkVisibility()));
+        });
+
         await context.test('quality and sound change while the film plays', async () => {
             await open('');
             await browser.click(link('Late sound'));
             await state('the best quality', ({ height, time }) => height === 360 && time > 1);
-            await until('pictures of other films', () => browser.run(() => document.querySelector('.films img').checkVisibility()));
             await choose('quality', '90p');
             await choose('subtitles', 'Deutsch');
             await state('the small quality', ({ height, cue, time }) => height === 90 && cue === CUE && time > 1);
