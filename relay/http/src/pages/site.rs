@@ -68,6 +68,8 @@ impl Site<'_> {
         } else {
             format!("{} · ", Escaped(parts.title))
         };
+        // Chromium requests the film only after the first paint, unless that waits for the script.
+        let blocking = if *class == "watch" { r#" blocking="render""# } else { "" };
         let html = format!(
             r#"<!doctype html>
 <html lang="en">
@@ -75,7 +77,7 @@ impl Site<'_> {
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width">
 <title>{title}{name}</title>
-<script type="module" src="{root}web/player.js"></script>
+<script type="module" src="{root}web/player.js"{blocking}></script>
 <link rel="icon" href="{root}web/icon.svg">
 <link rel="alternate" type="application/atom+xml" href="{root}feed.xml" title="{name}">
 {head}<style>{STYLE}</style>
