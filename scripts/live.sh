@@ -2,7 +2,7 @@
 # Tests and measures live streams with the binary in NSN_NODE: real nodes on loopback, and ffmpeg as the encoder.
 #
 #   scripts/live.sh                    Chromium, VLC and mpv play on while each part of the network fails (two minutes)
-#   scripts/live.sh --long             also Firefox
+#   scripts/live.sh --long             also Firefox, and the registration of films
 #   scripts/live.sh delay [SECONDS]    the delay in all four, at the sender's node and behind a lossy line [1800]
 #   scripts/live.sh viewers [SECONDS]  1,000 viewers at two relays, beside a validator [120]
 #
@@ -30,5 +30,6 @@ cd "$copy/relay/web"
 { npm_packages && node build.js; } >&2
 case "${1:-}" in
     delay | viewers) node "test/live/$1.js" "${@:2}" ;;
+    --long) npm run --silent test:live && node --test --test-reporter=spec test/live/register.js ;;
     *) npm run --silent test:live ;;
 esac

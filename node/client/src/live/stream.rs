@@ -61,8 +61,10 @@ pub(super) struct Streamer {
     encoder: Option<(TcpStream, Cutter)>,
     /// Milliseconds since the last key part.
     group: u32,
-    /// What the user was told about this stream.
+    /// Warnings that were printed for this stream.
     warnings: Vec<&'static str>,
+    /// The last failure to register a film. It is returned at the end, so that streams go on.
+    register_error: Option<Error>,
 }
 
 impl Streamer {
@@ -83,6 +85,7 @@ impl Streamer {
             encoder: None,
             group: 0,
             warnings,
+            register_error: None,
         }
     }
 
@@ -131,7 +134,7 @@ impl Streamer {
                 () = interrupt.received() => return Err(Error::Interrupted(kept)),
             }
         }
-        Ok(())
+        self.register_error.map_or(Ok(()), Err)
     }
 
     /// Takes up the recording of an earlier run. It becomes a film unless an encoder continues it in time.
@@ -281,6 +284,7 @@ impl Streamer {
     /// Ends the stream if there is one, and waits until the super-node has its film.
     async fn finish(&mut self) -> Result<(), Error> {
         let Some(recording) = self.recording.take() else { return Ok(()) };
+        let mut registered = Ok(());
         if let Some(head) = self.head(&recording).map(|head| Head { is_ended: true, ..head }) {
             print_remark("the stream has ended; publishing its film");
             self.sender.set_head(Some(head.clone()));
@@ -293,13 +297,18 @@ impl Streamer {
             if let Some((registrar, title)) = &self.registrar {
                 let entry = Entry { id, bytes, media_type: manifest.media_type(), title };
                 let mut bar = Bar::new("registering", self.output.json);
-                // The recording stays after a failure, so the next start tries again.
-                registrar.register(Path::new(&escape(title)), &entry, &mut bar).await?;
+                let name = escape(title);
+                registered = registrar.register(Path::new(&name), &entry, &mut bar).await.map(drop);
                 bar.finish();
             }
         }
         self.sender.set_head(None);
         lock(&self.sender.blobs).clear();
+        if let Err(error) = registered {
+            print_remark(format_args!("{error}; the next start registers this film"));
+            self.register_error = Some(error);
+            return Ok(());
+        }
         fs::remove_dir_all(&recording.folder).map_err(file_error(&recording.folder))
     }
 

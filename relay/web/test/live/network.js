@@ -82,10 +82,10 @@ export async function startSender(name, node, ...options) {
     const [port] = await freePorts(1);
     const child = start(name, process.env.NSN_NODE, ['live', '--listen', `127.0.0.1:${port}`, '--rpc', node.rpc, ...options]);
     await until('the sender', async () => (await child.log()).includes('waiting for the encoder'), 60);
-    const encode = (size = '320:180') => {
+    const encode = (size = '320:180', ...more) => {
         const input = ['-v', 'warning', '-re', '-stream_loop', '-1', '-i', SAMPLE, '-vf', `scale=${size},${CLOCK}`];
         const rate = '-b:v 900k -maxrate 900k -bufsize 900k -x264-params nal-hrd=cbr -b:a 96k';
-        return start('encoder', 'ffmpeg', [...input, ...`-c:v libx264 -g 30 -c:a aac ${rate} -f flv rtmp://127.0.0.1:${port}/live`.split(' ')]);
+        return start('encoder', 'ffmpeg', [...input, ...more, ...`-c:v libx264 -g 30 -c:a aac ${rate} -f flv rtmp://127.0.0.1:${port}/live`.split(' ')]);
     };
     return Object.assign(child, { encode });
 }
