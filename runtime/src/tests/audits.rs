@@ -46,14 +46,14 @@ fn blocks_to_reports(chain: &mut Chain) -> Duty {
     }
 }
 
-/// A report of `who` that all its subjects have failed, signed by `signer`, as the node submits it.
+/// The extrinsic in which `auditor` reports that all its subjects have failed, signed by `signer`.
 pub(super) fn report_by(
     chain: &mut Chain,
-    who: Sr25519Keyring,
+    auditor: Sr25519Keyring,
     signer: Sr25519Keyring,
 ) -> UncheckedExtrinsic {
     let counts = Counts::new(0, 3).unwrap();
-    let Duty { session, window, reporter, subjects, .. } = duty(chain, who).unwrap();
+    let Duty { session, window, reporter, subjects, .. } = duty(chain, auditor).unwrap();
     let entries: Vec<_> =
         subjects.iter().map(|subject| Entry { binding: subject.binding, counts }).collect();
     chain.run(|| {

@@ -1,13 +1,13 @@
-//! Starts nodes, queries them, runs commands, and terminates them by process id at the end of
-//! each test.
+//! Starts nodes, queries them, and terminates them by process id at the end of each test.
+
+mod commands;
+mod setup;
 
 use std::{
-    collections::BTreeSet,
-    fs,
     io::{BufRead, BufReader, Read, Write as _},
-    path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Output, Stdio},
-    sync::{Arc, Condvar, LazyLock, Mutex},
+    path::PathBuf,
+    process::{Child, ExitStatus, Output, Stdio},
+    sync::{Arc, Condvar, Mutex},
     time::{Duration, Instant},
 };
 
@@ -32,23 +32,17 @@ use serde_json::Value;
 use sp_keyring::Sr25519Keyring;
 use tempfile::TempDir;
 
+pub(crate) use self::{
+    commands::{
+        Film, files, get, make_file, outcome, publish, run, run_program, same, signed, stdout,
+    },
+    setup::{NODE, Setup, VALIDATOR, chain_spec, fast, key_file, relay_setup},
+};
 use crate::tx;
 
 /// Timeout for anything that a healthy node does within seconds. It is long because CI machines
 /// have two cores and run other tests concurrently.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
-
-/// The binary under test: `NSN_TEST_PROGRAM`, by default that of this build, two folders above the
-/// test.
-pub(crate) static NODE: LazyLock<String> = LazyLock::new(|| {
-    std::env::var("NSN_TEST_PROGRAM").unwrap_or_else(|_| {
-        let test = std::env::current_exe().unwrap();
-        test.ancestors().nth(2).unwrap().join("nsn-node").to_str().unwrap().to_owned()
-    })
-});
-
-/// Options of a validator that makes blocks without peers.
-pub(crate) const VALIDATOR: [&str; 3] = ["--alice", "--validator", "--force-authoring"];
 
 /// Log of a node.
 #[derive(Default)]
@@ -86,108 +80,6 @@ impl Log {
             }
             lines = self.more.wait_timeout(lines, left).unwrap().0;
         }
-    }
-}
-
-/// The variant of a built-in chain that has a block every second. Released programs lack it, and
-/// `NSN_TEST_PROGRAM` may name one.
-pub(crate) fn fast(chain: &str) -> String {
-    static EXISTS: LazyLock<bool> = LazyLock::new(|| {
-        let config = Command::new(&*NODE).args(["config", "--chain=dev-fast"]).output();
-        config.unwrap().status.success()
-    });
-    if *EXISTS { format!("{chain}-fast") } else { chain.to_owned() }
-}
-
-/// Base path, arguments and program of a node.
-pub(crate) struct Setup {
-    pub(crate) base: PathBuf,
-    pub(crate) args: Vec<String>,
-    pub(crate) program: String,
-    /// Command that runs the node, such as [`Disk::enter`]; empty for none.
-    pub(crate) runner: Vec<String>,
-    /// Temporary folder that contains the base path. It lasts as long as the setup or a node of it.
-    pub(crate) folder: Option<Arc<TempDir>>,
-}
-
-impl Setup {
-    /// A node of the fast dev chain, with its base path in a temporary folder of its own.
-    pub(crate) fn dev(args: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let setup = Self::of_chain(&fast("dev"), &folder.path().join("node"), args);
-        Self { folder: Some(Arc::new(folder)), ..setup }
-    }
-
-    /// The validator of the fast dev chain.
-    pub(crate) fn validator(args: &[&str]) -> Self {
-        Self::dev(&VALIDATOR).with(args)
-    }
-
-    /// A validator that is also the super-node.
-    pub(crate) fn origin() -> Self {
-        Self::validator(&["--super-node", "--rpc-methods=unsafe"])
-    }
-
-    /// A node of the fast local chain, without an overlay.
-    pub(crate) fn local(base: &Path, args: &[&str]) -> Self {
-        Self::of_chain(&fast("local"), base, &["--no-overlay"]).with(args)
-    }
-
-    /// A node of `chain`, without mDNS, on ports of its own.
-    pub(crate) fn of_chain(chain: &str, base: &Path, args: &[&str]) -> Self {
-        let overlay = free_port();
-        let (base, program) = (base.into(), NODE.clone());
-        Self { base, args: Vec::new(), program, runner: Vec::new(), folder: None }
-            .with(&["--chain", chain, "--no-mdns", "--no-telemetry", "--rpc-port=0", "--port=0"])
-            .with(&["--prometheus-port", &free_port().to_string()])
-            .with(&["--overlay-listen-addr", &format!("/ip4/127.0.0.1/udp/{overlay}/quic-v1")])
-            .with(&["--overlay-listen-addr", &format!("/ip4/127.0.0.1/tcp/{overlay}")])
-            .with(&["--shard-listen-addr", &format!("127.0.0.1:{}", free_port())])
-            .with(&["--unsafe-force-node-key-generation"])
-            .with(args)
-    }
-
-    pub(crate) fn with(mut self, args: &[&str]) -> Self {
-        self.args.extend(args.iter().map(|arg| (*arg).to_owned()));
-        self
-    }
-
-    /// Adds `option` once for each of `values`.
-    pub(crate) fn with_each(self, option: &str, values: &[String]) -> Self {
-        values.iter().fold(self, |setup, value| setup.with(&[option, value]))
-    }
-
-    /// Adds the addresses of `bootnode` in both networks.
-    pub(crate) async fn joining(mut self, bootnode: &Node) -> Self {
-        self.args.extend(bootnode.bootnode_options().await);
-        self
-    }
-
-    /// Adds a settings file beside the base path, which must be inside a temporary folder.
-    pub(crate) fn with_settings(self, text: &str) -> Self {
-        let file = self.write_settings(text);
-        self.with(&["--nsn-config", file.to_str().unwrap()])
-    }
-
-    /// Replaces the text of the settings file. Returns its path.
-    pub(crate) fn write_settings(&self, text: &str) -> PathBuf {
-        let file = self.base.with_extension("toml");
-        fs::write(&file, text).unwrap();
-        file
-    }
-
-    /// The first value of an option that has the form `--name value`.
-    pub(crate) fn value(&mut self, option: &str) -> &mut String {
-        self.args.iter_mut().skip_while(|arg| *arg != option).nth(1).unwrap()
-    }
-
-    /// The command that runs this node.
-    pub(crate) fn command(&self) -> Command {
-        let mut words = self.runner.iter().chain([&self.program]);
-        let mut command = Command::new(words.next().unwrap());
-        command.args(words).arg("--base-path").arg(&self.base).args(&self.args);
-        command.stdin(Stdio::null());
-        command
     }
 }
 
@@ -486,28 +378,6 @@ impl Drop for Node {
     }
 }
 
-/// A published file.
-pub(crate) struct Film {
-    pub(crate) file: PathBuf,
-    pub(crate) id: String,
-}
-
-impl Film {
-    /// Fetches it from an address, and compares the copy with the file. Returns the JSON output.
-    pub(crate) async fn fetch(&self, from: &str) -> Value {
-        let copy = self.file.with_extension("copy");
-        let fetched = get(&self.id, from, &copy).await.unwrap();
-        assert!(same(&self.file, &copy));
-        fs::remove_file(copy).unwrap();
-        fetched
-    }
-
-    /// Like [`fetch`](Self::fetch), from the shard service of `node`.
-    pub(crate) async fn fetch_from(&self, node: &Node) -> Value {
-        self.fetch(&node.shard_addr().await).await
-    }
-}
-
 /// Starts a node without blocking the other tasks of a test.
 pub(crate) async fn start(setup: Setup) -> Node {
     tokio::task::spawn_blocking(move || Node::start(&setup)).await.unwrap()
@@ -516,11 +386,6 @@ pub(crate) async fn start(setup: Setup) -> Node {
 /// Starts a validator that is also the super-node.
 pub(crate) fn origin() -> Node {
     Node::start(&Setup::origin())
-}
-
-/// Setup of a relay that knows only a bootnode.
-pub(crate) async fn relay_setup(bootnode: &Node, args: &[&str]) -> Setup {
-    Setup::dev(&["--relay"]).with(args).joining(bootnode).await
 }
 
 /// Starts a relay, and waits until it is connected to `bootnode`.
@@ -535,29 +400,6 @@ pub(crate) fn stop_all(nodes: impl IntoIterator<Item = Node>) {
     for node in nodes {
         assert!(node.stop().1.success());
     }
-}
-
-/// Writes the specification that `program` has for `chain` into `dir`, after `edit` has changed its
-/// `runtimeGenesis`. Returns the path.
-pub(crate) async fn chain_spec(
-    dir: &Path,
-    program: &str,
-    chain: &str,
-    edit: impl FnOnce(&mut Value),
-) -> String {
-    let exported = run_program(program, &["export-chain-spec", "--chain", chain]).await;
-    let mut spec = outcome(exported).unwrap();
-    edit(&mut spec["genesis"]["runtimeGenesis"]);
-    let file = dir.join("chain.json");
-    fs::write(&file, spec.to_string()).unwrap();
-    file.display().to_string()
-}
-
-/// Writes the key file of one of the well-known accounts into `dir`.
-pub(crate) fn key_file(dir: &Path, account: Sr25519Keyring) -> PathBuf {
-    let file = dir.join(format!("{account}.key"));
-    fs::write(&file, format!("//{}", <&str>::from(account))).unwrap();
-    file
 }
 
 /// Subscribes to a gossip topic.
@@ -594,42 +436,6 @@ pub(crate) fn signal_to(child: &Child, signal: Signal) {
     kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), signal).unwrap();
 }
 
-/// Runs `nsn-node` with `args` and waits for it.
-pub(crate) async fn run(args: &[&str]) -> Output {
-    run_program(&NODE, args).await
-}
-
-/// Runs `program` with `args` and waits for it.
-pub(crate) async fn run_program(program: &str, args: &[&str]) -> Output {
-    let mut command = Command::new(program);
-    command.args(args);
-    tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
-}
-
-/// Standard output of a command that must have succeeded.
-#[track_caller]
-pub(crate) fn stdout(out: Output) -> String {
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    String::from_utf8(out.stdout).unwrap()
-}
-
-/// The JSON output of a command, or standard error if it has failed.
-pub(crate) fn outcome(out: Output) -> Result<Value, String> {
-    if out.status.success() {
-        Ok(serde_json::from_slice(&out.stdout).unwrap())
-    } else {
-        Err(String::from_utf8(out.stderr).unwrap())
-    }
-}
-
-/// Runs a command that signs with a key file. Returns its JSON output, or its error.
-pub(crate) async fn signed(node: &Node, args: &[&str], key_file: &Path) -> Result<Value, String> {
-    let options = ["--key-file", key_file.to_str().unwrap(), "--rpc", &node.rpc_url, "--json"];
-    let out = run(&[args, &options].concat()).await;
-    assert!(matches!(out.status.code(), Some(0 | 1)), "{out:?}");
-    outcome(out)
-}
-
 /// Repeats a check until it returns a value, every half a second.
 pub(crate) async fn until<T>(limit: Duration, what: &str, check: impl AsyncFn() -> Option<T>) -> T {
     let end = Instant::now() + limit;
@@ -640,49 +446,6 @@ pub(crate) async fn until<T>(limit: Duration, what: &str, check: impl AsyncFn() 
         assert!(Instant::now() < end, "{what}: not within {limit:?}");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-}
-
-/// Publishes `file` on `node`. Returns the JSON output.
-pub(crate) async fn publish(node: &Node, file: &Path) -> Value {
-    // JSON-RPC starts before the shard service.
-    node.query_until("relay_v1_status", |_| true).await;
-    outcome(node.run(&["content", "publish", file.to_str().unwrap(), "--json"]).await).unwrap()
-}
-
-/// Fetches a content from `from` into `to`. Returns the JSON output, or standard error if it fails.
-pub(crate) async fn get(id: &str, from: &str, to: &Path) -> Result<Value, String> {
-    let to = to.to_str().unwrap();
-    outcome(run(&["content", "get", id, "--from", from, "-o", to, "--json"]).await)
-}
-
-/// Writes a file of `len` pseudo-random bytes, so that all shards differ.
-pub(crate) fn make_file(path: &Path, len: usize) {
-    let mut bytes = vec![0; len];
-    blake3::Hasher::new()
-        .update(path.as_os_str().as_encoded_bytes())
-        .finalize_xof()
-        .fill(&mut bytes);
-    fs::write(path, bytes).unwrap();
-}
-
-/// Whether two files have the same bytes.
-pub(crate) fn same(a: &Path, b: &Path) -> bool {
-    fs::read(a).unwrap() == fs::read(b).unwrap()
-}
-
-/// Paths of all files below `folder`, relative to it.
-pub(crate) fn files(folder: &Path) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_str().unwrap();
-        if path.is_dir() {
-            found.extend(files(&path).iter().map(|file| format!("{name}/{file}")));
-        } else {
-            found.insert(name.to_owned());
-        }
-    }
-    found
 }
 
 /// The whole response to a request. `headers` are further lines, each with its end.
