@@ -10,13 +10,9 @@
 #![allow(clippy::cast_possible_truncation)]
 
 use crate::AddressPolicy;
-use codec::{Decode, DecodeAll, Encode};
-use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use libp2p::{StreamProtocol, request_response};
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-};
+use codec::{Decode, Encode};
+use nsn_base::scale_codec::{Message, ScaleCodec};
+use std::net::{IpAddr, SocketAddr};
 
 /// Maximum number of reflexive addresses in a message.
 pub(super) const MAX_ADDRESSES: usize = 8;
@@ -143,79 +139,27 @@ pub enum Response {
 }
 
 /// Encodes and decodes both messages.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Codec;
+pub type Codec = ScaleCodec<Request, Response>;
 
-async fn read<M: Decode, T: AsyncRead + Unpin + Send>(io: &mut T) -> io::Result<M> {
-    let invalid = |problem: String| io::Error::new(io::ErrorKind::InvalidData, problem);
-    let mut bytes = Vec::new();
-    // The additional byte detects messages that are too long.
-    io.take(MAX_MESSAGE + 1).read_to_end(&mut bytes).await?;
-    if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > MAX_MESSAGE {
-        return Err(invalid("message too long".to_owned()));
+impl Message for Request {
+    const MAX_LEN: u64 = MAX_MESSAGE;
+
+    fn is_supported(&self) -> bool {
+        self.version == Self::VERSION
     }
-    M::decode_all(&mut bytes.as_slice()).map_err(|error| invalid(error.to_string()))
 }
 
-async fn write<T: AsyncWrite + Unpin + Send>(io: &mut T, message: Vec<u8>) -> io::Result<()> {
-    io.write_all(&message).await?;
-    io.close().await
-}
-
-impl request_response::Codec for Codec {
-    type Protocol = StreamProtocol;
-    type Request = Request;
-    type Response = Response;
-
-    async fn read_request<T>(&mut self, _: &StreamProtocol, io: &mut T) -> io::Result<Request>
-    where
-        T: AsyncRead + Unpin + Send,
-    {
-        let request: Request = read(io).await?;
-        if request.version != Request::VERSION {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "unknown request version"));
-        }
-        Ok(request)
-    }
-
-    async fn read_response<T>(&mut self, _: &StreamProtocol, io: &mut T) -> io::Result<Response>
-    where
-        T: AsyncRead + Unpin + Send,
-    {
-        read(io).await
-    }
-
-    async fn write_request<T>(
-        &mut self,
-        _: &StreamProtocol,
-        io: &mut T,
-        request: Request,
-    ) -> io::Result<()>
-    where
-        T: AsyncWrite + Unpin + Send,
-    {
-        write(io, request.encode()).await
-    }
-
-    async fn write_response<T>(
-        &mut self,
-        _: &StreamProtocol,
-        io: &mut T,
-        response: Response,
-    ) -> io::Result<()>
-    where
-        T: AsyncWrite + Unpin + Send,
-    {
-        write(io, response.encode()).await
-    }
+impl Message for Response {
+    const MAX_LEN: u64 = MAX_MESSAGE;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::tests::at;
+    use codec::DecodeAll;
     use futures::{executor::block_on, io::Cursor};
-    use libp2p::request_response::Codec as _;
+    use libp2p::{StreamProtocol, request_response::Codec as _};
     use proptest::prelude::*;
 
     const PROTOCOL: StreamProtocol = StreamProtocol::new("/test");
@@ -226,16 +170,20 @@ mod tests {
         assert_eq!(candidates.reflexive.len(), MAX_ADDRESSES);
         let mut wire = Cursor::new(Vec::new());
         let request = Request::new(candidates.clone());
-        block_on(Codec.write_request(&PROTOCOL, &mut wire, request.clone())).unwrap();
+        block_on(Codec::default().write_request(&PROTOCOL, &mut wire, request.clone())).unwrap();
         wire.set_position(0);
-        assert_eq!(block_on(Codec.read_request(&PROTOCOL, &mut wire)).unwrap(), request);
+        assert_eq!(block_on(Codec::default().read_request(&PROTOCOL, &mut wire)).unwrap(), request);
         for response in
             [Response::Accepted(candidates), Response::Refused(RendezvousRefusal::NotPermitted)]
         {
             let mut wire = Cursor::new(Vec::new());
-            block_on(Codec.write_response(&PROTOCOL, &mut wire, response.clone())).unwrap();
+            block_on(Codec::default().write_response(&PROTOCOL, &mut wire, response.clone()))
+                .unwrap();
             wire.set_position(0);
-            assert_eq!(block_on(Codec.read_response(&PROTOCOL, &mut wire)).unwrap(), response);
+            assert_eq!(
+                block_on(Codec::default().read_response(&PROTOCOL, &mut wire)).unwrap(),
+                response
+            );
         }
     }
 
@@ -264,7 +212,7 @@ mod tests {
     #[test]
     fn oversized_message_is_not_read_completely() {
         let mut wire = Cursor::new(vec![1; 1 << 16]);
-        assert!(block_on(Codec.read_request(&PROTOCOL, &mut wire)).is_err());
+        assert!(block_on(Codec::default().read_request(&PROTOCOL, &mut wire)).is_err());
         assert_eq!(wire.position(), MAX_MESSAGE + 1);
     }
 
@@ -286,10 +234,10 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
-            if let Ok(read) = block_on(Codec.read_request(&PROTOCOL, &mut Cursor::new(bytes.clone()))) {
+            if let Ok(read) = block_on(Codec::default().read_request(&PROTOCOL, &mut Cursor::new(bytes.clone()))) {
                 prop_assert!(read.candidates.sender_ips(AddressPolicy::Any).len() <= MAX_ADDRESSES + 1);
             }
-            let _ = block_on(Codec.read_response(&PROTOCOL, &mut Cursor::new(bytes)));
+            let _ = block_on(Codec::default().read_response(&PROTOCOL, &mut Cursor::new(bytes)));
         }
 
         #[test]

@@ -51,7 +51,7 @@ pub(crate) fn rendezvous_protocol(
     let settings = request_response::Config::default()
         .with_request_timeout(config.upgrade.timeout)
         .with_max_concurrent_streams(streams);
-    RendezvousProtocol::with_codec(Codec, [(protocols.turn(), ProtocolSupport::Full)], settings)
+    RendezvousProtocol::new([(protocols.turn(), ProtocolSupport::Full)], settings)
 }
 
 /// State of TURN in the node's status.

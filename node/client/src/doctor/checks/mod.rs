@@ -12,9 +12,10 @@ mod tests;
 mod traversal;
 pub(super) mod turn;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
+use nsn_base::address::ip_of;
 
 use crate::{
     doctor::{
@@ -125,13 +126,8 @@ fn port_of(addr: &str) -> Option<String> {
 
 /// The socket address of a listen address, and whether it uses UDP.
 pub(super) fn socket(addr: &Multiaddr) -> Option<(bool, SocketAddr)> {
-    let mut parts = addr.iter();
-    let ip: IpAddr = match parts.next()? {
-        Protocol::Ip4(ip) => ip.into(),
-        Protocol::Ip6(ip) => ip.into(),
-        _ => return None,
-    };
-    match parts.next()? {
+    let ip = ip_of(addr)?;
+    match addr.iter().nth(1)? {
         Protocol::Udp(port) => Some((true, SocketAddr::new(ip, port))),
         Protocol::Tcp(port) => Some((false, SocketAddr::new(ip, port))),
         _ => None,

@@ -127,13 +127,8 @@ impl libp2p::Transport for SourceBoundTcp {
 
 /// The IP and port at the start of an address.
 fn socket_addr(addr: &Multiaddr) -> Option<SocketAddr> {
-    let mut parts = addr.iter();
-    let ip: IpAddr = match parts.next()? {
-        Protocol::Ip4(ip) => ip.into(),
-        Protocol::Ip6(ip) => ip.into(),
-        _ => return None,
-    };
-    match parts.next()? {
+    let ip = nsn_base::address::ip_of(addr)?;
+    match addr.iter().nth(1)? {
         Protocol::Tcp(port) | Protocol::Udp(port) => Some(SocketAddr::new(ip, port)),
         _ => None,
     }
