@@ -1,26 +1,22 @@
 //! The built-in chain specifications. Any other chain is read from a file.
 
 mod balances;
+mod genesis;
 
 use std::{
-    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
 };
 
 use nsn_base::text_file;
-use nsn_runtime::{
-    RuntimeGenesisConfig, SLOT_DURATION_MS, SS58_PREFIX, TOKEN_DECIMALS, TOKEN_SYMBOL, WASM_BINARY,
-    genesis,
-};
-use sc_chain_spec::{ChainSpecBuilder, GetExtension, json_merge};
-use sc_network::config::MultiaddrWithPeerId;
-use sc_service::{BasePath, ChainType, Properties};
-use sc_telemetry::TelemetryEndpoints;
+use nsn_runtime::{SLOT_DURATION_MS, SS58_PREFIX, TOKEN_DECIMALS, TOKEN_SYMBOL, WASM_BINARY};
+use sc_chain_spec::{ChainSpecBuilder, json_merge};
+use sc_service::{BasePath, ChainType};
 use serde_json::{Value, json};
-use sp_core::storage::{Storage, well_known_keys};
 use sp_genesis_builder::{DEV_RUNTIME_PRESET, LOCAL_TESTNET_RUNTIME_PRESET};
-use sp_runtime::BuildStorage;
+
+pub(crate) use self::genesis::Genesis;
+pub use self::genesis::Specification;
 
 /// A chain specification of an NSN chain; its genesis state is a preset of the runtime.
 pub type ChainSpec = sc_service::GenericChainSpec;
@@ -49,7 +45,7 @@ const FAST_SLOT_MS: u64 = 1_000;
 ///
 /// # Errors
 /// When the runtime was built without its wasm (`SKIP_WASM_BUILD`).
-pub fn built_in(name: &str) -> Result<Option<Preset>, String> {
+pub fn built_in(name: &str) -> Result<Option<Specification>, String> {
     let (title, id) = match name {
         "dev" => ("NSN Development", "nsn_dev"),
         "dev-fast" => ("NSN Fast Development", "nsn_dev_fast"),
@@ -62,11 +58,12 @@ pub fn built_in(name: &str) -> Result<Option<Preset>, String> {
         false => (ChainType::Local, LOCAL_TESTNET_RUNTIME_PRESET),
     };
     let slot_ms = if name.ends_with("-fast") { FAST_SLOT_MS } else { SLOT_DURATION_MS };
-    let genesis = genesis::preset(&preset.into()).ok_or("the runtime lacks the preset")?;
+    let genesis =
+        nsn_runtime::genesis::preset(&preset.into()).ok_or("the runtime lacks the preset")?;
     let mut genesis: Value = serde_json::from_slice(&genesis).map_err(|error| error.to_string())?;
     json_merge(&mut genesis, json!({ "validators": { "slotDuration": slot_ms } }));
     let spec = builder(title, id, kind)?.with_genesis_config_patch(genesis.clone()).build();
-    Ok(Some(Preset { spec, native: WASM_BINARY.map(|wasm| (genesis, wasm)) }))
+    Ok(WASM_BINARY.map(|wasm| Specification { spec, genesis: Genesis::Native(genesis, wasm) }))
 }
 
 /// Size in bytes above which a specification is not edited any more, but the raw state of a chain.
@@ -77,20 +74,23 @@ const MAX_EDITED: u64 = 64 << 20;
 ///
 /// # Errors
 /// If the file cannot be read, or is no specification.
-pub fn from_file(path: &Path) -> Result<ChainSpec, String> {
+pub fn from_file(path: &Path) -> Result<Specification, String> {
     let named = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
     let size = fs::metadata(path).map_err(|error| named(&error))?.len();
     if size > MAX_EDITED {
-        return ChainSpec::from_json_file(path.to_owned());
+        let spec = ChainSpec::from_json_file(path.to_owned())?;
+        return Ok(Specification { spec, genesis: Genesis::Raw });
     }
     let bytes = fs::read(path).map_err(|error| named(&error))?;
     let text = text_file::decode(&bytes).map_err(|error| named(&error))?;
-    match balances::exact(&text).map_err(|error| named(&error))? {
+    let genesis = if text.contains("runtimeGenesis") { Genesis::Wasm } else { Genesis::Raw };
+    let spec = match balances::exact(&text).map_err(|error| named(&error))? {
         Some(json) => ChainSpec::from_json_bytes(json.into_bytes()),
         // The SDK reads it again when it needs the genesis, instead of keeping it in memory.
         None if text.as_bytes() == bytes => ChainSpec::from_json_file(path.to_owned()),
         None => ChainSpec::from_json_bytes(text.into_bytes()),
-    }
+    }?;
+    Ok(Specification { spec, genesis })
 }
 
 /// Starts a specification with this binary's runtime, and with what wallets need to know about it.
@@ -116,105 +116,12 @@ pub(crate) fn builder(name: &str, id: &str, kind: ChainType) -> Result<ChainSpec
         ))
 }
 
-/// A built-in chain specification. A node needs the genesis state at each start, and the native
-/// runtime of this binary builds it. [`ChainSpec`] would compile the wasm runtime twice for that,
-/// which takes seconds. The JSON is the same as that of a [`ChainSpec`].
-#[derive(Clone)]
-pub struct Preset {
-    spec: ChainSpec,
-    /// What differs from the default genesis, and the wasm runtime; `None` after
-    /// [`set_storage`](sc_service::ChainSpec::set_storage).
-    native: Option<(Value, &'static [u8])>,
-}
-
-impl BuildStorage for Preset {
-    fn assimilate_storage(&self, storage: &mut Storage) -> Result<(), String> {
-        let Some((patch, wasm)) = &self.native else {
-            return self.spec.assimilate_storage(storage);
-        };
-        let default = serde_json::to_value(RuntimeGenesisConfig::default());
-        let mut config = default.map_err(|error| error.to_string())?;
-        json_merge(&mut config, patch.clone());
-        let config: RuntimeGenesisConfig =
-            serde_json::from_value(config).map_err(|error| error.to_string())?;
-        config.assimilate_storage(storage)?;
-        storage.top.insert(well_known_keys::CODE.to_vec(), wasm.to_vec());
-        Ok(())
-    }
-}
-
-impl sc_service::ChainSpec for Preset {
-    fn name(&self) -> &str {
-        self.spec.name()
-    }
-
-    fn id(&self) -> &str {
-        self.spec.id()
-    }
-
-    fn chain_type(&self) -> ChainType {
-        sc_service::ChainSpec::chain_type(&self.spec)
-    }
-
-    fn boot_nodes(&self) -> &[MultiaddrWithPeerId] {
-        self.spec.boot_nodes()
-    }
-
-    fn telemetry_endpoints(&self) -> &Option<TelemetryEndpoints> {
-        sc_service::ChainSpec::telemetry_endpoints(&self.spec)
-    }
-
-    fn protocol_id(&self) -> Option<&str> {
-        self.spec.protocol_id()
-    }
-
-    fn fork_id(&self) -> Option<&str> {
-        self.spec.fork_id()
-    }
-
-    fn properties(&self) -> Properties {
-        self.spec.properties()
-    }
-
-    fn extensions(&self) -> &dyn GetExtension {
-        sc_service::ChainSpec::extensions(&self.spec)
-    }
-
-    fn extensions_mut(&mut self) -> &mut dyn GetExtension {
-        sc_service::ChainSpec::extensions_mut(&mut self.spec)
-    }
-
-    fn add_boot_node(&mut self, addr: MultiaddrWithPeerId) {
-        self.spec.add_boot_node(addr);
-    }
-
-    fn as_json(&self, raw: bool) -> Result<String, String> {
-        self.spec.as_json(raw)
-    }
-
-    fn as_storage_builder(&self) -> &dyn BuildStorage {
-        self
-    }
-
-    fn cloned_box(&self) -> Box<dyn sc_service::ChainSpec> {
-        Box::new(self.clone())
-    }
-
-    fn set_storage(&mut self, storage: Storage) {
-        self.spec.set_storage(storage);
-        self.native = None;
-    }
-
-    fn code_substitutes(&self) -> BTreeMap<String, Vec<u8>> {
-        sc_service::ChainSpec::code_substitutes(&self.spec)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sp_runtime::BuildStorage;
 
-    fn chains() -> [Preset; 4] {
+    fn chains() -> [Specification; 4] {
         ["dev", "dev-fast", "local", "local-fast"].map(|name| built_in(name).unwrap().unwrap())
     }
 
@@ -250,20 +157,16 @@ mod tests {
     #[test]
     fn native_and_wasm_genesis_are_equal() {
         for chain in chains() {
-            let (native, wasm) =
-                (chain.build_storage().unwrap(), chain.spec.build_storage().unwrap());
-            assert!(native.top.len() > 20, "{} entries", native.top.len());
-            assert!(native.top == wasm.top, "{} differs", sc_service::ChainSpec::id(&chain));
+            let native = chain.build_storage().unwrap();
+            let wasm = Specification { genesis: Genesis::Wasm, ..chain }.build_storage().unwrap();
+            assert!(native.top.len() > 20 && native.top == wasm.top);
             assert!(native.children_default.is_empty() && wasm.children_default.is_empty());
         }
     }
 
     #[test]
-    fn set_storage_replaces_the_preset() {
-        let mut chain = built_in("dev").unwrap().unwrap();
-        let mut state = Storage::default();
-        state.top.insert(vec![1], vec![2]);
-        sc_service::ChainSpec::set_storage(&mut chain, state.clone());
-        assert_eq!(chain.build_storage().unwrap().top, state.top);
+    fn raw_file_is_that_of_the_sdk() {
+        let chain = built_in("local").unwrap().unwrap();
+        assert!(sc_service::ChainSpec::as_json(&chain, true) == chain.spec.as_json(true));
     }
 }

@@ -13,12 +13,12 @@ use nsn_client::amount::parse_units;
 use nsn_runtime::{
     AccountId, Balance, EXISTENTIAL_DEPOSIT, SESSION_LENGTH, SLOT_DURATION_MS, WINDOW_LENGTH,
 };
-use sc_service::ChainType;
+use sc_service::{ChainSpec as _, ChainType};
 use serde_json::json;
 use sp_core::crypto::Ss58Codec as _;
 
 use super::{Error, Validator, parse_account, print_as, print_remark};
-use crate::chain_spec::{self, ChainSpec};
+use crate::chain_spec::{self, Genesis, Specification};
 
 /// `chain new`.
 #[derive(Debug, Args)]
@@ -86,7 +86,7 @@ impl New {
         Ok(print_as(self.json, json!({ "chain": id, "file": file }), &file)?)
     }
 
-    fn specification(&self, id: &str, validators: &[Validator]) -> Result<ChainSpec, String> {
+    fn specification(&self, id: &str, validators: &[Validator]) -> Result<Specification, String> {
         let founders = validators.iter().map(|validator| &validator.account).chain([&self.root]);
         let mut balances: BTreeMap<AccountId, Balance> =
             founders.map(|account| (account.clone(), self.units)).collect();
@@ -116,7 +116,9 @@ impl New {
         let boot_nodes = validators.iter().filter_map(|validator| validator.boot_node.clone());
         let kind = if self.local { ChainType::Local } else { ChainType::Live };
         let builder = chain_spec::builder(self.name.as_deref().unwrap_or(id), id, kind)?;
-        Ok(builder.with_boot_nodes(boot_nodes.collect()).with_genesis_config_patch(genesis).build())
+        let builder = builder.with_boot_nodes(boot_nodes.collect());
+        let spec = builder.with_genesis_config_patch(genesis).build();
+        Ok(Specification { spec, genesis: Genesis::Wasm })
     }
 }
 

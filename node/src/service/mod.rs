@@ -19,7 +19,7 @@ mod rpc_server;
 mod signing;
 mod spawner;
 mod tasks;
-mod wasm;
+pub(crate) mod wasm;
 
 use std::io;
 

@@ -80,12 +80,12 @@ pub fn partial(config: &Configuration) -> Result<Partial, ServiceError> {
     let backend: Arc<Backend> =
         sc_service::new_db_backend(config.db_config()).map_err(|error| explain(error.into()))?;
     // The client uses the genesis only while its database has no state. Building it from a specification
-    // that is not raw compiles the runtime, without the cache.
+    // that is not raw runs the runtime.
     let unused = Storage::default();
     let state: &dyn BuildStorage = match backend.blockchain().info().finalized_state {
         Some(_) => &unused,
         None => {
-            tracing::info!(target: "nsn::services", "building block #0; this takes some seconds unless the chain specification is raw");
+            tracing::info!(target: "nsn::services", "building block #0");
             config.chain_spec.as_storage_builder()
         }
     };

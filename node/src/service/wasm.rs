@@ -10,15 +10,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::process::geteuid;
 use sc_executor::{DEFAULT_HEAP_ALLOC_STRATEGY, HeapAllocStrategy, WasmExecutor};
 use sc_service::config::ExecutorConfiguration;
 
 /// Creates the same executor as `sc_service::new_wasm_executor`, but with a disk cache. `base_path`
 /// is the node's base path.
-pub(super) fn executor(
-    config: &ExecutorConfiguration,
-    base_path: &Path,
-) -> WasmExecutor<sp_io::SubstrateHostFunctions> {
+pub(super) fn executor(config: &ExecutorConfiguration, base_path: &Path) -> WasmExecutor {
     let strategy = config.default_heap_pages.map_or(DEFAULT_HEAP_ALLOC_STRATEGY, |pages| {
         HeapAllocStrategy::Static { extra_pages: u32::try_from(pages).unwrap_or(u32::MAX) }
     });
@@ -28,35 +26,45 @@ pub(super) fn executor(
         .with_offchain_heap_alloc_strategy(strategy)
         .with_max_runtime_instances(config.max_runtime_instances)
         .with_runtime_cache_size(config.runtime_cache_size);
-    let env_path = |name: &str| env::var_os(name).map(PathBuf::from);
-    match folder(env_path("XDG_CACHE_HOME"), env_path("HOME"), base_path) {
+    match folder_from_env(Some(base_path)) {
         Some(folder) => builder.with_cache_path(folder).build(),
         None => builder.build(),
     }
 }
 
+/// An executor for building a genesis state, which shares the user's cache with its nodes.
+pub(crate) fn cached_executor() -> WasmExecutor {
+    let builder = WasmExecutor::builder().with_allow_missing_host_functions(true);
+    folder_from_env(None).into_iter().fold(builder, |it, folder| it.with_cache_path(folder)).build()
+}
+
+fn folder_from_env(base_path: Option<&Path>) -> Option<PathBuf> {
+    let path = |name: &str| env::var_os(name).map(PathBuf::from);
+    folder(path("XDG_CACHE_HOME"), path("HOME"), base_path)
+}
+
 /// The folder for compiled code: in the user's cache folder, which all nodes of a user share, or
 /// else in `base_path`. `None` if neither can be used.
-fn folder(cache: Option<PathBuf>, home: Option<PathBuf>, base_path: &Path) -> Option<PathBuf> {
-    let base_path = std::path::absolute(base_path).ok()?;
-    fs::create_dir_all(&base_path).ok()?;
+fn folder(
+    cache: Option<PathBuf>,
+    home: Option<PathBuf>,
+    base_path: Option<&Path>,
+) -> Option<PathBuf> {
+    let base_path = base_path.and_then(|path| std::path::absolute(path).ok());
+    let base_path = base_path.filter(|path| fs::create_dir_all(path).is_ok());
     let cache = cache.filter(|path| path.is_absolute());
     let home = home.filter(|path| path.is_absolute()).map(|home| home.join(".cache"));
     let user_folder = cache.or(home).map(|cache| cache.join("nsn-node"));
-    let folders = user_folder.into_iter().chain([base_path.clone()]);
+    let folders = user_folder.into_iter().chain(base_path);
     folders.map(|folder| folder.join("wasm")).find(|folder| {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-        created.is_ok() && is_trusted_dir(folder, &base_path)
+        created.is_ok() && is_trusted_dir(folder)
     })
 }
 
-/// Whether `folder` has the same owner as `base_path`, which contains the node's keys, and only the
-/// owner can write to it.
-fn is_trusted_dir(folder: &Path, base_path: &Path) -> bool {
-    let (Ok(folder), Ok(base_path)) = (fs::metadata(folder), fs::metadata(base_path)) else {
-        return false;
-    };
-    folder.uid() == base_path.uid() && folder.mode() & 0o022 == 0
+/// Whether only the user of this process can write to `folder`.
+fn is_trusted_dir(folder: &Path) -> bool {
+    fs::metadata(folder).is_ok_and(|it| it.uid() == geteuid().as_raw() && it.mode() & 0o022 == 0)
 }
 
 #[cfg(test)]
@@ -71,7 +79,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let at = |name: &str| temp.path().join(name);
         let base = at("base");
-        let folder_for = |cache: Option<PathBuf>, home| folder(cache, home, &base).unwrap();
+        let folder_for = |cache: Option<PathBuf>, home| folder(cache, home, Some(&base)).unwrap();
         assert_eq!(folder_for(Some(at("cache")), Some(at("home"))), at("cache/nsn-node/wasm"));
         assert_eq!(folder_for(None, Some(at("home"))), at("home/.cache/nsn-node/wasm"));
         assert_eq!(folder_for(Some("relative".into()), None), at("base/wasm"));
