@@ -99,7 +99,7 @@ STEPS = [
         " scripts/natlab.sh times --must arrive --brief --kinds full_cone && scripts/natlab.sh doctor",
         "scripts/natlab scripts/natlab.sh",
     ),
-    Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh"),
+    Step("browsers", "scripts/web.sh", "relay/web relay/http/pages scripts/web.sh scripts/media", fast=True),
     Step(
         "package",
         "scripts/package/test.sh $NSN_NODE",
@@ -113,9 +113,9 @@ STEPS = [
         "node/js docs/examples docs/dapps.md scripts/clients.sh scripts/documents.py",
         fast=True,
     ),
-    Step("documents", "scripts/documents.py", "README.md docs scripts/documents.py scripts/run.sh scripts/media", fast=True),
-    Step("browsers", "scripts/web.sh", "relay/web relay/http/pages scripts/web.sh scripts/media", fast=True),
     Step("live streams", "scripts/live.sh", "relay/web scripts/live.sh scripts/media"),
+    Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh"),
+    Step("documents", "scripts/documents.py", "README.md docs scripts/documents.py scripts/run.sh scripts/media", fast=True),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
     Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
 ]
@@ -330,8 +330,8 @@ def run_tests(name, profile, programs, report, again, is_long):
         selected = f"({selected}) - test(/^({'|'.join(slowest)})$/)"
     command += ["-E", selected]
     command += ["--run-ignored=all"] if is_long else []
-    # Networks of several nodes take two threads each. One more lets a short test run beside them.
-    command += [f"--test-threads={TESTS_PER_CORE * os.cpu_count() + (profile == 'e2e')}"]
+    # Networks of several nodes take two threads each. Two more let short tests run beside them.
+    command += [f"--test-threads={TESTS_PER_CORE * os.cpu_count() + 2 * (profile == 'e2e')}"]
     status = subprocess.run(command, stdin=subprocess.DEVNULL).returncode
     report.add(name, began, status == 0, note if len(changed) < len(programs) else "")
     tests = list(read_junit(junit))
