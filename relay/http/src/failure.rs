@@ -111,6 +111,7 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
 pub(crate) fn refusal_status(refusal: Refusal) -> (StatusCode, &'static str) {
     let message = match refusal.code() {
         _ if refusal == Refusal::Denied => "this node's operator withholds it",
+        _ if refusal == Refusal::Connections => "this node is full; try again soon",
         Code::NotFound => "no node has it",
         Code::Range => "the range is not within the blob",
         Code::BadRequest | Code::TooLarge => "invalid request",

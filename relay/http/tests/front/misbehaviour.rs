@@ -225,9 +225,9 @@ async fn connection_beyond_the_limit_gets_an_answer() {
     let first = connect(&node).await;
     node.has_metric("connections", 1).await;
     let refused = node.get("/health", &[]).await;
-    assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
+    assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(refused.headers().contains_key("retry-after"));
-    assert_eq!(body(refused).await, "too many requests from this address\n");
+    assert_eq!(body(refused).await, "this node is full; try again soon\n");
     drop(first);
     node.has_metric("connections", 0).await;
     assert_eq!(node.get("/health", &[]).await.status(), StatusCode::OK);

@@ -180,10 +180,10 @@ pub fn source_label(source: ServedFrom) -> &'static str {
 
 /// The HTTP status of a refusal.
 pub fn http_status(refusal: Refusal) -> u16 {
-    if refusal == Refusal::Denied {
-        return 451;
-    }
     match refusal.code() {
+        _ if refusal == Refusal::Denied => 451,
+        // The node is full, whatever this client has done.
+        _ if refusal == Refusal::Connections => 503,
         Code::BadRequest | Code::TooLarge => 400,
         Code::NotFound => 404,
         Code::Range => 416,
