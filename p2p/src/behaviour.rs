@@ -96,8 +96,7 @@ impl Behaviour {
             )),
             gossip_control: PollOnWake(gossip(gossip::Channel::Control)?),
             gossip_bulk: PollOnWake(gossip(gossip::Channel::Bulk)?),
-            services: PollOnWake(request_response::Behaviour::with_codec(
-                Codec,
+            services: PollOnWake(request_response::Behaviour::new(
                 [(protocols.services(), ProtocolSupport::Full)],
                 request_response::Config::default()
                     .with_request_timeout(config.peers.service_timeout),
