@@ -80,6 +80,8 @@ class Step:
     builds: bool = False
     # Whether it measures speed, so that nothing runs beside it.
     alone: bool = False
+    # Whether it begins beside the Rust tests, which leave a third of the CPU time unused.
+    early: bool = False
 
 
 # The steps of each run after the Rust tests. The longest ones come first, so that all end at about the same time.
@@ -91,6 +93,7 @@ STEPS = [
         "runtime pallets Cargo.lock node/tests/released scripts/runtime.sh scripts/rehearse.py",
         program=False,
         builds=True,
+        early=True,
     ),
     Step(
         "NAT lab",
@@ -367,19 +370,24 @@ def main():
     report = Report()
     report.add("setup, checks and build", STARTED, True)
     programs = test_programs()
-    for name, profile in profiles.items():
-        some = {id: parts for id, parts in programs.items() if id.startswith("nsn-e2e") == (profile == "e2e")}
-        if name in wanted:
-            run_tests(name, profile, some, report, again, is_long)
     steps = [step for step in steps if step.name in wanted]
     # Each program gets one row of the NAT lab's matrix.
     nat = NATS[int(file_hash(NODE), 16) % len(NATS)]
     for step in steps:
         step.command = step.command.format(nat=nat, hours=args.long, ignored=f"{NEXTEST} --run-ignored=all")
-    for alone, workers in [(False, PARALLEL), (True, 1)]:
-        with ThreadPoolExecutor(workers) as pool:
-            for result in [pool.submit(run_step, step, report, again) for step in steps if step.alone == alone]:
-                result.result()
+    with ThreadPoolExecutor(1) as background:
+        early = [background.submit(run_step, step, report, again) for step in steps if step.early]
+        for name, profile in profiles.items():
+            some = {id: parts for id, parts in programs.items() if id.startswith("nsn-e2e") == (profile == "e2e")}
+            if name in wanted:
+                run_tests(name, profile, some, report, again, is_long)
+        with ThreadPoolExecutor(PARALLEL) as pool:
+            later = [pool.submit(run_step, step, report, again) for step in steps if not step.alone and not step.early]
+    for result in early + later:
+        result.result()
+    for step in steps:
+        if step.alone:
+            run_step(step, report, again)
     print(report.text(), file=sys.stderr)
     if report.failed:
         sys.exit(f"error: these steps failed: {', '.join(report.failed)}")
