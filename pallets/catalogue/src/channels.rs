@@ -37,4 +37,11 @@ impl<T: Config> Pallet<T> {
         );
         Ok(())
     }
+
+    /// Bars or allows a channel, see [`Call::bar_channel`](crate::Call::bar_channel).
+    pub(crate) fn set_barred(account: &T::AccountId, barred: bool) -> DispatchResult {
+        let channel = Channels::<T>::get(account).ok_or(Error::<T>::NoChannel)?;
+        Channels::<T>::insert(account, ChannelRecord { barred, ..channel });
+        Ok(())
+    }
 }

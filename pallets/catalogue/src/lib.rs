@@ -504,9 +504,7 @@ pub mod pallet {
             barred: bool,
         ) -> DispatchResult {
             T::AdminOrigin::ensure_origin(origin)?;
-            let channel = Channels::<T>::get(&account).ok_or(Error::<T>::NoChannel)?;
-            Channels::<T>::insert(account, ChannelRecord { barred, ..channel });
-            Ok(())
+            Self::set_barred(&account, barred)
         }
     }
 
