@@ -141,12 +141,12 @@ LONG = [
     Step("runtime for a release", "nice -n 19 scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True),
     Step("browsers", "scripts/web.sh --long", alone=True),
     Step("live streams", "NSN_RELEASED=$(scripts/released.sh) scripts/live.sh --long", alone=True),
-    Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay", alone=True),
+    Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay {delay}", alone=True),
     Step("shared uplink", "scripts/natlab.sh share", alone=True),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
     Step("upgrade of storage nodes", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{UPGRADE}'", alone=True),
-    Step("rent of storage nodes", f"{{ignored}} -E '{RENT}'", alone=True),
+    Step("rent of storage nodes", f"NSN_WINDOWS={{windows}} {{ignored}} -E '{RENT}'", alone=True),
     Step("benchmarks", "scripts/bench.sh --check", alone=True),
     Step("soak test", "NSN_LOAD=$CARGO_TARGET_DIR/debug/nsn-load scripts/soak.sh --hours {hours}", alone=True),
 ]
@@ -346,6 +346,13 @@ def run_tests(name, profile, programs, report, again, is_long):
             changed[program].pass_now()
 
 
+def lengths(hours):
+    """How long the three endurance tests of the release test run: the soak test in hours, the live delay in seconds,
+    and the rent in audit windows. Only the soak test grows beyond an hour. The minimums give enough samples."""
+    share = min(hours, 1)
+    return {"hours": hours, "delay": max(120, round(1800 * share)), "windows": max(72, round(288 * share))}
+
+
 def main():
     parser = argparse.ArgumentParser(prog="scripts/test.sh")
     parser.add_argument("--fast", action="store_true")
@@ -374,7 +381,7 @@ def main():
     # Each program gets one row of the NAT lab's matrix.
     nat = NATS[int(file_hash(NODE), 16) % len(NATS)]
     for step in steps:
-        step.command = step.command.format(nat=nat, hours=args.long, ignored=f"{NEXTEST} --run-ignored=all")
+        step.command = step.command.format(nat=nat, ignored=f"{NEXTEST} --run-ignored=all", **lengths(args.long or 0))
     with ThreadPoolExecutor(1) as background:
         early = [background.submit(run_step, step, report, again) for step in steps if step.early]
         for name, profile in profiles.items():

@@ -7,7 +7,7 @@
 #   scripts/test.sh --fast       without NATs, zombienet, package, alerts and upgrade
 #   scripts/test.sh --changed    the quick Rust tests of what has changed, in less than a minute
 #   scripts/test.sh --long [H]   the release test: everything again, also the tests marked as ignored, and a
-#                                soak test of H hours [1]
+#                                soak test of H hours [1]; less than 1 also shortens the live delay and the rent
 #   ... --only STEP              only this step, even if it has passed before; can be repeated
 #   scripts/test.sh -E 'EXPR'    the Rust tests that match a nextest expression, such as test(100_mb)
 #
