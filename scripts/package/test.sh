@@ -56,9 +56,10 @@ await() {
     done
 }
 
-# Whether the journal of the service has a line with the text $2 and at least the priority $1.
+# Whether the journal of the service has a line with the text $2 and at least the priority $1. With -q, grep
+# would close the pipe at the first match, and journalctl could fail for that.
 logged() {
-    inside journalctl -u nsn-node -o cat -p "$1" | grep -qF "$2"
+    inside journalctl -u nsn-node -o cat -p "$1" | grep -F "$2" >/dev/null
 }
 
 # Prints the lines of the block of code number $2 in the page $1.
@@ -301,7 +302,7 @@ await 40 "the restart" logged info "Watchdog timeout"
 
 step "apt remove keeps the data, and apt purge leaves nothing"
 inside apt-get remove -y nsn-node >/dev/null
-! inside sh -c 'cat /proc/[0-9]*/comm' | grep -qx nsn-node || fail "the service still runs"
+! inside sh -c 'grep -qsx nsn-node /proc/[0-9]*/comm' || fail "the service still runs"
 ! inside test -L /etc/systemd/system/multi-user.target.wants/nsn-node.service || fail "the service is still enabled"
 ls $dir/root/var/lib/nsn-node/chains $settings >/dev/null || fail "the data is gone"
 inside apt-get purge -y nsn-node >/dev/null
