@@ -176,6 +176,8 @@ pub struct Plan {
     unread: BTreeSet<u32>,
     /// Contents in [`Step::Due`].
     due: BTreeSet<(Duration, u32)>,
+    /// Whether the last task was the one that had become due last.
+    took_latest: bool,
     /// Contents in [`Step::Ready`], in the order in which they are fetched.
     ready: BTreeSet<(u8, Reverse<u32>)>,
 }
@@ -391,9 +393,12 @@ impl Plan {
         begins
     }
 
-    /// The next task that is due.
+    /// The next task that is due: the latest and the earliest one in turn. So a new content does not wait
+    /// for thousands of undelivered ones, and new ones cannot hold up a repair for ever.
     pub fn next_task(&mut self, now: Duration) -> Option<Task> {
-        let (_, content) = *self.due.first().filter(|(due, _)| *due <= now)?;
+        let mut due = self.due.range(..=(now, u32::MAX));
+        let (_, content) = *if self.took_latest { due.next() } else { due.next_back() }?;
+        self.took_latest = !self.took_latest;
         let entry = *self.contents.get(&content)?;
         self.begin(content);
         Some(match entry.need() {

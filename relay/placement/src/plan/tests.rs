@@ -26,7 +26,7 @@ fn endangered_contents_are_fetched_first() {
     assert_eq!(plan.unread(9), []);
     let tasks: Vec<_> = std::iter::from_fn(|| plan.next_task(now)).collect();
     // The fourth one is another node's.
-    assert_eq!(tasks, [1, 2, 3].map(Task::Locate));
+    assert_eq!(tasks, [3, 1, 2].map(Task::Locate));
     assert_eq!(plan.next_fetch(), None);
     [(1, 0), (2, 2), (3, 1)].into_iter().for_each(|(content, n)| plan.located(content, n, now));
     let order: Vec<_> = std::iter::from_fn(|| plan.next_fetch()).collect();
@@ -49,7 +49,8 @@ fn newest_of_many_undelivered_contents_comes_first() {
     let now = Duration::ZERO;
     plan.assign_all(0..100, (0..100).map(|content| (content, 0)), now);
     (0..100).for_each(|content| plan.register(content, ACTIVE, now));
-    while let Some(Task::Locate(content)) = plan.next_task(now) {
+    for content in [99, 0, 98, 1] {
+        assert_eq!(plan.next_task(now), Some(Task::Locate(content)));
         plan.located(content, 0, now);
     }
     assert_eq!(plan.next_fetch(), Some(99));
