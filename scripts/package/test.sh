@@ -173,7 +173,8 @@ container() {
         nsenter --net=$dir/network.container buildah --root $dir/images --runroot $dir/images.run \
             --storage-driver vfs run --isolation chroot "$name" -- "$@"
     }
-    [ "$(run id -u)" = 10001 ]
+    # Compared in the container, so that the result does not depend on output that buildah relays.
+    run sh -c 'id -u | grep -x 10001' || die "the container does not run as the user 10001"
     ! run nsn-node health || die "the probe passes without a node"
     # shellcheck disable=SC2086 # a list of words
     run $command &
