@@ -86,8 +86,8 @@ async fn players_read_no_more_than_they_play() {
     let seen = play("film", "--players 4 --ramp 0 --rate 8 --buffer 1 --duration 2").await;
     assert_eq!((&seen["failed"], &seen["stalls"]), (&0.into(), &0.into()), "{seen}");
     let [least, most] = ["min", "max"].map(|of| seen["bytes_each"][of].as_f64().unwrap());
-    // The buffer, and 1 MB for each second.
-    assert!(least >= 1_048_576.0 && most <= 3_200_000.0, "{seen}");
+    // The buffer, 1 MB for each second, a last read of up to 0.42 MB, and time for a late timer.
+    assert!(least >= 1_048_576.0 && most <= 4_000_000.0, "{seen}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
