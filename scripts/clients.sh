@@ -19,7 +19,7 @@ esac
 scripts/setup.sh --web
 nsn_env
 if [ -z "${NSN_NODE:-}" ]; then
-    step "building nsn-node (cold: about 28 minutes on 2 cores, warm: seconds)"
+    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
     cargo build --locked -p nsn-node
     export NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
 fi

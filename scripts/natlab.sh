@@ -219,7 +219,7 @@ case "$command" in
         read -ra sites <<<"$needed"
         nsn_env
         if [ -z "${NSN_NODE:-}" ]; then
-            step "building nsn-node (cold: about 28 minutes on 2 cores, warm: seconds)"
+            step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
             cargo build --locked -p nsn-node
             NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
         fi

@@ -19,7 +19,7 @@ nsn_env
 # NSN_NODE selects an existing binary instead of building one.
 node=${NSN_NODE:-}
 if [ -z "$node" ]; then
-    step "building nsn-node (cold: about 28 minutes on 2 cores, warm: seconds)"
+    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
     cargo build --locked -p nsn-node
     node="$CARGO_TARGET_DIR/debug/nsn-node"
 fi

@@ -11,7 +11,7 @@ node=${NSN_NODE:-}
 if [ -z "$node" ]; then
     scripts/setup.sh
     nsn_env
-    step "building nsn-node (cold: about 28 minutes on 2 cores, warm: seconds)"
+    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
     cargo build --locked -p nsn-node
     node="$CARGO_TARGET_DIR/debug/nsn-node"
 fi

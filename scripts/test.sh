@@ -38,7 +38,7 @@ scripts/setup.sh ${programs[@]+"${programs[@]}"}
 nsn_env
 
 [[ "${1:-}" =~ ^(--changed|-E)$ ]] || scripts/check.sh
-step "building node and tests (cold: about 28 minutes on 2 cores)"
+step "building node and tests (cold: about 30 minutes on 2 cores)"
 if [ -n "${NSN_BUILD_ALL:-}" ]; then
     cargo build --workspace --all-targets --locked
 else

@@ -33,7 +33,7 @@ done
 scripts/setup.sh --zombienet
 nsn_env
 if [ -z "${NSN_NODE:-}" ]; then
-    step "building nsn-node (cold: about 28 minutes on 2 cores, warm: seconds)"
+    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
     cargo build --locked -p nsn-node
     NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
 fi
