@@ -398,11 +398,19 @@ struct FillGuard {
     fills: Fills,
     job: Job,
     fetching: bool,
+    /// What readers get if the blob is incomplete when the guard is dropped.
+    error: FillError,
 }
 
 impl FillGuard {
     fn new(fills: Fills, job: Job) -> Self {
-        Self { fills, job, fetching: true }
+        Self { fills, job, fetching: true, error: FillError::Stopped }
+    }
+
+    /// Ends the fill after a failed fetch. It leaves the table before its readers get the error, so
+    /// that their next request starts a new fill.
+    fn fail(mut self, error: FetchError) {
+        self.error = FillError::Fetch(error);
     }
 
     /// The fetch is complete; the blob waits to be written.
@@ -477,7 +485,7 @@ impl Drop for FillGuard {
         }
         state.fetching = state.fetching.saturating_sub(self.fetching_count());
         // Under the lock, so that the slot cannot be taken from this fill again by preemption.
-        self.job.partial.fail(FillError::Stopped);
+        self.job.partial.fail(self.error);
     }
 }
 
@@ -510,8 +518,7 @@ async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, unread: usi
             if error == FetchError::NotFound {
                 lock(&active.fills.0.state).absent.insert(id, Instant::now());
             }
-            partial.fail(FillError::Fetch(error));
-            return;
+            return active.fail(error);
         }
     };
     if Manifest::has_manifest_prefix(whole.bytes(), whole.len()) {

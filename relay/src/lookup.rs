@@ -322,7 +322,7 @@ impl Lookup {
         request: LookupRequest,
         reader: BlobReader,
     ) -> Result<LookupHit, Refusal> {
-        let source = if reader.is_whole() { ServedFrom::Memory } else { ServedFrom::Upstream };
+        let source = if reader.began_whole() { ServedFrom::Memory } else { ServedFrom::Upstream };
         let length = timeout(self.fill_wait, reader.wait_for_length());
         let timed_out = FillError::Fetch(FetchError::Failed);
         let length = length.await.unwrap_or(Err(timed_out));

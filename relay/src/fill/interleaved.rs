@@ -112,7 +112,7 @@ impl World {
                 let continues = requested && self.unread == BLOBS && !partial.was_preempted();
                 assert!(!continues, "a requested blob is fetched to the end");
             }
-            Some(Err(error)) => partial.fail(FillError::Fetch(error)),
+            Some(Err(error)) => active.fail(error),
             Some(Ok(_)) => {
                 active.fetched();
                 // The blob is being written.
@@ -131,7 +131,13 @@ impl World {
             Err(FillError::Stopped) => {
                 assert!(self.fills.closed(), "a fill with readers is not abandoned")
             }
-            Err(FillError::Fetch(_) | FillError::Preempted) => {}
+            Err(FillError::Fetch(_)) => {
+                if let Some(next) = lock(&self.fills.0.state).active.get(&self.id(n)) {
+                    let has_failed = !next.is_unfinished() && next.assemble().is_none();
+                    assert!(!has_failed || next.was_preempted(), "a retry joins no failed fill");
+                }
+            }
+            Err(FillError::Preempted) => {}
         }
     }
 

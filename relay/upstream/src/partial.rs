@@ -98,7 +98,8 @@ impl PartialBlob {
     /// Creates a reader.
     pub fn new_reader(self: &Arc<Self>) -> BlobReader {
         self.readers.send_modify(|readers| readers.count += 1);
-        BlobReader(Arc::clone(self))
+        let began_whole = matches!(&*self.state.borrow(), State::Whole(_));
+        BlobReader { blob: Arc::clone(self), began_whole }
     }
 
     /// Records a request.
@@ -261,24 +262,27 @@ impl State {
 }
 
 /// A reader of a partially fetched blob. It counts as a reader until dropped.
-pub struct BlobReader(Arc<PartialBlob>);
+pub struct BlobReader {
+    blob: Arc<PartialBlob>,
+    began_whole: bool,
+}
 
 impl Clone for BlobReader {
     fn clone(&self) -> Self {
-        self.0.new_reader()
+        self.blob.new_reader()
     }
 }
 
 impl Drop for BlobReader {
     fn drop(&mut self) {
-        self.0.readers.send_modify(|readers| readers.count = readers.count.saturating_sub(1));
+        self.blob.readers.send_modify(|readers| readers.count = readers.count.saturating_sub(1));
     }
 }
 
 impl BlobReader {
-    /// Whether the blob is complete.
-    pub fn is_whole(&self) -> bool {
-        matches!(&*self.0.state.borrow(), State::Whole(_))
+    /// Whether the blob was complete when this reader was created.
+    pub fn began_whole(&self) -> bool {
+        self.began_whole
     }
 
     /// Waits for the complete blob.
@@ -295,7 +299,7 @@ impl BlobReader {
 
     /// Waits until `read` returns a value for the blob's state, or the fill has failed.
     async fn wait<T>(&self, read: impl Fn(&State) -> Option<T>) -> Result<T, FillError> {
-        let mut state = self.0.state.subscribe();
+        let mut state = self.blob.state.subscribe();
         loop {
             let result = match &*state.borrow_and_update() {
                 State::Failed { error, .. } => Some(Err(*error)),
@@ -336,7 +340,7 @@ impl BlobReader {
     /// Reserves memory for the blob. All readers share the reservation, since they read the same
     /// memory.
     pub async fn reserve(&self, memory: &MemoryBudget) -> Reservation {
-        let mut shared = self.0.reservation.lock().await;
+        let mut shared = self.blob.reservation.lock().await;
         if let Some(reservation) = shared.upgrade() {
             return reservation;
         }
@@ -347,7 +351,7 @@ impl BlobReader {
 
     /// Claimed length in bytes, or 0 before there is one.
     pub fn claimed_len(&self) -> u32 {
-        self.0.claimed_len().unwrap_or(0)
+        self.blob.claimed_len().unwrap_or(0)
     }
 
     /// Waits for the group `first`, and returns it with the available groups that follow, up to
@@ -373,7 +377,7 @@ impl BlobReader {
     /// A node of the outboard by its pre-order index; `None` if there is no such node, or it has
     /// not arrived yet.
     pub fn node(&self, at: u32) -> Option<Bytes> {
-        match &*self.0.state.borrow() {
+        match &*self.blob.state.borrow() {
             State::Partial(received) => received.node(at),
             State::Whole(whole) => whole.outboard().node(at),
             State::Unknown | State::Failed { .. } => None,

@@ -25,6 +25,7 @@ fn reader_gets_the_length_with_the_first_group() {
     assert!(partial.assemble().is_none());
     partial.insert_group(groups[1].0.clone(), &groups[1].1);
     assert_eq!(partial.assemble().unwrap().bytes(), &bytes);
+    assert_eq!((reader.began_whole(), partial.new_reader().began_whole()), (false, true));
     partial.fail(FillError::Stopped);
     assert_eq!(reader.groups(0, 3).now_or_never().unwrap().unwrap().concat(), bytes);
 }
