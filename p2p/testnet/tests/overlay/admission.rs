@@ -71,6 +71,8 @@ async fn quic_of(node: &Node) -> Multiaddr {
 async fn open_tcp(node: &Node, from: [u8; 4]) -> TcpStream {
     let to = socket_of(node).await;
     let socket = TcpSocket::new_v4().unwrap();
+    // Otherwise a node that listens on the same port of another address could not dial from it.
+    socket.set_reuseaddr(true).unwrap();
     socket.bind((Ipv4Addr::from(from), 0).into()).unwrap();
     socket.connect(to).await.unwrap()
 }

@@ -109,6 +109,8 @@ impl libp2p::Transport for SourceBoundTcp {
                 SocketAddr::V6(_) => TcpSocket::new_v6()?,
             };
             if let Some(source) = source {
+                // Nodes dial from their listen port, which may be this one on another address.
+                socket.set_reuseaddr(true)?;
                 socket.bind(SocketAddr::new(source, 0))?;
             }
             socket.set_nodelay(true)?;

@@ -51,6 +51,8 @@ impl Connection {
         let addr = lookup_host(server).await?.find(|addr| on_loopback(addr.ip()));
         let socket = TcpSocket::new_v4()?;
         socket.set_recv_buffer_size(WINDOW)?;
+        // Nodes dial from their listen port, which may be this one on another address.
+        socket.set_reuseaddr(true)?;
         socket.bind((source(number), 0).into())?;
         let stream = socket.connect(addr.ok_or("the server is not on loopback")?).await?;
         stream.set_nodelay(true)?;
