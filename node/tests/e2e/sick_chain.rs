@@ -35,7 +35,8 @@ async fn archive_stays_one_without_its_option() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_node_with_the_same_keys_is_reported() {
-    let setup = || Setup::dev(&["--no-overlay", "--alice"]);
+    // Each node holds all votes of this chain. If they finalised different forks, GRANDPA would end them.
+    let setup = || Setup::dev(&["--no-overlay", "--alice", "--no-grandpa"]);
     let first = Node::start(&setup());
     let bootnode = first.chain_addrs().await.remove(0);
     let second = Node::start(&setup().with(&["--bootnodes", &bootnode]));
