@@ -183,19 +183,23 @@ async fn keep_films(first: &Peer, storage_nodes: &[Peer]) {
 
 /// Waits until audits have raised the score of each peer.
 async fn audit(peers: &[Peer]) {
+    let unserved = |peer: &Peer| -> BTreeSet<String> {
+        let text = peer.node.metrics_text();
+        let probes = text.lines().filter(|line| line.starts_with("nsn_audit_probes_total"));
+        probes.filter(|line| !line.contains("\"served\"")).map(str::to_owned).collect()
+    };
+    // Earlier probes may have asked for a registered film before all of its copies existed.
+    let before: Vec<_> = peers.iter().map(unserved).collect();
     // Subjects are drawn at the start of a session, after that of their binding.
     peers[0].node.wait_height(SESSION + 5).await;
-    for peer in peers {
+    for (peer, before) in peers.iter().zip(before) {
         let is_higher =
             |known: &Value| known["finalized"]["peer"]["scores"]["seeder"].as_u64() > Some(500);
         for other in peers {
             other.node.call_until("p2p_v1_reputation", rpc_params![&peer.id], is_higher).await;
         }
-        let probes = peer.node.metric("nsn_audit_probes_total");
-        let served = peer.node.labelled("nsn_audit_probes_total", "outcome=\"served\"");
-        // A film that is registered and not delivered yet counts against no storage node.
-        let excused = peer.node.labelled("nsn_audit_probes_total", "outcome=\"unavailable\"");
-        assert!(served > 0.0 && served + excused == probes, "{}", peer.node.metrics_text());
+        assert!(peer.node.labelled("nsn_audit_probes_total", "outcome=\"served\"") > 0.0);
+        assert_eq!(unserved(peer), before, "{}", peer.program);
     }
 }
 
