@@ -15,7 +15,7 @@ use sp_keyring::Sr25519Keyring::Alice;
 
 use crate::{
     audits::seeder_of,
-    harness::{NODE, Node, Setup, chain_spec, fast, key_file, number, stop_all},
+    harness::{NODE, Node, Setup, chain_spec, key_file, number, stop_all},
     released::{VERSIONS, unpack},
 };
 
@@ -144,11 +144,12 @@ async fn scheduled_runtime_costs_no_slot() {
     // Compiles it into the cache, as above.
     let set_code =
         |genesis: &mut Value| genesis["code"] = format!("0x{}", hex::encode(&code)).into();
-    let spec = chain_spec(dir.path(), &NODE, &fast("dev"), set_code).await;
+    let spec = chain_spec(dir.path(), &NODE, "dev", set_code).await;
     drop(Node::start(&Setup::of_chain(&spec, &path("other"), &["--no-overlay"])));
 
-    let author = Node::start(&Setup::dev(&["--no-overlay", "--alice"]));
-    let follower = Setup::dev(&["--no-overlay"]);
+    // Slots of the usual length: loading the new runtime can take longer than a slot of the fast chain.
+    let author = Node::start(&Setup::of_chain("dev", &path("a"), &["--no-overlay", "--alice"]));
+    let follower = Setup::of_chain("dev", &path("f"), &["--no-overlay"]);
     let follower = Node::start(&follower.with_each("--bootnodes", &author.chain_addrs().await));
     author.wait_height(3).await;
 
