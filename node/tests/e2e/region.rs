@@ -49,8 +49,7 @@ async fn only_bound_relay_is_found_by_its_region() {
 
     node.bind(&secret, Bob).await;
     wait_listed(&relay, true).await;
-    let found = wait_found(&node, 1).await;
-    let found = &found[0];
+    let found = &wait_found(&node, 1).await[0];
     let peer_id = relay.peer_id().await;
     assert_eq!(found["peer_id"], peer_id);
     assert_eq!(found["account"], Bob.to_account_id().to_ss58check());
@@ -59,9 +58,8 @@ async fn only_bound_relay_is_found_by_its_region() {
     assert_eq!(found["load"], 0);
     wait_listed(&unbound, false).await;
 
-    // The default region is that of the node.
-    let default_region = relay.query("relay_v1_find").await;
-    assert_eq!(default_region[0]["peer_id"], peer_id);
+    // The default region is that of the node. An empty result of an earlier search may be cached.
+    relay.query_until("relay_v1_find", |found| found[0]["peer_id"] == peer_id).await;
     for (params, said) in [
         (rpc_params![], "--region"),
         (rpc_params!["EU"], "1 to 32"),
