@@ -5,23 +5,31 @@ use std::{fs, process::Command};
 use pallet_reputation_runtime_api::{NEUTRAL_SCORE, Scores};
 use sp_keyring::Sr25519Keyring::{self, Alice, Bob};
 
-use crate::harness::{Node, Setup};
+use crate::harness::{Node, Setup, run, stdout};
 
 /// Scores of `validator` at the newest finalised block of `node`.
 pub(crate) async fn finalised_scores(node: &Node, validator: Sr25519Keyring) -> Option<Scores> {
     node.call_runtime("ReputationApi_account_scores", validator.to_account_id()).await
 }
 
-/// Starts two nodes with the session keys of one validator, which vote for different blocks in the
-/// first GRANDPA round. `setup` gives each a base path and further options.
-pub(crate) async fn start_equivocating(setup: impl Fn(&str, &[&str]) -> Setup) -> [Node; 2] {
-    // One node authors some blocks without voting. In the first round it will vote for one of them,
-    // and the other node, which has no blocks, for genesis.
-    let ahead = Node::start(&setup("ahead", &["--force-authoring", "--no-grandpa"]));
-    ahead.wait_height(3).await;
-    ahead.stop();
-    // Without this option, a validator signs nothing before it has a peer.
-    let nodes = ["ahead", "behind"].map(|name| Node::start(&setup(name, &["--force-authoring"])));
+/// Starts two nodes with the GRANDPA key of `validator`, which vote for different blocks in the
+/// first round. `setup` gives each a base path and further options.
+pub(crate) async fn start_equivocating(
+    validator: Sr25519Keyring,
+    setup: impl Fn(&str, &[&str]) -> Setup,
+) -> [Node; 2] {
+    // Without `--force-authoring`, a validator signs nothing before it has a peer.
+    let ahead = || setup("ahead", &["--force-authoring", &format!("--{validator}").to_lowercase()]);
+    let mut behind = setup("behind", &["--force-authoring", "--validator"]);
+    // This one makes no blocks. If a node finalised the shorter of two forks, it would stay in sync mode.
+    let (chain, base) = (behind.value("--chain").clone(), behind.base.to_str().unwrap());
+    let key = ["key", "insert", "--key-type=gran", "--suri", &validator.to_seed()];
+    stdout(run(&[&key[..], &["--chain", &chain, "--base-path", base]].concat()).await);
+    // The other authors some blocks without voting, and then votes for one of them instead of genesis.
+    let author = Node::start(&ahead().with(&["--no-grandpa"]));
+    author.wait_height(3).await;
+    author.stop();
+    let nodes = [ahead(), behind].map(|setup| Node::start(&setup));
     for node in &nodes {
         node.query_until("grandpa_roundState", |state| {
             let best = &state["best"];
@@ -47,7 +55,7 @@ pub(crate) async fn first_scores(node: &Node, validator: Sr25519Keyring) -> Scor
 async fn equivocating_validator_loses_reputation() {
     let dir = tempfile::tempdir().unwrap();
     let setup = |name: &str, args: &[&str]| Setup::local(&dir.path().join(name), args);
-    let equivocating = start_equivocating(|name, args| setup(name, args).with(&["--alice"])).await;
+    let equivocating = start_equivocating(Alice, setup).await;
 
     // A third node receives the votes of both.
     let mut witness = setup("witness", &["--bob"]);

@@ -127,7 +127,7 @@ async fn finality_survives_a_long_absence() {
 async fn finality_survives_an_equivocating_validator() {
     let mut network = Network::without_nodes().await;
     let equivocating =
-        start_equivocating(|name, args| network.setup_at(name, args).with(&["--dave"])).await;
+        start_equivocating(Sr25519Keyring::Dave, |name, args| network.setup_at(name, args)).await;
     for node in &equivocating {
         network.bootnodes.extend(node.chain_addrs().await);
     }
