@@ -40,9 +40,8 @@ async fn second_node_with_the_same_keys_is_reported() {
     let first = Node::start(&setup());
     let bootnode = first.chain_addrs().await.remove(0);
     let second = Node::start(&setup().with(&["--bootnodes", &bootnode]));
-    for node in [&first, &second] {
-        node.wait_problem("session_keys_used_twice").await;
-    }
+    first.wait_problem("session_keys_used_twice").await;
+    second.wait_problem("session_keys_used_twice").await;
 }
 
 /// An account that has nothing yet.

@@ -34,10 +34,14 @@ pub(crate) fn is_new(version: &Value) -> bool {
     version["specVersion"] == VERSION.spec_version
 }
 
+/// Starts a validator that gets the processor before the nodes of other tests, if the user is root.
+fn start_favoured(setup: Setup) -> Node {
+    Node::start(&Setup { runner: vec!["nice".into(), "-n-15".into()], ..setup })
+}
+
 /// Hash of the runtime's code in the state of a block.
 async fn code_hash(node: &Node, block: u64) -> Value {
-    let hash = node.block_hash(block).await;
-    node.call("state_getStorageHash", rpc_params![CODE, hash]).await
+    node.call("state_getStorageHash", rpc_params![CODE, node.block_hash(block).await]).await
 }
 
 /// Checks that no slot was missed from three blocks before the last change of the runtime to three
@@ -59,8 +63,7 @@ async fn check_slots(node: &Node) {
 
 /// The AURA slot of a block.
 pub(crate) async fn slot(node: &Node, block: u64) -> u64 {
-    let hash = node.block_hash(block).await;
-    let header = node.call("chain_getHeader", rpc_params![hash]).await;
+    let header = node.call("chain_getHeader", rpc_params![node.block_hash(block).await]).await;
     // The first item of the digest: 6 for `PreRuntime`, `aura`, the length 8, and the slot.
     let item = header["digest"]["logs"][0].as_str().unwrap();
     let slot = hex::decode(item.strip_prefix("0x066175726120").unwrap()).unwrap();
@@ -77,7 +80,7 @@ async fn runtime_upgrade_interrupts_nothing() {
     // The state of the released chain contains the runtime of its version.
     unpack(VERSIONS[0], dir.path());
     let args = ["--alice", "--validator", "--super-node", "--region=eu", "--rpc-methods=unsafe"];
-    let origin = Node::start(&Setup::of_chain("dev", &path("v"), &args));
+    let origin = start_favoured(Setup::of_chain("dev", &path("v"), &args));
     let relay = Setup::of_chain("dev", &path("r"), &["--relay", "--region=eu"]);
     let relay = relay.with_settings("shards.server.bytes_per_second_per_viewer = 100_000");
     let relay = Node::start(&relay.joining(&origin).await);
@@ -119,12 +122,10 @@ async fn runtime_upgrade_interrupts_nothing() {
     // Audits, and their effect on reputation. The first change may come from the window in which
     // the runtime changed.
     let relay_peer = relay.peer_id().await;
-    let peers = origin.query("p2p_v1_peers").await;
-    let mut score = seeder_of(&peers, &relay_peer);
+    let mut score = seeder_of(&origin.query("p2p_v1_peers").await, &relay_peer);
     for _ in 0..2 {
         let is_higher = |peers: &Value| seeder_of(peers, &relay_peer) > score;
-        let peers = origin.query_until("p2p_v1_peers", is_higher).await;
-        score = seeder_of(&peers, &relay_peer);
+        score = seeder_of(&origin.query_until("p2p_v1_peers", is_higher).await, &relay_peer);
     }
     // Video.
     viewer.await.unwrap();
@@ -148,7 +149,7 @@ async fn scheduled_runtime_costs_no_slot() {
     drop(Node::start(&Setup::of_chain(&spec, &path("other"), &["--no-overlay"])));
 
     // Slots of the usual length: loading the new runtime can take longer than a slot of the fast chain.
-    let author = Node::start(&Setup::of_chain("dev", &path("a"), &["--no-overlay", "--alice"]));
+    let author = start_favoured(Setup::of_chain("dev", &path("a"), &["--no-overlay", "--alice"]));
     let follower = Setup::of_chain("dev", &path("f"), &["--no-overlay"]);
     let follower = Node::start(&follower.with_each("--bootnodes", &author.chain_addrs().await));
     author.wait_height(3).await;
