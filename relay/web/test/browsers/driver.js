@@ -150,8 +150,8 @@ async function sha256(bytes) {
 
 const step = new URLSearchParams(location.search).get('test');
 const result = await steps[step]().catch((error) => ({ failed: String(error) }));
-const { currentTime, error, currentSrc } = player ?? {};
-const state = { currentTime, error: error?.message, currentSrc };
+const { currentTime, error, currentSrc, paused, seeking, readyState, buffered } = player?.video ?? player ?? {};
+const state = { currentTime, error: error?.message, currentSrc, paused, seeking, readyState, ahead: buffered && ahead({ buffered, currentTime }) };
 const report = { ...result, verified: player?.verified, events, player: state };
 const next = await (await fetch('/result', { method: 'POST', body: JSON.stringify(report) })).text();
 if (next) location.href = next;
