@@ -136,7 +136,7 @@ async fn runtime_upgrade_interrupts_nothing() {
 
 /// Later upgrades of this runtime: its `system_version` is 3, so new code waits for the next block.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes over two minutes; scripts/test.sh --long runs it"]
+#[ignore = "compiles a second runtime; scripts/test.sh --long runs it"]
 async fn scheduled_runtime_costs_no_slot() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
