@@ -10,7 +10,7 @@
 #   --quick         run smaller benchmarks, under two minutes per group
 #   --compare FILE  compare the results with the output of an earlier run, on standard error
 #   --check         measure the ratios in docs/benchmarks.md that have a tolerance, with the development build
-#                   that the tests use, and fail if one is worse by more than that (six minutes)
+#                   that the tests use, and fail if one is worse by more than that (eight minutes)
 #
 # overlay.slots_missed, web.slots_missed and half of keep run a complete node: the binary in NSN_NODE, or
 # one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
@@ -188,17 +188,22 @@ take_results() {
     done
 }
 
+# Builds nsn-node, unless NSN_NODE names one.
+build_node() {
+    [ -z "${NSN_NODE:-}" ] || return 0
+    local folder=release options=(--release -p nsn-node)
+    [ -z "$check" ] || folder=debug options=(--workspace --all-targets)
+    step "building nsn-node with ${options[*]} (cold: about 25 minutes on 2 cores, warm: seconds)"
+    cargo build "${options[@]}" --locked || die "the node could not be built"
+    export NSN_NODE="$CARGO_TARGET_DIR/$folder/nsn-node"
+}
+
 # Runs the benchmarks in the NAT lab: the matrix with and without STUN, or the requested cells, and
 # the times.
 run_nat() {
     local series name cells some few
     wanted nat.matrix,nat.nostun,nat.cold_start_s,nat.rebind_s || return 0
-    if [ -z "${NSN_NODE:-}" ]; then
-        step "building nsn-node in release (cold: about 25 minutes on 2 cores, warm: seconds)"
-        cargo build --release --locked -p nsn-node || die "the node could not be built"
-        NSN_NODE="$CARGO_TARGET_DIR/release/nsn-node"
-    fi
-    export NSN_NODE
+    build_node
     for series in matrix nostun; do
         wanted "nat.$series" || continue
         cells=()
@@ -229,10 +234,7 @@ run_nat() {
 # Runs the benchmark $1 of live streams, which is the scenario $2 of scripts/live.sh.
 run_live() {
     wanted "$1" || return 0
-    if [ -z "${NSN_NODE:-}" ]; then
-        cargo build --release --locked -p nsn-node || die "the node could not be built"
-        export NSN_NODE="$CARGO_TARGET_DIR/release/nsn-node"
-    fi
+    build_node
     scripts/live.sh "$2" ${quick[@]+45} | take_results || failed+=("$1")
 }
 
@@ -250,10 +252,18 @@ run_verifier() {
     NSN_BROWSERS=installed node relay/web/test/browsers/speed.js | take_results || failed+=(web.verifier_mb_s)
 }
 
+# Measures the first picture of the watch page.
+run_watch_page() {
+    wanted web.watch_page || return 0
+    build_node
+    node relay/web/test/pages/speed.js | take_results || failed+=(web.watch_page)
+}
+
 for each in $groups; do
-    [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s || build_player
+    [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s,web.watch_page || build_player
     run_group "$each"
     [ "$each" != web ] || run_verifier
+    [ "$each" != web ] || run_watch_page
     [ "$each" != web ] || run_live web.live_delay delay
     [ "$each" != relay ] || run_live relay.live_viewers viewers
     [ "$each" != nat ] || run_nat

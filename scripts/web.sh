@@ -25,4 +25,3 @@ npm test --silent
 npm run --silent build
 NSN_BROWSERS=$browsers npm run --silent test:browsers
 [[ -z ${NSN_NODE:-} ]] || NSN_BROWSERS=$browsers npm run --silent test:pages
-[[ -z ${NSN_NODE:-} || $browsers = chromium ]] || node test/pages/speed.js

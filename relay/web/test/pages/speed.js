@@ -1,7 +1,6 @@
 /**
- * Time from opening a page until Chromium has the first picture: the watch page of the node in `NSN_NODE`, beside
- * nginx with a plain `<video>` and the same file. Fails if their ratio is worse than the recorded one by more than
- * its tolerance.
+ * Benchmark `web.watch_page`: time from opening a page until Chromium has the first picture. The watch page of the
+ * node in `NSN_NODE` is compared with nginx and a plain `<video>` of the same file. Prints a line of JSON.
  */
 /* global addEventListener, window */
 import { spawn } from 'node:child_process';
@@ -13,10 +12,6 @@ import { freePorts, startNode } from '../browsers/node.js';
 import { control, until } from './remote.js';
 
 const LOADS = 40;
-
-/** The recorded ratio. The page's extra time is work of the browser, so it grows with nginx's on a slower machine. */
-const RATIO = 1.26;
-const TOLERANCE = 0.15;
 
 const folder = await mkdtemp(join(tmpdir(), 'nsn-pages.'));
 const [port] = await freePorts(1);
@@ -54,15 +49,11 @@ try {
         for (const [at, url] of Object.values(pages).entries()) times[at].push(await load(url));
     }
     const medians = times.map((all) => Math.round(all.toSorted((one, other) => one - other)[LOADS / 2]));
-    Object.keys(pages).forEach((name, at) => console.log(`first picture, ${name}: ${medians[at]} ms`));
     const [plain, ...ours] = medians;
-    const slowest = Math.max(...ours);
-    const [target, limit] = [Math.max(plain * 1.1, plain + 50), plain * RATIO * (1 + TOLERANCE)].map(Math.round);
-    console.log(`ratio ${(slowest / plain).toFixed(2)}; target of ${target} ms ${slowest > target ? 'missed' : 'met'}; limit ${limit} ms`);
-    if (slowest > limit) {
-        console.error('error: the first picture of the watch page is later than its limit');
-        process.exitCode = 1;
-    }
+    const ratio = (ms) => Number((ms / plain).toFixed(2));
+    const result = { bench: 'web.watch_page', value: ratio(Math.max(...ours)), unit: 'x nginx', better: 'lower' };
+    const detail = Object.fromEntries(Object.keys(pages).map((name, at) => [`${name}, ms`, medians[at]]));
+    console.log(JSON.stringify({ ...result, target: ratio(Math.max(plain * 1.1, plain + 50)), detail }));
 } finally {
     await browser.close();
     node.kill();
