@@ -3,7 +3,7 @@
 
 use crate::{
     bare::{Bare, until_closed},
-    nodes::{QUIC, TCP, start_at, start_on, stop_all},
+    nodes::{QUIC, TCP, poll_until, start_at, start_on, stop_all},
 };
 use libp2p::multiaddr::Protocol;
 use nsn_p2p::{
@@ -24,9 +24,11 @@ use tokio::{
 
 type Chain = Arc<StaticReputation>;
 
+/// A node without an AutoNAT server, whose connections would take slots.
 fn start(n: u8, listen: &str, chain: &Chain, tweak: impl FnOnce(&mut Config)) -> Node {
     start_on(chain, n, vec![], |config| {
         config.listen = vec![listen.parse().unwrap()];
+        config.nat.server.enabled = false;
         tweak(config);
     })
 }
@@ -145,9 +147,7 @@ async fn stalled_handshakes_use_half_of_the_slots() {
     assert_eq!(node.metric(refused("pending")), 1.0);
     drop(_connections);
     // Their slots are free again.
-    while node.metric(PENDING) > 0.0 {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || node.metric(PENDING) == 0.0).await;
     let _connections = open_tcp(&node, [127, 0, 0, 2]).await;
     wait_until_closed(open_tcp(&node, [127, 0, 0, 2]).await).await;
     assert_eq!(node.metric(refused("pending")), 2.0, "one source may use one of them");
@@ -167,9 +167,7 @@ async fn slots_are_reserved_for_outbound_connections() {
     // The node dials back to check its reachability, and closes that connection.
     let table = |c: &Changes| c.connected == 1 && c.routing_table == 1;
     node.wait_for("its inbound peer", table).await.unwrap();
-    while node.overlay.peers.status().await.unwrap().connections > 1 {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || node.overlay.peers.status().await.unwrap().connections == 1).await;
     assert!(peers[1].overlay.peers.connect(addr.clone()).await.is_err());
     assert_eq!(node.metric(refused("outbound_reserve")), 1.0);
     let outbound = peers[1].address().await.unwrap();
@@ -178,7 +176,8 @@ async fn slots_are_reserved_for_outbound_connections() {
     assert_eq!((status.inbound, status.inbound_limit, status.outbound), (1, 1, 1));
 
     assert!(peers[2].overlay.peers.connect(addr).await.is_err());
-    assert_eq!(node.metric(refused("total")), 1.0);
+    // The outbound peer dials back too, sooner or later, and is refused for the same reason.
+    assert!(node.metric(refused("total")) >= 1.0);
     let third_addr = peers[2].address().await.unwrap();
     let full = node.overlay.peers.connect(third_addr).await.unwrap_err();
     assert!(
