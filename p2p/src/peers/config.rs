@@ -50,8 +50,8 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub service_max_age: Duration,
-    /// Like `service_max_age`, for records without a shard address: the peer may not know its
-    /// external address yet, and is reached over the overlay until then. Values above
+    /// Like `service_max_age`, for records without a shard address, or of a peer that has moved or was
+    /// unreachable within `service_max_age`: it may not know its external address yet. Values above
     /// `service_max_age` have no effect. Default: 10 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]

@@ -34,6 +34,8 @@ struct CachedRecord {
     record: ServiceRecord,
     /// Time until which the record is used without a new request.
     usable_until: Instant,
+    /// When the peer last moved or was unreachable.
+    moved_at: Option<Instant>,
 }
 
 pub(crate) struct RecordLookups<W> {
@@ -111,18 +113,21 @@ impl<W> RecordLookups<W> {
     /// Caches a verified record and returns the callers that wait for it.
     ///
     /// A record without shard addresses is used for a shorter time, because its peer may not know
-    /// its external address yet.
+    /// its external address yet. So is that of a peer that has moved lately: it withdraws its old
+    /// shard address some seconds after those of the overlay, and tells no peer about it.
     pub(crate) fn on_record(
         &mut self,
         peer: &PeerId,
         record: ServiceRecord,
         now: Instant,
     ) -> Vec<W> {
-        let age = match record.shard_addrs.is_empty() {
+        let moved_at = self.cache.peek(&record.key).and_then(|cached| cached.moved_at);
+        let is_moving = moved_at.is_some_and(|at| now < at + self.config.service_max_age);
+        let age = match is_moving || record.shard_addrs.is_empty() {
             true => self.config.service_max_age_without_address.min(self.config.service_max_age),
             false => self.config.service_max_age,
         };
-        self.cache.push(record.key, CachedRecord { record, usable_until: now + age });
+        self.cache.push(record.key, CachedRecord { record, usable_until: now + age, moved_at });
         self.failed(peer)
     }
 
@@ -130,6 +135,7 @@ impl<W> RecordLookups<W> {
     pub(crate) fn mark_stale(&mut self, key: &OverlayKey, now: Instant) {
         if let Some(cached) = self.cache.peek_mut(key) {
             cached.usable_until = cached.usable_until.min(now);
+            cached.moved_at = Some(now);
         }
     }
 
@@ -232,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn old_and_addressless_records_are_fetched_again() {
+    fn old_addressless_and_moving_records_are_fetched_again() {
         let now = Instant::now();
         let mut lookups = lookups();
         let age = Config::default().service_max_age;
@@ -253,6 +259,13 @@ mod tests {
         assert_eq!(lookups.look_up(peer(1), &key(1), 5, then, NOW), known);
         assert_eq!(lookups.look_up(peer(1), &key(1), 4, then + short, NOW), Start);
         assert_eq!(lookups.seen(&key(1)), Some(7), "older records are rejected from now on");
+
+        lookups.on_record(&peer(2), record(2), now);
+        lookups.mark_stale(&key(2), now);
+        for (at, is_used) in [(now, false), (now + short, false), (now + age, true)] {
+            lookups.on_record(&peer(2), record(2), at);
+            assert_eq!(lookups.look_up(peer(2), &key(2), 6, at + short, NOW) != Start, is_used);
+        }
     }
 
     #[test]
