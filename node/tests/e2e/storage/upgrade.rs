@@ -62,12 +62,15 @@ async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
     let paid = (validator.height().await / u64::from(WEEK) + 2) * u64::from(WEEK);
     validator.wait_height(paid - 25).await;
     let holder = if nodes[3].stored(&first).await == u8::MAX { 3 } else { 2 };
+    // Another holder retires, or the new node could take the film from the dropped one: a released node
+    // fetches no other film during its pause, and would deliver no window.
+    let retiring = if nodes[1].stored(&first).await == u8::MAX { 1 } else { 2 };
     let StorageNode { node, operator, peer_id } = nodes.remove(holder);
     assert!(node.stop().1.success());
     network.wait_pause(&peer_id, true).await;
     nodes.push(network.add_storage_node(OPERATORS[4], &[]).await);
     wait_copies(&nodes, &first).await;
-    let retired = nodes.remove(1);
+    let retired = nodes.remove(retiring);
     command(&["storage", "retire", "--peer", &retired.peer_id], "--key-file", retired.operator)
         .await
         .unwrap();
