@@ -300,9 +300,7 @@ async fn invalid_bans_are_rejected_and_expired_ones_removed() {
     let ip: BanTarget = "9.9.9.9".parse().unwrap();
     assert_eq!(ban(ip, Some(Duration::ZERO)).await, Err(BanError::Duration));
     ban(ip, Some(Duration::from_millis(1))).await.unwrap();
-    while !node.overlay.peers.bans().await.unwrap().is_empty() {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || node.overlay.peers.bans().await.unwrap().is_empty()).await;
     ban("9.9.9.8".parse().unwrap(), None).await.unwrap();
     assert_eq!(ban(ip, None).await, Err(BanError::Full));
     node.stop().await.unwrap().unwrap();

@@ -1,7 +1,7 @@
 //! Hostile messages are refused with their reason, and never cause a panic.
 
 use crate::{
-    nodes::{identity, start},
+    nodes::{identity, poll_until, start},
     raw::Raw,
     refusals::refused,
 };
@@ -26,9 +26,7 @@ async fn node_and_stranger(record: Vec<u8>) -> (Node, Raw) {
         let topics = node.overlay.peers.status().await.unwrap().topics;
         topics.iter().filter(|t| t.subscribers == 1).count() == 2
     };
-    while !subscribed().await {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || subscribed().await).await;
     (node, stranger)
 }
 
@@ -83,9 +81,7 @@ async fn flood_of_garbage_leads_to_graylisting() {
     }
     node.wait_for_metric(refused("tasks", "malformed"), 3.0).await.unwrap();
     let score = || async { node.overlay.peers.connected_peers().await.unwrap()[0].gossip_score };
-    while score().await > -80.0 {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || score().await <= -80.0).await;
     let received = "nsn_p2p_gossipsub_messages_received_total{topic=\"tasks\"}";
     let bytes = "nsn_p2p_bytes_received_total";
     let (messages_before, bytes_before) = (node.metric(received), node.metric(bytes));

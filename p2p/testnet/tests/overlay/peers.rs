@@ -1,6 +1,6 @@
 //! Connections and service records between honest nodes.
 
-use crate::nodes::{identity, start_on, stop_all};
+use crate::nodes::{identity, poll_until, start_on, stop_all};
 use nsn_p2p::{
     Closed, Standing,
     gossip::{PublishError, Topic},
@@ -151,14 +151,10 @@ async fn reputation_affects_gossip_score_and_connections() {
     let poor = Standing { total: 250, director: 250, validator: 250, seeder: 250 };
     net.reputation.set(subject.identity.key(), Some(poor));
     // The change and the query use different channels.
-    while view().await.unwrap().gossip_score > -10.0 {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || view().await.unwrap().gossip_score <= -10.0).await;
     assert_eq!(view().await.unwrap().reputation, Some(poor));
     net.reputation.set(subject.identity.key(), Some(Standing::NEUTRAL));
-    while view().await.unwrap().gossip_score < 0.0 {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || view().await.unwrap().gossip_score >= 0.0).await;
 
     let addr = subject.address().await.unwrap();
     let bad = Standing { seeder: 100, ..Standing::NEUTRAL };

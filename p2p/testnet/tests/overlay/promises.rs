@@ -1,6 +1,9 @@
 //! Peers that offer messages that they do not have.
 
-use crate::{nodes::start, raw::Raw};
+use crate::{
+    nodes::{poll_until, start},
+    raw::Raw,
+};
 use nsn_testnet::{
     stock::keypair,
     wire::{field, framed, nest},
@@ -30,20 +33,14 @@ async fn broken_promises_count_after_a_reconnect() {
         sleep(2 * heartbeat).await;
     }
     let thresholds = status().await.thresholds;
-    while status().await.score >= thresholds.graylist {
-        sleep(heartbeat / 10).await;
-    }
+    poll_until(10, async || status().await.score < thresholds.graylist).await;
     assert_eq!(status().await.guilt, 0.0, "only gossipsub has counted the faults");
 
     drop(liar);
-    while status().await.connected {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || !status().await.connected).await;
     let liar = Raw::start(&keypair).await;
     assert_eq!(node.overlay.peers.connect(liar.addr.clone()).await, Ok(peer));
-    while status().await.score >= thresholds.graylist {
-        sleep(heartbeat / 10).await;
-    }
+    poll_until(10, async || status().await.score < thresholds.graylist).await;
     assert!(status().await.guilt > 2.0);
     node.stop().await.unwrap().unwrap();
 }

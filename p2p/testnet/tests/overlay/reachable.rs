@@ -107,9 +107,7 @@ async fn inbound_peer_is_dialled_once_and_added() {
     assert_eq!(node.metric(checks("newcomer", "reached")), 1.0);
     assert_eq!(other.metric(checks("newcomer", "reached")), 0.0, "its own dial was enough");
     // The dial was only a check: one of the two connections is closed.
-    while node.overlay.peers.status().await.unwrap().connections != 1 {
-        tokio::task::yield_now().await;
-    }
+    poll_until(1, async || node.overlay.peers.status().await.unwrap().connections == 1).await;
     node.stop().await.unwrap().unwrap();
     other.stop().await.unwrap().unwrap();
 }
