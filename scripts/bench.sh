@@ -10,7 +10,7 @@
 #   --quick         run smaller benchmarks, under two minutes per group
 #   --compare FILE  compare the results with the output of an earlier run, on standard error
 #   --check         measure the ratios in docs/benchmarks.md that have a tolerance, with the development build
-#                   that the tests use, and fail if one is worse by more than that (eight minutes)
+#                   that the tests use, and fail if one is worse by more than that (six minutes)
 #
 # overlay.slots_missed, web.slots_missed and half of keep run a complete node: the binary in NSN_NODE, or
 # one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
