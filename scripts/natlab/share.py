@@ -28,7 +28,9 @@ MAX_BUFFER = 8
 # Seconds between the start of one side and that of the other, and for which both run.
 HEAD_START = 8
 DURATION = 30
-# Limits: the median round-trip time through the line in ms, and the least use of the line in percent.
+# Limits: the seconds until a viewer plays, the median round-trip time through the line in ms, and the least
+# use of the line in percent.
+MAX_START = 4
 MAX_RTT = 40
 MIN_USE = 75
 HTTP_PORT = 9080
@@ -143,14 +145,15 @@ def measure(name, lab, home, dc, content):
     last_block = best_block(dc)
     missed = slot_of(dc, last_block) - slot_of(dc, first_block) - (last_block - first_block)
     stalled, rtt = max(clients.stalls.values()), statistics.median(clients.rtts)
+    slowest = max(clients.first.values(), default=0)
     text = (
-        f"longest stall {stalled:.1f} s, slowest start {max(clients.first.values(), default=0):.1f} s, "
+        f"longest stall {stalled:.1f} s, slowest start {slowest:.1f} s, "
         f"line used to {use:.0f} %, delay {rtt:.0f} ms, {missed} slots missed beside {last_block - first_block} blocks"
     )
     if clients.downloads:
         text += f", {running} downloads running"
-    is_good = stalled == 0 and rtt <= MAX_RTT and use >= MIN_USE and missed == 0 and last_block > first_block
-    return text, is_good
+    is_shared = stalled == 0 and slowest <= MAX_START and rtt <= MAX_RTT and use >= MIN_USE
+    return text, is_shared and missed == 0 and last_block > first_block
 
 
 def parse(arguments):

@@ -22,10 +22,13 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 const HIGH_DELAY: Duration = Duration::from_millis(25);
 const LOW_DELAY: Duration = Duration::from_millis(12);
 
-/// Consecutive readings with a high delay that cause a cut.
+/// Delay that is more than the 40 ms for which a viewer with a full buffer delays its acknowledgements.
+const SEVERE_DELAY: Duration = Duration::from_millis(50);
+
+/// Consecutive readings with a high delay that cause a cut. One is enough while a doubted rate rises.
 const HIGH_READINGS: usize = 3;
 
-/// Consecutive readings of a cut in which no backlog leaves, after which the delay is not this node's.
+/// Consecutive readings of a cut without an effect, after which the delay is not this node's.
 const FOREIGN_READINGS: u32 = 5;
 
 /// Readings without a high delay after which the rate is dropped: five minutes.
@@ -69,8 +72,12 @@ struct Estimate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Cut {
     estimate: Estimate,
-    /// Consecutive readings in which no backlog has left.
+    /// Consecutive readings in which no backlog has left and the delay has not fallen.
     quiet: u32,
+    /// Lowest delay since it began.
+    lowest: Duration,
+    /// Readings of which the capacity is the mean.
+    readings: u64,
 }
 
 /// Decides the rate at which viewers on the internet are served.
@@ -125,15 +132,16 @@ impl Governor {
         }
         if delay > HIGH_DELAY {
             self.high.push_back(acknowledged);
-            if self.high.len() >= HIGH_READINGS {
-                self.begin_cut(delays.into_keys().collect());
+            let is_doubted = self.estimate.as_ref().is_some_and(|it| it.is_doubted);
+            if self.high.len() >= HIGH_READINGS || is_doubted {
+                self.begin_cut(delays.into_keys().collect(), delay);
             }
             return;
         }
         self.high.clear();
         if let Some(Estimate { rate, capacity, is_doubted, .. }) = &mut self.estimate
             && delay < LOW_DELAY
-            && granted >= per_mille(*rate, 850)
+            && (if *is_doubted { acknowledged } else { granted }) >= per_mille(*rate, 850)
         {
             // Slowly near the known capacity, quickly once the uplink has become faster.
             let growth = if *rate < per_mille(*capacity, 1030) { 1003 } else { 1025 };
@@ -142,8 +150,9 @@ impl Governor {
         self.estimate.take_if(|it| it.is_doubted && it.rate / 3 > it.capacity);
     }
 
-    fn begin_cut(&mut self, networks: BTreeSet<IpGroup>) {
-        let capacity = self.high.drain(..).sum::<u64>() / u64::try_from(HIGH_READINGS).unwrap_or(1);
+    fn begin_cut(&mut self, networks: BTreeSet<IpGroup>, delay: Duration) {
+        let readings = u64::try_from(self.high.len()).unwrap_or(1);
+        let capacity = self.high.drain(..).sum::<u64>() / readings;
         let was_certain = self.capacity().is_some_and(|known| capacity >= per_mille(known, 850));
         let witnesses = (networks.len() < CERTAIN_NETWORKS && !was_certain).then_some(networks);
         // The uplink has carried much more before, so these few viewers have slow lines.
@@ -153,23 +162,31 @@ impl Governor {
         // A rate that was nearly right leaves a short queue. Otherwise send buffers are full too.
         let is_near = self.rate().is_some_and(|rate| capacity >= per_mille(rate, 850));
         let rate = per_mille(capacity, if is_near { 800 } else { 500 }).max(MIN_RATE);
-        self.cut = Some(Cut {
-            estimate: Estimate { rate, capacity, witnesses, is_doubted: false },
-            quiet: 0,
-        });
+        let estimate = Estimate { rate, capacity, witnesses, is_doubted: false };
+        self.cut = Some(Cut { estimate, quiet: 0, lowest: delay, readings });
         self.calm = 0;
     }
 
-    fn continue_cut(&mut self, Cut { estimate, quiet }: Cut, delay: Duration, acknowledged: u64) {
+    fn continue_cut(&mut self, cut: Cut, delay: Duration, acknowledged: u64) {
+        let Cut { mut estimate, quiet, lowest, mut readings } = cut;
+        // Smoothed round-trip times follow an empty queue only after some readings.
+        let is_falling = delay < lowest * 4 / 5;
+        if delay > SEVERE_DELAY && !is_falling && acknowledged > per_mille(estimate.rate, 1050) {
+            // Send buffers keep the uplink full, so the reading corrects the capacity: QUIC counts lost
+            // bytes as acknowledged until it notices the loss. New viewers would starve during a mild cut.
+            estimate.capacity = (estimate.capacity * readings + acknowledged) / (readings + 1);
+            readings += 1;
+            estimate.rate = (estimate.capacity / 2).max(MIN_RATE);
+        }
         let has_backlog = acknowledged > per_mille(estimate.rate, 1150);
-        let quiet = if has_backlog { 0 } else { quiet + 1 };
+        let quiet = if has_backlog || is_falling { 0 } else { quiet + 1 };
         if delay < LOW_DELAY {
             let rate = per_mille(estimate.capacity, 930).max(MIN_RATE);
             self.estimate = Some(Estimate { rate, ..estimate });
         } else if quiet >= FOREIGN_READINGS {
             self.foreign_delay += delay;
         } else {
-            self.cut = Some(Cut { estimate, quiet });
+            self.cut = Some(Cut { estimate, quiet, lowest: lowest.min(delay), readings });
         }
     }
 }
@@ -207,6 +224,11 @@ mod tests {
 
     const MBIT: u64 = 125_000;
 
+    fn sample(network: u8, acknowledged: u64, delay_ms: u64) -> Sample {
+        let (ip, min_rtt) = ([11, network, 0, 1].into(), Duration::from_millis(20));
+        Sample { ip, acknowledged, rtt: min_rtt + Duration::from_millis(delay_ms), min_rtt }
+    }
+
     /// A line with a buffer, and viewers that take all that they get.
     struct Line {
         governor: Governor,
@@ -214,13 +236,12 @@ mod tests {
         /// Bytes in the router's buffer, which holds those of 400 ms.
         queue: u64,
         networks: u8,
-        foreign_delay: Duration,
+        foreign_ms: u64,
     }
 
     impl Line {
         fn new(capacity: u64, networks: u8) -> Self {
-            let governor = Governor::default();
-            Self { governor, capacity, queue: 0, networks, foreign_delay: Duration::ZERO }
+            Self { governor: Governor::default(), capacity, queue: 0, networks, foreign_ms: 0 }
         }
 
         /// Runs for some seconds. Returns the use of the line in percent, and the median delay in ms.
@@ -231,10 +252,8 @@ mod tests {
                 let left = (self.queue + offered / 2).min(self.capacity / 2);
                 self.queue = (self.queue + offered / 2 - left).min(self.capacity * 2 / 5);
                 let delay = self.queue * 1000 / self.capacity;
-                let min_rtt = Duration::from_millis(20);
-                let rtt = min_rtt + Duration::from_millis(delay) + self.foreign_delay;
                 let acknowledged = 2 * left / u64::from(self.networks);
-                let sample = |n| Sample { ip: [11, n, 0, 1].into(), acknowledged, rtt, min_rtt };
+                let sample = |n| sample(n, acknowledged, delay + self.foreign_ms);
                 let samples: Vec<_> = (0..self.networks).map(sample).collect();
                 self.governor.on_reading(&samples, offered);
                 sent += left;
@@ -269,19 +288,39 @@ mod tests {
     fn cut_is_undone_if_the_delay_stays() {
         let mut line = Line::new(20 * MBIT, 11);
         line.run(30);
-        line.foreign_delay = Duration::from_millis(80);
+        line.foreign_ms = 80;
         line.assert_settles_within(10);
+    }
+
+    #[test]
+    fn cut_is_deepened_and_lasts_until_the_send_buffers_are_empty() {
+        let mut line = Line::new(20 * MBIT, 1);
+        line.run(10);
+        let mut kbit_after = |mbit: u64, delays: &[u64]| {
+            for delay in delays {
+                line.governor.on_reading(&[sample(0, mbit * MBIT, *delay)], 0);
+            }
+            line.governor.rate().unwrap() * 1000 / MBIT
+        };
+        assert_eq!(kbit_after(22, &[40, 70, 85]), 17_600);
+        assert_eq!(kbit_after(19, &[90; 3]), 10_250);
+        assert_eq!(kbit_after(10, &[80, 60, 45, 33, 24, 18]), 10_250);
+        assert_eq!(kbit_after(10, &[5]), 19_065);
+    }
+
+    #[test]
+    fn new_networks_overfill_the_line_for_one_reading() {
+        let mut line = Line::new(20 * MBIT, 1);
+        line.run(10);
+        line.networks = 11;
+        line.run(1);
+        assert_eq!(line.governor.rate().map(|rate| rate.div_ceil(MBIT)), Some(10));
+        line.assert_settles_within(1);
     }
 
     #[test]
     fn slow_viewers_do_not_limit_a_fast_line() {
         let mut governor = Governor::default();
-        let sample = |n, acknowledged, delay| Sample {
-            ip: [11, n, 0, 1].into(),
-            acknowledged,
-            rtt: Duration::from_millis(delay),
-            min_rtt: Duration::ZERO,
-        };
         let (slow, fast) = (sample(1, MBIT, 300), sample(2, 100 * MBIT, 1));
         (0..3).for_each(|_| governor.on_reading(&[slow], 0));
         governor.on_reading(&[sample(1, MBIT / 2, 1)], 0);

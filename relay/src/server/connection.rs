@@ -16,7 +16,10 @@ use prometheus_endpoint::{Gauge, U64};
 use quinn::{Connection, ConnectionError, Incoming};
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 use tokio::{
@@ -110,11 +113,13 @@ async fn serve_viewer(connection: Connection, peer: PeerId, addr: SocketAddr, sh
     let score = shared.reputation.score(&peer);
     let weight = pacing::weight(score, shared.config.known_weight);
     let client = if score.is_some() { ClientId::Bound(peer) } else { ClientId::at(addr.ip()) };
-    let watched = connection.clone();
+    let (watched, acks) = (connection.clone(), AtomicU64::new(0));
     let path = shared.uplink.watch(addr.ip(), move || {
-        let quinn::ConnectionStats { udp_tx, path, .. } = watched.stats();
+        let quinn::ConnectionStats { udp_tx, frame_rx, path, .. } = watched.stats();
         let acknowledged = udp_tx.bytes.saturating_sub(path.lost_bytes);
-        Some(pacing::PathStats { acknowledged, rtt: path.rtt, min_rtt: path.min_rtt })
+        let stats = pacing::PathStats { acknowledged, rtt: path.rtt, min_rtt: path.min_rtt };
+        // Only after a new acknowledgement: the last round trip of a vanished viewer would hide a queue.
+        (acks.swap(frame_rx.acks, Relaxed) != frame_rx.acks).then_some(stats)
     });
     let mut viewer = ViewerState::new(peer, Some(addr.ip()), client, weight);
     viewer.connection = path.is_some().then(|| connection.clone());

@@ -58,6 +58,13 @@ impl ViewerState {
         Self { peer, addr, client, weight, lane, connection: None, served, history, seeks }
     }
 
+    /// Maximum length of a piece in bytes: the congestion window of a connection through the uplink. A
+    /// piece that has had its turn is sent whatever the rate becomes, so it must not be a whole shard.
+    pub(super) fn piece_len(&self) -> usize {
+        let window = self.connection.as_ref().map(|connection| connection.stats().path.cwnd);
+        window.and_then(|window| usize::try_from(window).ok()).unwrap_or(usize::MAX)
+    }
+
     /// Limits unacknowledged data to twice the congestion window, and to `max` bytes. What waits in the
     /// connection has had its turn, and would keep the uplink full whatever the rate is.
     pub(super) fn fit_send_window(&self, max: u64) {
