@@ -4,7 +4,7 @@ use jsonrpsee::rpc_params;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::harness::{Node, Setup, TIMEOUT, outcome, relay_setup, run, stdout, stop_all};
+use crate::harness::{Node, Setup, TIMEOUT, outcome, relay_setup, run, stdout, stop_all, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_a_service_restarts_it_beside_the_chain() {
@@ -28,11 +28,7 @@ async fn service_failure_exit_stops_the_node() {
     let args = ["--alice", "--validator", "--service-failure=exit", "--test-panic", "overlay=1"];
     let node = Node::start(&Setup::dev(&args));
     node.wait_log("stopping the node (--service-failure=exit)");
-    let start = std::time::Instant::now();
-    while node.try_call("system_name", rpc_params![]).await.is_ok() {
-        assert!(start.elapsed() < TIMEOUT);
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    until(TIMEOUT, "exit", async || node.try_call("system_name", rpc_params![]).await.err()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,11 +154,7 @@ async fn ban_survives_restart_until_it_is_lifted() {
     banning.query_until("p2p_v1_bans", |bans| bans[0]["peer"] == peer).await;
     // The banned peer keeps dialling and is refused.
     let refused = || banning.labelled("nsn_p2p_connections_refused_total", "\"banned\"");
-    let until = std::time::Instant::now() + TIMEOUT;
-    while refused() < 1.0 {
-        assert!(std::time::Instant::now() < until, "the banned peer never tried again");
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
+    until(TIMEOUT, "a dial of the banned peer", async || (refused() >= 1.0).then_some(())).await;
     assert_eq!(banning.call("p2p_v1_unban", rpc_params![&peer]).await, ban);
     banning.wait_overlay_peers(1).await;
     stop_all([banning, banned]);

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::{
     faults::has_root,
-    harness::{NODE, Node, Setup, make_file, origin, outcome, relay_setup, run, stdout},
+    harness::{NODE, Node, Setup, make_file, origin, outcome, relay_setup, run, stdout, until},
 };
 
 #[test]
@@ -207,12 +207,9 @@ async fn killed_node_is_missed_within_seconds() {
     let is_fetched = |status: &Value| status["bytes_served"].as_u64() > Some(0);
     node.query_until("relay_v1_status", is_fetched).await;
     node.sigkill();
-    let killed = Instant::now();
     // It says so after three seconds without data.
-    while !fs::read_to_string(&log).unwrap().contains("trying again") {
-        assert!(killed.elapsed() < Duration::from_secs(10), "the viewer notices nothing");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let noticed = async || fs::read_to_string(&log).unwrap().find("trying again");
+    until(Duration::from_secs(10), "the viewer notices it", noticed).await;
     viewer.kill().unwrap();
     viewer.wait().unwrap();
 }

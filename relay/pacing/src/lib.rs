@@ -218,7 +218,10 @@ mod tests {
 
     fn pacer(total: u64) -> Arc<Pacer> {
         let rates = Rates { total, viewer: 0, burst: Duration::from_secs(1), lanes: 100 };
-        Arc::new(Pacer::new(rates))
+        let pacer = Arc::new(Pacer::new(rates));
+        let timer = Arc::clone(&pacer);
+        tokio::spawn(async move { timer.run().await });
+        pacer
     }
 
     #[test]
@@ -250,26 +253,17 @@ mod tests {
     #[tokio::test]
     async fn turns_follow_the_rate() {
         let pacer = pacer(1_000_000);
-        let timer = tokio::spawn({
-            let pacer = Arc::clone(&pacer);
-            async move { pacer.run().await }
-        });
         let (viewer, began) = (PeerId::random(), Instant::now());
         // The third piece waits for the debt that the first two have left: 66 ms.
         for _ in 0..3 {
             pacer.wait_for_turn(viewer, DEFAULT_WEIGHT, Priority::Play, 65_536).await;
         }
         assert!(began.elapsed() >= Duration::from_millis(60), "{:?}", began.elapsed());
-        timer.abort();
     }
 
     #[tokio::test]
     async fn waiting_piece_follows_a_new_rate() {
         let pacer = pacer(1);
-        let timer = tokio::spawn({
-            let pacer = Arc::clone(&pacer);
-            async move { pacer.run().await }
-        });
         let viewer = PeerId::random();
         pacer.wait_for_turn(viewer, DEFAULT_WEIGHT, Priority::Play, u32::MAX).await;
         // This piece would wait for 136 years.
@@ -280,7 +274,6 @@ mod tests {
         waiting.await;
         pacer.set_rates(0, 0);
         assert!(pacer.is_unlimited());
-        timer.abort();
     }
 
     #[tokio::test]

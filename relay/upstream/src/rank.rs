@@ -387,9 +387,8 @@ mod tests {
 
     #[test]
     fn own_attempts_count_as_load() {
-        let [a, b] = peers();
+        let ([a, b], now) = (peers(), Instant::now());
         let mut stats = SourceStats::new(&Config::default());
-        let now = Instant::now();
         let all = || vec![confirmed(a, Some(500)), confirmed(b, Some(500))];
         let first = order(&stats, all(), now)[0];
         for _ in 0..8 {
@@ -404,9 +403,8 @@ mod tests {
 
     #[test]
     fn lost_race_demotes_a_source_until_it_delivers() {
-        let [a, b] = peers();
+        let ([a, b], now) = (peers(), Instant::now());
         let mut stats = SourceStats::new(&Config::default());
-        let now = Instant::now();
         let all = || vec![confirmed(a, Some(500)), confirmed(b, Some(500))];
         let first = order(&stats, all(), now)[0];
         stats.record_lost_race(first);
@@ -445,9 +443,8 @@ mod tests {
 
     #[test]
     fn slow_source_recovers_once_it_is_fast() {
-        let [a, b] = peers();
+        let ([a, b], now) = (peers(), Instant::now());
         let mut stats = SourceStats::new(&Config::default());
-        let now = Instant::now();
         let asked = misses(&mut stats, &[(a, MS / 2), (b, 20 * MS)], now);
         assert!(asked[1] <= 2, "{asked:?}");
         for _ in 0..3 {
@@ -479,9 +476,8 @@ mod tests {
 
     #[test]
     fn busy_source_is_last_until_its_retry_time() {
-        let [a, b] = peers();
+        let ([a, b], now) = (peers(), Instant::now());
         let mut stats = SourceStats::new(&Config::default());
-        let now = Instant::now();
         let all = || vec![confirmed(a, Some(900)), confirmed(b, None)];
         stats.busy(a, now + 2 * MS);
         assert_eq!(order(&stats, all(), now + MS), [b, a]);

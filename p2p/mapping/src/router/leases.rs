@@ -407,9 +407,18 @@ mod tests {
         Leases::new(&Config::default())
     }
 
+    fn without_upnp() -> Leases {
+        Leases::new(&Config { upnp: false, ..Config::default() })
+    }
+
+    fn with_udp_port(mut leases: Leases) -> (Leases, Instant) {
+        let now = Instant::now();
+        leases.set_ports(&[UDP], now);
+        (leases, now)
+    }
+
     fn granted(port: u16, lease: Duration) -> Result<Granted, MappingError> {
-        let external = SocketAddr::new([8, 8, 8, 8].into(), port);
-        Ok(Granted { external, lease, protocol: MappingProtocol::Upnp })
+        Ok(Granted { external: external(port), lease, protocol: MappingProtocol::Upnp })
     }
 
     fn external(port: u16) -> SocketAddr {
@@ -427,9 +436,7 @@ mod tests {
 
     #[test]
     fn mapping_is_renewed_after_half_its_lease() {
-        let mut now = Instant::now();
-        let mut leases = leases();
-        leases.set_ports(&[UDP], now);
+        let (mut leases, mut now) = with_udp_port(leases());
         let (key, renews) = leases.due(now)[0];
         assert_eq!(renews, None);
         assert!(leases.on_result(key, granted(1000, HOUR), now));
@@ -446,9 +453,7 @@ mod tests {
 
     #[test]
     fn unrenewed_mapping_is_lost_when_its_lease_ends() {
-        let mut now = Instant::now();
-        let mut leases = leases();
-        leases.set_ports(&[UDP], now);
+        let (mut leases, mut now) = with_udp_port(leases());
         let (key, _) = leases.due(now)[0];
         leases.on_result(key, granted(1000, HOUR), now);
         leases.changes();
@@ -466,9 +471,7 @@ mod tests {
 
     #[test]
     fn status_contains_the_last_results() {
-        let now = Instant::now();
-        let mut leases = leases();
-        leases.set_ports(&[UDP], now);
+        let (mut leases, now) = with_udp_port(leases());
         let last = |leases: &Leases| -> Vec<_> {
             leases.state().attempts.iter().map(|attempt| (attempt.way, attempt.last)).collect()
         };
@@ -485,9 +488,7 @@ mod tests {
 
     #[test]
     fn shared_address_is_lost_with_the_last_mapping() {
-        let now = Instant::now();
-        let mut leases = leases();
-        leases.set_ports(&[UDP], now);
+        let (mut leases, now) = with_udp_port(leases());
         let keys: Vec<LeaseKey> = leases.due(now).iter().map(|(key, _)| *key).collect();
         leases.on_result(keys[0], granted(1000, HOUR), now);
         leases.on_result(keys[1], granted(1000, HOUR * 2), now);
@@ -500,9 +501,7 @@ mod tests {
 
     #[test]
     fn unneeded_and_late_mappings_are_removed() {
-        let now = Instant::now();
-        let mut leases = leases();
-        leases.set_ports(&[UDP], now);
+        let (mut leases, now) = with_udp_port(leases());
         let keys: Vec<LeaseKey> = leases.due(now).iter().map(|(key, _)| *key).collect();
         leases.on_result(keys[0], granted(1000, HOUR), now);
         leases.set_ports(&[TCP], now);
@@ -513,10 +512,7 @@ mod tests {
 
     #[test]
     fn refusals_back_off_until_the_network_changes() {
-        let mut now = Instant::now();
-        let config = Config { upnp: false, ..Config::default() };
-        let mut leases = Leases::new(&config);
-        leases.set_ports(&[UDP], now);
+        let (mut leases, mut now) = with_udp_port(without_upnp());
         for wait in [30, 60, 120, 240, 480, 960, 1800, 1800] {
             let (key, _) = leases.due(now)[0];
             leases.on_result(key, Err(MappingError::Refused), now);
@@ -531,9 +527,7 @@ mod tests {
 
     #[test]
     fn changed_uplink_ends_the_mappings_of_its_family() {
-        let now = Instant::now();
-        let mut leases = Leases::new(&Config { upnp: false, ..Config::default() });
-        leases.set_ports(&[UDP], now);
+        let (mut leases, now) = with_udp_port(without_upnp());
         let (key, _) = leases.due(now)[0];
         leases.on_result(key, granted(1000, HOUR), now);
         leases.changes();
@@ -550,9 +544,7 @@ mod tests {
 
     #[test]
     fn limited_refusal_sets_the_next_request() {
-        let now = Instant::now();
-        let mut leases = Leases::new(&Config { upnp: false, ..Config::default() });
-        leases.set_ports(&[UDP], now);
+        let (mut leases, now) = with_udp_port(without_upnp());
         let (key, _) = leases.due(now)[0];
         leases.on_result(key, Err(MappingError::Refused), now);
         for (lasts, wait) in [(2400, 2400), (1, 30), (u64::from(u32::MAX), 86_400)] {

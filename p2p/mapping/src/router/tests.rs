@@ -85,15 +85,14 @@ impl TestWorker {
         timeout(TIMEOUT, self.events.recv()).await.unwrap().unwrap()
     }
 
-    /// Waits until a request has ended with this label. Metrics send no notifications, so this
-    /// polls.
-    async fn wait_for_outcome(&self, label: &str) {
+    /// Waits until `count` requests have ended with this label. Metrics send no notifications.
+    async fn wait_for_outcome(&self, label: &str, count: u64) {
         let counted = async {
-            while self.outcomes.with_label_values(&[label]).get() == 0 {
+            while self.outcomes.with_label_values(&[label]).get() < count {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(TIMEOUT, counted).await.unwrap_or_else(|_| panic!("no request ended with {label}"));
+        timeout(TIMEOUT, counted).await.unwrap_or_else(|_| panic!("too few ended with {label}"));
     }
 
     async fn stop(mut self) -> Duration {
@@ -204,7 +203,7 @@ async fn invalid_upnp_responses_are_counted() {
         let (search, requests) = upnp(behaviour).await;
         let mut running = TestWorker::upnp(search);
         running.send(MappingCommand::MapPorts(vec![UDP])).await;
-        running.wait_for_outcome(error.label()).await;
+        running.wait_for_outcome(error.label(), 1).await;
         assert!(running.events.try_recv().is_err(), "{behaviour:?}: no mapping is reported");
         assert!(running.state.borrow().active.is_empty(), "{behaviour:?}");
         running.stop().await;
@@ -222,12 +221,7 @@ async fn pcp_maps_renews_and_removes() {
     assert_eq!(running.next_event().await, mapped(7777));
     assert_eq!(running.active_mapping().await.protocol, MappingProtocol::Pcp);
     running.send(MappingCommand::Retry).await;
-    let renewed = async {
-        while running.outcomes.with_label_values(&["mapped"]).get() < 2 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, renewed).await.unwrap();
+    running.wait_for_outcome("mapped", 2).await;
     running.stop().await;
     assert_eq!(calls(&requests), ["map 3600", "map 3600", "map 0"]);
 }
@@ -266,7 +260,7 @@ async fn invalid_pcp_responses_and_timeouts_are_counted() {
         let (router, _) = gateway(behaviour).await;
         let mut running = TestWorker::pcp(router);
         running.send(MappingCommand::MapPorts(vec![UDP])).await;
-        running.wait_for_outcome(error.label()).await;
+        running.wait_for_outcome(error.label(), 1).await;
         assert!(running.events.try_recv().is_err(), "{behaviour:?}");
         running.stop().await;
     }

@@ -19,6 +19,11 @@ use nsn_testnet::{
 };
 use std::time::Duration;
 
+fn one_reservation(config: &mut Config) {
+    config.nat.relay.client.enabled = ReservationMode::Always;
+    config.nat.relay.client.reservations = 1;
+}
+
 /// Without hole punching, which does not work on the in-process transport.
 fn start(n: u8, bootnodes: Vec<Multiaddr>, tweak: impl FnOnce(&mut Config)) -> Node {
     nodes::start(n, bootnodes, |config| {
@@ -61,7 +66,8 @@ async fn node_with_reservations_is_reached_through_relays() {
     let node = start(3, bootnodes.clone(), |config| {
         config.nat.relay.client.enabled = ReservationMode::Always;
     });
-    let node_status = status(&node, "two places", |status| status.reservations.len() == 2).await;
+    let node_status =
+        status(&node, "two reservations", |status| status.reservations.len() == 2).await;
     let advertised = node.overlay.peers.status().await.unwrap().external_addrs;
     for reservation in &node_status.reservations {
         assert!(advertised.contains(&reservation.address), "{advertised:?}");
@@ -104,27 +110,20 @@ async fn node_with_reservations_is_reached_through_relays() {
 #[tokio::test]
 async fn lost_relay_is_replaced_by_another() {
     let (relays, bootnodes) = two_relays().await;
-    let node = start(3, bootnodes, |config| {
-        config.nat.relay.client.enabled = ReservationMode::Always;
-        config.nat.relay.client.reservations = 1;
-    });
-    let node_status = status(&node, "a place", |status| status.reservations.len() == 1).await;
+    let node = start(3, bootnodes, one_reservation);
+    let node_status = status(&node, "a reservation", |status| status.reservations.len() == 1).await;
     let first = node_status.reservations[0].clone();
     let [a, b] = relays;
     let (stopped, other) = if first.relay == a.peer_id().to_string() { (a, b) } else { (b, a) };
     stopped.stop().await.unwrap().unwrap();
     let wanted = other.peer_id().to_string();
-    status(
-        &node,
-        "a place at the other",
-        |status| matches!(&status.reservations[..], [reservation] if reservation.relay == wanted),
-    )
-    .await;
+    let has_moved =
+        |status: &Status| matches!(&status.reservations[..], [it] if it.relay == wanted);
+    status(&node, "a reservation at the other", has_moved).await;
     let advertised = node.overlay.peers.status().await.unwrap().external_addrs;
     assert!(!advertised.contains(&first.address), "{advertised:?}");
-    node.wait_for_metric("nsn_p2p_nat_reservations_ended_total{reason=\"lost\"}", 1.0)
-        .await
-        .unwrap();
+    let lost = "nsn_p2p_nat_reservations_ended_total{reason=\"lost\"}";
+    node.wait_for_metric(lost, 1.0).await.unwrap();
     stop_all([node, other]).await;
 }
 
@@ -135,11 +134,8 @@ async fn records_follow_a_provider_to_its_next_relay() {
     let directory_node =
         start(4, bootnodes.clone(), |config| config.nat.relay.server.enabled = false);
     bootnodes.push(directory_node.address().await.unwrap());
-    let node = start(3, bootnodes, |config| {
-        config.nat.relay.client.enabled = ReservationMode::Always;
-        config.nat.relay.client.reservations = 1;
-    });
-    let node_status = status(&node, "a place", |status| status.reservations.len() == 1).await;
+    let node = start(3, bootnodes, one_reservation);
+    let node_status = status(&node, "a reservation", |status| status.reservations.len() == 1).await;
     let address: Multiaddr = node_status.reservations[0].address.parse().unwrap();
     let key = Key::content(&[5; 32]);
     node.overlay.dht.provide(key, ProvideClass::Kept).await.unwrap();
@@ -180,7 +176,7 @@ async fn relay_limits_bytes_and_circuits_per_peer() {
     let node = start(2, vec![at_relay.clone()], |config| {
         config.nat.relay.client.enabled = ReservationMode::Always;
     });
-    status(&node, "a place", |status| status.reservations.len() == 1).await;
+    status(&node, "a reservation", |status| status.reservations.len() == 1).await;
     let mut stranger = Hidden::start(9);
     let circuit_addr = at_relay.with(Protocol::P2pCircuit).with(Protocol::P2p(node.peer_id()));
     for _ in 0..2 {
@@ -275,9 +271,8 @@ async fn unresponsive_relay_times_out() {
     let silent = silent_relay.addr.clone();
     let limit = Duration::from_millis(300);
     let node = start(1, vec![silent.clone()], |config| {
-        config.nat.relay.client.enabled = ReservationMode::Always;
+        one_reservation(config);
         config.nat.relay.client.timeout = limit;
-        config.nat.relay.client.reservations = 1;
         config.nat.strategies.relay_timeout = limit;
     });
     let unreachable = Hidden::start(7);
@@ -329,7 +324,7 @@ async fn circuit_becomes_a_connection_through_a_hole() {
         quic(config);
         config.nat.relay.client.enabled = ReservationMode::Always;
     });
-    status(&node, "a place", |status| status.reservations.len() == 1).await;
+    status(&node, "a reservation", |status| status.reservations.len() == 1).await;
     let mut other = Hidden::punching(9);
     other.listen(QUIC.parse().unwrap()).await;
     // The relay reports the observed address to the peer, which sends it to the node.

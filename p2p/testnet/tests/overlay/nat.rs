@@ -15,26 +15,20 @@ use nsn_testnet::{
     Node,
     wire::{contains_bytes, field, framed, nest},
 };
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
 
 /// Waits until the NAT status fulfils a condition. It has no notifications, so this polls.
 pub(crate) async fn status(node: &Node, what: &str, wanted: impl Fn(&Status) -> bool) -> Status {
-    let wait = async {
-        loop {
-            let status = node.overlay.nat.status().await.unwrap();
-            if wanted(&status) {
-                return status;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+    let began = Instant::now();
+    loop {
+        let status = node.overlay.nat.status().await.unwrap();
+        if wanted(&status) {
+            return status;
         }
-    };
-    if let Ok(status) = tokio::time::timeout(TIMEOUT, wait).await {
-        return status;
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting for {what}: {status:#?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let last = node.overlay.nat.status().await.unwrap();
-    assert!(wanted(&last), "timed out waiting for {what}: {last:#?}");
-    last
 }
 
 /// How the best connection to a peer was established.

@@ -8,7 +8,7 @@ use crate::{
     hidden::{Hidden, PeerEvent},
     lookups::key,
     nat::{DIAL_REQUEST, DIALLED, dial_request, status},
-    nodes::{identity, start, stop_all},
+    nodes::{identity, poll_until, start, stop_all},
     promises::offer,
     raw::Raw,
 };
@@ -306,12 +306,9 @@ async fn handlers_need_no_polls_without_a_wake() {
     exchange("identify", identified).await.unwrap();
     let subscribed = client.wait_for("its subscriptions", |c| c.fewest_listeners == 1);
     exchange("gossip_control, gossip_bulk", subscribed).await.unwrap();
-    let pinged = async {
-        while peers.connected_peers().await.unwrap().iter().all(|peer| peer.ping_ms.is_none()) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    exchange("ping", pinged).await;
+    let pinged =
+        async || peers.connected_peers().await.unwrap().iter().any(|it| it.ping_ms.is_some());
+    exchange("ping", poll_until(10, pinged)).await;
     let providers = client.overlay.dht.find_providers(key(1), 1);
     assert_eq!(exchange("kad, kad_client", providers).await, Ok(vec![]));
     let services = exchange("services", peers.service_record(peer)).await;

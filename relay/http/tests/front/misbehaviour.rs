@@ -1,7 +1,7 @@
 //! Clients that break rules or waste the server's time.
 
 use crate::{
-    node::{Node, body, noise},
+    node::{Node, body, eventually, noise},
     tls,
 };
 use bytes::Bytes;
@@ -194,9 +194,7 @@ async fn connections_without_a_request_are_closed() {
     let idle = async {
         let mut requests = connect_http2(&node).await;
         body(requests.send_request(request("a", "b")).await.unwrap()).await;
-        while !requests.is_closed() {
-            sleep(Duration::from_millis(10)).await;
-        }
+        assert!(eventually(15, async || requests.is_closed()).await);
     };
     let all = async { tokio::join!(handshake, headers, idle) };
     timeout(Duration::from_secs(15), all).await.expect("a connection stays open");
