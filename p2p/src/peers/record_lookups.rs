@@ -128,7 +128,7 @@ impl<W> RecordLookups<W> {
             false => self.config.service_max_age,
         };
         self.cache.push(record.key, CachedRecord { record, usable_until: now + age, moved_at });
-        self.failed(peer)
+        self.finish(peer)
     }
 
     /// Marks a cached record as outdated: the next caller causes a new request.
@@ -139,8 +139,8 @@ impl<W> RecordLookups<W> {
         }
     }
 
-    /// Ends a lookup that found no acceptable record, and returns its callers.
-    pub(crate) fn failed(&mut self, peer: &PeerId) -> Vec<W> {
+    /// Ends a lookup, with or without a record, and returns its callers.
+    pub(crate) fn finish(&mut self, peer: &PeerId) -> Vec<W> {
         let waiters = self.pending.remove(peer).map(|lookup| lookup.waiters).unwrap_or_default();
         self.waiter_count -= waiters.len();
         waiters
@@ -176,7 +176,7 @@ impl<W> RecordLookups<W> {
     pub(crate) fn take_overdue(&mut self, now: Instant) -> Vec<W> {
         let peers: Vec<PeerId> =
             self.pending.iter().filter(|(_, a)| a.deadline <= now).map(|(peer, _)| *peer).collect();
-        peers.iter().flat_map(|peer| self.failed(peer)).collect()
+        peers.iter().flat_map(|peer| self.finish(peer)).collect()
     }
 }
 
@@ -293,7 +293,7 @@ mod tests {
         assert_eq!(lookups.look_up(peer(3), &key(3), 3, now, NOW), Refused(3));
         assert_eq!(lookups.look_up(peer(1), &key(1), 4, now, NOW), Joined);
         assert_eq!(lookups.look_up(peer(1), &key(1), 5, now, NOW), Refused(5));
-        assert_eq!(lookups.failed(&peer(2)), [2]);
+        assert_eq!(lookups.finish(&peer(2)), [2]);
         assert_eq!(lookups.look_up(peer(3), &key(3), 6, now, NOW), Start);
         for n in 1..=3 {
             lookups.on_record(&peer(n), record(n), now);
@@ -309,7 +309,7 @@ mod tests {
         lookups.look_up(peer(1), &key(1), 1, now, NOW);
         assert!(lookups.on_unreachable(&peer(1)));
         assert!(!lookups.on_unreachable(&peer(1)));
-        assert_eq!(lookups.failed(&peer(1)), [1]);
+        assert_eq!(lookups.finish(&peer(1)), [1]);
         assert!(!lookups.on_unreachable(&peer(1)), "no lookup is in progress");
     }
 

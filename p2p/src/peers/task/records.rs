@@ -44,7 +44,7 @@ impl Peers {
             // A directory lookup would not help: the peer would not be dialled at new addresses
             // either.
             RecordLookup::Start if self.is_in_backoff(&peer, cx) => {
-                answer_all(self.lookups.failed(&peer), Err(ServiceError::Unreachable));
+                answer_all(self.lookups.finish(&peer), Err(ServiceError::Unreachable));
             }
             RecordLookup::Start => self.request(peer, Vec::new(), cx),
             RecordLookup::Joined => {}
@@ -73,7 +73,7 @@ impl Peers {
         }
         // The peer may have connected meanwhile.
         if addrs.is_empty() && !self.table.contains_key(&peer) {
-            answer_all(self.lookups.failed(&peer), Err(ServiceError::Unreachable));
+            answer_all(self.lookups.finish(&peer), Err(ServiceError::Unreachable));
         } else {
             self.request(peer, addrs, cx);
         }
@@ -133,7 +133,7 @@ impl Peers {
 
     fn on_response(&mut self, peer: PeerId, response: Response, cx: &Context<'_>) {
         let Some(bytes) = response.record else {
-            answer_all(self.lookups.failed(&peer), Err(ServiceError::NotOffered));
+            answer_all(self.lookups.finish(&peer), Err(ServiceError::NotOffered));
             return;
         };
         let seen = key_of(&peer).and_then(|key| self.lookups.seen(&key));
@@ -150,7 +150,7 @@ impl Peers {
                     "service record failed verification",
                 );
                 self.metrics.service_records_refused.with_label_values(&[error.label()]).inc();
-                answer_all(self.lookups.failed(&peer), Err(error.into()));
+                answer_all(self.lookups.finish(&peer), Err(error.into()));
             }
         }
     }
@@ -179,7 +179,7 @@ impl Peers {
             | OutboundFailure::UnsupportedProtocols
             | OutboundFailure::Io(_) => ServiceError::Protocol,
         };
-        answer_all(self.lookups.failed(&peer), Err(answer));
+        answer_all(self.lookups.finish(&peer), Err(answer));
         None
     }
 
