@@ -156,15 +156,16 @@ impl Governor {
         let was_certain = self.capacity().is_some_and(|known| capacity >= per_mille(known, 850));
         let witnesses = (networks.len() < CERTAIN_NETWORKS && !was_certain).then_some(networks);
         // The uplink has carried much more before, so these few viewers have slow lines.
-        if witnesses.is_some() && capacity < self.peak / 2 && self.estimate.is_none() {
+        let are_slow = witnesses.is_some() && capacity < self.peak / 2 && self.estimate.is_none();
+        // An uplink that had lost that much would queue more. The viewers' buffers are full.
+        if are_slow || self.capacity().is_some() && !was_certain && delay <= SEVERE_DELAY {
             return;
         }
         // A rate that was nearly right leaves a short queue. Otherwise send buffers are full too.
         let is_near = self.rate().is_some_and(|rate| capacity >= per_mille(rate, 850));
         let rate = per_mille(capacity, if is_near { 800 } else { 500 }).max(MIN_RATE);
         let estimate = Estimate { rate, capacity, witnesses, is_doubted: false };
-        self.cut = Some(Cut { estimate, quiet: 0, lowest: delay, readings });
-        self.calm = 0;
+        (self.cut, self.calm) = (Some(Cut { estimate, quiet: 0, lowest: delay, readings }), 0);
     }
 
     fn continue_cut(&mut self, cut: Cut, delay: Duration, acknowledged: u64) {
@@ -293,8 +294,8 @@ mod tests {
     }
 
     #[test]
-    fn cut_is_deepened_and_lasts_until_the_send_buffers_are_empty() {
-        let mut line = Line::new(20 * MBIT, 1);
+    fn cut_needs_a_full_line_and_lasts_until_the_send_buffers_are_empty() {
+        let mut line = Line::new(20 * MBIT, 11);
         line.run(10);
         let mut kbit_after = |mbit: u64, delays: &[u64]| {
             for delay in delays {
@@ -302,6 +303,7 @@ mod tests {
             }
             line.governor.rate().unwrap() * 1000 / MBIT
         };
+        assert!(kbit_after(11, &[40; 3]) > 18_000, "viewers with full buffers");
         assert_eq!(kbit_after(22, &[40, 70, 85]), 17_600);
         assert_eq!(kbit_after(19, &[90; 3]), 10_250);
         assert_eq!(kbit_after(10, &[80, 60, 45, 33, 24, 18]), 10_250);
