@@ -290,11 +290,8 @@ async fn serve_requests(
     stop: CancellationToken,
 ) {
     let running = TaskTracker::new();
-    let (uplink, socket) = (
-        front.gateway.borrow().as_ref().map(|it| Arc::clone(it.uplink())),
-        client.send_buffer.clone(),
-    );
-    let _watched = uplink.and_then(|uplink| uplink.watch(client.addr, move || socket.stats()));
+    let stats = client.send_buffer.clone().into_stats();
+    let _watched = front.gateway.borrow().as_ref().map(|it| it.uplink().watch(client.addr, stats));
     let stall_watch = client.stall_watch.clone();
     let draining = client.gateway.draining();
     let metrics = front.metrics.clone();

@@ -10,12 +10,20 @@ use std::{
     net::Shutdown,
     pin::Pin,
     sync::Arc,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
     task::{Context, Poll, ready},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::TcpStream,
 };
+
+/// What a viewer with unread data adds to a round trip: its timer of 40 ms, and its pauses in reading.
+const ACK_DELAY: Duration = Duration::from_millis(50);
+
+/// `struct tcp_info` of `linux/tcp.h`, up to `tcpi_snd_wnd` (Linux 5.4).
+type TcpInfo = [u8; 232];
 
 /// A TCP connection.
 pub(crate) struct Socket(Arc<TcpStream>);
@@ -35,36 +43,30 @@ impl Socket {
 }
 
 impl SendBuffer {
-    /// What the system knows of the connection: `TCP_INFO`.
+    /// Reads what the system knows of the connection.
+    pub(crate) fn into_stats(self) -> impl Fn() -> Option<PathStats> {
+        let largest_window = AtomicU32::new(0);
+        move || path_stats(&self.tcp_info()?, &largest_window)
+    }
+
+    /// The socket option `TCP_INFO`. Fields that an older kernel lacks are 0.
     #[cfg(target_os = "linux")]
     #[allow(unsafe_code, reason = "no crate has a safe function for this socket option")]
-    pub(crate) fn stats(&self) -> Option<PathStats> {
-        use std::{os::fd::AsRawFd, time::Duration};
-
-        // Offsets of `tcpi_rtt`, `tcpi_bytes_acked` and `tcpi_min_rtt` (Linux 4.6) in `linux/tcp.h`.
-        const FIELDS: [usize; 3] = [68, 120, 148];
-
-        let mut info = [0_u8; 152];
+    fn tcp_info(&self) -> Option<TcpInfo> {
+        let mut info: TcpInfo = [0; _];
         let mut len = libc::socklen_t::try_from(info.len()).ok()?;
-        let (socket, into) = (self.0.as_raw_fd(), info.as_mut_ptr().cast());
+        let (socket, into) = (std::os::fd::AsRawFd::as_raw_fd(&self.0), info.as_mut_ptr().cast());
         // SAFETY: The kernel writes at most `len` bytes to `info`, and their number to `len`. Both live
         // until the call returns.
         let result = unsafe {
             libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut len)
         };
-        let info = info.get(..usize::try_from(len).ok()?).filter(|_| result == 0)?;
-        let [rtt, acknowledged, min_rtt] =
-            FIELDS.map(|offset| info.get(offset..).unwrap_or_default());
-        let micros = |field: &[u8]| {
-            Some(Duration::from_micros(u32::from_ne_bytes(*field.first_chunk()?).into()))
-        };
-        let acknowledged = u64::from_ne_bytes(*acknowledged.first_chunk()?);
-        Some(PathStats { acknowledged, rtt: micros(rtt)?, min_rtt: micros(min_rtt)? })
+        (result == 0).then_some(info)
     }
 
     /// Other systems have no such option.
     #[cfg(not(target_os = "linux"))]
-    pub(crate) fn stats(&self) -> Option<PathStats> {
+    fn tcp_info(&self) -> Option<TcpInfo> {
         None
     }
 
@@ -82,6 +84,18 @@ impl SendBuffer {
         // An error of `poll` itself is no reason to wait.
         let _ = self.0.async_io(Interest::WRITABLE, check).await;
     }
+}
+
+/// Interprets a reading. A player with a full buffer leaves data unread, which shrinks its window. Its
+/// system then delays acknowledgements, which must not count as a queue in the uplink.
+fn path_stats(info: &TcpInfo, largest_window: &AtomicU32) -> Option<PathStats> {
+    let field = |offset| Some(u32::from_ne_bytes(*info.get(offset..)?.first_chunk()?));
+    // `tcpi_rtt`, `tcpi_min_rtt`, `tcpi_bytes_acked` and `tcpi_snd_wnd`.
+    let [rtt, min_rtt] = [field(68)?, field(148)?].map(|it| Duration::from_micros(it.into()));
+    let (acknowledged, window) = (u64::from_ne_bytes(*info[120..].first_chunk()?), field(228)?);
+    let has_unread = window < largest_window.fetch_max(window, Relaxed) / 8 * 7;
+    let rtt = if has_unread { rtt.saturating_sub(ACK_DELAY).max(min_rtt) } else { rtt };
+    Some(PathStats { acknowledged, rtt, min_rtt })
 }
 
 impl AsyncRead for Socket {
@@ -149,6 +163,16 @@ mod tests {
         net::TcpListener,
     };
 
+    #[test]
+    fn delayed_acknowledgements_are_no_queue() {
+        let (mut info, largest_window): (TcpInfo, _) = ([0; _], AtomicU32::new(0));
+        info[68..72].copy_from_slice(&80_000_u32.to_ne_bytes());
+        for (window, rtt_ms) in [(0_u32, 80), (8000, 80), (7000, 80), (6999, 30), (0, 30)] {
+            info[228..].copy_from_slice(&window.to_ne_bytes());
+            assert_eq!(path_stats(&info, &largest_window).unwrap().rtt.as_millis(), rtt_ms);
+        }
+    }
+
     #[tokio::test]
     async fn full_buffer_has_room_once_the_client_reads() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -165,9 +189,8 @@ mod tests {
         let (_, result) = tokio::join!(buffer.has_room(), client.read_exact(&mut received));
         result.unwrap();
         assert!(received.iter().all(|byte| *byte == 7));
-        #[cfg(target_os = "linux")]
-        {
-            let stats = buffer.stats().unwrap();
+        if cfg!(target_os = "linux") {
+            let stats = buffer.clone().into_stats()().unwrap();
             assert!((1..=sent as u64 + 1).contains(&stats.acknowledged), "{stats:?}");
             assert!(stats.min_rtt.as_millis() < 100 && !stats.rtt.is_zero(), "{stats:?}");
         }

@@ -22,7 +22,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 const HIGH_DELAY: Duration = Duration::from_millis(25);
 const LOW_DELAY: Duration = Duration::from_millis(12);
 
-/// Delay that is more than the 40 ms for which a viewer with a full buffer delays its acknowledgements.
+/// Delay from which on a cut that has no effect is deepened.
 const SEVERE_DELAY: Duration = Duration::from_millis(50);
 
 /// Consecutive readings with a high delay that cause a cut. One is enough while a doubted rate rises.
@@ -66,6 +66,8 @@ struct Estimate {
     /// Whether another network has come since, which must not be held to the rate of slow lines. The rate
     /// is not dropped at once, since that would fill all send buffers.
     is_doubted: bool,
+    /// Whether the capacity is much lower than the one before. The viewers may only have read less.
+    has_dropped: bool,
 }
 
 /// A cut that waits for the queue to drain.
@@ -139,12 +141,13 @@ impl Governor {
             return;
         }
         self.high.clear();
-        if let Some(Estimate { rate, capacity, is_doubted, .. }) = &mut self.estimate
+        if let Some(Estimate { rate, capacity, is_doubted, has_dropped, .. }) = &mut self.estimate
             && delay < LOW_DELAY
             && (if *is_doubted { acknowledged } else { granted }) >= per_mille(*rate, 850)
         {
             // Slowly near the known capacity, quickly once the uplink has become faster.
-            let growth = if *rate < per_mille(*capacity, 1030) { 1003 } else { 1025 };
+            let is_near = *rate < per_mille(*capacity, 1030) && !*has_dropped;
+            let growth = if is_near { 1003 } else { 1025 };
             *rate = per_mille(*rate, if *is_doubted { 1500 } else { growth });
         }
         self.estimate.take_if(|it| it.is_doubted && it.rate / 3 > it.capacity);
@@ -156,15 +159,14 @@ impl Governor {
         let was_certain = self.capacity().is_some_and(|known| capacity >= per_mille(known, 850));
         let witnesses = (networks.len() < CERTAIN_NETWORKS && !was_certain).then_some(networks);
         // The uplink has carried much more before, so these few viewers have slow lines.
-        let are_slow = witnesses.is_some() && capacity < self.peak / 2 && self.estimate.is_none();
-        // An uplink that had lost that much would queue more. The viewers' buffers are full.
-        if are_slow || self.capacity().is_some() && !was_certain && delay <= SEVERE_DELAY {
+        if witnesses.is_some() && capacity < self.peak / 2 && self.estimate.is_none() {
             return;
         }
         // A rate that was nearly right leaves a short queue. Otherwise send buffers are full too.
         let is_near = self.rate().is_some_and(|rate| capacity >= per_mille(rate, 850));
         let rate = per_mille(capacity, if is_near { 800 } else { 500 }).max(MIN_RATE);
-        let estimate = Estimate { rate, capacity, witnesses, is_doubted: false };
+        let estimate =
+            Estimate { rate, capacity, witnesses, is_doubted: false, has_dropped: false };
         (self.cut, self.calm) = (Some(Cut { estimate, quiet: 0, lowest: delay, readings }), 0);
     }
 
@@ -183,7 +185,8 @@ impl Governor {
         let quiet = if has_backlog || is_falling { 0 } else { quiet + 1 };
         if delay < LOW_DELAY {
             let rate = per_mille(estimate.capacity, 930).max(MIN_RATE);
-            self.estimate = Some(Estimate { rate, ..estimate });
+            let has_dropped = self.capacity().is_some_and(|known| rate < per_mille(known, 850));
+            self.estimate = Some(Estimate { rate, has_dropped, ..estimate });
         } else if quiet >= FOREIGN_READINGS {
             self.foreign_delay += delay;
         } else {
@@ -286,6 +289,17 @@ mod tests {
     }
 
     #[test]
+    fn capacity_that_was_too_low_is_corrected_soon() {
+        let mut line = Line::new(20 * MBIT, 11);
+        line.run(10);
+        for delay in [40, 40, 40, 5] {
+            line.governor.on_reading(&[0, 1, 2, 3].map(|n| sample(n, 3 * MBIT, delay)), 0);
+        }
+        assert_eq!(line.governor.capacity(), Some(12 * MBIT));
+        assert!(line.run(30).0 >= 85);
+    }
+
+    #[test]
     fn cut_is_undone_if_the_delay_stays() {
         let mut line = Line::new(20 * MBIT, 11);
         line.run(30);
@@ -294,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_needs_a_full_line_and_lasts_until_the_send_buffers_are_empty() {
+    fn cut_lasts_until_the_send_buffers_are_empty() {
         let mut line = Line::new(20 * MBIT, 11);
         line.run(10);
         let mut kbit_after = |mbit: u64, delays: &[u64]| {
@@ -303,7 +317,6 @@ mod tests {
             }
             line.governor.rate().unwrap() * 1000 / MBIT
         };
-        assert!(kbit_after(11, &[40; 3]) > 18_000, "viewers with full buffers");
         assert_eq!(kbit_after(22, &[40, 70, 85]), 17_600);
         assert_eq!(kbit_after(19, &[90; 3]), 10_250);
         assert_eq!(kbit_after(10, &[80, 60, 45, 33, 24, 18]), 10_250);
