@@ -195,6 +195,7 @@ impl DenyList {
 mod tests {
     use super::*;
     use crate::content::{ShardId, manifest::ShardEntry};
+    use crate::tests::chain::registered;
 
     fn manifest(shards: &[u8]) -> Manifest {
         let entry = |n: &u8| ShardEntry { id: ShardId(BlobId([*n; 32])), len: 1 };
@@ -229,18 +230,9 @@ mod tests {
     #[test]
     fn contents_of_an_account_are_denied_with_it() {
         let film = manifest(&[1]);
-        let registered = |id, publisher| RegisteredContent {
-            number: 0,
-            id,
-            bytes: 1,
-            copies: 2,
-            state: crate::ContentState::Active,
-            title: String::new(),
-            media_type: "video/mp4".into(),
-            publisher: [publisher; 32],
-        };
+        let of = |id, account| RegisteredContent { publisher: [account; 32], ..registered(id) };
         let other = ContentId(BlobId([9; 32]));
-        let found = [registered(film.id(), 1), registered(other, 2)];
+        let found = [of(film.id(), 1), of(other, 2)];
         let list = DenyList::default();
         assert!(!list.register(&found));
         list.replace(entries(&[], &[[1; 32]]));

@@ -111,7 +111,9 @@ pub trait Catalogue: Send + Sync + 'static {
     fn content(&self, id: ContentId) -> Option<ListedContent>;
 
     /// The JPEG file that was published here as the picture of a film without a poster.
-    fn picture(&self, id: ContentId) -> Option<PathBuf>;
+    fn picture(&self, _: ContentId) -> Option<PathBuf> {
+        None
+    }
 
     /// Whether this node also serves what it has not stored.
     fn is_relay(&self) -> bool;
@@ -250,10 +252,6 @@ pub(crate) mod fixed {
 
         fn content(&self, id: ContentId) -> Option<ListedContent> {
             self.contents().into_iter().find(|it| it.content_id == id.to_string())
-        }
-
-        fn picture(&self, _: ContentId) -> Option<PathBuf> {
-            None
         }
 
         fn is_relay(&self) -> bool {

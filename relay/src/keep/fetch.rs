@@ -264,17 +264,8 @@ mod tests {
     #[test]
     fn name_has_an_extension() {
         let name = |title: &str| {
-            let content = RegisteredContent {
-                number: 1,
-                id: ContentId(BlobId([7; 32])),
-                bytes: 1,
-                copies: 3,
-                state: crate::ContentState::Active,
-                title: title.to_owned(),
-                media_type: String::new(),
-                publisher: [1; 32],
-            };
-            file_name(&content, "video/mp4;film=9")
+            let content = crate::tests::chain::registered(ContentId(BlobId([7; 32])));
+            file_name(&RegisteredContent { title: title.to_owned(), ..content }, "video/mp4;film=9")
         };
         assert_eq!(name("A film"), "A film.mp4");
         assert_eq!(name("film.MP4"), "film.MP4");

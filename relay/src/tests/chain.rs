@@ -15,6 +15,13 @@ use std::{
 };
 use tokio::sync::watch;
 
+/// The registration of a film.
+pub(crate) fn registered(id: ContentId) -> RegisteredContent {
+    let (title, media_type) = ("A film".to_owned(), "video/mp4".to_owned());
+    let (state, publisher) = (ContentState::Active, [1; 32]);
+    RegisteredContent { number: 0, id, bytes: 1, copies: 2, state, title, media_type, publisher }
+}
+
 /// Address of the account that registers all contents.
 pub(super) const PUBLISHER: &str = "Alice";
 
@@ -102,17 +109,7 @@ impl Chain {
     pub(super) fn publish(&self, id: ContentId, bytes: u64, copies: u8) -> u32 {
         let mut state = lock(&self.0);
         let number = u32::try_from(state.contents.len()).unwrap();
-        let (title, media_type) = ("A film".to_owned(), "video/mp4".to_owned());
-        state.contents.push(RegisteredContent {
-            number,
-            id,
-            bytes,
-            copies,
-            state: ContentState::Active,
-            title,
-            media_type,
-            publisher: [1; 32],
-        });
+        state.contents.push(RegisteredContent { number, bytes, copies, ..registered(id) });
         state.changed();
         number
     }

@@ -3,7 +3,7 @@
 mod access_log;
 mod bad_input;
 mod busy;
-mod chain;
+pub(crate) mod chain;
 mod denied;
 pub(crate) mod directory;
 mod edge;

@@ -1,7 +1,6 @@
 //! The catalogue on a real client.
 
 use nsn_base::Problems;
-use nsn_p2p::AddressPolicy;
 use nsn_relay::Catalogue as _;
 use nsn_runtime::{RuntimeCall, SLOT_DURATION_MS};
 use prometheus_endpoint::Registry;
@@ -11,7 +10,6 @@ use sp_keyring::Sr25519Keyring::Alice;
 use super::*;
 use crate::offchain::{
     ServiceSlot,
-    announcements::Announcements,
     test_client::{TestClient, key_of, test_client, tx},
     test_view::view_of,
 };
@@ -21,14 +19,8 @@ const CONTENT: ContentId = ContentId(BlobId([7; 32]));
 
 /// The catalogue of a storage node without an overlay.
 fn catalogue(chain: &TestClient, problems: &Problems) -> (Catalogue, Follower) {
-    let directory = Directory::new(
-        crate::config::directory::Config::default(),
-        ServiceSlot::empty(),
-        view_of([0; 32], Default::default(), Default::default()),
-        AddressPolicy::Any,
-        (1, 1),
-        Announcements::default(),
-    );
+    let view = view_of([0; 32], Default::default(), Default::default());
+    let directory = Directory::with_defaults(ServiceSlot::empty(), view);
     let metrics = Metrics::register(&Registry::new()).unwrap();
     build(chain.client.clone(), key_of(&SECRET), directory, metrics, problems.clone())
 }

@@ -10,6 +10,12 @@ use pallet_reputation_runtime_api::Scores;
 use super::*;
 use crate::offchain::test_view::view_of;
 
+impl Directory {
+    pub(crate) fn with_defaults(overlay: ServiceSlot<Overlay>, chain: ChainView) -> Self {
+        Self::new(Config::default(), overlay, chain, AddressPolicy::Any, (1, 1), Default::default())
+    }
+}
+
 #[test]
 fn full_address_ends_with_the_peer() {
     let peer = PeerId::random();
@@ -41,14 +47,7 @@ fn only_finalised_penalties_exclude_a_source() {
     for (before, after, excluded) in [(neutral, slashed, false), (slashed, neutral, true)] {
         let chain = view_of(peer.key(), before, after);
         assert_eq!(chain.best_scores(&peer.key()), Some(after), "used for ranking");
-        let directory = Directory::new(
-            Config::default(),
-            ServiceSlot::empty(),
-            chain,
-            AddressPolicy::Any,
-            (1, 1),
-            Announcements::default(),
-        );
+        let directory = Directory::with_defaults(ServiceSlot::empty(), chain);
         assert_eq!(directory.graylisted(&peer.peer_id()), excluded);
         assert!(!directory.graylisted(&PeerId::random()), "not bound");
     }
@@ -66,9 +65,7 @@ async fn fresh_node_never_denies_a_provided_blob() {
     let directory = |node: &Node| {
         let slot = ServiceSlot::empty();
         slot.set(Some(node.overlay.clone()));
-        let chain = view_of([0; 32], Default::default(), Default::default());
-        let (config, announcements) = (Config::default(), Announcements::default());
-        Directory::new(config, slot, chain, AddressPolicy::Any, (1, 1), announcements)
+        Directory::with_defaults(slot, view_of([0; 32], Default::default(), Default::default()))
     };
     let (blob, provider) = (BlobId([7; 32]), start(1, Vec::new()));
     let roles = Roles { super_node: true, relay: false };

@@ -22,13 +22,7 @@ use nsn_relay::{
     content::publish::PublishRequest, traffic,
 };
 use prometheus_endpoint::{Registry, prometheus::TextEncoder};
-use std::{
-    fs,
-    net::Ipv4Addr,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 use tempfile::TempDir;
 use tokio::{
     sync::watch,
@@ -45,10 +39,6 @@ impl Catalogue for Published {
 
     fn content(&self, id: ContentId) -> Option<ListedContent> {
         self.0.content_info(id).map(ListedContent::from)
-    }
-
-    fn picture(&self, _: ContentId) -> Option<PathBuf> {
-        None
     }
 
     fn is_relay(&self) -> bool {

@@ -133,10 +133,6 @@ impl Catalogue for NoCatalogue {
         None
     }
 
-    fn picture(&self, _: ContentId) -> Option<PathBuf> {
-        None
-    }
-
     fn is_relay(&self) -> bool {
         true
     }
