@@ -106,14 +106,14 @@ impl Body {
     }
 
     /// A node of the outboard by its pre-order index: the hashes of its two children, 64 bytes.
-    /// `None` if there is no such node, or it has not arrived yet; a node arrives before the groups
-    /// below it.
-    pub(crate) fn node(&self, at: u32) -> Option<Bytes> {
-        match self {
+    /// It must precede a group that was read. Fails if the fill has failed since.
+    fn node(&self, at: u32) -> Result<Bytes, BodyError> {
+        let node = match self {
             Self::Memory(whole) => whole.outboard().node(at),
             Self::File(file) => file.outboard().node(at),
-            Self::Partial(reader) => reader.node(at),
-        }
+            Self::Partial(reader) => reader.node(at).map_err(BodyError::Failed)?,
+        };
+        node.ok_or(BodyError::Failed(FillError::Stopped))
     }
 }
 
@@ -232,8 +232,7 @@ impl BodyEncoder {
                     // The nodes that precede a group have arrived with it.
                     for piece in walk.by_ref() {
                         match piece {
-                            // The node is missing if the fill has failed since.
-                            Piece::Node(at) => pieces.push(self.body.node(at).ok_or(STOPPED)?),
+                            Piece::Node(at) => pieces.push(self.body.node(at)?),
                             Piece::Group(_) => break,
                         }
                     }
@@ -245,8 +244,6 @@ impl BodyEncoder {
         }
     }
 }
-
-const STOPPED: BodyError = BodyError::Failed(FillError::Stopped);
 
 fn cut_front(bytes: &mut Bytes, by: u32) {
     let by = usize::try_from(by).unwrap_or(usize::MAX).min(bytes.len());

@@ -374,13 +374,16 @@ impl BlobReader {
         .await
     }
 
-    /// A node of the outboard by its pre-order index; `None` if there is no such node, or it has
-    /// not arrived yet.
-    pub fn node(&self, at: u32) -> Option<Bytes> {
+    /// A node of the outboard by its pre-order index; `None` if there is none, or it has not arrived.
+    ///
+    /// # Errors
+    /// The reason if the fill failed.
+    pub fn node(&self, at: u32) -> Result<Option<Bytes>, FillError> {
         match &*self.blob.state.borrow() {
-            State::Partial(received) => received.node(at),
-            State::Whole(whole) => whole.outboard().node(at),
-            State::Unknown | State::Failed { .. } => None,
+            State::Partial(received) => Ok(received.node(at)),
+            State::Whole(whole) => Ok(whole.outboard().node(at)),
+            State::Unknown => Ok(None),
+            State::Failed { error, .. } => Err(*error),
         }
     }
 }

@@ -41,6 +41,7 @@ fn failed_fill_ends_its_readers() {
     partial.fail(reason);
     assert_eq!(reader.groups(1, 3).now_or_never(), Some(Err(reason)));
     assert_eq!(reader.wait_for_length().now_or_never(), Some(Err(reason)));
+    assert_eq!(reader.node(0), Err(reason), "also for the group that was read before");
     // A reader that has received the length can still name the missing range.
     assert_eq!(reader.claimed_len(), 40_000);
 }
