@@ -184,7 +184,6 @@ fn expand(listen_addr: SocketAddr, others: Vec<IpAddr>) -> Vec<SocketAddr> {
 impl RelayApiServer for RelayRpc {
     async fn status(&self) -> RpcResult<Status> {
         let relay = shard_service(&self.offchain)?;
-        let service = relay.status();
         let sockets = match relay.local_addr() {
             Some(listen_addr) => self.sockets(listen_addr).await,
             None => Vec::new(),
@@ -202,7 +201,8 @@ impl RelayApiServer for RelayRpc {
         });
         let http = Some(self.offchain.http.borrow().clone()).filter(|http| http.http.is_some());
         let traffic = self.offchain.traffic.borrow().clone();
-        let denied = relay.deny_status();
+        // After the region, so that the measurements include those that it was chosen by.
+        let (denied, service) = (relay.deny_status(), relay.status());
         Ok(Status { listen_addrs, region, http, traffic, denied, service })
     }
 
