@@ -82,15 +82,16 @@ async fn provider_is_found_through_unknown_peers() {
     let mut signposts = Vec::new();
     for n in 100..103 {
         let names = encode_peer(&next.0.to_bytes(), std::slice::from_ref(&next.1));
-        let respond = move |question: &[u8]| {
-            Some(answer(message_type(question), std::slice::from_ref(&names)))
+        let respond = move |question: &[u8]| match message_type(question) {
+            GET_PROVIDERS => Some(answer(GET_PROVIDERS, std::slice::from_ref(&names))),
+            // A refresh of the reader's table must not find them first.
+            other => Some(answer(other, &[])),
         };
         let signpost = Raw::server(n, respond).await;
         next = (signpost.peer_id, signpost.addr.clone());
         signposts.push(signpost);
     }
-    // It looks for no other peers.
-    let reader = start_with_peers(vec![next.1], |config| config.bootstrap.min_peers = 1).await;
+    let reader = start_with_peers(vec![next.1], |_| {}).await;
     let found = reader.overlay.dht.find_providers(key(1), 1).await;
     assert_eq!(found, Ok(vec![publisher.peer_id()]));
     assert_eq!(reader.metric("nsn_p2p_kademlia_query_hops_sum{kind=\"find\"}"), 4.0);
