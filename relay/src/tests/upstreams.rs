@@ -266,6 +266,8 @@ async fn slow_disk_delays_writes_but_refuses_no_request() {
     // The second time from the fills that wait to be written.
     for (id, bytes) in blobs.iter().chain(&blobs) {
         assert_eq!(viewer.fetch(*id).await.unwrap().0, *bytes);
+        // The last byte may reach the viewer just before the fetch releases the only slot.
+        until(|| relay.relay.shared.fills.taken_percent() == 0).await;
     }
     let status = relay.status();
     assert_eq!((status.fills_in_flight, status.cache.entries), (blobs.len(), 0));
