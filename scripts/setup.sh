@@ -21,7 +21,7 @@
 #                               only build core, alloc and compiler_builtins for wasm32v1-none
 #                               into DIR, from the sources of the standard library
 #
-# Rust is installed with rustup, or from Debian's packages if rustup cannot fetch the wasm target.
+# Rust is installed with rustup, or from Debian's packages if rustup cannot fetch a compiler.
 # The other scripts call this one.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -231,26 +231,21 @@ choose_toolchain() {
     say "  export RUSTUP_TOOLCHAIN=$1"
 }
 
-# Installs with rustup: the wasm target for the current compiler, or a new compiler with the target.
+# Installs with rustup: a new compiler unless the current one will do, and the wasm target. A mirror may
+# lack the target. Its libraries are then built from their sources, since Debian's compiler is much slower.
 rust_by_rustup() {
     have rustup || return 1
-    # rustup cannot add targets to a linked toolchain.
-    [ "${RUSTUP_TOOLCHAIN:-}" != $NSN_DEBIAN_TOOLCHAIN ] || return 1
-    if rust_is_new; then
-        step "installing the target $target with rustup (30 MB, seconds to a minute)"
-        quietly "rustup target add" limited rustup target add $target || {
-            say "trying Debian's packages instead"
-            return 1
-        }
-        quietly "rustup component add" limited \
-            rustup component add rust-src clippy rustfmt || return 1
+    # rustup cannot add anything to a linked toolchain.
+    if rust_is_new && [ "${RUSTUP_TOOLCHAIN:-}" != $NSN_DEBIAN_TOOLCHAIN ]; then
+        quietly "rustup component add" limited rustup component add rust-src clippy rustfmt || return 1
     else
         step "installing Rust $rust_version with rustup (250 MB, a few minutes)"
-        quietly "rustup toolchain install" limited rustup toolchain install \
-            $rust_version --profile minimal --component clippy,rustfmt,rust-src --target $target ||
-            return 1
+        quietly "rustup toolchain install" limited rustup toolchain install $rust_version \
+            --profile minimal --component clippy,rustfmt,rust-src --no-self-update || return 1
         choose_toolchain $rust_version
     fi
+    step "installing the target $target with rustup (30 MB, seconds to a minute)"
+    quietly "rustup target add" limited rustup target add $target || install_wasm_libs
 }
 
 # Installs Debian's packages, and builds the libraries of the wasm target from their sources.
@@ -295,17 +290,21 @@ build_wasm_libs() {
 
 # Builds the libraries of the wasm target and installs them for the current compiler.
 install_wasm_libs() {
-    local to built
+    local to built as_owner=env
     to=$(wasm_libs_dir)
     step "building the libraries of $target with $(rustc --version) (about 20 seconds)"
     built=$(mktemp -d)
     build_wasm_libs "$built" || die "the libraries of $target could not be built" \
         "This needs the sources of the standard library: package rust-web-src, or rustup component rust-src."
-    [ -w "$to" ] || need_root "writing to $to"
-    as_root mkdir -p "$to"
-    as_root find "$to" -name '*.rlib' -delete
-    as_root cp "$built"/lib{core,alloc,compiler_builtins}-*.rlib "$to/"
-    as_root chmod a+r "$to"/*.rlib
+    # A toolchain of rustup belongs to the user, and must not get files of root.
+    if ! mkdir -p "$to" 2>/dev/null || [ ! -w "$to" ]; then
+        need_root "writing to $to"
+        as_owner=as_root
+    fi
+    $as_owner mkdir -p "$to"
+    $as_owner find "$to" -name '*.rlib' -delete
+    $as_owner cp "$built"/lib{core,alloc,compiler_builtins}-*.rlib "$to/"
+    $as_owner chmod a+r "$to"/*.rlib
     rm -rf "$built"
     wasm_links || die "the libraries of $target do not link" \
         "Check that rust-lld is installed, from the packages rust-web-llvm and lld-22."
