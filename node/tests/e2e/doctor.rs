@@ -37,6 +37,7 @@ async fn doctor_reports_a_running_relay() {
     let relay = start_relay(&origin, &[]).await;
     relay.shard_addr().await;
     relay.wait_height(2).await;
+    relay.query_until("p2p_v1_status", |status| status["routing_table"] == 1).await;
 
     let out = examine(&relay.rpc_url, &["--json"]).await;
     let report = json(&out);
