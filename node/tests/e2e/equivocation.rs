@@ -74,7 +74,8 @@ async fn equivocating_validator_loses_reputation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn moved_validator_ends_on_its_old_machine() {
     let dir = tempfile::tempdir().unwrap();
-    let setup = |name: &str, args: &[&str]| Setup::local(&dir.path().join(name), args);
+    // Slots of the usual length: on a busy machine, a block can take a whole round of the fast chain.
+    let setup = |name: &str, args: &[&str]| Setup::of_chain("local", &dir.path().join(name), args);
     let bob = Node::start(&setup("bob", &["--bob"]));
     let bootnode = bob.chain_addrs().await.remove(0);
     let alice = |machine: &str| setup(machine, &["--alice", "--bootnodes", &bootnode]);

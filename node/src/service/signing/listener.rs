@@ -64,11 +64,15 @@ impl Listener {
         if input.newest > input.made_here.max(Some(slot)) {
             return Decision::End;
         }
-        // Each validator has one slot in a round. The block of the last one needs time to arrive.
-        let round = self.slot.saturating_mul(input.validators.saturating_add(1));
-        let left = round.saturating_sub(now.duration_since(since));
+        // Each validator has one slot in a round. Another node counts as stopped only when it has missed
+        // two, since one block may be late or lost. The block of the last slot needs time to arrive.
+        let foreign = input.newest.filter(|_| input.newest > input.made_here);
+        let age = foreign.and_then(|newest| u32::try_from(slot.saturating_sub(newest)).ok());
+        let extra = age.map_or(0, |age| input.validators.saturating_sub(age));
+        let slots = input.validators.saturating_add(extra).saturating_add(1);
+        let left = self.slot.saturating_mul(slots).saturating_sub(now.duration_since(since));
         // Without peers, a node cannot know that its block is still the newest one.
-        let is_own = input.newest <= input.made_here && (input.has_peers || input.newest.is_none());
+        let is_own = foreign.is_none() && (input.has_peers || input.newest.is_none());
         match (left.is_zero(), input.is_behind) {
             (true, _) => Decision::Sign,
             (false, true) => Decision::Wait,

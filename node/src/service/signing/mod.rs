@@ -2,8 +2,8 @@
 //!
 //! An operator moves a validator, and weeks later the old machine reboots. Both would then make blocks and
 //! vote, which costs the validator its place. So a node signs at once only if it has made the newest block
-//! with its keys itself. Otherwise it listens for one round of all validators, and ends if another node
-//! makes a block with its keys meanwhile.
+//! with its keys itself. Otherwise it listens for one or two rounds of all validators, and ends if another
+//! node makes a block with its keys meanwhile.
 //!
 //! ```text
 //! own blocks ── OwnBlockImport ──> database ─┐

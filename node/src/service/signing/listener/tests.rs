@@ -42,7 +42,7 @@ fn unused_keys_sign_at_once() {
 
 #[test]
 fn moved_validator_listens_for_one_round() {
-    let moved = Input { newest: Some(97), ..NEW };
+    let moved = Input { newest: Some(96), ..NEW };
     let listens = (1..=5).rev().map(|slots| Decision::Listen(SLOT * slots));
     let expected: Vec<Decision> = listens.chain([Decision::Sign]).collect();
     assert_eq!(decide([moved; 6]), expected);
@@ -56,7 +56,10 @@ fn abandoned_machine_never_signs() {
     let synced = Input { is_syncing: false, newest: Some(98), ..syncing };
     let twin_signs = Input { newest: Some(102), slot: 102, ..synced };
     let decisions = decide([syncing, synced, twin_signs]);
-    assert_eq!(decisions, [Decision::Wait, Decision::Listen(SLOT * 5), Decision::End]);
+    assert_eq!(decisions, [Decision::Wait, Decision::Listen(SLOT * 7), Decision::End]);
+    let twin_missed_a_slot = Input { newest: Some(106), slot: 107, ..synced };
+    let decisions = decide([synced; 7].into_iter().chain([twin_missed_a_slot]));
+    assert_eq!(decisions[6..], [Decision::Listen(SLOT), Decision::End]);
 }
 
 #[test]
