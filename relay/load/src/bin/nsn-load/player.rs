@@ -12,7 +12,8 @@ pub(crate) struct Player {
     target_buffer: f64,
     /// Seconds in the buffer.
     buffer: f64,
-    last_update: Instant,
+    /// Time up to which the buffer is current; during a pause, its end.
+    played_until: Instant,
     /// False while the buffer fills: after the start, a seek or a stall.
     is_playing: bool,
     pub(crate) stalls: u64,
@@ -28,7 +29,7 @@ impl Player {
             rate,
             target_buffer: target_buffer.max(MIN_BUFFER),
             buffer: 0.0,
-            last_update: now,
+            played_until: now,
             is_playing: false,
             stalls: 0,
         }
@@ -36,8 +37,8 @@ impl Player {
 
     /// Plays until `now`.
     pub(crate) fn advance(&mut self, now: Instant) {
-        let passed = now.saturating_duration_since(self.last_update);
-        self.last_update = now;
+        let passed = now.saturating_duration_since(self.played_until);
+        self.played_until += passed;
         if self.is_playing {
             self.buffer -= passed.as_secs_f64();
             if self.buffer < 0.0 {
@@ -48,9 +49,10 @@ impl Player {
         }
     }
 
-    /// Ends a pause, during which nothing was played.
-    pub(crate) fn resume(&mut self, now: Instant) {
-        self.last_update = now;
+    /// Plays nothing for `duration`.
+    pub(crate) fn pause(&mut self, duration: Duration, now: Instant) {
+        self.advance(now);
+        self.played_until += duration;
     }
 
     /// Adds received bytes to the buffer.
@@ -116,6 +118,18 @@ mod tests {
         player.jump(after(start, 6.0));
         player.advance(after(start, 60.0));
         assert_eq!(player.stalls, 0);
+    }
+
+    #[test]
+    fn unfinished_pause_is_no_stall() {
+        let start = Instant::now();
+        let mut player = Player::new(1000.0, 10.0, start);
+        player.received(2000, start);
+        player.pause(Duration::from_secs(5), start);
+        for (seconds, stalls) in [(4.0, 0), (6.9, 0), (7.1, 1)] {
+            player.advance(after(start, seconds));
+            assert_eq!(player.stalls, stalls, "after {seconds} s");
+        }
     }
 
     #[test]

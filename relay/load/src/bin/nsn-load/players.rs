@@ -174,9 +174,8 @@ async fn read(
                 act_at = next_action(&mut rng);
                 match actions.next() {
                     Some(Action::Pause) => {
-                        player.advance(Instant::now());
+                        player.pause(PAUSE, Instant::now());
                         sleep(PAUSE).await;
-                        player.resume(Instant::now());
                     }
                     Some(Action::Seek) => {
                         // Browsers close a connection of HTTP/1.1 whose response they no longer need.
