@@ -25,7 +25,8 @@ if [ -z "${NSN_NODE:-}" ]; then
 fi
 if [ $long = yes ]; then
     step "building a client with subxt (cold: four minutes)"
-    cargo build --locked --manifest-path scripts/subxt/Cargo.toml --target-dir "$NSN_CACHE/subxt"
+    # Other steps run nodes with time limits meanwhile.
+    nice -n 19 cargo build --locked --manifest-path scripts/subxt/Cargo.toml --target-dir "$NSN_CACHE/subxt"
     export NSN_SUBXT="$NSN_CACHE/subxt/debug/nsn-subxt" NSN_BLOCKS=100
 fi
 

@@ -56,6 +56,10 @@ if [ $# = 0 ]; then
     for folder in node/tests/released/*/; do set -- "$@" "$(basename "$folder")"; done
 fi
 nsn_env
+# Waits for another run, which would build in the same folders.
+mkdir -p "$NSN_CACHE"
+exec 9>"$NSN_CACHE/released.lock"
+flock 9
 for commit; do
     to="$NSN_CACHE/released/$commit"
     [ -x "$to/nsn-node" ] || {

@@ -129,16 +129,17 @@ UPGRADE, RENT = "test(/^storage::upgrade::/)", "test(twelve_nodes_are_paid)"
 
 # The release test: these steps instead of those above with the same name, and more.
 LONG = [
-    Step("earlier versions", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{VERSIONS}' -j 1", builds=True),
+    Step("build of released programs", "nice -n 19 scripts/released.sh", builds=True, early=True),
+    Step("runtime for a release", "nice -n 19 scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True, early=True),
     Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
     Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
     Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),
+    Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
+    Step("earlier versions", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{VERSIONS}' -j 1"),
+    Step("clients of dApps", "scripts/clients.sh --long", builds=True),
     Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),
     Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
-    Step("clients of dApps", "scripts/clients.sh --long", builds=True),
     Step("package on Debian 13", "scripts/package/test.sh $NSN_NODE --debian-13", root=True),
-    Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
-    Step("runtime for a release", "nice -n 19 scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True),
     Step("browsers", "scripts/web.sh --long", alone=True),
     Step("live streams", "NSN_RELEASED=$(scripts/released.sh) scripts/live.sh --long", alone=True),
     Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay {delay}", alone=True),
