@@ -116,7 +116,28 @@ impl Node {
 
     /// A JSON-RPC call that must succeed.
     pub(crate) async fn call(&self, method: &str, params: ArrayParams) -> Value {
-        self.try_call(method, params).await.unwrap_or_else(|error| panic!("{method}: {error}"))
+        let answer = self.call_once_started(method, params, None).await;
+        answer.unwrap_or_else(|error| panic!("{method}: {error}"))
+    }
+
+    /// A JSON-RPC call that is repeated while its service is not running, unless that error contains
+    /// `expected`. Services start after the JSON-RPC server.
+    async fn call_once_started(
+        &self,
+        method: &str,
+        params: ArrayParams,
+        expected: Option<&str>,
+    ) -> Result<Value, ClientError> {
+        let until = Instant::now() + TIMEOUT;
+        loop {
+            let answer = self.try_call(method, params.clone()).await;
+            let error = answer.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            let is_expected = expected.is_some_and(|text| error.contains(text));
+            if is_expected || !error.contains("still starting") || Instant::now() > until {
+                return answer;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
 
     /// A JSON-RPC call.
@@ -164,7 +185,7 @@ impl Node {
 
     /// Asserts that a JSON-RPC call fails with an error that contains `text`.
     pub(crate) async fn refuses(&self, method: &str, params: ArrayParams, text: &str) {
-        let error = self.try_call(method, params).await.expect_err(method);
+        let error = self.call_once_started(method, params, Some(text)).await.expect_err(method);
         assert!(error.to_string().contains(text), "{method}: {error}");
     }
 
