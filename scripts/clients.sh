@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks and builds the package @nsn/types (node/js), and tests client libraries and the programs of
+# Builds the package @nsn/types (node/js), and tests client libraries and the programs of
 # docs/examples at real nodes, also as their pages show them.
 #
 #   scripts/clients.sh          polkadot.js, polkadot-api and the examples (three minutes)
@@ -33,7 +33,6 @@ fi
 cd node/js
 npm_packages
 npm run --silent build
-npm run --silent check
 (cd ../../docs/examples && npm_packages)
 # Both wait for blocks most of the time.
 ../../scripts/documents.py dapps &

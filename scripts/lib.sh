@@ -94,8 +94,20 @@ zombienet_dir() {
 # Installs the npm packages of the current folder as its lock file names them, unless they are there. No
 # package needs its install script.
 npm_packages() {
-    local installed=node_modules/.installed
-    [ -e $installed ] && cmp -s package-lock.json $installed && return
-    npm ci --ignore-scripts --no-audit --no-fund --loglevel=error >&2
-    cp package-lock.json $installed
+    # Waits for another step that installs them.
+    flock . sh -ec 'cmp -s package-lock.json node_modules/.installed && exit
+        npm ci --ignore-scripts --no-audit --no-fund --loglevel=error >&2
+        cp package-lock.json node_modules/.installed'
+}
+
+# Changes to the npm package $1 in a copy of the checkout, which is deleted when the shell exits. Other steps
+# can then build the same package meanwhile. Call it from the root of the checkout.
+enter_copy() {
+    (cd "$1" && npm_packages)
+    copy=$(mktemp -d)
+    trap 'rm -rf "$copy"' EXIT
+    git ls-files -z --cached --others --exclude-standard "$1" relay/http/pages scripts |
+        xargs -0 cp --parents -t "$copy"
+    ln -s "$PWD/$1/node_modules" "$copy/$1/"
+    cd "$copy/$1" || return
 }

@@ -22,12 +22,8 @@ esac
 scripts/setup.sh "${programs[@]}" >&2
 ulimit -n "$(ulimit -Hn)"
 
-# A copy, since scripts/web.sh may install and build in relay/web at the same time.
-copy=$(mktemp -d)
-trap 'rm -rf "$copy"' EXIT
-git ls-files -z --cached --others --exclude-standard relay/web scripts/media scripts/ports.py | xargs -0 cp --parents -t "$copy"
-cd "$copy/relay/web"
-{ npm_packages && node build.js; } >&2
+enter_copy relay/web
+node build.js >&2
 case "${1:-}" in
     delay | viewers) node "test/live/$1.js" "${@:2}" ;;
     --long) npm run --silent test:live && node --test --test-reporter=spec test/live/register.js ;;

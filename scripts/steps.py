@@ -84,6 +84,10 @@ class Step:
     early: bool = False
 
 
+# Slow Rust tests that are steps of their own, since they depend on far fewer files than their programs do.
+FUZZING = "(package(nsn-relay) & test(/^tests::fuzz::/))"
+SIMULATION = "(package(nsn-testnet) & test(/^(sim|simulated)::/))"
+
 # The steps of each run after the Rust tests. The longest ones come first, so that all end at about the same time.
 STEPS = [
     Step(
@@ -120,6 +124,28 @@ STEPS = [
     Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh"),
     Step("documents", "scripts/documents.py", "README.md docs scripts/documents.py scripts/run.sh scripts/media", fast=True),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
+    Step(
+        "npm packages",
+        "scripts/typescript.sh",
+        "relay/web relay/http/pages node/js scripts/typescript.sh",
+        program=False,
+        fast=True,
+    ),
+    Step(
+        "fuzzing",
+        f"{{ignored}} -E '{FUZZING}'",
+        "relay/shard relay/corpus relay/src/tests/fuzz.rs p2p/base Cargo.lock",
+        program=False,
+        fast=True,
+    ),
+    Step(
+        "simulation of the directory",
+        f"{{ignored}} -E '{SIMULATION}'",
+        "p2p/kad p2p/base p2p/testnet/src p2p/testnet/tests/overlay/simulated.rs Cargo.lock",
+        program=False,
+        fast=True,
+        alone=True,
+    ),
     Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
 ]
 
@@ -327,6 +353,7 @@ def run_tests(name, profile, programs, report, again, is_long):
     junit = Path("target/nextest", profile, "junit.xml")
     junit.unlink(missing_ok=True)
     selected = " | ".join(f"binary_id(={program})" for program in changed)
+    selected = f"({selected}) - {FUZZING} - {SIMULATION}"
     command = [*shlex.split(NEXTEST), "--no-tests=pass", f"--profile={profile}"]
     if is_long and profile == "e2e":
         selected = f"({selected}) - {VERSIONS} - {PLAYERS} - {LOSSES} - {UPGRADE} - {RENT}"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Checks, tests and builds the player for web pages, relay/web.
+# Tests the player for web pages, relay/web, in browsers. scripts/typescript.sh has its types and unit tests.
 #
-#   scripts/web.sh          types, lints, unit tests, the bundle, and a film in Chromium (a minute)
+#   scripts/web.sh          in Chromium (two minutes)
 #   scripts/web.sh --long   also in Firefox and WebKitGTK
 #
 # The films are published with the binary in NSN_NODE, or else come from relays of the tests. With that
@@ -20,8 +20,5 @@ esac
 scripts/setup.sh "${programs[@]}"
 cd relay/web
 npm_packages
-npm run --silent check
-npm test --silent
-npm run --silent build
 NSN_BROWSERS=$browsers npm run --silent test:browsers
 [[ -z ${NSN_NODE:-} ]] || NSN_BROWSERS=$browsers npm run --silent test:pages
