@@ -164,11 +164,7 @@ impl Node {
             {
                 return value.clone();
             }
-            assert!(
-                Instant::now() < until,
-                "{method} never became good; last {last:?}; log:\n{}",
-                self.log_text()
-            );
+            assert!(Instant::now() < until, "{method} never became good; last {last:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -258,7 +254,7 @@ impl Node {
         let height = self.finalized().await + blocks;
         let until = Instant::now() + TIMEOUT;
         while self.finalized().await < height {
-            assert!(Instant::now() < until, "no finality; log:\n{}", self.log_text());
+            assert!(Instant::now() < until, "no finality");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
