@@ -146,6 +146,7 @@ STEPS = [
         fast=True,
         alone=True,
     ),
+    Step("alert rules", "scripts/monitoring/test.sh --rules", "scripts/monitoring", program=False),
     Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
 ]
 

@@ -1,14 +1,21 @@
 #!/usr/bin/env bash
-# Tests the alerts and dashboards of this folder: the rules with series that promtool makes up, and both with
-# real nodes, Prometheus and Alertmanager. Takes two and a half minutes.
+# Tests the alerts and dashboards of this folder.
+#
+#   scripts/monitoring/test.sh           with real nodes, Prometheus and Alertmanager (two minutes)
+#   scripts/monitoring/test.sh --rules   the files alone, and the rules with series that promtool makes up
 #
 # NSN_NODE selects an existing binary instead of building one.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 . scripts/lib.sh
 
-[ $# = 0 ] || die "unknown argument $1" "Usage: scripts/monitoring/test.sh"
+[[ "$*" =~ ^(--rules)?$ ]] || die "unknown argument $*" "Usage: scripts/monitoring/test.sh [--rules]"
 scripts/setup.sh --monitoring
+if [ $# = 1 ]; then
+    scripts/monitoring/dashboards.py --check
+    promtool check config scripts/monitoring/prometheus.yml
+    exec promtool test rules scripts/monitoring/nsn.rules.test.yml
+fi
 nsn_env
 node=${NSN_NODE:-}
 if [ -z "$node" ]; then
@@ -18,9 +25,6 @@ if [ -z "$node" ]; then
 fi
 [ -x "$node" ] || die "not an executable: $node"
 
-scripts/monitoring/dashboards.py --check
-promtool check config scripts/monitoring/prometheus.yml
-promtool test rules scripts/monitoring/nsn.rules.test.yml
 step "damaging a film and stopping a validator, until the alerts fire (a minute and a half)"
 scripts/monitoring/live.py "$node"
 step "stopping the relays of two machines, and starting one again (half a minute)"
