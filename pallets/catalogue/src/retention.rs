@@ -26,14 +26,7 @@ impl<T: Config> Pallet<T> {
     /// Checks the next contents and removes those that ended long ago, with a weight of at most
     /// `limit`. Returns the weight used.
     pub(crate) fn remove_ended_contents(limit: Weight) -> Weight {
-        let base = T::WeightInfo::on_idle(0);
-        let per_content = T::WeightInfo::on_idle(1).saturating_sub(base);
-        let Some(rest) = limit.checked_sub(&base) else {
-            return Weight::zero();
-        };
-        let affordable = rest.checked_div_per_component(&per_content).unwrap_or(u64::MAX);
-        let affordable = u32::try_from(affordable).unwrap_or(u32::MAX).min(MAX_SWEPT);
-        T::WeightInfo::on_idle(Self::sweep_next(affordable))
+        pallet_reputation::sweep_within(limit, MAX_SWEPT, T::WeightInfo::on_idle, Self::sweep_next)
     }
 
     /// Checks the next `count` contents. Returns how many were checked.

@@ -62,6 +62,7 @@ pub use pallet_reputation_runtime_api::{
     Cause, Component, Earned, GRAYLIST_BELOW, MAX_SCORE, MIN_SCORE, NEUTRAL_SCORE, Outcome,
     OverlayKey, PeerChange, PeerEarned, PeerScore, Scores, bind_payload,
 };
+pub use pruning::sweep_within;
 pub use traits::{Bindings, OnWithdraw, ScoreReader, ScoreWriter};
 pub use weights::WeightInfo;
 

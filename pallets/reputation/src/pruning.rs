@@ -17,18 +17,29 @@ use crate::{
 /// a day with a block time of three seconds.
 pub(crate) const MAX_SWEPT: u32 = 256;
 
+/// Lets `sweep` check as many entries of a map as the weight `limit` allows, and at most `max`.
+/// Returns the weight used.
+///
+/// `sweep` returns how many it has checked, and `weight` is linear in that number.
+pub fn sweep_within(
+    limit: Weight,
+    max: u32,
+    weight: fn(u32) -> Weight,
+    sweep: fn(u32) -> u32,
+) -> Weight {
+    let Some(rest) = limit.checked_sub(&weight(0)) else {
+        return Weight::zero();
+    };
+    let per_entry = weight(1).saturating_sub(weight(0));
+    let affordable = rest.checked_div_per_component(&per_entry).unwrap_or(u64::MAX);
+    weight(sweep(u32::try_from(affordable).unwrap_or(u32::MAX).min(max)))
+}
+
 impl<T: Config> Pallet<T> {
     /// Checks the next accounts and removes neutral ones, with a weight of at most `limit`. Returns
     /// the weight used.
     pub(crate) fn prune_accounts(limit: Weight) -> Weight {
-        let base = T::WeightInfo::on_idle(0);
-        let per_account = T::WeightInfo::on_idle(1).saturating_sub(base);
-        let Some(rest) = limit.checked_sub(&base) else {
-            return Weight::zero();
-        };
-        let affordable = rest.checked_div_per_component(&per_account).unwrap_or(u64::MAX);
-        let affordable = u32::try_from(affordable).unwrap_or(u32::MAX).min(MAX_SWEPT);
-        T::WeightInfo::on_idle(Self::prune_next(affordable))
+        sweep_within(limit, MAX_SWEPT, T::WeightInfo::on_idle, Self::prune_next)
     }
 
     /// Checks the next `count` accounts. Returns how many were checked.

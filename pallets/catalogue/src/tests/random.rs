@@ -11,22 +11,7 @@ use sp_runtime::{DispatchError, DispatchResult, StateVersion};
 
 use crate::{Call, Contents, Ledger, mock::*};
 
-#[derive(Clone, Copy, Debug)]
-enum Caller {
-    Root,
-    Unsigned,
-    Account(AccountId),
-}
-
-impl From<Caller> for RuntimeOrigin {
-    fn from(caller: Caller) -> Self {
-        match caller {
-            Caller::Root => Self::root(),
-            Caller::Unsigned => Self::none(),
-            Caller::Account(account) => Self::signed(account),
-        }
-    }
-}
+type Caller = frame_system::RawOrigin<AccountId>;
 
 #[derive(Clone, Debug)]
 enum Action {
@@ -111,9 +96,9 @@ fn caller_of(call: &Call<Test>) -> Caller {
     match call {
         Call::take_down { .. } | Call::set_price { .. } => Caller::Root,
         Call::register_node { key, .. } | Call::retire_node { key } | Call::claim_rent { key } => {
-            Caller::Account(AccountId::from(key[0]) - 1)
+            Caller::Signed(AccountId::from(key[0]) - 1)
         }
-        _ => Caller::Account(PUBLISHER),
+        _ => Caller::Signed(PUBLISHER),
     }
 }
 
@@ -121,9 +106,9 @@ fn action() -> impl Strategy<Value = Action> {
     // The last account has no balance.
     let account = || prop::sample::select(vec![0, 1, 2, PUBLISHER, 99]);
     let caller = prop_oneof![
-        4 => account().prop_map(Caller::Account),
+        4 => account().prop_map(Caller::Signed),
         1 => Just(Caller::Root),
-        1 => Just(Caller::Unsigned),
+        1 => Just(Caller::None),
     ];
     let own = call().prop_map(|call| Action::Call { caller: caller_of(&call), call });
     let mixed = (caller, call()).prop_map(|(caller, call)| Action::Call { caller, call });
@@ -158,7 +143,7 @@ fn action() -> impl Strategy<Value = Action> {
 /// Random actions on a chain that has some room at first.
 fn actions() -> impl Strategy<Value = Vec<Action>> {
     let first = (OPERATORS, 1..40u32).prop_map(|(n, units)| Action::Call {
-        caller: Caller::Account(n),
+        caller: Caller::Signed(n),
         call: Call::register_node { key: key(n), units },
     });
     (prop::collection::vec(first, 2), prop::collection::vec(action(), 1..80))

@@ -17,22 +17,7 @@ use crate::{
 const SEEDS: u8 = 5;
 const ACCOUNTS: [AccountId; 5] = [0, 1, 2, 3, 10];
 
-#[derive(Clone, Copy, Debug)]
-enum Caller {
-    Root,
-    Unsigned,
-    Account(AccountId),
-}
-
-impl From<Caller> for RuntimeOrigin {
-    fn from(caller: Caller) -> Self {
-        match caller {
-            Caller::Root => Self::root(),
-            Caller::Unsigned => Self::none(),
-            Caller::Account(account) => Self::signed(account),
-        }
-    }
-}
+type Caller = frame_system::RawOrigin<AccountId>;
 
 #[derive(Clone, Debug)]
 enum Action {
@@ -110,9 +95,9 @@ fn action() -> impl Strategy<Value = Action> {
     let account = || prop::sample::select(&ACCOUNTS[..]);
     let caller = move || {
         prop_oneof![
-            20 => account().prop_map(Caller::Account),
+            20 => account().prop_map(Caller::Signed),
             1 => Just(Caller::Root),
-            1 => Just(Caller::Unsigned),
+            1 => Just(Caller::None),
         ]
     };
     let component = || prop::sample::select(&Component::ALL[..]);
@@ -122,7 +107,7 @@ fn action() -> impl Strategy<Value = Action> {
         prop_oneof![4 => 0..=9u16, 1 => any::<u16>()],
     );
     let good_bind = (account(), 0..SEEDS).prop_map(|(account, seed)| Action::Bind {
-        caller: Caller::Account(account),
+        caller: Caller::Signed(account),
         seed,
         proof_for: account,
         nonce_off_by: 0,
