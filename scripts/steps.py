@@ -2,7 +2,7 @@
 """Runs the steps of `scripts/test.sh`, which sets the environment and describes the options.
 
 A step whose inputs are the same as when it last passed is not repeated. The inputs are files of the
-checkout, the program nsn-node, and variables such as NSN_FUZZ_CASES. For the Rust tests this is decided
+checkout, the program nsn-node or its sources, and variables such as NSN_FUZZ_CASES. For the Rust tests this is decided
 for each test program. What passed is remembered in the folder `passed` of the build cache.
 
 At the end, the durations of the slowest tests, of each test program and of all steps are printed, and the
@@ -53,6 +53,11 @@ TESTS_FAILED = 100
 # Kinds of NATs, which are rows of the lab's matrix.
 NATS = ("open", "full_cone", "port_restricted", "symmetric", "double", "udp_blocked", "ipv6", "dual_stack", "ds_lite")
 
+# Sources of nsn-node, and two parts of them that some steps do not test.
+SOURCES = "Cargo.toml Cargo.lock .cargo node/Cargo.toml node/build.rs node/src node/chain-view node/client p2p relay pallets runtime"
+CHAIN = "pallets runtime"
+OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/testnet"
+
 # Files that Rust tests read while they run, by package. Those of `include_str!` are in the program.
 DATA = {
     "nsn-client": ["scripts/media"],
@@ -72,6 +77,8 @@ class Step:
     command: str
     inputs: str = ""
     program: bool = True
+    # Sources of the program that it does not test. A change of these alone does not make it run.
+    untested: str = ""
     # Whether `--fast` runs it.
     fast: bool = False
     # Whether it needs root.
@@ -105,8 +112,10 @@ STEPS = [
         " scripts/natlab.sh matrix --must arrive --turn symmetric.symmetric &&"
         " scripts/natlab.sh times --must arrive --brief --kinds full_cone && scripts/natlab.sh doctor",
         "scripts/natlab scripts/natlab.sh",
+        untested=CHAIN,
     ),
-    Step("browsers", "scripts/web.sh", "relay/web relay/http/pages scripts/web.sh scripts/media", fast=True),
+    # Its node has no peers, and its films are not registered.
+    Step("browsers", "scripts/web.sh", "relay/web scripts/web.sh scripts/media", untested=f"{CHAIN} {OVERLAY}", fast=True),
     Step(
         "package",
         "scripts/package/test.sh $NSN_NODE",
@@ -118,10 +127,12 @@ STEPS = [
         "clients of dApps",
         "scripts/clients.sh",
         "node/js docs/examples docs/dapps.md scripts/clients.sh scripts/documents.py",
+        # If they change an answer of JSON-RPC, node/js/openrpc.json changes too.
+        untested=f"{OVERLAY} relay",
         fast=True,
     ),
     Step("live streams", "scripts/live.sh", "relay/web scripts/live.sh scripts/media"),
-    Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh"),
+    Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh", untested=CHAIN),
     Step("documents", "scripts/documents.py", "README.md docs scripts/documents.py scripts/run.sh scripts/media", fast=True),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
     Step(
@@ -256,6 +267,13 @@ class Report:
         return "\n".join(lines)
 
 
+def program_hash(untested):
+    """A hash of nsn-node, or of its sources without those in `untested`."""
+    if not untested or "NSN_TEST_PROGRAM" in os.environ:
+        return file_hash(NODE)
+    return tree_hash([*SOURCES.split(), *(f":!{path}" for path in untested.split())])
+
+
 def run_step(step, report, again):
     """Runs a step, and prints its output when it has ended."""
     began = time.time()
@@ -263,7 +281,7 @@ def run_step(step, report, again):
         report.add(step.name, began, not os.environ.get("NSN_REQUIRE_NATLAB"), ", not run: needs root")
         return
     files = tree_hash([*step.inputs.split(), "scripts/lib.sh", "scripts/ports.py"])
-    inputs = Inputs(step.command, files, step.program and file_hash(NODE))
+    inputs = Inputs(step.command, files, step.program and program_hash(step.untested))
     if not again and inputs.have_passed():
         report.add(step.name, began, True, " before, unchanged")
         return
@@ -408,8 +426,8 @@ def main():
     report.add("setup, checks and build", STARTED, True)
     programs = test_programs()
     steps = [step for step in steps if step.name in wanted]
-    # Each program gets one row of the NAT lab's matrix.
-    nat = NATS[int(file_hash(NODE), 16) % len(NATS)]
+    # Each change for which the NAT lab runs gets one row of its matrix.
+    nat = NATS[int(program_hash(CHAIN), 16) % len(NATS)]
     for step in steps:
         step.command = step.command.format(nat=nat, ignored=f"{NEXTEST} --run-ignored=all", **lengths(args.long or 0))
     with ThreadPoolExecutor(1) as background:
