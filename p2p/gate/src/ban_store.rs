@@ -12,22 +12,18 @@ const FILE: &str = "bans.json";
 pub async fn load(dir: Option<PathBuf>) -> Vec<Ban> {
     let Some(dir) = dir else { return Vec::new() };
     // The task fails only if it panics or the runtime shuts down.
-    spawn_blocking(move || json_file::read_or_quarantine(&dir.join(FILE)))
-        .await
-        .ok()
-        .flatten()
-        .unwrap_or_default()
+    let bans = spawn_blocking(move || json_file::read_or_quarantine(&dir.join(FILE))).await;
+    bans.ok().flatten().unwrap_or_default()
 }
 
 /// Saves the latest bans after each change. Ends after the sender was dropped and its last value is
 /// written.
 pub async fn run_ban_writer(dir: Option<PathBuf>, mut changes: watch::Receiver<Vec<Ban>>) {
     while changes.changed().await.is_ok() {
-        let Some(dir) = dir.clone() else { continue };
-        let bans = changes.borrow_and_update().clone();
-        let result = spawn_blocking(move || json_file::write(&dir.join(FILE), &bans)).await;
-        if let Ok(Err(error)) = result {
-            tracing::warn!(target: "nsn::overlay", %error, "cannot save bans; they will be lost on restart");
+        let Some(dir) = &dir else { continue };
+        let (path, bans) = (dir.join(FILE), changes.borrow_and_update().clone());
+        if let Ok(Err(error)) = spawn_blocking(move || json_file::write(&path, &bans)).await {
+            tracing::warn!(target: "nsn::overlay", dir = %dir.display(), %error, "cannot save bans; they will be lost on restart");
         }
     }
 }

@@ -27,11 +27,8 @@ impl BookWriter {
     pub(crate) async fn read(folder: &Path) -> BookFile {
         let path = folder.join(FILE);
         // Fails only if the runtime shuts down, which also ends the driver.
-        spawn_blocking(move || json_file::read_or_quarantine(&path))
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or_default()
+        let book = spawn_blocking(move || json_file::read_or_quarantine(&path)).await;
+        book.ok().flatten().unwrap_or_default()
     }
 
     /// Starts a write if one is due and the previous one has completed.
