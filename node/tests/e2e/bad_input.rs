@@ -84,15 +84,14 @@ async fn only_regular_files_of_the_inbox_are_published() {
     let inbox = std::path::PathBuf::from(inbox.as_str().unwrap());
     make_file(&dir.path().join("secret"), 100);
     symlink(dir.path().join("secret"), inbox.join("link")).unwrap();
-    assert_eq!(origin.query("content_v1_list").await, serde_json::json!([]));
+    origin.shard_addr().await;
     for name in ["../secret", "/etc/hostname", "link", "missing.mp4", ""] {
         let error = origin.try_call("content_v1_publish", rpc_params![name]).await.unwrap_err();
         assert!(error.to_string().contains("inbox"), "{name}: {error}");
         let jsonrpsee::core::ClientError::Call(refusal) = &error else { panic!("{error}") };
         assert_eq!(refusal.code(), nsn_client::api::code::BAD_ARGUMENT, "{name}: {error}");
     }
-    let list = origin.query("content_v1_list").await;
-    assert_eq!(list, serde_json::json!([]), "nothing was published");
+    assert_eq!(origin.query("content_v1_list").await, serde_json::json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

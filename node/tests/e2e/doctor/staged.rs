@@ -41,6 +41,7 @@ async fn expect(node: &Node, check: &str, cause: &str) {
 async fn doctor_names_faults_of_relays() {
     let dir = tempfile::tempdir().unwrap();
     let origin = origin();
+    let taken = origin.shard_addr().await;
     origin.wait_finalized(1).await;
     let healthy = json(&examine(&origin.rpc_url, &["--json"]).await);
     for finding in healthy["findings"].as_array().unwrap() {
@@ -65,7 +66,6 @@ async fn doctor_names_faults_of_relays() {
     let full = relay_setup(&origin, &["--validator"]).await;
     let full = full.with_settings(settings);
 
-    let taken = origin.shard_addr().await;
     let taken = taken.split('/').nth(4).unwrap();
     let mut blocked = relay_setup(&origin, &["--validator"]).await;
     let http = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -91,7 +91,8 @@ async fn doctor_names_faults_of_relays() {
         tokio::join!(start(sick), start(full), start(blocked), start(stranger), start(late));
 
     let first = origin.publish_film("one", 2_500_000).await;
-    // Files are written there first.
+    // Files are written there first. The shard service creates the folder when it starts.
+    sick.shard_addr().await;
     let folder = sick.base.join("relay/tmp");
     fs::remove_dir(&folder).unwrap();
     fs::write(&folder, "no folder").unwrap();
