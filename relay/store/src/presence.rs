@@ -71,8 +71,10 @@ async fn read(file: PathBuf) -> usize {
 }
 
 async fn write(file: PathBuf, number: usize) {
-    // Without effect until the next attempt.
-    let _ = spawn_blocking(move || json_file::write(&file, &number)).await;
+    // The next interval tries again.
+    if let Ok(Err(error)) = spawn_blocking(move || json_file::write(&file, &number)).await {
+        tracing::debug!(target: "nsn::shards", %error, "cannot save the number of contents");
+    }
 }
 
 #[cfg(test)]
