@@ -278,11 +278,12 @@ async fn check_eviction(memory: u64) {
     let viewer = relay.viewer().await;
     for part in manifest.shards() {
         viewer.fetch(part.id.into()).await.unwrap();
+        // Concurrent writes would enter the cache in any order.
+        relay.wait_for_fills().await;
         let cache = relay.status().cache;
         assert!(cache.bytes <= cache.capacity);
     }
-    let mut provided = relay.directory.provided();
-    provided.wait_for(|provided| provided.len() == 4).await.unwrap();
+    relay.directory.provided().wait_for(|provided| provided.len() == 4).await.unwrap();
     for part in &manifest.shards()[2..] {
         relay.wait_for_record(part.id.into(), true).await;
     }
@@ -306,12 +307,10 @@ async fn restarted_relay_announces_its_cache() {
     for part in manifest.shards() {
         viewer.fetch(part.id.into()).await.unwrap();
     }
-    let mut provided = relay.directory.provided();
-    provided.wait_for(|provided| *provided == expected).await.unwrap();
+    relay.directory.provided().wait_for(|provided| *provided == expected).await.unwrap();
     relay.stop().await.unwrap();
     let relay = Node::start_at(folder.path(), Role::Relay, config()).await;
-    let mut provided = relay.directory.provided();
-    provided.wait_for(|provided| *provided == expected).await.unwrap();
+    relay.directory.provided().wait_for(|provided| *provided == expected).await.unwrap();
     let mut silent = config();
     silent.fill.announce = false;
     relay.stop().await.unwrap();
