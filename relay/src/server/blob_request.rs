@@ -150,7 +150,7 @@ impl PacedBody {
             }
         }
         let of_uplink = self.uplink().map_or(usize::MAX, UplinkPacer::piece_len);
-        let max_len = self.pieces.max_len.min(of_uplink).min(self.viewer.piece_len());
+        let max_len = self.pieces.max_len.min(of_uplink).min(self.viewer.max_piece_len());
         let chunks = take(&mut self.ready, max_len);
         let bytes = chunks.iter().map(len).sum();
         let queued = self.wait_for_turn(bytes).await;

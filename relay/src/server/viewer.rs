@@ -60,7 +60,7 @@ impl ViewerState {
 
     /// Maximum length of a piece in bytes: the congestion window of a connection through the uplink. A
     /// piece that has had its turn is sent whatever the rate becomes, so it must not be a whole shard.
-    pub(super) fn piece_len(&self) -> usize {
+    pub(super) fn max_piece_len(&self) -> usize {
         let window = self.connection.as_ref().map(|connection| connection.stats().path.cwnd);
         window.and_then(|window| usize::try_from(window).ok()).unwrap_or(usize::MAX)
     }
@@ -68,10 +68,9 @@ impl ViewerState {
     /// Limits unacknowledged data to twice the congestion window, and to `max` bytes. What waits in the
     /// connection has had its turn, and would keep the uplink full whatever the rate is.
     pub(super) fn fit_send_window(&self, max: u64) {
-        if let Some(connection) = &self.connection {
-            let window = connection.stats().path.cwnd.saturating_mul(2);
-            connection.set_send_window(window.max(MIN_SEND_WINDOW).min(max));
-        }
+        let Some(connection) = &self.connection else { return };
+        let window = connection.stats().path.cwnd.saturating_mul(2);
+        connection.set_send_window(window.max(MIN_SEND_WINDOW).min(max));
     }
 
     /// Marks the beginning of a seek. The connection sends it before other streams, but its send
