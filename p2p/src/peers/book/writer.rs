@@ -62,7 +62,7 @@ impl BookWriter {
                     target: "nsn::overlay",
                     path = %path.display(),
                     %error,
-                    "cannot write the peer book",
+                    "cannot save the peer book; new peers will be forgotten on restart",
                 );
             }
         })
