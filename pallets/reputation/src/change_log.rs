@@ -25,6 +25,13 @@ impl<T: Config> Pallet<T> {
         let _ = Pending::<T>::try_append(change);
     }
 
+    /// Records a change of the scores of `account`. Nodes only follow accounts that have keys.
+    pub(crate) fn mark_scores_changed(account: &T::AccountId) {
+        if KeysOf::<T>::contains_key(account) {
+            Self::mark_changed(Touched::Account(account.clone()));
+        }
+    }
+
     /// Creates a revision from the changes of this block, if there are any.
     pub(crate) fn commit_revision() {
         let pending = Pending::<T>::take();

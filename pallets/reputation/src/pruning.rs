@@ -8,10 +8,7 @@ use alloc::vec::Vec;
 
 use frame_support::weights::Weight;
 
-use crate::{
-    Config, KeysOf, Pallet, Scores, ScoresOf, Sweeping, WeightInfo,
-    types::{Sweep, Touched},
-};
+use crate::{Config, Pallet, Scores, ScoresOf, Sweeping, WeightInfo, types::Sweep};
 
 /// Maximum number of accounts checked per block. A million accounts take 4,000 blocks, a seventh of
 /// a day with a block time of three seconds.
@@ -66,9 +63,7 @@ impl<T: Config> Pallet<T> {
                 ScoresOf::<T>::remove(&account);
                 // The key was neutral before, but its entry in `peers` changes. Nodes that follow
                 // the log must get the same data as those that read all peers.
-                if KeysOf::<T>::contains_key(&account) {
-                    Self::mark_changed(Touched::Account(account));
-                }
+                Self::mark_scores_changed(&account);
             }
         }
         let after = last.filter(|_| checked == count);

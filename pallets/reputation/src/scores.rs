@@ -7,8 +7,8 @@ use frame_system::pallet_prelude::BlockNumberFor;
 use sp_runtime::traits::{CheckedDiv, UniqueSaturatedInto};
 
 use crate::{
-    Cause, Component, Config, Earned, Entries, Event, KeysOf, Outcome, Pallet, ScoreReader,
-    ScoreWriter, ScoresOf, types::Touched,
+    Cause, Component, Config, Earned, Entries, Event, Outcome, Pallet, ScoreReader, ScoreWriter,
+    ScoresOf,
 };
 
 impl<T: Config> Pallet<T> {
@@ -47,9 +47,7 @@ impl<T: Config> Pallet<T> {
             return;
         }
         ScoresOf::<T>::insert(&account, after);
-        if KeysOf::<T>::contains_key(&account) {
-            Self::mark_changed(Touched::Account(account.clone()));
-        }
+        Self::mark_scores_changed(&account);
         let (old, scores) = (before.scores_on(day), after.scores_on(day));
         Self::deposit_event(Event::ScoresRecorded { account: account.clone(), scores });
         for component in Component::ALL {
