@@ -298,7 +298,7 @@ await 30 "HTTP on port 80" offline curl -sf http://127.0.0.1/health
 
 step "the watchdog restarts a node that hangs"
 [ "$(inside systemctl show -P NRestarts nsn-node)" = 0 ] || fail "the service was restarted before"
-inside systemctl kill -s STOP nsn-node
+inside systemctl kill --kill-whom=main -s STOP nsn-node
 await 40 "the restart" logged info "Watchdog timeout"
 
 step "apt remove keeps the data, and apt purge leaves nothing"
