@@ -54,7 +54,7 @@ TESTS_FAILED = 100
 NATS = ("open", "full_cone", "port_restricted", "symmetric", "double", "udp_blocked", "ipv6", "dual_stack", "ds_lite")
 
 # Sources of nsn-node, and two parts of them that some steps do not test.
-SOURCES = "Cargo.toml Cargo.lock .cargo node/Cargo.toml node/build.rs node/src node/chain-view node/client p2p relay pallets runtime"
+SOURCES = "Cargo.toml Cargo.lock .cargo node :!node/tests :!node/js p2p relay pallets runtime"
 CHAIN = "pallets runtime"
 OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/testnet"
 
@@ -238,6 +238,27 @@ class Test:
     fault: str
 
 
+def cpu_ticks():
+    """The machine's CPU time since its start: all of it, the idle part, and the part that its host took."""
+    ticks = [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+    _user, _nice, _system, idle, iowait, _irq, _softirq, steal = ticks
+    return sum(ticks), idle + iowait, steal
+
+
+class Stopwatch:
+    """Measures a step's duration, and the load of the whole machine meanwhile, which explains missed time limits."""
+
+    def __init__(self):
+        self.began, self.ticks = time.time(), cpu_ticks()
+
+    def seconds(self):
+        return int(time.time() - self.began)
+
+    def load(self):
+        total, idle, steal = (now - before for now, before in zip(cpu_ticks(), self.ticks))
+        return f" (CPU {idle / total:.0%} idle, {steal / total:.0%} steal)" if total else ""
+
+
 class Report:
     """Durations and results of the steps and of the Rust tests."""
 
@@ -246,8 +267,8 @@ class Report:
         self.tests = []
         self.failed = []
 
-    def add(self, name, began, passed, note=""):
-        self.lines.append((name, int(time.time() - began), ("passed" if passed else "FAILED") + note))
+    def add(self, name, seconds, passed, note=""):
+        self.lines.append((name, seconds, ("passed" if passed else "FAILED") + note))
         if not passed:
             self.failed.append(name)
 
@@ -276,27 +297,26 @@ def program_hash(untested):
 
 def run_step(step, report, again):
     """Runs a step, and prints its output when it has ended."""
-    began = time.time()
     if step.root and os.geteuid() != 0:
-        report.add(step.name, began, not os.environ.get("NSN_REQUIRE_NATLAB"), ", not run: needs root")
+        report.add(step.name, 0, not os.environ.get("NSN_REQUIRE_NATLAB"), ", not run: needs root")
         return
     files = tree_hash([*step.inputs.split(), "scripts/lib.sh", "scripts/ports.py"])
     inputs = Inputs(step.command, files, step.program and program_hash(step.untested))
     if not again and inputs.have_passed():
-        report.add(step.name, began, True, " before, unchanged")
+        report.add(step.name, 0, True, " before, unchanged")
         return
     say(f"{step.name}: {step.command}")
     LOGS.mkdir(exist_ok=True)
     log = LOGS / f"{step.name.replace(' ', '-')}.log"
     with BUILDING if step.builds else nullcontext(), open(log, "wb") as output:
-        began = time.time()
+        watch = Stopwatch()
         done = subprocess.run(["bash", "-c", step.command], stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     passed = done.returncode == 0
     text = "".join(f"    {line}" for line in log.read_text(errors="replace").splitlines(True))
     say(f"{step.name} {'has passed' if passed else 'has FAILED'}; its output:\n{text}")
     if passed:
         inputs.pass_now()
-    report.add(step.name, began, passed)
+    report.add(step.name, watch.seconds(), passed, watch.load() + ("" if passed else f", see {log}"))
 
 
 def test_programs():
@@ -357,7 +377,7 @@ def slowest_tests(programs):
 
 def run_tests(name, profile, programs, report, again, is_long):
     """Runs the Rust tests of a profile, in those of the programs that have changed."""
-    began = time.time()
+    watch = Stopwatch()
     # The profile "changed" leaves tests out, so its success must not count for the others.
     changed = {
         program: Inputs(profile, *parts)
@@ -366,7 +386,7 @@ def run_tests(name, profile, programs, report, again, is_long):
     }
     note = f", {len(programs) - len(changed)} of {len(programs)} programs before, unchanged"
     if not changed:
-        report.add(name, began, True, note)
+        report.add(name, 0, True, note)
         return
     say(f"running the tests of {', '.join(sorted(changed))}")
     junit = Path("target/nextest", profile, "junit.xml")
@@ -383,7 +403,7 @@ def run_tests(name, profile, programs, report, again, is_long):
     # Networks of several nodes take two threads each. Two more let short tests run beside them.
     command += [f"--test-threads={TESTS_PER_CORE * os.cpu_count() + 2 * (profile == 'e2e')}"]
     status = subprocess.run(command, stdin=subprocess.DEVNULL).returncode
-    report.add(name, began, status == 0, note if len(changed) < len(programs) else "")
+    report.add(name, watch.seconds(), status == 0, watch.load() + (note if len(changed) < len(programs) else ""))
     tests = list(read_junit(junit))
     report.tests += tests
     record_durations(tests)
@@ -423,7 +443,7 @@ def main():
     wanted = args.only or names
 
     report = Report()
-    report.add("setup, checks and build", STARTED, True)
+    report.add("setup, checks and build", int(time.time()) - STARTED, True)
     programs = test_programs()
     steps = [step for step in steps if step.name in wanted]
     # Each change for which the NAT lab runs gets one row of its matrix.
@@ -445,7 +465,9 @@ def main():
             run_step(step, report, again)
     print(report.text(), file=sys.stderr)
     if report.failed:
-        sys.exit(f"error: these steps failed: {', '.join(report.failed)}")
+        mode = [f"--long {args.long:g}"] if is_long else ["--changed"] if args.changed else []
+        options = " ".join(mode + [f"--only {shlex.quote(name)}" for name in report.failed])
+        sys.exit(f"error: these steps failed: {', '.join(report.failed)}\nThese options repeat them: {options}")
 
 
 main()
