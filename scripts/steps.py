@@ -14,13 +14,14 @@ import hashlib
 import json
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import threading
 import time
 import xml.etree.ElementTree as ET
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import cache
 from itertools import accumulate
@@ -295,6 +296,18 @@ def program_hash(untested):
     return tree_hash([*SOURCES.split(), *(f":!{path}" for path in untested.split())])
 
 
+def kill_leftovers(mark):
+    """Kills the processes of an ended step, which would slow down later ones, and returns their names. They are
+    recognised by NSN_STEP=`mark` in their environment, since browsers leave the step's process group."""
+    names = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if f"NSN_STEP={mark}".encode() in (process / "environ").read_bytes().split(b"\0"):
+                names.append((process / "comm").read_text().strip())
+                os.kill(int(process.name), signal.SIGKILL)
+    return names
+
+
 def run_step(step, report, again):
     """Runs a step, and prints its output when it has ended."""
     if step.root and os.geteuid() != 0:
@@ -308,9 +321,13 @@ def run_step(step, report, again):
     say(f"{step.name}: {step.command}")
     LOGS.mkdir(exist_ok=True)
     log = LOGS / f"{step.name.replace(' ', '-')}.log"
+    mark = f"{os.getpid()} {step.name}"
+    command = ["env", f"NSN_STEP={mark}", "bash", "-c", step.command]
     with BUILDING if step.builds else nullcontext(), open(log, "wb") as output:
         watch = Stopwatch()
-        done = subprocess.run(["bash", "-c", step.command], stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+    if left := kill_leftovers(mark):
+        say(f"{step.name}: killed processes that it left running: {', '.join(left)}")
     passed = done.returncode == 0
     text = "".join(f"    {line}" for line in log.read_text(errors="replace").splitlines(True))
     say(f"{step.name} {'has passed' if passed else 'has FAILED'}; its output:\n{text}")
