@@ -65,6 +65,14 @@ export class Node {
         return (await this.request(method, params)).result;
     }
 
+    /** Waits until the status of a service has an address, and returns it. Services start after JSON-RPC. */
+    waitListening(method) {
+        return until(`an address in ${method}`, async () => {
+            const status = await this.call(method);
+            return status?.listen_addrs.length > 0 && status;
+        });
+    }
+
     async stop() {
         const exit = once(this.process, 'exit');
         if (this.process.kill()) await exit;
@@ -75,7 +83,7 @@ export class Node {
 export async function startNetwork(folder) {
     const roles = '--alice --validator --force-authoring --super-node --region=eu --state-pruning=archive';
     const origin = await Node.start(folder, 'origin', roles.split(' '));
-    const overlay = await until('the overlay', () => origin.call('p2p_v1_status'));
+    const overlay = await origin.waitListening('p2p_v1_status');
     const blocks = await origin.call('system_localListenAddresses');
     const relay = await Node.start(folder, 'relay', [
         ...['--relay', '--region=eu'],
@@ -86,5 +94,6 @@ export async function startNetwork(folder) {
         const { topics } = await origin.call('p2p_v1_status');
         return topics.find(({ topic }) => topic === 'video').subscribers > 0;
     });
+    for (const node of [origin, relay]) await node.waitListening('relay_v1_status');
     return { origin, relay };
 }

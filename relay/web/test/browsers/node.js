@@ -34,10 +34,9 @@ export async function startNode(program, folder) {
     const child = spawn(program, [...options, ...listen, ...ports], { stdio: ['ignore', output, output] });
     const rpc = `http://127.0.0.1:${rpcPort}`;
     for (const deadline = Date.now() + 60_000; ; await sleep(200)) {
-        const url = await call(rpc, 'relay_v1_status').then(
-            ({ http }) => `http://${http.http}`,
-            () => undefined,
-        );
+        // JSON-RPC starts first, then the shard service, then its HTTP front.
+        const status = await call(rpc, 'relay_v1_status').catch(() => undefined);
+        const url = status?.http?.http && `http://${status.http.http}`;
         const health = url && (await fetch(`${url}/health`).catch(() => undefined));
         if (health?.ok) {
             return {
