@@ -118,6 +118,8 @@ pub(super) struct State {
     last_key: Option<sr25519::Public>,
     /// Lookups and probes; at most `config.parallel`, so that is also the limit for connections.
     tasks: JoinSet<Event>,
+    /// The task that saves the cache; at most one.
+    saving: JoinSet<()>,
 }
 
 impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
@@ -133,33 +135,32 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
             // `biased`: results that arrived before a new block still count in its window.
             tokio::select! {
                 biased;
-                () = shutdown.cancelled() => return Ok(()),
+                () = shutdown.cancelled() => break,
                 Some(done) = self.state.tasks.join_next() => self.on_done(done?),
                 changed = self.heads.changed() => match changed {
                     Ok(()) => self.on_head().await,
-                    Err(_) => return Ok(()),
+                    Err(_) => break,
                 },
                 () = sleep_until(wake) => {}
             }
         }
+        self.state.saving.join_next().await;
+        Ok(())
     }
 
     /// Starts all lookups and probes that are due. Returns when the next one is due.
     fn start_due_tasks(&mut self) -> Option<Instant> {
         let open = self.state.open.as_mut().filter(|open| open.auditing)?;
+        let tasks = &mut self.state.tasks;
         loop {
             match open.plan.next(open.began.elapsed()) {
                 Step::Lookup(blob) => {
                     let net = self.net.clone();
-                    self.state
-                        .tasks
-                        .spawn(async move { Event::LookedUp(blob, net.lookup(blob).await) });
+                    tasks.spawn(async move { Event::LookedUp(blob, net.lookup(blob).await) });
                 }
                 Step::Probe(probe) => {
                     let net = self.net.clone();
-                    self.state
-                        .tasks
-                        .spawn(async move { Event::Probed(probe, net.probe(probe).await) });
+                    tasks.spawn(async move { Event::Probed(probe, net.probe(probe).await) });
                 }
                 Step::Wait(until) => return Some(open.began + until),
                 Step::Idle | Step::Done => return None,
@@ -209,6 +210,8 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
 
     /// Opens the window at block `head`, if this node has a duty in it.
     async fn begin(&mut self, head: BlockRef) {
+        // Before the runtime calls, whose duration would move probes behind the report.
+        let began = Instant::now();
         let (chain, last_key) = (self.chain.clone(), self.state.last_key);
         let lookup = blocking(move || {
             let mut keys = chain.keys();
@@ -258,8 +261,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         };
         let plan = Plan::new(limits, subjects, lookups, span, rng.random());
         let plan = plan.with_storage_nodes(assigned, self.own_key);
-        self.state.open =
-            Some(OpenWindow { window, key, plan, began: Instant::now(), auditing: true });
+        self.state.open = Some(OpenWindow { window, key, plan, began, auditing: true });
     }
 
     /// Submits the report, or checks whether it is on the chain.
@@ -282,13 +284,15 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         }
     }
 
-    /// Saves the cache for a restart of the node.
-    async fn save_cache(&self) {
-        let records = lock(&self.cache).to_records();
-        let file = self.file.clone();
-        if let Err(error) = blocking(move || Ok(persistence::save(&file, records)?)).await {
-            tracing::warn!(target: "nsn::audit", %error, "cannot save the audit state");
-        }
+    /// Saves the cache for a restart of the node, in the background: a busy disk takes seconds.
+    async fn save_cache(&mut self) {
+        self.state.saving.join_next().await;
+        let (records, file) = (lock(&self.cache).to_records(), self.file.clone());
+        self.state.saving.spawn_blocking(move || {
+            if let Err(error) = persistence::save(&file, records) {
+                tracing::warn!(target: "nsn::audit", %error, "cannot save the audit state");
+            }
+        });
     }
 
     fn close(&mut self, outcome: Outcome) {

@@ -217,7 +217,8 @@ impl Progress {
 /// The plan of one audit window. At most 1,000 subjects of about 1.5 KB: 1.5 MB.
 pub(super) struct Plan {
     limits: Limits,
-    /// No probe starts after this time.
+    /// Time over which the probes are spread. A delayed one is still sent after it, since a storage
+    /// node is paid only if all its probes have ended before the report.
     span: Duration,
     subjects: Vec<Progress>,
     by_key: HashMap<OverlayKey, usize>,
@@ -314,10 +315,6 @@ impl Plan {
 
     /// The next action at the time `now` since the plan's start.
     pub(super) fn next(&mut self, now: Duration) -> Step {
-        if now >= self.span {
-            self.due.clear();
-            self.lookups.clear();
-        }
         if self.running >= self.limits.parallel {
             return Step::Idle;
         }

@@ -13,9 +13,7 @@ use super::{
     *,
 };
 
-/// Half a window is five seconds, so that late probes are still sent if the machine is busy for a
-/// while.
-const SLOT: Duration = Duration::from_secs(1);
+const SLOT: Duration = Duration::from_millis(100);
 const KEY: [u8; 32] = [7; 32];
 /// What subject 1 has to hold.
 const ASSIGNED: Claim =
@@ -185,9 +183,9 @@ impl Auditor {
         assert_eq!(probes, [1, 1, 1, 2, 2, 3]);
     }
 
-    async fn stop(self) {
+    async fn stop(&mut self) {
         self.shutdown.cancel();
-        self.driver.await.unwrap().unwrap();
+        (&mut self.driver).await.unwrap().unwrap();
     }
 }
 
@@ -211,9 +209,9 @@ async fn audit_window_ends_with_one_report() {
     auditor.block(110).await;
     assert_eq!(auditor.metrics.windows(Outcome::Reported), 1);
     assert!(auditor.reports.try_recv().is_err(), "reported twice");
+    auditor.stop().await;
     let saved = persistence::load(&auditor.dir.path().join("known"));
     assert_eq!(saved.len(), 4, "the cache is saved");
-    auditor.stop().await;
 }
 
 #[tokio::test]
@@ -252,7 +250,6 @@ async fn syncing_node_does_not_audit() {
         auditor.heads.send_replace(block(number));
     }
     auditor.processed.recv().await.unwrap();
-    auditor.shutdown.cancel();
-    auditor.driver.await.unwrap().unwrap();
+    auditor.stop().await;
     assert!(auditor.duty_reads.try_recv().is_err(), "a duty was read");
 }

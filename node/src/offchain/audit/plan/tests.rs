@@ -105,15 +105,11 @@ fn probe_one_subject(
 ) -> (Vec<Entry>, usize) {
     let mut plan = Plan::new(LIMITS, [(subject(7), vec![claim])], vec![], SPAN, 1);
     let mut probes = 0;
-    simulate(
-        &mut plan,
-        Duration::from_millis(100),
-        |_| {
-            probes += 1;
-            results(probes - 1)
-        },
-        &[],
-    );
+    let result = |_: &Probe| {
+        probes += 1;
+        results(probes - 1)
+    };
+    simulate(&mut plan, Duration::from_millis(100), result, &[]);
     (plan.entries(), probes)
 }
 
@@ -200,6 +196,13 @@ fn storage_node_is_asked_for_three_contents_in_their_order() {
     );
     let unreachable = |_| missed(ProbeFailure::Unreachable);
     assert_eq!(probe_storage_node(&all, unreachable).0, None, "only this node itself has answered");
+}
+
+#[test]
+fn delayed_probes_are_still_sent() {
+    let mut plan = storage_plan(&[1, 2, 3]);
+    simulate(&mut plan, SPAN / 2, |_| (ProbeResult::Served, true), &[]);
+    assert_eq!(plan.entries(), [entry(7, 3, 0), entry(8, 1, 0)]);
 }
 
 #[test]
@@ -320,7 +323,7 @@ proptest! {
         let mut next = answers.iter().cycle();
         let mut sent: BTreeMap<u32, Vec<(Probe, ProbeResult, bool)>> = BTreeMap::new();
         let providers: Vec<_> = bindings.iter().take(5).map(|b| subject(*b).key).collect();
-        let steps = simulate(
+        simulate(
             &mut plan,
             Duration::from_millis(takes_ms),
             |probe| {
@@ -331,9 +334,6 @@ proptest! {
             &providers,
         );
 
-        for (at, _) in &steps {
-            prop_assert!(*at < span, "started after the end");
-        }
         let entries = plan.entries();
         prop_assert!(entries.is_sorted_by(|a, b| a.binding < b.binding));
         for entry in &entries {
