@@ -18,6 +18,9 @@ const PICTURE_WAIT = 1000;
 /** Milliseconds of waiting for data after which a smaller quality is chosen. */
 const SLOW = 1200;
 
+/** Milliseconds after a seek within which a player that has the data must go on. */
+const STUCK = 2000;
+
 /** Rate of the connection in bit/s, until it is measured or was too slow. */
 const ASSUMED_RATE = 5e6;
 
@@ -154,6 +157,23 @@ function addPosition(video) {
 }
 
 /**
+ * Starts a player again that still waits after a seek, although it has the rest of the film. WebKitGTK 2.50 does
+ * that at times, and goes on only after a pause.
+ * @param {HTMLVideoElement} video
+ */
+function resumeIfStuck(video) {
+    const time = video.currentTime;
+    setTimeout(() => {
+        const { buffered, currentTime, duration, paused, readyState, seeking } = video;
+        const isWaiting = !paused && !seeking && readyState === video.HAVE_CURRENT_DATA && Math.abs(currentTime - time) < 0.5;
+        const last = buffered.length - 1;
+        if (!isWaiting || last < 0 || buffered.start(last) > time || buffered.end(last) < duration - 0.1) return;
+        video.pause();
+        video.play().catch(() => undefined);
+    }, STUCK);
+}
+
+/**
  * Calls `onSlow` when a film that should play has waited for data too long.
  * @param {HTMLVideoElement} video
  * @param {() => void} onSlow
@@ -261,6 +281,7 @@ async function addPlayer(isChosen) {
     if (video.dataset.live) return (await import('./live.js')).follow(video, page.signal);
     addMessages(video);
     addKeys(video);
+    video.addEventListener('seeked', () => resumeIfStuck(video));
     if (isEmbedded) {
         hideMenusWhenIdle(video);
     } else {

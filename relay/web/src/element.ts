@@ -35,6 +35,9 @@ const EVENTS = (
 /** How often a relay that is read from without the worker may fail. */
 const MAX_FAILURES = 3;
 
+/** Milliseconds after a seek within which a player that has the data must go on. */
+const STUCK = 2000;
+
 /** What viewers read if a film does not arrive. */
 const REASONS: Partial<Record<Code, string>> = {
     not_found: 'This film is not online.',
@@ -67,6 +70,22 @@ declare global {
 
 function workers(): ServiceWorkerContainer | undefined {
     return (navigator as Partial<Navigator>).serviceWorker;
+}
+
+/**
+ * Starts a player again that still waits after a seek, although it has the rest of the film. WebKitGTK 2.50 does
+ * that at times, and goes on only after a pause.
+ */
+function resumeIfStuck(video: HTMLVideoElement): void {
+    const time = video.currentTime;
+    setTimeout(() => {
+        const { buffered, currentTime, duration, paused, readyState, seeking } = video;
+        const isWaiting = !paused && !seeking && readyState === video.HAVE_CURRENT_DATA && Math.abs(currentTime - time) < 0.5;
+        const last = buffered.length - 1;
+        if (!isWaiting || last < 0 || buffered.start(last) > time || buffered.end(last) < duration - 0.1) return;
+        video.pause();
+        video.play().catch(() => undefined);
+    }, STUCK);
 }
 
 /** Node.js, where servers render pages, has no elements. */
@@ -119,6 +138,7 @@ export class NsnVideo extends Base {
         for (const name of EVENTS) {
             this.video.addEventListener(name, () => {
                 if (name === 'loadedmetadata') void this.checkPictures();
+                if (name === 'seeked') resumeIfStuck(this.video);
                 // A relay delivers again.
                 if (name === 'timeupdate' && this.video.videoWidth > 0 && !this.video.error) this.message.textContent = '';
                 if (name === 'error') void this.onError();
