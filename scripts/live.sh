@@ -3,7 +3,7 @@
 #
 #   scripts/live.sh                    Chromium, VLC and mpv play on while each part of the network fails (two minutes)
 #   scripts/live.sh --long             also Firefox, and the registration of films
-#   scripts/live.sh delay [SECONDS]    the delay in all four, at the sender's node and behind a lossy line [1800]
+#   scripts/live.sh delay [SECONDS]    the delay in all four, at the sender's node, then behind a lossy line [1800 each]
 #   scripts/live.sh viewers [SECONDS]  1,000 viewers at two relays, beside a validator [120]
 #
 # The last two print their results as JSON, and fail if a target is missed.

@@ -431,11 +431,12 @@ def run_tests(name, profile, programs, report, again, is_long):
 
 
 def lengths(hours):
-    """How long the three endurance tests of the release test run: the soak test in hours, the live delay in seconds,
-    and the rent in audit windows. Only the soak test grows beyond an hour. The minimums give enough samples."""
+    """How long the three endurance tests of the release test run: the soak test in hours, the live delay in seconds
+    at each of its two places, and the rent in audit windows. Only the soak test grows beyond an hour. The minimums give
+    enough samples."""
     hours = max(hours, 0.1)
     share = min(hours, 1)
-    return {"hours": hours, "delay": round(1800 * share), "windows": max(72, round(288 * share))}
+    return {"hours": hours, "delay": round(900 * share), "windows": max(72, round(288 * share))}
 
 
 def main():
