@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { stat, readdir } from 'node:fs/promises';
-import { get } from 'node:http';
+import { connect } from 'node:net';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { until } from '../pages/remote.js';
@@ -14,6 +14,41 @@ const [VIEWERS, SECONDS] = [1000, Number(process.argv[2] ?? 120)];
 
 /** Ms that a viewer has buffered when it begins, that a slot lasts, and between the starts of two viewers. */
 const [BUFFER, SLOT, RAMP] = [1000, 3000, 10];
+
+/** The first and the last arrival of each part at the viewers that waited for it, by the part's time; all in ms. */
+const arrivals = new Map();
+
+/** Parts that a viewer may get at once when it joins. */
+const BACKLOG = 4;
+
+/** The receive buffer of all viewers. */
+const buffer = Buffer.alloc(256 * 1024);
+
+/**
+ * Requests a chunked answer, and returns its socket. The bytes that `onData` gets are valid only during the call.
+ * `node:http` allocates for each read, and would take as much CPU time as both relays.
+ */
+function getChunked(url, onData) {
+    const { hostname, port, host, pathname } = new URL(url);
+    /** The line that is being read, and the bytes left of the current chunk. */
+    let [line, left] = ['', 0];
+    const callback = (length) => {
+        for (let at = 0; at < length; ) {
+            if (left > 0) {
+                const bytes = buffer.subarray(at, Math.min(at + left, length));
+                [at, left] = [at + bytes.length, left - bytes.length];
+                onData(bytes);
+            } else if ((line += String.fromCharCode(buffer[at++])).endsWith('\n')) {
+                // No line of the head is a hexadecimal number.
+                if (/^[\da-f]+\r\n$/i.test(line)) left = parseInt(line, 16);
+                line = '';
+            }
+        }
+    };
+    const socket = connect({ host: hostname, port, onread: { buffer, callback } });
+    socket.write(`GET ${pathname} HTTP/1.1\r\nHost: ${host}\r\nConnection: close\r\n\r\n`);
+    return socket;
+}
 
 /** Reads an endless answer as a player needs it. */
 function watch(url) {
@@ -26,7 +61,7 @@ function watch(url) {
         if (kind !== 'mdat') return;
         const now = performance.now();
         zero ??= now + BUFFER - time;
-        viewer.parts++;
+        if (++viewer.parts > BACKLOG) arrivals.set(time, [arrivals.get(time)?.[0] ?? now, now]);
         if (now > zero + time) [zero, viewer.stalls] = [now + BUFFER - time, viewer.stalls + 1];
     };
     const onData = (bytes) => {
@@ -42,8 +77,7 @@ function watch(url) {
         }
     };
     const lose = () => (viewer.isLost = true);
-    const request = get(url, { agent: false }, (response) => response.on('data', onData).on('close', lose).on('error', lose)).on('error', lose);
-    return Object.assign(viewer, { request });
+    return Object.assign(viewer, { socket: getChunked(url, onData).on('close', lose).on('error', lose) });
 }
 
 const viewers = [];
@@ -65,6 +99,10 @@ try {
     await sleep(SECONDS * 1000);
     const [before, lost] = [await validator.call('chain_getHeader'), viewers.filter(({ isLost }) => isLost).length];
     const stalls = viewers.reduce((sum, { stalls }) => sum + stalls, 0);
+    // The two reasons for a stall: a part comes late from encoder and sender, or takes long to reach all viewers.
+    const offsets = Array.from(arrivals, ([time, [first]]) => first - time);
+    const jitter = Math.round(Math.max(...offsets) - Math.min(...offsets));
+    const fanOut = Math.round(Math.max(...Array.from(arrivals.values(), ([first, last]) => last - first)));
     const [recording] = await readdir(join(folder, 'live'));
     const fetched = await Promise.all(relays.map((relay) => relay.metric('nsn_relay_live_fetched_bytes_total')));
     const { size } = await stat(join(folder, 'live', recording, 'stream.mp4'));
@@ -76,6 +114,8 @@ try {
     const detail = {
         viewers: VIEWERS,
         lost,
+        jitter_ms: jitter,
+        fan_out_ms: fanOut,
         fewest_parts: Math.min(...viewers.map(({ parts }) => parts)),
         slots_missed: (await slot()) - unused,
         fetched_by_relays: fetched.map((bytes) => Number((bytes / size).toFixed(3))),
@@ -86,6 +126,6 @@ try {
     if (stalls + lost + detail.slots_missed > 0 || !isOnce || detail.fewest_parts < SECONDS) process.exitCode = 1;
     hasFailed = false;
 } finally {
-    viewers.forEach(({ request }) => request.destroy());
+    viewers.forEach(({ socket }) => socket.destroy());
     await stopAll(hasFailed);
 }
