@@ -43,7 +43,9 @@ async function withPuppeteer(name, downloads) {
         run: (script, ...values) => page.evaluate(script, ...values),
         click: (selector) => page.click(selector),
         press: (key) => page.keyboard.press(key),
-        resize: (width, height) => page.setViewport({ width, height }),
+        // The page's method also sets the orientation, for which Firefox 140 has no command.
+        resize: (width, height) =>
+            isChromium ? page.setViewport({ width, height }) : page.mainFrame().browsingContext.setViewport({ viewport: { width, height } }),
         screenshot: () => page.screenshot({ fullPage: true }),
         close: () => browser.close(),
     };
