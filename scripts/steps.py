@@ -195,7 +195,8 @@ BUILDING = threading.Lock()
 
 def say(text):
     passed = int(time.time()) - STARTED
-    print(f"[{passed // 60:02}:{passed % 60:02}] {text}", file=sys.stderr, flush=True)
+    # `print` writes the line break separately, so that lines of two threads can join.
+    sys.stderr.write(f"[{passed // 60:02}:{passed % 60:02}] {text}\n")
 
 
 @cache
