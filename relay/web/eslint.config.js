@@ -24,7 +24,7 @@ export default defineConfig(
         languageOptions: {
             globals: Object.fromEntries(
                 (
-                    'AbortSignal Blob Buffer HTMLMediaElement ReadableStream URL URLSearchParams console ' +
+                    'AbortSignal Blob Buffer Event EventTarget HTMLMediaElement ReadableStream URL URLSearchParams console ' +
                     'crypto document fetch location performance process setTimeout'
                 )
                     .split(' ')

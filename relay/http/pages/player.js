@@ -18,7 +18,7 @@ const PICTURE_WAIT = 1000;
 /** Milliseconds of waiting for data after which a smaller quality is chosen. */
 const SLOW = 1200;
 
-/** Milliseconds after a seek within which a player that has the data must go on. */
+/** Milliseconds within which a player that has the rest of its film must advance. */
 const STUCK = 2000;
 
 /** Rate of the connection in bit/s, until it is measured or was too slow. */
@@ -157,20 +157,25 @@ function addPosition(video) {
 }
 
 /**
- * Starts a player again that still waits after a seek, although it has the rest of the film. WebKitGTK 2.50 does
- * that at times, and goes on only after a pause.
+ * Pauses and starts a film that stands still although it has its data, once for each position. WebKitGTK 2.50 needs
+ * that at times after a seek or a short wait.
  * @param {HTMLVideoElement} video
  */
-function resumeIfStuck(video) {
-    const time = video.currentTime;
-    setTimeout(() => {
-        const { buffered, currentTime, duration, paused, readyState, seeking } = video;
-        const isWaiting = !paused && !seeking && readyState === video.HAVE_CURRENT_DATA && Math.abs(currentTime - time) < 0.5;
+function resumeWhenStuck(video) {
+    let [before, resumedAt] = [NaN, NaN];
+    const timer = setInterval(() => {
+        const { buffered, currentTime, duration, paused, seeking } = video;
         const last = buffered.length - 1;
-        if (!isWaiting || last < 0 || buffered.start(last) > time || buffered.end(last) < duration - 0.1) return;
+        const hasRest = last >= 0 && buffered.start(last) <= currentTime && buffered.end(last) >= duration - 0.1;
+        const time = paused || seeking || !hasRest ? NaN : currentTime;
+        const isStuck = time === before && time !== resumedAt;
+        before = time;
+        if (!isStuck) return;
+        resumedAt = time;
         video.pause();
         video.play().catch(() => undefined);
     }, STUCK);
+    page.signal.addEventListener('abort', () => clearInterval(timer));
 }
 
 /**
@@ -281,7 +286,7 @@ async function addPlayer(isChosen) {
     if (video.dataset.live) return (await import('./live.js')).follow(video, page.signal);
     addMessages(video);
     addKeys(video);
-    video.addEventListener('seeked', () => resumeIfStuck(video));
+    resumeWhenStuck(video);
     if (isEmbedded) {
         hideMenusWhenIdle(video);
     } else {

@@ -15,6 +15,7 @@ import { playLive } from './live-player.js';
 import type { ErrorDetail, Message, RelayDetail } from './messages.js';
 import { RelayPool, type Options, type Relay } from './relays.js';
 import { bestRelay, findSource, type Source } from './source.js';
+import { resumeWhenStuck } from './stuck.js';
 
 /** Attributes that the player inside gets as they are. */
 const VIDEO = (
@@ -34,9 +35,6 @@ const EVENTS = (
 
 /** How often a relay that is read from without the worker may fail. */
 const MAX_FAILURES = 3;
-
-/** Milliseconds after a seek within which a player that has the data must go on. */
-const STUCK = 2000;
 
 /** What viewers read if a film does not arrive. */
 const REASONS: Partial<Record<Code, string>> = {
@@ -70,22 +68,6 @@ declare global {
 
 function workers(): ServiceWorkerContainer | undefined {
     return (navigator as Partial<Navigator>).serviceWorker;
-}
-
-/**
- * Starts a player again that still waits after a seek, although it has the rest of the film. WebKitGTK 2.50 does
- * that at times, and goes on only after a pause.
- */
-function resumeIfStuck(video: HTMLVideoElement): void {
-    const time = video.currentTime;
-    setTimeout(() => {
-        const { buffered, currentTime, duration, paused, readyState, seeking } = video;
-        const isWaiting = !paused && !seeking && readyState === video.HAVE_CURRENT_DATA && Math.abs(currentTime - time) < 0.5;
-        const last = buffered.length - 1;
-        if (!isWaiting || last < 0 || buffered.start(last) > time || buffered.end(last) < duration - 0.1) return;
-        video.pause();
-        video.play().catch(() => undefined);
-    }, STUCK);
 }
 
 /** Node.js, where servers render pages, has no elements. */
@@ -135,10 +117,10 @@ export class NsnVideo extends Base {
         this.message.setAttribute('part', 'message');
         root.append(this.video, this.message);
         this.setSize();
+        resumeWhenStuck(this.video, () => this.live !== undefined);
         for (const name of EVENTS) {
             this.video.addEventListener(name, () => {
                 if (name === 'loadedmetadata') void this.checkPictures();
-                if (name === 'seeked') resumeIfStuck(this.video);
                 // A relay delivers again.
                 if (name === 'timeupdate' && this.video.videoWidth > 0 && !this.video.error) this.message.textContent = '';
                 if (name === 'error') void this.onError();
