@@ -86,10 +86,10 @@ async fn only_bound_relay_is_found_by_its_region() {
     // A full relay names the others of its region.
     let full = unbound.shard_addr().await.parse().unwrap();
     let connect = async || Viewer::connect(full, None, Config::default()).await.unwrap();
-    // Served, or the relay would close it for the next one.
     let served = connect().await;
-    served.manifest(id.parse().unwrap()).await.unwrap();
     let named = until(TIMEOUT, "another relay for refused viewers", async || {
+        // The relay would close an idle viewer for the next one.
+        served.manifest(id.parse().unwrap()).await.unwrap();
         match connect().await.status().await.unwrap_err() {
             ViewError::Exchange(ExchangeError::Refused { busy, .. }) => busy.unwrap().others.pop(),
             error => panic!("{error}"),
