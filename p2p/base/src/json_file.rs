@@ -4,13 +4,13 @@
 //! leaves the old or the new version. A corrupt file is renamed to `.bad` with one warning, and the
 //! overlay starts without that state.
 //!
-//! All functions block.
+//! All functions but [`load`] block.
 
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs::{self, File},
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 /// Maximum size of a file that is read, in bytes.
@@ -40,6 +40,13 @@ pub fn read_or_quarantine<T: DeserializeOwned>(path: &Path) -> Option<T> {
             );
         })
         .ok()
+}
+
+/// Reads the file on a blocking thread; the default if it is missing or corrupt.
+pub async fn load<T: DeserializeOwned + Default + Send + 'static>(path: PathBuf) -> T {
+    // The task fails only if it panics or the runtime shuts down.
+    let value = tokio::task::spawn_blocking(move || read_or_quarantine(&path)).await;
+    value.ok().flatten().unwrap_or_default()
 }
 
 /// Writes `value` to the file and creates its folder if missing.

@@ -11,9 +11,7 @@ const FILE: &str = "bans.json";
 /// Reads the saved bans.
 pub async fn load(dir: Option<PathBuf>) -> Vec<Ban> {
     let Some(dir) = dir else { return Vec::new() };
-    // The task fails only if it panics or the runtime shuts down.
-    let bans = spawn_blocking(move || json_file::read_or_quarantine(&dir.join(FILE))).await;
-    bans.ok().flatten().unwrap_or_default()
+    json_file::load(dir.join(FILE)).await
 }
 
 /// Saves the latest bans after each change. Ends after the sender was dropped and its last value is

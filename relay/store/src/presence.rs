@@ -28,7 +28,7 @@ pub async fn watch(origin: Arc<Origin>, problems: Problems, stop: CancellationTo
     let (folder, mut was_missing) = (folder.display(), true);
     loop {
         let present = origin.content_count();
-        let earlier = read(file.clone()).await;
+        let earlier: usize = json_file::load(file.clone()).await;
         was_missing = is_missing(was_missing, earlier, present);
         if was_missing {
             problems.report(
@@ -63,11 +63,6 @@ pub async fn watch(origin: Arc<Origin>, problems: Problems, stop: CancellationTo
             () = stop.cancelled() => {}
         }
     }
-}
-
-async fn read(file: PathBuf) -> usize {
-    let number = spawn_blocking(move || json_file::read_or_quarantine(&file)).await;
-    number.ok().flatten().unwrap_or(0)
 }
 
 async fn write(file: PathBuf, number: usize) {

@@ -25,10 +25,7 @@ impl BookWriter {
     /// Reads the file on a blocking thread. Returns an empty book if the file is missing or
     /// corrupt.
     pub(crate) async fn read(folder: &Path) -> BookFile {
-        let path = folder.join(FILE);
-        // Fails only if the runtime shuts down, which also ends the driver.
-        let book = spawn_blocking(move || json_file::read_or_quarantine(&path)).await;
-        book.ok().flatten().unwrap_or_default()
+        json_file::load(folder.join(FILE)).await
     }
 
     /// Starts a write if one is due and the previous one has completed.
