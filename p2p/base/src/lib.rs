@@ -27,6 +27,7 @@ pub mod setting_checks;
 pub mod simulated_chain;
 pub mod sync;
 mod tasks;
+pub mod tcp_info;
 pub mod text_file;
 pub mod token_bucket;
 pub mod uplink;

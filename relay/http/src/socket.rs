@@ -3,6 +3,7 @@
 //! A response that reads ahead of its client holds memory for as long as a film plays. So each one
 //! reads its next piece when the system's send buffer has room for it, and then passes it on at once.
 
+use nsn_base::tcp_info::{self, TcpInfo};
 use nsn_relay::gateway::PathStats;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::{
@@ -21,9 +22,6 @@ use tokio::{
 
 /// What a viewer with unread data adds to a round trip: its timer of 40 ms, and its pauses in reading.
 const ACK_DELAY: Duration = Duration::from_millis(50);
-
-/// `struct tcp_info` of `linux/tcp.h`, up to `tcpi_snd_wnd` (Linux 5.4).
-type TcpInfo = [u8; 232];
 
 /// A TCP connection.
 pub(crate) struct Socket(Arc<TcpStream>);
@@ -46,28 +44,7 @@ impl SendBuffer {
     /// Reads what the system knows of the connection.
     pub(crate) fn into_stats(self) -> impl Fn() -> Option<PathStats> {
         let largest_window = AtomicU32::new(0);
-        move || path_stats(&self.tcp_info()?, &largest_window)
-    }
-
-    /// The socket option `TCP_INFO`. Fields that an older kernel lacks are 0.
-    #[cfg(target_os = "linux")]
-    #[allow(unsafe_code, reason = "no crate has a safe function for this socket option")]
-    fn tcp_info(&self) -> Option<TcpInfo> {
-        let mut info: TcpInfo = [0; _];
-        let mut len = libc::socklen_t::try_from(info.len()).ok()?;
-        let (socket, into) = (std::os::fd::AsRawFd::as_raw_fd(&self.0), info.as_mut_ptr().cast());
-        // SAFETY: The kernel writes at most `len` bytes to `info`, and their number to `len`. Both live
-        // until the call returns.
-        let result = unsafe {
-            libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut len)
-        };
-        (result == 0).then_some(info)
-    }
-
-    /// Other systems have no such option.
-    #[cfg(not(target_os = "linux"))]
-    fn tcp_info(&self) -> Option<TcpInfo> {
-        None
+        move || path_stats(&tcp_info::read(&self.0)?, &largest_window)
     }
 
     /// Waits until the buffer has room, or the connection has failed, which the next write reports.
