@@ -1,17 +1,18 @@
 //! Interfaces that programs rely on: metrics, JSON-RPC, HTTP, command line, settings, protocols, the
-//! runtime and npm packages.
+//! runtime, npm packages, and the statuses and output of commands and requests.
 //!
 //! `tests/released/VERSION/interface.txt` lists what a released version has added, one interface a
 //! line. Later versions may add lines and must keep these. To list those of another program:
 //!
 //! ```text
 //! NSN_TEST_PROGRAM=/path/to/nsn-node NSN_INTERFACE_FILE=/path/to/interface.txt \
-//!     cargo test -p nsn-node --test e2e interface
+//!     scripts/test.sh -E 'test(released_interfaces)'
 //! ```
 //!
 //! This adds lines to the file, which is created if needed. A node lists neither the parameters of
 //! its methods nor metrics without a value, so add new ones by hand before.
 
+mod behaviour;
 mod http;
 mod packages;
 mod runtime;
@@ -96,6 +97,7 @@ async fn released_interfaces_are_kept() {
     relay.wait_overlay_peers(1).await;
     let content = exercise(&origin, &relay, dir.path(), &mut found).await;
     protocols(&origin, &mut found).await;
+    behaviour::collect(&origin, &relay, dir.path(), &mut found).await;
     // Some fields and metrics have a value only after a while.
     let until = Instant::now() + TIMEOUT;
     while Instant::now() < until && (output.is_some() || !missing(&released, &found).is_empty()) {

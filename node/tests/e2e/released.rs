@@ -11,12 +11,14 @@ use jsonrpsee::rpc_params;
 use serde_json::Value;
 
 use crate::{
-    harness::{Node, Setup, files, get, stop_all},
+    harness::{
+        NODE, Node, Setup, TIMEOUT, curl, ffmpeg, files, get, has_clients, outcome, stop_all, until,
+    },
     interface::config,
 };
 
 /// Released versions, oldest first. Each has a folder in `tests/released`; see the README there.
-pub(crate) const VERSIONS: [&str; 2] = ["2c9b1cb", "6e46441"];
+pub(crate) const VERSIONS: [&str; 3] = ["2c9b1cb", "6e46441", "b303d338"];
 
 /// A file that was recorded for a released version.
 pub(crate) fn recorded(version: &str, file: &str) -> PathBuf {
@@ -123,10 +125,17 @@ async fn open(version: &str) {
             }
             let fetched = get(id, from, &file).await.unwrap();
             assert_eq!(fetched["from_upstream"], 0, "{fetched}");
-            let media_type = content["media_type"].as_str().unwrap();
-            assert_eq!(content_id(&fs::read(&file).unwrap(), media_type), id, "{fetched}");
+            let media_type = fetched["media_type"].as_str().unwrap();
+            // The shards of a recording are the parts of its stream.
+            if !media_type.contains(";channel=") {
+                assert_eq!(content_id(&fs::read(&file).unwrap(), media_type), id, "{fetched}");
+            }
             fs::remove_file(file).unwrap();
         }
+    }
+    if facts["channel"].is_object() && has_clients() {
+        check_film_files(&origin, &facts).await;
+        check_sender(&origin, &facts, &dir.path().join("s")).await;
     }
     // The chain continues.
     let height = origin.height().await;
@@ -140,6 +149,38 @@ async fn open(version: &str) {
     let rejected = |file: &String| file.ends_with(".bad") || file.contains("/quarantine/");
     let rejected: Vec<String> = files(dir.path()).into_iter().filter(rejected).collect();
     assert!(rejected.is_empty(), "{rejected:?}");
+}
+
+/// Checks that films, playlists, posters and subtitles have the recorded bytes.
+async fn check_film_files(origin: &Node, facts: &Value) {
+    for (path, hash) in facts["served"].as_object().unwrap() {
+        let body = curl(&origin.url(path).await, &["--location"]).await.body;
+        assert_eq!(*hash, hex::encode(sp_io::hashing::blake2_256(&body)), "{path}");
+    }
+}
+
+/// Checks the channel, and that its key publishes the stream that a killed sender has left in `folder`.
+async fn check_sender(origin: &Node, facts: &Value, folder: &Path) {
+    let account = facts["channel"]["account"].as_str().unwrap();
+    let channel = outcome(origin.run(&["channel", "show", account, "--json"]).await).unwrap();
+    check_list(&vec![channel].into(), &vec![facts["channel"].clone()].into());
+
+    let mut sender = tokio::process::Command::new(&*NODE);
+    sender.args(["live", "--listen=127.0.0.1:0", "--rpc-url", &origin.rpc_url]);
+    let _sender = sender.current_dir(folder).kill_on_drop(true).spawn().unwrap();
+
+    let known = facts["contents"].to_string();
+    let new_film = async || {
+        let contents = origin.query("content_v1_list").await;
+        let mut ids = contents.as_array()?.iter().filter_map(|film| film["content_id"].as_str());
+        ids.find(|id| !known.contains(id)).map(str::to_owned)
+    };
+    let id = until(TIMEOUT, "the film of the killed stream", new_film).await;
+
+    // The stream had 4 s with 25 frames each, of which the last part was not written.
+    let url = origin.url(&format!("/v1/content/{id}")).await;
+    let frames = ffmpeg(folder, &format!("-xerror -i {url} -f framecrc -"));
+    assert!(frames.lines().filter(|line| line.starts_with("0,")).count() >= 75, "{frames}");
 }
 
 /// Checks that a list has the released items. Each may have further fields.

@@ -8,9 +8,11 @@ data.tar.xz into the folder COMMIT beside this script. Takes up to eight minutes
 other node first. Needs ffmpeg.
 """
 
+import hashlib
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -22,6 +24,9 @@ LIMIT = 900
 ROLES = {"v": "--alice --validator --super-node --region=eu", "r": "--relay --super-node --region=eu"}
 # The first of five ports: chain, JSON-RPC, metrics, overlay and shards.
 PORTS = {"v": 25100, "r": 25110}
+RTMP = "127.0.0.1:25120"
+# Paths below the id of a film file. Each has only some of them.
+PARTS = ["", ".m3u8", "/poster.jpg", "/subtitles.en.vtt", "/quality.2.m3u8"]
 BANNED = ["12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2kj6vnc6iDEp", "203.0.113.7"]
 CLIP = "-c:v libx264 -b:v 60k -g 50 -keyint_min 50 -sc_threshold 0 -pix_fmt yuv420p -movflags +faststart"
 # Files to publish, and the options of ffmpeg that make them. The tone takes more than one shard.
@@ -94,8 +99,32 @@ def addresses(node):
     return [f"--bootnodes={address}" for address in blocks] + [f"--overlay-bootnodes={address}" for address in overlay]
 
 
+def stream(node, folder, film, end):
+    """Sends a film as a live stream from the folder `s`, and ends the sender with the signal `end`."""
+    command = [node.program, "live", "--account", f"{folder}/Dave", "--name", "Released", "--listen", RTMP]
+    os.makedirs(f"{folder}/s", exist_ok=True)
+    sender = subprocess.Popen([*command, "--rpc-url", node.url], cwd=f"{folder}/s", stderr=subprocess.PIPE, text=True)
+    if not any("waiting for the encoder" in line for line in sender.stderr):
+        sys.exit("error: nsn-node live has failed")
+    subprocess.run(f"ffmpeg -loglevel error -re -i {film} -c copy -f flv rtmp://{RTMP}/live".split(), check=True)
+    time.sleep(2)
+    sender.send_signal(end)
+    sender.communicate()
+
+
+def hashes(node, contents):
+    """BLAKE2b-256 of what a node serves of these contents over HTTP, by path."""
+    found = {}
+    site = node.call("relay_v1_status")["http"]["http"]
+    for path in (f"/v1/content/{content['content_id']}{part}" for content in contents for part in PARTS):
+        got = subprocess.run(["curl", "-sfL", site + path], stdout=subprocess.PIPE)
+        if got.returncode == 0:
+            found[path] = hashlib.blake2b(got.stdout, digest_size=32).hexdigest()
+    return found
+
+
 def record(program, commit, folder):
-    """Fills the base paths `v` and `r` in `folder`, and returns what their nodes answer."""
+    """Fills the base paths `v` and `r` and the sender's folder `s` in `folder`, and returns what their nodes answer."""
     for name, options in FILMS.items():
         subprocess.run(["ffmpeg", "-loglevel", "error", *options.split(), f"{folder}/{name}"], check=True)
     with open(f"{folder}/talk.srt", "w", encoding="utf-8") as file:
@@ -120,6 +149,7 @@ def record(program, commit, folder):
     origin.run("content", "publish", talk, "--subtitles", f"en={subtitles}", "--account", f"{folder}/Dave", *copies)
     origin.run("content", "publish", denied, "--register", f"{folder}/Eve", *copies)
     tone = json.loads(origin.run("content", "publish", tone, "--json"))["content_id"]
+    stream(origin, folder, film, signal.SIGTERM)
     for node in (origin, relay):
         node.until("storage_v1_status", [], lambda status: status["whole"] == status["contents"] > 0)
 
@@ -140,11 +170,18 @@ def record(program, commit, folder):
     peers = {"super_node": origin.call("p2p_v1_status")["peer_id"], "relay": relay.call("p2p_v1_status")["peer_id"]}
     is_audited = lambda known: known["finalized"]["peer"]["scores"]["seeder"] > 500  # noqa: E731
     finalized = relay.until("p2p_v1_reputation", [peers["relay"]], is_audited)["finalized"]
+    # Last, since a super-node ends a stream whose sender stays away.
+    stream(origin, folder, talk, signal.SIGKILL)
+    contents = origin.call("content_v1_list")
+    with open(f"{folder}/s/live.key", encoding="utf-8") as file:
+        channel = json.loads(origin.run("channel", "show", file.readline().strip(), "--json"))
     facts = {
         "commit": commit,
         "options": {name: options.split() for name, options in ROLES.items()},
         "finalized": finalized | {"hash": relay.call("chain_getBlockHash", finalized["number"])},
-        "contents": origin.call("content_v1_list"),
+        "contents": contents,
+        "served": hashes(origin, contents + registered),
+        "channel": channel,
         "registered": registered,
         "denied": [denied["content_id"]],
         "pinned": pinned,
@@ -172,7 +209,7 @@ def main():
         json.dump(facts, file, indent=1)
         file.write("\n")
     archive = ["tar", "-C", folder, "--sort=name", "--owner=0", "--group=0", "-cf", f"{to}/data.tar.xz"]
-    subprocess.run([*archive, "-I", "xz -9e", "v", "r"], check=True)
+    subprocess.run([*archive, "-I", "xz -9e", "v", "r", "s"], check=True)
     print(f"recorded in {to}; the logs are in {folder}")
 
 

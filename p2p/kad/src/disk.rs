@@ -302,9 +302,11 @@ mod tests {
     #[test]
     fn records_of_released_versions_are_restored() {
         // Each relay has its super-node's records, which expire ten hours after `now_ms`.
-        for (version, now_ms, count) in
-            [("2c9b1cb", 1_798_000_000_000, 6), ("6e46441", 1_798_161_000_000, 20)]
-        {
+        for (version, now_ms, count) in [
+            ("2c9b1cb", 1_798_000_000_000, 6),
+            ("6e46441", 1_798_161_000_000, 20),
+            ("b303d338", 1_798_512_800_000, 20),
+        ] {
             let (dir, file) = (tempfile::tempdir().unwrap(), "r/overlay/directory.redb");
             let archive = format!(
                 "{}/../../node/tests/released/{version}/data.tar.xz",

@@ -1,6 +1,7 @@
 //! Starts nodes, queries them, and terminates them by process id at the end of each test.
 
 mod commands;
+mod programs;
 mod setup;
 
 use std::{
@@ -36,6 +37,7 @@ pub(crate) use self::{
     commands::{
         Film, files, get, make_file, outcome, publish, run, run_program, same, signed, stdout,
     },
+    programs::{curl, ffmpeg, has_clients},
     setup::{NODE, Setup, VALIDATOR, chain_spec, fast, key_file, relay_setup},
 };
 use crate::tx;

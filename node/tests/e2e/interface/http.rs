@@ -4,7 +4,7 @@ use super::{Lines, fields};
 use crate::harness::{Node, http_get};
 
 /// `ID` stands for a content. A manifest is a blob too.
-const PATHS: [&str; 14] = [
+const PATHS: [&str; 15] = [
     "/",
     "/?before=9",
     "/embed/ID",
@@ -19,6 +19,7 @@ const PATHS: [&str; 14] = [
     "/v1/relays?region=eu",
     "/v1/shard/ID",
     "/v1/shard/ID?from=0&to=1",
+    "/watch/ID",
 ];
 
 /// Headers of each HTTP response.

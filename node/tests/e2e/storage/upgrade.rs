@@ -1,4 +1,4 @@
-//! The runtime of the last release is replaced while its storage nodes keep films.
+//! The runtime of 6e46441 is replaced while its storage nodes keep films.
 
 use nsn_client::tx::Chain;
 use nsn_runtime::WASM_BINARY;
@@ -6,7 +6,6 @@ use pallet_catalogue::{RentPerUnit, StorageNodes};
 
 use super::*;
 use crate::{
-    released::VERSIONS,
     upgrade::{is_new, upgrade},
     versions::programs,
 };
@@ -32,7 +31,7 @@ async fn owed(network: &Network, peer_id: &str) -> (u128, u128) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes ten minutes and released programs; scripts/test.sh --long runs it"]
 async fn nobody_loses_rent_deposits_or_films_in_the_upgrade() {
-    let released = &programs()[VERSIONS.len() - 1];
+    let released = &programs()[1];
     let mut network = Network::created_by(released, WEEK).await;
     let mut nodes = vec![network.add_storage_node(OPERATORS[0], &[]).await];
     network.program.clone_from(released);
