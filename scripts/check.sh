@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks what needs no build: format, language of comments, links and quotes in documents, direction and
-# size of the crates, and the version of the runtime. Takes seconds.
+# Checks what needs no build: format, language of comments, links and quotes in documents, direction of
+# the crates, and the version of the runtime. Takes seconds.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh

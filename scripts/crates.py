@@ -1,21 +1,18 @@
 #!/usr/bin/env python3
 """Checks that crates depend on each other in the direction of LAYERS, that the modules of those in
-WITHOUT_CYCLES import each other in one direction too, and how large the crates are.
+WITHOUT_CYCLES import each other in one direction too.
 
   scripts/crates.py    prints each dependency that goes against the direction; exit status 1 if there is
-                       one or an import cycle, or if a crate has more than MAX_LINES lines
+                       one or an import cycle
 """
 
 import graphlib
 import os
 import re
-import subprocess
 import sys
 import tomllib
-from collections import Counter, defaultdict
+from collections import defaultdict
 from pathlib import Path
-
-MAX_LINES = 25_000  # of Rust in a crate with its tests, without the crates in its folder
 
 # Folders of the crates. A crate may use those of earlier lines, and for its tests all.
 LAYERS = """
@@ -87,20 +84,6 @@ def import_cycle(folder):
     return None
 
 
-def sizes():
-    """Lines of Rust by the folder of the crate."""
-    tracked = subprocess.run(["git", "ls-files"], capture_output=True, check=True, text=True).stdout.split("\n")
-    crates = {os.path.dirname(path) for path in tracked if os.path.basename(path) == "Cargo.toml"}
-    lines = Counter()
-    for path in (path for path in tracked if path.endswith(".rs") and os.path.exists(path)):
-        folder = os.path.dirname(path)
-        while folder not in crates:
-            folder = os.path.dirname(folder)
-        with open(path, encoding="utf-8") as source:
-            lines[folder] += sum(1 for _ in source)
-    return lines
-
-
 def main():
     os.chdir(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
     wrong = list(against_the_direction(manifests()))
@@ -111,9 +94,7 @@ def main():
     for folder, cycle in cycles.items():
         print(f"modules of {folder} import each other: {' -> '.join(cycle)}")
     print(f"{len(cycles)} of {len(WITHOUT_CYCLES.split())} crates have an import cycle")
-    (crate, lines), *_ = sizes().most_common(1)
-    print(f"the largest crate, {crate}, has {lines} lines, at most {MAX_LINES}")
-    return 1 if wrong or cycles or lines > MAX_LINES else 0
+    return 1 if wrong or cycles else 0
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ pub(crate) mod chain;
 mod denied;
 pub(crate) mod directory;
 mod edge;
+mod eviction;
 mod fetching;
 mod flow;
 mod fuzz;

@@ -455,3 +455,32 @@ async fn node_without_a_cache_ignores_announcements() {
     origin.stop().await.unwrap();
     assert_eq!(source.requests(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn announcement_without_good_standing_causes_no_fetch() {
+    let (_origin, relay, manifest) = world(&noise(100_000, 7002), config()).await;
+    let good = announced(&manifest);
+    relay.relay.handle_announcement(AnnouncedContent { by: None, ..good });
+    until(|| refused(&relay, "unbound") == 1).await;
+    let low = Sponsor { account: AccountId([1; 32]), score: 499 };
+    relay.relay.handle_announcement(AnnouncedContent { by: Some(low), ..good });
+    until(|| refused(&relay, "reputation") == 1).await;
+    assert_eq!(relay.metrics.upstream.upstream_fetches_total.get(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn account_over_its_hourly_budget_is_refused() {
+    let mut settings = config();
+    settings.warm.account_bytes = 150_000;
+    let (origin, relay, manifest) = world(&noise(300_000, 7004), settings).await;
+    relay.relay.handle_announcement(announced(&manifest));
+    // Two shards of 64 KiB, out of five.
+    until(|| refused(&relay, "account") == 3).await;
+    assert_eq!(started(&relay, "announced"), 3);
+    let another = origin.publish(&noise(60_000, 7005)).await;
+    let good = announced(&another);
+    let other = Sponsor { account: AccountId([2; 32]), score: 500 };
+    relay.relay.handle_announcement(AnnouncedContent { by: Some(other), ..good });
+    until(|| holds(&relay, shards(&another)[0])).await;
+    assert_eq!(refused(&relay, "account"), 3);
+}

@@ -25,7 +25,7 @@ use std::{
 use tokio::{runtime::Runtime, task::JoinSet};
 
 /// Length of a shard in bytes, as by default.
-const SHARD_LEN: usize = 1024 * 1024;
+pub(crate) const SHARD_LEN: usize = 1024 * 1024;
 /// Number of concurrent streams on all connections together; at least one per connection.
 const STREAMS: usize = 4;
 const MIB: f64 = 1024.0 * 1024.0;
@@ -36,7 +36,7 @@ const ENCRYPTION_TIME: Duration = Duration::from_secs(1);
 
 /// Type of request.
 #[derive(Clone, Copy)]
-enum BodyKind {
+pub(crate) enum BodyKind {
     /// Only the bytes, which are discarded.
     Raw,
     /// With hashes; each chunk group is verified on arrival.
@@ -159,7 +159,7 @@ impl Servers {
 }
 
 /// Total throughput of `connections` viewers in MiB/s.
-fn measure(
+pub(crate) fn measure(
     viewing: &Runtime,
     ids: &Arc<Vec<BlobId>>,
     address: Address,

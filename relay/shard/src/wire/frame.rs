@@ -112,6 +112,7 @@ mod tests {
         },
     };
     use codec::Decode;
+    use proptest::{collection::vec, prelude::*, sample::select};
     use std::fmt;
 
     /// Checks that `message` has this frame, given in hexadecimal digits with `ID` for an id.
@@ -173,5 +174,51 @@ mod tests {
     #[test]
     fn trailing_bytes_are_refused() {
         assert!(matches!(decode_frame::<Request>(&[0, 2, 2, 0]), Err(FrameError::Malformed(_))));
+    }
+
+    /// As version b303d338 writes them.
+    #[test]
+    fn released_requests_of_live_streams() {
+        let follow = |viewers| Request::Follow { channel: [7; 32], after: 5, viewers };
+        check(follow(None), "002a 06 ID 0500000000000000 00");
+        check(follow(Some(3)), "002e 06 ID 0500000000000000 01 03000000");
+        check(Request::Live { channel: [7; 32] }, "0021 07 ID");
+    }
+
+    /// Requests of all eight kinds.
+    fn request() -> impl Strategy<Value = Request> {
+        let id = || any::<[u8; 32]>().prop_map(BlobId);
+        let encoding = || select(vec![Encoding::Raw, Encoding::Verified]);
+        let get = || (id(), any::<Option<(u64, u64)>>(), encoding(), any::<bool>());
+        let priority = select(vec![Priority::Prefetch, Priority::Play, Priority::Seek]);
+
+        prop_oneof![
+            get().prop_map(|(id, range, encoding, fill)| Request::Get {
+                id,
+                range,
+                encoding,
+                fill
+            }),
+            vec(id(), 0..=MAX_HAS).prop_map(|ids| Request::Has { ids }),
+            Just(Request::Status),
+            (priority, get()).prop_map(|(priority, (id, range, encoding, fill))| {
+                Request::GetAs { priority, id, range, encoding, fill }
+            }),
+            vec(id().prop_map(ContentId), 0..=MAX_HAS)
+                .prop_map(|contents| Request::Kept { contents }),
+            id().prop_map(|id| Request::Offer { content: ContentId(id) }),
+            any::<([u8; 32], u64, Option<u32>)>()
+                .prop_map(|(channel, after, viewers)| Request::Follow { channel, after, viewers }),
+            any::<[u8; 32]>().prop_map(|channel| Request::Live { channel }),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn requests_round_trip(request in request(), rest: Vec<u8>) {
+            let mut bytes = encode_frame(&request).unwrap();
+            bytes.extend(&rest);
+            prop_assert_eq!(decode_frame(&bytes), Ok((request, &rest[..])));
+        }
     }
 }
