@@ -3,6 +3,7 @@
 #
 #   scripts/benchmark.sh [PALLET ...]    measure these pallets, such as pallet_reputation [default: all]
 #   scripts/benchmark.sh --check [...]   only run each benchmark a few times, without writing weights
+#   scripts/benchmark.sh --compile       only check that the benchmarks compile
 #
 # The runtime is built with the feature `runtime-benchmarks` in a separate target directory, so that
 # no node uses this wasm. scripts/bencher runs it, built in release with the versions of Cargo.lock.
@@ -13,7 +14,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 
 usage() {
-    sed -n '2,5s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
+    sed -n '2,6s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
 }
 
 check=no
@@ -21,6 +22,7 @@ pallets=()
 while [ $# -gt 0 ]; do
     case "$1" in
         --check) check=yes ;;
+        --compile) check=compile ;;
         -h | --help)
             usage
             exit
@@ -42,6 +44,12 @@ done
 
 scripts/setup.sh
 nsn_env
+
+if [ $check = compile ]; then
+    step "compiling the runtime with its benchmarks (cold: about 3 minutes on 2 cores)"
+    exec env -u RUSTC_WORKSPACE_WRAPPER RUSTFLAGS=--cfg=substrate_runtime \
+        cargo check --locked -p nsn-runtime --no-default-features --features runtime-benchmarks --target wasm32v1-none
+fi
 
 # Built outside the checkout, since its lock file is derived from that of the workspace.
 bencher="$NSN_CACHE/bencher"

@@ -4,6 +4,7 @@
 #   scripts/setup.sh            install missing dependencies
 #   scripts/setup.sh --check    only list missing dependencies; exit status 1 if there are any
 #   scripts/setup.sh --deny     also install cargo-deny (checks advisories, licences and sources)
+#   scripts/setup.sh --lint     also install ruff, mypy and shellcheck, for scripts/lint.sh
 #   scripts/setup.sh --zombienet
 #                               also install zombienet, for scripts/zombienet.sh
 #   scripts/setup.sh --natlab   also install the programs of the NAT lab, for scripts/natlab.sh, and of
@@ -31,6 +32,7 @@ target=wasm32v1-none
 # Versions that compile with the minimum Rust version.
 nextest_version=0.9.143
 deny_version=0.20.2
+python_linters=(ruff==0.17.8 mypy==2.5.0)
 # Version that rustup installs if the current compiler is too old.
 rust_version=1.96.0
 # Debian's Rust packages, and the linker for wasm.
@@ -381,6 +383,27 @@ missing_component() {
     fi
 }
 
+# ---- linters ------------------------------------------------------------------------------------
+
+# Installs shellcheck and Node.js, and the linters for Python into an environment of their own.
+linters() {
+    local to="$NSN_CACHE/lint" packages=()
+    have shellcheck || packages+=(shellcheck)
+    have npm || packages+=(nodejs npm)
+    python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
+    [ ${#packages[@]} != 0 ] || [ "$(cat "$to/installed" 2>/dev/null)" != "${python_linters[*]}" ] || return 0
+    if [ "$check" = yes ]; then
+        missing "linters: ${python_linters[*]} ${packages[*]}"
+        return 0
+    fi
+    step "installing linters (half a minute)"
+    [ ${#packages[@]} = 0 ] || apt_install "${packages[@]}"
+    python3 -m venv --clear "$to"
+    quietly "pip install" "$to/bin/pip" install "${python_linters[@]}" ||
+        die "the linters could not be installed" "See the output above; pip needs access to its registry."
+    echo "${python_linters[*]}" >"$to/installed"
+}
+
 # ---- zombienet ----------------------------------------------------------------------------------
 
 # Installs zombienet as in the lock file. Each version of the lock file has its own directory.
@@ -559,6 +582,7 @@ without_services() (
 
 check=no
 deny=no
+with_linters=no
 with_zombienet=no
 with_natlab=no
 with_web=no
@@ -576,6 +600,7 @@ while [ $# -gt 0 ]; do
     case "$1" in
         --check) check=yes ;;
         --deny) deny=yes ;;
+        --lint) with_linters=yes ;;
         --zombienet) with_zombienet=yes ;;
         --natlab) with_natlab=yes ;;
         --web) with_web=yes ;;
@@ -605,6 +630,7 @@ lld
 if [ "$check" = no ] || rust_is_new; then
     rust_programs
 fi
+[ $with_linters = no ] || linters
 [ $with_zombienet = no ] || zombienet
 [ $with_natlab = no ] || natlab
 [ $with_web = no ] || web

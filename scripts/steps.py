@@ -158,6 +158,7 @@ STEPS = [
         fast=True,
         alone=True,
     ),
+    Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", program=False),
     Step("alert rules", "scripts/monitoring/test.sh --rules", "scripts/monitoring", program=False),
     Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
 ]
@@ -170,6 +171,14 @@ UPGRADE, RENT = "test(/^storage::upgrade::/)", "test(twelve_nodes_are_paid)"
 LONG = [
     Step("build of released programs", "nice -n 19 scripts/released.sh", builds=True, early=True),
     Step("runtime for a release", "nice -n 19 scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True, early=True),
+    Step("benchmarks of the pallets", "nice -n 19 scripts/benchmark.sh --compile", builds=True, early=True),
+    Step(
+        "Rust documentation",
+        "RUSTDOCFLAGS=-Drustdoc::broken_intra_doc_links nice -n 19 cargo doc --workspace --no-deps --lib --locked",
+        builds=True,
+        early=True,
+    ),
+    Step("licences and sources", "nice -n 19 scripts/deny.sh --offline", builds=True, early=True),
     Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
     Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
     Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),

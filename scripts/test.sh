@@ -20,7 +20,7 @@ usage="Usage: scripts/test.sh [--fast | --changed | --long [HOURS]] [--only STEP
 programs=()
 case "${1:-}" in
     --fast | --changed | -E) ;;
-    "" | --only | --long) [ "$(id -u)" != 0 ] || programs=(--natlab --web --monitoring --package --zombienet) ;;
+    "" | --only | --long) [ "$(id -u)" != 0 ] || programs=(--natlab --web --monitoring --package --zombienet --lint) ;;
     -h | --help)
         sed -n '2,/^set /s/^# \{0,1\}//p' scripts/test.sh
         exit
