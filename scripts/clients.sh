@@ -2,7 +2,7 @@
 # Builds the package @nsn/types (node/js), and tests client libraries and the programs of
 # docs/examples at real nodes, also as their pages show them.
 #
-#   scripts/clients.sh          polkadot.js, polkadot-api and the examples (three minutes)
+#   scripts/clients.sh          polkadot.js, polkadot-api, smoldot and the examples (three minutes)
 #   scripts/clients.sh --long   also subxt, and a chain of at least 100 blocks (cold: ten minutes)
 #
 # NSN_NODE selects an existing binary instead of building one.

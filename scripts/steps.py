@@ -164,7 +164,7 @@ STEPS = [
 ]
 
 # End-to-end tests that are parts of their own in the release test.
-VERSIONS, PLAYERS, LOSSES = "test(/^versions::/)", "test(/^players::/)", "test(film_outlives_half_of)"
+VERSIONS, PLAYERS, LOSSES = "test(/^versions::|released_programs_follow/)", "test(/^players::/)", "test(film_outlives_half_of)"
 UPGRADE, RENT = "test(/^storage::upgrade::/)", "test(twelve_nodes_are_paid)"
 
 # The release test: these steps instead of those above with the same name, and more.

@@ -129,12 +129,13 @@ pub const VERSION: RuntimeVersion = RuntimeVersion {
     spec_name: Cow::Borrowed("nsn"),
     impl_name: Cow::Borrowed("nsn-node"),
     authoring_version: 1,
-    spec_version: 5,
+    spec_version: 6,
     impl_version: 1,
     apis: apis::VERSIONS,
     transaction_version: 2,
-    // A new runtime becomes active with the block after the upgrade, together with its migrations.
-    system_version: 3,
+    // smoldot, and with it Chopsticks, refuses higher ones. So the block of an upgrade has the new code
+    // with the old state, and the next block runs the migrations.
+    system_version: 1,
 };
 
 impl_opaque_keys! {

@@ -8,6 +8,7 @@ use pallet_reputation_runtime_api::{MAX_PAGE, OverlayKey, PeerChange, PeerEarned
 use sc_client_api::{BlockchainEvents, HeaderBackend};
 use sp_api::{ApiError, ProvideRuntimeApi};
 use sp_blockchain::{HeaderMetadata, lowest_common_ancestor};
+use sp_runtime::DigestItem;
 
 use super::BlockRef;
 
@@ -88,6 +89,17 @@ pub trait Chain: Send + Sync + 'static {
     fn wakeups(&self) -> BoxStream<'static, ()>;
 }
 
+/// The block whose state services read for `block`: itself, or its parent if it replaces the runtime. The
+/// new code would misread the state there, since its migrations run in the next block.
+pub fn readable_block(client: &impl HeaderBackend<Block>, block: BlockRef) -> BlockRef {
+    match client.header(block.hash) {
+        Ok(Some(header)) if header.digest.logs.contains(&DigestItem::RuntimeEnvironmentUpdated) => {
+            BlockRef { number: block.number.saturating_sub(1), hash: header.parent_hash }
+        }
+        _ => block,
+    }
+}
+
 /// A full client as a [`Chain`].
 pub struct ClientChain<C>(Arc<C>);
 
@@ -111,9 +123,11 @@ where
 {
     fn heads(&self) -> Heads {
         let info = self.0.info();
+        let best = BlockRef { number: info.best_number, hash: info.best_hash };
+        let finalized = BlockRef { number: info.finalized_number, hash: info.finalized_hash };
         Heads {
-            best: BlockRef { number: info.best_number, hash: info.best_hash },
-            finalized: BlockRef { number: info.finalized_number, hash: info.finalized_hash },
+            best: readable_block(&*self.0, best),
+            finalized: readable_block(&*self.0, finalized),
         }
     }
 

@@ -48,7 +48,7 @@ use tokio::sync::watch;
 
 use left_right::LeftRightTables;
 
-pub use client::{Chain, ClientChain, Heads, ReadError};
+pub use client::{Chain, ClientChain, Heads, ReadError, readable_block};
 pub use driver::Driver;
 pub use metrics::Metrics;
 pub use view::{BlockRef, Snapshot, View};

@@ -160,6 +160,18 @@ test('misspelt parameters are refused by name', async () => {
     assert.match(error.message, /no parameter "Region"; the nearest one is "region"/);
 });
 
+test('smoldot follows the chain to a finalised block', async () => {
+    const file = join(folder, 'chain.json');
+    await nsnNode('export-chain-spec', '--chain=dev', '--raw', '--output', file);
+    const bootNodes = (await origin.call('system_localListenAddresses')).filter((address) => address.includes('/ws'));
+    await writeFile(file, JSON.stringify({ ...JSON.parse(await readFile(file, 'utf8')), bootNodes }));
+
+    const seen = JSON.parse(await run(origin, 'node', join(import.meta.dirname, 'clients/smoldot.js'), file));
+    assert.equal(seen.hash, await origin.call('chain_getBlockHash', [seen.number]));
+    assert.equal(seen.stored, seen.number);
+    assert.ok(seen.number > 0 && seen.extrinsics > 0);
+});
+
 test('clients sign, and decode each call and event', async (context) => {
     const names = await fill(api);
     const height = async () => (await api.rpc.chain.getHeader()).number.toNumber();

@@ -82,7 +82,7 @@ export class Node {
 /** A validator that keeps films and all states, and a relay that is connected to it. */
 export async function startNetwork(folder) {
     const roles = '--alice --validator --force-authoring --super-node --region=eu --state-pruning=archive';
-    const origin = await Node.start(folder, 'origin', roles.split(' '));
+    const origin = await Node.start(folder, 'origin', [...roles.split(' '), '--listen-addr=/ip4/127.0.0.1/tcp/0/ws']);
     const overlay = await origin.waitListening('p2p_v1_status');
     const blocks = await origin.call('system_localListenAddresses');
     const relay = await Node.start(folder, 'relay', [

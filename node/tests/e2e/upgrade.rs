@@ -1,5 +1,7 @@
 //! Replaces the runtime of a running network by that of the program under test.
 
+mod system_version;
+
 use std::{fs, path::Path};
 
 use jsonrpsee::{
@@ -134,10 +136,10 @@ async fn runtime_upgrade_interrupts_nothing() {
     stop_all([origin, relay]);
 }
 
-/// Later upgrades of this runtime: its `system_version` is 3, so new code waits for the next block.
+/// Later upgrades of this runtime.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "compiles a second runtime; scripts/test.sh --long runs it"]
-async fn scheduled_runtime_costs_no_slot() {
+async fn later_runtime_costs_no_slot() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
     // Another custom section at the end: id 0, the length, and a name of one byte.

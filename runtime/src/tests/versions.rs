@@ -50,7 +50,7 @@ fn unit_has_the_declared_decimals() {
 }
 
 #[test]
-fn extrinsics_root_has_the_new_format() {
+fn extrinsics_root_has_the_format_of_light_clients() {
     let mut chain = Chain::preset(DEV_RUNTIME_PRESET);
     chain.block();
     let remark = frame_system::Call::remark { remark: vec![7; 100] };
@@ -59,8 +59,8 @@ fn extrinsics_root_has_the_new_format() {
     assert_eq!(block.extrinsics.len(), 3, "two inherents and a transaction");
     let root =
         |version| frame_system::extrinsics_root::<BlakeTwo256, _>(&block.extrinsics, version);
-    assert_eq!(block.header.extrinsics_root, root(StateVersion::V1));
-    assert_ne!(block.header.extrinsics_root, root(StateVersion::V0));
+    assert_eq!(block.header.extrinsics_root, root(StateVersion::V0));
+    assert_ne!(block.header.extrinsics_root, root(StateVersion::V1));
 }
 
 /// Makes the next block the first one after an upgrade from `spec_version`.

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use nsn_base::{Problems, clock::unix_ms};
-use nsn_chain_view::BlockRef;
+use nsn_chain_view::{BlockRef, readable_block};
 use nsn_p2p::OverlayKey;
 use nsn_relay::CatalogueView;
 use nsn_runtime::{
@@ -128,10 +128,10 @@ impl Follower {
     }
 }
 
-/// The last finalised block.
+/// The last finalised block whose state can be read.
 pub(super) fn finalized(client: &Client) -> BlockRef {
     let info = client.info();
-    BlockRef { number: info.finalized_number, hash: info.finalized_hash }
+    readable_block(client, BlockRef { number: info.finalized_number, hash: info.finalized_hash })
 }
 
 /// Whether a block is at most [`MAX_AGE`] old. The first one has no time, and counts like the second.

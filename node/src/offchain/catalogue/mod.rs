@@ -22,7 +22,7 @@ use std::{ops::Range, sync::Arc};
 
 use futures::future::BoxFuture;
 use libp2p::PeerId;
-use nsn_chain_view::BlockRef;
+use nsn_chain_view::{BlockRef, readable_block};
 use nsn_p2p::{OverlayKey, identity::peer_id_of};
 use nsn_relay::{
     BlobId, CatalogueError, CatalogueView, Channel, ContentId, ContentState, DirectoryError,
@@ -144,6 +144,7 @@ impl Catalogue {
         let (Ok(Some(hash)), known) = (self.client.hash(block), self.nodes()) else {
             return Ok(None);
         };
+        let hash = readable_block(&*self.client, BlockRef { number: block, hash }).hash;
         read_at(&self.client, hash, |api, at| {
             let summary = api.summary(at)?;
             let is_known = summary.nodes_revision == known.summary.nodes_revision;
@@ -261,7 +262,7 @@ impl Catalogue {
         call: impl FnOnce(&RuntimeApi, Hash) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<Option<T>, ReadError> {
         let client = self.client.clone();
-        let read = move || read_at(&client, client.info().finalized_hash, call);
+        let read = move || read_at(&client, follower::finalized(&client).hash, call);
         Ok(tokio::task::spawn_blocking(read).await??)
     }
 }
