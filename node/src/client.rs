@@ -20,8 +20,6 @@ pub type Backend = sc_service::TFullBackend<Block>;
 pub type SelectChain = sc_consensus::LongestChain<Backend, Block>;
 /// The transaction pool.
 pub type Pool = sc_transaction_pool::TransactionPoolHandle<Block, Client>;
-/// Connects block import with the GRANDPA voter.
-pub type GrandpaLink = sc_consensus_grandpa::LinkHalf<Block, Client, SelectChain>;
 
 /// The parts of a running chain. Cheap to clone.
 #[derive(Clone)]

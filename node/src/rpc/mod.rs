@@ -110,7 +110,7 @@ impl Grandpa {
     /// Collects the dependencies from the node's consensus.
     pub fn new(
         backend: &Arc<Backend>,
-        link: &crate::client::GrandpaLink,
+        link: &sc_consensus_grandpa::LinkHalf<Block, Client, impl Sized>,
         voter_state: &SharedVoterState,
     ) -> Self {
         let authorities = link.shared_authority_set().clone();

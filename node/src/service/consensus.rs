@@ -6,7 +6,7 @@ use futures::FutureExt as _;
 use pallet_validators::FinalityProvider;
 use sc_client_api::HeaderBackend as _;
 use sc_consensus_aura::{SlotProportion, StartAuraParams};
-use sc_consensus_grandpa::{SharedVoterState, VotingRulesBuilder};
+use sc_consensus_grandpa::SharedVoterState;
 use sc_network::{NotificationService, ProtocolName};
 use sc_service::{Configuration, TaskManager, error::Error as ServiceError};
 use sc_telemetry::TelemetryHandle;
@@ -101,7 +101,7 @@ pub(super) fn spawn(
                 compatibility_mode: Default::default(),
             },
         )?;
-        let opened = gate.clone().opened();
+        let opened = gate.opened();
         task_manager.spawn_essential_handle().spawn_blocking(
             "aura",
             Some("block-authoring"),
@@ -126,7 +126,8 @@ pub(super) fn spawn(
             network,
             sync,
             notification_service: params.grandpa_notifications,
-            voting_rule: VotingRulesBuilder::default().add(gate).build(),
+            // `VoteSelector` applies the rules.
+            voting_rule: (),
             prometheus_registry: config.prometheus_registry().cloned(),
             shared_voter_state: params.voter_state,
             telemetry,

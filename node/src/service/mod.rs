@@ -35,9 +35,12 @@ pub use options::Options;
 pub use partial::{Other, Partial, partial};
 
 use crate::{
-    client::{Backend, ChainHandles, Client, GrandpaLink, Pool, SelectChain},
+    client::{Backend, ChainHandles, Client, Pool, SelectChain},
     config, offchain, rpc,
 };
+
+/// Connects block import with the GRANDPA voter.
+type GrandpaLink = sc_consensus_grandpa::LinkHalf<Block, Client, signing::VoteSelector>;
 
 /// Builds and starts a node: the chain, and the off-chain services that `settings` enable.
 ///
@@ -87,7 +90,8 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         keystore_container,
         select_chain,
         transaction_pool,
-        other: Other { grandpa_import, grandpa_link, mut telemetry, problems, clock, slot },
+        other:
+            Other { grandpa_import, grandpa_link, vote_selector, mut telemetry, problems, clock, slot },
     } = partial(&config)?;
     // An archive stays one without `--state-pruning`, and has the RPC methods of one.
     if config.state_pruning.is_none() && backend.requires_full_sync() {
@@ -171,6 +175,13 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
             ending: ending.clone(),
         };
         spawner.spawn_blocking("signing-guard", None, guard.run(data_dir.clone()));
+
+        let voter = signing::Voter {
+            gate: gate.clone(),
+            state: voter_state.clone(),
+            authorities: grandpa_link.shared_authority_set().clone(),
+        };
+        vote_selector.protect(voter, config.keystore.path());
     } else {
         gate.open();
     }

@@ -18,6 +18,7 @@ use super::{
     Backend, Client, GrandpaLink, Pool, SelectChain,
     clock::{Clock, ClockVerifier},
     disk,
+    signing::VoteSelector,
     spawner::Spawner,
 };
 
@@ -40,7 +41,7 @@ pub type Partial = PartialComponents<
 
 /// Block import with GRANDPA's finality.
 pub(super) type GrandpaImport =
-    sc_consensus_grandpa::GrandpaBlockImport<Backend, Block, Client, SelectChain>;
+    sc_consensus_grandpa::GrandpaBlockImport<Backend, Block, Client, VoteSelector>;
 
 /// The parts that Substrate's [`PartialComponents`] has no field for.
 pub struct Other {
@@ -48,6 +49,8 @@ pub struct Other {
     pub(super) grandpa_import: GrandpaImport,
     /// For the GRANDPA voter. Unused if the voter is disabled.
     pub(super) grandpa_link: GrandpaLink,
+    /// Chooses the blocks that the voter votes for.
+    pub(super) vote_selector: VoteSelector,
     /// Present when telemetry endpoints are configured.
     pub(super) telemetry: Option<Telemetry>,
     /// The node's list of lasting problems.
@@ -118,11 +121,12 @@ pub fn partial(config: &Configuration) -> Result<Partial, ServiceError> {
         .build(),
     );
 
+    let vote_selector = VoteSelector::new(client.clone(), select_chain.clone());
     let (grandpa_import, grandpa_link) = sc_consensus_grandpa::block_import(
         client.clone(),
         JUSTIFICATION_PERIOD,
         &client,
-        select_chain.clone(),
+        vote_selector.clone(),
         telemetry.as_ref().map(|telemetry| telemetry.handle()),
     )?;
 
@@ -160,7 +164,15 @@ pub fn partial(config: &Configuration) -> Result<Partial, ServiceError> {
         keystore_container,
         select_chain,
         transaction_pool,
-        other: Other { grandpa_import, grandpa_link, telemetry, problems, clock, slot },
+        other: Other {
+            grandpa_import,
+            grandpa_link,
+            vote_selector,
+            telemetry,
+            problems,
+            clock,
+            slot,
+        },
     })
 }
 

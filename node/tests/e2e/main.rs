@@ -21,6 +21,7 @@ mod harness;
 mod interface;
 mod killed;
 mod main_job;
+mod moved;
 mod operations;
 mod own_chain;
 mod players;

@@ -9,23 +9,25 @@
 //! own blocks ── OwnBlockImport ──> database ─┐
 //! client, keystore, sync ────────────────────┴─> Input ── Listener (pure) ──> Gate ──> AURA, GRANDPA
 //! ```
+//!
+//! [`votes`] keeps the same node from voting twice after it has lost its database.
 
 mod listener;
+mod vote_record;
+mod votes;
 
 use std::{
     fs, io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::Arc,
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use codec::{Decode as _, Encode as _};
 use jsonrpsee::core::async_trait;
-use nsn_runtime::{Hash, Header, opaque::Block};
+use nsn_runtime::{Hash, opaque::Block};
 use sc_client_api::AuxStore as _;
 use sc_consensus::{BlockCheckParams, BlockImport, BlockImportParams, ImportResult};
-use sc_consensus_grandpa::{VotingRule, VotingRuleResult};
 use sp_api::ProvideRuntimeApi as _;
 use sp_blockchain::HeaderBackend as _;
 use sp_consensus::SyncOracle as _;
@@ -37,7 +39,9 @@ use sp_timestamp::Timestamp;
 use tokio::sync::watch;
 
 use self::listener::{Decision, Input, Listener};
-use super::{Client, ending::Ending, health, partial::GrandpaImport};
+pub(crate) use self::votes::VoteSelector;
+pub(super) use self::votes::Voter;
+use super::{ending::Ending, health, partial::GrandpaImport};
 use crate::client::ChainHandles;
 
 /// Exit status of a validator whose keys another node uses. The systemd unit does not restart it.
@@ -70,24 +74,6 @@ impl Gate {
 
     pub(super) async fn opened(self) {
         _ = self.0.subscribe().wait_for(|is_open| *is_open).await;
-    }
-}
-
-/// Delays the vote of each round until the gate is open. The voter itself must run before: it answers
-/// peers, and a round in which it has no key would wait for its vote for ever.
-impl VotingRule<Block, Client> for Gate {
-    fn restrict_vote(
-        &self,
-        _: Arc<Client>,
-        _: &Header,
-        _: &Header,
-        _: &Header,
-    ) -> VotingRuleResult<Block> {
-        let gate = self.clone();
-        Box::pin(async move {
-            gate.opened().await;
-            None
-        })
     }
 }
 
