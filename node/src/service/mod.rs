@@ -4,6 +4,8 @@
 pub mod benchmark;
 mod clock;
 mod consensus;
+#[cfg(target_os = "linux")]
+mod dead_connections;
 mod disk;
 mod ending;
 mod halt;
@@ -160,6 +162,8 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     let health = health::watch(observer, chain.clone(), !config.disable_grandpa, metrics);
     spawner.spawn_blocking("chain-health", None, health);
     spawner.spawn_blocking("prepare-runtime", None, prepare::run(chain.client.clone()));
+    #[cfg(target_os = "linux")]
+    spawner.spawn_blocking("dead-connections", None, dead_connections::run(chain.network.clone()));
 
     // A validator makes blocks without video, so a restart would do harm.
     let watched = (!is_validator).then(|| offchain.handles.threads.clone());

@@ -11,6 +11,7 @@
 
 mod audits;
 mod bad_input;
+mod dead_connections;
 mod directory;
 mod disk;
 mod doctor;

@@ -47,6 +47,8 @@ impl ServerSocket {
                 stream.and_then(|stream| {
                     // QUIC does its own pacing.
                     stream.set_nodelay(true)?;
+                    // The node closes silent connections without this option, as those of the block network.
+                    socket2::SockRef::from(&stream).set_keepalive(true)?;
                     Ok(Self::Tcp {
                         stream,
                         decoder: FrameDecoder::default(),
