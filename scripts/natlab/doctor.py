@@ -49,7 +49,7 @@ EXPECTED = {
         "not needed now",
     ),
     "full_cone": Wanted(
-        "cone", "ok", "through a NAT with endpoint-independent filtering", "cone", "(over UDP"
+        "cone", "ok", "through a NAT with endpoint-independent filtering", "full_cone", "(over UDP"
     ),
     "port_restricted": CONE,
     "symmetric": Wanted(

@@ -26,6 +26,8 @@ from matrix import JOIN_LIMIT, START_LIMIT, Failed, Node, stop, world_of
 # address of the previous uplink.
 REACHABLE = 30
 WITHDRAWN = 10
+# Seconds until it must import blocks again: 30 until a dead connection ends, and the backoff of the next dial.
+FOLLOWING = 45
 # Timeout in seconds for the first proof after a start, when all nodes share the cores.
 SETTLE_LIMIT = 60
 FILM_BYTES = 30_000_000
@@ -178,12 +180,14 @@ def closed(scene):
     return f"30 MB from {address}, once it was forwarded"
 
 
-def change(scene, where, apply, is_reachable=proven, **settings):
+def change(scene, where, apply, is_reachable=proven, follows=True, **settings):
     """Starts a super-node behind a router with port mapping, and calls `apply` with it. Measures until no
-    address of the previous uplink is advertised, and until `dc` has fetched a film from it."""
+    address of the previous uplink is advertised, and until `dc` has fetched a film from it. If it `follows`
+    the chain, it must also get a new block."""
     node = scene.start(where, "--super-node", **settings)
     old = scene.lab.sites()[where].address
     node.wait("had no proven shard address", SETTLE_LIMIT, lambda: proven(node))
+    node.wait("did not follow the chain", JOIN_LIMIT, lambda: not follows or best_block(node))
     apply(node)
     start = time.monotonic()
 
@@ -200,7 +204,12 @@ def change(scene, where, apply, is_reachable=proven, **settings):
     took = time.monotonic() - start
     expect(took <= REACHABLE, f"the film came after {took:.1f} s")
     expect(is_withdrawn(), f"{old} is advertised again")
-    return node, f"old address withdrawn after {withdrawn:.1f} s, film fetched after {took:.1f} s"
+    times = f"old address withdrawn after {withdrawn:.1f} s, film fetched after {took:.1f} s"
+    if follows:
+        height = best_block(scene.dc)
+        node.wait("got no new block", FOLLOWING - took, lambda: best_block(node) > height)
+        times += f", block after {time.monotonic() - start:.1f} s"
+    return node, times
 
 
 def route(scene):
@@ -220,6 +229,48 @@ def vpn(scene):
     status = json.dumps(node.rpc("p2p_v1_natStatus"))
     expect(scene.lab.sites()["vpn"].address not in status, f"the address at home is still in use: {status}")
     return times
+
+
+def vpn_ipv4(scene):
+    """A VPN for IPv4 alone, on a line with IPv6. No peer learns the IPv6 address, unless the operator allows it."""
+    router = scene.add_uplink("vpn4", "vpn4_server")
+    scene.ip("vpn4", *(f"route add {half} via {router}" for half in ("0.0.0.0/1", "128.0.0.0/1")))
+    _, listed = scene.lab.run("vpn4", "ip", "-6", "-o", "address", "show", "scope", "global")
+    home = listed.split()[3].split("/")[0]
+    node = scene.start("vpn4", "--super-node")
+    node.wait("had no circuit", SETTLE_LIMIT, lambda: "p2p-circuit" in str(advertised(node)))
+    get(scene.dc, *scene.world.publish(node)[:2])
+    for what, answer in {
+        "the overlay advertises": advertised(node),
+        "the router maps": node.rpc("p2p_v1_natStatus")["mappings"],
+        "the block network names": node.rpc("system_localListenAddresses"),
+        "a peer knows": scene.dc.rpc("p2p_v1_peer", node.peer),
+    }.items():
+        expect(answer is not None and home not in str(answer), f"{what} {home}: {answer}")
+    expect("ipv6_beside_vpn" in finding(node, "ipv6")["do"], "doctor does not explain it")
+    stop([node])
+    scene.nodes.remove(node)
+    node = scene.start("vpn4", "--super-node", settings="[overlay.nat]\nipv6_beside_vpn = true\n")
+    node.wait("did not use IPv6 with the setting", SETTLE_LIMIT, lambda: home in str(advertised(node)))
+    return f"{home} stays private until it is allowed"
+
+
+def rebind(scene):
+    """The router gets another public address, and peers still hold the connections to the old one."""
+    node = scene.start("rebind")
+    node.wait("did not follow the chain", JOIN_LIMIT, lambda: best_block(node))
+    old = scene.lab.sites()["rebind"].address
+
+    def is_held():
+        return old in scene.lab.run("boot", "ss", "-Htn", "dst", old, "sport", ":30333")[1]
+
+    expect(is_held(), "the bootnode has no connection to it")
+    scene.lab.do("rebind", "rebind")
+    start, height = time.monotonic(), best_block(scene.dc)
+    node.wait("kept its dead connection at the bootnode", REACHABLE, lambda: not is_held())
+    closed = time.monotonic() - start
+    node.wait("got no new block", FOLLOWING - closed, lambda: best_block(node) > height + 1)
+    return f"dead connection closed after {closed:.1f} s, block after at most {time.monotonic() - start:.1f} s"
 
 
 def sleep(scene):
@@ -242,7 +293,8 @@ def sleep(scene):
     library = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0]
     prefix = ["env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={clock}", "FAKETIME_CACHE_DURATION=1",
               "FAKETIME_DONT_FAKE_MONOTONIC=1"]
-    node, times = change(scene, "sleep", apply, prefix=prefix)
+    # With its early clock it refuses blocks, and bans their senders. node/tests/e2e/faults has blocks after sleep.
+    node, times = change(scene, "sleep", apply, follows=False, prefix=prefix)
     expect(node.last_log_match("has slept"), "the node did not notice its sleep")
     return times
 
@@ -309,6 +361,8 @@ SITES = {
     closed: "closed=port_restricted",
     route: "route=upnp route_mobile=upnp",
     vpn: "vpn=upnp vpn_server=port_restricted",
+    vpn_ipv4: "vpn4=ds_lite vpn4_server=port_restricted",
+    rebind: "rebind=port_restricted",
     sleep: "sleep=upnp",
     docker: "docker=upnp",
     dns: "dns=upnp",

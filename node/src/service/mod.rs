@@ -99,6 +99,11 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     if config.state_pruning.is_none() && backend.requires_full_sync() {
         config.state_pruning = Some(PruningMode::ArchiveAll);
     }
+    if config.chain_spec.chain_type() == ChainType::Live
+        && !settings.settings.overlay.nat.ipv6_beside_vpn
+    {
+        network::hide_ipv6_beside_vpn(&mut config.network);
+    }
     ports::choose_network_port(&mut config.network.listen_addresses, options.has_chain_port)?;
 
     let network = network::build::<N>(network::Params {

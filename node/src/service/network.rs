@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use nsn_base::{routes::is_ipv6_beside_vpn, uplink::Uplink};
 use nsn_runtime::opaque::Block;
 use sc_client_api::HeaderBackend;
 use sc_network::{
@@ -71,6 +72,23 @@ pub(super) fn backend(config: &NetworkConfiguration) -> Result<NetworkBackendTyp
     }
     tracing::warn!(target: "nsn::services", "/etc/resolv.conf names no name server: the block network runs on libp2p, and resolves no names until a restart");
     Ok(NetworkBackendType::Libp2p)
+}
+
+/// Removes the listener on all IPv6 addresses while a VPN carries only IPv4, since the block network sends
+/// its listen addresses to each peer. It stays if it is the only one, or if an IPv6 address is public anyway.
+pub(super) fn hide_ipv6_beside_vpn(config: &mut NetworkConfiguration) {
+    let ipv6 = |address: &sc_network::Multiaddr| match address.iter().next() {
+        Some(Protocol::Ip6(ip)) => Some(ip),
+        _ => None,
+    };
+    let is_needed = config.listen_addresses.iter().all(|address| ipv6(address).is_some())
+        || config.public_addresses.iter().any(|address| ipv6(address).is_some());
+
+    if !is_needed && is_ipv6_beside_vpn(Uplink::read()) {
+        config
+            .listen_addresses
+            .retain(|address| ipv6(address).is_none_or(|ip| !ip.is_unspecified()));
+    }
 }
 
 pub(super) fn build<N: NetworkBackend<Block, nsn_runtime::Hash>>(

@@ -22,6 +22,7 @@ pub mod region;
 pub mod relay_error;
 pub mod reputation;
 pub mod reset_secrets;
+pub mod routes;
 pub mod scale_codec;
 pub mod setting_checks;
 pub mod simulated_chain;

@@ -7,6 +7,7 @@ use crate::{AddressPolicy, address::SourcePrefix};
 use std::{
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -19,11 +20,15 @@ const INTERNET_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0x503, 0xba3e, 0, 0, 0, 2, 0
 const SLEEP: Duration = Duration::from_secs(10);
 
 /// The kernel's list of IPv6 addresses as text.
-const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
+pub(crate) const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 
 /// Flags of addresses that do not last or cannot be used: temporary, duplicate, deprecated and
 /// tentative (`linux/if_addr.h`).
 const UNSTABLE: u8 = 0x01 | 0x08 | 0x20 | 0x40;
+
+/// Whether [`has_route`] denies the routes to the internet by IPv6. Like them, it holds for the whole
+/// process, whose services dial from several sockets.
+static IS_IPV6_HIDDEN: AtomicBool = AtomicBool::new(false);
 
 /// Version of IP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -153,9 +158,22 @@ pub fn source_towards(to: IpAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
+/// Keeps all services from dialling global IPv6 addresses, or allows it again. NAT traversal decides it.
+pub fn set_ipv6_hidden(is_hidden: bool) {
+    IS_IPV6_HIDDEN.store(is_hidden, Ordering::Relaxed);
+}
+
+/// What [`set_ipv6_hidden`] has set.
+pub fn is_ipv6_hidden() -> bool {
+    IS_IPV6_HIDDEN.load(Ordering::Relaxed)
+}
+
 /// Whether this machine has a route to `to`. Without one, QUIC would wait for its timeout, since it
 /// ignores errors of sending.
 pub fn has_route(to: IpAddr) -> bool {
+    if is_ipv6_hidden() && Family::of(to) == Family::V6 && AddressPolicy::Global.allows_ip(to) {
+        return false;
+    }
     // A machine can have a default route for IPv6, and only a link-local address.
     let is_link_local = |ip| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     source_towards(to).is_ok_and(|source| is_link_local(to) || !is_link_local(source))

@@ -17,9 +17,9 @@ use std::{
 pub enum MappingBehaviour {
     /// Endpoint-independent: one public port for all destinations.
     Independent,
-    /// A different port for each destination address.
+    /// A different port for each destination address. Retired: reported as `dependent`.
     AddressDependent,
-    /// A different port for each destination address and port.
+    /// A different port for each destination address and port. Retired: reported as `dependent`.
     PortDependent,
     /// Different ports, but it is unknown on what they depend.
     Dependent,
@@ -48,9 +48,9 @@ pub enum NatType {
     None,
     /// Endpoint-independent mapping and filtering.
     FullCone,
-    /// Endpoint-independent mapping, address-dependent filtering.
+    /// Endpoint-independent mapping, address-dependent filtering. Retired: reported as `cone`.
     RestrictedCone,
-    /// Endpoint-independent mapping, address and port-dependent filtering.
+    /// Endpoint-independent mapping, address and port-dependent filtering. Retired: reported as `cone`.
     PortRestrictedCone,
     /// Endpoint-independent mapping, unknown filtering.
     Cone,

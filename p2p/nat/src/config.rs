@@ -15,6 +15,9 @@ const MAX_CANDIDATES: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
+    /// Whether IPv6 is used although a VPN carries only IPv4. Peers then learn the IPv6 address of the
+    /// line at home. An IPv6 address in `public_addrs` has the same effect. Default: false.
+    pub ipv6_beside_vpn: bool,
     /// Maximum number of address candidates, besides listen addresses and `public_addrs`;
     /// 1 to 1024. When there are more, the unconfirmed candidate that the fewest peers observe is
     /// dropped. Takes about 600 bytes per candidate. Default: 32.
@@ -101,6 +104,7 @@ pub struct DialBackServerConfig {
 impl Default for Config {
     fn default() -> Self {
         Self {
+            ipv6_beside_vpn: false,
             max_candidates: 32,
             retest: Duration::from_secs(300),
             retry: Duration::from_secs(10),

@@ -21,6 +21,8 @@ pub struct Status {
     pub ipv4: Option<FamilyView>,
     /// Likewise by IPv6.
     pub ipv6: Option<FamilyView>,
+    /// Whether IPv6 is not used because a VPN carries only IPv4; `ipv6` is null then.
+    pub is_ipv6_hidden: bool,
     /// Whether a connected peer offers dial-backs. Without one, no address can be confirmed.
     pub dial_back_servers: bool,
     /// Addresses of this node, advertised ones first.

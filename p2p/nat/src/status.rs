@@ -47,6 +47,7 @@ impl Nat {
         Status {
             ipv4,
             ipv6,
+            is_ipv6_hidden: nsn_base::uplink::is_ipv6_hidden(),
             verdict: self.reachability.verdict(now),
             dial_back_servers: behaviour.autonat_client.has_servers(),
             addresses: self.reachability.addresses().into_iter().map(address).collect(),

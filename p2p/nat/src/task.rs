@@ -35,7 +35,8 @@ use libp2p::{
 use nsn_base::{
     Tasks,
     clock::unix_ms,
-    uplink::{Family, Uplink, UplinkChange, UplinkTracker},
+    routes::is_ipv6_beside_vpn,
+    uplink::{Family, Uplink, UplinkChange, UplinkTracker, set_ipv6_hidden},
 };
 use nsn_mapping::{BackgroundTasks, Port, StunReport, Transport};
 use std::{
@@ -73,6 +74,8 @@ pub struct Nat {
     pub(super) policy: AddressPolicy,
     has_network: bool,
     pub(super) uplink: UplinkTracker,
+    /// Whether IPv6 is left unused while a VPN carries only IPv4.
+    may_hide_ipv6: bool,
     pub(super) service_ports: ServicePorts,
     pub(super) service_addrs: ServiceAddrs,
     /// Dial-backs to request for these, each with a server to avoid.
@@ -114,7 +117,10 @@ impl Nat {
         now: Instant,
     ) -> Self {
         let (policy, gate) = (deps.policy, deps.gate.clone());
-        let uplink = deps.has_network.then(Uplink::read);
+        let names_ipv6 = deps.public_addrs.iter().filter_map(ip_of).any(|ip| ip.is_ipv6());
+        let may_hide_ipv6 =
+            policy == AddressPolicy::Global && !config.ipv6_beside_vpn && !names_ipv6;
+        let uplink = deps.has_network.then(|| read_uplink(may_hide_ipv6));
         let mut background = BackgroundTasks::start(
             config.mapping_settings(policy),
             deps.has_network,
@@ -128,6 +134,7 @@ impl Nat {
         Self {
             policy,
             has_network: deps.has_network,
+            may_hide_ipv6,
             uplink: UplinkTracker::new(uplink.unwrap_or_default(), deps.tick, unix_ms()),
             service_ports: ServicePorts::default(),
             service_addrs: ServiceAddrs::new(config),
@@ -390,7 +397,7 @@ impl Nat {
     /// Reads the uplink, and updates the status and the metrics. Returns whether the uplink has
     /// changed.
     pub fn on_tick(&mut self, now: Instant) -> bool {
-        let reading = self.has_network.then(Uplink::read);
+        let reading = self.has_network.then(|| read_uplink(self.may_hide_ipv6));
         let change = reading.and_then(|uplink| self.uplink.on_reading(uplink, unix_ms()));
         let has_changed = change.is_some();
         match change {
@@ -547,4 +554,13 @@ fn port_of(addr: &Multiaddr, policy: AddressPolicy) -> Option<Port> {
         AddressPolicy::Global.allows_ip(ip)
     };
     is_mappable.then_some(Port::new(transport, port))
+}
+
+/// Reads the uplink. If IPv6 would reveal the line behind a VPN, it counts as having no route, so that it
+/// is neither advertised, mapped nor dialled.
+fn read_uplink(may_hide_ipv6: bool) -> Uplink {
+    let uplink = Uplink::read();
+    let is_hidden = may_hide_ipv6 && is_ipv6_beside_vpn(uplink);
+    set_ipv6_hidden(is_hidden);
+    Uplink { v6: uplink.v6.filter(|_| !is_hidden), ..uplink }
 }

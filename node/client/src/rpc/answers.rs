@@ -77,6 +77,7 @@ pub(crate) struct Sweep {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Nat {
+    pub(crate) is_ipv6_hidden: bool,
     pub(crate) state: String,
     pub(crate) confidence: u64,
     pub(crate) nat: String,
@@ -235,6 +236,11 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
+    /// Whether it has withdrawn its addresses on purpose.
+    pub(crate) fn is_drained(&self) -> bool {
+        matches!(self.phase.as_str(), "draining" | "drained")
+    }
+
     /// What the service runs as.
     pub(crate) const fn roles(&self) -> &'static str {
         match (&self.relay, &self.origin) {

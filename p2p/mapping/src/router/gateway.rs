@@ -1,42 +1,24 @@
 //! Default gateways from the kernel's routing tables.
 
 use super::MappingError;
-use nsn_base::uplink::{Family, Uplink, source_towards};
+use nsn_base::{
+    routes::{MAX_BYTES, ROUTES, default_routes},
+    uplink::{Family, Uplink, source_towards},
+};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use tokio::io::AsyncReadExt;
 
-/// The kernel's routing tables and its IPv6 addresses as text.
-const ROUTES: &str = "/proc/net/route";
+/// The kernel's IPv6 routing table and its IPv6 addresses as text.
 const ROUTES_V6: &str = "/proc/net/ipv6_route";
 const ADDRESSES_V6: &str = "/proc/net/if_inet6";
-
-/// Maximum number of bytes read: about 500 routes. The default route is among the first.
-const MAX_BYTES: u64 = 64 * 1024;
-
-/// Flags of a route that is up and uses a gateway (`linux/route.h`).
-const UP_AND_GATEWAY: u32 = 0x3;
 
 /// Returns the gateway of the default route with the lowest metric.
 pub(super) async fn default_gateway() -> Option<Ipv4Addr> {
     parse(&read(ROUTES).await?)
 }
 
-/// Parses `/proc/net/route`. Destination, gateway, flags, metric and mask are columns 2, 3, 4, 7
-/// and 8; addresses are hexadecimal in native byte order.
 fn parse(text: &str) -> Option<Ipv4Addr> {
-    let routes = text.lines().skip(1).filter_map(|line| {
-        let columns: Vec<&str> = line.split_ascii_whitespace().take(8).collect();
-        let &[_, destination, gateway, flags, _, _, metric, mask] = columns.as_slice() else {
-            return None;
-        };
-        let hex = |text| u32::from_str_radix(text, 16).ok();
-        let is_default = hex(destination)? == 0
-            && hex(mask)? == 0
-            && hex(flags)? & UP_AND_GATEWAY == UP_AND_GATEWAY;
-        let gateway = Ipv4Addr::from(hex(gateway)?.to_ne_bytes());
-        (is_default && !gateway.is_unspecified()).then_some((metric.parse::<u32>().ok()?, gateway))
-    });
-    routes.min_by_key(|(metric, _)| *metric).map(|(_, gateway)| gateway)
+    default_routes(text).min_by_key(|route| route.metric).map(|route| route.gateway)
 }
 
 /// Returns the gateway of the IPv6 default route with the lowest metric, as the address of a port.

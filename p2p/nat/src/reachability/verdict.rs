@@ -76,7 +76,7 @@ pub struct ReachabilityStatus {
     pub nat: NatType,
     /// Mapping behaviour; null if unknown.
     pub mapping: Option<MappingBehaviour>,
-    /// Filtering behaviour; always null, since it is not detected.
+    /// Filtering behaviour; `independent` behind a full cone, otherwise null.
     pub filtering: Option<FilteringBehaviour>,
     /// Public IP address, as observed by STUN servers or peers.
     pub public_ip: Option<IpAddr>,
@@ -201,7 +201,7 @@ impl Evidence {
         &self,
         config: &Config,
         local: &BTreeMap<IpAddr, usize>,
-        entries: impl Iterator<Item = (&'a Multiaddr, &'a AddressEntry)>,
+        entries: impl Iterator<Item = (&'a Multiaddr, &'a AddressEntry)> + Clone,
         now: Instant,
     ) -> ReachabilityStatus {
         let observed_addrs: Vec<SocketAddr> = self.observed_addrs(config, now).collect();
@@ -212,10 +212,16 @@ impl Evidence {
         let untranslated = public_ip.is_some_and(|ip| local.contains_key(&ip));
         let translated = public_ip.is_some() && !untranslated;
         let blocked = self.silent_rounds > 0 && self.udp == 0 && self.open > 0;
+        // A dial-back comes from a port to which this node has sent nothing.
+        let is_unfiltered = entries.clone().any(|(addr, entry)| {
+            is_udp(addr) && entry.status.is_advertised() && !entry.is_own() && !entry.mapped
+        });
         let nat = if blocked {
             NatType::UdpBlocked
         } else if untranslated {
             NatType::None
+        } else if is_unfiltered && mapping == Some(MappingBehaviour::Independent) {
+            NatType::FullCone
         } else {
             NatType::classify(mapping)
         };
@@ -224,7 +230,7 @@ impl Evidence {
             confidence,
             nat,
             mapping,
-            filtering: None,
+            filtering: (nat == NatType::FullCone).then_some(FilteringBehaviour::Independent),
             public_ip,
         };
         let is_offline = self

@@ -33,6 +33,12 @@ pub(super) fn findings(node: &NodeView<'_>, is_relay: bool) -> Vec<Finding> {
         let verdict = if is_reached { Verdict::Ok } else { Verdict::Note };
         describe("ipv6", "IPv6", family, "not reachable", is_relay, verdict)
     }));
+    if node.nat.is_ipv6_hidden {
+        let says = "IPv6: the video network does not use it, since a VPN carries only IPv4, and peers would learn the address of this line. The block network may still use it.";
+        findings.push(Finding::new("ipv6", Verdict::Warning, says).advise(
+            "route IPv6 through the VPN too, or switch it off on this machine; if the address may be public, set overlay.nat.ipv6_beside_vpn = true",
+        ));
+    }
     findings.extend(ipv4.and_then(|family| https(family.https.as_ref()?)));
     findings
 }

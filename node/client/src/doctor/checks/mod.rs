@@ -46,7 +46,8 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
     }
     if nat.is_some() {
         findings.extend(reach::findings(&node, answers.shards.received().is_some()));
-        findings.extend(families::findings(&node, is_relay));
+        let is_drained = answers.shards.received().is_some_and(|shards| shards.is_drained());
+        findings.extend(families::findings(&node, is_relay && !is_drained));
         findings.extend(traversal::findings(&node));
     } else if overlay.is_some() {
         findings.push(unavailable("reachability", &answers.nat));

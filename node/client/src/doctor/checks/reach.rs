@@ -171,7 +171,7 @@ fn dial_back(node: &NodeView<'_>) -> Option<Finding> {
 
 /// Peers that are reachable with each type of NAT. Hole punching works between two NATs with
 /// endpoint-independent mapping (RFC 4787). A symmetric NAT needs a remote NAT that does not filter
-/// by port. Only nodes of earlier releases name the filtering of a cone NAT.
+/// by port. Only nodes of earlier releases tell the two restricted cones apart.
 pub(super) fn nat_type(node: &NodeView<'_>) -> Finding {
     let finding = match node.nat.nat.as_str() {
         "none" => Finding::new(

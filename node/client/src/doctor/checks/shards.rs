@@ -145,6 +145,10 @@ fn region(shards: &Shards) -> Finding {
             let says = format!("This relay is listed in region {}.", region.name);
             Finding::new("region", Verdict::Ok, says)
         }
+        Some(region) if shards.is_drained() => {
+            let says = format!("This relay has left region {}, since it is drained.", region.name);
+            Finding::new("region", Verdict::Note, says)
+        }
         Some(region) => {
             let says = format!("This relay is not listed in region {}.", region.name);
             Finding::new("region", Verdict::Note, says).advise(
