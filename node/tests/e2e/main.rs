@@ -27,6 +27,7 @@ mod operations;
 mod own_chain;
 mod players;
 mod publisher;
+mod refusals;
 mod region;
 mod relay_commands;
 mod relay_rpc;

@@ -14,7 +14,7 @@ use http::{
 };
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Frame;
-use nsn_relay::gateway::BlobBody;
+use nsn_relay::gateway::{BlobBody, GatewayClient};
 use std::{
     collections::VecDeque,
     pin::pin,
@@ -85,6 +85,23 @@ impl Pieces for BlobReader {
     }
 }
 
+/// A reader that fails when the shard service ends, instead of waiting for it for ever.
+struct Abortable<R> {
+    reader: R,
+    client: GatewayClient,
+}
+
+impl<R: Pieces> Pieces for Abortable<R> {
+    async fn next_piece(&mut self) -> Result<Option<Bytes>, ReadError> {
+        let reading = pin!(self.reader.next_piece());
+        self.client.unless_aborted(reading).await.map_err(ReadError::Refused)?
+    }
+
+    async fn leave_memory(&mut self) {
+        self.reader.leave_memory().await;
+    }
+}
+
 /// A body of `length` bytes, or an endless one. Each piece is read when the client's connection has room for it.
 pub(crate) fn streamed(
     reader: impl Pieces,
@@ -94,6 +111,7 @@ pub(crate) fn streamed(
 ) -> ResponseBody {
     entry.set_length(length.unwrap_or(u64::MAX));
     let guard = client.stall_watch.response(client.stall_timeout);
+    let reader = Abortable { reader, client: client.gateway.clone() };
     let state = (reader, client.send_buffer.clone(), guard, entry);
     let frames =
         stream::try_unfold(state, move |(mut reader, send_buffer, mut guard, entry)| async move {

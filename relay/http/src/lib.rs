@@ -33,6 +33,7 @@ mod metrics;
 mod pages;
 mod public_url;
 mod range;
+mod refusal;
 mod route;
 mod server;
 mod service;

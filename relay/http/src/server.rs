@@ -1,15 +1,14 @@
 //! Accepts HTTP connections, over TCP or TLS, and serves their requests.
 
 use crate::{
-    failure::refusal_status,
     joined::joined,
     metrics::Metrics,
+    refusal::{self, HandshakeBudget, Reason},
     service::{Client, Front},
     socket::{SendBuffer, Socket},
     stall::StallWatch,
     tls,
 };
-use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -17,7 +16,6 @@ use hyper_util::{
     server::conn::auto,
 };
 use nsn_base::arrivals::Service;
-use nsn_relay::gateway::Refused;
 use rustls::{ServerConfig, server::Acceptor};
 use std::{
     error::Error,
@@ -29,7 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
@@ -71,10 +69,6 @@ const MAX_UNSENT: u32 = 128 * 1024;
 /// Maximum connections that are in the TLS handshake or being refused.
 const MAX_PENDING: usize = 1024;
 
-/// `Retry-After` while the month's traffic is used up, in seconds. The operator may raise the limit before
-/// the month ends.
-const CAPPED_WAIT: u64 = 600;
-
 /// Binds a TCP socket with a backlog for bursts of viewers.
 pub(crate) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     let domain = socket2::Domain::for_address(addr);
@@ -90,8 +84,18 @@ pub(crate) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Serves connections until `stop`, then lets running responses finish until `abort`. `tls` is `None` for
-/// plain HTTP.
+/// What the connections of one listener share.
+struct Server {
+    /// `None` for plain HTTP.
+    tls: Option<Arc<ServerConfig>>,
+    front: Arc<Front>,
+    refused_handshakes: HandshakeBudget,
+    idle_timeout: Duration,
+    stop: CancellationToken,
+}
+
+/// Serves connections until `stop`. Then it refuses new ones, while running responses finish until `abort`.
+/// `tls` is `None` for plain HTTP.
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Arc<ServerConfig>>,
@@ -101,10 +105,15 @@ pub(crate) async fn serve(
     abort: CancellationToken,
 ) {
     let pending = Arc::new(Semaphore::new(MAX_PENDING));
+    let refused_handshakes = HandshakeBudget::new();
+    let server = Arc::new(Server { tls, front, refused_handshakes, idle_timeout, stop });
+    let Server { tls, front, stop, .. } = &*server;
+
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            () = stop.cancelled() => break,
+            () = stop.cancelled(), if connections.is_empty() => break,
+            () = abort.cancelled() => break,
             accepted = listener.accept() => accepted,
             // The panic hook has reported a panic; other connections are not affected.
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
@@ -124,15 +133,7 @@ pub(crate) async fn serve(
             front.metrics.count_refused("handshakes");
             continue;
         };
-        let (front, tls, stop) = (Arc::clone(&front), tls.clone(), stop.clone());
-        connections.spawn(async move {
-            serve_connection(stream, addr.ip(), tls, handshake, front, idle_timeout, stop).await;
-        });
-    }
-    drop(listener);
-    tokio::select! {
-        () = async { while connections.join_next().await.is_some() {} } => {}
-        () = abort.cancelled() => {}
+        connections.spawn(serve_connection(stream, addr.ip(), handshake, Arc::clone(&server)));
     }
     connections.shutdown().await;
 }
@@ -149,11 +150,8 @@ impl Drop for ConnectionGauge {
 async fn serve_connection(
     stream: TcpStream,
     addr: IpAddr,
-    tls: Option<Arc<ServerConfig>>,
     handshake: OwnedSemaphorePermit,
-    front: Arc<Front>,
-    idle_timeout: Duration,
-    stop: CancellationToken,
+    server: Arc<Server>,
 ) {
     // Headers and first bytes must not wait for more.
     let _ = stream.set_nodelay(true);
@@ -162,18 +160,20 @@ async fn serve_connection(
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT);
     let stream = Socket::new(stream);
-    let Some(tls) = tls else {
-        return match admit(addr, stream.send_buffer(), &front) {
+    let front = Arc::clone(&server.front);
+    let Some(tls) = server.tls.clone() else {
+        return match admit(addr, stream.send_buffer(), &server) {
             Ok(client) => {
                 drop(handshake);
-                serve_requests(stream, |_| (), client, Version::Any, front, idle_timeout, stop)
-                    .await;
+                serve_requests(stream, |_| (), client, Version::Any, &server).await;
             }
-            Err(refused) => refuse(stream, refused.as_ref(), &front).await,
+            Err(reason) => {
+                refusal::serve(stream, server.builder(Version::Any), reason, front).await
+            }
         };
     };
-    let accepted = timeout(HANDSHAKE_TIMEOUT, accept_tls(stream, addr, tls, &front)).await;
-    let (stream, client) = match accepted {
+    let accepted = timeout(HANDSHAKE_TIMEOUT, accept_tls(stream, addr, tls, &server)).await;
+    let (stream, admitted) = match accepted {
         Ok(Ok(Some(accepted))) => accepted,
         Ok(Ok(None)) => return,
         Ok(Err(error)) => {
@@ -182,14 +182,20 @@ async fn serve_connection(
         }
         Err(_) => return front.metrics.count_refused("handshake_timeout"),
     };
+    let client = match admitted {
+        Ok(client) => Client { is_https: true, ..client },
+        Err(reason) => {
+            return refusal::serve(stream, server.builder(Version::Any), reason, front).await;
+        }
+    };
     drop(handshake);
     if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
         let (stream, flusher) = joined(stream);
         // The connection notices an error when it reads or writes again.
         let flush = move |cx: &mut Context<'_>| drop(flusher.poll_flush(cx));
-        serve_requests(stream, flush, client, Version::Two, front, idle_timeout, stop).await;
+        serve_requests(stream, flush, client, Version::Two, &server).await;
     } else {
-        serve_requests(stream, |_| (), client, Version::One, front, idle_timeout, stop).await;
+        serve_requests(stream, |_| (), client, Version::One, &server).await;
     }
 }
 
@@ -201,19 +207,21 @@ enum Version {
     Any,
 }
 
-/// Lets a client in, under the limits of the shard service. The error has a refusal unless the
-/// service is not running.
-fn admit(addr: IpAddr, send_buffer: SendBuffer, front: &Front) -> Result<Client, Option<Refused>> {
-    let Some(gateway) = front.gateway.borrow().clone() else {
+/// Lets a client in, under the limits of the shard service.
+fn admit(addr: IpAddr, send_buffer: SendBuffer, server: &Server) -> Result<Client, Reason> {
+    let front = &server.front;
+    let gateway = front.gateway.borrow().clone().filter(|_| !server.stop.is_cancelled());
+    let Some(gateway) = gateway else {
         front.metrics.count_refused("not_running");
-        return Err(None);
+        return Err(Reason::NotRunning);
     };
     let connected = match front.proxies.contains(addr) {
         true => gateway.connect_proxy(addr),
         false => gateway.connect(addr),
     };
-    let connected = connected.inspect_err(|refused| {
+    let connected = connected.map_err(|refused| {
         front.metrics.count_refused(refused.refusal.label());
+        Reason::Refused(refused)
     })?;
     front.metrics.connections.inc();
     Ok(Client {
@@ -228,54 +236,54 @@ fn admit(addr: IpAddr, send_buffer: SendBuffer, front: &Front) -> Result<Client,
 }
 
 /// Accepts a TLS connection. `None` if it needs no further answer: an ACME server has validated a
-/// name, which no limit may prevent, or the client was refused before the costly part of the
-/// handshake.
+/// name, which no limit may prevent, or the client is refused and the budget for explaining that is
+/// used up.
 async fn accept_tls(
     stream: Socket,
     addr: IpAddr,
     config: Arc<ServerConfig>,
-    front: &Front,
-) -> io::Result<Option<(TlsStream<Socket>, Client)>> {
+    server: &Server,
+) -> io::Result<Option<(TlsStream<Socket>, Result<Client, Reason>)>> {
     let send_buffer = stream.send_buffer();
     let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     if tls::is_acme(&start.client_hello()) {
         start.into_stream(config).await?;
         return Ok(None);
     }
-    let Ok(client) = admit(addr, send_buffer, front) else { return Ok(None) };
+    let admitted = admit(addr, send_buffer, server);
+    if admitted.is_err() && !server.refused_handshakes.take(addr, Instant::now()) {
+        return Ok(None);
+    }
     let tune = |connection: &mut rustls::ServerConnection| {
         connection.set_buffer_limit(Some(TLS_BUFFER));
     };
-    Ok(Some((start.into_stream_with(config, tune).await?, Client { is_https: true, ..client })))
+    Ok(Some((start.into_stream_with(config, tune).await?, admitted)))
 }
 
-/// Answers a connection beyond the limits without parsing its request.
-async fn refuse(mut stream: Socket, refused: Option<&Refused>, front: &Front) {
-    let (status, message) = match refused {
-        Some(refused) => refusal_status(refused.refusal),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "this node is starting; try again soon"),
-    };
-    let wait = refused.and_then(|refused| refused.retry_after);
-    let (message, wait) = match &*front.traffic.borrow() {
-        traffic if traffic.capped => {
-            (format!("this node has used up its traffic until {}", traffic.next_month), CAPPED_WAIT)
-        }
-        _ => (message.to_owned(), wait.map_or(1, |wait| wait.as_secs().max(1))),
-    };
-    let response = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: {}\r\n\
-         access-control-allow-origin: *\r\nretry-after: {wait}\r\nconnection: close\r\n\r\n{message}\n",
-        message.len() + 1
-    );
-    let written = async {
-        // Clients such as hyper take an answer that comes before their request for an error.
-        stream.read_u8().await?;
-        stream.write_all(response.as_bytes()).await?;
-        stream.shutdown().await?;
-        // Closing with unread bytes would reset the connection before the client reads this.
-        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
-    };
-    let _ = timeout(CHECK_INTERVAL, written).await;
+impl Server {
+    /// The limits of a connection.
+    fn builder(&self, version: Version) -> auto::Builder<TokioExecutor> {
+        let builder = auto::Builder::new(TokioExecutor::new());
+        let mut builder = match version {
+            Version::One => builder.http1_only(),
+            Version::Two => builder.http2_only(),
+            Version::Any => builder,
+        };
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(Some(self.idle_timeout.max(HANDSHAKE_TIMEOUT)))
+            .max_buf_size(BUFFER);
+        builder
+            .http2()
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(MAX_STREAMS)
+            .max_send_buf_size(MAX_STREAM_BUFFER)
+            .max_header_list_size(MAX_HEADERS)
+            .keep_alive_interval(Some(self.idle_timeout))
+            .keep_alive_timeout(HANDSHAKE_TIMEOUT);
+        builder
+    }
 }
 
 /// Serves the requests of a connection until it ends. `flush` is called whenever there is nothing more
@@ -285,10 +293,9 @@ async fn serve_requests(
     mut flush: impl FnMut(&mut Context<'_>) + Send,
     client: Client,
     version: Version,
-    front: Arc<Front>,
-    idle_timeout: Duration,
-    stop: CancellationToken,
+    server: &Server,
 ) {
+    let front = Arc::clone(&server.front);
     let running = TaskTracker::new();
     let stats = client.send_buffer.clone().into_stats();
     let _watched = front.gateway.borrow().as_ref().map(|it| it.uplink().watch(client.addr, stats));
@@ -314,25 +321,7 @@ async fn serve_requests(
             }
         }
     });
-    let builder = auto::Builder::new(TokioExecutor::new());
-    let mut builder = match version {
-        Version::One => builder.http1_only(),
-        Version::Two => builder.http2_only(),
-        Version::Any => builder,
-    };
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(Some(idle_timeout.max(HANDSHAKE_TIMEOUT)))
-        .max_buf_size(BUFFER);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(MAX_STREAMS)
-        .max_send_buf_size(MAX_STREAM_BUFFER)
-        .max_header_list_size(MAX_HEADERS)
-        .keep_alive_interval(Some(idle_timeout))
-        .keep_alive_timeout(HANDSHAKE_TIMEOUT);
+    let builder = server.builder(version);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     let (mut checks, mut last_active) = (interval(CHECK_INTERVAL), Instant::now());
@@ -341,7 +330,7 @@ async fn serve_requests(
     // refused for as long, also when the service has started again.
     let mut ending = std::pin::pin!(async {
         tokio::select! {
-            () = stop.cancelled() => {}
+            () = server.stop.cancelled() => {}
             () = draining.cancelled() => {}
         }
     });
@@ -374,7 +363,7 @@ async fn serve_requests(
                 } else if closing_since.is_some_and(|since| now - since >= HANDSHAKE_TIMEOUT) {
                     // The client does not answer the goodbye.
                     return;
-                } else if closing_since.is_none() && now - last_active >= idle_timeout {
+                } else if closing_since.is_none() && now - last_active >= server.idle_timeout {
                     closing_since = Some(now);
                     connection.as_mut().graceful_shutdown();
                 }

@@ -40,6 +40,7 @@ use nsn_relay::{
 use std::{
     collections::VecDeque,
     ops::Range,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -108,7 +109,9 @@ impl Front {
         let (watch, metrics) = (client.stall_watch.clone(), self.metrics.clone());
         let gateway = client.gateway.logs_requests().then(|| client.gateway.clone());
         let entry = self.access_log.begin(client.addr, watch, gateway, &request, metrics);
-        let answered = self.answer(&client, &request, &entry).await;
+        let answering = pin!(self.answer(&client, &request, &entry));
+        let answered = client.gateway.unless_aborted(answering).await;
+        let answered = answered.map_err(Failure::Refused).flatten();
         let mut response = answered.unwrap_or_else(|failure| {
             if let Failure::Refused(refused) = &failure {
                 entry.set_refusal(refused.refusal);
@@ -167,15 +170,20 @@ impl Front {
                     Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
                 }
             }
-            Route::Relays { region } => match self.catalogue.relays(region).await {
-                Ok(relays) => Ok(json(&relays)),
-                Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
-            },
+            Route::Relays { region } => Ok(self.relays(region).await),
             Route::Live(address, path) => {
                 Box::pin(live::answer(client, request, &address, path, entry)).await
             }
             Route::Health => Ok(self.health()),
             Route::Page(page) => Box::pin(self.pages.answer(client, request, page)).await,
+        }
+    }
+
+    /// The relays of a region, or of this node's own.
+    pub(crate) async fn relays(&self, region: Option<String>) -> Response<ResponseBody> {
+        match self.catalogue.relays(region).await {
+            Ok(relays) => json(&relays),
+            Err(message) => text(StatusCode::SERVICE_UNAVAILABLE, &message),
         }
     }
 
@@ -303,7 +311,9 @@ impl Front {
     /// The name under which a content is saved: its title, or else the beginning of its id.
     async fn file_name(&self, film: &Film) -> String {
         let extension = extension_of(film.manifest.media_type()).map(|it| format!(".{it}"));
-        let title = self.pages.library.entry(film.id).await.map(|entry| entry.title);
+        let entry = self.pages.library.entry(film.id).await;
+        let entry = entry.filter(|entry| entry.len == film.manifest.total_len());
+        let title = entry.map(|entry| entry.title);
         let id = || film.id.to_string().chars().take(12).collect();
         title.unwrap_or_else(id) + &extension.unwrap_or_default()
     }
@@ -379,7 +389,7 @@ pub(crate) fn redirect(address: &str) -> Result<Response<ResponseBody>, Failure>
 }
 
 /// The answer to a browser that asks whether a page may send `Range`.
-fn preflight() -> Response<ResponseBody> {
+pub(crate) fn preflight() -> Response<ResponseBody> {
     let mut response = Response::new(empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
@@ -392,7 +402,7 @@ fn preflight() -> Response<ResponseBody> {
 }
 
 /// Headers of every response. Content is public, so any page may read it.
-fn common_headers(headers: &mut HeaderMap) {
+pub(crate) fn common_headers(headers: &mut HeaderMap) {
     let any = HeaderValue::from_static("*");
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, any.clone());
     headers.insert(TIMING_ALLOW_ORIGIN, any);

@@ -265,6 +265,19 @@ impl GatewayClient {
         joined.await.map_err(|refusal| self.refuse(refusal))
     }
 
+    /// Runs `work` until the service ends. Its pacers and fills end with it, so nothing would wake a
+    /// request that waits for them.
+    ///
+    /// # Errors
+    /// If the service has ended and `work` still waits.
+    pub async fn unless_aborted<T>(&self, work: impl Future<Output = T>) -> Result<T, Refused> {
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            () = self.0.shared.aborted.cancelled() => Err(self.refuse(Refusal::ShuttingDown)),
+        }
+    }
+
     /// Counts a refusal, and adds when and where to retry.
     pub fn refuse(&self, refusal: Refusal) -> Refused {
         Refused::new(&self.0.shared, refusal)

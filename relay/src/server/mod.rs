@@ -295,6 +295,9 @@ impl Server {
 
     /// Serves until `stop`, then drains.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
+        // Clients of the gateway must also end after a panic or a failed socket.
+        let _aborted = self.shared.aborted.clone().drop_guard();
+        let _draining = self.shared.draining.clone().drop_guard();
         let mut connections = JoinSet::new();
         // Dropped, and so aborted, when this function returns: the last response may still need it.
         let mut pacing = JoinSet::new();

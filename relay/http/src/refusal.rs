@@ -1,0 +1,153 @@
+//! Answers to connections that the shard service does not admit, because it is full, drained or not running.
+
+use crate::{
+    body::{ResponseBody, empty, text},
+    failure::{Failure, failure_response},
+    route::{Route, route},
+    service::{Front, common_headers, preflight},
+};
+use http::{Method, Request, Response, StatusCode, header::RETRY_AFTER};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
+use nsn_base::{
+    address::SourcePrefix, rate_limiter::RateLimiter, sync::lock, token_bucket::TokenRate,
+};
+use nsn_relay::gateway::Refused;
+use std::{
+    convert::Infallible,
+    net::IpAddr,
+    pin::pin,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+/// TLS handshakes per second for refused clients, in total and for one address. Each takes some 0.6 ms:
+/// together 12 % of a core.
+const HANDSHAKES: u32 = 200;
+const HANDSHAKES_PER_SOURCE: u32 = 100;
+
+/// Seconds of these rates that a burst may use, since all viewers reconnect at once after a drain.
+const BURST_SECONDS: u32 = 5;
+
+/// Maximum number of addresses whose handshakes are counted, of about 100 bytes each.
+const MAX_SOURCES: usize = 4096;
+
+/// Time for a refused client to send its request, and again to get the answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// `Retry-After` while the month's traffic is used up, in seconds. The operator may raise the limit before
+/// the month ends.
+const CAPPED_WAIT: u64 = 600;
+
+/// Why a connection is not admitted.
+#[derive(Clone)]
+pub(crate) enum Reason {
+    /// The shard service starts, restarts or stops.
+    NotRunning,
+    Refused(Refused),
+}
+
+/// Limits the TLS handshakes that only serve to refuse a client.
+pub(crate) struct HandshakeBudget(Mutex<RateLimiter<SourcePrefix>>);
+
+impl HandshakeBudget {
+    pub(crate) fn new() -> Self {
+        let rate = |tokens| Some(TokenRate::per_second(tokens, tokens * BURST_SECONDS));
+        let limiter = RateLimiter::new(rate(HANDSHAKES_PER_SOURCE), rate(HANDSHAKES), MAX_SOURCES);
+        Self(Mutex::new(limiter))
+    }
+
+    /// Counts a handshake with `addr`. Returns whether it is within the budget.
+    pub(crate) fn take(&self, addr: IpAddr, now: Instant) -> bool {
+        lock(&self.0).take(SourcePrefix::from_ip(addr), now)
+    }
+}
+
+/// Answers the first request of a connection, or those that HTTP/2 has sent with it, and closes it.
+pub(crate) async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    mut builder: auto::Builder<TokioExecutor>,
+    reason: Reason,
+    front: Arc<Front>,
+) {
+    let requested = CancellationToken::new();
+    let service = service_fn(|request: Request<Incoming>| {
+        requested.cancel();
+        let reason = reason.clone();
+        let front = Arc::clone(&front);
+        async move { Ok::<_, Infallible>(respond(request, reason, &front).await) }
+    });
+    builder.http1().keep_alive(false);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+
+    let waited = timeout(TIMEOUT, requested.run_until_cancelled(connection.as_mut())).await;
+    if matches!(waited, Ok(None)) {
+        connection.as_mut().graceful_shutdown();
+        let _ = timeout(TIMEOUT, connection).await;
+    }
+}
+
+async fn respond(
+    request: Request<Incoming>,
+    reason: Reason,
+    front: &Front,
+) -> Response<ResponseBody> {
+    let mut response = match (request.method(), route(request.uri())) {
+        // After a failed preflight, a page could not read the status.
+        (&Method::OPTIONS, _) => preflight(),
+        // A refused client needs this list to go elsewhere.
+        (&Method::GET, Ok(Route::Relays { region })) => {
+            let listed = timeout(TIMEOUT / 2, front.relays(region)).await;
+            listed.unwrap_or_else(|_| explain(reason, front))
+        }
+        _ => explain(reason, front),
+    };
+
+    common_headers(response.headers_mut());
+    if request.method() == Method::HEAD {
+        *response.body_mut() = empty();
+    }
+    response
+}
+
+/// The status, the cause, and the time to try again.
+fn explain(reason: Reason, front: &Front) -> Response<ResponseBody> {
+    let unavailable = |message: &str| text(StatusCode::SERVICE_UNAVAILABLE, message);
+    let traffic = front.traffic.borrow();
+    let mut response = match reason {
+        _ if traffic.capped => {
+            unavailable(&format!("this node has used up its traffic until {}", traffic.next_month))
+        }
+        Reason::Refused(refused) => failure_response(&Failure::Refused(refused)),
+        Reason::NotRunning => unavailable("this node is starting or stopping; try again soon"),
+    };
+
+    let wait = if traffic.capped { CAPPED_WAIT } else { 1 };
+    response.headers_mut().entry(RETRY_AFTER).or_insert(wait.into());
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_address_cannot_use_the_whole_budget() {
+        let budget = HandshakeBudget::new();
+        let now = Instant::now();
+        let granted = |host: u8| {
+            let addr = IpAddr::from([192, 0, 2, host]);
+            (0..2000).filter(|_| budget.take(addr, now)).count()
+        };
+
+        assert_eq!([1, 2, 3].map(granted), [500, 500, 0]);
+    }
+}
