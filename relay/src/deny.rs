@@ -1,4 +1,5 @@
-//! Contents that this node must not serve, from files of the operator.
+//! Contents that this node must not serve: those in files of the operator and, on a relay, those that
+//! root has taken down.
 //!
 //! A denied content is refused in every protocol, neither fetched nor prefetched, and no longer
 //! announced. The files name contents, and accounts, which stand for all contents that they have
@@ -30,6 +31,10 @@ use std::{
 };
 use tokio::{sync::Notify, task::spawn_blocking};
 
+/// Searches for the manifest of a content that root has taken down, after each start. Storage nodes delete
+/// it, so most searches find nothing, and all relays would repeat them for ever.
+const TAKEDOWN_SEARCHES: u8 = 3;
+
 /// The denied blobs. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct DenyList(Arc<Shared>);
@@ -50,6 +55,9 @@ struct Denied {
     listed: Entries,
     /// Contents that denied accounts have registered.
     registered: HashMap<ContentId, Account>,
+    /// Contents that root has taken down, each with the number of searches that are left for its
+    /// manifest. About 40 bytes for each call of root.
+    taken_down: HashMap<ContentId, u8>,
     /// Number of denied contents that each shard belongs to.
     shards: HashMap<BlobId, u32>,
     /// Contents whose shards are known.
@@ -69,7 +77,9 @@ pub struct DenyStatus {
 
 impl Denied {
     fn has(&self, id: ContentId) -> bool {
-        self.listed.contents.contains(&id) || self.registered.contains_key(&id)
+        self.listed.contents.contains(&id)
+            || self.registered.contains_key(&id)
+            || self.taken_down.contains_key(&id)
     }
 
     /// Allows the shards of contents that are not denied any more.
@@ -169,6 +179,25 @@ impl DenyList {
         registered.len() > known
     }
 
+    /// Denies contents that root has taken down.
+    fn take_down(&self, contents: Vec<ContentId>) {
+        for id in contents {
+            let mut denied = self.0.denied.write().unwrap_or_else(PoisonError::into_inner);
+            denied.taken_down.entry(id).or_insert_with(|| {
+                self.0.changed.notify_one();
+                TAKEDOWN_SEARCHES
+            });
+        }
+    }
+
+    /// Records that no node has delivered the manifest of a content.
+    fn count_failed_search(&self, id: ContentId) {
+        let mut denied = self.0.denied.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(left) = denied.taken_down.get_mut(&id) {
+            *left = left.saturating_sub(1);
+        }
+    }
+
     /// Denies the shards of a denied content, and returns them.
     fn resolve(&self, id: ContentId, manifest: &Manifest) -> Vec<BlobId> {
         let unique: HashSet<BlobId> = manifest.shards().iter().map(|part| part.id.into()).collect();
@@ -186,7 +215,9 @@ impl DenyList {
     /// Denied contents whose shards are not known yet, those of the files first.
     fn unresolved(&self) -> Vec<ContentId> {
         let denied = self.0.denied.read().unwrap_or_else(PoisonError::into_inner);
-        let contents = denied.listed.contents.iter().chain(denied.registered.keys());
+        let taken_down = denied.taken_down.iter().filter(|(_, left)| **left > 0).map(|(id, _)| id);
+        let contents =
+            denied.listed.contents.iter().chain(taken_down).chain(denied.registered.keys());
         contents.filter(|id| !denied.resolved.contains_key(*id)).copied().collect()
     }
 }

@@ -372,7 +372,7 @@ impl Driver {
         let prefetch_origin = self.origin.clone();
         let cache_and_fills =
             relay.as_ref().map(|relay| (Arc::clone(&relay.cache), relay.fills.clone()));
-        if !files.is_empty() {
+        if !files.is_empty() || self.catalogue.is_some() {
             let runner = DenyRunner {
                 files,
                 list: self.deny.clone(),

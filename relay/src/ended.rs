@@ -1,5 +1,6 @@
 //! Removes contents from a relay's cache that the chain does not keep any more, because they have
-//! ended, or were retired or taken down. Contents that were never registered stay.
+//! ended or were retired. Contents that were never registered stay. Those that root has taken down are
+//! denied, which deletes their shards and needs their manifests.
 
 use crate::{
     cache::Cache,
@@ -34,7 +35,7 @@ pub(crate) async fn remove_ended(
             sleep(INTERVAL).await;
             let mut manifests = pin!(cached_manifests(&cache));
             while let Some(id) = manifests.next().await.map(|manifest| manifest.id()) {
-                if state(id).await.is_some_and(|state| state != ContentState::Active) {
+                if matches!(state(id).await, Some(ContentState::Ended | ContentState::Retired)) {
                     remove(&relay, id).await;
                 }
             }
@@ -46,10 +47,7 @@ pub(crate) async fn remove_ended(
             for id in films.most_recent(MAX_WATCHED) {
                 // An ended film may still be served by its publisher's super-node.
                 if cache.len_of(id.into()).is_some()
-                    && matches!(
-                        state(id).await,
-                        Some(ContentState::Retired | ContentState::TakenDown)
-                    )
+                    && state(id).await == Some(ContentState::Retired)
                 {
                     remove(&relay, id).await;
                 }
@@ -63,7 +61,7 @@ async fn remove(relay: &Relay, id: ContentId) {
     match relay.purge(id.into()).await {
         Ok(_) => tracing::info!(
             target: "nsn::shards", content = %id,
-            "content removed from the cache: it has ended, or was retired or taken down"
+            "content removed from the cache: it has ended, or was retired"
         ),
         Err(error) => tracing::warn!(
             target: "nsn::shards", content = %id, %error,

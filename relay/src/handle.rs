@@ -387,6 +387,11 @@ impl Relay {
         self.shared.origin.as_ref()?.content(id)
     }
 
+    /// Whether the operator has published a content here.
+    pub fn is_published(&self, id: ContentId) -> bool {
+        self.shared.origin.as_ref().is_some_and(|origin| origin.is_published(id))
+    }
+
     /// The contents that were published here, ordered by id; empty without an origin.
     pub fn contents(&self) -> Vec<PublishedContent> {
         self.contents_after(None, usize::MAX)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use codec::Encode as _;
-use nsn_runtime::{AccountId, Balance, RuntimeCall};
+use nsn_runtime::{AccountId, Balance, Runtime, RuntimeCall};
 use serde_json::{Value, json};
 use sp_core::crypto::Ss58Codec as _;
 
@@ -134,4 +134,26 @@ impl Session {
 pub fn parse_account(text: &str) -> Result<AccountId, String> {
     AccountId::from_ss58check(text.trim())
         .map_err(|error| format!("it is not an SS58 address: {error:?}"))
+}
+
+/// Submits a call as root.
+pub(super) async fn as_root(
+    session: &Session,
+    call: RuntimeCall,
+    done: String,
+    fields: Vec<(&'static str, Value)>,
+) -> Result<(), Error> {
+    if let Some(signer) = &session.signer {
+        let root = pallet_sudo::Key::<Runtime>::hashed_key();
+        let root: Option<AccountId> = session.chain.read(&root).await?;
+        if root.as_ref() != Some(signer.account()) {
+            let root = root.map_or_else(|| "nobody".to_owned(), |root| root.to_ss58check());
+            return Err(Error::Argument(format!(
+                "only root can do this, which is {root} on this chain; the key file is that of {}",
+                signer.account().to_ss58check()
+            )));
+        }
+    }
+    let call = RuntimeCall::Sudo(pallet_sudo::Call::sudo { call: Box::new(call) });
+    session.submit(Submission { call, amount: 0, done, fields }).await
 }

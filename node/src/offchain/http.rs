@@ -83,6 +83,10 @@ impl Catalogue for NodeCatalogue {
         self.relay.current()?.content_info(id).map(ListedContent::from)
     }
 
+    fn is_published(&self, id: ContentId) -> bool {
+        self.relay.current().is_some_and(|relay| relay.is_published(id))
+    }
+
     fn picture(&self, id: ContentId) -> Option<PathBuf> {
         Some(self.publisher.picture(id)).filter(|file| file.exists())
     }

@@ -4,6 +4,7 @@
 mod bad_input;
 mod films;
 mod rent;
+mod takedown;
 mod upgrade;
 
 use std::{

@@ -28,24 +28,63 @@ pub enum TextError {
 /// See [`TextError`]. Other encodings are not guessed, since the wrong letters could end up in a
 /// path or password.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    let text = if let Some(units) = bytes.strip_prefix(b"\xff\xfe") {
-        utf16(units, u16::from_le_bytes)?
-    } else if let Some(units) = bytes.strip_prefix(b"\xfe\xff") {
-        utf16(units, u16::from_be_bytes)?
-    } else {
-        match bytes {
-            [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-            [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes)?,
-            _ => utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes))?.to_owned(),
-        }
+    let (encoding, bytes) = Encoding::detect(bytes);
+    let text = match encoding.utf16_units(bytes) {
+        Some(_) if !bytes.len().is_multiple_of(2) => return Err(TextError::Utf16),
+        Some(units) => String::from_utf16(&units).map_err(|_| TextError::Utf16)?,
+        None => utf8(bytes)?.to_owned(),
     };
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(with_line_feeds(&text))
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or(TextError::Utf16)
+/// Like [`decode`], but invalid bytes become U+FFFD. For files in which only ASCII has a meaning.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    let (encoding, bytes) = Encoding::detect(bytes);
+    match encoding.utf16_units(bytes) {
+        Some(units) => with_line_feeds(&String::from_utf16_lossy(&units)),
+        None => with_line_feeds(&String::from_utf8_lossy(bytes)),
+    }
+}
+
+/// Encodes `text` so that it can be appended to a file with the content `bytes`.
+pub fn encode_like(bytes: &[u8], text: &str) -> Vec<u8> {
+    match Encoding::detect(bytes).0 {
+        Encoding::Utf8 => text.into(),
+        Encoding::Utf16Le => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        Encoding::Utf16Be => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Encoding {
+    Utf8,
+    Utf16Le,
+    Utf16Be,
+}
+
+impl Encoding {
+    /// The encoding of a file, and its content without a byte-order mark.
+    fn detect(bytes: &[u8]) -> (Self, &[u8]) {
+        match bytes {
+            [0xff, 0xfe, rest @ ..] | rest @ [1..=0x7f, 0, ..] => (Self::Utf16Le, rest),
+            [0xfe, 0xff, rest @ ..] | rest @ [0, 1..=0x7f, ..] => (Self::Utf16Be, rest),
+            [0xef, 0xbb, 0xbf, rest @ ..] | rest => (Self::Utf8, rest),
+        }
+    }
+
+    /// The code units of UTF-16; `None` for UTF-8.
+    fn utf16_units(self, bytes: &[u8]) -> Option<Vec<u16>> {
+        let unit = match self {
+            Self::Utf8 => return None,
+            Self::Utf16Le => u16::from_le_bytes,
+            Self::Utf16Be => u16::from_be_bytes,
+        };
+        Some(bytes.as_chunks::<2>().0.iter().copied().map(unit).collect())
+    }
+}
+
+fn with_line_feeds(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, TextError> {

@@ -115,6 +115,11 @@ pub trait Catalogue: Send + Sync + 'static {
         None
     }
 
+    /// Whether the operator has published a content here, unlike one that is kept for the network.
+    fn is_published(&self, id: ContentId) -> bool {
+        self.content(id).is_some()
+    }
+
     /// Whether this node also serves what it has not stored.
     fn is_relay(&self) -> bool;
 

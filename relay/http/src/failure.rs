@@ -110,7 +110,9 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
 /// The status and message for a refusal of the shard service.
 pub(crate) fn refusal_status(refusal: Refusal) -> (StatusCode, &'static str) {
     let message = match refusal.code() {
-        _ if refusal == Refusal::Denied => "this node's operator withholds it",
+        _ if refusal == Refusal::Denied => {
+            "this node's operator withholds it, or it was taken down"
+        }
         _ if refusal == Refusal::Connections => "this node is full; try again soon",
         Code::NotFound => "no node has it",
         Code::Range => "the range is not within the blob",

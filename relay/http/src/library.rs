@@ -90,6 +90,24 @@ impl Entry {
             ..entry
         })
     }
+
+    /// An entry that was published here, with the number and times of its registration. Any account can
+    /// register any id, so title and type stay, and a registration of another length is ignored.
+    fn with_registration(&self, registered: &Self) -> Self {
+        if registered.len != self.len {
+            return self.clone();
+        }
+        // The name of a file cannot have the slash of a title.
+        let is_same_title = registered.title.replace('/', "∕") == self.title;
+        let named = if is_same_title { registered } else { self };
+        Self {
+            title: named.title.clone(),
+            folded: named.folded.clone(),
+            media_type: self.media_type.clone(),
+            publisher: self.publisher.clone().or_else(|| registered.publisher.clone()),
+            ..*registered
+        }
+    }
 }
 
 /// A text in small letters without accents, however these are encoded.
@@ -164,13 +182,18 @@ impl Library {
         Arc::new(Self { catalogue, index: Mutex::default(), readers: Semaphore::new(MAX_READERS) })
     }
 
-    /// A content by its registration, or else as this node has it.
+    /// A content as it was published here, or else by its registration, or else as this node keeps it.
     pub(crate) async fn entry(&self, id: ContentId) -> Option<Entry> {
         let registered = self.read(Registrations::Id(id)).await.pop();
         let registered = registered.filter(|it| it.is_available && !it.title.is_empty());
-        registered
-            .and_then(Entry::of_registration)
-            .or_else(|| Entry::of_content(self.catalogue.content(id)?))
+        let stored = self.catalogue.content(id).and_then(Entry::of_content);
+
+        match (stored, registered.and_then(Entry::of_registration)) {
+            (Some(own), Some(registered)) if self.catalogue.is_published(id) => {
+                Some(own.with_registration(&registered))
+            }
+            (stored, registered) => registered.or(stored),
+        }
     }
 
     /// At most `limit` entries. What is newer than `max_age` may be missing.
@@ -266,12 +289,18 @@ fn merge(registered: Vec<Arc<Entry>>, catalogue: &dyn Catalogue) -> Arc<All> {
         |entry: &Arc<Entry>| catalogue.is_relay() || catalogue.content(entry.id).is_some();
     let own: Vec<_> =
         catalogue.contents().into_iter().filter_map(Entry::of_content).map(Arc::new).collect();
+    let own_by_id: HashMap<_, _> = own.iter().map(|entry| (entry.id, Arc::clone(entry))).collect();
+    let as_published = |registered: Arc<Entry>| match own_by_id.get(&registered.id) {
+        Some(own) => Arc::new(own.with_registration(&registered)),
+        None => registered,
+    };
+
     let mut seen = HashSet::new();
-    let all = registered.into_iter().rev().filter(is_served).chain(own.iter().cloned());
+    let all = registered.into_iter().rev().filter(is_served).map(as_published).chain(own);
     let mut entries: Vec<_> =
         all.filter(|entry| seen.insert(entry.id) && !entry.title.is_empty()).collect();
     entries.sort_by_key(|entry| Reverse(entry.listed_ms));
-    Arc::new(All { entries, own: own.into_iter().map(|entry| (entry.id, entry)).collect() })
+    Arc::new(All { entries, own: own_by_id })
 }
 
 #[cfg(test)]
@@ -303,11 +332,14 @@ mod tests {
         ];
         let library = Library::new(Fixed::new(chain, own));
         let (first, next) = titles(&library, &Selection::default(), 3).await;
-        assert_eq!(first, ["private", "new", "kept"]);
+        assert_eq!(first, ["private", "copy", "kept"]);
         let second = Selection { after: next, ..Selection::default() };
-        assert_eq!(titles(&library, &second, 3).await, (vec!["old".into()], None));
+        assert_eq!(
+            titles(&library, &second, 3).await,
+            (vec!["part.vtt".into(), "old".into()], None)
+        );
         let before = Selection { before: Some(300), ..Selection::default() };
-        assert_eq!(titles(&library, &before, 3).await.0, ["old"]);
+        assert_eq!(titles(&library, &before, 3).await.0, ["part.vtt", "old"]);
         assert_eq!(library.entry(id(350)).await.unwrap().ends_ms, Some(1000));
         assert_eq!(library.entry(id(320)).await.unwrap().ends_ms, None);
     }

@@ -4,7 +4,7 @@
 
 use crate::content::ContentId;
 use libp2p::PeerId;
-use nsn_base::json_file;
+use nsn_base::{json_file, text_file};
 use std::{
     collections::BTreeSet,
     fs,
@@ -181,12 +181,21 @@ impl ListFile {
     }
 }
 
-/// Reads a file. Comments may have any encoding.
 fn read(path: &Path) -> io::Result<String> {
+    read_bytes(path).map(|bytes| decode(&bytes))
+}
+
+/// The text of a file. Comments may have any encoding.
+fn decode(bytes: &[u8]) -> String {
+    // `>>` of Windows PowerShell appends UTF-16 to UTF-8, and joined files have marks within.
+    text_file::decode_lossy(bytes).replace(['\0', '\u{feff}'], "")
+}
+
+fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     if fs::metadata(path)?.len() > MAX_LEN {
         return Err(io::Error::other(format!("it has more than {MAX_LEN} bytes")));
     }
-    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+    fs::read(path)
 }
 
 fn without_comment(line: &str) -> &str {
@@ -201,7 +210,8 @@ pub(super) fn append(
     comment: &str,
     account: impl Fn(&str) -> Option<Account>,
 ) -> io::Result<()> {
-    let text = read(path)?;
+    let bytes = read_bytes(path)?;
+    let text = decode(&bytes);
     Entries::parse(&text, account).map_err(io::Error::other)?;
     if text.lines().any(|line| without_comment(line) == entry) {
         return Ok(());
@@ -210,7 +220,7 @@ pub(super) fn append(
     let begin = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     let comment = comment.replace(char::is_control, " ");
     let mut file = fs::OpenOptions::new().append(true).open(path)?;
-    file.write_all(format!("{begin}{entry}  # {comment}\n").as_bytes())?;
+    file.write_all(&text_file::encode_like(&bytes, &format!("{begin}{entry}  # {comment}\n")))?;
     file.sync_all()
 }
 
@@ -287,6 +297,32 @@ mod tests {
             let text = fs::read_to_string(file.path()).unwrap();
             prop_assert_eq!(Entries::parse(&text, account).unwrap().0, expected);
             prop_assert_eq!(text.lines().filter(|line| line.starts_with('C')).count(), 1);
+        }
+    }
+
+    #[test]
+    fn lists_of_other_systems_are_read_and_extended() {
+        let first = "ab".repeat(32);
+        let text = format!("# 上海\r\n{first}\r\n");
+        let utf16 = |text: &str, unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            text.encode_utf16().flat_map(unit).collect()
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("denied.txt");
+
+        for bytes in [
+            utf16(&format!("\u{feff}{text}"), u16::to_le_bytes),
+            utf16(&format!("\u{feff}{text}"), u16::to_be_bytes),
+            utf16(&text, u16::to_le_bytes),
+            text.replace('\n', "").into_bytes(),
+            [b"# list\n".to_vec(), utf16(&format!("{first}\r\n"), u16::to_le_bytes)].concat(),
+        ] {
+            fs::write(&path, &bytes).unwrap();
+            append(&path, &"cd".repeat(32), "Köln", |_| None).unwrap();
+
+            let mut file = ListFile::new(path.clone(), None, |_| None);
+            file.load(|_| None);
+            assert_eq!((file.entries.contents.len(), file.fault), (2, None), "{bytes:?}");
         }
     }
 }

@@ -149,8 +149,20 @@ impl DenyRunner {
             () = resolving => {}
             () = searching => {}
             () = following => {}
+            () = self.follow_takedowns() => {}
             () = stop.cancelled() => {}
         }
+    }
+
+    /// On a relay, denies what root takes down. Never returns.
+    async fn follow_takedowns(&self) {
+        if let (Some(chain), Some(_)) = (&self.list.0.catalogue, &self.relay) {
+            let mut takedowns = chain.takedowns();
+            while let Some(contents) = takedowns.next().await {
+                self.list.take_down(contents);
+            }
+        }
+        pending().await
     }
 
     /// Denies the shards of contents whose manifests are stored here.
@@ -178,8 +190,9 @@ impl DenyRunner {
     }
 
     async fn search(&self, id: ContentId) {
-        if let Some(manifest) = self.manifest(id).await {
-            self.deny_shards(id, &manifest).await;
+        match self.manifest(id).await {
+            Some(manifest) => self.deny_shards(id, &manifest).await,
+            None => self.list.count_failed_search(id),
         }
     }
 

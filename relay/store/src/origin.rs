@@ -388,6 +388,11 @@ impl Origin {
         published.take(limit).map(|(id, content)| state.view(*id, content)).collect()
     }
 
+    /// Whether the operator published a content, unlike a replica.
+    pub fn is_published(&self, id: ContentId) -> bool {
+        lock(&self.state).contents.get(&id).is_some_and(|content| content.replica.is_none())
+    }
+
     /// A content that was stored completely, published or not.
     pub fn content(&self, id: ContentId) -> Option<PublishedContent> {
         let state = lock(&self.state);

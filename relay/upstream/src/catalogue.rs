@@ -1,7 +1,10 @@
 //! Interface to the chain's catalogue: the contents that should be kept, and the storage nodes.
 
 use crate::{Source, content::ContentId};
-use futures::future::BoxFuture;
+use futures::{
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use libp2p::PeerId;
 use nsn_placement::Placement;
 use std::{collections::BTreeMap, sync::Arc};
@@ -33,6 +36,12 @@ pub trait Catalogue: Send + Sync + 'static {
         &self,
         numbers: Vec<u32>,
     ) -> BoxFuture<'_, Result<Vec<RegisteredContent>, CatalogueError>>;
+
+    /// The contents that root has taken down, in batches: first the earlier ones, then new ones as
+    /// they are finalised. A takedown is final.
+    fn takedowns(&self) -> BoxStream<'static, Vec<ContentId>> {
+        Box::pin(stream::empty())
+    }
 
     /// The channel of an account; `None` if it has none, as on a chain without channels.
     fn channel(

@@ -1,4 +1,4 @@
-//! `nsn-node content retire` and `content renew`: end or prolong the time of a registered content.
+//! `nsn-node content retire`, `take-down` and `renew`: end or prolong the time of a registered content.
 
 use clap::{Args, value_parser};
 use nsn_relay::{BlobId, ContentId};
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     Error,
     catalogue::{self, Terms},
-    submission::{Session, SignArgs, Submission},
+    submission::{Session, SignArgs, Submission, as_root},
     text::{count, escape, units},
 };
 
@@ -51,6 +51,30 @@ pub struct Renew {
     parts: PartsArgs,
     #[command(flatten)]
     sign: SignArgs,
+}
+
+/// `content take-down`.
+#[derive(Debug, Args)]
+pub struct TakeDown {
+    /// Content id with all digits, as printed by `content list --all`.
+    content_id: GivenId,
+    #[command(flatten)]
+    sign: SignArgs,
+}
+
+impl TakeDown {
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let session = self.sign.connect().await?;
+        let id = self.content_id.whole(session.chain.rpc()).await?;
+        let content = catalogue::registered(&session.chain, id).await?;
+
+        let call = RuntimeCall::Catalogue(pallet_catalogue::Call::take_down { id: content.id });
+        let done = format!(
+            "{} is taken down: relays refuse it, and storage nodes delete it",
+            name(&content)
+        );
+        as_root(&session, call, done, fields(&content)).await
+    }
 }
 
 impl Retire {

@@ -25,7 +25,7 @@ use nsn_relay::{Stage, client::DownloadError};
 
 use self::{
     get::Get,
-    lifetime::{Renew, Retire},
+    lifetime::{Renew, Retire, TakeDown},
     list::List,
     nodes::Nodes,
     publish::Publish,
@@ -67,6 +67,8 @@ pub enum Command {
     /// Take back a registered content, as its publisher: storage nodes refuse it at once, and delete it
     /// a day later. Other nodes may have copies.
     Retire(Retire),
+    /// Bar a registered content for good, as root: relays refuse it, and storage nodes delete it.
+    TakeDown(TakeDown),
     /// Pay for more weeks of a registered content, until four weeks after its end. Any account can.
     Renew(Renew),
 }
@@ -81,6 +83,7 @@ impl Command {
             Self::Remove(command) => command.run().await,
             Self::Nodes(command) => command.run().await,
             Self::Retire(command) => command.run().await,
+            Self::TakeDown(command) => command.run().await,
             Self::Renew(command) => command.run().await,
         };
         // The reader has got what it wanted, as with `| head`.

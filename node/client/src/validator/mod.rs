@@ -5,14 +5,14 @@ use codec::{Decode as _, Encode as _};
 use jsonrpsee::rpc_params;
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall, SessionKeys};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use sp_core::{Bytes, crypto::Ss58Codec as _};
 use sp_runtime::traits::Get as _;
 
 use super::{
     Error,
     api::MAX_UNFINALIZED,
-    submission::{OwnerArgs, Session, SignArgs, Submission, parse_account},
+    submission::{OwnerArgs, SignArgs, Submission, as_root, parse_account},
     tx::CallError,
 };
 
@@ -180,28 +180,6 @@ fn check_last_finalized(
         ));
     }
     Ok(())
-}
-
-/// Submits a call as root.
-async fn as_root(
-    session: &Session,
-    call: RuntimeCall,
-    done: String,
-    fields: Vec<(&'static str, Value)>,
-) -> Result<(), Error> {
-    if let Some(signer) = &session.signer {
-        let root = pallet_sudo::Key::<Runtime>::hashed_key();
-        let root: Option<AccountId> = session.chain.read(&root).await?;
-        if root.as_ref() != Some(signer.account()) {
-            let root = root.map_or_else(|| "nobody".to_owned(), |root| root.to_ss58check());
-            return Err(Error::Argument(format!(
-                "only root can do this, which is {root} on this chain; the key file is that of {}",
-                signer.account().to_ss58check()
-            )));
-        }
-    }
-    let call = RuntimeCall::Sudo(pallet_sudo::Call::sudo { call: Box::new(call) });
-    session.submit(Submission { call, amount: 0, done, fields }).await
 }
 
 #[cfg(test)]

@@ -15,12 +15,13 @@
 mod follower;
 mod metrics;
 mod nodes;
+mod takedowns;
 #[cfg(test)]
 mod tests;
 
 use std::{ops::Range, sync::Arc};
 
-use futures::future::BoxFuture;
+use futures::{future::BoxFuture, stream::BoxStream};
 use libp2p::PeerId;
 use nsn_chain_view::{BlockRef, readable_block};
 use nsn_p2p::{OverlayKey, identity::peer_id_of};
@@ -338,6 +339,10 @@ impl nsn_relay::Catalogue for Catalogue {
             })?;
             Ok(contents.into_iter().map(registered).collect())
         })
+    }
+
+    fn takedowns(&self) -> BoxStream<'static, Vec<ContentId>> {
+        takedowns::follow(self.client.clone())
     }
 
     fn channel(&self, key: [u8; 32]) -> BoxFuture<'_, Result<Option<Channel>, CatalogueError>> {

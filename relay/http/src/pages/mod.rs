@@ -197,6 +197,7 @@ impl Pages {
     /// One content. It needs no entry: a relay serves what any super-node has published.
     async fn film(&self, gateway: &GatewayClient, id: ContentId) -> Result<Card, Failure> {
         let (facts, entry) = tokio::join!(self.facts(gateway, id), self.library.entry(id));
+        let entry = entry.filter(|entry| matches_manifest(gateway, entry));
         Ok(self.card(id, entry, facts?))
     }
 
@@ -211,6 +212,7 @@ impl Pages {
     /// Entries with the facts that are known, without what is denied or is a part of one of them.
     fn known_cards(&self, gateway: &GatewayClient, entries: Vec<Entry>) -> Vec<Card> {
         let served = entries.into_iter().filter(|entry| !gateway.is_denied(entry.id.into()));
+        let served = served.filter(|entry| matches_manifest(gateway, entry));
         let mut cards: Vec<_> =
             served.map(|it| self.card(it.id, Some(it.clone()), self.facts.get(it.id))).collect();
         let parts = cards.iter().flat_map(|card| card.facts.parts.iter().copied());
@@ -254,6 +256,12 @@ impl Pages {
         let cards = self.known_cards(gateway, listing.entries).into_iter();
         cards.filter(|card| card.id != shown && card.kind.plays()).take(MORE_LEN).collect()
     }
+}
+
+/// Whether an entry has the length of its content, or that is unknown. A registration of one byte costs
+/// next to nothing, and must not give a title to another publisher's film.
+fn matches_manifest(gateway: &GatewayClient, entry: &Entry) -> bool {
+    gateway.films().get(entry.id).is_none_or(|film| film.manifest.total_len() == entry.len)
 }
 
 /// A response with another status.

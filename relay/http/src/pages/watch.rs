@@ -51,7 +51,7 @@ pub(super) fn page(
     site.page(&Parts { title: card.title(), search: "", head, class: "watch", main })
 }
 
-/// A page with nothing but the player, which never starts by itself.
+/// A page with nothing but the player, which its script starts only with `?autoplay=1`.
 pub(super) fn embedded(
     site: &Site<'_>,
     card: &Card,
@@ -84,9 +84,10 @@ pub(super) fn missing(
             "This film is not online",
             "No node has it. It was taken back, its time has ended, or the link has a mistake.",
         ),
-        StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS => {
-            ("This film is not shown here", "The operator of this node withholds it.")
-        }
+        StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS => (
+            "This film is not shown here",
+            "The operator of this node withholds it, or it was taken down.",
+        ),
         StatusCode::BAD_GATEWAY => (
             "This film cannot be reached",
             "This node gets it from no other one at the moment. It may not be online any more.",
