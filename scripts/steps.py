@@ -183,6 +183,7 @@ LONG = [
     Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
     Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),
     Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
+    Step("reputation of relays", "scripts/zombienet.sh reputation"),
     Step("earlier versions", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{VERSIONS}' -j 1"),
     Step("clients of dApps", "scripts/clients.sh --long", builds=True),
     Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),

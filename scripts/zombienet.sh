@@ -3,13 +3,14 @@
 #
 #   scripts/zombienet.sh                the three tests below, in sequence
 #   scripts/zombienet.sh main-job       a viewer fetches a video from a super-node through a relay
+#   scripts/zombienet.sh reputation     audits reach the relays of films that storage nodes keep
 #   scripts/zombienet.sh relays         relays of a group find a super-node and serve its video
 #   scripts/zombienet.sh audits         a super-node that withholds shards loses reputation by audits
 #   scripts/zombienet.sh FILE.zndsl     any other test; zombienet/README.md describes the variables
 #   scripts/zombienet.sh --keep ...     keep the nodes' data and logs after a success
 #
 # Installs zombienet and builds the node if necessary. NSN_NODE selects an existing binary instead.
-# Without building, main-job and relays take less than a minute each, audits four.
+# Without building, main-job and relays take less than a minute each, audits four, reputation ten.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -19,13 +20,13 @@ tests=()
 for argument in "$@"; do
     case "$argument" in
         --keep) keep=yes ;;
-        main-job | relays | audits) tests+=("zombienet/$argument.zndsl") ;;
+        main-job | relays | audits | reputation) tests+=("zombienet/$argument.zndsl") ;;
         *.zndsl) tests+=("$argument") ;;
         *) die "unknown argument $argument" \
-            "Usage: scripts/zombienet.sh [--keep] [main-job | relays | audits | FILE.zndsl]..." ;;
+            "Usage: scripts/zombienet.sh [--keep] [main-job | relays | audits | reputation | FILE.zndsl]..." ;;
     esac
 done
-[ ${#tests[@]} -gt 0 ] || tests=(zombienet/{main-job,relays,audits}.zndsl)
+[ ${#tests[@]} -gt 0 ] || tests=(zombienet/{main-job,relays,audits,reputation}.zndsl)
 for test in "${tests[@]}"; do
     [ -r "$test" ] || die "cannot read $test"
 done
@@ -45,6 +46,7 @@ export NSN_SAMPLE="$PWD/scripts/media/sample.mp4"
 NSN_SAMPLE_LEN=$(wc -c <"$NSN_SAMPLE")
 export NSN_SAMPLE_LEN
 export NSN_NO_WARMING="$PWD/zombienet/no-prefetch.toml"
+export NSN_SMALL_RELAY="$PWD/zombienet/small-relay.toml"
 
 top=$(mktemp -d "${TMPDIR:-/tmp}/nsn-zombienet.XXXXXX")
 

@@ -13,6 +13,7 @@ mod schema;
 use std::{fmt::Display, fs, path::Path, time::Duration};
 
 use nsn_base::region::Region;
+use nsn_relay::Misbehaviour;
 use sc_service::ChainType;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -148,8 +149,8 @@ pub struct EffectiveSettings {
     pub settings: Settings,
     /// The service that panics (`--test-panic`).
     pub fault: Option<PanicInjection>,
-    /// Whether the shard service answers every request with "not found" (`--test-withhold`).
-    pub withhold: bool,
+    /// The fault of `--test-withhold` or `--test-corrupt`.
+    pub misbehaviour: Option<Misbehaviour>,
 }
 
 impl EffectiveSettings {
@@ -183,7 +184,12 @@ impl EffectiveSettings {
         settings.region = args.region.clone().or(settings.region);
         settings.service_failure = args.service_failure.unwrap_or(settings.service_failure);
         settings.check()?;
-        Ok(Self { settings, fault: args.test_panic.clone(), withhold: args.test_withhold })
+        let misbehaviour = match args {
+            NsnArgs { test_withhold: true, .. } => Some(Misbehaviour::Withhold),
+            NsnArgs { test_corrupt: true, .. } => Some(Misbehaviour::Corrupt),
+            _ => None,
+        };
+        Ok(Self { settings, fault: args.test_panic.clone(), misbehaviour })
     }
 
     /// Adjusts the settings to the type of the chain, and checks them.
@@ -210,8 +216,11 @@ impl EffectiveSettings {
             self.settings.announce_every = self.settings.announce_every.min(TEST_ANNOUNCE_EVERY);
         }
         self.settings.overlay.bootstrap.mdns |= kind == ChainType::Development && mdns;
-        let test_options =
-            [("--test-panic", self.fault.is_some()), ("--test-withhold", self.withhold)];
+        let test_options = [
+            ("--test-panic", self.fault.is_some()),
+            ("--test-withhold", self.misbehaviour == Some(Misbehaviour::Withhold)),
+            ("--test-corrupt", self.misbehaviour == Some(Misbehaviour::Corrupt)),
+        ];
         if let Some((flag, _)) =
             test_options.into_iter().find(|(_, is_used)| *is_used && !is_test_chain)
         {
@@ -399,16 +408,21 @@ mod tests {
         let fault = parse_fault("relay=1").unwrap();
         let panic_args = NsnArgs { test_panic: Some(fault), ..Default::default() };
         let withhold_args = NsnArgs { test_withhold: true, ..Default::default() };
-        for (flag, args) in [("--test-panic", panic_args), ("--test-withhold", withhold_args)] {
+        let corrupt_args = NsnArgs { test_corrupt: true, ..Default::default() };
+        for (flag, args) in [
+            ("--test-panic", panic_args),
+            ("--test-withhold", withhold_args),
+            ("--test-corrupt", corrupt_args),
+        ] {
             let resolved = || EffectiveSettings::resolve(&args).unwrap();
             let error = resolved().for_chain(ChainType::Live, true).unwrap_err().to_string();
             assert!(error.starts_with(flag), "{error}");
             for kind in [ChainType::Development, ChainType::Local] {
                 let effective = resolved().for_chain(kind, true).unwrap();
-                assert_eq!(effective.withhold, flag == "--test-withhold");
+                assert_eq!(effective.misbehaviour.is_none(), flag == "--test-panic");
                 assert_eq!(effective.fault.is_some(), flag == "--test-panic");
             }
         }
-        assert!(!EffectiveSettings::resolve(&NsnArgs::default()).unwrap().withhold);
+        assert!(EffectiveSettings::resolve(&NsnArgs::default()).unwrap().misbehaviour.is_none());
     }
 }

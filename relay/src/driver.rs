@@ -84,7 +84,7 @@ pub struct Driver {
     pub(crate) catalogue: Option<Arc<dyn Catalogue>>,
     /// `None` if this node cannot be a storage node.
     pub(crate) storage: Option<(StorageNode, keep::Runner)>,
-    pub(crate) withhold: bool,
+    pub(crate) misbehaviour: Option<crate::Misbehaviour>,
 }
 
 /// A part of the service with its own task.
@@ -207,14 +207,19 @@ impl Driver {
         // Streams have connections of their own, so that their parts do not wait behind films.
         let to_parents = self.cache.as_ref().map(|_| self.connector()).transpose()?;
         let phase = self.phase.clone();
-        let withhold = self.withhold;
+        let misbehaviour = self.misbehaviour;
         let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector, to_parents);
         tracing::info!(target: "nsn::shards", addr = %listen_addr, "shard service is listening");
-        if withhold {
-            tracing::warn!(
+        match misbehaviour {
+            Some(crate::Misbehaviour::Withhold) => tracing::warn!(
                 target: "nsn::shards",
                 "test mode --test-withhold: every blob request is answered with \"not found\""
-            );
+            ),
+            Some(crate::Misbehaviour::Corrupt) => tracing::warn!(
+                target: "nsn::shards",
+                "test mode --test-corrupt: every response has wrong bytes"
+            ),
+            None => {}
         }
         phase.send_replace(Phase::Serving { listen_addr });
         Ok((locks, upstream, subsystems))
@@ -407,7 +412,7 @@ impl Driver {
             metrics: self.metrics.clone(),
             problems: self.problems.clone(),
             storage,
-            withhold: self.withhold,
+            misbehaviour: self.misbehaviour,
         };
         let server = Server::new(listeners, config.server, deps);
         if let Some((cache, fills)) = cache_and_fills {

@@ -158,10 +158,18 @@ pub struct Deps {
     pub region: Option<Region>,
     /// The chain's catalogue of contents and storage nodes; `None` without a chain.
     pub catalogue: Option<Arc<dyn Catalogue>>,
-    /// Answers every blob request with "not found", while announcing, publishing and caching
-    /// continue. For tests of whether the network detects nodes that announce shards and do not
-    /// serve them.
-    pub withhold: bool,
+    /// `None` except in tests.
+    pub misbehaviour: Option<Misbehaviour>,
+}
+
+/// A fault that the service commits on purpose, for tests of whether audits detect it. Announcing,
+/// publishing and caching continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Misbehaviour {
+    /// Every blob request is answered with "not found".
+    Withhold,
+    /// Each piece of a response ends with wrong bytes.
+    Corrupt,
 }
 
 /// Creates a shard service. No I/O happens before [`Driver::run`].
@@ -181,7 +189,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         cache_dir,
         region,
         catalogue,
-        withhold,
+        misbehaviour,
     } = deps;
     // Reads how much memory this node may use; creates no files.
     let config = host_memory::fit(config, &problems);
@@ -268,7 +276,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         deny,
         catalogue,
         storage,
-        withhold,
+        misbehaviour,
     };
     Ok((relay, driver))
 }

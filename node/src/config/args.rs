@@ -86,4 +86,9 @@ pub struct NsnArgs {
     /// audits detect it. Development and local chains only.
     #[arg(long, hide = true)]
     pub test_withhold: bool,
+
+    /// Send wrong bytes for every shard, to test that audits detect it. Development and local chains
+    /// only.
+    #[arg(long, hide = true, conflicts_with = "test_withhold")]
+    pub test_corrupt: bool,
 }

@@ -23,10 +23,11 @@ pub struct Config {
     pub tries: u8,
     /// Maximum number of concurrent probes and lookups, 1 to 64. Default: 8.
     pub parallel: usize,
-    /// Directory lookups per window, to find blobs that subjects provide but did not announce. 0
-    /// disables them. Default: 16.
+    /// Directory lookups per window, to find blobs that subjects provide but did not announce: this
+    /// many for contents of super-nodes, and as many for registered ones. 0 disables them. Default: 16.
     pub lookups: usize,
-    /// Timeout of a probe, from the first packet to the verified bytes. Default: 5 s.
+    /// Timeout of a probe, from the first packet to the verified bytes; at most a fifth of the audit
+    /// window is used. Default: 5 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub deadline: Duration,

@@ -192,7 +192,7 @@ pub(crate) fn start(
     protocol: AddressProtocol,
     is_temporary: bool,
 ) -> Result<Offchain, BoxError> {
-    let config::EffectiveSettings { settings, fault, withhold } = settings;
+    let config::EffectiveSettings { settings, fault, misbehaviour } = settings;
     let ChainHandles { client, problems, .. } = chain;
     let base_path = node_config.base_path.path();
     // A restarted validator cannot start before this process has ended, and misses its blocks until
@@ -352,7 +352,7 @@ pub(crate) fn start(
             metrics: metrics.relay,
             problems: problems.clone(),
             slot: node.relay.clone(),
-            withhold,
+            misbehaviour,
             live_settings,
             traffic_file: base_path.join("traffic.json"),
             traffic,

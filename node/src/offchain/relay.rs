@@ -39,7 +39,7 @@ pub(super) struct Service {
     pub(super) metrics: nsn_relay::Metrics,
     pub(super) problems: Problems,
     pub(super) slot: ServiceSlot<Relay>,
-    pub(super) withhold: bool,
+    pub(super) misbehaviour: Option<nsn_relay::Misbehaviour>,
     /// The limits of the traffic, which can change.
     pub(super) live_settings: watch::Receiver<LiveSettings>,
     /// File with the traffic of the last months.
@@ -66,7 +66,7 @@ impl Service {
             metrics,
             problems,
             slot,
-            withhold,
+            misbehaviour,
             live_settings,
             traffic_file,
             traffic,
@@ -89,7 +89,7 @@ impl Service {
                     metrics: metrics.clone(),
                     problems: problems.clone(),
                     region: region.clone(),
-                    withhold,
+                    misbehaviour,
                 },
             )?;
             let running = async move { Box::pin(driver.run(token)).await.map_err(Into::into) };

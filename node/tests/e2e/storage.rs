@@ -3,6 +3,7 @@
 
 mod bad_input;
 mod films;
+mod relays;
 mod rent;
 mod takedown;
 mod upgrade;

@@ -53,7 +53,7 @@ pub fn deps(directory: Arc<dyn Directory>) -> Deps {
         origin_dir: None,
         cache_dir: None,
         region: None,
-        withhold: false,
+        misbehaviour: None,
         catalogue: None,
     }
 }

@@ -151,7 +151,12 @@ impl PacedBody {
         }
         let of_uplink = self.uplink().map_or(usize::MAX, UplinkPacer::piece_len);
         let max_len = self.pieces.max_len.min(of_uplink).min(self.viewer.max_piece_len());
-        let chunks = take(&mut self.ready, max_len);
+        let mut chunks = take(&mut self.ready, max_len);
+        if self.shared.misbehaviour == Some(crate::Misbehaviour::Corrupt)
+            && let Some(last) = chunks.last_mut()
+        {
+            *last = last.iter().map(|byte| !byte).collect();
+        }
         let bytes = chunks.iter().map(len).sum();
         let queued = self.wait_for_turn(bytes).await;
         self.remaining = self.remaining.saturating_sub(bytes);

@@ -167,7 +167,7 @@ impl Gateway {
 
     /// Whether the blob is stored here, according to the index.
     pub fn holds(&self, id: BlobId) -> bool {
-        !self.0.withhold && self.0.lookup.holds(id)
+        !self.0.is_withholding() && self.0.lookup.holds(id)
     }
 
     /// When this service and its HTTPS front were last reached from the internet.
@@ -311,7 +311,7 @@ impl GatewayClient {
         }
         let slot = shared.admit_request(*addr)?;
         let in_flight = InFlight::new(Arc::clone(shared));
-        if shared.withhold {
+        if shared.is_withholding() {
             return Err(Refusal::NotFound);
         }
         let received_at = Instant::now();

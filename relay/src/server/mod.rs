@@ -105,8 +105,7 @@ pub(crate) struct Deps {
     pub(crate) problems: Problems,
     /// Accepts offers of contents; `None` if this node cannot be a storage node.
     pub(crate) storage: Option<StorageNode>,
-    /// Answers every request with "not found", to test the audits that must detect this.
-    pub(crate) withhold: bool,
+    pub(crate) misbehaviour: Option<crate::Misbehaviour>,
 }
 
 /// State shared by all connections and requests.
@@ -122,7 +121,7 @@ struct Shared {
     uplink: Arc<UplinkPacer>,
     arrivals: Arrivals,
     storage: Option<StorageNode>,
-    withhold: bool,
+    misbehaviour: Option<crate::Misbehaviour>,
     config: Config,
     metrics: Metrics,
     access_log: AccessLog,
@@ -143,6 +142,10 @@ struct Shared {
 }
 
 impl Shared {
+    fn is_withholding(&self) -> bool {
+        self.misbehaviour == Some(crate::Misbehaviour::Withhold)
+    }
+
     fn count(&self, refusal: Refusal) {
         self.metrics.refusals_total.with_label_values(&[refusal.label()]).inc();
     }
@@ -247,7 +250,7 @@ impl Server {
             metrics,
             problems,
             storage,
-            withhold,
+            misbehaviour,
         } = deps;
         report_buffer_size(&problems, config.socket_buffer, listeners.buffer_size());
         let (burst, lanes) = (config.viewer_burst, config.viewer_table);
@@ -265,7 +268,7 @@ impl Server {
             uplink: UplinkPacer::new(lanes),
             arrivals: Arrivals::default(),
             storage,
-            withhold,
+            misbehaviour,
             requests: Slots::new(config.max_requests, Refusal::Requests, Refusal::SourceRequests),
             served: Mutex::new(ServedViewers::new(config.viewer_table)),
             admission: Admission::new(&config),

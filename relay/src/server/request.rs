@@ -140,7 +140,7 @@ impl RequestHandler {
             | wire::Request::GetAs { .. }
             | wire::Request::Has { .. }
             | wire::Request::Kept { .. }
-                if self.shared.withhold =>
+                if self.shared.is_withholding() =>
             {
                 Err(Refusal::NotFound)
             }

@@ -222,9 +222,10 @@ async fn copy_stays_until_its_successor_delivers() {
     wait_for_copies(&chain, &nodes, number, id).await;
     // With a thousand times their room, the new node comes first. It stores all and serves nothing.
     let (home, identity) = (tempfile::tempdir().unwrap(), Keypair::generate_ed25519());
-    let start = |withhold| {
+    let start = |withholds: bool| {
+        let misbehaviour = withholds.then_some(crate::Misbehaviour::Withhold);
         let identity = Some(identity.clone());
-        let options = Options { chain: Some(&chain), identity, withhold, ..Options::default() };
+        let options = Options { chain: Some(&chain), identity, misbehaviour, ..Options::default() };
         Node::start_at_with(home.path(), Role::Origin, config(), options)
     };
     let new = start(true).await;

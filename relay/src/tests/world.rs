@@ -129,7 +129,7 @@ pub(crate) struct Node {
 pub(super) struct Options<'a> {
     pub(super) region: Option<Region>,
     /// Denies every blob that it holds.
-    pub(super) withhold: bool,
+    pub(super) misbehaviour: Option<crate::Misbehaviour>,
     pub(super) mesh: Option<&'a Mesh>,
     pub(super) chain: Option<&'a Chain>,
     /// `None` for a new key.
@@ -165,7 +165,12 @@ impl Node {
 
     /// A node that denies every blob it holds.
     pub(crate) async fn start_withholding(role: Role, config: Config) -> Self {
-        Self::start_with(role, config, Options { withhold: true, ..Options::default() }).await
+        Self::start_with(
+            role,
+            config,
+            Options { misbehaviour: Some(crate::Misbehaviour::Withhold), ..Options::default() },
+        )
+        .await
     }
 
     /// A node in a folder that outlives it.
@@ -194,7 +199,7 @@ impl Node {
     }
 
     async fn start_in(folder: Folder, role: Role, config: Config, options: Options<'_>) -> Self {
-        let Options { region, withhold, mesh, chain, identity } = options;
+        let Options { region, misbehaviour, mesh, chain, identity } = options;
         let metrics = Metrics::unregistered();
         let directory = Arc::new(Fake::default());
         let scores = Arc::new(Scores::default());
@@ -213,7 +218,7 @@ impl Node {
             cache_dir: matches!(role, Role::Relay | Role::Both).then(|| root.join("relay")),
             region,
             catalogue: chain.map(|chain| chain.seen_by(peer)),
-            withhold,
+            misbehaviour,
         };
         let (relay, driver) = crate::build(config, deps).unwrap();
         let stop = CancellationToken::new();

@@ -11,12 +11,18 @@
 //! | contents announced by bound peers | [`BOUND`] announcers, [`BOUND_CONTENTS`] each | 2.6 MB |
 //! | contents announced by other peers | [`UNBOUND`] announcers, [`UNBOUND_CONTENTS`] each | 50 KB |
 //! | addresses of subjects | [`MAX_ENDPOINTS`] of about 200 bytes | 0.8 MB |
+//! | a registered content for each relay | [`MAX_ENDPOINTS`] of about 100 bytes | 0.4 MB |
 //! | manifests | `audit.manifest_bytes` | 10 MiB |
 //!
 //! Each announcer has its own quota, so that many announcements evict only those of the same peer.
 //! Bound peers, which paid a deposit, are kept separately from the others.
 
-use std::{collections::VecDeque, net::SocketAddr, num::NonZeroUsize, sync::Arc};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    net::SocketAddr,
+    num::NonZeroUsize,
+    sync::Arc,
+};
 
 use lru::LruCache;
 use nsn_p2p::OverlayKey;
@@ -92,6 +98,9 @@ pub(super) struct AuditCache {
     bound: LruCache<OverlayKey, AnnouncedContents>,
     unbound: LruCache<OverlayKey, AnnouncedContents>,
     endpoints: LruCache<OverlayKey, ShardEndpoint>,
+    /// The registered content by which each relay was last found. In a large catalogue, the draw
+    /// alone would seldom find it again.
+    relayed: LruCache<OverlayKey, ContentId>,
     manifests: LruCache<ContentId, KnownManifest>,
     /// Memory of `manifests`, in bytes.
     used: usize,
@@ -120,6 +129,7 @@ impl AuditCache {
             bound: LruCache::sparse(BOUND),
             unbound: LruCache::sparse(UNBOUND),
             endpoints: LruCache::sparse(MAX_ENDPOINTS),
+            relayed: LruCache::sparse(MAX_ENDPOINTS),
             manifests: LruCache::unbounded(),
             used: 0,
             budget,
@@ -212,6 +222,23 @@ impl AuditCache {
         picked
     }
 
+    /// Records that a relay was audited for a registered content.
+    pub(super) fn record_relayed(&mut self, relay: OverlayKey, content: ContentId) {
+        self.relayed.put(relay, content);
+    }
+
+    /// Takes up to `count` of these contents, those that have waited longest. One returns if its relay is
+    /// audited for it again.
+    pub(super) fn take_relayed(&mut self, count: usize) -> BTreeSet<ContentId> {
+        let mut contents = BTreeSet::new();
+        while contents.len() < count
+            && let Some((_, content)) = self.relayed.pop_lru()
+        {
+            contents.insert(content);
+        }
+        contents
+    }
+
     /// The manifest of `content`, if known.
     pub(super) fn manifest(&mut self, content: ContentId) -> Option<KnownManifest> {
         self.manifests.get(&content).cloned()
@@ -264,7 +291,7 @@ pub(super) struct Target {
 
 /// Selects the blob to request for a claim. An announced or assigned content has to be there as a
 /// whole, so the choice is uniform among the manifest and all shards. A provider found in the
-/// directory is asked only for the blob that it provides.
+/// directory is asked only for the blob that it provides, or for any shard of a registered content.
 pub(super) fn target(claim: &Claim, known: Option<&KnownManifest>, random: u64) -> Target {
     match (claim.blob, known) {
         (Blob::Shard { id, len }, _) => Target { id: id.into(), len: Some(len) },
@@ -279,7 +306,17 @@ pub(super) fn target(claim: &Claim, known: Option<&KnownManifest>, random: u64) 
                 |entry| Target { id: entry.id.into(), len: Some(entry.len) },
             )
         }
-        (Blob::Content(content), None) => Target { id: content.into(), len: None },
+        (Blob::Registered(content), Some(known)) => {
+            let shards = known.manifest.shards();
+            let choice = usize::try_from(random).unwrap_or(0).checked_rem(shards.len());
+            choice.and_then(|n| shards.get(n)).map_or(
+                Target { id: content.into(), len: Some(known.len) },
+                |entry| Target { id: entry.id.into(), len: Some(entry.len) },
+            )
+        }
+        (Blob::Content(content) | Blob::Registered(content), None) => {
+            Target { id: content.into(), len: None }
+        }
     }
 }
 
@@ -450,5 +487,19 @@ mod tests {
                 prop_assert!(!fits || cache.manifest(content(id)).is_some(), "the newest stays");
             }
         }
+    }
+
+    #[test]
+    fn relayed_contents_take_turns() {
+        let film = |n| ContentId(BlobId([n; 32]));
+        let mut cache = AuditCache::new(0);
+        for (relay, content) in [(1, 7), (2, 7), (3, 8), (4, 9)] {
+            cache.record_relayed([relay; 32], film(content));
+        }
+
+        assert_eq!(cache.take_relayed(2), [film(7), film(8)].into());
+        cache.record_relayed([3; 32], film(8));
+        assert_eq!(cache.take_relayed(1), [film(9)].into());
+        assert_eq!(cache.take_relayed(5), [film(8)].into());
     }
 }

@@ -1,7 +1,8 @@
 //! Implements the auditor's view of the chain with the client, the keystore and the transaction
 //! pool.
 
-use nsn_runtime::Hash;
+use nsn_relay::{BlobId, ContentId};
+use nsn_runtime::{Hash, catalogue::State};
 use pallet_audits_runtime_api::{AuditsApi as _, Duty, Report};
 use sp_api::ProvideRuntimeApi as _;
 use sp_consensus::SyncOracle as _;
@@ -11,6 +12,7 @@ use super::{
     Metrics,
     assigned::{self, Assigned},
     driver::AuditChain,
+    registered,
 };
 use crate::{
     client::ChainHandles,
@@ -43,6 +45,17 @@ impl AuditChain for NodeChain {
         Ok(assigned::select(&at, &duty.subjects, |numbers| {
             self.catalogue.registrations(at.hash, numbers)
         })?)
+    }
+
+    fn registered(&self, duty: &Duty, count: usize) -> Result<Vec<ContentId>, BoxError> {
+        let Some(at) = self.catalogue.at(duty.begins.saturating_sub(1))? else {
+            return Ok(Vec::new());
+        };
+        let numbers = registered::draw(at.hash.0, at.next_number, count);
+        let contents = self.catalogue.registrations(at.hash, numbers)?;
+
+        let active = contents.iter().filter(|content| content.state == State::Active);
+        Ok(active.take(count).map(|content| ContentId(BlobId(content.id))).collect())
     }
 
     async fn report(&self, at: Hash, key: sr25519::Public, report: Report) {

@@ -10,6 +10,7 @@ use std::{
 use nsn_base::{clock::sleep_until, sync::lock};
 use nsn_chain_view::BlockRef;
 use nsn_p2p::OverlayKey;
+use nsn_relay::{ContentId, client::probe::ProbeFailure};
 use nsn_runtime::Hash;
 use pallet_audits_runtime_api::{Duty, Report};
 use rand::Rng as _;
@@ -45,6 +46,12 @@ pub(super) trait AuditChain: Send + Sync + 'static {
     /// If the state is missing.
     fn assigned(&self, duty: &Duty) -> Result<Assigned, BoxError>;
 
+    /// Up to `count` active contents of the catalogue, the same for all auditors of the window.
+    ///
+    /// # Errors
+    /// If the state is missing.
+    fn registered(&self, duty: &Duty, count: usize) -> Result<Vec<ContentId>, BoxError>;
+
     /// Submits a report. A later duty shows whether it was included.
     fn report(
         &self,
@@ -59,11 +66,18 @@ pub(super) trait AuditChain: Send + Sync + 'static {
 
 /// Access to the network, for the auditor.
 pub(super) trait AuditNetwork: Clone + Send + 'static {
+    /// Sets the timeout of further probes.
+    fn set_deadline(&mut self, deadline: Duration);
+
     /// Finds the providers of a blob in the directory; `None` if the lookup failed.
     fn lookup(&self, blob: Blob) -> impl Future<Output = Option<Vec<OverlayKey>>> + Send;
 
     /// Requests a part of a blob that the subject claims to hold.
     fn probe(&self, probe: Probe) -> impl Future<Output = ProbeReport> + Send;
+
+    /// Whether another peer responds now, which shows that the fault is not on this node's line if
+    /// `subject` is unreachable.
+    fn is_online(&self, subject: OverlayKey) -> impl Future<Output = bool> + Send;
 }
 
 /// The result of a probe.
@@ -76,10 +90,20 @@ pub(super) struct ProbeReport {
     pub(super) took: Duration,
 }
 
-/// A lookup or probe that has finished.
+/// A task that has finished.
 enum Event {
     LookedUp(Blob, Option<Vec<OverlayKey>>),
     Probed(Probe, ProbeReport),
+    LineChecked { is_online: bool },
+}
+
+/// What the chain demands of this node in a window.
+struct Assignment {
+    key: sr25519::Public,
+    duty: Duty,
+    assigned: Assigned,
+    /// Contents whose relays are looked up.
+    registered: Vec<ContentId>,
 }
 
 /// The current window and its progress.
@@ -90,6 +114,8 @@ struct OpenWindow {
     began: Instant,
     /// Whether probes are still sent.
     auditing: bool,
+    /// Whether a check of this node's line is running.
+    is_checking_line: bool,
 }
 
 /// Runs the audits.
@@ -186,6 +212,30 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
                     "probe finished"
                 );
                 open.plan.probed(&probe.subject, result, super_node, open.began.elapsed());
+
+                if let Blob::Registered(content) = probe.claim.blob
+                    && matches!(result, ProbeResult::Served | ProbeResult::Missed(_))
+                {
+                    lock(&self.cache).record_relayed(probe.subject.key, content);
+                }
+
+                let is_unreached = matches!(
+                    result,
+                    ProbeResult::NoAddress | ProbeResult::Missed(ProbeFailure::Unreachable)
+                );
+                if is_unreached && !open.plan.is_online() && !open.is_checking_line {
+                    open.is_checking_line = true;
+                    let net = self.net.clone();
+                    self.state.tasks.spawn(async move {
+                        Event::LineChecked { is_online: net.is_online(probe.subject.key).await }
+                    });
+                }
+            }
+            Event::LineChecked { is_online } => {
+                open.is_checking_line = false;
+                if is_online {
+                    open.plan.confirm_online();
+                }
             }
         }
     }
@@ -213,18 +263,20 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         // Before the runtime calls, whose duration would move probes behind the report.
         let began = Instant::now();
         let (chain, last_key) = (self.chain.clone(), self.state.last_key);
+        let draws = self.config.lookups.div_ceil(2);
         let lookup = blocking(move || {
             let mut keys = chain.keys();
             keys.sort_by_key(|key| Some(*key) != last_key);
             for key in keys.into_iter().take(MAX_KEYS) {
                 if let Some(duty) = chain.duty(head.hash, &key)? {
                     let assigned = chain.assigned(&duty)?;
-                    return Ok(Some((key, duty, assigned)));
+                    let registered = chain.registered(&duty, draws)?;
+                    return Ok(Some(Assignment { key, duty, assigned, registered }));
                 }
             }
             Ok(None)
         });
-        let (key, duty, assigned) = match lookup.await {
+        let Assignment { key, duty, assigned, registered } = match lookup.await {
             Ok(Some(found)) => found,
             Ok(None) => return,
             Err(error) => {
@@ -235,16 +287,23 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         self.state.last_key = Some(key);
         let mut rng = rand::rng();
         let window = Window::new(duty, head.number, &mut rng);
-        let span = window.span(head.number, self.slot, self.config.deadline);
+        let deadline = self.config.deadline.min(window.max_deadline(self.slot));
+        self.net.set_deadline(deadline);
+        let span = window.span(head.number, self.slot, deadline);
         let audited = window.duty().subjects.iter().filter(|subject| {
             subject.key != self.own_key
                 || assigned.get(&subject.binding).is_some_and(|it| !it.is_empty())
         });
-        let (subjects, lookups): (Vec<_>, _) = {
-            let cache = lock(&self.cache);
-            let claims = audited.map(|subject| (*subject, cache.claims(&subject.key)));
-            (claims.collect(), cache.pick(self.config.lookups, &mut rng))
-        };
+
+        let mut cache = lock(&self.cache);
+        let subjects: Vec<_> =
+            audited.map(|subject| (*subject, cache.claims(&subject.key))).collect();
+        let mut relayed = cache.take_relayed(self.config.lookups / 2);
+        relayed.extend(registered);
+        let mut lookups = cache.pick(self.config.lookups, &mut rng);
+        lookups.extend(relayed.into_iter().map(Blob::Registered));
+        drop(cache);
+
         self.metrics.subjects(subjects.len());
         tracing::debug!(
             target: "nsn::audit",
@@ -261,7 +320,8 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         };
         let plan = Plan::new(limits, subjects, lookups, span, rng.random());
         let plan = plan.with_storage_nodes(assigned, self.own_key);
-        self.state.open = Some(OpenWindow { window, key, plan, began, auditing: true });
+        self.state.open =
+            Some(OpenWindow { window, key, plan, began, auditing: true, is_checking_line: false });
     }
 
     /// Submits the report, or checks whether it is on the chain.

@@ -20,6 +20,7 @@
 //! | `plan` | the probes of one window: schedule, limits, and which results count |
 //! | `window` | when to report, and when to submit the report again |
 //! | `assigned` | contents that a storage node is asked for |
+//! | `registered` | registered contents whose relays are looked up |
 //! | `cache` | announced contents, their manifests, addresses of subjects |
 //! | `own` | adds this node's own contents to the cache |
 //! | `persistence` | saves most of the cache to disk |
@@ -41,6 +42,7 @@ mod net;
 mod own;
 mod persistence;
 mod plan;
+mod registered;
 mod reporter;
 mod window;
 

@@ -15,7 +15,7 @@
 //! |---|---|---|---|
 //! | correct bytes in time | served | served | served |
 //! | no connection, timeout | missed | missed | missed |
-//! | wrong bytes | [`Counts::WRONG_BYTES`] | missed | missed |
+//! | wrong bytes | [`Counts::WRONG_BYTES`] | the same | the same |
 //! | no address known | missed | not counted | not counted |
 //! | not found, or another refusal | not counted; replaced if others lack it too | missed | not counted |
 //! | busy | retried, finally missed | retried, finally missed | retried, finally not counted |
@@ -58,6 +58,9 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 pub(super) enum Blob {
     /// A content: its manifest and, unless it is only listed in the directory, all its shards.
     Content(ContentId),
+    /// A registered content in the cache of a relay. The directory lists the relay for the first shard,
+    /// which each viewer reads; it may have any of the others.
+    Registered(ContentId),
     /// One shard.
     Shard {
         /// Its hash.
@@ -203,6 +206,8 @@ struct Progress {
     /// Whether it is a storage node.
     is_storage: bool,
     has_sent_wrong_bytes: bool,
+    /// Whether a probe is due, and waits for a lookup to find a claim.
+    is_waiting: bool,
 }
 
 impl Progress {
@@ -226,9 +231,11 @@ pub(super) struct Plan {
     due: BinaryHeap<Reverse<(Duration, usize)>>,
     /// Times of the lookups, latest first.
     lookups: Vec<(Duration, Blob)>,
+    /// Number of running lookups and probes, and of the lookups among them.
     running: usize,
-    /// Whether any subject has responded. If none has, this node itself may be offline.
-    answered: bool,
+    running_lookups: usize,
+    /// Whether a subject or another peer has responded. If none has, this node itself may be offline.
+    is_online: bool,
     /// This node's key, whose responses do not show that.
     own_key: Option<OverlayKey>,
     rng: StdRng,
@@ -256,7 +263,8 @@ impl Plan {
             due: BinaryHeap::new(),
             lookups: Vec::new(),
             running: 0,
-            answered: false,
+            running_lookups: 0,
+            is_online: false,
             own_key: None,
             rng: StdRng::seed_from_u64(seed),
         };
@@ -285,6 +293,7 @@ impl Plan {
                 assigned: None,
                 is_storage: false,
                 has_sent_wrong_bytes: false,
+                is_waiting: false,
             });
             for claim in claims {
                 plan.add_claim(subject.key, claim);
@@ -318,7 +327,10 @@ impl Plan {
         if self.running >= self.limits.parallel {
             return Step::Idle;
         }
-        if let Some((_, blob)) = self.lookups.pop_if(|(at, _)| *at <= now) {
+        // A lookup waits long for a dead peer, and a delayed probe costs a storage node its rent.
+        let may_look_up = self.running_lookups < self.limits.parallel.div_ceil(2);
+        if let Some((_, blob)) = self.lookups.pop_if(|(at, _)| may_look_up && *at <= now) {
+            self.running_lookups += 1;
             self.running += 1;
             return Step::Lookup(blob);
         }
@@ -326,12 +338,12 @@ impl Plan {
             && at <= now
         {
             self.due.pop();
-            if let Some(probe) = self.start(index, now) {
+            if let Some(probe) = self.start(index) {
                 self.running += 1;
                 return Step::Probe(probe);
             }
         }
-        let lookup = self.lookups.last().map(|(at, _)| *at);
+        let lookup = self.lookups.last().filter(|_| may_look_up).map(|(at, _)| *at);
         let probe = self.due.peek().map(|Reverse((at, _))| *at);
         match lookup.into_iter().chain(probe).min() {
             Some(at) => Step::Wait(at),
@@ -347,6 +359,7 @@ impl Plan {
         providers: impl IntoIterator<Item = OverlayKey>,
     ) {
         self.running = self.running.saturating_sub(1);
+        self.running_lookups = self.running_lookups.saturating_sub(1);
         for key in providers {
             self.add_claim(key, Claim { blob, basis: Basis::Listed });
         }
@@ -375,7 +388,7 @@ impl Plan {
         };
         let unreached = result == ProbeResult::Missed(ProbeFailure::Unreachable);
         let was_asked = !matches!(result, ProbeResult::NoAddress | ProbeResult::NotAsked);
-        self.answered |= was_asked && !unreached && self.own_key != Some(subject.key);
+        self.is_online |= was_asked && !unreached && self.own_key != Some(subject.key);
         progress.has_sent_wrong_bytes |= matches!(
             result,
             ProbeResult::Missed(ProbeFailure::WrongBytes | ProbeFailure::WrongSize)
@@ -413,12 +426,22 @@ impl Plan {
         self.schedule(index, now);
     }
 
+    /// Whether this node is known to be online in this window.
+    pub(super) fn is_online(&self) -> bool {
+        self.is_online
+    }
+
+    /// Records that a peer has responded right after a subject was unreachable.
+    pub(super) fn confirm_online(&mut self) {
+        self.is_online = true;
+    }
+
     /// Entries for the report: all subjects with counted results, in ascending order of their
-    /// binding. If no subject has responded, those that were unreachable are left out.
+    /// binding. Those that were unreachable are left out unless this node is known to be online.
     pub(super) fn entries(&self) -> Vec<Entry> {
         let counted = self.subjects.iter().filter_map(|progress| {
-            let unreached = if self.answered { 0 } else { progress.unreached };
-            let counts = match progress.is_storage && progress.has_sent_wrong_bytes {
+            let unreached = if self.is_online { 0 } else { progress.unreached };
+            let counts = match progress.has_sent_wrong_bytes {
                 true => Counts::WRONG_BYTES,
                 false => Counts::new(progress.served, progress.missed - unreached)?,
             };
@@ -430,8 +453,8 @@ impl Plan {
         entries
     }
 
-    /// Starts a probe of a subject. If it has no known claim, the probe is used up.
-    fn start(&mut self, index: usize, now: Duration) -> Option<Probe> {
+    /// Starts a probe of a subject. If it has no known claim, the probe waits for one.
+    fn start(&mut self, index: usize) -> Option<Probe> {
         let random: u64 = self.rng.random();
         let progress = self.subjects.get_mut(index)?;
         let best = progress.claims.iter().map(|claim| claim.basis).max();
@@ -443,8 +466,7 @@ impl Plan {
             None => claims.choose(&mut self.rng).copied(),
         };
         let Some(claim) = claim else {
-            progress.spent += 1;
-            self.schedule(index, now);
+            progress.is_waiting = true;
             return None;
         };
         progress.running = Some(claim);
@@ -474,10 +496,11 @@ impl Plan {
     /// Adds a claim of a subject. Claims of other peers, and those beyond the limit, are ignored.
     /// Of several reasons for the same blob, the strongest is kept.
     fn add_claim(&mut self, key: OverlayKey, claim: Claim) {
-        let Some(progress) = self.by_key.get(&key).and_then(|index| self.subjects.get_mut(*index))
-        else {
-            return;
-        };
+        let Some(&index) = self.by_key.get(&key) else { return };
+        let Some(progress) = self.subjects.get_mut(index) else { return };
+        if std::mem::take(&mut progress.is_waiting) {
+            self.due.push(Reverse((Duration::ZERO, index)));
+        }
         if let Some(known) = progress.claims.iter_mut().find(|known| known.blob == claim.blob) {
             known.basis = known.basis.max(claim.basis);
         } else if progress.claims.len() < MAX_CLAIMS {

@@ -77,6 +77,12 @@ impl Window {
         &self.duty
     }
 
+    /// The longest timeout with which a probe of a silent subject ends before the report: two fifths of
+    /// the first half. It is below the default only in windows of less than 25 s.
+    pub(super) fn max_deadline(&self, slot: Duration) -> Duration {
+        slot.saturating_mul(self.duty.reports_from.saturating_sub(self.duty.begins)) * 2 / 5
+    }
+
     /// Time left for audits at the best block `number`, with the block time `slot`. It ends one
     /// `deadline` before the reporting phase, so that the last probe can finish.
     pub(super) fn span(&self, number: u32, slot: Duration, deadline: Duration) -> Duration {

@@ -46,7 +46,7 @@ impl Service {
             origin_dir: origin.then(|| folder.path().join("shards")),
             cache_dir: (!origin).then(|| folder.path().join("relay")),
             region: None,
-            withhold: false,
+            misbehaviour: None,
         };
         let (relay, driver) = nsn_relay::build(config, deps).unwrap();
         assert_eq!(relay.peer_id(), node.peer_id());

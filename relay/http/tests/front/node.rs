@@ -142,7 +142,7 @@ impl Node {
             directory: Arc::new(FixedDirectory(source.into_iter().collect())),
             region: None,
             catalogue: None,
-            withhold: false,
+            misbehaviour: None,
         };
         let (relay, driver) = nsn_relay::build(shards, deps).unwrap();
         let stop = CancellationToken::new();

@@ -116,7 +116,7 @@ pub enum Outcome {
 pub enum ProbeFailure {
     /// No answer at its addresses, or another peer answered.
     Unreachable,
-    /// Busy, or refusing this client because of a limit, until the deadline.
+    /// Busy, draining, or refusing this client because of a limit, until the deadline.
     Busy,
     /// It refused the request with a permanent error.
     Refused,
@@ -219,6 +219,11 @@ impl From<ExchangeError> for AttemptFailure {
             ExchangeError::Refused { code: Code::Limited, .. }
             | ExchangeError::Reset(Code::Busy | Code::Limited) => Self::Busy(Duration::ZERO),
             ExchangeError::Refused { .. } => ProbeFailure::Refused.into(),
+            ExchangeError::Connection(ConnectionError::ApplicationClosed(close))
+                if close.error_code == Code::ShuttingDown.into() =>
+            {
+                Self::Busy(Duration::ZERO)
+            }
             ExchangeError::Connection(_)
             | ExchangeError::Overlay(_)
             | ExchangeError::Reset(_)
@@ -245,7 +250,10 @@ fn not_connected(peer: PeerId, mut errors: Vec<DialError>) -> AttemptFailure {
             close.error_code == TransportErrorCode::CONNECTION_REFUSED
         }
         DialError::Connection { source: ConnectionError::ApplicationClosed(close), .. } => {
-            matches!(Code::try_from(close.error_code), Ok(Code::Busy | Code::Limited))
+            matches!(
+                Code::try_from(close.error_code),
+                Ok(Code::Busy | Code::Limited | Code::ShuttingDown)
+            )
         }
         _ => false,
     };

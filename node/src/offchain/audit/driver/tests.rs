@@ -64,6 +64,10 @@ impl AuditChain for SimulatedChain {
         Ok([(subject(1).binding, vec![ContentId(BlobId([8; 32]))])].into())
     }
 
+    fn registered(&self, _: &Duty, _: usize) -> Result<Vec<ContentId>, BoxError> {
+        Ok(Vec::new())
+    }
+
     async fn report(&self, at: Hash, key: sr25519::Public, report: Report) {
         assert_eq!(key.0, KEY);
         let number = u32::try_from(at.to_low_u64_be()).unwrap();
@@ -82,8 +86,14 @@ impl AuditChain for SimulatedChain {
 struct SimulatedNetwork(mpsc::UnboundedSender<Probe>);
 
 impl AuditNetwork for SimulatedNetwork {
+    fn set_deadline(&mut self, _: Duration) {}
+
     async fn lookup(&self, _: Blob) -> Option<Vec<OverlayKey>> {
         None
+    }
+
+    async fn is_online(&self, _: OverlayKey) -> bool {
+        false
     }
 
     async fn probe(&self, probe: Probe) -> ProbeReport {

@@ -372,6 +372,13 @@ proptest! {
                 .iter()
                 .find(|entry| entry.binding == *binding)
                 .map_or((0, 0), |entry| (entry.counts.served(), entry.counts.missed()));
+            let has_lied = sent.iter().any(|(_, answer, _)| {
+                matches!(answer, ProbeResult::Missed(ProbeFailure::WrongBytes | ProbeFailure::WrongSize))
+            });
+            if has_lied {
+                prop_assert_eq!(counts, (0, MAX_COUNT));
+                continue;
+            }
             prop_assert_eq!(usize::from(counts.0), served);
             prop_assert!(usize::from(counts.1) >= silent, "a miss is missing");
             prop_assert!(usize::from(counts.1) <= silent + refused, "too many misses");
@@ -381,4 +388,33 @@ proptest! {
             prop_assert!(sent.contains_key(&entry.binding), "reported without a probe");
         }
     }
+}
+
+#[test]
+fn slow_lookup_costs_a_relay_no_probe() {
+    let film = Blob::Registered(ContentId(BlobId([1; 32])));
+    let mut plan = Plan::new(LIMITS, [(subject(1), vec![])], vec![film], SPAN, 1);
+
+    simulate(&mut plan, SPAN, |_| (ProbeResult::Served, false), &[subject(1).key]);
+    assert_eq!(plan.entries()[0].counts, Counts::new(3, 0).unwrap());
+}
+
+#[test]
+fn slow_lookups_leave_room_for_probes() {
+    let lookups = (0..16).map(content).collect();
+    let mut plan = Plan::new(LIMITS, [(subject(1), vec![announced(1)])], lookups, SPAN, 1);
+
+    let steps = simulate(&mut plan, SPAN, |_| (ProbeResult::Served, true), &[]);
+    assert!(steps.iter().any(|(at, step)| matches!(step, Step::Probe(_)) && *at < SPAN / 2));
+}
+
+#[test]
+fn only_unreachable_subject_counts_once_a_peer_responds() {
+    let mut plan = Plan::new(LIMITS, [(subject(1), vec![announced(1)])], vec![], SPAN, 1);
+    let unreachable = ProbeResult::Missed(ProbeFailure::Unreachable);
+    simulate(&mut plan, Duration::from_secs(1), |_| (unreachable, true), &[]);
+    assert_eq!(plan.entries(), []);
+
+    plan.confirm_online();
+    assert_eq!(plan.entries()[0].counts, Counts::new(0, 2).unwrap());
 }
