@@ -30,6 +30,8 @@ pub(super) struct Bar {
     label: String,
     /// Set when lines are printed instead of a bar.
     plain: Option<Plain>,
+    /// The lines of [`Self::warn`], for JSON output.
+    pub(super) warnings: Vec<String>,
 }
 
 /// State of the output without a terminal.
@@ -46,7 +48,7 @@ impl Bar {
         let bar = ProgressBar::with_draw_target(Some(0), target);
         let plain =
             (!quiet && bar.is_hidden()).then(|| Plain { last: Instant::now(), is_waiting: false });
-        let mut bar = Self { bar, template: "", label: String::new(), plain };
+        let mut bar = Self { bar, template: "", label: String::new(), plain, warnings: Vec::new() };
         bar.show(MESSAGE, message);
         bar
     }
@@ -60,6 +62,12 @@ impl Bar {
             // Prints nothing if the bar is hidden.
             self.bar.println(line);
         }
+    }
+
+    /// Prints a line that matters even if the output is disabled, and keeps it for that case.
+    pub(super) fn warn(&mut self, line: String) {
+        self.print_line(&line);
+        self.warnings.push(line);
     }
 
     /// Shows progress.

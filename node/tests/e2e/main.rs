@@ -17,6 +17,7 @@ mod disk;
 mod doctor;
 mod equivocation;
 mod faults;
+mod footage;
 mod four_validators;
 mod harness;
 mod interface;

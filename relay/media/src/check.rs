@@ -58,7 +58,7 @@ pub fn check<F: Read + Seek>(file: &mut F) -> io::Result<Vec<Finding>> {
 }
 
 /// Whether a file begins like an MP4 or QuickTime file.
-fn is_mp4(head: &[u8]) -> bool {
+pub(crate) fn is_mp4(head: &[u8]) -> bool {
     head.get(4..8).is_some_and(|kind| {
         [b"ftyp", b"mdat", b"moov", b"pnot", b"wide"].iter().any(|known| kind == *known)
     })

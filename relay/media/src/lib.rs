@@ -3,6 +3,7 @@
 //!
 //! - [`check`] finds what keeps browsers from playing a file, or from starting it soon.
 //! - [`index_to_front`] rearranges an MP4 file so that it starts without reading its end.
+//! - [`location_patches`] finds and blanks the place where a film was made.
 //! - [`Film`] joins [`Input`]s, subtitles and a poster in one film file, whose [`Table`] names its parts.
 //! - [`probe`] reads what a page says about a film: its length and its size.
 //! - [`rtmp`] receives the frames of an encoder, and [`live`] makes parts of them, and at the end a film.
@@ -19,6 +20,7 @@ mod index;
 mod input;
 pub mod language;
 pub mod live;
+mod location;
 mod movie;
 mod playlist;
 mod probe;
@@ -32,6 +34,7 @@ pub use check::{Finding, check};
 pub use faststart::index_to_front;
 pub use film::{Film, FilmFile, Loss, index_of_fragments};
 pub use input::Input;
+pub use location::{Patch, location_patches};
 pub use probe::{Probe, UncommonCodec, probe};
 pub use table::Table;
 

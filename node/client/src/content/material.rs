@@ -9,7 +9,7 @@ use std::{
     time::SystemTime,
 };
 
-use nsn_media::Piece;
+use nsn_media::{Patch, Piece, location_patches};
 
 use super::inbox::unreadable;
 use crate::Error;
@@ -24,6 +24,8 @@ pub(super) struct Material {
     files: Vec<(PathBuf, Version)>,
     /// The pieces, each with the position of its end.
     pieces: Vec<(u64, Piece)>,
+    /// Changes of the joined pieces.
+    patches: Vec<Patch>,
 }
 
 /// What differs after a change of a file. Not its inode, which some network drives renew.
@@ -51,7 +53,7 @@ impl Material {
         };
         let files: Vec<_> = files.iter().map(read).collect::<Result<_, _>>()?;
         let len = files.first().map_or(0, |(_, (len, _))| *len);
-        Ok(Self { files, pieces: vec![(len, Piece::Range(0, 0..len))] })
+        Ok(Self { files, pieces: vec![(len, Piece::Range(0, 0..len))], patches: Vec::new() })
     }
 
     /// These pieces of its files instead.
@@ -63,6 +65,18 @@ impl Material {
         Self { pieces: pieces.into_iter().scan(0, with_end).collect(), ..self }
     }
 
+    /// Whether a tag says where the film or photo was made.
+    pub(super) fn has_location(&self) -> io::Result<bool> {
+        Ok(!location_patches(&mut Reader { material: self, at: 0 })?.is_empty())
+    }
+
+    /// Blanks these tags.
+    pub(super) fn strip_location(&mut self) -> io::Result<()> {
+        let patches = location_patches(&mut Reader { material: self, at: 0 })?;
+        self.patches.extend(patches);
+        Ok(())
+    }
+
     /// Length in bytes.
     pub(super) fn len(&self) -> u64 {
         self.pieces.last().map_or(0, |(end, _)| *end)
@@ -70,12 +84,18 @@ impl Material {
 
     /// Whether these are the bytes of one file as it is.
     pub(super) fn is_file(&self) -> bool {
-        self.pieces.len() == 1
+        self.pieces.len() == 1 && self.patches.is_empty()
     }
 
     /// Fills a buffer with the bytes at a position. Fails if a file has changed, since the content would
     /// be a mixture.
-    pub(super) fn read_at(&self, mut at: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+    pub(super) fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read_pieces(at, buffer)?;
+        self.patches.iter().for_each(|patch| patch.apply(at, buffer));
+        Ok(())
+    }
+
+    fn read_pieces(&self, mut at: u64, mut buffer: &mut [u8]) -> io::Result<()> {
         let open = |(path, _): &(PathBuf, Version)| {
             fs::File::open(path)
                 .map_err(|error| io::Error::other(unreadable(path, error).to_string()))
@@ -140,6 +160,33 @@ impl Material {
             }
         }
         Ok(())
+    }
+}
+
+/// A material as a file.
+struct Reader<'a> {
+    material: &'a Material,
+    at: u64,
+}
+
+impl io::Read for Reader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let rest = self.material.len().saturating_sub(self.at);
+        let len = buffer.len().min(rest.try_into().unwrap_or(usize::MAX));
+        self.material.read_at(self.at, buffer.split_at_mut(len).0)?;
+        self.at += len as u64;
+        Ok(len)
+    }
+}
+
+impl io::Seek for Reader<'_> {
+    fn seek(&mut self, to: io::SeekFrom) -> io::Result<u64> {
+        self.at = match to {
+            io::SeekFrom::Start(at) => at,
+            io::SeekFrom::End(offset) => self.material.len().saturating_add_signed(offset),
+            io::SeekFrom::Current(offset) => self.at.saturating_add_signed(offset),
+        };
+        Ok(self.at)
     }
 }
 

@@ -50,7 +50,7 @@ pub struct Publish {
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
     own_id: Option<u32>,
     /// Do not ask before paying for a file that not all viewers can play, or of which something is left
-    /// out. Without a terminal, the command never asks.
+    /// out, nor before publishing a location. Without a terminal, or with --json, the command never asks.
     #[arg(long, short)]
     yes: bool,
     /// Publish MP4 files with their index at the front, so that players start at once. Your files
@@ -85,6 +85,8 @@ struct Item<'a> {
     /// `None`: from the file's extension.
     media_type: Option<String>,
     title: String,
+    /// See [`Prepared::warnings`].
+    warnings: Vec<String>,
     /// Whether JSON is printed, and nothing else.
     is_quiet: bool,
 }
@@ -115,6 +117,11 @@ impl Publish {
                 return Err(Error::Argument(text.into()));
             }
         };
+        let checked = |(file, prepared): (&PathBuf, Result<Prepared, Error>)| {
+            prepared?.check_location(file, self.film.strip_location)
+        };
+        let prepared: Vec<_> = self.files.iter().zip(prepared).map(checked).collect();
+
         let registrar = self.registration.connect(&self.node).await?;
         if !self.node.json {
             self.advise(&prepared.iter().flatten().collect::<Vec<_>>(), registrar.as_ref()).await?;
@@ -157,14 +164,16 @@ impl Publish {
     }
 
     /// Says what viewers will notice and what all files cost. If there is something to notice before a
-    /// payment, a person decides whether to go on.
+    /// payment, or if a location would become public, a person decides whether to go on.
     async fn advise(&self, all: &[&Prepared], registrar: Option<&Registrar>) -> Result<(), Error> {
-        let advice: Vec<_> = all.iter().flat_map(|prepared| &prepared.advice).collect();
+        let advice: Vec<_> = all.iter().flat_map(|prepared| prepared.warnings()).collect();
         advice.iter().for_each(|line| print_remark(escape(line)));
-        let Some(registrar) = registrar else { return Ok(()) };
+
+        let has_location = all.iter().any(|prepared| !prepared.located.is_empty());
+        let needs_consent = has_location || (registrar.is_some() && !advice.is_empty());
         let is_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
-        let asks = !advice.is_empty() && !self.yes && is_terminal;
-        if all.len() > 1 || asks {
+        let asks = needs_consent && !self.yes && is_terminal;
+        if let Some(registrar) = registrar.filter(|_| all.len() > 1 || asks) {
             let lens: Vec<u64> = all.iter().map(|prepared| prepared.material.len()).collect();
             print_remark(registrar.describe_total(&lens).await?);
         }
@@ -182,6 +191,7 @@ impl Publish {
     }
 
     fn item<'a>(&self, file: &'a Path, prepared: Prepared) -> Item<'a> {
+        let warnings = prepared.warnings();
         // A film file is MP4, whatever it was made from.
         let extension = prepared.media_type.as_deref().and_then(extension_of).map(OsStr::new);
         let extension = extension.filter(|_| self.convert).or(file.extension()).unwrap_or_default();
@@ -203,6 +213,7 @@ impl Publish {
             pictured: prepared.pictured,
             media_type,
             title,
+            warnings,
             is_quiet: self.node.json,
         }
     }

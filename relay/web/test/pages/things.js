@@ -27,7 +27,7 @@ export async function publishThings(node, folder) {
     await make('-f lavfi -i testsrc=s=320x180 -t 4 -c:v mpeg4 Holiday.avi');
     await make('-f lavfi -i mandelbrot=s=800x600 -frames:v 1 Jury.jpg');
     const tags = '-metadata:s:a:0 language=eng -metadata:s:a:1 language=fre -metadata:s:s:0 language=ger';
-    await make(`-f lavfi -i gradients=s=854x480:r=25:seed=1 -i de.m4a -i plain.srt -map 0 -map 1 -map 1 -map 2 -t 6 ${x264} -c:a ac3 ${tags} Train.mkv`);
+    await make(`-f lavfi -i gradients=s=854x480:r=25:seed=1 -i de.m4a -i plain.srt -map 0 -map 1 -map 1 -map 2 -t 6 ${x264} -c:a ac3 -ac 6 ${tags} Train.mkv`);
 
     // A film as 6e46441 published it: playlists that name other contents.
     await make('-i SAMPLE -c copy -f hls -hls_time 2 -hls_playlist_type vod -hls_segment_type fmp4 -hls_flags single_file old.m3u8');

@@ -24,6 +24,32 @@ pub(super) struct Prepared {
     pub(super) advice: Vec<String>,
     /// The film from which the node gets a picture for its pages, since the content has no poster.
     pub(super) pictured: Option<PathBuf>,
+    /// The files whose location tags are in the material.
+    pub(super) located: Vec<PathBuf>,
+}
+
+impl Prepared {
+    /// Blanks the location tags that came from `file` if `strip`, and notes them otherwise.
+    pub(super) fn check_location(mut self, file: &Path, strip: bool) -> Result<Self, Error> {
+        if strip {
+            self.material.strip_location()?;
+        } else if self.material.has_location()? {
+            self.located.push(file.to_owned());
+        }
+        Ok(self)
+    }
+
+    /// All lines for the publisher.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let locations = self.located.iter().map(|file| {
+            format!(
+                "{} contains the location where it was made, which every viewer can read, and copies cannot be \
+                 called back; --strip-location publishes it without",
+                file.display()
+            )
+        });
+        self.advice.iter().cloned().chain(locations).collect()
+    }
 }
 
 /// Reads the headers of a file that is published on its own, with the index of an MP4 file at the front
@@ -44,7 +70,13 @@ pub(super) fn prepare(file: &Path, faststart: bool) -> Result<Prepared, Error> {
         }
     }
     let advice = findings.iter().map(|finding| line(file, finding)).collect();
-    Ok(Prepared { material, media_type: None, advice, pictured: Some(file.to_owned()) })
+    Ok(Prepared {
+        material,
+        media_type: None,
+        advice,
+        pictured: Some(file.to_owned()),
+        located: Vec::new(),
+    })
 }
 
 pub(super) fn findings(file: &Path) -> Result<Vec<Finding>, Error> {

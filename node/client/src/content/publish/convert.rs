@@ -1,6 +1,9 @@
 //! What the ffmpeg of this machine makes for a publication: a picture, files that all browsers play, smaller
 //! qualities, and subtitles from those within a file.
 
+mod ffprobe;
+mod verify;
+
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -8,14 +11,15 @@ use std::{
     time::Duration,
 };
 
-use nsn_media::language::{is_tag, tag_of};
-use serde::Deserialize;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
-    process::Command,
     time::timeout,
 };
 
+use self::{
+    ffprobe::{Format, Media, as_file, command},
+    verify::{Defect, Tracks},
+};
 use super::film::refused;
 use crate::{Error, print_remark, progress::Bar, text::escape};
 
@@ -40,50 +44,45 @@ pub(super) struct Converted {
     pub(super) advice: Vec<String>,
 }
 
-/// What ffprobe says about a file.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Source {
-    streams: Vec<Stream>,
-    format: Format,
-}
+impl Converted {
+    /// Fails unless each film is whole and plays in all browsers. Adds advice on what ffmpeg has written
+    /// to `log`.
+    async fn verified(mut self, file: &Path, source: &Media, log: &Path) -> Result<Self, Error> {
+        let logged = fs::read(log).unwrap_or_default();
+        let logged = String::from_utf8_lossy(&logged);
+        // A line begins with the name and address of a component of ffmpeg.
+        let complaint = logged.lines().next().and_then(|line| line.rsplit("] ").next());
+        let path = file.display();
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Format {
-    /// Seconds.
-    duration: String,
-}
+        let qualities = self.qualities.iter().map(|quality| (quality, Tracks::Video));
+        for (film, tracks) in [(&self.main, Tracks::All)].into_iter().chain(qualities) {
+            let result = Media::read(film).await?;
+            let Err(defect) = verify::check(source, &result, tracks) else { continue };
+            let found = format!("{} {defect}", film.display());
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Stream {
-    index: u32,
-    codec_type: String,
-    codec_name: String,
-    pix_fmt: String,
-    color_transfer: String,
-    field_order: String,
-    width: u32,
-    height: u32,
-    /// These have more fields, of which the names differ between containers.
-    disposition: serde_json::Value,
-    tags: serde_json::Value,
-    side_data_list: Vec<serde_json::Value>,
-}
+            if !matches!(defect, Defect::Short { .. }) {
+                return Err(refused(
+                    file,
+                    format!("{found}: convert the file with another program"),
+                ));
+            }
+            if verify::has_exact_length(source) || (complaint.is_some() && !source.is_broadcast()) {
+                return Err(refused(
+                    file,
+                    format!(
+                        "it is incomplete or damaged, since {found}: get the whole file, or publish that one if the part is enough"
+                    ),
+                ));
+            }
+            if tracks == Tracks::All {
+                self.advice.push(format!("{path} may be incomplete: {found}"));
+            }
+        }
 
-impl Stream {
-    fn is(&self, disposition: &str) -> bool {
-        self.disposition.get(disposition).is_some_and(|value| *value == 1)
-    }
-
-    fn language(&self) -> String {
-        let code = self.tags.get("language").and_then(|code| code.as_str());
-        let tag = code.map(tag_of).filter(|tag| is_tag(tag)).unwrap_or("und");
-        let purpose = [("forced", "-forced"), ("hearing_impaired", "-sdh")]
-            .into_iter()
-            .find(|(it, _)| self.is(it));
-        format!("{tag}{}", purpose.map_or("", |(_, end)| end))
+        self.advice.extend(complaint.map(|line| {
+            format!("{path} may be damaged: ffmpeg says “{line}” (more in {})", log.display())
+        }));
+        Ok(self)
     }
 }
 
@@ -98,22 +97,14 @@ struct Plan {
 }
 
 /// Decides what is made of a file. What all browsers play is copied, not encoded again.
-fn plan(source: &Source, with_qualities: bool) -> Plan {
-    let of_type = |kind| {
-        source.streams.iter().filter(move |it| it.codec_type == kind && !it.is("attached_pic"))
-    };
+fn plan(source: &Media, with_qualities: bool) -> Plan {
     let (mut plan, mut main) = (Plan::default(), String::new());
-    if let Some(video) = of_type("video").next() {
-        let is_interlaced = ["tt", "bb", "tb", "bt"].contains(&video.field_order.as_str());
-        let is_turned =
-            video.side_data_list.iter().any(|it| it.get("rotation").is_some_and(|it| *it != 0));
-        let is_common =
-            video.codec_name == "h264" && ["yuv420p", "yuvj420p"].contains(&video.pix_fmt.as_str());
+    if let Some(video) = source.video() {
         // Players change the quality at complete pictures, so all have them at the same times.
-        let is_copied = is_common && !is_interlaced && !is_turned;
+        let is_copied = video.is_common_video();
         let keys = if is_copied { "source" } else { "expr:gte(t,n_forced*2)" };
-        let mut filters = String::from(if is_interlaced { "yadif," } else { "" });
-        if ["smpte2084", "arib-std-b67"].contains(&video.color_transfer.as_str()) {
+        let mut filters = String::from(if video.is_interlaced() { "yadif," } else { "" });
+        if video.is_hdr() {
             filters += "zscale=t=linear:npl=100,format=gbrpf32le,zscale=p=bt709,tonemap=hable:desat=0,\
                         zscale=t=bt709:m=bt709:r=tv,";
             plan.advice.push("its HDR colours become ordinary ones, which all screens show".into());
@@ -126,7 +117,10 @@ fn plan(source: &Source, with_qualities: bool) -> Plan {
             )
         };
         main = if is_copied {
-            format!("{map} -c:v copy")
+            let aspect = source.uncoded_aspect().map(|aspect| {
+                format!(" -bsf:v h264_metadata=sample_aspect_ratio={}", aspect.replace(':', "/"))
+            });
+            format!("{map} -c:v copy{}", aspect.unwrap_or_default())
         } else {
             encoded("trunc(iw/2)*2:trunc(ih/2)*2")
         };
@@ -138,14 +132,17 @@ fn plan(source: &Source, with_qualities: bool) -> Plan {
             (format!("{side}p.mp4"), format!("{options} -maxrate {rate}k -bufsize {}k", 2 * rate))
         }));
     }
-    for (at, sound) in of_type("audio").enumerate() {
-        let codec = if sound.codec_name == "aac" { "copy" } else { "aac" };
+    for (at, sound) in source.of_type("audio").enumerate() {
+        let codec = if sound.is_common_audio() { "copy" } else { "aac" };
         main += &format!(" -map 0:{} -c:a:{at} {codec}", sound.index);
+        if !sound.has_aac_layout() {
+            main += &format!(" -filter:a:{at} aformat=channel_layouts=mono|stereo|5.1|7.1");
+        }
     }
     if !main.is_empty() {
         plan.films.insert(0, ("film.mp4".into(), main));
     }
-    for text in of_type("subtitle") {
+    for text in source.of_type("subtitle") {
         let (language, index) = (text.language(), text.index);
         if !TEXTS.contains(&text.codec_name.as_str()) {
             plan.advice
@@ -157,23 +154,6 @@ fn plan(source: &Source, with_qualities: bool) -> Plan {
         }
     }
     plan
-}
-
-/// ffmpeg or ffprobe with a file to read. It opens no address that the file may name.
-fn command(program: &str, before: &[&str], file: &Path) -> Command {
-    let mut command = Command::new(program);
-    command
-        .args(["-v", "error", "-protocol_whitelist", "file"])
-        .args(before)
-        .arg("-i")
-        .arg(as_file(file));
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    command
-}
-
-/// A path that ffmpeg takes neither for an option nor for an address.
-fn as_file(path: &Path) -> std::ffi::OsString {
-    ["file:".as_ref(), path.as_os_str()].into_iter().collect()
 }
 
 /// A typical picture from the first part of a film, as JPEG. `None` if it is no film, or without ffmpeg.
@@ -191,7 +171,8 @@ pub(super) async fn picture(film: &Path) -> Option<Vec<u8>> {
     Some(taken.stdout).filter(|jpeg| taken.status.success() && !jpeg.is_empty())
 }
 
-/// Converts a file into the folder `FILE.converted`, unless that was done since its last change.
+/// Converts a file into the folder `FILE.converted`, unless that was done since its last change, and
+/// checks the result.
 pub(super) async fn convert(
     file: &Path,
     with_qualities: bool,
@@ -203,13 +184,10 @@ pub(super) async fn convert(
         }
         _ => refused(file, error),
     };
-    let probed = command("ffprobe", &["-of", "json", "-show_streams", "-show_format"], file)
-        .output()
-        .await
-        .map_err(failed)?;
-    let source: Source = serde_json::from_slice(&probed.stdout).unwrap_or_default();
+    let source = Media::read(file).await.map_err(failed)?;
     let Plan { films, subtitles, advice } = plan(&source, with_qualities);
     let folder = file.with_added_extension("converted");
+    let log = folder.join("ffmpeg.log");
     let mut paths = films.iter().map(|(name, _)| folder.join(name));
     let converted = Converted {
         main: paths
@@ -232,7 +210,7 @@ pub(super) async fn convert(
     if fs::read_to_string(&done).is_ok_and(|known| known == recipe)
         && all.iter().all(|path| path.exists())
     {
-        return Ok(converted);
+        return converted.verified(file, &source, &log).await;
     }
     let unwritable = |source| Error::File { path: folder.display().to_string(), source };
     fs::create_dir_all(&folder).and_then(|()| fs::write(&done, "")).map_err(unwritable)?;
@@ -244,7 +222,6 @@ pub(super) async fn convert(
         let names: Vec<_> = films.iter().map(|(name, _)| name.as_str()).collect();
         print_remark(escape(&format!("making {} in {}", names.join(", "), folder.display())));
     }
-    let log = folder.join("ffmpeg.log");
     ffmpeg.stdout(Stdio::piped()).stderr(fs::File::create(&log).map_err(unwritable)?);
     let mut running = ffmpeg.spawn().map_err(failed)?;
     let mut bar = Bar::new("converting", is_quiet);
@@ -260,7 +237,7 @@ pub(super) async fn convert(
         ));
     }
     fs::write(&done, recipe).map_err(unwritable)?;
-    Ok(converted)
+    converted.verified(file, &source, &log).await
 }
 
 /// Shows how much of a file of `len` bytes is converted, until ffmpeg ends.

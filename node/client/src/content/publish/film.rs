@@ -49,6 +49,10 @@ pub(super) struct FilmArgs {
     /// option for each further quality; players begin with FILE, and keep its sound.
     #[arg(long = "quality", value_name = "FILE")]
     qualities: Vec<PathBuf>,
+    /// Blank the tags in which phones and cameras store where a film or photo was made. This changes the
+    /// id, but not your files.
+    #[arg(long)]
+    pub(super) strip_location: bool,
 }
 
 /// A file in a language.
@@ -88,9 +92,12 @@ impl FilmArgs {
         self.read_subtitles(&mut Vec::new())?;
         self.read_poster()?;
         let mut args = self.clone();
+        let mut other_advice = Vec::new();
         for other in args.qualities.iter_mut().chain(args.audio.iter_mut().map(|one| &mut one.file))
         {
-            *other = convert::convert(other, false, is_quiet).await?.main;
+            let converted = convert::convert(other, false, is_quiet).await?;
+            *other = converted.main;
+            other_advice.extend(converted.advice);
         }
         let Converted { main, qualities, subtitles, advice } =
             convert::convert(file, self.qualities.is_empty(), is_quiet).await?;
@@ -104,6 +111,7 @@ impl FilmArgs {
         }
         let mut prepared = args.prepare(&main).await?;
         prepared.advice.extend(advice);
+        prepared.advice.extend(other_advice);
         Ok(prepared)
     }
 
@@ -117,10 +125,19 @@ impl FilmArgs {
         let languages = self.audio.iter().map(|one| one.language.clone());
         let audio = languages.zip(qualities.split_off(1 + self.qualities.len())).collect();
         let subtitles = self.read_subtitles(&mut advice)?;
-        let poster = match self.read_poster()? {
+        let mut poster = match self.read_poster()? {
             None => convert::picture(main).await.map(|jpeg| ("jpg", jpeg)),
             poster => poster,
         };
+        let mut located = Vec::new();
+        if let Some((_, image)) = &mut poster {
+            let patches = nsn_media::location_patches(&mut std::io::Cursor::new(&image))?;
+            if self.strip_location {
+                patches.iter().for_each(|patch| patch.apply(0, image));
+            } else if !patches.is_empty() {
+                located.extend(self.poster.clone());
+            }
+        }
         let film = Film { qualities, audio, subtitles, poster };
         let FilmFile { pieces, media_type, losses } =
             film.assemble().map_err(|error| refused(main, error))?;
@@ -136,6 +153,7 @@ impl FilmArgs {
             media_type: Some(media_type),
             advice,
             pictured: None,
+            located,
         })
     }
 

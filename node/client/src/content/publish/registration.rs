@@ -161,8 +161,7 @@ impl Registrar {
                 check(&content, self.signer.account(), entry.bytes)
                     .map_err(|reason| Error::Argument(format!("{name} {reason}")))?;
                 let (copies, title) = (content.copies, String::from_utf8_lossy(&content.title));
-                bar.print_line(&format!(
-                    "{name} is registered already, as {title:?} and for {copies} copies, which stays so"
+                bar.warn(format!("{name} is registered already, as {title:?} and for {copies} copies, which stays so"
                 ));
                 let until = terms.next_week().saturating_add(self.weeks);
                 if let Some((call, rent)) = terms.renewal(&content, until) {
@@ -202,9 +201,7 @@ impl Registrar {
                     "{reason}; nothing was paid. Use --copies {fewer}"
                 )));
             }
-            bar.print_line(&format!(
-                "note: {reason}; further ones are made when other accounts join"
-            ));
+            bar.warn(format!("note: {reason}; further ones are made when other accounts join"));
         }
         let rent = terms.rent(entry.bytes, self.copies, self.weeks);
         let deposit = deposit();

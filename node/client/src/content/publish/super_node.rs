@@ -63,6 +63,7 @@ struct Report<'a> {
     /// renews it.
     #[serde(skip_serializing_if = "Option::is_none")]
     ends: Option<u32>,
+    warnings: Vec<String>,
 }
 
 impl SuperNode {
@@ -103,8 +104,9 @@ impl SuperNode {
         if !item.is_quiet {
             print_result(describe(item.file, &published))?;
         }
+        let mut warnings = item.warnings.clone();
         let ends = tokio::select! {
-            ends = Box::pin(self.register(item, &published)) => ends?,
+            ends = Box::pin(self.register(item, &published, &mut warnings)) => ends?,
             () = interrupt.received() => return Err(Error::Interrupted(format!(
                 "{} is published on this node; the same command registers it",
                 item.file.display()
@@ -113,7 +115,8 @@ impl SuperNode {
         self.has_registered |= ends.is_some();
         if item.is_quiet {
             let file = item.file.display().to_string();
-            print_result(serde_json::json!(Report { file, published: &published, ends }))?;
+            let report = Report { file, published: &published, ends, warnings };
+            print_result(serde_json::json!(report))?;
         }
         Ok(published.content_id)
     }
@@ -175,6 +178,7 @@ impl SuperNode {
         &self,
         item: &Item<'_>,
         published: &PublishResult,
+        warnings: &mut Vec<String>,
     ) -> Result<Option<u32>, Error> {
         let Some(registrar) = &self.registrar else { return Ok(None) };
         let id = published.content_id.parse();
@@ -183,6 +187,7 @@ impl SuperNode {
         let entry = Entry { id, bytes, media_type, title: &item.title };
         let mut bar = Bar::new("registering", item.is_quiet);
         let registered = registrar.register(item.file, &entry, &mut bar).await;
+        warnings.append(&mut bar.warnings);
         bar.finish();
         Ok(Some(registered?.ends))
     }

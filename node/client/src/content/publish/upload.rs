@@ -75,9 +75,11 @@ impl Uploader {
         offers::offer(&self.rpc, &content, copies, bar).await?;
         let (file, content_id) = (item.file.display().to_string(), id.to_string());
         let line = if item.is_quiet {
+            let warnings: Vec<_> = item.warnings.iter().chain(&bar.warnings).collect();
             let report = json!({
                 "file": file, "content_id": content_id, "media_type": media_type,
                 "total_len": total_len, "copies": copies, "ends": registered.ends,
+                "warnings": warnings,
             });
             report.to_string()
         } else {
@@ -115,6 +117,7 @@ mod tests {
         std::os::unix::fs::symlink(&target, &link).unwrap();
         let material = Arc::new(Material::of(&[&link]).unwrap());
         let item = Item {
+            warnings: Vec::new(),
             name: Default::default(),
             pictured: None,
             file: &link,
