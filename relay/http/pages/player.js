@@ -69,6 +69,20 @@ function remember(key, value) {
     }
 }
 
+/**
+ * Starts a film without a click. It is muted if the browser allows no sound yet.
+ * @param {HTMLVideoElement} video
+ */
+async function autoplay(video) {
+    try {
+        await video.play();
+    } catch (error) {
+        if (!(error instanceof DOMException) || error.name !== 'NotAllowedError') return;
+        video.muted = true;
+        await video.play().catch(() => undefined);
+    }
+}
+
 /** @param {HTMLVideoElement} video */
 function addMessages(video) {
     const unplayed = [...document.querySelectorAll('[data-codec]')]
@@ -208,12 +222,16 @@ async function addSources(video) {
     const sound = () => (sounds instanceof HTMLSelectElement ? sounds.value : '');
     /** Plays the playlist anew; set once it plays. @type {(() => unknown) | undefined} */
     let reopen;
+    /** @type {(source: string, time: number, paused: boolean) => void} */
+    const playFile = (source, time, paused) => {
+        video.src = source;
+        video.addEventListener('loadedmetadata', () => (video.currentTime = time), { once: true });
+        if (!paused) video.play().catch(() => undefined);
+    };
     sounds?.addEventListener('change', () => {
         if (reopen) return reopen();
-        const { currentTime, paused } = video;
-        video.src = video.src.replace(/([0-9a-f]{64})(\.\w+|\/audio\.[\w.-]+)$/, `$1/audio.${sound()}.mp4`);
-        video.addEventListener('loadedmetadata', () => (video.currentTime = currentTime), { once: true });
-        if (!paused) video.play().catch(() => undefined);
+        const source = video.src.replace(/([0-9a-f]{64})(\.\w+|\/audio\.[\w.-]+)$/, `$1/audio.${sound()}.mp4`);
+        playFile(source, video.currentTime, video.paused);
     });
     if (!playlist) return;
     const isOlder = video.preload === 'none';
@@ -221,16 +239,27 @@ async function addSources(video) {
     const stream = await import('./stream.js').then((it) => it.readStream(video, playlist, say)).catch(() => undefined);
     if (!stream) return;
     let quality = -1;
+    /** The state in which the player has left the file. */
+    let left = { source: video.src, time: 0, paused: true };
     /** @param {number} rate */
     const open = (rate) => {
+        if (!reopen) left = { source: video.src, time: video.currentTime, paused: video.paused };
         // Fragments may be a little later than the file.
         if (!reopen) for (const track of video.querySelectorAll('track')) track.src = track.src.replace(/(\/subtitles\.[^.]+)\.vtt$/, '$1.hls.vtt');
         reopen = () => open(ASSUMED_RATE);
         stream.open(quality, sound(), rate).catch(() => say('The film does not arrive. Reload the page to go on.'));
     };
-    menu('quality', stream.qualities.length > 1 ? ['Automatic', ...stream.qualities] : [], 0, (index) => {
+    const qualities = menu('quality', stream.qualities.length > 1 ? ['Automatic', ...stream.qualities] : [], 0, (index) => {
         quality = index - 1;
         open(ASSUMED_RATE);
+    });
+    // Chromium decodes some AAC in a file, but not in fragments.
+    video.addEventListener('error', () => {
+        if (!reopen || !video.src.startsWith('blob:')) return;
+        reopen = undefined;
+        if (qualities) Object.assign(qualities, { selectedIndex: 0, disabled: true });
+        for (const track of video.querySelectorAll('track')) track.src = track.src.replace(/\.hls\.vtt$/, '.vtt');
+        playFile(left.source, video.currentTime || left.time, left.paused);
     });
     // The browser may play another quality than the first.
     if (isOlder || video.error) open(ASSUMED_RATE);
@@ -288,6 +317,7 @@ async function addPlayer(isChosen) {
     addKeys(video);
     resumeWhenStuck(video);
     if (isEmbedded) {
+        if (new URLSearchParams(location.search).get('autoplay') === '1') void autoplay(video);
         hideMenusWhenIdle(video);
     } else {
         const labels = SPEEDS.map((speed) => `${speed}×`);

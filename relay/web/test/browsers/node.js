@@ -41,6 +41,7 @@ export async function startNode(program, folder) {
         if (health?.ok) {
             return {
                 url,
+                rpc,
                 async publish(...options) {
                     const { stdout } = await run(program, ['content', 'publish', ...options, '--rpc-url', rpc]);
                     return stdout.trim().split('\n').at(-1);

@@ -6,15 +6,18 @@
  */
 /* global axe, window */
 import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
+import { promisify } from 'node:util';
 import axeCore from 'axe-core';
 import { answer } from '../../examples/server.js';
 import { browsers } from '../browsers/launch.js';
+import { ffmpeg } from '../browsers/media.js';
 import { startNode } from '../browsers/node.js';
 import { control, until } from './remote.js';
 import { MARKUP, publishThings } from './things.js';
@@ -169,6 +172,11 @@ for (const name of browsers()) {
             await plays('the film in the other language');
         });
 
+        await context.test('a frame starts by itself on request', async () => {
+            await open(`embed/${ids.Plain}?autoplay=1`);
+            await plays('the film in the frame');
+        });
+
         await context.test('all pages fit a phone, axe finds nothing, and a frame waits', async () => {
             const pages = {
                 list: '',
@@ -248,6 +256,19 @@ for (const name of browsers()) {
                 await browser.run(() => window.gc({ type: 'major', execution: 'async' }));
                 return browser.run(() => window.removed.every((element) => !element.deref()));
             });
+        });
+
+        await context.test('a playlist that cannot be decoded gives way to the file', async () => {
+            // As b303d338 converted Dolby 5.1.
+            await ffmpeg(folder, ...'-i Train.mkv -map 0:v -map 0:a:0 -c:v copy -c:a aac side.mp4'.split(' '));
+            const small = join(folder, 'Train.mkv.converted/360p.mp4');
+            const id = await node.publish(join(folder, 'side.mp4'), '--quality', small);
+            await open(`embed/${id}?autoplay=1`);
+            await plays('the file');
+            await choose('quality', '360p');
+            await until('the return', () => browser.run(() => document.querySelector('select[name=quality]').disabled));
+            await state('the file again', ({ source, notice, time }) => !source.startsWith('blob:') && !notice && time > 2);
+            await promisify(execFile)(process.env.NSN_NODE, ['content', 'remove', id, '--rpc-url', node.rpc]);
         });
 
         await context.test('a slow connection gets the small quality', async () => {
