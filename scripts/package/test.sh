@@ -180,6 +180,14 @@ container() {
     run $command &
     await 120 "the node in the container" nsenter --net=$dir/network.container "$node" health
     run nsn-node health
+
+    # A volume of the image of 6e46441, whose user was the first system user of its Debian.
+    local owner
+    owner=$(stat -c %u:%g "$(in_buildah mount "$name")/usr/local/libexec/nsn-setpriv")
+    install -d -m 700 -o "${owner%:*}" -g "${owner#*:}" $dir/old-volume
+    in_buildah run --isolation chroot -v $dir/old-volume:/var/lib/nsn-node "$name" -- \
+        nsn-node key generate-node-key --file /var/lib/nsn-node/key
+    [ "$(stat -c %u:%g $dir/old-volume/key)" = "$owner" ] || die "the container cannot use an old volume"
 }
 
 # ---- the test -------------------------------------------------------------------------------------

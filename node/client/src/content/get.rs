@@ -34,7 +34,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub struct Get {
     /// Content id: the 64 hexadecimal digits printed by `content publish`, or the first 12 or more
-    /// if the node at --rpc knows the content.
+    /// if the node at --rpc knows the content; 6 if it has published it.
     content_id: GivenId,
     /// Output file, or a folder. A file is replaced when the download is complete, and only checked
     /// if it has this content already. An interrupted download leaves FILE.CONTENT_ID.part, and the

@@ -16,11 +16,12 @@ use crate::{
 /// Number of digits of an id.
 const ID_DIGITS: usize = 64;
 
-/// Minimum number of digits that can stand for a content. With fewer, anybody can make a content whose
+/// Minimum number of digits that can stand for a content of another node. With fewer, anybody can make a content whose
 /// id has the same beginning.
 const MIN_DIGITS: usize = 12;
 
-/// Minimum number of digits for which an error lists the contents.
+/// Minimum number of digits for a content that the node has published, and for which an error lists the
+/// contents.
 const MIN_LISTED: usize = 6;
 
 /// Maximum number of contents that an error lists.
@@ -59,8 +60,10 @@ impl GivenId {
             return Ok(id);
         }
         let known = self.known(rpc).await?;
+        let is_trusted = self.digits.len() >= MIN_DIGITS
+            || self.published(rpc).await.is_ok_and(|own| !own.is_empty());
         match known.first_key_value() {
-            Some((id, title)) if known.len() == 1 && self.digits.len() >= MIN_DIGITS => {
+            Some((id, title)) if known.len() == 1 && is_trusted => {
                 print_remark(describe(id, title));
                 id.parse().map_err(|_| self.incomplete(&known))
             }
@@ -244,6 +247,8 @@ mod tests {
         assert_eq!(complete("000000110000").await.unwrap(), first);
         assert_eq!(complete("abcdef11abcdef1").await.unwrap(), second, "published and announced");
         assert_eq!(complete("fedcba22fedc").await.unwrap(), announced);
+        assert_eq!(complete("000000").await.unwrap(), first, "published here");
+        assert!(complete("fedcba22").await.unwrap_err().to_string().contains(&announced));
         assert_eq!(complete("999999999999").await.unwrap(), "99".repeat(32), "on the chain");
         let error = complete("abcdef11abcd").await.unwrap_err().to_string();
         assert!(error.contains("film 1") && error.contains("film 2"), "{error}");
@@ -255,11 +260,7 @@ mod tests {
         let id = "abcdef11".repeat(8);
         let node = node(std::slice::from_ref(&id), &[]).await;
         let rpc = node.rpc();
-        for refused in [
-            given("abcdef").complete(&rpc).await,
-            given("abcdef").whole(&rpc).await,
-            given(&id[..63]).whole(&rpc).await,
-        ] {
+        for refused in [given("abcdef").whole(&rpc).await, given(&id[..63]).whole(&rpc).await] {
             let error = refused.unwrap_err().to_string();
             assert!(error.contains(&format!("{id} (film 0)")), "{error}");
         }

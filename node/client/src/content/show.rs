@@ -17,7 +17,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub struct Show {
     /// Content id: the 64 hexadecimal digits printed by `content publish`, or the first 12 or more
-    /// if the node at --rpc knows the content.
+    /// if the node at --rpc knows the content; 6 if it has published it.
     content_id: GivenId,
     #[command(flatten)]
     source: FetchSource,
