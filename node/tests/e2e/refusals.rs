@@ -46,6 +46,11 @@ impl Site {
         until(TIMEOUT / 6, &format!("status {status} of /health"), has_status).await;
     }
 
+    async fn wait_connections(&self, count: f64) {
+        let has_them = async || (self.node.metric("nsn_http_connections") == count).then_some(());
+        until(TIMEOUT, &format!("{count} connections"), has_them).await;
+    }
+
     async fn assert_refuses(&self) {
         self.wait_health(503).await;
         for version in HTTP_VERSIONS {
@@ -60,9 +65,7 @@ impl Site {
         let download =
             async |version| run_program("curl", &["-sk", "-m40", version, &self.film_url]).await;
         let stopping = async {
-            let has_begun =
-                async || (self.node.metric("nsn_http_connections") >= 2.0).then_some(());
-            until(TIMEOUT, "two downloads", has_begun).await;
+            self.wait_connections(2.0).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
             stop().await;
         };
@@ -86,7 +89,11 @@ async fn full_node_answers_and_names_other_relays() {
     let listed = curl(&relays, &[]).await.text();
 
     let plain = site.node.url("").await.replace("http://", "");
-    let _viewers = join_all((0..4).map(|_| TcpStream::connect(&plain))).await;
+    // A connection of curl counts until the node has noticed its end.
+    site.wait_connections(0.0).await;
+    let _viewers = join_all((0..2).map(|_| TcpStream::connect(&plain))).await;
+    site.wait_connections(2.0).await;
+
     site.assert_refuses().await;
     assert_eq!(curl(&relays, &[]).await.text(), listed);
 }
