@@ -23,7 +23,7 @@ mod spawner;
 mod tasks;
 pub(crate) mod wasm;
 
-use std::io;
+use std::{io, sync::Arc};
 
 use nsn_runtime::opaque::Block;
 use sc_client_api::Backend as _;
@@ -185,12 +185,14 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         };
         spawner.spawn_blocking("signing-guard", None, guard.run(data_dir.clone()));
 
+        let state = Arc::new(voter_state.clone());
         let voter = signing::Voter {
             gate: gate.clone(),
-            state: voter_state.clone(),
+            state: Arc::downgrade(&state),
             authorities: grandpa_link.shared_authority_set().clone(),
         };
         vote_selector.protect(voter, config.keystore.path());
+        task_manager.keep_alive(state);
     } else {
         gate.open();
     }

@@ -28,7 +28,8 @@ async fn validator_without_its_database_repeats_its_vote() {
     stop_all([charlie]);
     alice.wait_height(alice.height().await + 3).await;
     let old = bob.base.clone();
-    stop_all([bob]);
+    let (took, status, _) = bob.stop();
+    assert!(status.success() && took.as_secs() < 20, "{status} after {took:?}");
 
     let moved = setup("moved", "--bob", &bootnodes);
     for file in files(&old).iter().filter(|file| file.contains("/keystore/")) {

@@ -6,7 +6,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, Once, OnceLock,
+        Arc, Mutex, Once, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -101,7 +101,8 @@ pub(in crate::service) struct Voter {
     /// Delays each vote until the validator may sign. The voter itself must run before: it answers
     /// peers, and a round in which it has no key would wait for its vote for ever.
     pub(in crate::service) gate: Gate,
-    pub(in crate::service) state: SharedVoterState,
+    /// Weak, since the state owns the selector. A cycle would keep the database open at shutdown.
+    pub(in crate::service) state: Weak<SharedVoterState>,
     pub(in crate::service) authorities: SharedAuthoritySet<Hash, BlockNumber>,
 }
 
@@ -109,7 +110,7 @@ impl Voter {
     /// The voter's current round; `None` if the node stops.
     async fn round(&self) -> Option<Round> {
         // The voter holds the lock of its state while it polls this future.
-        let state = self.state.clone();
+        let state = self.state.upgrade()?;
         let state = spawn_blocking(move || state.voter_state()).await.ok()??;
         Some(Round { set_id: self.authorities.set_id(), number: state.best_round.0 })
     }
