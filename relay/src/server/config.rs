@@ -21,7 +21,7 @@ use std::{
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// UDP address to listen on; port 0 selects a free port. `[::]` stands for all IPv6 and IPv4
-    /// addresses. Overridden by `--shard-listen-addr`. Default: [::]:9003, or 0.0.0.0:9003 on a
+    /// addresses. Overridden by `--shard-listen-addr`. Default: `[::]:9003`, or 0.0.0.0:9003 on a
     /// host without IPv6.
     pub listen_addr: SocketAddr,
     /// Listens on a free port if that of `listen_addr` is taken. Set on development and local chains,
