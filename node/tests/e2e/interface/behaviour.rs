@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sp_keyring::Sr25519Keyring::{Dave, Ferdie};
 
 use super::{Lines, fields};
-use crate::harness::{Node, curl, free_port, key_file, run};
+use crate::harness::{Node, TIMEOUT, curl, free_port, key_file, run, until};
 
 /// Commands of `nsn-node`, in the order in which they run.
 const COMMANDS: &[&str] = &[
@@ -123,6 +123,15 @@ pub(super) async fn collect(origin: &Node, relay: &Node, dir: &Path, lines: &mut
     let values = Values::of(origin, relay, dir).await;
     relay.query_until("relay_v1_status", |status| status["denied"]["registered"] == 1).await;
 
+    // The test of `content_v1_remove` has deleted the film, and the storage node fetches it again.
+    let film = values.fill("FILM");
+    let is_back = async || {
+        let status = origin.query("storage_v1_status").await;
+        let is_served = origin.curl_content(&film).await.status == 200;
+        (is_served && status["whole"] == status["contents"]).then_some(())
+    };
+    until(TIMEOUT, "the removed film", is_back).await;
+
     for command in COMMANDS {
         add_command(command, &values, lines).await;
     }
@@ -153,6 +162,7 @@ async fn add_command(command: &str, values: &Values, lines: &mut Lines) {
     let filled = values.fill(command);
     let words: Vec<_> = filled.split(' ').collect();
     let out = run(&words).await;
+    eprintln!("{command}: {}", String::from_utf8_lossy(&out.stderr));
     lines.insert(format!("exit {command}: {}", out.status.code().unwrap()));
     if !words.contains(&"--json") {
         return;
