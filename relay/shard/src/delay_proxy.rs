@@ -1,10 +1,12 @@
 //! A network path with delay: a UDP proxy in front of a service.
 //!
-//! Loopback has neither delay nor a rate limit, and not every kernel can add them. A [`DelayProxy`]
-//! forwards datagrams in both directions with the delay of its [`LinkProfile`]. It can drop all of
-//! them from one moment on, like a machine that lost its power. For tests and `nsn-load` only.
+//! A [`DelayProxy`] gives each client a [line](crate::testing::line) of its own, within one process
+//! and without privileges. It can drop all datagrams from one moment on, like a machine that lost its
+//! power. For tests and `nsn-load` only.
 
-use crate::{sync::lock, transport};
+pub use crate::testing::line::LinkProfile;
+
+use crate::{sync::lock, testing::line::Direction, transport};
 use lru::LruCache;
 use std::{
     io,
@@ -27,54 +29,6 @@ const MAX_IN_FLIGHT: usize = 16_384;
 const PEERS: usize = 1024;
 /// Time without datagrams after which a peer may be replaced. Longer than any idle timeout.
 const PEER_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Properties of a path, the same in each direction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LinkProfile {
-    /// One-way delay.
-    pub delay: Duration,
-    /// Bytes per second for each peer; `None` for no limit.
-    pub rate: Option<u64>,
-    /// Maximum queue in front of the rate limit, in bytes; further datagrams are dropped.
-    pub queue: u64,
-}
-
-impl LinkProfile {
-    /// A path with delay and without a rate limit.
-    pub fn delay(delay: Duration) -> Self {
-        Self { delay, rate: None, queue: u64::MAX }
-    }
-}
-
-/// One direction of a path: computes when a datagram arrives.
-#[derive(Clone, Copy, Debug)]
-struct PathDirection {
-    /// When everything queued before has been sent.
-    free: Instant,
-}
-
-impl PathDirection {
-    /// Arrival time of `len` bytes sent now; `None` if they are dropped.
-    fn arrival(&mut self, len: usize, link: &LinkProfile, now: Instant) -> Option<Instant> {
-        let start = self.free.max(now);
-        if let Some(rate) = link.rate {
-            if start.saturating_duration_since(now).as_secs_f64() > seconds(link.queue, rate) {
-                return None;
-            }
-            let len = u64::try_from(len).unwrap_or(u64::MAX);
-            let duration = Duration::try_from_secs_f64(seconds(len, rate)).unwrap_or_default();
-            self.free = start + duration;
-        } else {
-            self.free = start;
-        }
-        Some(self.free + link.delay)
-    }
-}
-
-#[allow(clippy::cast_precision_loss)] // A queue beyond 2^53 bytes has no bound anyway.
-fn seconds(bytes: u64, rate: u64) -> f64 {
-    bytes as f64 / rate.max(1) as f64
-}
 
 /// State shared by the tasks of a proxy.
 struct Path {
@@ -136,7 +90,7 @@ fn socket(addr: SocketAddr) -> io::Result<UdpSocket> {
 /// A client whose datagrams are forwarded, until dropped.
 struct Peer {
     to_target: mpsc::Sender<(Instant, Vec<u8>)>,
-    direction: PathDirection,
+    direction: Direction,
     last_seen: Instant,
     _running: JoinSet<()>,
 }
@@ -162,7 +116,7 @@ impl Peer {
         running.spawn(deliver(Arc::clone(&back), None, queue, Arc::clone(path)));
         running.spawn(answer(back, Arc::clone(front), from, Arc::clone(path)));
         let now = Instant::now();
-        let direction = PathDirection { free: now };
+        let direction = Direction::new(rand::random(), now);
         Ok(Self { to_target, direction, last_seen: now, _running: running })
     }
 }
@@ -207,7 +161,7 @@ async fn answer(back: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, pat
     let (to_peer, queue) = mpsc::channel(MAX_IN_FLIGHT);
     let mut running = JoinSet::new();
     running.spawn(deliver(front, Some(to), queue, Arc::clone(&path)));
-    let mut direction = PathDirection { free: Instant::now() };
+    let mut direction = Direction::new(rand::random(), Instant::now());
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         let Ok(len) = back.recv(&mut buffer).await else {
@@ -247,7 +201,6 @@ async fn deliver(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -278,31 +231,5 @@ mod tests {
         client.send(b"again").await.unwrap();
         let len = target.recv(&mut buffer).await.unwrap();
         assert_eq!(&buffer[..len], b"again");
-    }
-
-    proptest! {
-        #[test]
-        fn rate_and_queue_are_limited(
-            sent in prop::collection::vec((0u32..20, 1usize..1500), 1..200),
-            rate in 1_000u64..1_000_000,
-            queue in 0u64..100_000,
-        ) {
-            let start = Instant::now();
-            let link = LinkProfile { delay: 20 * MS, rate: Some(rate), queue };
-            let mut direction = PathDirection { free: start };
-            let (mut now, mut bytes, mut last) = (start, 0u64, start);
-            for (ms, len) in sent {
-                now += MS * ms;
-                if let Some(at) = direction.arrival(len, &link, now) {
-                    bytes += len as u64;
-                    prop_assert!(at >= last && at >= now + link.delay);
-                    let waits = (at - link.delay).saturating_duration_since(now);
-                    prop_assert!(waits.as_secs_f64() <= seconds(queue + 1500, rate) + 0.001);
-                    last = at;
-                }
-            }
-            let took = last.saturating_duration_since(start).as_secs_f64();
-            prop_assert!(bytes as f64 <= took * rate as f64 + 1.0);
-        }
     }
 }

@@ -210,8 +210,11 @@ async fn file_reader_reserves_only_data_in_flight() {
 /// it although the connection has already buffered part of the prefetch.
 async fn check_seek_over_slow_link(node: &Node, id: BlobId, expected_source: ServedFrom) {
     let (delay, rate) = (Duration::from_millis(10), Some(2 * 1024 * 1024));
-    let proxy =
-        DelayProxy::start(node.addr, LinkProfile { delay, rate, queue: 256 * 1024 }).unwrap();
+    let proxy = DelayProxy::start(
+        node.addr,
+        LinkProfile { rate, queue: 256 * 1024, ..LinkProfile::delay(delay) },
+    )
+    .unwrap();
     let endpoint = endpoint_at(1);
     let connection = raw_via(&endpoint, node, proxy.addr()).await.unwrap();
     let prefetch =

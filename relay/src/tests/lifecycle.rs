@@ -173,8 +173,11 @@ async fn viewer_on_a_slow_link_receives_the_close() {
     let id = origin.publish_shard(&noise(16 * 1024 * 1024, 35)).await;
     // The blob would take 16 s.
     let (delay, rate) = (Duration::from_millis(10), Some(1024 * 1024));
-    let proxy =
-        DelayProxy::start(origin.addr, LinkProfile { delay, rate, queue: 128 * 1024 }).unwrap();
+    let proxy = DelayProxy::start(
+        origin.addr,
+        LinkProfile { rate, queue: 128 * 1024, ..LinkProfile::delay(delay) },
+    )
+    .unwrap();
     let endpoint = endpoint_at(1);
     let connection = raw_via(&endpoint, &origin, proxy.addr()).await.unwrap();
     let pending = get_blob(&connection, id, true, TIMEOUTS).await.unwrap();

@@ -271,7 +271,8 @@ pub(crate) fn coalesce(quick: bool) -> Outcomes {
 pub(crate) fn failover(quick: bool) -> Outcomes {
     let rounds = if quick { 3 } else { 20 };
     // The rate is limited so that a shard takes a quarter of a second.
-    let link = LinkProfile { delay: DELAY, rate: Some(4 * 1024 * 1024), queue: 256 * 1024 };
+    let link =
+        LinkProfile { rate: Some(4 * 1024 * 1024), queue: 256 * 1024, ..LinkProfile::delay(DELAY) };
     let bytes = noise(4 * SHARD_LEN, 13);
     let net = Network::start(2, &config(), &bytes, link)?;
     let Network { far, ids, .. } = &net;
@@ -341,7 +342,11 @@ pub(crate) fn hedge(quick: bool) -> Outcomes {
     let mut settings = config();
     settings.publish.shard_len = 256 * 1024;
     let shard_len = 256 * 1024;
-    let link = LinkProfile { delay: DELAY, rate: Some(32 * 1024 * 1024), queue: 4 * 1024 * 1024 };
+    let link = LinkProfile {
+        rate: Some(32 * 1024 * 1024),
+        queue: 4 * 1024 * 1024,
+        ..LinkProfile::delay(DELAY)
+    };
     let net = Network::start(3, &settings, &bytes, link)?;
     let (relay, Network { far, ids, .. }) = (net.relay()?, &net);
     let (healthy, slow) = ids.split_at(ids.len() / 2);

@@ -18,17 +18,21 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 const SHARDS: usize = 32;
 /// 100 Mbit/s, 20 ms in each direction, and a queue of half the bandwidth-delay product.
-const DISTANT_LINK: LinkProfile =
-    LinkProfile { delay: Duration::from_millis(20), rate: Some(12_500_000), queue: 256 * 1024 };
+const DISTANT_LINK: LinkProfile = LinkProfile {
+    rate: Some(12_500_000),
+    queue: 256 * 1024,
+    ..LinkProfile::delay(Duration::from_millis(20))
+};
 
 /// A setting: its name, and a function that applies it.
 type Setting = (&'static str, fn(&mut Config));
 
 /// Settings to compare with the first entry.
-const SETTINGS: [Setting; 10] = [
+const SETTINGS: [Setting; 11] = [
     ("defaults", |_| {}),
     ("sockets = 1", |config| config.sockets = 1),
     ("send_window = 1 MiB", |config| config.send_window = 1024 * 1024),
+    ("quic.congestion = cubic", |config| config.quic.congestion = Congestion::Cubic),
     ("quic.congestion = bbr", |config| config.quic.congestion = Congestion::Bbr),
     ("quic.congestion = new_reno", |config| config.quic.congestion = Congestion::NewReno),
     ("quic.segmentation_offload = false", |config| config.quic.segmentation_offload = false),
@@ -47,7 +51,8 @@ pub(crate) fn run(quick: bool) -> Outcomes {
         true => (1, Duration::from_millis(400)),
         false => (3, Duration::from_secs(1)),
     };
-    let (serving, viewing) = (threads("service")?, threads("viewers")?);
+    let serving = threads("service")?;
+    let viewing = threads("viewers")?;
     let bytes = Bytes::from(noise(SHARDS * SHARD_LEN, 16));
     let blobs: HashMap<_, _> = (0..SHARDS)
         .map(|n| bytes.slice(n * SHARD_LEN..(n + 1) * SHARD_LEN))
@@ -86,7 +91,9 @@ pub(crate) fn run(quick: bool) -> Outcomes {
         }
     }
     drop(baselines);
-    let (mut all, mut defaults, mut best) = (Map::new(), Vec::new(), 0.0_f64);
+    let mut all = Map::new();
+    let mut defaults = Vec::new();
+    let mut best = 0.0_f64;
     for ((name, ..), rates) in &mut servers {
         let rates: Vec<f64> = rates.iter_mut().map(|rates| median(rates)).collect();
         if defaults.is_empty() {

@@ -3,5 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "for tests")]
 
 pub mod groups;
+pub mod line;
 pub mod noise;
 pub mod pipe;
