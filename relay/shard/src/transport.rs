@@ -4,21 +4,25 @@
 //! sides. The crypto provider is always aws-lc-rs, in `libp2p_tls` too. Session keys are never
 //! logged.
 
+mod congestion;
 mod endpoint;
 mod reuseport;
 mod socket;
 mod steering;
 mod tls;
+mod unacknowledged;
 
+pub use congestion::Congestion;
 pub use endpoint::{Listeners, client_endpoint, endpoint};
 pub use socket::socket;
 pub use tls::Cipher;
+pub use unacknowledged::on_release;
 
 use crate::wire::ALPN;
 use bytes::Bytes;
 use libp2p::{PeerId, identity::Keypair};
 use quinn::{
-    AckFrequencyConfig, Connection, IdleTimeout, TransportConfig, VarInt, congestion,
+    AckFrequencyConfig, Connection, IdleTimeout, TransportConfig, VarInt,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
 use schemars::JsonSchema;
@@ -39,19 +43,6 @@ pub enum TlsError {
     Setup(#[from] rustls::Error),
 }
 
-/// Congestion control algorithm of a sender.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Congestion {
-    /// CUBIC (RFC 9438): reduces its rate when packets are lost.
-    #[default]
-    Cubic,
-    /// BBR: adapts its rate to the measured delivery rate. quinn's implementation is experimental.
-    Bbr,
-    /// New Reno (RFC 9002).
-    NewReno,
-}
-
 /// QUIC settings of connections that this node accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -60,7 +51,9 @@ pub struct Quic {
     /// instructions for it, else ChaCha20-Poly1305. Default: `auto`.
     #[schemars(with = "String")]
     pub cipher: Cipher,
-    /// Congestion control: `cubic`, `bbr` or `new_reno`. Default: `cubic`.
+    /// Congestion control: `loss_tolerant`, `cubic`, `bbr` or `new_reno`. `loss_tolerant` is CUBIC, but
+    /// keeps its rate when packets are lost without a queue. `bbr` overfills the queues of routers.
+    /// Default: `loss_tolerant`.
     #[schemars(with = "String")]
     pub congestion: Congestion,
     /// UDP payload size of the first packets, in bytes, until path MTU discovery finds a larger
@@ -79,7 +72,7 @@ impl Default for Quic {
     fn default() -> Self {
         Self {
             cipher: Cipher::Auto,
-            congestion: Congestion::Cubic,
+            congestion: Congestion::default(),
             initial_mtu: 1200,
             segmentation_offload: true,
             packets_per_ack: 0,
@@ -170,11 +163,7 @@ fn server_transport(config: &ServerSettings) -> TransportConfig {
         .max_idle_timeout(idle(config.idle_timeout))
         .initial_mtu(config.quic.initial_mtu.min(MAX_INITIAL_MTU))
         .enable_segmentation_offload(config.quic.segmentation_offload);
-    transport.congestion_controller_factory(match config.quic.congestion {
-        Congestion::Cubic => Arc::new(congestion::CubicConfig::default()),
-        Congestion::Bbr => Arc::new(congestion::BbrConfig::default()),
-        Congestion::NewReno => Arc::new(congestion::NewRenoConfig::default()),
-    });
+    transport.congestion_controller_factory(config.quic.congestion.factory());
     if config.quic.packets_per_ack > 0 {
         let mut acks = AckFrequencyConfig::default();
         // The threshold is the number of packets that may go unacknowledged.
@@ -201,6 +190,12 @@ pub fn split_segments<T: FromIterator<Bytes>>(
         })
     };
     pieces.into_iter().flat_map(cut).collect()
+}
+
+/// The priority of a stream that is sent after all ordinary ones, and after those of its kind that
+/// were opened before it. Shards that take turns would all be complete at the end only.
+pub fn priority_in_order(stream: quinn::StreamId) -> i32 {
+    i32::try_from(stream.index()).map_or(i32::MIN, |index| -1 - index)
 }
 
 /// Flow control windows of a client connection: bytes received but not read yet.
@@ -247,6 +242,7 @@ fn client_transport(windows: Windows, idle_timeout: Duration) -> TransportConfig
         .stream_receive_window(VarInt::from_u32(windows.stream))
         .receive_window(VarInt::from_u32(windows.connection))
         .send_window(64 * 1024)
+        .congestion_controller_factory(Congestion::default().factory())
         .max_idle_timeout(idle(idle_timeout));
     transport
 }
