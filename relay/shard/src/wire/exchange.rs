@@ -6,7 +6,7 @@
 //! a blob or a part of it so that every 16 KiB are verified as they arrive.
 
 use super::{
-    Busy, Code, Encoding, FrameError, ReadFrameError, Request, Response, ResponseReader,
+    Activity, Busy, Code, Encoding, FrameError, ReadFrameError, Request, Response, ResponseReader,
     ServedFrom, StreamError, UnknownCode,
     close_reason::{busy_close, describe_loss},
     encode_frame, read_frame,
@@ -14,10 +14,10 @@ use super::{
 use crate::content::{BlobId, MAX_BLOB_LEN};
 use bytes::Bytes;
 use quinn::{Connection, ConnectionError, ReadError, VarInt, WriteError};
-use std::{io, time::Duration};
-use tokio::time::timeout;
+use std::{io, pin::pin, time::Duration};
 
-/// Timeouts of a request.
+/// Timeouts of a request. Both start again while the connection delivers other responses: see
+/// [`Activity`].
 #[derive(Clone, Copy, Debug)]
 pub struct ExchangeTimeouts {
     /// Time until the header, from sending the request.
@@ -134,6 +134,11 @@ pub trait RequestTransport: Sync {
         &self,
         frame: &[u8],
     ) -> impl Future<Output = Result<ResponseReader, ExchangeError>> + Send;
+
+    /// What arrives from the service over all streams.
+    fn activity(&self) -> Activity {
+        Activity::Unknown
+    }
 }
 
 impl RequestTransport for Connection {
@@ -149,6 +154,10 @@ impl RequestTransport for Connection {
         let _ = send.finish();
         Ok(body.into())
     }
+
+    fn activity(&self) -> Activity {
+        Activity::Quic(self.clone())
+    }
 }
 
 /// A successful response: the header, and the body that follows it.
@@ -156,6 +165,7 @@ impl RequestTransport for Connection {
 pub struct Answer {
     header: Response,
     body: ResponseReader,
+    activity: Activity,
 }
 
 /// Sends `request` on its own stream and reads the header of the response.
@@ -168,17 +178,16 @@ pub async fn send_request<C: RequestTransport>(
     timeouts: ExchangeTimeouts,
 ) -> Result<Answer, ExchangeError> {
     let frame = encode_frame(request)?;
+    let activity = transport.activity();
     let exchange = async {
         let mut body = transport.send(&frame).await?;
         match read_frame::<Response>(&mut body).await {
-            Ok(header) => Ok(Answer { header, body }),
+            Ok(header) => Ok(Answer { header, body, activity: activity.clone() }),
             Err(ReadFrameError::Frame(error)) => Err(error.into()),
             Err(ReadFrameError::Stream(error)) => Err(ExchangeError::from_read(error)),
         }
     };
-    let answer = timeout(timeouts.header, exchange)
-        .await
-        .map_err(|_| ExchangeError::Stalled(timeouts.header))??;
+    let answer = activity.unless_silent(timeouts.header, pin!(exchange)).await??;
     match answer.header.code {
         Code::Ok => Ok(answer),
         code => Err(ExchangeError::Refused { code, busy: answer.header.busy }),
@@ -214,15 +223,17 @@ impl Answer {
             .ok_or(ExchangeError::Promise { length, total })?;
         let mut body = Vec::with_capacity(capacity);
         loop {
-            let piece = timeout(stall, self.body.chunk(usize::MAX))
-                .await
-                .map_err(|_| ExchangeError::Stalled(stall))?
+            let piece = self
+                .activity
+                .unless_silent(stall, self.body.chunk(usize::MAX))
+                .await?
                 .map_err(ExchangeError::from_read)?;
             let Some(piece) = piece else { break };
             if body.len() + piece.len() > capacity {
                 self.body.stop(Code::BadRequest);
                 return Err(ExchangeError::TooMuch(length));
             }
+            self.activity.count(piece.len());
             each(&piece);
             body.extend_from_slice(&piece);
         }

@@ -1,15 +1,14 @@
 //! The client side of verified bodies: yields each 16 KiB group once it is verified.
 
 use super::{
-    Code, Encoding, ExchangeError, ExchangeTimeouts, Priority, Request, RequestTransport, Response,
-    ResponseReader, ServedFrom, send_request,
+    Activity, Code, Encoding, ExchangeError, ExchangeTimeouts, Priority, Request, RequestTransport,
+    Response, ResponseReader, ServedFrom, send_request,
     verified::{Decoder, Group, GroupError, GroupSpan, Node, Step},
 };
 use crate::content::BlobId;
 use bytes::{Bytes, BytesMut};
 use iroh_io::AsyncStreamReader;
 use std::{io, time::Duration};
-use tokio::time::timeout;
 
 /// Pieces that are taken from the stream at once. A piece is the data of one packet.
 const MAX_PIECES: usize = 32;
@@ -50,7 +49,7 @@ pub async fn get_groups_with_priority<C: RequestTransport>(
         .and_then(|total| GroupSpan::covering(total, range))
         .filter(|span| span.encoded_len() == length)
         .ok_or(ExchangeError::Promise { length, total })?;
-    let body = BodyReader::new(stream, timeouts.stall, length);
+    let body = BodyReader::new(stream, transport.activity(), timeouts.stall, length);
     Ok(Groups { id, span, source, decoder: Decoder::new(id, &span, body) })
 }
 
@@ -120,6 +119,7 @@ impl Groups {
 /// cannot carry.
 struct BodyReader {
     stream: ResponseReader,
+    activity: Activity,
     /// Timeout between two reads.
     stall: Duration,
     /// Announced length of the body.
@@ -134,20 +134,23 @@ struct BodyReader {
 }
 
 impl BodyReader {
-    fn new(stream: ResponseReader, stall: Duration, length: u64) -> Self {
+    fn new(stream: ResponseReader, activity: Activity, stall: Duration, length: u64) -> Self {
         let pieces = vec![Bytes::new(); MAX_PIECES].into();
-        Self { stream, stall, length, received: 0, pieces, next: 0, end: 0, error: None }
+        Self { stream, activity, stall, length, received: 0, pieces, next: 0, end: 0, error: None }
     }
 
     /// Reads the next available bytes, at most `max`; `None` at the end of the stream.
     async fn piece(&mut self, max: usize) -> Result<Option<Bytes>, ExchangeError> {
         while self.next >= self.end {
-            let received = timeout(self.stall, self.stream.chunks(&mut self.pieces))
-                .await
-                .map_err(|_| ExchangeError::Stalled(self.stall))?
+            let read = self.stream.chunks(&mut self.pieces);
+            let received = self
+                .activity
+                .unless_silent(self.stall, read)
+                .await?
                 .map_err(ExchangeError::from_read)?;
             let Some(count) = received else { return Ok(None) };
             let bytes: usize = self.pieces.iter().take(count).map(Bytes::len).sum();
+            self.activity.count(bytes);
             self.received = self.received.saturating_add(u64::try_from(bytes).unwrap_or(u64::MAX));
             (self.next, self.end) = (0, count);
         }

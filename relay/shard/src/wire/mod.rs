@@ -44,6 +44,7 @@
 //! each level above it: 6 levels in a blob of 1 MiB, 10 in one of 16 MiB. Only the blob's last
 //! group proves the total (see [`GroupSpan::proves_total`]).
 
+mod activity;
 mod close_reason;
 mod code;
 mod cost;
@@ -55,6 +56,7 @@ mod stream;
 mod verified;
 mod walk;
 
+pub use activity::Activity;
 pub(crate) use close_reason::describe_loss;
 pub use close_reason::{
     MAX_ALTERNATIVES, decode_close_reason, encode_busy_close_reason, encode_close_reason,
