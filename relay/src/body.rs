@@ -163,6 +163,15 @@ impl BodyEncoder {
         !matches!(self.body, Body::File(_))
     }
 
+    /// The blob, if all of it is in memory.
+    pub(crate) fn blob_in_memory(&self) -> Option<Arc<Blob>> {
+        match &self.body {
+            Body::Memory(whole) => Some(Arc::clone(whole)),
+            Body::Partial(reader) => reader.whole(),
+            Body::File(_) => None,
+        }
+    }
+
     /// The remaining byte range of the blob, to continue from another source.
     pub(crate) fn rest(&self) -> (u64, u64) {
         let (at, end) = match &self.plan {

@@ -93,6 +93,7 @@ enum Subsystem {
     Server,
     Fills,
     Health,
+    Delivery,
     Region,
     EndedContents,
     Prefetching,
@@ -112,6 +113,7 @@ impl Subsystem {
             Self::Server => "server",
             Self::Fills => "fills",
             Self::Health => "health checks",
+            Self::Delivery => "checks of delivery",
             Self::Region => "region selection",
             Self::EndedContents => "removal of ended contents",
             Self::Prefetching => "prefetching",
@@ -306,6 +308,14 @@ impl Driver {
             deny::open_files(config.own_deny_list, config.deny_list, &self.deny, &self.problems);
         let runner = announcer.run(stop_rest.clone(), self.drain);
         tasks.spawn(runner.map(|()| Subsystem::Announcer));
+
+        let checks = crate::delivery::watch(
+            Arc::clone(&upstream),
+            self.metrics.clone(),
+            self.problems.clone(),
+            stop_rest.clone(),
+        );
+        tasks.spawn(checks.map(|()| Subsystem::Delivery));
 
         let mut relay = None;
         if let Some(cache) = self.cache.clone() {

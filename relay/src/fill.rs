@@ -2,8 +2,8 @@
 //!
 //! A miss joins the blob's fill (`Fills::join`) and reads the [`PartialBlob`]: verified groups as
 //! they arrive, then the end of the blob or an error. A fill is a task of the `Runner` and
-//! independent of its readers. If all of them leave, it continues, so that the next request finds
-//! the blob in the cache; `fill.unread` limits this.
+//! independent of its readers. It ends when all of them leave early. If one has got its range, the
+//! rest is fetched with prefetch priority, so that the blob can be cached; `fill.unread` limits this.
 //!
 //! A fill can be joined until its blob is in the cache, so a blob is never fetched twice in a row.
 //! The limit on parallel fills counts only fetches. When the disk is slower than the network, blobs
@@ -17,6 +17,7 @@
 //! A prefetch (`Fills::prefetch`) is a fill too, and any request may join it. It ends if it is
 //! cancelled before that.
 
+mod queue;
 mod stalled;
 
 use crate::{
@@ -50,7 +51,8 @@ use tokio_util::sync::CancellationToken;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Maximum number of missing blobs fetched in parallel; further misses are refused as busy.
+    /// Maximum number of missing blobs fetched in parallel; further misses are refused as busy,
+    /// those of players over HTTP after `server.fill_wait`.
     /// Memory for their data, and for blobs that wait to be written, is limited by
     /// `upstream.memory`. Default: 64.
     pub parallel: usize,
@@ -71,7 +73,8 @@ pub struct Config {
     pub drain_timeout: Duration,
     /// Announces cached blobs to the directory. Default: true.
     pub announce: bool,
-    /// Maximum number of fills that continue without readers; further ones end. Otherwise a client
+    /// Maximum number of fills that continue without readers, to complete a blob of which a range was
+    /// served; further ones end. Otherwise a client
     /// that sends requests and leaves could use up the downlink. Default: 8.
     pub unread: usize,
 }
@@ -126,6 +129,8 @@ pub(crate) struct Fills(Arc<Shared>);
 struct Shared {
     state: Mutex<State>,
     parallel: usize,
+    /// Held by the first of the requests that wait for a slot.
+    waiting: tokio::sync::Mutex<()>,
     /// Queue to the runner. It holds the maximum number of fills, and as many that were preempted
     /// before the runner took them, so a counted fill always finds space.
     jobs: mpsc::Sender<Job>,
@@ -211,7 +216,8 @@ pub(crate) fn build(config: &Config) -> (Fills, Runner) {
     let stalled = StalledFills::new(config.searches_per_source);
     let active = HashMap::new();
     let state = Mutex::new(State { active, fetching: 0, stalled, absent, closed: false });
-    let fills = Fills(Arc::new(Shared { state, parallel, jobs }));
+    let fills =
+        Fills(Arc::new(Shared { state, parallel, waiting: tokio::sync::Mutex::default(), jobs }));
     (fills.clone(), Runner { fills, queue, config: config.clone() })
 }
 
@@ -233,8 +239,7 @@ impl Fills {
             return JoinResult::Closed;
         }
         if let Some(partial) = state.active.get(&id) {
-            partial.record_request(demand);
-            return JoinResult::Fill(partial.new_reader());
+            return JoinResult::Fill(partial.request(demand, range));
         }
         if state.absent.contains(id, now) {
             return JoinResult::RecentlyNotFound;
@@ -250,10 +255,10 @@ impl Fills {
             return JoinResult::ClientLimit;
         }
         let partial = PartialBlob::new(id);
-        partial.record_request(demand);
-        let Some(reader) = self.begin(&mut state, Arc::clone(&partial), range) else {
+        let reader = partial.request(demand, range);
+        if self.begin(&mut state, Arc::clone(&partial), range).is_none() {
             return JoinResult::Full;
-        };
+        }
         if let Some(client) = client {
             state.stalled.insert(client, &partial);
         }
@@ -428,8 +433,8 @@ impl FillGuard {
     }
 
     /// Waits for `fetch`. Returns `None` if the fill was abandoned or preempted; it cannot be
-    /// joined any more then. It is abandoned if it has no readers, is incomplete, and was never
-    /// requested or more than `unread` fills have no readers.
+    /// joined any more then. It is abandoned if it has no readers, is incomplete, and has served no
+    /// request or more than `unread` fills have no readers.
     async fn run_unless_abandoned<T>(
         &self,
         unread: usize,
@@ -467,7 +472,7 @@ impl FillGuard {
         // The reader of a prefetch leaves when the blob is complete, which may be before the fetch
         // returns.
         let complete = partial.received_groups().is_some_and(|(received, total)| received == total);
-        let continues = complete || (!partial.is_unrequested() && state.unread() <= unread);
+        let continues = complete || (partial.has_served() && state.unread() <= unread);
         if !continues {
             state.active.remove(&partial.id());
         }

@@ -130,6 +130,10 @@ pub struct RelayStatus {
     pub region: region::Status,
     /// Results of prefetching.
     pub prefetch: PrefetchStatus,
+    /// Responses that broke off by a fault of this node or its sources.
+    pub broken_responses: u64,
+    /// The sources that have delivered in the last five minutes, the slowest first.
+    pub sources: Vec<crate::upstream::SourceRate>,
 }
 
 /// Results of prefetching. Counters start with the process.
@@ -200,6 +204,8 @@ impl Relay {
                 upstream_fetches: metrics.upstream.upstream_fetches_total.get(),
                 fills_in_flight: fills.in_flight(),
                 region: local_region.status(),
+                broken_responses: metrics.responses_broken_total.get(),
+                sources: self.shared.upstream.get().map(|it| it.source_rates()).unwrap_or_default(),
                 prefetch: PrefetchStatus {
                     announced: started("announced"),
                     ahead: started("ahead"),

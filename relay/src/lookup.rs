@@ -13,8 +13,9 @@ use crate::{
     fill::{Fills, JoinResult},
     live::Live,
     metrics::Metrics,
+    playback::Playback,
     quota::{ClientId, MemoryQuotas, QuotaGuard, SharedReservations},
-    store::{Origin, films::Films},
+    store::{Blob, Origin, films::Films},
     upstream::{BlobReader, FetchError, FillError, MemoryBudget, Reservation},
     wire::{GROUP_LEN, GroupSpan, ServedFrom},
 };
@@ -26,11 +27,17 @@ use std::{
 };
 use tokio::{
     sync::Semaphore,
-    time::{timeout, timeout_at},
+    time::{sleep, timeout, timeout_at},
 };
 
 /// Maximum concurrent checks of blobs whose read has failed.
 pub(crate) const MAX_CHECKS: usize = 16;
+
+/// Use of the memory for responses, in percent, from which on slow readers get temporary files.
+const TEMPORARY_FILES_ABOVE: u64 = 12;
+
+/// Time for a preempted fill to leave the table, before its blob is requested again.
+const PREEMPTED_PAUSE: Duration = Duration::from_millis(50);
 
 /// Finds blobs in the stores of this node and upstream.
 pub(crate) struct Lookup {
@@ -86,19 +93,21 @@ impl BodyReservation {
 
 /// A lookup: the blob, the range to fetch first, and the client whose quota it uses.
 #[derive(Clone, Copy)]
-struct LookupRequest {
+pub(crate) struct LookupRequest<'a> {
     /// `None` if a response continues after an error, which needs no new quota.
-    client: Option<ClientId>,
-    id: BlobId,
+    pub(crate) client: Option<ClientId>,
+    pub(crate) id: BlobId,
     /// The byte range to fetch first.
-    range: Option<(u64, u64)>,
+    pub(crate) range: Option<(u64, u64)>,
     /// Maximum memory for reading a file, in bytes: data that is read or in flight.
-    file_buffer_len: u32,
+    pub(crate) file_buffer_len: u32,
     /// No viewer waits for the blob yet.
-    prefetch: bool,
+    pub(crate) prefetch: bool,
+    /// Set if the request waits for a free fill.
+    pub(crate) playback: Option<&'a Playback>,
 }
 
-impl LookupRequest {
+impl LookupRequest<'_> {
     /// Memory for reading the range from a file of `len` bytes, in bytes.
     fn file_reservation_len(&self, len: u32) -> u32 {
         range_read_len(len, self.range).min(self.file_buffer_len)
@@ -106,22 +115,6 @@ impl LookupRequest {
 }
 
 impl Lookup {
-    /// Finds a blob for a client. `fill` permits a relay to fetch it, beginning with `range`;
-    /// `prefetch` means that no viewer waits for it yet. Reading a file takes up to `file_buffer_len`
-    /// bytes of memory.
-    pub(crate) async fn find_for_client(
-        &self,
-        client: ClientId,
-        id: BlobId,
-        range: Option<(u64, u64)>,
-        file_buffer_len: u32,
-        fill: bool,
-        prefetch: bool,
-    ) -> Result<LookupHit, Refusal> {
-        let client = Some(client);
-        self.find(LookupRequest { client, id, range, file_buffer_len, prefetch }, fill).await
-    }
-
     /// Finds a blob again to continue a response. It uses no client's quota.
     pub(crate) async fn find_again(
         &self,
@@ -130,26 +123,46 @@ impl Lookup {
         file_buffer_len: u32,
         fill: bool,
     ) -> Result<LookupHit, Refusal> {
-        let request = LookupRequest { client: None, id, range, file_buffer_len, prefetch: false };
+        let request = LookupRequest {
+            client: None,
+            id,
+            range,
+            file_buffer_len,
+            prefetch: false,
+            playback: None,
+        };
         self.find(request, fill).await
     }
 
-    /// The file of a cached blob, for a client that reads too slowly to keep the blob in memory
-    /// meanwhile. `None` if it is only in memory, or the disk or the client's quota does not permit
-    /// it now.
-    pub(crate) async fn cached_file(
+    /// A file with a blob, for a client that reads too slowly to keep the blob in memory meanwhile: that
+    /// of the cache, or a temporary one if memory gets scarce. `None` if there is none, or the disk or the
+    /// client's quota does not permit it now.
+    pub(crate) async fn file_of(
         &self,
+        blob: &Blob,
         client: ClientId,
-        id: BlobId,
         file_buffer_len: u32,
     ) -> Option<LookupHit> {
-        let file = self.relay.as_ref()?.cache.open_file(id).await?;
+        let cache = &self.relay.as_ref()?.cache;
+        let file = match cache.open_file(blob.id()).await {
+            Some(file) => file,
+            None if self.memory.used_percent() < TEMPORARY_FILES_ABOVE => return None,
+            // The parts of a live stream stay in memory anyway.
+            None if self.live.blob(blob.id()).is_some() => return None,
+            None => cache.temporary_file(blob).await?,
+        };
+
         let memory = self.memory.reserve(file_buffer_len);
         let held = self.reserve(Some(client), None, file_buffer_len, memory).await.ok()?;
         Some(LookupHit { body: Body::File(file), source: ServedFrom::Disk, held })
     }
 
-    async fn find(&self, request: LookupRequest, fill: bool) -> Result<LookupHit, Refusal> {
+    /// Finds a blob. `fill` permits a relay to fetch it.
+    pub(crate) async fn find(
+        &self,
+        request: LookupRequest<'_>,
+        fill: bool,
+    ) -> Result<LookupHit, Refusal> {
         if self.deny.contains(request.id) {
             return Err(Refusal::Denied);
         }
@@ -191,7 +204,8 @@ impl Lookup {
         match &self.relay {
             Some(relay) if fill => {
                 let (client, prefetch, file_buffer_len) = (None, false, 0);
-                let request = LookupRequest { client, id, range, file_buffer_len, prefetch };
+                let request =
+                    LookupRequest { client, id, range, file_buffer_len, prefetch, playback: None };
                 self.fetch(relay, request).await
             }
             _ => Err(Refusal::NotFound),
@@ -201,15 +215,38 @@ impl Lookup {
     async fn fetch(
         &self,
         relay: &CacheAndFills,
-        request: LookupRequest,
+        request: LookupRequest<'_>,
     ) -> Result<LookupHit, Refusal> {
-        let LookupRequest { client, id, range, prefetch, .. } = request;
-        match relay.fills.join(id, range, client, prefetch, Instant::now()) {
-            JoinResult::Fill(reader) => self.read_fill(relay, request, reader).await,
-            JoinResult::RecentlyNotFound => Err(Refusal::NotFound),
-            JoinResult::Full => Err(Refusal::Fills),
-            JoinResult::ClientLimit => Err(Refusal::SourceSearches),
-            JoinResult::Closed => Err(Refusal::ShuttingDown),
+        let LookupRequest { client, id, range, prefetch, playback, .. } = request;
+        let join = || relay.fills.join(id, range, client, prefetch, Instant::now());
+
+        let deadline = tokio::time::Instant::now() + self.fill_wait;
+
+        loop {
+            let mut joined = join();
+            if let Some(playback) = playback
+                && joined.is_busy()
+            {
+                playback.set_queued(true);
+                joined =
+                    timeout_at(deadline, relay.fills.wait_to_join(join)).await.unwrap_or(joined);
+                playback.set_queued(joined.is_busy());
+            }
+
+            let found = match joined {
+                JoinResult::Fill(reader) => self.read_fill(relay, request, reader).await,
+                JoinResult::RecentlyNotFound => Err(Refusal::NotFound),
+                JoinResult::Full => Err(Refusal::Fills),
+                JoinResult::ClientLimit => Err(Refusal::SourceSearches),
+                JoinResult::Closed => Err(Refusal::ShuttingDown),
+            };
+
+            // A player whose fill was preempted waits for another one.
+            let may_wait = playback.is_some() && tokio::time::Instant::now() < deadline;
+            if !may_wait || !matches!(found, Err(Refusal::Fills)) {
+                return found;
+            }
+            sleep(PREEMPTED_PAUSE).await;
         }
     }
 
@@ -241,7 +278,7 @@ impl Lookup {
         self.origin.as_deref().filter(|origin| !origin.is_resting(id))
     }
 
-    async fn in_origin(&self, request: LookupRequest) -> Result<Option<LookupHit>, Refusal> {
+    async fn in_origin(&self, request: LookupRequest<'_>) -> Result<Option<LookupHit>, Refusal> {
         let id = request.id;
         let Some(origin) = self.origin_of(id) else { return Ok(None) };
         let len = match origin.len_of(id) {
@@ -267,7 +304,7 @@ impl Lookup {
     async fn in_cache(
         &self,
         relay: &CacheAndFills,
-        request: LookupRequest,
+        request: LookupRequest<'_>,
     ) -> Result<Option<LookupHit>, Refusal> {
         let LookupRequest { client, id, .. } = request;
         let Some(len) = relay.cache.len_of(id) else { return Ok(None) };
@@ -319,7 +356,7 @@ impl Lookup {
     async fn read_fill(
         &self,
         relay: &CacheAndFills,
-        request: LookupRequest,
+        request: LookupRequest<'_>,
         reader: BlobReader,
     ) -> Result<LookupHit, Refusal> {
         let source = if reader.began_whole() { ServedFrom::Memory } else { ServedFrom::Upstream };

@@ -19,6 +19,8 @@ pub struct Metrics {
     pub cache_hits_total: Counter<U64>,
     /// Requests that the relay's cache could not answer.
     pub cache_misses_total: Counter<U64>,
+    /// Responses that ended within their body, by a fault of this node or its sources.
+    pub responses_broken_total: Counter<U64>,
     /// Fills abandoned because no reader was left.
     pub fills_abandoned_total: Counter<U64>,
     /// Stalled or slow fills preempted by others.
@@ -123,6 +125,10 @@ impl Metrics {
             cache_hits_total: make.counter("cache_hits_total", "Requests answered from cache")?,
             cache_misses_total: make
                 .counter("cache_misses_total", "Requests that the cache could not answer")?,
+            responses_broken_total: make.counter(
+                "responses_broken_total",
+                "Responses that broke off by a fault of this node or its sources",
+            )?,
             fills_abandoned_total: make
                 .counter("fills_abandoned_total", "Fills abandoned because no reader was left")?,
             fills_displaced_total: make

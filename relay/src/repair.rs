@@ -193,7 +193,7 @@ impl Repairer {
             self.films.learn(&manifest);
         }
         let partial = PartialBlob::new(id);
-        partial.record_request(Demand::Viewer);
+        let _urgent = partial.request(Demand::Viewer, None);
         let (blob, _) = self.upstream.fetch(&partial, None).await.ok()?;
         Some(blob.bytes().clone())
     }

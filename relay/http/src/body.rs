@@ -5,6 +5,7 @@ use crate::{
     content::{ContentReader, ReadError},
     failure::{Failure, failure_response},
     service::Client,
+    socket::SendBuffer,
 };
 use bytes::Bytes;
 use futures::stream;
@@ -26,6 +27,9 @@ use tokio::time::timeout;
 /// 64 KiB last for 250 ms.
 const SLOW_AFTER: Duration = Duration::from_millis(100);
 
+/// Longest interval between attempts to free the memory of a slow client, whose shard may still be arriving.
+const MAX_MEMORY_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Body of a response. An error breaks the connection, so that a truncated body never looks
 /// complete.
 pub(crate) type ResponseBody = UnsyncBoxBody<Bytes, ReadError>;
@@ -34,8 +38,9 @@ pub(crate) type ResponseBody = UnsyncBoxBody<Bytes, ReadError>;
 pub(crate) trait Pieces: Send + 'static {
     fn next_piece(&mut self) -> impl Future<Output = Result<Option<Bytes>, ReadError>> + Send;
 
-    /// Frees the memory that can be freed until the next piece is read.
-    fn leave_memory(&mut self) -> impl Future<Output = ()> + Send;
+    /// Frees the memory that can be freed until the next piece is read. Returns `false` if more can be
+    /// freed later.
+    fn leave_memory(&mut self) -> impl Future<Output = bool> + Send;
 }
 
 impl Pieces for ContentReader {
@@ -43,8 +48,8 @@ impl Pieces for ContentReader {
         Self::next_piece(self).await
     }
 
-    async fn leave_memory(&mut self) {
-        Self::leave_memory(self).await;
+    async fn leave_memory(&mut self) -> bool {
+        Self::leave_memory(self).await
     }
 }
 
@@ -78,10 +83,12 @@ impl Pieces for BlobReader {
         }
     }
 
-    async fn leave_memory(&mut self) {
+    async fn leave_memory(&mut self) -> bool {
+        let mut has_left = true;
         for body in &mut self.bodies {
-            body.leave_memory().await;
+            has_left &= body.leave_memory().await;
         }
+        has_left
     }
 }
 
@@ -94,11 +101,27 @@ struct Abortable<R> {
 impl<R: Pieces> Pieces for Abortable<R> {
     async fn next_piece(&mut self) -> Result<Option<Bytes>, ReadError> {
         let reading = pin!(self.reader.next_piece());
-        self.client.unless_aborted(reading).await.map_err(ReadError::Refused)?
+        let piece = self.client.unless_aborted(reading).await.map_err(ReadError::Refused)?;
+        if let Err(ReadError::Refused(refused)) = &piece {
+            self.client.count_broken(refused.refusal);
+        }
+        piece
     }
 
-    async fn leave_memory(&mut self) {
-        self.reader.leave_memory().await;
+    async fn leave_memory(&mut self) -> bool {
+        self.reader.leave_memory().await
+    }
+}
+
+/// Waits until the client accepts another piece, and frees the reader's memory if that takes long.
+async fn wait_for_client(send_buffer: &SendBuffer, reader: &mut impl Pieces) {
+    let mut room = pin!(send_buffer.has_room());
+    let mut pause = SLOW_AFTER;
+    while timeout(pause, room.as_mut()).await.is_err() {
+        if reader.leave_memory().await {
+            return room.await;
+        }
+        pause = MAX_MEMORY_INTERVAL.min(2 * pause);
     }
 }
 
@@ -115,13 +138,7 @@ pub(crate) fn streamed(
     let state = (reader, client.send_buffer.clone(), guard, entry);
     let frames =
         stream::try_unfold(state, move |(mut reader, send_buffer, mut guard, entry)| async move {
-            {
-                let mut room = pin!(send_buffer.has_room());
-                if timeout(SLOW_AFTER, room.as_mut()).await.is_err() {
-                    reader.leave_memory().await;
-                    room.await;
-                }
-            }
+            wait_for_client(&send_buffer, &mut reader).await;
             guard.accepted();
             let piece = reader.next_piece().await.inspect_err(|error| entry.set_error(error))?;
             let Some(piece) = piece else {

@@ -180,7 +180,9 @@ impl Pieces for Reader {
     }
 
     /// Parts are in memory only.
-    async fn leave_memory(&mut self) {}
+    async fn leave_memory(&mut self) -> bool {
+        true
+    }
 }
 
 /// A master playlist. It names the stream, so that a player never mixes two.

@@ -39,6 +39,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 /// Time for a TLS handshake, and for the headers of a request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Time for the answer to a ping of HTTP/2, which waits behind video and has to outlast an outage.
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Maximum size of the headers of an HTTP/2 request, in bytes.
 const MAX_HEADERS: u32 = 16 * 1024;
 
@@ -159,6 +162,12 @@ async fn serve_connection(
     // until a third of that was read.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT);
+    // CUBIC carries less than 2 Mbit/s at 100 ms and 1 % loss. The system's choice stays if the kernel
+    // lacks BBR or does not permit it, and on loopback, where pacing only costs CPU time.
+    #[cfg(target_os = "linux")]
+    if !addr.to_canonical().is_loopback() {
+        let _ = socket2::SockRef::from(&stream).set_tcp_congestion(b"bbr");
+    }
     let stream = Socket::new(stream);
     let front = Arc::clone(&server.front);
     let Some(tls) = server.tls.clone() else {
@@ -281,7 +290,7 @@ impl Server {
             .max_send_buf_size(MAX_STREAM_BUFFER)
             .max_header_list_size(MAX_HEADERS)
             .keep_alive_interval(Some(self.idle_timeout))
-            .keep_alive_timeout(HANDSHAKE_TIMEOUT);
+            .keep_alive_timeout(PING_TIMEOUT);
         builder
     }
 }

@@ -44,11 +44,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::{sync::watch, time::timeout};
-
-/// Time that a response waits for its first shard before the headers are sent without it. A refusal
-/// within that time gets its proper status.
-const HEADER_WAIT: Duration = Duration::from_millis(100);
+use tokio::sync::watch;
 
 /// A year in seconds: the bytes of an id never change.
 const IMMUTABLE: HeaderValue =
@@ -264,8 +260,7 @@ impl Front {
                 priority,
                 !only_if_cached,
             );
-            let source = timeout(HEADER_WAIT, reader.start()).await;
-            let source = source.ok().transpose()?.flatten();
+            let source = reader.start().await?;
             let x_cache = source.map_or("MISS", cache_label);
             response.headers_mut().insert(X_CACHE, HeaderValue::from_static(x_cache));
             entry.set_source(source);

@@ -4,7 +4,8 @@
 //! queueing): sending advances a lane's time by the bytes divided by its weight, and the lane with
 //! the earliest time is next. A lane that was idle starts at the present time of the others, so it
 //! earns no credit. The others share what a lane does not use, so the result is max-min fair by
-//! weight. Within a lane, seeks precede playback, and playback precedes prefetches.
+//! weight. Within a lane, seeks precede playback, and playback precedes prefetches, which go
+//! by their tickets.
 //!
 //! A decision takes time logarithmic in the number of lanes. This module neither reads the clock
 //! nor waits; see [`super::Pacer`].
@@ -174,7 +175,11 @@ impl FairQueue {
             Priority::Play => play,
             Priority::Seek => seek,
         };
-        pieces.push_back(QueuedPiece { ticket, bytes });
+        let place = match priority {
+            Priority::Prefetch => pieces.partition_point(|piece| piece.ticket < ticket),
+            Priority::Play | Priority::Seek => pieces.len(),
+        };
+        pieces.insert(place, QueuedPiece { ticket, bytes });
         if lane.state == LaneState::Idle {
             self.reschedule(viewer, now);
         }

@@ -25,7 +25,7 @@ const LOW_DELAY: Duration = Duration::from_millis(12);
 /// Delay from which on a cut that has no effect is deepened.
 const SEVERE_DELAY: Duration = Duration::from_millis(50);
 
-/// Consecutive readings with a high delay that cause a cut. One is enough while a doubted rate rises.
+/// Consecutive readings with a high delay that cause a cut. One is enough while the rate rises fast.
 const HIGH_READINGS: usize = 3;
 
 /// Consecutive readings of a cut without an effect, after which the delay is not this node's.
@@ -40,6 +40,16 @@ const CERTAIN_NETWORKS: usize = 4;
 
 /// Lowest rate, in bytes per second: 256 kbit/s.
 const MIN_RATE: u64 = 32_000;
+
+/// Share of the capacity before, in thousandths, below which a new one is taken for a dip.
+const DIP_SHARE: u64 = 700;
+
+/// Readings for which the end of a dip is looked for: one minute.
+const DIP_READINGS: u32 = 120;
+
+/// Growth of the rate per reading during a dip, in thousandths: after a cut, and at most.
+const MIN_DIP_GROWTH: u64 = 100;
+const MAX_DIP_GROWTH: u64 = 1000;
 
 /// What a connection has done since the last reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,11 +92,42 @@ struct Cut {
     readings: u64,
 }
 
+/// A sudden loss of capacity, which mostly ends within seconds: a disturbed radio link, or another
+/// machine's upload.
+#[derive(Clone, Copy, Debug)]
+struct Dip {
+    /// The capacity before, in bytes per second.
+    capacity: u64,
+    /// Growth of the rate at the next reading without delay, in thousandths. It doubles each time.
+    growth: u64,
+    readings_left: u32,
+}
+
+impl Dip {
+    fn aged(self) -> Option<Self> {
+        Some(Self { readings_left: self.readings_left.checked_sub(1)?, ..self })
+    }
+
+    /// Raises an estimate towards the capacity before. Returns the dip unless that is reached.
+    fn recover(self, estimate: &mut Estimate) -> Option<Self> {
+        let before = per_mille(self.capacity, 930);
+        if estimate.rate >= before {
+            estimate.capacity = estimate.capacity.max(self.capacity);
+            estimate.has_dropped = false;
+            return None;
+        }
+
+        estimate.rate = per_mille(estimate.rate, 1000 + self.growth).min(before);
+        Some(Self { growth: (2 * self.growth).min(MAX_DIP_GROWTH), ..self })
+    }
+}
+
 /// Decides the rate at which viewers on the internet are served.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Governor {
     estimate: Option<Estimate>,
     cut: Option<Cut>,
+    dip: Option<Dip>,
     /// Acknowledged rates of the last consecutive readings with a high delay.
     high: VecDeque<u64>,
     calm: u32,
@@ -112,9 +153,11 @@ impl Governor {
     }
 
     /// Handles a reading of all connections. `granted` is the rate at which turns were granted since the
-    /// last one, in bytes per second.
-    pub(crate) fn on_reading(&mut self, samples: &[Sample], granted: u64) {
-        let acknowledged = samples.iter().map(|sample| sample.acknowledged).sum();
+    /// last one, and `unwatched` what was sent beside the samples, both in bytes per second.
+    pub(crate) fn on_reading(&mut self, samples: &[Sample], granted: u64, unwatched: u64) {
+        let acknowledged =
+            samples.iter().map(|sample| sample.acknowledged).sum::<u64>() + unwatched;
+        self.dip = self.dip.and_then(Dip::aged);
         self.peak = self.peak.max(acknowledged);
         let delays = delays_by_network(samples);
         self.estimate.take_if(|_| self.calm >= CALM_READINGS);
@@ -135,12 +178,20 @@ impl Governor {
         if delay > HIGH_DELAY {
             self.high.push_back(acknowledged);
             let is_doubted = self.estimate.as_ref().is_some_and(|it| it.is_doubted);
-            if self.high.len() >= HIGH_READINGS || is_doubted {
+            if self.high.len() >= HIGH_READINGS || is_doubted || self.dip.is_some() {
                 self.begin_cut(delays.into_keys().collect(), delay);
             }
             return;
         }
         self.high.clear();
+        if let Some(dip) = self.dip
+            && let Some(estimate) = self.estimate.as_mut().filter(|it| !it.is_doubted)
+        {
+            if delay < LOW_DELAY && granted >= per_mille(estimate.rate, 500) {
+                self.dip = dip.recover(estimate);
+            }
+            return;
+        }
         if let Some(Estimate { rate, capacity, is_doubted, has_dropped, .. }) = &mut self.estimate
             && delay < LOW_DELAY
             && (if *is_doubted { acknowledged } else { granted }) >= per_mille(*rate, 850)
@@ -170,6 +221,14 @@ impl Governor {
         (self.cut, self.calm) = (Some(Cut { estimate, quiet: 0, lowest: delay, readings }), 0);
     }
 
+    /// Begins or continues a dip if a cut has ended with much less capacity than there was.
+    fn note_dip(&mut self, capacity: u64) {
+        let before = self.estimate.as_ref().map_or(self.peak, |estimate| estimate.capacity);
+        let new = Dip { capacity: before, growth: MIN_DIP_GROWTH, readings_left: DIP_READINGS };
+        let dip = self.dip.map_or(new, |dip| Dip { growth: MIN_DIP_GROWTH, ..dip });
+        self.dip = (capacity < per_mille(dip.capacity, DIP_SHARE)).then_some(dip);
+    }
+
     fn continue_cut(&mut self, cut: Cut, delay: Duration, acknowledged: u64) {
         let Cut { mut estimate, quiet, lowest, mut readings } = cut;
         // Smoothed round-trip times follow an empty queue only after some readings.
@@ -186,6 +245,7 @@ impl Governor {
         if delay < LOW_DELAY {
             let rate = per_mille(estimate.capacity, 930).max(MIN_RATE);
             let has_dropped = self.capacity().is_some_and(|known| rate < per_mille(known, 850));
+            self.note_dip(estimate.capacity);
             self.estimate = Some(Estimate { rate, has_dropped, ..estimate });
         } else if quiet >= FOREIGN_READINGS {
             self.foreign_delay += delay;
@@ -259,7 +319,7 @@ mod tests {
                 let acknowledged = 2 * left / u64::from(self.networks);
                 let sample = |n| sample(n, acknowledged, delay + self.foreign_ms);
                 let samples: Vec<_> = (0..self.networks).map(sample).collect();
-                self.governor.on_reading(&samples, offered);
+                self.governor.on_reading(&samples, offered, 0);
                 sent += left;
                 delays.push(delay);
             }
@@ -293,7 +353,7 @@ mod tests {
         let mut line = Line::new(20 * MBIT, 11);
         line.run(10);
         for delay in [40, 40, 40, 5] {
-            line.governor.on_reading(&[0, 1, 2, 3].map(|n| sample(n, 3 * MBIT, delay)), 0);
+            line.governor.on_reading(&[0, 1, 2, 3].map(|n| sample(n, 3 * MBIT, delay)), 0, 0);
         }
         assert_eq!(line.governor.capacity(), Some(12 * MBIT));
         assert!(line.run(30).0 >= 85);
@@ -313,7 +373,7 @@ mod tests {
         line.run(10);
         let mut kbit_after = |mbit: u64, delays: &[u64]| {
             for delay in delays {
-                line.governor.on_reading(&[sample(0, mbit * MBIT, *delay)], 0);
+                line.governor.on_reading(&[sample(0, mbit * MBIT, *delay)], 0, 0);
             }
             line.governor.rate().unwrap() * 1000 / MBIT
         };
@@ -337,12 +397,12 @@ mod tests {
     fn slow_viewers_do_not_limit_a_fast_line() {
         let mut governor = Governor::default();
         let (slow, fast) = (sample(1, MBIT, 300), sample(2, 100 * MBIT, 1));
-        (0..3).for_each(|_| governor.on_reading(&[slow], 0));
-        governor.on_reading(&[sample(1, MBIT / 2, 1)], 0);
+        (0..3).for_each(|_| governor.on_reading(&[slow], 0, 0));
+        governor.on_reading(&[sample(1, MBIT / 2, 1)], 0, 0);
         assert!(governor.rate().is_some() && governor.capacity().is_none(), "it may be the uplink");
-        (0..4).for_each(|_| governor.on_reading(&[slow, fast], u64::MAX));
+        (0..4).for_each(|_| governor.on_reading(&[slow, fast], u64::MAX, 0));
         assert_eq!(governor.rate(), None, "another network has come");
-        (0..100).for_each(|_| governor.on_reading(&[slow], 0));
+        (0..100).for_each(|_| governor.on_reading(&[slow], 0, 0));
         assert_eq!(governor.rate(), None, "the line has carried more");
     }
 
@@ -350,7 +410,31 @@ mod tests {
     fn rate_ends_when_the_uplink_is_never_full() {
         let mut line = Line::new(20 * MBIT, 11);
         line.run(10);
-        (0..=CALM_READINGS).for_each(|_| line.governor.on_reading(&[], 0));
+        (0..=CALM_READINGS).for_each(|_| line.governor.on_reading(&[], 0, 0));
         assert_eq!(line.governor.rate(), None);
+    }
+
+    #[test]
+    fn rate_returns_within_seconds_after_a_dip() {
+        for networks in [1, 11] {
+            for seconds in [2, 5, 8, 30] {
+                let mut line = Line::new(20 * MBIT, networks);
+                line.run(10);
+                line.capacity = 2 * MBIT;
+                line.run(seconds);
+                line.capacity = 20 * MBIT;
+                line.run(4);
+                assert!(line.run(5).0 >= 85, "{networks} networks, {seconds} s");
+            }
+        }
+    }
+
+    #[test]
+    fn bytes_over_the_overlay_count_as_capacity() {
+        let mut governor = Governor::default();
+        for delay in [40, 40, 40, 5] {
+            governor.on_reading(&[sample(0, MBIT, delay)], 0, 9 * MBIT);
+        }
+        assert_eq!(governor.rate(), Some(per_mille(10 * MBIT, 930)));
     }
 }

@@ -32,6 +32,18 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
+/// The place of a response among all others. A viewer's prefetches are sent in this order.
+#[derive(Debug)]
+pub struct Ticket(u64);
+
+impl Ticket {
+    /// A ticket after all earlier ones.
+    pub fn draw() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Relaxed))
+    }
+}
+
 /// Grants turns to pieces of responses.
 pub struct Pacer {
     /// The limits in bytes per second, in total and per viewer; 0 for none. Read without the lock.
@@ -48,7 +60,6 @@ struct State {
     queue: FairQueue,
     /// Waiting pieces by ticket.
     turns: HashMap<u64, oneshot::Sender<()>>,
-    next_ticket: u64,
     /// When the timer runs next; `None` while nothing is due.
     timer: Option<Instant>,
 }
@@ -93,7 +104,7 @@ impl Pacer {
         let state = State {
             queue: FairQueue::new(rates, Instant::now()),
             turns: HashMap::new(),
-            next_ticket: 0,
+
             timer: None,
         };
         Self {
@@ -146,24 +157,29 @@ impl Pacer {
     }
 
     /// Waits until `bytes` more may be sent to `viewer`.
-    pub async fn wait_for_turn(&self, viewer: PeerId, weight: u32, priority: Priority, bytes: u32) {
+    pub async fn wait_for_turn(
+        &self,
+        ticket: &mut Ticket,
+        viewer: PeerId,
+        weight: u32,
+        priority: Priority,
+        bytes: u32,
+    ) {
         if self.is_unlimited() {
             return;
         }
         let (turn, granted) = oneshot::channel();
-        let ticket = {
+        let ticket = ticket.0;
+        {
             let now = Instant::now();
             let mut state = lock(&self.state);
-            let ticket = state.next_ticket;
-            state.next_ticket = ticket.wrapping_add(1);
             state.turns.insert(ticket, turn);
             state.queue.enqueue(viewer, weight, priority, (ticket, bytes), now);
             let next = state.grant_turns(now);
             if next.is_some_and(|next| state.timer.is_none_or(|timer| next < timer)) {
                 self.wake_timer.notify_one();
             }
-            ticket
-        };
+        }
         let _waiting = WaitGuard { pacer: self, viewer, ticket };
         // The sender is dropped only after it was used.
         let _ = granted.await;
@@ -242,9 +258,18 @@ mod tests {
 
     #[tokio::test]
     async fn unlimited_pacer_never_waits() {
+        let mut ticket = Ticket::draw();
         let pacer = pacer(0);
         for _ in 0..1000 {
-            pacer.wait_for_turn(PeerId::random(), DEFAULT_WEIGHT, Priority::Play, u32::MAX).await;
+            pacer
+                .wait_for_turn(
+                    &mut ticket,
+                    PeerId::random(),
+                    DEFAULT_WEIGHT,
+                    Priority::Play,
+                    u32::MAX,
+                )
+                .await;
         }
         assert_eq!(pacer.busy(), 0);
         assert!(lock(&pacer.state).turns.is_empty());
@@ -252,22 +277,25 @@ mod tests {
 
     #[tokio::test]
     async fn turns_follow_the_rate() {
+        let mut ticket = Ticket::draw();
         let pacer = pacer(1_000_000);
         let (viewer, began) = (PeerId::random(), Instant::now());
         // The third piece waits for the debt that the first two have left: 66 ms.
         for _ in 0..3 {
-            pacer.wait_for_turn(viewer, DEFAULT_WEIGHT, Priority::Play, 65_536).await;
+            pacer.wait_for_turn(&mut ticket, viewer, DEFAULT_WEIGHT, Priority::Play, 65_536).await;
         }
         assert!(began.elapsed() >= Duration::from_millis(60), "{:?}", began.elapsed());
     }
 
     #[tokio::test]
     async fn waiting_piece_follows_a_new_rate() {
+        let mut ticket = Ticket::draw();
         let pacer = pacer(1);
         let viewer = PeerId::random();
-        pacer.wait_for_turn(viewer, DEFAULT_WEIGHT, Priority::Play, u32::MAX).await;
+        pacer.wait_for_turn(&mut ticket, viewer, DEFAULT_WEIGHT, Priority::Play, u32::MAX).await;
         // This piece would wait for 136 years.
-        let mut waiting = Box::pin(pacer.wait_for_turn(viewer, DEFAULT_WEIGHT, Priority::Play, 1));
+        let mut waiting =
+            Box::pin(pacer.wait_for_turn(&mut ticket, viewer, DEFAULT_WEIGHT, Priority::Play, 1));
         assert!(futures::poll!(&mut waiting).is_pending());
         pacer.set_rates(1_000_000, 0);
         assert_eq!(pacer.total_rate(), 1_000_000);
@@ -278,10 +306,12 @@ mod tests {
 
     #[tokio::test]
     async fn cancelled_wait_is_removed_from_the_queue() {
+        let mut ticket = Ticket::draw();
         let pacer = pacer(1);
         let viewer = PeerId::random();
-        pacer.wait_for_turn(viewer, DEFAULT_WEIGHT, Priority::Play, u32::MAX).await;
-        let mut waiting = Box::pin(pacer.wait_for_turn(viewer, DEFAULT_WEIGHT, Priority::Play, 1));
+        pacer.wait_for_turn(&mut ticket, viewer, DEFAULT_WEIGHT, Priority::Play, u32::MAX).await;
+        let mut waiting =
+            Box::pin(pacer.wait_for_turn(&mut ticket, viewer, DEFAULT_WEIGHT, Priority::Play, 1));
         assert!(futures::poll!(&mut waiting).is_pending());
         assert_eq!(pacer.busy(), 1);
         drop(waiting);

@@ -55,6 +55,8 @@ pub struct UplinkPacer {
     paths: Mutex<HashMap<u64, Arc<Path>>>,
     next_id: AtomicU64,
     capacity: AtomicU64,
+    /// Bytes since the last reading that were sent without a watched connection.
+    unwatched: AtomicU64,
 }
 
 /// Has a connection read until it is dropped.
@@ -77,7 +79,7 @@ impl UplinkPacer {
     pub fn new(lanes: usize) -> Arc<Self> {
         let pacer = Pacer::new(Rates { total: 0, viewer: 0, burst: Duration::ZERO, lanes });
         let (paths, next_id, capacity) = Default::default();
-        Arc::new(Self { pacer, paths, next_id, capacity })
+        Arc::new(Self { pacer, paths, next_id, capacity, unwatched: AtomicU64::new(0) })
     }
 
     /// Has the connection of a viewer read by `read`, unless the viewer is in a private network.
@@ -92,6 +94,11 @@ impl UplinkPacer {
             lock(&self.paths).insert(id, Arc::new(path));
             PathGuard(Arc::clone(self), id)
         })
+    }
+
+    /// Counts bytes that are sent over the overlay, whose connections cannot be read.
+    pub fn count_unwatched(&self, bytes: u64) {
+        self.unwatched.fetch_add(bytes, Relaxed);
     }
 
     /// What the uplink carries, in bytes per second; 0 unless that is certain.
@@ -122,8 +129,9 @@ impl UplinkPacer {
                 let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
                 let per_second = |bytes: u64| bytes.saturating_mul(1000) / millis;
                 let (samples, granted) = (self.read(per_second), self.pacer.take_granted());
+                let unwatched = per_second(self.unwatched.swap(0, Relaxed));
                 if !is_late() {
-                    governor.on_reading(&samples, per_second(granted));
+                    governor.on_reading(&samples, per_second(granted), unwatched);
                 }
                 let rate = governor.rate().unwrap_or(0);
                 self.pacer.adjust_total_rate(rate);

@@ -108,9 +108,9 @@ impl World {
         match active.run_unless_abandoned(self.unread, self.fetch(&partial)).await {
             None => {
                 assert!(partial.assemble().is_none(), "a complete blob is kept");
-                let requested = !partial.is_unrequested();
-                let continues = requested && self.unread == BLOBS && !partial.was_preempted();
-                assert!(!continues, "a requested blob is fetched to the end");
+                let continues =
+                    partial.has_served() && self.unread == BLOBS && !partial.was_preempted();
+                assert!(!continues, "a blob that has served a request is fetched to the end");
             }
             Some(Err(error)) => active.fail(error),
             Some(Ok(_)) => {

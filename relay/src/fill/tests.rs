@@ -35,6 +35,14 @@ fn reader_of(joined: JoinResult) -> BlobReader {
     reader
 }
 
+/// Lets a request read the first of two groups, and leave.
+fn serve_range(active: &FillGuard) {
+    let partial = &active.job.partial;
+    let _reader = partial.request(Demand::Viewer, Some((0, 2)));
+    partial.claim_length(GROUP_LEN + 1).unwrap();
+    partial.insert_group(Group { index: 0, bytes: vec![0; GROUP_LEN as usize].into() }, &[]);
+}
+
 #[test]
 fn one_fill_per_blob_up_to_the_limit() {
     let (fills, mut runner) = build(&config());
@@ -65,6 +73,7 @@ fn fill_without_readers_ends_beyond_the_limit() {
     let active = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
     assert!(active.abandoned(0).now_or_never().is_none(), "it has a reader");
     drop(reader);
+    serve_range(&active);
     assert!(active.abandoned(MANY).now_or_never().is_none(), "it always goes on");
     assert!(active.abandoned(0).now_or_never().is_some());
     // The next request starts a new fill, which the end of the old one does not affect.
@@ -96,7 +105,7 @@ fn prefetches_use_half_of_the_slots() {
     let active = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
     let viewer = reader_of(join(&fills, 1));
     drop((prefetch, viewer));
-    assert!(active.abandoned(MANY).now_or_never().is_none(), "it was requested");
+    assert!(active.abandoned(MANY).now_or_never().is_some(), "its viewer has left too");
 }
 
 #[test]
@@ -226,6 +235,7 @@ fn abandoned_fills_are_limited() {
         let reader = reader_of(join(&fills, n));
         let active = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
         drop(reader);
+        serve_range(&active);
         guards.push((active.abandoned(unread).now_or_never().is_some(), active));
     }
     assert_eq!(
@@ -241,6 +251,7 @@ fn abandoned_fills_are_limited() {
     let reader = reader_of(join(&fills, 4));
     let another = FillGuard::new(fills.clone(), runner.queue.try_recv().unwrap());
     drop(reader);
+    serve_range(&another);
     assert!(another.abandoned(unread).now_or_never().is_none(), "two without readers");
     drop(again);
     assert!(first.now_or_never().is_some(), "it is the third now");

@@ -9,7 +9,8 @@ use std::time::Duration;
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// Maximum concurrent prefetches. They never take more than half of `fill.parallel` from fills
-    /// that a request waits for. Default: 2.
+    /// that a request waits for. Announced content gets two of them, or an eighth if that is more.
+    /// Default: 16.
     pub parallel: usize,
     /// Maximum prefetch rate, in bytes per second; 0 for no limit. Default: 16 MiB.
     pub bytes_per_second: u64,
@@ -57,7 +58,8 @@ pub struct Config {
     /// Announced contents that are remembered, so that repeated announcements have no effect.
     /// Default: 10,000 of about 100 bytes, 1 MB.
     pub contents: usize,
-    /// Shards prefetched after the one that a viewer reads; 0 disables this. Default: 4.
+    /// Maximum shards prefetched after the one that a viewer reads; 0 disables this. A player over
+    /// HTTP gets fewer while it reads more slowly than they arrive. Default: 6.
     pub ahead: usize,
     /// Maximum total length of the shards prefetched after the one that a viewer reads, in bytes.
     /// Default: 16 MiB.
@@ -78,7 +80,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            parallel: 2,
+            parallel: 16,
             bytes_per_second: 16 * 1024 * 1024,
             cache_percent: 10,
             idle_below: 50,
@@ -93,7 +95,7 @@ impl Default for Config {
             queue: 256,
             patience: Duration::from_secs(600),
             contents: 10_000,
-            ahead: 4,
+            ahead: 6,
             ahead_bytes: 16 * 1024 * 1024,
             ahead_patience: Duration::from_secs(5),
             manifest_bytes: 1024 * 1024,

@@ -31,6 +31,7 @@ pub use config::Config;
 use crate::{
     content::{BlobId, ContentId, Manifest},
     metrics::Metrics,
+    playback::ReadAhead,
     store::Blob,
 };
 use std::sync::Arc;
@@ -39,7 +40,7 @@ use tokio::sync::mpsc;
 /// Capacity of the queue of announcements: 64 of about 100 bytes.
 const ANNOUNCEMENTS: usize = 64;
 
-/// Capacity of the queue of reads: 1,024 of 33 bytes.
+/// Capacity of the queue of reads: 1,024 of 56 bytes.
 const READINGS: usize = 1024;
 
 /// Capacity of the queue of manifests: 8 of at most `warm.manifest_bytes`, 1 MiB each by default.
@@ -137,11 +138,11 @@ pub(crate) struct PrefetchHandle {
 }
 
 /// A blob is being read.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct BlobRead {
     id: BlobId,
-    /// Whether the following shards will probably be read next.
-    is_sequential: bool,
+    /// Set if the following shards will probably be read next.
+    ahead: Option<ReadAhead>,
 }
 
 /// Receiving ends of the queues, for the runner.
@@ -173,10 +174,10 @@ impl PrefetchHandle {
         }
     }
 
-    /// Reports a request for a blob; `is_sequential` says whether the following shards will probably be
+    /// Reports a request for a blob; `ahead` is set if the following shards will probably be
     /// requested next.
-    pub(crate) fn read(&self, id: BlobId, is_sequential: bool) {
-        let _ = self.read.try_send(BlobRead { id, is_sequential });
+    pub(crate) fn read(&self, id: BlobId, ahead: Option<ReadAhead>) {
+        let _ = self.read.try_send(BlobRead { id, ahead });
     }
 
     /// Reports a blob that was fetched on request, in case it is a manifest.

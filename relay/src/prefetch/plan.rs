@@ -22,6 +22,7 @@ use crate::{
         BlobId, ContentId, Manifest,
         manifest::{self, ShardEntry},
     },
+    playback::ReadAhead,
     store::films::Films,
 };
 use lru::LruCache;
@@ -31,6 +32,12 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use tokio_util::sync::CancellationToken;
+
+/// Concurrent prefetches of announced content: at least, and as a divisor of `warm.parallel`. A source
+/// sends prefetches in their order, so more would delay those for viewers.
+const MIN_ANNOUNCED: usize = 2;
+const ANNOUNCED_DIVISOR: usize = 8;
 
 /// Blobs that were read before their manifest was known: 64 of about 100 bytes.
 const MAX_EARLY_READS: NonZeroUsize = NonZeroUsize::new(64).unwrap();
@@ -62,6 +69,8 @@ pub(super) struct PrefetchPlanner {
     queued: HashMap<BlobId, bool>,
     /// At most `warm.parallel` fetches, and whether each blob was read meanwhile.
     running: HashMap<BlobId, (PrefetchItem, bool)>,
+    /// For blobs that are queued or running because of a read: cancelled when its viewer has left.
+    viewers: HashMap<BlobId, CancellationToken>,
     /// When the rate limit allows the next fetch.
     next_start: Instant,
 }
@@ -80,6 +89,7 @@ impl PrefetchPlanner {
             ahead: VecDeque::new(),
             queued: HashMap::new(),
             running: HashMap::new(),
+            viewers: HashMap::new(),
             next_start: now,
             config,
         }
@@ -150,6 +160,7 @@ impl PrefetchPlanner {
     pub(super) fn read(
         &mut self,
         id: BlobId,
+        ahead: &ReadAhead,
         cache: &impl CacheView,
         utilisation: u64,
         now: Instant,
@@ -162,14 +173,17 @@ impl PrefetchPlanner {
             self.early_reads.put(id, ());
             return ReadOutcome { used, refused };
         };
-        for part in
-            fitting_prefix(film.shards_from(next), self.config.ahead_bytes).take(self.config.ahead)
+        for part in fitting_prefix(film.shards_from(next), self.config.ahead_bytes)
+            .take(self.config.ahead.min(ahead.shards))
         {
             let next = BlobId::from(part.id);
-            if self.queued.contains_key(&next)
-                || self.running.contains_key(&next)
-                || cache.holds(next)
-            {
+            if self.queued.contains_key(&next) || self.running.contains_key(&next) {
+                if self.viewers.contains_key(&next) {
+                    self.set_viewer(next, ahead);
+                }
+                continue;
+            }
+            if cache.holds(next) {
                 continue;
             }
             // A later prefetch would be too late.
@@ -182,6 +196,7 @@ impl PrefetchPlanner {
                 break;
             }
             self.queued.insert(next, false);
+            self.set_viewer(next, ahead);
             self.ahead.push_back(PrefetchItem {
                 id: next,
                 len: part.len,
@@ -192,6 +207,35 @@ impl PrefetchPlanner {
             });
         }
         ReadOutcome { used, refused }
+    }
+
+    /// Ties a prefetch to the latest viewer that needs it.
+    fn set_viewer(&mut self, id: BlobId, ahead: &ReadAhead) {
+        match &ahead.left {
+            Some(left) => self.viewers.insert(id, left.clone()),
+            None => self.viewers.remove(&id),
+        };
+    }
+
+    /// Removes the queued prefetches whose viewers have left, and returns the running ones.
+    pub(super) fn take_abandoned(&mut self) -> Vec<BlobId> {
+        let Self { viewers, queued, running, ahead, .. } = self;
+        viewers.retain(|id, _| queued.contains_key(id) || running.contains_key(id));
+
+        let mut abandoned = Vec::new();
+        for (id, _) in viewers.extract_if(|_, left| left.is_cancelled()) {
+            match queued.remove(&id) {
+                Some(_) => ahead.retain(|item| item.id != id),
+                None => abandoned.push(id),
+            }
+        }
+        abandoned
+    }
+
+    fn has_slot_for_announced(&self) -> bool {
+        let running =
+            self.running.values().filter(|(item, _)| item.trigger != PrefetchTrigger::Ahead);
+        running.count() < MIN_ANNOUNCED.max(self.config.parallel / ANNOUNCED_DIVISOR)
     }
 
     /// Records the kind of a held blob. Returns the blobs read earlier that are now known to have
@@ -240,6 +284,9 @@ impl PrefetchPlanner {
             // Shards after a read are requested soon anyway, so delaying them would not relieve the
             // uplink.
             let announced = matches!(item.trigger, PrefetchTrigger::Announced(_));
+            if announced && !self.has_slot_for_announced() {
+                return NextAction::Nothing;
+            }
             let uplink_is_busy = announced && self.uplink.is_used_above(self.config.idle_below);
             if self.is_busy(utilisation) || uplink_is_busy {
                 return NextAction::Full;

@@ -13,10 +13,12 @@ use crate::{
     deny::DenyList,
     fill::{Fills, PrefetchResult},
     metrics::Metrics,
+    playback::ReadAhead,
     store::{Blob, Origin, films::Films},
     upstream::{BlobReader, FillError},
 };
 use std::{
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -66,15 +68,15 @@ enum End {
     /// The blob has this length, which is more than expected.
     TooLong(u32),
     Failed(FillError),
-    /// Cancelled because of overload.
+    /// Cancelled because of overload, or because its viewer has left.
     Cancelled,
 }
 
 /// The running tasks.
 struct PrefetchTasks {
     tasks: JoinSet<TaskResult>,
-    /// Cancels the running fetches.
-    cancel: CancellationToken,
+    /// Cancels each running fetch.
+    cancel: HashMap<BlobId, CancellationToken>,
     /// Whether a blob of the cache is being checked.
     is_checking: bool,
 }
@@ -111,11 +113,8 @@ impl Runner {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut plan = PrefetchPlanner::new(self.config.clone(), Instant::now());
         plan.films = Arc::clone(&self.films);
-        let mut running = PrefetchTasks {
-            tasks: JoinSet::new(),
-            cancel: CancellationToken::new(),
-            is_checking: false,
-        };
+        let mut running =
+            PrefetchTasks { tasks: JoinSet::new(), cancel: HashMap::new(), is_checking: false };
         let mut last_expiry = Instant::now();
         let mut upload_timer = interval(UPLOAD_RATE_INTERVAL);
         loop {
@@ -130,9 +129,9 @@ impl Runner {
                         count_refusal(&self.metrics, reason);
                     }
                 }
-                Some(BlobRead { id, is_sequential }) = self.inbox.read.recv() => match is_sequential {
-                    true => self.on_read(id, &mut plan, &mut running),
-                    false => self.count_use(plan.record_use(id)),
+                Some(BlobRead { id, ahead }) = self.inbox.read.recv() => match ahead {
+                    Some(ahead) => self.on_read(id, &ahead, &mut plan, &mut running),
+                    None => self.count_use(plan.record_use(id)),
                 },
                 Some(whole) = self.inbox.manifests.recv() => {
                     self.learn(whole.id(), Manifest::decode(whole.bytes()).ok().as_ref(), &mut plan);
@@ -169,6 +168,9 @@ impl Runner {
         plan: &mut PrefetchPlanner,
         running: &mut PrefetchTasks,
     ) -> Option<Instant> {
+        for id in plan.take_abandoned() {
+            running.cancel.get(&id).inspect(|fetch| fetch.cancel());
+        }
         if plan.is_idle() {
             return None;
         }
@@ -179,7 +181,7 @@ impl Runner {
             for _ in 0..plan.shed() {
                 count_refusal(&self.metrics, PrefetchRefusal::Busy);
             }
-            std::mem::take(&mut running.cancel).cancel();
+            running.cancel.values().for_each(CancellationToken::cancel);
             return Some(next_check);
         }
         loop {
@@ -227,7 +229,7 @@ impl Runner {
         } else {
             plan.record_demand(id);
         }
-        let cancel = running.cancel.clone();
+        let cancel = running.cancel.entry(id).or_default().clone();
         running.tasks.spawn(async move {
             // For a manifest `len` is only the maximum.
             let len = (kind == BlobKind::Shard).then_some(len);
@@ -246,6 +248,8 @@ impl Runner {
                 }
             }
             TaskResult::Fetched { id, started_fill, kind, end } => {
+                running.cancel.remove(&id);
+
                 // A prefetch that was read counts as used, not as failed too.
                 let failed = |reason| {
                     if started_fill && !plan.was_read(id) {
@@ -287,8 +291,14 @@ impl Runner {
         }
     }
 
-    fn on_read(&self, id: BlobId, plan: &mut PrefetchPlanner, running: &mut PrefetchTasks) {
-        self.on_sequential_read(id, plan);
+    fn on_read(
+        &self,
+        id: BlobId,
+        ahead: &ReadAhead,
+        plan: &mut PrefetchPlanner,
+        running: &mut PrefetchTasks,
+    ) {
+        self.on_sequential_read(id, ahead, plan);
         if self.config.ahead > 0 && !running.is_checking && !self.films.knows(id) {
             running.is_checking = true;
             let (cache, max_len) = (Arc::clone(&self.cache), self.config.manifest_bytes);
@@ -308,13 +318,14 @@ impl Runner {
     fn learn(&self, id: BlobId, manifest: Option<&Manifest>, plan: &mut PrefetchPlanner) {
         let early = plan.learn(id, manifest);
         // The viewer that requested a manifest is about to request its shards, or has begun to.
-        for read in std::iter::once(id).chain(early) {
-            self.on_sequential_read(read, plan);
+        for read in early {
+            self.on_sequential_read(read, &ReadAhead::default(), plan);
         }
     }
 
-    fn on_sequential_read(&self, id: BlobId, plan: &mut PrefetchPlanner) {
-        let outcome = plan.read(id, &self.stores(), (self.pressure)().percent, Instant::now());
+    fn on_sequential_read(&self, id: BlobId, ahead: &ReadAhead, plan: &mut PrefetchPlanner) {
+        let outcome =
+            plan.read(id, ahead, &self.stores(), (self.pressure)().percent, Instant::now());
         self.count_use(outcome.used);
         if let Some(reason) = outcome.refused {
             count_refusal(&self.metrics, reason);

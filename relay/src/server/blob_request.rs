@@ -6,8 +6,9 @@ use crate::{
     body::{BodyEncoder, BodyError},
     content::BlobId,
     error::Refusal,
-    lookup::{BodyReservation, LookupHit},
-    pacing::{UplinkPacer, uses_uplink},
+    lookup::{BodyReservation, LookupHit, LookupRequest},
+    pacing::{Ticket, UplinkPacer, uses_uplink},
+    playback::{Playback, ReadAhead},
     transport::split_segments,
     wire::{Encoding, Priority},
 };
@@ -38,6 +39,7 @@ impl Shared {
         &self,
         viewer: &ViewerState,
         request: BlobRequest,
+        playback: Option<&Playback>,
     ) -> Result<LookupHit, Refusal> {
         let BlobRequest { id, range, fill, priority, file_buffer_len, .. } = request;
         let is_prefetch = priority == Priority::Prefetch;
@@ -68,11 +70,15 @@ impl Shared {
         if let Some(prefetcher) = &self.prefetcher {
             // A prefetch, or the request of another relay, does not mean that a viewer plays this
             // blob.
-            prefetcher.read(id, fill && !is_prefetch);
+            let until_closed = || ReadAhead { left: viewer.left.clone(), ..ReadAhead::default() };
+            let ahead = playback.map_or_else(until_closed, Playback::read_ahead);
+            prefetcher.read(id, Some(ahead).filter(|it| fill && !is_prefetch && it.shards > 0));
         }
-        self.lookup
-            .find_for_client(viewer.client, id, range, file_buffer_len, fill, is_prefetch)
-            .await
+
+        let client = Some(viewer.client);
+        let request =
+            LookupRequest { client, id, range, file_buffer_len, prefetch: is_prefetch, playback };
+        self.lookup.find(request, fill).await
     }
 }
 
@@ -91,6 +97,7 @@ pub(super) struct PacedBody {
     viewer: Arc<ViewerState>,
     request: BlobRequest,
     pieces: Pieces,
+    ticket: Ticket,
     encoder: BodyEncoder,
     /// Read, and not returned yet.
     ready: VecDeque<Bytes>,
@@ -123,6 +130,7 @@ impl PacedBody {
             viewer,
             request,
             pieces,
+            ticket: Ticket::draw(),
             remaining: encoder.length(),
             encoder,
             ready: VecDeque::new(),
@@ -138,7 +146,7 @@ impl PacedBody {
 
     /// The next piece, when its turn comes; `None` at the end. If the call is cancelled, the body
     /// cannot be read any further.
-    pub(super) async fn next(&mut self) -> Result<Option<PacedPiece>, Refusal> {
+    pub(super) async fn next(&mut self, max_len: usize) -> Result<Option<PacedPiece>, Refusal> {
         while self.ready.is_empty() {
             match self.encoder.next().await {
                 Ok(Some(read)) => {
@@ -150,7 +158,7 @@ impl PacedBody {
             }
         }
         let of_uplink = self.uplink().map_or(usize::MAX, UplinkPacer::piece_len);
-        let max_len = self.pieces.max_len.min(of_uplink).min(self.viewer.max_piece_len());
+        let max_len = self.pieces.max_len.min(of_uplink).min(max_len);
         let mut chunks = take(&mut self.ready, max_len);
         if self.shared.misbehaviour == Some(crate::Misbehaviour::Corrupt)
             && let Some(last) = chunks.last_mut()
@@ -159,6 +167,9 @@ impl PacedBody {
         }
         let bytes = chunks.iter().map(len).sum();
         let queued = self.wait_for_turn(bytes).await;
+        if self.viewer.addr.is_none() {
+            self.shared.uplink.count_unwatched(bytes);
+        }
         self.remaining = self.remaining.saturating_sub(bytes);
         Ok(Some(PacedPiece { chunks, bytes, queued }))
     }
@@ -194,16 +205,18 @@ impl PacedBody {
         Ok(())
     }
 
-    /// Reads a cached blob from its file from now on, so that it does not stay in memory for as long
+    /// Whether the blob is, or may be, in memory.
+    pub(super) fn is_in_memory(&self) -> bool {
+        self.encoder.is_in_memory()
+    }
+
+    /// Reads the blob from a file from now on, so that it does not stay in memory for as long
     /// as its client takes. Returns the reservation for that, which replaces the present one. `None`
     /// if it is read from a file already, or cannot be.
     pub(super) async fn leave_memory(&mut self) -> Option<BodyReservation> {
-        if !self.encoder.is_in_memory() {
-            return None;
-        }
-        let BlobRequest { id, file_buffer_len, .. } = self.request;
+        let blob = self.encoder.blob_in_memory()?;
         let lookup = &self.shared.lookup;
-        let hit = lookup.cached_file(self.viewer.client, id, file_buffer_len).await?;
+        let hit = lookup.file_of(&blob, self.viewer.client, self.request.file_buffer_len).await?;
         let has_moved = self.encoder.resume_with(hit.body);
         has_moved.then(|| {
             self._reservation = None;
@@ -216,10 +229,11 @@ impl PacedBody {
     }
 
     /// Waits until this viewer may send `bytes` more, and returns the time waited.
-    async fn wait_for_turn(&self, bytes: u64) -> Duration {
-        let Shared { pacer, circuit_pacer, metrics, .. } = &*self.shared;
+    async fn wait_for_turn(&mut self, bytes: u64) -> Duration {
+        let Shared { pacer, circuit_pacer, uplink, metrics, .. } = &*self.shared;
         let circuit_pacer = Some(&**circuit_pacer).filter(|_| self.pieces.is_relayed);
-        let pacers = [circuit_pacer, Some(pacer), self.uplink().map(|uplink| &uplink.pacer)];
+        let pacers =
+            [circuit_pacer, Some(pacer), uses_uplink(self.viewer.addr).then_some(&uplink.pacer)];
         if pacers.iter().flatten().all(|pacer| pacer.is_unlimited()) {
             return Duration::ZERO;
         }
@@ -227,7 +241,7 @@ impl PacedBody {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let ViewerState { lane, weight, .. } = *self.viewer;
         for pacer in pacers.into_iter().flatten() {
-            pacer.wait_for_turn(lane, weight, priority, bytes).await;
+            pacer.wait_for_turn(&mut self.ticket, lane, weight, priority, bytes).await;
         }
         let waited = began.elapsed();
         metrics.turn_wait_seconds.observe(waited.as_secs_f64());

@@ -127,11 +127,13 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub request_timeout: Duration,
-    /// Maximum time a request waits for a fill. Default: 20 s.
+    /// Maximum time a request waits for a fill. A player over HTTP waits as long for a free
+    /// slot. Default: 20 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub fill_wait: Duration,
     /// Time within which a viewer must accept each 64 KiB of a body; a slower viewer is cut off.
+    /// A response that waits behind others of a distant viewer is judged by all of them.
     /// After the last byte is written, the unacknowledged data gets this time per 64 KiB. Default:
     /// 10 s, so that 16 MiB take at most 43 minutes.
     #[serde(with = "humantime_serde")]
@@ -142,7 +144,7 @@ pub struct Config {
     #[schemars(with = "String")]
     pub retry_after: Duration,
     /// Maximum unacknowledged data per connection, in bytes. Viewers on the internet also get at
-    /// most twice their congestion window. Default: 8 MiB.
+    /// most half of it, and three congestion windows, for each priority. Default: 8 MiB.
     pub send_window: u64,
     /// Size of each socket's buffers in each direction, in bytes. The system may allow less, which
     /// is reported as the problem `socket_buffer`. Default: 4 MiB.

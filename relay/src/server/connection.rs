@@ -2,7 +2,7 @@
 
 use super::{
     Handshake, LOG_PREFIX_SPAN, Shared, pressure::CROWDED_IDLE_DIVISOR, request,
-    viewer::ViewerState,
+    send_buffer::SendBuffer, viewer::ViewerState,
 };
 use crate::{
     error::Refusal,
@@ -122,7 +122,9 @@ async fn serve_viewer(connection: Connection, peer: PeerId, addr: SocketAddr, sh
         (acks.swap(frame_rx.acks, Relaxed) != frame_rx.acks).then_some(stats)
     });
     let mut viewer = ViewerState::new(peer, Some(addr.ip()), client, weight);
-    viewer.connection = path.is_some().then(|| connection.clone());
+    viewer.send_buffer =
+        Some(SendBuffer::new(connection.clone(), path.is_some(), shared.config.send_window));
+    let _left = viewer.left.get_or_insert_default().clone().drop_guard();
     let viewer = Arc::new(viewer);
     if shared.is_returning(&peer) {
         viewer.set_served();

@@ -10,7 +10,7 @@ pub use super::access::{
     masked, source_label,
 };
 
-pub use crate::pacing::PathStats;
+pub use crate::{pacing::PathStats, playback::Playback};
 
 use super::{
     Shared,
@@ -227,11 +227,36 @@ impl GatewayClient {
     /// If the blob is not found, the range is not within it, a limit is reached, or the service is
     /// shutting down.
     pub async fn get(&self, request: GatewayRequest) -> Result<BlobBody, Refused> {
+        self.get_for(request, None).await
+    }
+
+    /// Like [`Self::get`], for a blob that is a part of a longer response.
+    ///
+    /// # Errors
+    /// As for [`Self::get`].
+    pub async fn get_part(
+        &self,
+        request: GatewayRequest,
+        playback: &Playback,
+    ) -> Result<BlobBody, Refused> {
+        self.get_for(request, Some(playback)).await
+    }
+
+    /// Counts a response that has ended within its body.
+    pub fn count_broken(&self, refusal: Refusal) {
+        self.0.shared.count_broken(refusal);
+    }
+
+    async fn get_for(
+        &self,
+        request: GatewayRequest,
+        playback: Option<&Playback>,
+    ) -> Result<BlobBody, Refused> {
         let GatewayRequest { id, range, encoding, priority, fill } = request;
         let request = BlobRequest { id, range, encoding, fill, priority, file_buffer_len: PIECE };
         let ClientConnection { shared, viewer, .. } = &*self.0;
         let mut log_entry = access::Entry::new(shared, Unit::Part, WAY, viewer, &request);
-        match self.find(request).await {
+        match self.find(request, playback).await {
             Ok(mut body) => {
                 body.log_entry = Some(log_entry);
                 Ok(body)
@@ -304,7 +329,11 @@ impl GatewayClient {
         shared.access_log.add_response(viewer, response);
     }
 
-    async fn find(&self, request: BlobRequest) -> Result<BlobBody, Refusal> {
+    async fn find(
+        &self,
+        request: BlobRequest,
+        playback: Option<&Playback>,
+    ) -> Result<BlobBody, Refusal> {
         let ClientConnection { shared, viewer, addr, .. } = &*self.0;
         if shared.draining.is_cancelled() {
             return Err(Refusal::ShuttingDown);
@@ -315,7 +344,7 @@ impl GatewayClient {
             return Err(Refusal::NotFound);
         }
         let received_at = Instant::now();
-        let hit = shared.find_blob(viewer, request).await?;
+        let hit = shared.find_blob(viewer, request, playback).await?;
         let total = hit.body.len();
         // Clients of these protocols count in groups, and the last one may be shorter.
         let BlobRequest { range, encoding, .. } = request;
@@ -382,7 +411,7 @@ impl BlobBody {
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Refused> {
         let preempted = self.reservation.ends();
         let next = tokio::select! {
-            next = self.body.next() => next,
+            next = self.body.next(usize::MAX) => next,
             () = preempted => Err(Refusal::SourceMemory),
         };
         let shared = &self.client.0.shared;
@@ -401,12 +430,13 @@ impl BlobBody {
         Ok(Some(piece.chunks))
     }
 
-    /// Frees the memory of a cached blob, whose file is read instead from now on. Call this when the
-    /// client accepts nothing for a while.
-    pub async fn leave_memory(&mut self) {
+    /// Frees the memory of a blob, whose file is read instead from now on. Call this when the
+    /// client accepts nothing for a while. Returns `false` if the blob has to stay in memory for now.
+    pub async fn leave_memory(&mut self) -> bool {
         if let Some(reservation) = self.body.leave_memory().await {
             self.reservation = reservation;
         }
+        !self.body.is_in_memory()
     }
 }
 

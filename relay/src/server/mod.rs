@@ -33,6 +33,7 @@ mod pressure;
 mod request;
 mod response;
 mod scheduling_delay;
+mod send_buffer;
 mod served;
 mod shed;
 mod substreams;
@@ -148,6 +149,13 @@ impl Shared {
 
     fn count(&self, refusal: Refusal) {
         self.metrics.refusals_total.with_label_values(&[refusal.label()]).inc();
+    }
+
+    /// Counts a response that has ended within its body, unless the viewer or the operator is the cause.
+    fn count_broken(&self, refusal: Refusal) {
+        if !matches!(refusal, Refusal::SlowReader | Refusal::ShuttingDown | Refusal::Denied) {
+            self.metrics.responses_broken_total.inc();
+        }
     }
 
     /// Time to retry and relays to try instead, for refusals that are temporary.

@@ -105,7 +105,11 @@ impl RequestHandler {
                 return;
             }
             Err(SendError::Slow) => Refusal::SlowReader,
-            Err(SendError::Broken(refusal) | SendError::Refused(refusal)) => refusal,
+            Err(SendError::Broken(refusal)) => {
+                self.shared.count_broken(refusal);
+                refusal
+            }
+            Err(SendError::Refused(refusal)) => refusal,
             Err(SendError::Internal) => Refusal::Internal,
         };
         tracing::debug!(target: "nsn::shards", reason = refusal.label(), "response aborted");
@@ -252,8 +256,8 @@ impl RequestHandler {
         self.reply.begin_log_entry(&request);
         self.reply.set_priority(request.priority);
         let hit = tokio::select! {
-            hit = self.shared.find_blob(&self.viewer, request) => hit?,
-            // A viewer that has left stops waiting; the fill continues without it.
+            hit = self.shared.find_blob(&self.viewer, request, None) => hit?,
+            // A viewer that has left stops waiting.
             () = self.reply.wait_cancelled() => return Ok(Err(SendError::Gone)),
         };
         // `reservation` keeps the memory reserved until all is sent.

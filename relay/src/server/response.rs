@@ -4,6 +4,7 @@ use super::{
     Shared,
     access::{self, End, Unit},
     blob_request::{BlobRequest, PacedBody, PacedPiece, Pieces, len},
+    send_buffer::BufferShare,
     viewer::{SeekGuard, ViewerState},
 };
 use crate::{
@@ -20,7 +21,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout_at;
 
 /// Bytes of a body that a viewer must accept within `stall_timeout`, and the most that is sent per
 /// turn while pacing applies.
@@ -100,13 +101,8 @@ impl ResponseStream {
     /// Sets the stream's priority: a connection sends its most urgent stream first.
     pub(super) fn set_priority(&mut self, priority: Priority) {
         self.priority = priority;
-        let number = match priority {
-            Priority::Prefetch => -1,
-            Priority::Play => 0,
-            Priority::Seek => 1,
-        };
         if let Some(send) = &self.send {
-            send.set_priority(number);
+            send.set_priority(priority);
         }
     }
 
@@ -150,14 +146,20 @@ impl ResponseStream {
         let mut cancelled = pin!(self.wait_cancelled());
         let length = header.length;
         let mut header = Some(header);
-        loop {
-            let next = tokio::select! {
-                next = body.next() => next,
+        let share = self.buffer_share();
+        while !body.is_complete() {
+            let max_len = tokio::select! {
+                biased;
+                max_len = self.wait_for_space(share.as_ref()) => max_len.ok_or(SendError::Slow)?,
                 () = &mut cancelled => return Err(SendError::Gone),
             };
-            let PacedPiece { mut chunks, queued, .. } = match next {
+            let next = tokio::select! {
+                next = body.next(max_len) => next,
+                () = &mut cancelled => return Err(SendError::Gone),
+            };
+            let PacedPiece { mut chunks, bytes, queued } = match next {
                 Ok(Some(piece)) => piece,
-                Ok(None) => return self.finish(length).await,
+                Ok(None) => break,
                 Err(refusal) if header.is_some() => return Err(SendError::Refused(refusal)),
                 Err(refusal) => return Err(SendError::Broken(refusal)),
             };
@@ -173,8 +175,26 @@ impl ResponseStream {
                 chunks.insert(0, frame);
                 self.shared.metrics.first_byte_seconds.observe(waited.as_secs_f64());
             }
+            if let Some(share) = &share {
+                share.track(&mut chunks, bytes);
+            }
             self.write(chunks).await?;
         }
+
+        drop(share);
+        self.finish(length).await
+    }
+
+    fn buffer_share(&self) -> Option<BufferShare> {
+        let Some(ResponseSender::Quic(send)) = &self.send else { return None };
+        self.viewer.send_buffer.as_ref()?.share(self.priority, send.id().index())
+    }
+
+    /// The maximum length of the next piece, once it may be written; `None` if the viewer is too slow.
+    async fn wait_for_space(&mut self, share: Option<&BufferShare>) -> Option<usize> {
+        let Some(share) = share else { return Some(usize::MAX) };
+        let stall = self.shared.config.stall_timeout;
+        self.viewer.unless_stalled(stall, PIECE_LEN.into(), share.wait_for_space()).await
     }
 
     /// How a body is sent: in small pieces for pacing, or because the stream needs them. Otherwise
@@ -203,7 +223,6 @@ impl ResponseStream {
             if !is_seek {
                 deadline += self.viewer.wait_for_seeks(&mut self.seek_delay).await;
             }
-            self.viewer.fit_send_window(self.shared.config.send_window);
             let written = timeout_at(deadline.into(), send.write(rest)).await;
             let (chunks, bytes) = written.map_err(|_| SendError::Slow)??;
             if self.header_sent {
@@ -238,7 +257,8 @@ impl ResponseStream {
             send.finish().await?;
             Ok::<_, PeerGone>(send.ended().await)
         };
-        match timeout(stall, ending).await.map_err(|_| SendError::Slow)?? {
+        let ended = self.viewer.unless_stalled(stall, PIECE_LEN.into(), ending).await;
+        match ended.ok_or(SendError::Slow)?? {
             StreamEnd::Acknowledged => {
                 let path = send.path().label();
                 let Metrics { bytes_served_total, bytes_served_by_way_total, .. } =

@@ -1,5 +1,6 @@
 //! State of a connected viewer, about 900 bytes.
 
+use super::send_buffer::SendBuffer;
 use crate::{content::BlobId, pacing, quota::ClientId, sync::lock, wire::Priority};
 use libp2p::PeerId;
 use std::{
@@ -12,15 +13,13 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{sync::watch, time::timeout};
+use tokio_util::sync::CancellationToken;
 
 /// Blobs whose read position is remembered.
 const MAX_READ_POSITIONS: usize = 8;
 
 /// Maximum time a response waits for seeks in a row: the viewer may not read them.
 const MAX_SEEK_DELAY: Duration = Duration::from_secs(1);
-
-/// Smallest send window in bytes.
-const MIN_SEND_WINDOW: u64 = 32 * 1024;
 
 /// The server's state of one viewer.
 pub(super) struct ViewerState {
@@ -32,8 +31,10 @@ pub(super) struct ViewerState {
     pub(super) weight: u32,
     /// Whose share it uses: on the internet that of its address unless it is bound, since keys are free.
     pub(super) lane: PeerId,
-    /// Its QUIC connection, if that leads through the uplink.
-    pub(super) connection: Option<quinn::Connection>,
+    /// The send buffer of its QUIC connection.
+    pub(super) send_buffer: Option<Arc<SendBuffer>>,
+    /// Cancelled when its QUIC connection has ended.
+    pub(super) left: Option<CancellationToken>,
     served: AtomicBool,
     history: Mutex<ReadHistory>,
     /// Number of seeks being sent.
@@ -55,22 +56,37 @@ impl ViewerState {
             (AtomicBool::new(false), Mutex::default(), watch::Sender::new(0));
         let shared_addr = addr.filter(|_| pacing::uses_uplink(addr) && !client.is_bound());
         let lane = shared_addr.map_or(peer, pacing::peer_at);
-        Self { peer, addr, client, weight, lane, connection: None, served, history, seeks }
+        Self {
+            peer,
+            addr,
+            client,
+            weight,
+            lane,
+            send_buffer: None,
+            left: None,
+            served,
+            history,
+            seeks,
+        }
     }
 
-    /// Maximum length of a piece in bytes: the congestion window of a connection through the uplink. A
-    /// piece that has had its turn is sent whatever the rate becomes, so it must not be a whole shard.
-    pub(super) fn max_piece_len(&self) -> usize {
-        let window = self.connection.as_ref().map(|connection| connection.stats().path.cwnd);
-        window.and_then(|window| usize::try_from(window).ok()).unwrap_or(usize::MAX)
-    }
-
-    /// Limits unacknowledged data to twice the congestion window, and to `max` bytes. What waits in the
-    /// connection has had its turn, and would keep the uplink full whatever the rate is.
-    pub(super) fn fit_send_window(&self, max: u64) {
-        let Some(connection) = &self.connection else { return };
-        let window = connection.stats().path.cwnd.saturating_mul(2);
-        connection.set_send_window(window.max(MIN_SEND_WINDOW).min(max));
+    /// Awaits acknowledgements of one response. Returns `None` once the viewer has acknowledged less than
+    /// `min_bytes` of all its responses in a `period`.
+    pub(super) async fn unless_stalled<T>(
+        &self,
+        period: Duration,
+        min_bytes: u64,
+        waiting: impl Future<Output = T>,
+    ) -> Option<T> {
+        let released = || self.send_buffer.as_deref().map_or(0, SendBuffer::released);
+        let mut waiting = std::pin::pin!(waiting);
+        loop {
+            let before = released();
+            let result = timeout(period, &mut waiting).await.ok();
+            if result.is_some() || released() - before < min_bytes {
+                return result;
+            }
+        }
     }
 
     /// Marks the beginning of a seek. The connection sends it before other streams, but its send

@@ -197,7 +197,6 @@ async fn range_outside_a_cold_blob_gets_code_4() {
     let error = result.err().unwrap();
     assert!(matches!(error, ExchangeError::Refused { code: Code::Range, .. }), "{error}");
     assert_eq!(relay.refusals("range"), 1);
-    until(|| relay.status().cache.entries == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -275,12 +274,10 @@ async fn stalled_fills_do_not_block_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn abandoned_requests_finish_few_fills() {
+async fn cancelled_requests_end_their_fills() {
     let blobs: Vec<_> = (0..6).map(|n| blob(50_000, 1330 + n)).collect();
-    let (source, gate) = gated(&blobs);
-    let mut settings = config();
-    settings.fill.unread = 2;
-    let relay = Node::relay_of([source.source.clone()], settings).await;
+    let (source, _gate) = gated(&blobs);
+    let relay = Node::relay_of([source.source.clone()], config()).await;
     let connection = raw(&relay).await;
     for (count, (id, _)) in (1..).zip(&blobs) {
         let request = get_raw(*id, None);
@@ -289,9 +286,8 @@ async fn abandoned_requests_finish_few_fills() {
         until(|| source.requests() == count).await;
         drop(receive);
     }
-    until(|| relay.metrics.fills_abandoned_total.get() == 4).await;
-    gate.add_permits(blobs.len());
-    until(|| relay.status().cache.entries == 2).await;
+    until(|| relay.metrics.fills_abandoned_total.get() == 6).await;
+    assert_eq!(relay.status().fills_in_flight, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,17 +8,17 @@ use crate::{
 };
 use std::{net::IpAddr, time::Duration};
 
-const ADDR: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+pub(super) const ADDR: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
-fn get(id: BlobId, range: Option<(u64, u64)>) -> GatewayRequest {
+pub(super) fn get(id: BlobId, range: Option<(u64, u64)>) -> GatewayRequest {
     GatewayRequest { id, range, encoding: Encoding::Raw, priority: Priority::Play, fill: true }
 }
 
-fn gateway(node: &Node) -> Gateway {
+pub(super) fn gateway(node: &Node) -> Gateway {
     node.relay.gateway().borrow().clone().unwrap()
 }
 
-async fn read(mut body: BlobBody) -> Result<Vec<u8>, Refused> {
+pub(super) async fn read(mut body: BlobBody) -> Result<Vec<u8>, Refused> {
     let mut bytes = Vec::new();
     while let Some(chunks) = body.next().await? {
         bytes.extend(chunks.concat());

@@ -14,6 +14,7 @@ mod fuzz;
 mod gateway;
 mod keeping;
 mod lifecycle;
+mod lines;
 pub(crate) mod mesh;
 mod moved;
 mod other_chains;

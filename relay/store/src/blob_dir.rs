@@ -203,6 +203,19 @@ impl BlobDir {
         result
     }
 
+    /// Writes a file without a name, which the system deletes when it is closed.
+    pub(super) fn write_temporary(&self, bytes: &[u8]) -> io::Result<fs::File> {
+        self.check_free_space(bytes.len())?;
+        let path = self.tmp().join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
+        let mut file =
+            fs::OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
+        fs::remove_file(&path)?;
+
+        self.step(Step::Write)?;
+        file.write_all(bytes)?;
+        Ok(file)
+    }
+
     /// Fails if less than `reserve` bytes of the disk would stay free after writing `len` bytes.
     pub(super) fn check_free_space(&self, len: usize) -> io::Result<()> {
         let len = u64::try_from(len).unwrap_or(u64::MAX);

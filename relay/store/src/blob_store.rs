@@ -279,6 +279,21 @@ impl BlobStore {
         Ok(blob)
     }
 
+    /// Writes a blob to a file that exists only as long as it is open.
+    pub(crate) async fn put_temporary(&self, blob: &super::Blob) -> io::Result<Arc<OpenBlob>> {
+        let bytes = blob.bytes().clone();
+        let file = self.run(move |folder| folder.write_temporary(&bytes)).await?;
+
+        let folder = Arc::clone(&self.folder);
+        Ok(Arc::new(OpenBlob::new(
+            file,
+            blob.outboard().clone(),
+            folder,
+            self.disk.clone(),
+            self.place,
+        )))
+    }
+
     fn still_open(&self, id: BlobId, len: u32) -> Option<Arc<OpenBlob>> {
         let mut open = lock(&self.open);
         let blob = open.get(&id)?;

@@ -66,7 +66,7 @@ impl AttemptError {
 #[derive(Debug)]
 pub(super) enum AttemptEvent {
     /// The path is open, and the request is being sent.
-    Connected(PathKind),
+    Connected { path: PathKind, rtt: Duration },
     /// The source has the blob and claims this length. No body is read before the next step is
     /// polled.
     Header {
@@ -115,7 +115,8 @@ async fn step(
     match stage {
         Stage::Dial => {
             let ConnectedLink { link, reused } = connector.connect(source).await?;
-            Ok(Some((AttemptEvent::Connected(link.path()), Stage::Ask(link, reused))))
+            let connected = AttemptEvent::Connected { path: link.path(), rtt: link.rtt() };
+            Ok(Some((connected, Stage::Ask(link, reused))))
         }
         Stage::Ask(link, reused) => {
             let response =

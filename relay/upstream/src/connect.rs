@@ -9,23 +9,32 @@ use crate::{
     metrics::Metrics,
     overlay::{OpenStreamError, Overlay, Substream},
     sync::lock,
-    wire::{ExchangeError, PathKind, RequestTransport, ResponseReader},
+    wire::{Activity, ExchangeError, PathKind, RequestTransport, ResponseReader},
 };
 use libp2p::PeerId;
+use lru::LruCache;
+use nsn_base::backoff::backoff;
 use nsn_shard::{liveness::unless_dead, pool::Pool, race::staggered};
 use quinn::Connection;
 use std::{
     io,
+    num::NonZeroUsize,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+
+/// Pause between two dials of a port that does not answer: at first, and at most.
+const FIRST_REDIAL_PAUSE: Duration = Duration::from_secs(1);
+const MAX_REDIAL_PAUSE: Duration = Duration::from_secs(60);
 
 /// Connects to sources and records how each path performed.
 pub struct Connector {
     pub(super) pool: Pool,
     overlay: Option<Arc<dyn Overlay>>,
     pub(super) paths: Mutex<PathStats>,
+    /// What arrives over the overlay, for at most `overlay.book` sources.
+    overlay_activity: Mutex<LruCache<PeerId, Activity>>,
     config: OverlayConfig,
     unanswered: Duration,
     metrics: Metrics,
@@ -45,6 +54,7 @@ pub struct OverlayLink {
     overlay: Arc<dyn Overlay>,
     peer: PeerId,
     within: Duration,
+    activity: Activity,
     /// The stream that proved the path to work; the first request uses it.
     first: Mutex<Option<Substream>>,
 }
@@ -57,6 +67,14 @@ pub struct ConnectedLink {
 }
 
 impl Link {
+    /// Smoothed round-trip time; zero over the overlay, which does not report it.
+    pub(super) fn rtt(&self) -> Duration {
+        match self {
+            Self::Quic(connection) => connection.rtt(),
+            Self::Overlay(_) => Duration::ZERO,
+        }
+    }
+
     pub(super) fn path(&self) -> PathKind {
         match self {
             Self::Quic(_) => PathKind::Quic,
@@ -66,6 +84,13 @@ impl Link {
 }
 
 impl RequestTransport for Link {
+    fn activity(&self) -> Activity {
+        match self {
+            Self::Quic(connection) => connection.activity(),
+            Self::Overlay(substreams) => substreams.activity(),
+        }
+    }
+
     async fn send(&self, frame: &[u8]) -> Result<ResponseReader, ExchangeError> {
         match self {
             Self::Quic(connection) => connection.send(frame).await,
@@ -75,6 +100,10 @@ impl RequestTransport for Link {
 }
 
 impl RequestTransport for OverlayLink {
+    fn activity(&self) -> Activity {
+        self.activity.clone()
+    }
+
     async fn send(&self, frame: &[u8]) -> Result<ResponseReader, ExchangeError> {
         let first = lock(&self.first).take();
         let substream = match first {
@@ -115,7 +144,9 @@ impl Connector {
         let overlay = overlay.filter(|_| config.overlay.enabled);
         let paths = Mutex::new(PathStats::new(config));
         let (config, unanswered) = (config.overlay.clone(), config.pool.unanswered);
-        Self { pool, overlay, paths, config, unanswered, metrics }
+        let book = NonZeroUsize::new(config.book).unwrap_or(NonZeroUsize::MIN);
+        let overlay_activity = Mutex::new(LruCache::sparse(book));
+        Self { pool, overlay, paths, overlay_activity, config, unanswered, metrics }
     }
 
     /// Opens a link to a source over the path that is ready first.
@@ -148,6 +179,18 @@ impl Connector {
         Ok(connected)
     }
 
+    /// Dials a source's own port until that succeeds, to replace a lasting link over the overlay.
+    pub async fn wait_for_quic(&self, source: &Source) -> Link {
+        let mut failures = 0;
+        loop {
+            if let Ok(connected) = self.connect_via(PathKind::Quic, source).await {
+                return connected.link;
+            }
+            failures += 1;
+            sleep(backoff(FIRST_REDIAL_PAUSE, failures, MAX_REDIAL_PAUSE)).await;
+        }
+    }
+
     /// Opens a link over one path. The caller records the outcome.
     pub(super) async fn connect_via(
         &self,
@@ -165,7 +208,10 @@ impl Connector {
                 let opened = open(overlay, peer, within).await;
                 let first = opened.map_err(|source| DialError::Overlay { peer, source })?;
                 let (overlay, first) = (Arc::clone(overlay), Mutex::new(Some(first)));
-                let link = Link::Overlay(Arc::new(OverlayLink { overlay, peer, within, first }));
+                let counter = || Activity::Counter(Arc::default());
+                let activity = lock(&self.overlay_activity).get_or_insert(peer, counter).clone();
+                let link =
+                    Link::Overlay(Arc::new(OverlayLink { overlay, peer, within, activity, first }));
                 // The underlying connection is older, and shared.
                 Ok(ConnectedLink { link, reused: true })
             }
@@ -194,6 +240,12 @@ impl Connector {
     pub(super) fn available_paths(&self, source: &Source) -> Vec<PathKind> {
         let quic = (!source.addrs.is_empty()).then_some(PathKind::Quic);
         quic.into_iter().chain(self.overlay.as_ref().map(|_| PathKind::Overlay)).collect()
+    }
+
+    /// Whether a QUIC connection to a source is open, and the next request would use it.
+    pub(super) fn is_quic_ready(&self, source: &Source, now: Instant) -> bool {
+        let order = || lock(&self.paths).order(source.peer, &self.available_paths(source), now);
+        self.pool.open(source.peer).is_some() && order().first() == Some(&PathKind::Quic)
     }
 
     /// The paths to a source, for operators.

@@ -8,14 +8,17 @@
 //! ask another one in [`hedge`](super::hedge). This module starts the attempts and takes what they
 //! deliver; [`recovery`] goes on when that is not the whole blob.
 
+mod promotion;
 mod recovery;
+
+pub(crate) use promotion::Review;
 
 use super::{
     Upstream,
     attempt::{AttemptError, AttemptEvent, AttemptRequest, attempt},
     candidates::LookupResult,
     combine_failures,
-    hedge::{AttemptProgress, hedge_deadlines},
+    hedge::{AttemptProgress, SharedConnection, hedge_deadlines},
     holders::ArrivingManifest,
     rank::{Candidate, USUAL_GROUPS},
     running::{AttemptGuard, AttemptReason, RunningAttempt, Task, next_event},
@@ -38,7 +41,7 @@ use nsn_store::Blob;
 use std::{
     collections::HashSet,
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
@@ -71,6 +74,33 @@ struct BlobFetch<'a> {
     /// Set if the blob is a manifest, until that is indexed.
     arriving: Option<ArrivingManifest<'a>>,
     began: Option<Instant>,
+    /// Whether an attempt was moved from the overlay to QUIC, which happens once.
+    has_left_overlay: bool,
+    /// Hedges so far. Fewer than `upstream.parallel`, so that one slow fetch does not use up the budget.
+    hedges: usize,
+    /// The source that was connected last, for the deadline.
+    last_source: &'a Mutex<Option<DeliveryMark>>,
+}
+
+/// A source, and the number of groups that it had delivered to all fetches at some time.
+struct DeliveryMark {
+    peer: PeerId,
+    groups: u64,
+}
+
+/// Keeps the verified groups of a fetch that fails or is dropped.
+struct RemnantGuard<'a> {
+    upstream: &'a Upstream,
+    partial: &'a PartialBlob,
+}
+
+impl Drop for RemnantGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(remnant) = self.partial.remnant() {
+            let size = remnant.size();
+            self.upstream.remnants.insert(self.partial.id(), remnant, size);
+        }
+    }
 }
 
 /// Result of a fetch.
@@ -82,10 +112,11 @@ impl Upstream {
     /// readers.
     ///
     /// # Errors
-    /// See [`FetchError`]. Returns within the configured deadline, or eight times that if data
-    /// arrives steadily.
+    /// See [`FetchError`]. Returns within the configured deadline, unless data arrives steadily.
     pub async fn fetch(&self, partial: &PartialBlob, range: Option<(u64, u64)>) -> FetchResult {
-        let mut fetch = pin!(BlobFetch::new(self, partial, range).run());
+        let _remnant = RemnantGuard { upstream: self, partial };
+        let last_source = Mutex::new(None);
+        let mut fetch = pin!(BlobFetch::new(self, partial, range, &last_source).run());
         let mut received_before = 0;
         loop {
             let prefetched = partial.is_prefetch_only();
@@ -97,7 +128,14 @@ impl Upstream {
             let (received, groups) = partial.received_groups().unwrap_or_default();
             // A request has begun to wait for the prefetch, and its sources were asked again.
             let was_restarted = prefetched && !partial.is_prefetch_only();
+            let of_source = lock(&last_source).as_mut().map_or(0, |mark| {
+                let groups = lock(&self.stats).throughput(mark.peer).groups;
+                groups.saturating_sub(std::mem::replace(&mut mark.groups, groups))
+            });
+            let is_queued = of_source >= u64::from(groups.max(USUAL_GROUPS) / PARTS)
+                && !partial.is_waiting_for_memory();
             if !was_restarted
+                && !is_queued
                 && (groups == 0
                     || received.saturating_sub(received_before) < groups.div_ceil(PARTS))
             {
@@ -117,7 +155,12 @@ impl Upstream {
 }
 
 impl<'a> BlobFetch<'a> {
-    fn new(upstream: &'a Upstream, partial: &'a PartialBlob, range: Option<(u64, u64)>) -> Self {
+    fn new(
+        upstream: &'a Upstream,
+        partial: &'a PartialBlob,
+        range: Option<(u64, u64)>,
+        last_source: &'a Mutex<Option<DeliveryMark>>,
+    ) -> Self {
         Self {
             upstream,
             partial,
@@ -133,6 +176,9 @@ impl<'a> BlobFetch<'a> {
             reservation: None,
             arriving: None,
             began: None,
+            has_left_overlay: false,
+            hedges: 0,
+            last_source,
         }
     }
 
@@ -142,7 +188,9 @@ impl<'a> BlobFetch<'a> {
         let mut lookups = upstream.candidates(self.partial.id());
         let mut repeated_lookup: Option<BoxFuture<'_, LookupResult>> = None;
         loop {
-            let wake = self.start_due_attempts(Instant::now());
+            let now = Instant::now();
+            let review = self.promote_prefetches(now);
+            let wake = self.start_due_attempts(now).into_iter().chain(review).min();
             let next_lookup = self.next_lookup_at();
             let will_look_up = next_lookup.is_some() || repeated_lookup.is_some();
             if self.running.is_empty() && !self.has_pending_lookups && !will_look_up {
@@ -180,7 +228,7 @@ impl<'a> BlobFetch<'a> {
                     let lookup = upstream.ask_directory_again(self.partial.id(), all);
                     repeated_lookup = Some(lookup.boxed());
                 }
-                () = self.partial.wait_for_demand(), if self.prefetch => self.on_demand(),
+                () = self.partial.wait_for_demand(), if self.prefetch => self.on_demand(Instant::now()),
                 () = wake => {}
             }
         }
@@ -204,13 +252,19 @@ impl<'a> BlobFetch<'a> {
                 let hedge = &self.upstream.config.hedge;
                 let all = self.running.iter().map(|running| {
                     let groups_left = self.groups_left(running);
+                    let connection = SharedConnection {
+                        rtt: running.rtt,
+                        last_group: running.throughput().last_group,
+                        max_wait: (!self.prefetch).then_some(self.upstream.config.stall_timeout),
+                    };
                     hedge_deadlines(&running.progress, groups_left, &best.forecast, hedge)
+                        .on(connection, &running.progress)
                 });
                 let deadlines = all.max_by_key(|deadlines| (deadlines.slow, deadlines.silent))?;
                 let mut budget = lock(&self.upstream.budget);
                 if now >= deadlines.silent {
                     AttemptReason::Failover
-                } else if self.running.len() >= self.upstream.config.parallel {
+                } else if self.running.len().max(self.hedges + 1) >= self.upstream.config.parallel {
                     return Some(deadlines.silent);
                 } else if now >= deadlines.slow && budget.take() {
                     AttemptReason::Hedge
@@ -239,6 +293,7 @@ impl<'a> BlobFetch<'a> {
         let has_data = self.partial.received_groups().is_some_and(|(received, _)| received > 0);
         match reason {
             AttemptReason::Hedge => {
+                self.hedges += 1;
                 self.upstream.metrics.hedges_total.with_label_values(&["asked"]).inc()
             }
             AttemptReason::Failover if has_data => self.upstream.metrics.failovers_total.inc(),
@@ -250,7 +305,8 @@ impl<'a> BlobFetch<'a> {
 
     /// The next range to request; `None` for the whole blob.
     fn next_range(&self) -> Option<(u64, u64)> {
-        let first_group = self.range.map_or(0, |(first, _)| first / u64::from(GROUP_LEN));
+        let range = self.partial.awaited_range().or(self.range);
+        let first_group = range.map_or(0, |(first, _)| first / u64::from(GROUP_LEN));
         let first_group = u32::try_from(first_group).unwrap_or(0);
         match (self.partial.claimed_len(), self.partial.missing(first_group)) {
             (Some(len), Some((first, end))) => {
@@ -296,6 +352,8 @@ impl<'a> BlobFetch<'a> {
             span: None,
             progress: AttemptProgress::new(now),
             path: None,
+            rtt: Duration::ZERO,
+            review: None,
             reason,
             events: attempt(request),
         });
@@ -310,9 +368,15 @@ impl<'a> BlobFetch<'a> {
         let now = Instant::now();
         let running = self.running.get_mut(index)?;
         match event {
-            Some(Ok(AttemptEvent::Connected(path))) => {
+            Some(Ok(AttemptEvent::Connected { path, rtt })) => {
                 running.progress.connected(now);
                 running.path = Some(path);
+                running.rtt = rtt;
+                running.retry_quic(now);
+
+                let mark =
+                    DeliveryMark { peer: running.peer(), groups: running.throughput().groups };
+                *lock(self.last_source) = Some(mark);
             }
             Some(Ok(AttemptEvent::Header { len })) => self.on_header(index, len).await,
             Some(Ok(AttemptEvent::Group(group, nodes))) => {
@@ -333,11 +397,13 @@ impl<'a> BlobFetch<'a> {
                 if self.partial.missing(0).is_none() {
                     return self.complete(index).await;
                 }
+                self.leave_overlay(index, now);
             }
             None => {
                 let running = self.running.remove(index);
                 running.record_delivery();
                 // The requested range is complete, but the blob is not.
+                self.prefetch = self.partial.is_prefetch_only();
                 let range = self.next_range();
                 self.ask(running.candidate, Task::Blob, range, AttemptReason::First, now);
             }
@@ -374,6 +440,7 @@ impl<'a> BlobFetch<'a> {
         running.span = span.or(Some((0, group_count(len))));
         if self.reservation.is_none() {
             self.reserve(len).await;
+            self.restore_remnant(index);
         }
     }
 

@@ -64,6 +64,9 @@ impl Default for HealthConfig {
 /// Interval at which the schedule is read, and so the maximum delay of a check.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Interval of the checks of a source that is used over the overlay although it has an address.
+const QUIC_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Maximum concurrent checks.
 const MAX_CHECKS: usize = 8;
 
@@ -80,6 +83,8 @@ pub(super) struct Schedule {
 struct Check {
     source: Source,
     due: Instant,
+    /// When the last check began.
+    began: Option<Instant>,
     /// Failures since the last answer.
     failures: u32,
     /// Whether the last check was answered.
@@ -114,10 +119,23 @@ impl Schedule {
         self.record_result(source.peer, true, now);
     }
 
+    /// Brings the check of a source forward, since it is used over the overlay. One lost handshake is
+    /// enough for that, and only a check tries QUIC again.
+    pub(super) fn retry_quic(&mut self, source: &Source, now: Instant) {
+        if source.addrs.is_empty() {
+            return;
+        }
+
+        self.add_or_renew(source, now);
+        if let Some(check) = self.checks.get_mut(&source.peer) {
+            check.due = check.due.min(check.began.map_or(now, |began| began + QUIC_RETRY_INTERVAL));
+        }
+    }
+
     fn insert(&mut self, source: &Source, until: Option<Instant>, now: Instant) {
         if self.checks.len() < self.config.sources {
             let source = source.clone();
-            let check = Check { source, due: now, failures: 0, usable: false, until };
+            let check = Check { source, due: now, began: None, failures: 0, usable: false, until };
             self.checks.insert(check.source.peer, check);
         }
     }
@@ -132,6 +150,7 @@ impl Schedule {
             .map(|check| {
                 // Used if the check ends without a result.
                 check.due = retry_at;
+                check.began = Some(now);
                 check.source.clone()
             })
             .collect()

@@ -24,7 +24,7 @@ pub struct HedgeConfig {
     #[schemars(with = "String")]
     pub after: Duration,
     /// Time without data after which a source counts as silent, or the 95th percentile of the best
-    /// alternative if that is longer. Default: 400 ms.
+    /// alternative or eight round trips if that is longer. Default: 400 ms.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub silent_after: Duration,
@@ -76,6 +76,9 @@ impl HedgeBudget {
     }
 }
 
+/// Groups after which a hedge is judged by its pace.
+const TRIAL_GROUPS: u32 = 8;
+
 /// Progress of an attempt at a source.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AttemptProgress {
@@ -106,6 +109,15 @@ impl AttemptProgress {
         self.groups = self.groups.saturating_add(1);
     }
 
+    /// Excludes the time that a prefetch has waited behind other requests. Its first groups may have come
+    /// in their gaps, and say nothing about its pace.
+    pub(super) fn exclude_queueing(&mut self, now: Instant) {
+        if self.groups < 2 * TRIAL_GROUPS {
+            *self = Self { connected: self.connected, ..Self::new(now) };
+        }
+        self.exclude_pause(now.saturating_duration_since(self.last_data()));
+    }
+
     /// Excludes a time in which this side did not read.
     pub(super) fn exclude_pause(&mut self, pause: Duration) {
         self.requested_at += pause;
@@ -115,9 +127,21 @@ impl AttemptProgress {
         }
     }
 
+    /// Arrival of the last group, or else the time of the request.
+    pub(super) fn last_data(&self) -> Instant {
+        self.arrivals.map_or(self.requested_at, |(_, last)| last)
+    }
+
     /// Time from the request to the first group.
     pub(super) fn first(&self) -> Option<Duration> {
         self.arrivals.map(|(first, _)| first.saturating_duration_since(self.requested_at))
+    }
+
+    /// Whether this attempt, which is behind, may still overtake the earlier one `leader`. It begins a
+    /// round trip behind, however fast its source is.
+    pub(super) fn may_overtake(&self, leader: &Self) -> bool {
+        let is_faster = self.pace().zip(leader.pace()).is_some_and(|(own, other)| own < other / 2);
+        self.requested_at > leader.requested_at && (self.groups < TRIAL_GROUPS || is_faster)
     }
 
     /// Average time per group after the first.
@@ -137,6 +161,38 @@ pub(super) struct HedgeDeadlines {
     pub(super) silent: Instant,
 }
 
+/// Round trips without data before a source is silent: enough to repair a packet that is lost twice,
+/// behind a queue that doubles the round trip.
+const SILENT_ROUND_TRIPS: u32 = 8;
+
+/// The connection that an attempt shares with others.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SharedConnection {
+    pub(super) rtt: Duration,
+    /// Arrival of the last group of any attempt.
+    pub(super) last_group: Option<Instant>,
+    /// How long a viewer may wait behind the other attempts; `None` for a prefetch.
+    pub(super) max_wait: Option<Duration>,
+}
+
+impl HedgeDeadlines {
+    /// Adjusts the deadlines of an attempt to its connection. A source that delivers other blobs is not
+    /// silent, and a prefetch is never hedged.
+    pub(super) fn on(self, connection: SharedConnection, progress: &AttemptProgress) -> Self {
+        let own = progress.last_data();
+        let silence =
+            self.silent.saturating_duration_since(own).max(connection.rtt * SILENT_ROUND_TRIPS);
+        let silent = connection.last_group.map_or(own, |last| last.max(own)) + silence;
+
+        match connection.max_wait {
+            Some(max_wait) => {
+                Self { slow: self.slow, silent: silent.min(own + max_wait.max(silence)) }
+            }
+            None => Self { slow: silent, silent },
+        }
+    }
+}
+
 /// Computes when to ask another source in addition to one with this progress and `groups_left`
 /// groups to go. `alternative` is the latency estimate of the other source.
 pub(super) fn hedge_deadlines(
@@ -147,7 +203,7 @@ pub(super) fn hedge_deadlines(
 ) -> HedgeDeadlines {
     let p95 = alternative.first_p95();
     let wait = p95.max(config.after);
-    let last_data = progress.arrivals.map_or(progress.requested_at, |(_, last)| last);
+    let last_data = progress.last_data();
     let silent = last_data + p95.max(config.silent_after);
     let slow = match progress.pace() {
         // At the current rate the other source would probably finish first.
@@ -277,5 +333,25 @@ mod tests {
             prop_assert!(deadlines.slow >= now);
             prop_assert!(progress.pace().is_some() || deadlines.slow >= now + config.after);
         }
+    }
+
+    #[test]
+    fn source_that_delivers_other_blobs_is_not_silent() {
+        let start = Instant::now();
+        let progress = connected(start);
+        let alone = hedge_deadlines(&progress, 64, &other(50, 1), &HedgeConfig::default());
+        let silent_ms = |rtt_ms: u32, last_ms: u32, max_wait| {
+            let connection = SharedConnection {
+                rtt: rtt_ms * MS,
+                last_group: Some(start + last_ms * MS),
+                max_wait,
+            };
+            (alone.on(connection, &progress).silent - start).as_millis()
+        };
+
+        assert_eq!(silent_ms(20, 0, None), 400);
+        assert_eq!(silent_ms(250, 0, None), 2000);
+        assert_eq!(silent_ms(20, 9000, None), 9400);
+        assert_eq!(silent_ms(20, 9000, Some(3000 * MS)), 3000);
     }
 }

@@ -127,6 +127,19 @@ impl LatencyStats {
 }
 
 impl LatencyEstimate {
+    /// The estimate with the `pace` of the source's whole line, if that is known. The times of single
+    /// requests include their waits behind others.
+    pub(super) fn with_pace(self, pace: Option<Duration>) -> Self {
+        Self { group: pace.map_or(self.group, |pace| pace.as_secs_f64() * 1e6), ..self }
+    }
+
+    /// The estimate for a request that shares the source's line with `running` others. `pace` is the time
+    /// per group of that line, if it is known.
+    pub(super) fn beside(self, running: u32, pace: Option<Duration>) -> Self {
+        let others = f64::from(running) * pace.map_or(self.group, |pace| pace.as_secs_f64() * 1e6);
+        Self { group: self.group + others, group_p95: self.group_p95 + others, ..self }
+    }
+
     /// Expected time for this many groups, in microseconds.
     pub(super) fn micros(&self, groups: u32) -> f64 {
         self.first + self.group * f64::from(groups)

@@ -47,10 +47,12 @@ mod partial;
 mod paths;
 mod rank;
 pub mod region;
+mod remnants;
 mod rtt;
 mod running;
 mod siblings;
 mod sources;
+mod throughput;
 mod unreachable;
 
 use nsn_base::sync;
@@ -69,7 +71,9 @@ pub use metrics::Metrics;
 pub use nsn_shard::pool::{DialError, PoolConfig, Source};
 pub use partial::{BlobReader, Demand, LengthConflict, PartialBlob};
 pub use paths::{OverlayConfig, PathView};
+pub use remnants::Remnants;
 pub use siblings::{SiblingRelay, Siblings};
+pub use throughput::SourceRate;
 
 use attempt::AttemptError;
 use breaker::SourceFault;
@@ -89,6 +93,9 @@ use std::{
     time::{Duration, Instant},
 };
 use wire::{Code, ExchangeError};
+
+/// Divisor of `upstream.memory` for the groups that are kept of unfinished fetches.
+const REMNANTS_DIVISOR: u64 = 16;
 
 /// Settings of upstream fetches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -113,8 +120,8 @@ pub struct Config {
     /// Maximum peers with a pooled connection. Default: 64.
     pub max_connections: usize,
     /// Time within which a fetch, including the directory lookup, must complete or receive another
-    /// eighth of the blob. It starts again after each eighth. Default: 15 s, so that a fetch takes
-    /// at most 2 min.
+    /// eighth of the blob. It starts again after each eighth, and while the source delivers as much of
+    /// other blobs. Default: 15 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub deadline: Duration,
@@ -127,11 +134,12 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub search: Duration,
-    /// Maximum time until a source's response header. Default: 5 s.
+    /// Maximum time until a source's response header, while it sends nothing else either.
+    /// Default: 5 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub header_timeout: Duration,
-    /// Maximum time between two reads from a source. Default: 3 s.
+    /// Maximum time without data from a source, over all its responses. Default: 3 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub stall_timeout: Duration,
@@ -161,7 +169,8 @@ pub struct Config {
     /// Sources whose statistics are kept. Default: 1,024, about 512 KiB.
     pub book: usize,
     /// Memory for blobs that are being fetched or not yet written to disk, in bytes. Each blob
-    /// briefly needs its length once more while it is assembled. Default: 256 MiB.
+    /// briefly needs its length once more while it is assembled. A sixteenth more keeps the verified
+    /// parts of unfinished fetches. Default: 256 MiB.
     pub memory: u64,
 }
 
@@ -209,6 +218,7 @@ pub struct Upstream {
     /// `None` without a chain.
     catalogue: Option<Arc<dyn Catalogue>>,
     memory: MemoryBudget,
+    remnants: Remnants<partial::ReceivedGroups>,
     config: Config,
     metrics: Metrics,
 }
@@ -238,6 +248,7 @@ impl Upstream {
             holders: Holders::new(films),
             catalogue,
             memory: MemoryBudget::new(config.memory),
+            remnants: Remnants::new(config.memory / REMNANTS_DIVISOR),
             config,
             metrics,
         }
@@ -246,6 +257,13 @@ impl Upstream {
     /// The super-nodes from the settings.
     pub fn configured(&self) -> &[Source] {
         &self.super_nodes
+    }
+
+    /// The sources that have delivered lately, the slowest first.
+    pub fn source_rates(&self) -> Vec<SourceRate> {
+        let mut rates = sync::lock(&self.stats).rates(Instant::now());
+        rates.sort_by_key(|rate| (!rate.slow, rate.bytes_per_second));
+        rates
     }
 
     /// Closes the connections to other nodes.

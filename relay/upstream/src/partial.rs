@@ -1,7 +1,7 @@
 //! A partially fetched blob. Groups are inserted in any order; readers wait for the ones they need.
 //!
 //! The fill owns the blob and inserts verified groups. Each reader has a [`BlobReader`], of which
-//! the blob knows only the number. A reader ends when it has all groups it needs, or when the fill
+//! the blob knows only the range. A reader ends when it has all groups it needs, or when the fill
 //! fails. Slow readers do not delay the fill: received groups stay in memory until the last reader
 //! has left, in a reservation that all readers share (see [`BlobReader::reserve`]).
 //!
@@ -9,10 +9,14 @@
 //! [`GroupSpan::proves_total`](crate::wire::GroupSpan::proves_total)). Readers receive it with the
 //! first group that was verified under it. If the length turns out to be wrong, they fail.
 
+mod demand;
 mod received;
 mod stall;
 #[cfg(test)]
 mod tests;
+
+pub use demand::Demand;
+pub(crate) use received::ReceivedGroups;
 
 use crate::{
     content::BlobId,
@@ -21,8 +25,8 @@ use crate::{
     wire::{Group, Node, group_count},
 };
 use bytes::Bytes;
+use demand::{Readers, Request};
 use nsn_store::Blob;
-use received::ReceivedGroups;
 use std::{
     sync::{Arc, Mutex, Weak, atomic::AtomicBool},
     time::Instant,
@@ -42,25 +46,6 @@ pub struct PartialBlob {
     reservation: tokio::sync::Mutex<Weak<OwnedSemaphorePermit>>,
 }
 
-/// The most urgent request for a blob so far.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Demand {
-    /// There was none: this relay prefetches the blob.
-    #[default]
-    None,
-    /// A prefetch.
-    Prefetch,
-    /// A viewer waits for the blob.
-    Viewer,
-}
-
-#[derive(Default)]
-struct Readers {
-    /// One per waiting request, so limited by `server.max_requests`.
-    count: usize,
-    demand: Demand,
-}
-
 enum State {
     /// No source has reported a length.
     Unknown,
@@ -70,6 +55,8 @@ enum State {
         error: FillError,
         /// The length that readers received before.
         len: Option<u32>,
+        /// The groups of a preempted fetch, until it takes them for a later one.
+        remnant: Option<ReceivedGroups>,
     },
 }
 
@@ -93,50 +80,6 @@ impl PartialBlob {
     /// Its id.
     pub fn id(&self) -> BlobId {
         self.id
-    }
-
-    /// Creates a reader.
-    pub fn new_reader(self: &Arc<Self>) -> BlobReader {
-        self.readers.send_modify(|readers| readers.count += 1);
-        let began_whole = matches!(&*self.state.borrow(), State::Whole(_));
-        BlobReader { blob: Arc::clone(self), began_whole }
-    }
-
-    /// Records a request.
-    pub fn record_request(&self, demand: Demand) {
-        self.readers.send_modify(|readers| readers.demand = readers.demand.max(demand));
-    }
-
-    /// Whether the blob was not requested yet.
-    pub fn is_unrequested(&self) -> bool {
-        self.readers.borrow().demand == Demand::None
-    }
-
-    /// Whether no viewer waits for the blob yet.
-    pub(crate) fn is_prefetch_only(&self) -> bool {
-        self.readers.borrow().demand < Demand::Viewer
-    }
-
-    /// Completes when a viewer waits for the blob.
-    pub(crate) async fn wait_for_demand(&self) {
-        // `wait_for` fails only if the sender is dropped, which `self` owns.
-        let _ = self.readers.subscribe().wait_for(|readers| readers.demand == Demand::Viewer).await;
-    }
-
-    /// Number of readers.
-    pub fn reader_count(&self) -> usize {
-        self.readers.borrow().count
-    }
-
-    /// Completes when there are no readers.
-    pub async fn wait_for_no_readers(&self) {
-        // Fails only if the sender is dropped, which `self` owns.
-        let _ = self.readers.subscribe().wait_for(|readers| readers.count == 0).await;
-    }
-
-    /// Completes when there is a reader.
-    pub async fn wait_for_reader(&self) {
-        let _ = self.readers.subscribe().wait_for(|readers| readers.count > 0).await;
     }
 
     /// Records a source's claim that the blob has `len` bytes, from 1 byte to 16 MiB.
@@ -178,6 +121,34 @@ impl PartialBlob {
         self.state.send_if_modified(|state| match state {
             State::Partial(received) => received.insert(group, nodes),
             State::Unknown | State::Whole(_) | State::Failed { .. } => false,
+        })
+    }
+
+    /// The groups that have arrived, while the blob is incomplete. Their bytes are not copied.
+    pub(crate) fn remnant(&self) -> Option<ReceivedGroups> {
+        let mut groups = None;
+        self.state.send_if_modified(|state| {
+            groups = match state {
+                State::Partial(received) => Some(received.clone()),
+                State::Failed { remnant, .. } => remnant.take(),
+                State::Unknown | State::Whole(_) => None,
+            };
+            false
+        });
+        groups.filter(|groups| groups.missing(0).is_some())
+    }
+
+    /// Continues with the groups of an earlier fetch, if none has arrived yet and the same length is
+    /// claimed. Returns whether it does.
+    pub(crate) fn restore(&self, remnant: ReceivedGroups) -> bool {
+        self.state.send_if_modified(|state| match state {
+            State::Partial(received)
+                if received.len == remnant.len && received.received_count == 0 =>
+            {
+                *received = remnant;
+                true
+            }
+            _ => false,
         })
     }
 
@@ -236,7 +207,7 @@ impl PartialBlob {
 
     /// Ends the fetch with an error. Has no effect on a complete blob.
     pub fn fail(&self, error: FillError) {
-        self.end(|len| State::Failed { error, len });
+        self.end(|len| State::Failed { error, len, remnant: None });
     }
 
     fn end(&self, end: impl FnOnce(Option<u32>) -> State) {
@@ -265,24 +236,22 @@ impl State {
 pub struct BlobReader {
     blob: Arc<PartialBlob>,
     began_whole: bool,
-}
-
-impl Clone for BlobReader {
-    fn clone(&self) -> Self {
-        self.blob.new_reader()
-    }
-}
-
-impl Drop for BlobReader {
-    fn drop(&mut self) {
-        self.blob.readers.send_modify(|readers| readers.count = readers.count.saturating_sub(1));
-    }
+    /// `None` for a reader of this relay itself.
+    request: Option<Request>,
 }
 
 impl BlobReader {
     /// Whether the blob was complete when this reader was created.
     pub fn began_whole(&self) -> bool {
         self.began_whole
+    }
+
+    /// The blob, if it is complete.
+    pub fn whole(&self) -> Option<Arc<Blob>> {
+        match &*self.blob.state.borrow() {
+            State::Whole(whole) => Some(Arc::clone(whole)),
+            _ => None,
+        }
     }
 
     /// Waits for the complete blob.

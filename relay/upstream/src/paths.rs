@@ -3,14 +3,14 @@
 //! There are two paths: QUIC to the shard service's own port, if its service record contains an
 //! address, and a stream over the overlay's connections. QUIC is preferred if it works: it has its
 //! own congestion control and flow control, and needs no circuit relay. So it is tried first, with
-//! a head start, while there are no measurements. After that a path that failed recently, or over
-//! which blobs take longer, comes second.
+//! a head start, unless it failed recently. Measured times do not decide: both paths share a line, so
+//! the one in use always looks slower.
 
 use super::{
     Config,
     breaker::{Breaker, BreakerConfig, BreakerState, SourceFault},
     latency::{LatencyDefaults, LatencyStats},
-    rank::{SIMILAR_COST_RATIO, USUAL_GROUPS},
+    rank::USUAL_GROUPS,
 };
 use crate::wire::PathKind;
 use libp2p::PeerId;
@@ -123,16 +123,9 @@ impl PathStats {
             }
         };
         let mut views: Vec<_> = available.iter().map(view).collect();
-        let fastest = views.iter().filter_map(|view| view.expected_ms).fold(f64::MAX, f64::min);
         views.sort_by_key(|view| {
             let state = self.peek(peer, view.way).breaker.state(now);
-            let is_slower = view.expected_ms.is_some_and(|ms| ms > fastest * SIMILAR_COST_RATIO);
-            (
-                view.breaker_open,
-                view.failing || state == BreakerState::HalfOpen,
-                is_slower,
-                view.way,
-            )
+            (view.breaker_open, view.failing || state == BreakerState::HalfOpen, view.way)
         });
         views
     }
@@ -202,18 +195,10 @@ mod tests {
     }
 
     #[test]
-    fn measurements_decide_and_expire() {
+    fn quic_is_preferred_even_if_it_looks_slower() {
         let (mut stats, _, peer, now) = stats();
         stats.first(peer, Overlay, 20 * MS, now);
-        assert_eq!(stats.order(peer, BOTH, now), [Quic, Overlay], "the other was never measured");
         stats.first(peer, Quic, 900 * MS, now);
-        assert_eq!(stats.order(peer, BOTH, now), [Overlay, Quic]);
-        let later = now + Duration::from_secs(3600);
-        assert_eq!(stats.order(peer, BOTH, later), [Quic, Overlay]);
-        // At a similar speed QUIC is preferred.
-        let (mut stats, _, peer, now) = self::stats();
-        stats.first(peer, Overlay, 50 * MS, now);
-        stats.first(peer, Quic, 55 * MS, now);
         assert_eq!(stats.order(peer, BOTH, now), [Quic, Overlay]);
     }
 

@@ -5,6 +5,7 @@ use super::{
     Config, Source,
     breaker::{Breaker, BreakerConfig, BreakerState, SourceFault, ejected},
     latency::{LatencyDefaults, LatencyEstimate, LatencyStats},
+    throughput::{SourceRate, Throughput},
 };
 use crate::content::BlobId;
 use libp2p::PeerId;
@@ -51,6 +52,7 @@ pub(super) struct Ranked {
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
     measured: LatencyStats,
+    throughput: Throughput,
     breaker: Breaker,
     /// Number of running attempts.
     running: u32,
@@ -116,11 +118,20 @@ impl SourceStats {
     /// known to have the blob. Sources with an open breaker are left out, within the limits of
     /// [`ejected`].
     pub(super) fn rank(&self, id: BlobId, candidates: Vec<Candidate>, now: Instant) -> Vec<Ranked> {
+        // A source of unknown speed must not get all requests before it has answered the first.
+        let pace_of =
+            |candidate: &Candidate| self.entries.peek(&candidate.source.peer)?.throughput.pace(now);
+        let slowest = candidates.iter().filter_map(pace_of).max();
+
         let mut ranked: Vec<_> = candidates
             .into_iter()
             .map(|candidate| {
                 let entry = self.entries.peek(&candidate.source.peer).copied().unwrap_or_default();
-                let forecast = entry.measured.forecast(&self.assumed, now);
+                let forecast = entry
+                    .measured
+                    .forecast(&self.assumed, now)
+                    .with_pace(pace_of(&candidate))
+                    .beside(entry.running, pace_of(&candidate).or(slowest));
                 let key = self.rank_key(id, &candidate, &entry, &forecast, now);
                 let open = key.tier.open.is_some();
                 (key, Ranked { candidate, forecast, open })
@@ -187,6 +198,16 @@ impl SourceStats {
         let entry = self.entry(peer);
         entry.running = entry.running.saturating_add(1);
         entry.last_attempt = Some(now);
+    }
+
+    /// What a source has delivered over all attempts.
+    pub(super) fn throughput(&mut self, peer: PeerId) -> &mut Throughput {
+        &mut self.entry(peer).throughput
+    }
+
+    /// The rates of the sources that have delivered lately.
+    pub(super) fn rates(&self, now: Instant) -> Vec<SourceRate> {
+        self.entries.iter().filter_map(|(peer, entry)| entry.throughput.view(peer, now)).collect()
     }
 
     /// Records the end of an attempt, successful or not.
@@ -276,12 +297,10 @@ impl SourceStats {
         let score = source.seeder_score.unwrap_or(0).min(1000);
         let reputation = 2.0 - f64::from(score) / 1000.0;
         let load = 1.0 + f64::from(source.load.unwrap_or(0)) / 255.0;
-        let own_load = 1.0 + f64::from(entry.running) / 8.0;
         let lost_races = f64::from(1u32 << entry.lost_races.min(5));
         // A speculative request that fails costs a round trip.
         let guess = if *confirmed { 1.0 } else { 2.0 };
-        let cost =
-            forecast.micros(USUAL_GROUPS) * reputation * load * own_load * lost_races * guess;
+        let cost = forecast.micros(USUAL_GROUPS) * reputation * load * lost_races * guess;
         let mut spread = blake3::Hasher::new();
         spread.update(&id.0).update(&source.peer.to_bytes());
         let [a, b, c, d, e, f, g, h, ..] = *spread.finalize().as_bytes();

@@ -3,13 +3,19 @@
 use super::{
     Upstream,
     attempt::{AttemptError, AttemptEvent},
+    fetch::Review,
     hedge::AttemptProgress,
-    rank::Candidate,
+    rank::{Candidate, USUAL_GROUPS},
+    throughput::Throughput,
 };
 use crate::{sync::lock, wire::PathKind};
 use futures::{StreamExt, stream::BoxStream};
 use libp2p::PeerId;
-use std::{future::poll_fn, task::Poll, time::Instant};
+use std::{
+    future::poll_fn,
+    task::Poll,
+    time::{Duration, Instant},
+};
 
 /// A running attempt.
 pub(super) struct RunningAttempt<'a> {
@@ -24,6 +30,10 @@ pub(super) struct RunningAttempt<'a> {
     pub(super) progress: AttemptProgress,
     /// Path to the source; known once connected.
     pub(super) path: Option<PathKind>,
+    /// Round-trip time when it was connected; zero if unknown.
+    pub(super) rtt: Duration,
+    /// Set while it is a prefetch that a viewer waits for.
+    pub(super) review: Option<Review>,
     pub(super) reason: AttemptReason,
     pub(super) events: BoxStream<'a, Result<AttemptEvent, AttemptError>>,
     pub(super) guard: AttemptGuard<'a>,
@@ -73,15 +83,26 @@ impl RunningAttempt<'_> {
         self.candidate.source.peer
     }
 
+    /// What its source has delivered over all attempts.
+    pub(super) fn throughput(&self) -> Throughput {
+        *lock(&self.guard.upstream.stats).throughput(self.peer())
+    }
+
     /// Records the arrival of a group of `bytes`.
     pub(super) fn group(&mut self, bytes: usize, now: Instant) {
         let (upstream, peer) = (self.guard.upstream, self.peer());
+        let is_awaited = !self.prefetch || self.review.is_some();
+        let since = self.progress.last_data();
+        lock(&upstream.stats).throughput(peer).record(bytes, since, is_awaited, now);
+
         self.progress.group(now);
         if let Some(path) = self.path {
             let counter = upstream.metrics.upstream_bytes_total.with_label_values(&[path.label()]);
             counter.inc_by(bytes as u64);
         }
+        // A prefetch waits behind other requests on purpose.
         if self.progress.groups == 1
+            && !self.prefetch
             && let Some(took) = self.progress.first()
         {
             lock(&upstream.stats).first(peer, took, now);
@@ -106,18 +127,31 @@ impl RunningAttempt<'_> {
             upstream.connector.record_delivery(source.peer, path, pace, now);
         }
         lock(&upstream.schedule).record_delivery(source, now);
+        self.retry_quic(now);
         self.count_hedge("won");
+    }
+
+    /// Has QUIC tried again soon if this attempt uses the overlay.
+    pub(super) fn retry_quic(&self, now: Instant) {
+        if self.path == Some(PathKind::Overlay) {
+            lock(&self.guard.upstream.schedule).retry_quic(&self.candidate.source, now);
+        }
     }
 
     /// Records that the source `winner`, asked at `requested_at`, was faster.
     pub(super) fn record_lost_race(&self, (winner, requested_at): (PeerId, Instant)) {
         let peer = self.peer();
-        // Being behind says nothing about a source that was asked later than the winner, or that
-        // was overtaken by a repeated request to itself.
-        if self.progress.requested_at <= requested_at && peer != winner {
+        // Being behind says nothing about a hedge, or another request after that of the winner.
+        if self.progress.requested_at <= requested_at
+            && peer != winner
+            && self.reason != AttemptReason::Hedge
+        {
             let now = Instant::now();
             let mut stats = lock(&self.guard.upstream.stats);
-            stats.record_lost_race(peer);
+            // With half of a shard, its own time is known.
+            if self.progress.groups < USUAL_GROUPS / 2 {
+                stats.record_lost_race(peer);
+            }
             if self.progress.arrivals.is_none() {
                 stats.first(peer, now.saturating_duration_since(self.progress.requested_at), now);
             }

@@ -12,8 +12,11 @@ use crate::{
         ClientArgs,
         answers::{Denied, Origin, Overlay, Region, Relay, Shards},
     },
-    text::{count, size},
+    text::{count, escape, size},
 };
+
+/// Sources that are listed, the slowest first.
+const MAX_SOURCES: usize = 5;
 
 pub(super) async fn run(node: &ClientArgs) -> Result<(), Error> {
     let rpc = node.rpc()?;
@@ -33,6 +36,24 @@ pub(super) async fn run(node: &ClientArgs) -> Result<(), Error> {
         print_line(format_args!("problems   {number}: `nsn-node doctor` explains what to do"))?;
     }
     Ok(())
+}
+
+/// Lines about broken responses and the rates of sources.
+fn describe_delivery(Relay { broken_responses, sources, .. }: &Relay) -> Vec<String> {
+    let mut lines = Vec::new();
+    if *broken_responses > 0 {
+        lines.push(format!("broken     {} since the start", count(*broken_responses, "response")));
+    }
+
+    for source in sources.iter().take(MAX_SOURCES) {
+        let mbit = source.bytes_per_second as f64 / 125_000.0;
+        let remark = if source.slow { ", too slow for its viewers" } else { "" };
+        lines.push(format!("source     {}: {mbit:.1} Mbit/s{remark}", escape(&source.peer_id)));
+    }
+    if let more @ 1.. = sources.len().saturating_sub(MAX_SOURCES) {
+        lines.push(format!("           and {more} more, which --json lists"));
+    }
+    lines
 }
 
 /// A line for each aspect of the service. `advertised` are its addresses for viewers, if known.
@@ -94,6 +115,7 @@ fn describe(service: &Shards, advertised: Option<&[String]>) -> Vec<String> {
             lines.push(format!("hits       {percent} % of {}", count(requests, "request")));
         }
     }
+    lines.extend(relay.iter().flat_map(describe_delivery));
     if let Some(Origin { contents, bytes }) = origin {
         lines.push(format!("stored     {}, {}", count(*contents, "content"), size(*bytes)));
     }

@@ -286,6 +286,17 @@ pub(crate) struct Relay {
     pub(crate) hits: u64,
     pub(crate) misses: u64,
     pub(crate) evictions: u64,
+    pub(crate) broken_responses: u64,
+    pub(crate) sources: Vec<SourceRate>,
+}
+
+/// A source that has delivered lately.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SourceRate {
+    pub(crate) peer_id: String,
+    pub(crate) bytes_per_second: u64,
+    pub(crate) slow: bool,
 }
 
 /// Size of the cache in bytes.

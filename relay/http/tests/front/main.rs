@@ -12,6 +12,7 @@ mod access_log;
 mod acme;
 mod misbehaviour;
 mod node;
+mod outage;
 mod pages;
 mod players;
 mod programs;

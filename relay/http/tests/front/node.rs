@@ -122,7 +122,7 @@ impl Node {
     }
 
     /// Starts a relay if there is a source, otherwise a super-node.
-    async fn run(
+    pub(crate) async fn run(
         mut shards: nsn_relay::Config,
         mut http: nsn_http::Config,
         source: Option<Source>,

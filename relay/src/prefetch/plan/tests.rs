@@ -67,7 +67,7 @@ fn announced(film: &Manifest, account: u8, score: u16) -> AnnouncedContent {
 }
 
 fn config() -> Config {
-    Config { bytes_per_second: 0, ..Config::default() }
+    Config { ahead: 4, bytes_per_second: 0, ..Config::default() }
 }
 
 fn whole(len: u32, manifest: Option<Manifest>) -> FetchOutcome {
@@ -125,7 +125,7 @@ fn busy_uplink_delays_announced_content_only() {
         plan.record_sent(second * 600, now);
     }
     assert_eq!(run(&mut plan, &cache, &film, now), (vec![], vec![]));
-    plan.read(shard(2, 0), &cache, 0, now);
+    plan.read(shard(2, 0), &ReadAhead::default(), &cache, 0, now);
     assert_eq!(run(&mut plan, &cache, &film, now), (vec![shard(2, 1)], vec![]));
     for _ in 0..60 {
         now += SECOND;
@@ -206,7 +206,7 @@ fn mismatching_manifest_is_charged_to_its_account() {
             plan.finish(item.id, whole(16 << 20, None), now),
             Err(PrefetchRefusal::ManifestMismatch)
         );
-        assert!(plan.read(item.id, &cache, 0, now).used);
+        assert!(plan.read(item.id, &ReadAhead::default(), &cache, 0, now).used);
     }
     panic!("the budget was never used up");
 }
@@ -236,12 +236,21 @@ fn following_shards_are_prefetched_and_count_as_used() {
     let now = Instant::now();
     let (mut plan, cache, film) = (PrefetchPlanner::new(config(), now), cache(), film(1, 9));
     plan.learn(film.id().into(), Some(&film));
-    assert_eq!(plan.read(shard(1, 2), &cache, 0, now), ReadOutcome::default());
+    assert_eq!(
+        plan.read(shard(1, 2), &ReadAhead::default(), &cache, 0, now),
+        ReadOutcome::default()
+    );
     let ahead = [3, 4, 5, 6].map(|at| shard(1, at));
     assert_eq!(run(&mut plan, &cache, &film, now).0, ahead);
     // The next read uses the first of them and queues one more.
-    assert_eq!(plan.read(shard(1, 3), &cache, 0, now), ReadOutcome { used: true, refused: None });
-    assert_eq!(plan.read(shard(1, 3), &cache, 0, now), ReadOutcome { used: false, refused: None });
+    assert_eq!(
+        plan.read(shard(1, 3), &ReadAhead::default(), &cache, 0, now),
+        ReadOutcome { used: true, refused: None }
+    );
+    assert_eq!(
+        plan.read(shard(1, 3), &ReadAhead::default(), &cache, 0, now),
+        ReadOutcome { used: false, refused: None }
+    );
     assert_eq!(run(&mut plan, &cache, &film, now).0, [shard(1, 7)]);
     assert_eq!(plan.unread(), 4 * u64::from(LEN));
 }
@@ -252,11 +261,11 @@ fn early_reads_are_returned_once() {
     let config = Config { ahead_bytes: 2 * u64::from(LEN), ..config() };
     let (mut plan, cache, film) = (PrefetchPlanner::new(config, now), cache(), film(1, 9));
     for early in [shard(1, 2), shard(2, 0)] {
-        plan.read(early, &cache, 0, now);
+        plan.read(early, &ReadAhead::default(), &cache, 0, now);
     }
     assert_eq!(plan.learn(film.id().into(), Some(&film)), [shard(1, 2)]);
     assert_eq!(plan.learn(film.id().into(), Some(&film)), []);
-    plan.read(shard(1, 2), &cache, 0, now);
+    plan.read(shard(1, 2), &ReadAhead::default(), &cache, 0, now);
     assert_eq!(
         run(&mut plan, &cache, &film, now).0,
         [shard(1, 3), shard(1, 4)],
@@ -269,11 +278,13 @@ fn prefetch_read_while_running_is_not_wasted() {
     let now = Instant::now();
     let (mut plan, cache, film) = (PrefetchPlanner::new(config(), now), cache(), film(1, 2));
     plan.learn(film.id().into(), Some(&film));
-    plan.read(shard(1, 0), &cache, 0, now);
+    plan.read(shard(1, 0), &ReadAhead::default(), &cache, 0, now);
     let NextAction::Fetch(item) = plan.next(&cache, 0, now) else { panic!() };
     assert!(!plan.was_read(item.id));
-    assert!(plan.read(item.id, &cache, 0, now).used && plan.was_read(item.id));
-    assert!(!plan.read(item.id, &cache, 0, now).used);
+    assert!(
+        plan.read(item.id, &ReadAhead::default(), &cache, 0, now).used && plan.was_read(item.id)
+    );
+    assert!(!plan.read(item.id, &ReadAhead::default(), &cache, 0, now).used);
     plan.finish(item.id, whole(LEN, None), now).unwrap();
     assert_eq!((plan.unread(), plan.expire_unread(&cache, now + 1_000_000 * SECOND)), (0, 0));
 }
@@ -283,8 +294,8 @@ fn blob_read_while_queued_is_no_prefetch() {
     let now = Instant::now();
     let (mut plan, cache, film) = (PrefetchPlanner::new(config(), now), cache(), film(1, 2));
     plan.learn(film.id().into(), Some(&film));
-    plan.read(shard(1, 0), &cache, 0, now);
-    assert!(!plan.read(shard(1, 1), &cache, 0, now).used);
+    plan.read(shard(1, 0), &ReadAhead::default(), &cache, 0, now);
+    assert!(!plan.read(shard(1, 1), &ReadAhead::default(), &cache, 0, now).used);
     let NextAction::Fetch(item) = plan.next(&cache, 0, now) else { panic!() };
     assert!(item.id == shard(1, 1) && plan.was_read(item.id));
     plan.put_back(item.id);
@@ -310,7 +321,10 @@ fn busy_service_delays_prefetches_until_they_expire() {
     plan.announced(&announcement, &cache, late).expect("an expired announcement may be repeated");
     // Shards after a read are refused at once.
     plan.learn(film.id().into(), Some(&film));
-    assert_eq!(plan.read(shard(1, 0), &cache, 50, late).refused, Some(PrefetchRefusal::Busy));
+    assert_eq!(
+        plan.read(shard(1, 0), &ReadAhead::default(), &cache, 50, late).refused,
+        Some(PrefetchRefusal::Busy)
+    );
     assert_eq!(plan.shed(), 1);
     assert!(plan.is_idle());
     plan.announced(&announcement, &cache, late).unwrap();
@@ -323,7 +337,7 @@ fn reads_precede_announcements_at_a_common_rate() {
     let (mut plan, cache, film) = (PrefetchPlanner::new(config, now), cache(), film(1, 3));
     plan.announced(&announced(&self::film(2, 1), 1, 500), &cache, now).unwrap();
     plan.learn(film.id().into(), Some(&film));
-    plan.read(shard(1, 1), &cache, 0, now);
+    plan.read(shard(1, 1), &ReadAhead::default(), &cache, 0, now);
     let NextAction::Fetch(first) = plan.next(&cache, 0, now) else { panic!() };
     assert_eq!((first.id, first.trigger), (shard(1, 2), PrefetchTrigger::Ahead));
     assert_eq!(plan.next(&cache, 0, now), NextAction::At(now + SECOND));
@@ -337,7 +351,7 @@ fn unread_prefetches_are_limited_to_their_share() {
     let (mut plan, film) = (PrefetchPlanner::new(config(), now), film(1, 9));
     let cache = FakeCache { capacity: 25_000, ..cache() };
     plan.learn(film.id().into(), Some(&film));
-    plan.read(shard(1, 0), &cache, 0, now);
+    plan.read(shard(1, 0), &ReadAhead::default(), &cache, 0, now);
     let (fetched, refused) = run(&mut plan, &cache, &film, now);
     assert_eq!(
         (fetched.len(), refused),
@@ -347,7 +361,7 @@ fn unread_prefetches_are_limited_to_their_share() {
     // Expired prefetches free their share.
     let later = now + Config::default().judge_after;
     assert_eq!(plan.expire_unread(&cache, later), 2);
-    plan.read(shard(1, 4), &cache, 0, later);
+    plan.read(shard(1, 4), &ReadAhead::default(), &cache, 0, later);
     assert_eq!(run(&mut plan, &cache, &film, later).0.len(), 2);
 }
 
@@ -370,7 +384,7 @@ fn memory_alone_suffices_for_following_shards() {
         plan.announced(&announced(&film, 1, 500), &cache, now).unwrap();
         assert_eq!(run(&mut plan, &cache, &film, now), (vec![], vec![PrefetchRefusal::Admission]));
         plan.learn(film.id().into(), Some(&film));
-        plan.read(shard(1, 0), &cache, 0, now);
+        plan.read(shard(1, 0), &ReadAhead::default(), &cache, 0, now);
         assert_eq!(run(&mut plan, &cache, &film, now).1, expected);
     }
 }
@@ -430,7 +444,7 @@ proptest! {
                 }
                 Op::Read { film: n, at } => {
                     plan.learn(film(n, 8).id().into(), Some(&film(n, 8)));
-                    plan.read(shard(n, at), &cache, 0, now);
+                    plan.read(shard(n, at), &ReadAhead::default(), &cache, 0, now);
                 }
                 Op::Next { utilisation } => match plan.next(&cache, utilisation, now) {
                     NextAction::Fetch(item) => {
@@ -467,4 +481,26 @@ proptest! {
             prop_assert!(plan.unread() <= 6000, "the share");
         }
     }
+}
+
+#[test]
+fn prefetches_end_with_their_last_viewer() {
+    let now = Instant::now();
+    let mut plan = PrefetchPlanner::new(config(), now);
+    let cache = cache();
+    let film = film(1, 9);
+    plan.learn(film.id().into(), Some(&film));
+
+    let viewers = [CancellationToken::new(), CancellationToken::new()];
+    for left in &viewers {
+        plan.read(shard(1, 0), &ReadAhead { shards: 2, left: Some(left.clone()) }, &cache, 0, now);
+    }
+    assert_eq!(plan.queued.len(), 2);
+    assert!(matches!(plan.next(&cache, 0, now), NextAction::Fetch(_)));
+
+    viewers[0].cancel();
+    assert_eq!(plan.take_abandoned(), []);
+    viewers[1].cancel();
+    assert_eq!(plan.take_abandoned(), [shard(1, 1)]);
+    assert_eq!(plan.next(&cache, 0, now), NextAction::Nothing);
 }

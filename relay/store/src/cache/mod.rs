@@ -47,6 +47,7 @@ mod segmented;
 mod size;
 mod snapshot;
 mod startup;
+mod temporary;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -105,6 +106,7 @@ pub struct Cache {
     /// Serialises changes of the pins.
     pins_lock: tokio::sync::Mutex<()>,
     writes: PendingWrites,
+    temporary: Mutex<temporary::TemporaryFiles>,
     /// Queue of blobs that are only in memory and requested repeatedly, for the runner.
     promotions: mpsc::Sender<BlobId>,
     promotion_queue: Mutex<Option<mpsc::Receiver<BlobId>>>,
@@ -176,6 +178,7 @@ impl Cache {
             failing: AtomicBool::new(false),
             pins_lock: tokio::sync::Mutex::new(()),
             writes: PendingWrites::default(),
+            temporary: Mutex::default(),
             promotions,
             promotion_queue: Mutex::new(Some(promotion_queue)),
             surplus: Mutex::default(),

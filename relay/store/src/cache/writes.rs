@@ -25,6 +25,11 @@ impl PendingWrites {
         PendingWrite { writes: self, id }
     }
 
+    /// Whether a blob is about to be written.
+    pub(super) fn contains(&self, id: BlobId) -> bool {
+        lock(&self.0).contains_key(&id)
+    }
+
     /// Cancels the pending writes of a blob.
     pub(super) fn purge(&self, id: BlobId) {
         if let Some(state) = lock(&self.0).get_mut(&id) {

@@ -75,6 +75,11 @@ impl<'a> BlobFetch<'a> {
                     self.allow_retry(candidate);
                 }
             }
+            // A failed fill would end the responses that have not sent their range yet.
+            Some(_) if self.prefetch && self.partial.has_viewers() => {
+                self.allow_retry(candidate);
+                self.on_demand(now);
+            }
             Some(_) if self.prefetch => self.deferred.push(candidate),
             Some(_) => self.allow_retry(candidate),
             None => {}
@@ -158,14 +163,12 @@ impl<'a> BlobFetch<'a> {
             return index;
         };
         let (front, end, winner) = (*front, *end, (candidate.source.peer, progress.requested_at));
+        let leader = *progress;
         let is_duplicate = |running: &RunningAttempt<'_>| {
-            // The same source was asked again because a request waits now, and has not responded
-            // yet.
-            let (peer, requested_at) = (running.peer(), running.progress.requested_at);
-            let is_repeat =
-                peer == winner.0 && requested_at > winner.1 && running.progress.arrivals.is_none();
+            let is_contender =
+                running.reason == AttemptReason::Hedge && running.progress.may_overtake(&leader);
             running.task == Task::Blob
-                && !is_repeat
+                && !is_contender
                 && match running.span {
                     Some((next, last)) => last == end && next < front,
                     None => true,
@@ -212,14 +215,36 @@ impl<'a> BlobFetch<'a> {
         true
     }
 
-    /// A request now waits for a blob that was requested with prefetch priority, which sources
-    /// serve last or refuse. So slow sources may be asked a second time.
-    pub(super) fn on_demand(&mut self) {
-        self.prefetch = false;
-        let running = self.running.iter().filter(|running| running.task == Task::Blob);
-        let mut candidates: Vec<_> = running.map(|running| running.candidate.clone()).collect();
-        candidates.append(&mut self.deferred);
-        self.sources.put_back(candidates);
+    /// Replaces the attempt at `index` by a new request to its source, for what is missing now.
+    pub(super) fn ask_again(&mut self, index: usize, now: Instant) {
+        let RunningAttempt { candidate, reason, .. } = self.running.remove(index);
+        let range = self.next_range();
+        self.ask(candidate, Task::Blob, range, reason, now);
+    }
+
+    /// Takes the groups of an earlier fetch, now that the attempt at `index` has claimed a length. Its
+    /// source is asked again if it would begin with one of them.
+    pub(super) fn restore_remnant(&mut self, index: usize) {
+        let remnant = self.upstream.remnants.take(self.partial.id());
+        if remnant.is_some_and(|remnant| self.partial.restore(remnant))
+            && let Some((first, _)) = self.running.get(index).and_then(|running| running.span)
+            && self.partial.missing(first).is_some_and(|(missing, _)| missing != first)
+        {
+            self.ask_again(index, Instant::now());
+        }
+    }
+
+    /// Moves the attempt at `index` from the overlay to QUIC if that works again. The overlay has neither
+    /// priorities nor a congestion control that tolerates loss.
+    pub(super) fn leave_overlay(&mut self, index: usize, now: Instant) {
+        if !self.has_left_overlay
+            && let Some(running) = self.running.get(index)
+            && running.path == Some(PathKind::Overlay)
+            && self.upstream.connector.is_quic_ready(&running.candidate.source, now)
+        {
+            self.has_left_overlay = true;
+            self.ask_again(index, now);
+        }
     }
 
     pub(super) fn on_found(&mut self, result: LookupResult) {

@@ -3,7 +3,7 @@
 use super::stall::STALL_GRACE;
 use crate::{
     content::BlobId,
-    wire::{Group, Node, Outboard, group_count, node_count},
+    wire::{GROUP_LEN, Group, Node, Outboard, group_count, node_count},
 };
 use bytes::{Bytes, BytesMut};
 use nsn_store::Blob;
@@ -15,7 +15,8 @@ const LEAST_GROUPS_PER_SECOND: u128 = 4;
 
 /// Received groups. Uses the blob's length, 0.4 % of it for nodes, and 33 bytes per group: up to 16
 /// MiB and 132 KiB, which the fill has reserved.
-pub(super) struct ReceivedGroups {
+#[derive(Clone)]
+pub(crate) struct ReceivedGroups {
     pub(super) len: u32,
     groups: Vec<Option<Bytes>>,
     /// In pre-order.
@@ -30,6 +31,15 @@ impl ReceivedGroups {
         let groups = vec![None; count(group_count(len))];
         let nodes = vec![None; count(node_count(len))];
         Self { len, groups, nodes, received_count: 0 }
+    }
+
+    /// Approximate memory in bytes; 0 without any group.
+    pub(crate) fn size(&self) -> u64 {
+        let tables = size_of_val(self.groups.as_slice()) + size_of_val(self.nodes.as_slice());
+        match u64::from(self.received_count) {
+            0 => 0,
+            groups => groups * u64::from(GROUP_LEN) + tables as u64,
+        }
     }
 
     /// Whether less data has arrived than the minimum rate requires, `after` this time.

@@ -63,7 +63,11 @@ impl PartialBlob {
         self.state.send_if_modified(|state| {
             let is_stalled = self.is_stalled_in(state);
             if is_stalled {
-                *state = State::Failed { error: FillError::Preempted, len: state.len() };
+                let remnant = match state {
+                    State::Partial(received) => Some(received.clone()),
+                    _ => None,
+                };
+                *state = State::Failed { error: FillError::Preempted, len: state.len(), remnant };
             }
             is_stalled
         })

@@ -83,9 +83,12 @@ async fn viewer_turns_a_prefetch_into_demand() {
     let (id, ..) = blob_and_groups(40_000);
     let partial = PartialBlob::new(id);
     assert!(partial.is_unrequested() && partial.is_prefetch_only());
-    partial.record_request(Demand::Prefetch);
+    partial.request(Demand::Prefetch, None);
     assert!(!partial.is_unrequested() && partial.is_prefetch_only());
-    tokio::join!(partial.wait_for_demand(), async { partial.record_request(Demand::Viewer) });
-    partial.record_request(Demand::Prefetch);
+    let ((), viewer) =
+        tokio::join!(partial.wait_for_demand(), async { partial.request(Demand::Viewer, None) });
+    partial.request(Demand::Prefetch, None);
     assert!(!partial.is_prefetch_only(), "the viewer still waits");
+    drop(viewer);
+    assert!(partial.is_prefetch_only() && !partial.has_served());
 }

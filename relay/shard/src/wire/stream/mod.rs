@@ -5,8 +5,8 @@
 
 mod substream;
 
-use super::{Code, FrameError, ReadExact, ReadFrameError};
-use crate::overlay;
+use super::{Code, FrameError, Priority, ReadExact, ReadFrameError};
+use crate::{overlay, transport::priority_in_order};
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use quinn::{RecvStream, SendStream, StoppedError};
@@ -105,11 +105,16 @@ impl ResponseSender {
         }
     }
 
-    /// Sets the priority; a QUIC connection sends the stream with the highest number first.
-    pub fn set_priority(&self, number: i32) {
+    /// Sets the priority. A QUIC connection sends seeks first, then what is played, in turns, and then
+    /// one prefetch after the other.
+    pub fn set_priority(&self, priority: Priority) {
         if let Self::Quic(send) = self {
             // Fails only on a finished stream.
-            let _ = send.set_priority(number);
+            let _ = send.set_priority(match priority {
+                Priority::Prefetch => priority_in_order(send.id()),
+                Priority::Play => 0,
+                Priority::Seek => 1,
+            });
         }
     }
 

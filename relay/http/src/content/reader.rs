@@ -1,0 +1,252 @@
+//! Reads ranges of a content shard by shard, and goes on from its position when a shard fails.
+
+use super::ReadError;
+use bytes::Bytes;
+use nsn_relay::{
+    Refusal,
+    gateway::{BlobBody, GatewayClient, GatewayRequest, Playback, Refused},
+    store::films::Film,
+    wire::{Code, Encoding, Priority, ServedFrom},
+};
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+/// Bytes before the end of a shard at which the next one is looked up: a second of a film at 1 Mbit/s.
+/// If it was earlier, each of many players would hold two shards. A response that is no longer than
+/// this only probes the film, and causes no prefetch.
+const LOOK_AHEAD: u64 = 128 * 1024;
+
+/// Shards that are prefetched for a new response. The number doubles when the viewer has to wait for
+/// one, and halves when it reads more slowly than they arrive.
+const FIRST_SHARDS_AHEAD: usize = 2;
+const MAX_SHARDS_AHEAD: usize = 64;
+
+/// Time that a response waits for its first shard before the headers are sent without it. A refusal
+/// within that time gets its proper status.
+const HEADER_WAIT: Duration = Duration::from_millis(100);
+
+/// Time without data after which a failed shard is not requested again. Most players do not resume a
+/// response that broke off, and it takes some seconds to reconnect after an outage.
+const MAX_OUTAGE: Duration = Duration::from_secs(60);
+
+/// Pause before a failed shard is requested again, unless the refusal names one.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The part of a shard that is still to be read.
+struct Part {
+    request: GatewayRequest,
+    state: PartState,
+}
+
+enum PartState {
+    Lookup(AbortOnDropHandle<Result<Box<BlobBody>, Refused>>),
+    Body(Box<BlobBody>),
+    Refused(Refused),
+}
+
+impl Part {
+    fn remaining(&self) -> u64 {
+        self.request.range.map_or(0, |(first, end)| end - first)
+    }
+
+    /// Waits for the body.
+    async fn body(&mut self) -> Result<&mut BlobBody, ReadError> {
+        if let PartState::Lookup(lookup) = &mut self.state {
+            let panicked = |_| {
+                Err(Refused { refusal: Refusal::Internal, retry_after: None, others: Vec::new() })
+            };
+            self.state = lookup
+                .await
+                .unwrap_or_else(panicked)
+                .map_or_else(PartState::Refused, PartState::Body);
+        }
+        match &mut self.state {
+            PartState::Body(body) => Ok(body),
+            PartState::Refused(refused) => Err(ReadError::Refused(refused.clone())),
+            PartState::Lookup(_) => Err(ReadError::Internal),
+        }
+    }
+
+    async fn read(&mut self) -> Result<Option<Vec<Bytes>>, ReadError> {
+        let pieces = self.body().await?.next().await.map_err(ReadError::Refused)?;
+        if let Some((first, _)) = &mut self.request.range {
+            *first += pieces.iter().flatten().map(|piece| piece.len() as u64).sum::<u64>();
+        }
+        Ok(pieces)
+    }
+
+    fn is_fetched(&self) -> bool {
+        matches!(&self.state, PartState::Body(body) if body.source() == ServedFrom::Upstream)
+    }
+
+    /// How long to wait before it is requested again; `None` if that has no use.
+    fn retry_pause(&self, error: &ReadError) -> Option<Duration> {
+        let ReadError::Refused(Refused { refusal, retry_after, .. }) = error else { return None };
+        // A client that has lost its memory to others must not take it again.
+        let was_preempted =
+            *refusal == Refusal::SourceMemory && matches!(self.state, PartState::Body(_));
+        let is_passing = matches!(refusal.code(), Code::Busy | Code::UpstreamFailed);
+        (is_passing && !was_preempted).then(|| retry_after.unwrap_or(RETRY_PAUSE))
+    }
+
+    async fn leave_memory(&mut self) -> bool {
+        if matches!(&self.state, PartState::Lookup(lookup) if !lookup.is_finished()) {
+            return false;
+        }
+        match self.body().await {
+            Ok(body) => body.leave_memory().await,
+            // The error is reported when the part is read.
+            Err(_) => true,
+        }
+    }
+}
+
+/// Reads ranges of a content, one shard after the other. Near the end of one, the next is looked up.
+pub(crate) struct ContentReader {
+    film: Arc<Film>,
+    client: GatewayClient,
+    fill: bool,
+    playback: Playback,
+    /// Bytes that no part covers yet.
+    rest: Vec<Range<u64>>,
+    /// The part that is being read, and near its end the next one.
+    parts: VecDeque<Part>,
+    pieces: VecDeque<Bytes>,
+    /// Whether the client has kept the response waiting since the last lookup.
+    is_client_slow: bool,
+    /// Whether the headers are sent, so that a failure can no longer get a status.
+    is_committed: bool,
+}
+
+impl ContentReader {
+    /// Starts to read `ranges`, which must be within the content. `priority` is that of the first
+    /// shard; the following ones are played.
+    pub(crate) fn new(
+        film: Arc<Film>,
+        client: GatewayClient,
+        ranges: Vec<Range<u64>>,
+        priority: Priority,
+        fill: bool,
+    ) -> Self {
+        let mut playback = Playback::default();
+        if ranges.iter().map(|range| range.end - range.start).sum::<u64>() > LOOK_AHEAD {
+            playback.shards_ahead = FIRST_SHARDS_AHEAD;
+        }
+
+        let mut reader = Self {
+            film,
+            client,
+            fill,
+            playback,
+            rest: ranges,
+            parts: VecDeque::new(),
+            pieces: VecDeque::new(),
+            is_client_slow: false,
+            is_committed: false,
+        };
+        reader.look_up_next(priority);
+        reader
+    }
+
+    /// Waits until the headers are due. Returns where the first shard is read from, if it is found by then.
+    pub(crate) async fn start(&mut self) -> Result<Option<ServedFrom>, ReadError> {
+        self.is_committed = true;
+        let Some(first) = self.parts.front_mut() else { return Ok(None) };
+        loop {
+            match timeout(HEADER_WAIT, first.body()).await {
+                Ok(body) => return Ok(Some(body?.source())),
+                Err(_) if self.playback.is_queued() => {}
+                Err(_) => return Ok(None),
+            }
+        }
+    }
+
+    /// The next bytes; `None` at the end of the ranges.
+    pub(crate) async fn next_piece(&mut self) -> Result<Option<Bytes>, ReadError> {
+        let began = Instant::now();
+        while self.pieces.is_empty()
+            && let Some(part) = self.parts.front_mut()
+        {
+            match part.read().await {
+                Ok(Some(pieces)) => self.pieces.extend(pieces),
+                Ok(None) => drop(self.parts.pop_front()),
+                Err(error) => self.retry(error, began).await?,
+            }
+
+            if self.parts.len() <= 1 && self.parts.iter().all(|part| part.remaining() <= LOOK_AHEAD)
+            {
+                self.adapt_read_ahead();
+                self.look_up_next(Priority::Play);
+            }
+        }
+        Ok(self.pieces.pop_front())
+    }
+
+    /// Frees the memory of the shards that can be read from a file. Returns whether that is all of them.
+    pub(crate) async fn leave_memory(&mut self) -> bool {
+        self.is_client_slow = true;
+        let mut has_left = true;
+        for part in &mut self.parts {
+            has_left &= part.leave_memory().await;
+        }
+        has_left
+    }
+
+    /// Requests the rest of the failed first part again, or returns the error.
+    async fn retry(&mut self, error: ReadError, waiting_since: Instant) -> Result<(), ReadError> {
+        let failed = self.parts.front().ok_or(ReadError::Internal)?;
+        let request = failed.request;
+        let may_wait = self.is_committed && waiting_since.elapsed() < MAX_OUTAGE;
+        let pause = failed.retry_pause(&error).filter(|_| may_wait).ok_or(error)?;
+
+        self.parts.pop_front();
+        sleep(pause).await;
+        self.parts.push_front(self.look_up(request));
+        Ok(())
+    }
+
+    fn adapt_read_ahead(&mut self) {
+        let shards = &mut self.playback.shards_ahead;
+        if std::mem::take(&mut self.is_client_slow) {
+            *shards = shards.div_ceil(2);
+        } else if self.parts.iter().any(Part::is_fetched) {
+            *shards = MAX_SHARDS_AHEAD.min(*shards * 2);
+        }
+    }
+
+    fn look_up_next(&mut self, priority: Priority) {
+        let Some(rest) = self.rest.iter_mut().find(|range| !range.is_empty()) else { return };
+        let Some((id, part)) = self.film.parts(rest.clone()).next() else { return };
+        rest.start += part.end - part.start;
+
+        let range = Some((part.start, part.end));
+        let request =
+            GatewayRequest { id, range, encoding: Encoding::Raw, priority, fill: self.fill };
+        self.parts.push_back(self.look_up(request));
+    }
+
+    fn look_up(&self, request: GatewayRequest) -> Part {
+        let client = self.client.clone();
+        let playback = self.playback.clone();
+        let lookup =
+            tokio::spawn(async move { client.get_part(request, &playback).await.map(Box::new) });
+        Part { request, state: PartState::Lookup(AbortOnDropHandle::new(lookup)) }
+    }
+}
+
+impl Drop for ContentReader {
+    fn drop(&mut self) {
+        // After a complete response, a player mostly requests the range that follows.
+        let is_complete = self.rest.iter().all(Range::is_empty)
+            && self.parts.iter().all(|part| part.remaining() == 0);
+        if !is_complete {
+            self.playback.abandon();
+        }
+    }
+}
