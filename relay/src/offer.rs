@@ -11,17 +11,16 @@
 //!      │ ── Kept(content) ───────────────────▶ │ 255 once it is stored
 //! ```
 
+mod answer;
+
 pub use crate::content::publish::{LocalContent, ReadAt};
 
 use crate::{
     client::{Address, Config, ViewError},
-    content::ContentId,
+    content::{BlobId, ContentId},
     sync::lock,
-    transport::{self, Windows, split_segments},
-    wire::{
-        Code, Encoding, ExchangeError, ExchangeTimeouts, Request, Response, ServedFrom,
-        encode_frame, read_frame, send_request,
-    },
+    transport,
+    wire::{Code, ExchangeError, ExchangeTimeouts, Request, send_request},
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -30,7 +29,7 @@ use nsn_shard::{
     liveness::unless_dead,
     pool::{DialError, dial},
 };
-use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, Endpoint};
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
@@ -40,9 +39,6 @@ use tokio::{task::JoinSet, time::timeout};
 /// Maximum time until a storage node accepts an offer. It fetches the manifest before.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum time to read a request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Maximum length of a node's response.
 const MAX_RESPONSE: u64 = 4096;
 
@@ -50,6 +46,9 @@ const MAX_RESPONSE: u64 = 4096;
 pub trait Answers: Send + Sync + 'static {
     /// The body of the response to a request; `None` if the client does not have it.
     fn answer(&self, request: Request) -> BoxFuture<'_, Option<Bytes>>;
+
+    /// Takes note that the node has acknowledged further bytes of a blob.
+    fn acknowledged(&self, _id: BlobId, _bytes: u64) {}
 }
 
 /// A connection over which a node sends requests to its client too. It is closed when this is dropped, and
@@ -82,7 +81,7 @@ impl ReverseConnection {
             error.into_refusal().map_or_else(ViewError::from, ViewError::from)
         })?;
         let mut serving = JoinSet::new();
-        serving.spawn(serve(connection.clone(), answers));
+        serving.spawn(answer::serve(connection.clone(), answers));
         Ok(Self { connection, endpoint, config, _serving: serving })
     }
 
@@ -122,6 +121,10 @@ impl ReverseConnection {
 struct Contents(Mutex<Vec<Arc<LocalContent>>>);
 
 impl Answers for Contents {
+    fn acknowledged(&self, id: BlobId, bytes: u64) {
+        lock(&self.0).iter().for_each(|content| content.record_sent(id, bytes));
+    }
+
     fn answer(&self, request: Request) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(async move {
             let Request::Get { id, .. } = request else { return None };
@@ -193,43 +196,5 @@ impl Offerer {
     /// See [`ReverseConnection::close`].
     pub async fn close(self) {
         self.connection.close().await;
-    }
-}
-
-/// Answers the requests of the node until the connection ends.
-async fn serve(connection: Connection, answers: Arc<dyn Answers>) {
-    let mut requests = JoinSet::new();
-    loop {
-        tokio::select! {
-            stream = connection.accept_bi() => {
-                let Ok((send, receive)) = stream else { return };
-                requests.spawn(answer(send, receive, Arc::clone(&answers)));
-            }
-            Some(_) = requests.join_next(), if !requests.is_empty() => {}
-        }
-    }
-}
-
-async fn answer(mut send: SendStream, mut receive: RecvStream, answers: Arc<dyn Answers>) {
-    let request = timeout(REQUEST_TIMEOUT, read_frame::<Request>(&mut receive)).await;
-    let (header, body) = match request {
-        Ok(Ok(
-            request @ (Request::Get { range: None, encoding: Encoding::Raw, .. }
-            | Request::Follow { .. }),
-        )) => match answers.answer(request).await {
-            Some(bytes) => {
-                let len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-                (Response::ok(len, len, Some(ServedFrom::Disk)), bytes)
-            }
-            None => (Response::refusal(Code::NotFound), Bytes::new()),
-        },
-        _ => (Response::refusal(Code::BadRequest), Bytes::new()),
-    };
-    let Ok(header) = encode_frame(&header) else { return };
-    let window = Windows::SHARDS.connection.into();
-    let mut pieces: Vec<Bytes> = split_segments([header.into(), body], window);
-    if send.write_all_chunks(&mut pieces).await.is_ok() {
-        let _ = send.finish();
-        let _ = send.stopped().await;
     }
 }

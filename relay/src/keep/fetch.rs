@@ -4,7 +4,7 @@
 use super::{Shared, peers::Peers};
 use crate::{
     catalogue::RegisteredContent,
-    content::{BlobId, ContentId, Manifest, extension_of, manifest::ShardEntry, media_type_of},
+    content::{ContentId, Manifest, extension_of, manifest::ShardEntry, media_type_of},
     placement::plan::Stored,
     store::{OriginError, ReplicaFetch},
     sync::lock,
@@ -13,19 +13,25 @@ use crate::{
     wire::{Code, ExchangeError},
 };
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream::FuturesUnordered};
 use std::{
     collections::HashMap,
     sync::{
         Mutex,
         atomic::{AtomicUsize, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
 
-/// Shards requested at a time for one content: half of what a client that offers it permits.
-const PARALLEL: usize = OFFERED_STREAMS as usize / 2;
+/// Shards requested at a time for one content: at first, and at most, which is half of what a client that
+/// offers it permits.
+const MIN_PARALLEL: usize = 2;
+const MAX_PARALLEL: usize = OFFERED_STREAMS as usize / 2;
+
+/// Time for a shard below which one more is requested at a time, and above which one less. On a slow
+/// line, further requests would only wait.
+const SHARD_TIME: Duration = Duration::from_secs(8);
 
 /// Failures in a row after which a source is not asked any more in this fetch.
 const MAX_FAILURES: u8 = 3;
@@ -85,6 +91,23 @@ enum SourceKey {
     Offer(usize),
 }
 
+/// A blob of the content.
+#[derive(Clone, Copy, Debug)]
+enum Wanted {
+    Manifest,
+    Shard(ShardEntry),
+}
+
+impl Wanted {
+    /// Whether bytes with the right hash are what the content needs.
+    fn matches(self, bytes: &Bytes) -> bool {
+        match self {
+            Self::Manifest => Manifest::decode(bytes).is_ok(),
+            Self::Shard(shard) => u32::try_from(bytes.len()) == Ok(shard.len),
+        }
+    }
+}
+
 /// How a source is used in this fetch.
 #[derive(Clone, Copy, Debug, Default)]
 struct Usage {
@@ -115,14 +138,17 @@ impl Sources<'_> {
     }
 
     /// Fetches a blob from the first source that delivers it; `None` if none does.
-    async fn blob(&self, id: BlobId, is_valid: impl Fn(&Bytes) -> bool) -> Option<Bytes> {
+    async fn blob(&self, wanted: Wanted) -> Option<Bytes> {
         let mut lacking = Vec::new();
         loop {
             let (key, link) = self.next(&lacking)?;
-            let result = self.peers.blob(&link, id).await;
+            let result = match wanted {
+                Wanted::Manifest => self.peers.blob(&link, self.id.into()).await,
+                Wanted::Shard(shard) => self.peers.shard(&link, shard).await,
+            };
             if let Err(error) = &result {
                 tracing::debug!(
-                    target: "nsn::shards", blob = %id, source = ?key, %error,
+                    target: "nsn::shards", content = %self.id, ?wanted, source = ?key, %error,
                     "source of an assigned content failed"
                 );
             }
@@ -131,7 +157,7 @@ impl Sources<'_> {
                 let usage = usage.entry(key).or_default();
                 usage.running = usage.running.saturating_sub(1);
                 match result {
-                    Ok(bytes) if is_valid(&bytes) => {
+                    Ok(bytes) if wanted.matches(&bytes) => {
                         usage.failures = 0;
                         return Some(bytes);
                     }
@@ -156,16 +182,38 @@ impl Sources<'_> {
     }
 
     async fn manifest(&self) -> Option<Manifest> {
-        let bytes = self.blob(self.id.into(), |bytes| Manifest::decode(bytes).is_ok()).await?;
+        let bytes = self.blob(Wanted::Manifest).await?;
         Manifest::decode(&bytes).ok()
+    }
+
+    /// Fetches and stores the missing shards in their order, as many at a time as the line needs.
+    async fn shards(&self, replica: &ReplicaFetch) -> Result<(), OriginError> {
+        let timed = |shard| async move {
+            let began = Instant::now();
+            self.shard(replica, shard).await.map(|()| began.elapsed())
+        };
+        let mut missing = replica.missing().iter();
+        let mut running = FuturesUnordered::new();
+        let least = self.holders.len().clamp(MIN_PARALLEL, MAX_PARALLEL);
+        let mut parallel = least;
+
+        loop {
+            while running.len() < parallel
+                && let Some(shard) = missing.next()
+            {
+                running.push(timed(*shard));
+            }
+            let Some(took) = running.next().await else { return Ok(()) };
+            let wanted = if took? < SHARD_TIME { parallel + 1 } else { parallel - 1 };
+            parallel = wanted.clamp(least, MAX_PARALLEL);
+        }
     }
 
     /// Fetches and stores a shard, if a source has it.
     async fn shard(&self, replica: &ReplicaFetch, shard: ShardEntry) -> Result<(), OriginError> {
         let _memory = self.shared.memory.reserve(shard.len).await;
-        let has_len = |bytes: &Bytes| u32::try_from(bytes.len()) == Ok(shard.len);
         // The other shards may be found elsewhere.
-        let Some(bytes) = self.blob(shard.id.into(), has_len).await else { return Ok(()) };
+        let Some(bytes) = self.blob(Wanted::Shard(shard)).await else { return Ok(()) };
         replica.put(shard, bytes).await?;
         self.stored.fetch_add(1, Ordering::Relaxed);
         self.shared.metrics.storage_fetched_bytes_total.inc_by(shard.len.into());
@@ -228,13 +276,9 @@ impl Shared {
             None => sources.manifest().await.ok_or(FetchFailure::NoSource)?,
         };
         let replica = self.begin(content, manifest).await?;
-        let fetching = stream::iter(replica.missing().to_vec())
-            .map(|shard| sources.shard(&replica, shard))
-            .buffer_unordered(PARALLEL)
-            .try_collect::<()>();
         let is_offered = !self.offers.connections(content.id).is_empty();
         let turn = if is_offered { Duration::MAX } else { TURN };
-        if let Ok(result) = timeout(turn, fetching).await {
+        if let Ok(result) = timeout(turn, sources.shards(&replica)).await {
             result?;
         }
         let is_whole = replica.finish().await.map_err(OriginError::from)?;
@@ -260,6 +304,7 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::content::BlobId;
 
     #[test]
     fn name_has_an_extension() {

@@ -2,14 +2,15 @@
 
 use crate::{
     catalogue::{Catalogue, CatalogueView, RegisteredContent},
-    content::{BlobId, ContentId, Manifest},
+    content::{BlobId, ContentId, Manifest, manifest::ShardEntry},
     directory::Directory,
     pacing::DebtBucket,
     placement::plan::{self, NEXT_IN_LINE},
     sync::lock,
-    upstream::{Connector, Link, Source},
+    upstream::{Connector, Link, Remnants, Source},
     wire::{
-        ExchangeError, ExchangeTimeouts, GROUP_LEN, Request, get_blob, get_groups, send_request,
+        Code, ExchangeError, ExchangeTimeouts, GROUP_LEN, Request, get_blob, get_groups,
+        send_request,
     },
 };
 use bytes::Bytes;
@@ -32,9 +33,12 @@ const SILENT_FOR: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 
 const TIMEOUTS: ExchangeTimeouts =
     ExchangeTimeouts { header: Duration::from_secs(30), stall: Duration::from_secs(20) };
 
-/// Minimum rate of a blob, in bytes per second: a home uplink of 1 Mbit/s sends eight at a time
-/// faster than this.
-const MIN_RATE: u32 = 8 * 1024;
+/// Minimum rate of a blob, in bytes per second: an uplink of 128 kbit/s sends two at a time faster than
+/// this. Otherwise a source could keep a fetch running with a byte now and then.
+const MIN_RATE: u32 = 4 * 1024;
+
+/// Memory for the verified beginnings of shards whose request has failed, in bytes.
+const PREFIX_MEMORY: u64 = 16 * 1024 * 1024;
 
 /// The byte of a `Kept` response for a content that is stored whole.
 const WHOLE: u8 = u8::MAX;
@@ -46,6 +50,7 @@ pub(super) struct Peers {
     directory: Arc<dyn Directory>,
     directory_timeout: Duration,
     bandwidth: Mutex<DebtBucket>,
+    prefixes: Remnants<Vec<u8>>,
     /// Storage nodes that did not answer, with the time. At most one entry for each.
     silent: Mutex<HashMap<u32, Instant>>,
 }
@@ -65,6 +70,7 @@ impl Peers {
             directory,
             directory_timeout,
             bandwidth: Mutex::new(bandwidth),
+            prefixes: Remnants::new(PREFIX_MEMORY),
             silent: Mutex::default(),
         }
     }
@@ -147,15 +153,74 @@ impl Peers {
     pub(super) async fn blob(&self, link: &Link, id: BlobId) -> Result<Bytes, ExchangeError> {
         let response = get_blob(link, id, false, TIMEOUTS);
         let pending = self.connector.exchange(link, response).await?;
-        loop {
-            let now = Instant::now();
-            let Some(at) = self.take_bandwidth(pending.size(), now) else { break };
+        self.receive(pending.size(), pending.verified(TIMEOUTS.stall)).await
+    }
+
+    /// Fetches a shard, from where an earlier request has stopped.
+    pub(super) async fn shard(
+        &self,
+        link: &Link,
+        shard: ShardEntry,
+    ) -> Result<Bytes, ExchangeError> {
+        let id = shard.id.into();
+        let mut prefix = self.prefixes.take(id).unwrap_or_default();
+
+        match self.complete(link, shard, &mut prefix).await {
+            Ok(()) => Ok(prefix.into()),
+            Err(error) if may_need_raw(&error) => self.blob(link, id).await,
+            Err(error) => {
+                if prefix.len() < shard.len as usize {
+                    prefix.shrink_to_fit();
+                    let bytes = prefix.len() as u64;
+                    self.prefixes.insert(id, prefix, bytes);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Appends the rest of a shard to its verified beginning, group by group.
+    async fn complete(
+        &self,
+        link: &Link,
+        shard: ShardEntry,
+        prefix: &mut Vec<u8>,
+    ) -> Result<(), ExchangeError> {
+        let rest = (prefix.len() as u64, shard.len.into());
+        let response = get_groups(link, shard.id.into(), Some(rest), false, TIMEOUTS);
+        let mut groups = self.connector.exchange(link, response).await?;
+
+        let span = groups.span();
+        if span.total() != shard.len {
+            return Err(ExchangeError::Promise {
+                length: span.encoded_len(),
+                total: span.total().into(),
+            });
+        }
+
+        prefix.reserve_exact(span.bytes() as usize);
+        let reading = async {
+            while let Some((group, rest)) = groups.next().await? {
+                prefix.extend_from_slice(&group.bytes);
+                groups = rest;
+            }
+            Ok(())
+        };
+        self.receive(span.bytes(), Box::pin(reading)).await
+    }
+
+    /// Reads a body of `len` bytes when the rate limit permits it, at [`MIN_RATE`] or faster.
+    async fn receive<T>(
+        &self,
+        len: u32,
+        reading: impl Future<Output = Result<T, ExchangeError>>,
+    ) -> Result<T, ExchangeError> {
+        while let Some(at) = self.take_bandwidth(len, Instant::now()) {
             sleep_until(at.into()).await;
         }
-        // Without this a source could keep a fetch running with a byte now and then.
-        let within = Duration::from_secs(u64::from(pending.size() / MIN_RATE)) + TIMEOUTS.stall;
-        let received = timeout(within, pending.verified(TIMEOUTS.stall));
-        received.await.unwrap_or(Err(ExchangeError::Stalled(within)))
+
+        let within = Duration::from_secs(u64::from(len / MIN_RATE)) + TIMEOUTS.stall;
+        timeout(within, reading).await.unwrap_or(Err(ExchangeError::Stalled(within)))
     }
 
     /// Takes bandwidth for a blob, or returns when to try again.
@@ -203,5 +268,17 @@ impl Peers {
     /// Closes the connections to other nodes.
     pub(super) async fn close(&self) {
         self.connector.close().await;
+    }
+}
+
+/// Whether a request for verified groups may have failed because the source sends whole raw blobs only.
+/// The protocol requires no more of a client that offers a content.
+fn may_need_raw(error: &ExchangeError) -> bool {
+    match error {
+        ExchangeError::Refused { code, .. } | ExchangeError::Reset(code) => *code != Code::Busy,
+        ExchangeError::Promise { .. }
+        | ExchangeError::Malformed(_)
+        | ExchangeError::ResetUnknown(_) => true,
+        _ => false,
     }
 }

@@ -8,6 +8,7 @@ use crate::{
     Config, ContentId, ContentState,
     client::{self, PartFile, Viewer},
     content::Progress,
+    delay_proxy::{DelayProxy, LinkProfile},
     offer::{LocalContent, Offerer},
     wire::{Code, ExchangeError},
 };
@@ -102,7 +103,7 @@ async fn film_outlives_publisher_and_storage_nodes() {
     let id = film.id();
     let number = publish(&chain, &nodes, &film).await;
     // The other two copies come from the first storage node, not from the publisher.
-    assert_eq!(film.sent(), film.len());
+    until(|| film.sent() == film.len()).await;
     drop(film);
     wait_for_copies(&chain, &nodes, number, id).await;
     assert!(download(&chain, id).await == bytes);
@@ -407,4 +408,31 @@ async fn relay_drops_ended_and_retired_films() {
         chain.set_state(number, state);
         until(|| cached() == 0).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_upload_counts_and_keeps_acknowledged_bytes() {
+    let chain = Chain::default();
+    let mut settings = config();
+    settings.server.idle_timeout = Duration::from_secs(3);
+    let node = storage_node(&chain, settings).await;
+    let (film, bytes) = film(79).await;
+    chain.publish(film.id(), film.len(), 2);
+
+    let slow = LinkProfile { rate: Some(125_000), ..LinkProfile::delay(Duration::from_millis(10)) };
+    let line = DelayProxy::start(node.addr, slow).unwrap();
+    let address = client::Address { socket: line.addr(), ..node.address() };
+    let offerer = Offerer::connect(address, client::Config::default()).await.unwrap();
+    offerer.offer(&film).await.unwrap();
+    until(|| film.sent() > 200_000).await;
+    assert!(film.sent() < 1024 * 1024, "a shard is read at once");
+
+    line.cut(true);
+    let (film, _) = self::film(79).await;
+    until(|| node.relay.storage_status().unwrap().fetching.is_empty()).await;
+    let offerer = connect(&node).await;
+    offerer.offer(&film).await.unwrap();
+    wait_for_share(&offerer, film.id(), |share| share == 255).await;
+    assert!(film.sent() < film.len() - 150_000, "{} bytes", film.sent());
+    assert!(download(&chain, film.id()).await == bytes);
 }

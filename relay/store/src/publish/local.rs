@@ -81,9 +81,16 @@ impl LocalContent {
         self.manifest.media_type()
     }
 
-    /// Bytes of shards that were read for other nodes so far.
+    /// Bytes of shards that other nodes have acknowledged so far.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
+    }
+
+    /// Counts acknowledged bytes of a blob, if it is a shard of this content.
+    pub fn record_sent(&self, id: BlobId, bytes: u64) {
+        if self.shards.contains_key(&id) {
+            self.sent.fetch_add(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Why the bytes cannot be read any more, for example because a file has changed. Other nodes get
@@ -98,10 +105,7 @@ impl LocalContent {
             return Some(self.manifest.encode().into());
         }
         match run(&self.read, *self.shards.get(&id)?, Bytes::from).await {
-            Ok(bytes) => {
-                self.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-                Some(bytes)
-            }
+            Ok(bytes) => Some(bytes),
             Err(error) => {
                 let _ = self.failure.set(error);
                 None

@@ -153,7 +153,8 @@ async fn local_content_is_the_published_one() {
     for shard in &shards {
         joined.extend(local.read((*shard).into()).await.unwrap());
     }
-    assert!(joined == bytes && local.sent() == 2_500_000);
+    assert!(joined == bytes);
+    assert_eq!(local.sent(), 0, "reading is no progress");
     assert_eq!(local.read(BlobId([1; 32])).await, None);
 
     assert!(local.failure().is_none());

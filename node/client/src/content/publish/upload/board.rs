@@ -29,7 +29,7 @@ pub(super) struct Board {
     /// Number of copies that are wanted and can exist.
     wanted: usize,
     nodes: Vec<Node>,
-    /// Bytes that storage nodes have fetched from this program.
+    /// Bytes that storage nodes have acknowledged to this program.
     sent: u64,
     /// Position of the first copy, and the value of `sent`, when it was last offered.
     offered: (u64, u64),
@@ -120,7 +120,7 @@ impl Board {
         }
     }
 
-    /// Takes note of the bytes that storage nodes have fetched from this program.
+    /// Takes note of the bytes that storage nodes have acknowledged to this program.
     pub(super) fn set_sent(&mut self, sent: u64, now: Instant) {
         if sent <= self.sent {
             return;

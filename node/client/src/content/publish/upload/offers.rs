@@ -80,7 +80,9 @@ pub(super) async fn offer(
         if verdict == Verdict::Complete && nodes.len() >= copies {
             return Ok(());
         }
-        if board.has_moved() {
+        // Nodes that take the same bytes again and again make no progress.
+        let is_repeating = content.sent() / content.len() > nodes.len() as u64;
+        if board.has_moved() && !is_repeating {
             moved_at = Instant::now();
         }
         if verdict != Verdict::Stalled || moved_at.elapsed() > PATIENCE {
