@@ -3,7 +3,7 @@
 use super::{
     Event, Head, Live, STREAM_TIMEOUT, Window,
     channel::Carried,
-    parents::{ParentError, Parents, Received},
+    parents::{Parent, ParentError, Parents, Received},
     window::starts,
 };
 use crate::{
@@ -20,7 +20,12 @@ use chrono::{DateTime, Local};
 use futures::{StreamExt, TryStreamExt, stream};
 use nsn_base::clock::unix_ms;
 use quinn::{Connection, VarInt};
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{
+    error::Error,
+    future::pending,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Intervals at which the deny list and the chain are checked.
@@ -97,19 +102,8 @@ impl Carrier {
         let live = Arc::clone(&self.live);
         loop {
             let channel = self.channel();
-            if let Some((link, mut received)) =
-                self.parents.search(&live, &channel, self.after).await
-            {
-                let error = loop {
-                    if let Err(error) = self.take(&link, received).await {
-                        self.parents.penalise();
-                        break error;
-                    }
-                    match self.next_head(&link).await {
-                        Ok(next) => received = next,
-                        Err(error) => break error,
-                    }
-                };
+            if let Some(parent) = self.parents.search(&live, &channel, self.after).await {
+                let error = self.follow_parent(parent).await;
                 tracing::debug!(target: "nsn::shards", channel = channel.address, %error, "parent of a live stream left");
             }
             sleep(if self.carried.window().is_some() {
@@ -118,6 +112,40 @@ impl Carrier {
                 SEARCH_PAUSE * 2
             })
             .await;
+        }
+    }
+
+    /// Follows a parent until that fails. A link over the overlay is replaced as soon as QUIC works: one lost
+    /// handshake leads there, and on a lossy line it carries too little for a stream.
+    async fn follow_parent(
+        &mut self,
+        Parent { source, link, mut received }: Parent,
+    ) -> ParentError {
+        let live = Arc::clone(&self.live);
+        let quic = OnceLock::new();
+        let dialling = async {
+            if let (Link::Overlay(_), Some(connector)) = (&link, &live.deps.connector) {
+                let _ = quic.set(connector.wait_for_quic(&source).await);
+            }
+            pending().await
+        };
+
+        let following = async {
+            loop {
+                let link = quic.get().unwrap_or(&link);
+                if let Err(error) = self.take(link, received).await {
+                    self.parents.penalise();
+                    return error;
+                }
+                match self.next_head(link).await {
+                    Ok(next) => received = next,
+                    Err(error) => return error,
+                }
+            }
+        };
+        tokio::select! {
+            error = following => error,
+            never = dialling => never,
         }
     }
 

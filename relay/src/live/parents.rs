@@ -60,6 +60,13 @@ pub(super) struct Received {
     pub(super) depth: u8,
 }
 
+/// A parent that was found, with its first head.
+pub(super) struct Parent {
+    pub(super) source: Source,
+    pub(super) link: Link,
+    pub(super) received: Received,
+}
+
 impl Live {
     /// Asks a parent for the first head after the time `after`.
     pub(super) async fn request_head(
@@ -152,7 +159,7 @@ impl Parents {
         live: &Live,
         channel: &Channel,
         after: u64,
-    ) -> Option<(Link, Received)> {
+    ) -> Option<Parent> {
         self.searches = self.searches.wrapping_add(1);
         let (id, directory) = (live_id(&channel.account), &live.deps.directory);
         // Records stay for a day, so the newest ones may all be of relays that no longer follow.
@@ -185,9 +192,9 @@ impl Parents {
         let (source, link, received) = timeout(SEARCH_TIME, search).await.ok()??;
         tracing::debug!(target: "nsn::shards", channel = channel.address, parent = %source.peer, "following a live stream");
         self.known.retain(|(known, _)| known.peer != source.peer);
-        self.known.push_front((source, false));
+        self.known.push_front((source.clone(), false));
         self.known.truncate(MAX_KNOWN);
-        Some((link, *received))
+        Some(Parent { source, link, received: *received })
     }
 }
 
