@@ -113,6 +113,8 @@ tests:
       - { series: 'nsn_http_certificate_expiry_timestamp_seconds{instance="k"}', values: "1209600x29 stale _ _ 1209600x17 9e6x40" }
       - { series: 'nsn_http_certificate_expiry_timestamp_seconds{instance="a"}', values: "0x90" }
       - { series: 'nsn_problem{kind="storage_node_dropped", instance="m"}', values: "0x9 1x20 stale _ _ 1x17 0x40" }
+      - { series: 'nsn_problem{kind="responses_broken", instance="n"}', values: "0x9 1x20 stale _ _ 1x17 0x40" }
+      - { series: 'nsn_problem{kind="source_slow", instance="o"}', values: "0x9 1x20 stale _ _ 1x17 0x40" }
       # A problem that ends by itself.
       - { series: 'nsn_problem{kind="finality_stalled", instance="j"}', values: "0x9 1 0x60" }
     promql_expr_test:
@@ -126,6 +128,8 @@ tests:
           - { labels: '{alertname="NsnContentDamaged", instance="e"}', value: 30 }
           - { labels: '{alertname="NsnDiskFailing", instance="f"}', value: 41 }
           - { labels: '{alertname="NsnRelayNotListed", instance="g"}', value: 30 }
+          - { labels: '{alertname="NsnPoorDelivery", instance="n"}', value: 35 }
+          - { labels: '{alertname="NsnPoorDelivery", instance="o"}', value: 35 }
           - { labels: '{alertname="NsnProblem", instance="h"}', value: 30 }
           - { labels: '{alertname="NsnDiskLow", instance="i"}', value: 41 }
           - { labels: '{alertname="NsnCertificateExpires", instance="k"}', value: 30 }

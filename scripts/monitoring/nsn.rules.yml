@@ -230,11 +230,20 @@ groups:
           description: The relay's dashboard shows whether the disk, the processor, a limit or the sources are slow.
           runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsnslowstart
 
+      - alert: NsnPoorDelivery
+        expr: max_over_time(nsn_problem{kind=~"responses_broken|source_slow"}[3m]) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: films stall or break off ({{ $labels.kind }})"
+          description: Run `nsn-node relay status` on the node; it lists the rate of each source.
+          runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsnpoordelivery
+
       # Any other problem that the node reports. `socket_buffer` and `memory_limit` are left out: they only cost
       # speed, and last for ever on small machines and in containers.
       - alert: NsnProblem
         expr: |
-          max_over_time(nsn_problem{kind!~"finality_stalled|no_block_production|session_keys_.*|clock_wrong|content_damaged|disk_low|disk_full|storage_full|relay_not_listed|certificate_expire.|validator_removed|storage_node_dropped|socket_buffer|memory_limit|traffic_cap|.*_failed"}[3m]) == 1
+          max_over_time(nsn_problem{kind!~"finality_stalled|no_block_production|session_keys_.*|clock_wrong|content_damaged|disk_low|disk_full|storage_full|relay_not_listed|certificate_expire.|validator_removed|storage_node_dropped|socket_buffer|memory_limit|traffic_cap|responses_broken|source_slow|.*_failed"}[3m]) == 1
         for: 15m
         labels: { severity: warning }
         annotations:
