@@ -5,7 +5,7 @@
 #   scripts/bench.sh [GROUP] [NAME ...] [--quick] [--compare FILE]
 #   scripts/bench.sh --check
 #
-#   GROUP           chain, overlay, dht, relay, web, keep, nat, or all [default: all]
+#   GROUP           chain, overlay, dht, relay, web, keep, nat, line, or all [default: all]
 #   NAME            run only the benchmarks whose names begin with it, such as chain.feed
 #   --quick         run smaller benchmarks, under two minutes per group
 #   --compare FILE  compare the results with the output of an earlier run, on standard error
@@ -16,7 +16,7 @@
 # one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
 # web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
 # (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
-# and address changes run one kind of NAT.
+# and address changes run one kind of NAT. line needs root too, and takes 25 minutes with --quick.
 #
 # A missed target is not an error. Exit status 1 means that a benchmark could not run or that --check found
 # a worse result, 2 that no benchmark matches. docs/benchmarks.md explains the results.
@@ -35,7 +35,8 @@ web="nsn-load:web:web.players,web.download,web.first_frame,web.seek,web.fair_sha
 keep="nsn-placement:placement:keep.assign,keep.churn pallet-catalogue:year:keep.year
     nsn-load:keep:keep.announce,keep.slots_missed"
 nat="nsn-testnet:nat:nat.leak,nat.dial100_s"
-groups="chain overlay dht relay web keep nat"
+line=
+groups="chain overlay dht relay web keep nat line"
 
 # Cells of the NAT matrix that --quick runs, with and without STUN, of 81. They are in one row,
 # which shares its super-node.
@@ -55,7 +56,7 @@ compare=
 check=
 build=(--release)
 [ $# -eq 0 ] || case "$1" in
-    chain | overlay | dht | relay | web | keep | nat | all)
+    chain | overlay | dht | relay | web | keep | nat | line | all)
         group=$1
         shift
         ;;
@@ -76,7 +77,7 @@ while [ $# -gt 0 ]; do
             usage
             exit
             ;;
-        chain.* | overlay.* | dht.* | relay.* | web.* | keep.* | nat.*) names+=("$1") ;;
+        chain.* | overlay.* | dht.* | relay.* | web.* | keep.* | nat.* | line.*) names+=("$1") ;;
         *)
             say "unknown benchmark or option: $1"
             usage >&2
@@ -238,6 +239,20 @@ run_live() {
     scripts/live.sh "$2" ${quick[@]+45} | take_results || failed+=("$1")
 }
 
+# Runs the requested cases in the lab of lines.
+run_lines() {
+    wanted line. || return 0
+    build_node
+    local name cases=() folder=release
+    for name in ${names[@]+"${names[@]}"}; do
+        [[ $name != line.* ]] || cases+=("${name#line.}")
+    done
+    [ -z "$check" ] || folder=debug
+    [ -n "${NSN_LINE:-}" ] || cargo build "${build[@]}" --locked -p nsn-load --bin nsn-line
+    NSN_REQUIRE_NATLAB=1 NSN_LINE=${NSN_LINE:-$CARGO_TARGET_DIR/$folder/nsn-line} scripts/lines.sh \
+        ${cases[@]+"${cases[@]}"} ${quick[@]+"${quick[@]}"} | take_results || failed+=(line)
+}
+
 # Builds the web player, which the browsers of the benchmarks load.
 build_player() {
     scripts/setup.sh --web
@@ -267,6 +282,7 @@ for each in $groups; do
     [ "$each" != web ] || run_live web.live_delay delay
     [ "$each" != relay ] || run_live relay.live_viewers viewers
     [ "$each" != nat ] || run_nat
+    [ "$each" != line ] || run_lines
 done
 
 worse=

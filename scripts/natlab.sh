@@ -56,7 +56,6 @@
 #                       stop or resume the answers of the STUN servers
 #   loss SITE PERCENT   drop packets in both directions
 #   rate SITE KBIT      limit the bandwidth in each direction, in kbit/s
-#   delay SITE MS       add latency in each direction, in milliseconds
 #
 # With several labs, put --lab NAME first. Each lab has the host `boot` at 11.200.0.1 with STUN and
 # TURN on port 3478. Needs root and Linux; installs its programs with scripts/setup.sh --natlab. The
@@ -189,8 +188,7 @@ case "$command" in
         scripts/setup.sh --natlab
         can_run || die "the NAT lab cannot run on this machine: $reason"
         ;;
-    down | exec | sites | counters | machine | rebind | kill-stun | revive-stun | loss | rate | \
-        delay)
+    down | exec | sites | counters | machine | rebind | kill-stun | revive-stun | loss | rate)
         [ "$(id -u)" = 0 ] || die "the NAT lab needs root"
         choose_lab "$named"
         ;;
@@ -266,7 +264,7 @@ case "$command" in
         ;;
     kill-stun) kill_stun ;;
     revive-stun) revive_stun ;;
-    loss | rate | delay)
+    loss | rate)
         need_site "${1:-}"
         [[ ${2:-} =~ ^[0-9]{1,7}$ ]] || die "$command needs a site and an integer"
         case "$command" in
@@ -275,7 +273,6 @@ case "$command" in
                 lose "$1" "$2"
                 ;;
             rate) limit_rate "$1" "$2" ;;
-            delay) delay "$1" "$2" ;;
         esac
         ;;
     counters) counters ;;

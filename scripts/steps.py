@@ -134,6 +134,12 @@ STEPS = [
     ),
     Step("live streams", "scripts/live.sh", "relay/web scripts/live.sh scripts/media"),
     Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh", untested=CHAIN),
+    Step(
+        "lines",
+        "NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line scripts/lines.sh short --quick --check",
+        "scripts/lines scripts/lines.sh",
+        untested=CHAIN,
+    ),
     Step("documents", "scripts/documents.py", "README.md docs scripts/documents.py scripts/run.sh scripts/media", fast=True),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
     Step(
@@ -193,6 +199,11 @@ LONG = [
     Step("live streams", "NSN_RELEASED=$(scripts/released.sh) scripts/live.sh --long", alone=True),
     Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay {delay}", alone=True),
     Step("shared uplink", "scripts/natlab.sh share", alone=True),
+    Step(
+        "lines",
+        "NSN_RELEASED=$(scripts/released.sh) NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line scripts/lines.sh --check {lines}",
+        alone=True,
+    ),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
     Step("upgrade of storage nodes", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{UPGRADE}'", alone=True),
@@ -447,7 +458,8 @@ def lengths(hours):
     enough samples."""
     hours = max(hours, 0.1)
     share = min(hours, 1)
-    return {"hours": hours, "delay": round(900 * share), "windows": max(72, round(288 * share))}
+    lines = "--quick" if share < 1 else ""
+    return {"hours": hours, "delay": round(900 * share), "windows": max(72, round(288 * share)), "lines": lines}
 
 
 def main():

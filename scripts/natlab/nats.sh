@@ -180,25 +180,6 @@ limit_rate() {
         tbf rate "$2kbit" burst 16kb latency 100ms
 }
 
-# Adds $2 milliseconds of latency to site $1 in each direction. Puts a pair of interfaces between
-# the site and the bridge, and delay.py forwards the frames.
-delay() {
-    local number pid="$lab_dir/pids/delay-$1"
-    number=$(site_number "$1")
-    if [ -e "$pid" ]; then
-        kill "$(cat "$pid")"
-    else
-        ip_in wan link set "port$number" down
-        ip_in wan link set "port$number" nomaster
-        ip_in wan link set "port$number" name "edge$number"
-        ip_in wan link set "edge$number" up
-        link_ns wan "port$number" wan "shim$number"
-        ip_in wan link set "port$number" master internet
-    fi
-    start_server wan "delay-$1" \
-        python3 "$PWD/scripts/natlab/delay.py" "edge$number" "shim$number" "$2"
-}
-
 # Clears the mappings of the NAT of site $1 and, unless $2 is "mapping", changes its public address.
 # Packets to the old address are dropped.
 rebind() {

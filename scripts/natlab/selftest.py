@@ -392,46 +392,6 @@ def check_rate(lab, checks, where):
             accepted.close()
 
 
-def check_delay(lab, checks, where):
-    """A round trip takes twice the configured delay, and TCP data arrives intact."""
-    delay, amount = 40, 300_000
-    with lab.udp(where) as sock, lab.udp("boot", BOOT) as server:
-        def round_trip():
-            start = time.monotonic()
-            seen = seen_by(sock, server)
-            if not seen:
-                return None
-            server.sendto(b"back", seen)
-            return receive(sock, 2) and (time.monotonic() - start) * 1000
-
-        lab.do("delay", where, str(delay))
-        # Waits until delay.py has started.
-        until = time.monotonic() + 5
-        while (took := round_trip()) is None and time.monotonic() < until:
-            pass
-        took = round_trip()
-    checks.hold("delay.round_trip", took is not None and 2 * delay <= took < 2 * delay + 60,
-                milliseconds=took, set=2 * delay)
-    with lab.tcp("boot") as server:
-        server.bind((BOOT, 0))
-        server.listen(1)
-        server.settimeout(5)
-        with lab.tcp(where) as client:
-            client.settimeout(5)
-            client.connect(server.getsockname())
-            accepted, _ = server.accept()
-            accepted.settimeout(5)
-            data = os.urandom(amount)
-            sender = threading.Thread(target=client.sendall, args=(data,))
-            sender.start()
-            got = b""
-            while len(got) < amount and (more := accepted.recv(65536)):
-                got += more
-            sender.join()
-            accepted.close()
-    checks.hold("delay.whole", got == data, sent=amount, arrived=len(got))
-
-
 # ---- the lab itself -----------------------------------------------------------------------------
 
 
@@ -531,7 +491,6 @@ def main():
     check_black_hole(lab, checks, "symmetric_2")
     check_loss(lab, checks, "open_1")
     check_rate(lab, checks, "full_cone_2")
-    check_delay(lab, checks, "full_cone_1")
     check_leftovers(lab, checks)
     check_isolation(lab, checks, sys.argv[3])
     say(f"{checks.done - checks.failed} of {checks.done} checks passed")

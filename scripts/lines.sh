@@ -1,0 +1,50 @@
+#!/usr/bin/env bash
+# Measures video over long, lossy and slow lines, with real nodes beside nginx. Prints one JSON object for each result.
+#
+#   scripts/lines.sh [CASE ...] [--runs N] [--parallel N] [--quick] [--check] [--keep FOLDER]
+#
+#   CASE           a name or its beginning, such as film.100ms; --list prints the names [default: all]
+#   --runs N       runs of each case, each with new nodes; a result is their median [default: 3, and 5 for dip]
+#   --parallel N   runs at a time; each takes up to one core [default: 1]
+#   --quick        one run, and one minute of the live stream instead of ten
+#   --check        fail if a target is missed
+#   --keep FOLDER  copy the logs and metrics of the nodes there
+#
+# NSN_NODE and NSN_LINE select the programs nsn-node and nsn-line instead of building them. The case `released` needs the
+# folder that scripts/released.sh prints in NSN_RELEASED. Needs root and Linux; elsewhere it is skipped, or fails if
+# NSN_REQUIRE_NATLAB=1. The lab has no connection to other networks. docs/design/lines.md describes it.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/lib.sh
+PATH="$PATH:/usr/sbin:/sbin"
+export PYTHONDONTWRITEBYTECODE=1
+
+case "${1:-}" in
+    -h | --help) exec sed -n '2,/^set /s/^# \{0,1\}//p' scripts/lines.sh ;;
+    --list) exec python3 scripts/lines/main.py --list ;;
+esac
+python3 scripts/lines/main.py --list "$@" >/dev/null
+
+# When the first process ends, the kernel removes all others, and the lab's networks with them.
+isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
+if [ ! -c /dev/net/tun ] || ! "${isolated[@]}" true 2>/dev/null; then
+    reason="the lab of lines needs root, network namespaces and /dev/net/tun"
+    [ "${NSN_REQUIRE_NATLAB:-}" != 1 ] || die "$reason" "NSN_REQUIRE_NATLAB=1 makes this an error."
+    say "SKIPPED: $reason"
+    exit 0
+fi
+
+scripts/setup.sh --natlab --web >&2
+nsn_env
+if [ -z "${NSN_NODE:-}" ] || [ -z "${NSN_LINE:-}" ]; then
+    step "building the programs (cold: about 30 minutes on 2 cores, warm: seconds)"
+    cargo build --workspace --all-targets --locked
+fi
+export NSN_NODE=${NSN_NODE:-$CARGO_TARGET_DIR/debug/nsn-node} NSN_LINE=${NSN_LINE:-$CARGO_TARGET_DIR/debug/nsn-line}
+ulimit -n "$(ulimit -Hn)"
+
+folder=$(mktemp -d)
+TMPDIR=$folder "${isolated[@]}" python3 scripts/lines/main.py "$@" &
+lab=$!
+trap 'kill -KILL "$lab" 2>/dev/null && sleep 1; rm -rf "$folder"' EXIT
+wait "$lab"

@@ -1,0 +1,151 @@
+"""Nodes and nginx on the lab's hosts."""
+
+import json
+import os
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.request import ProxyHandler, Request, build_opener
+
+from network import MIB, Failed, Host, Lab, Line, until
+
+HTTP_PORT = 9080
+NGINX_PORT = 8080
+opener = build_opener(ProxyHandler({}))
+
+
+@dataclass(frozen=True)
+class Link:
+    """The address of a film, and the host of its viewers."""
+
+    host: Host
+    port: int
+    path: str
+    server: str = "127.0.0.1"
+
+    @property
+    def url(self) -> str:
+        return f"http://{self.server}:{self.port}{self.path}"
+
+
+def make_film(lab: Lab, mib: int) -> Path:
+    """A file in which no two shards are the same."""
+    film = lab.folder / f"{os.urandom(4).hex()}.bin"
+    with film.open("wb") as file:
+        for shard in range(mib):
+            file.seek(shard * MIB)
+            file.write(os.urandom(16))
+        file.truncate(mib * MIB)
+    return film
+
+
+class Node:
+    """A node with default settings unless said. It joins the chain and the overlay of `join`."""
+
+    def __init__(
+        self, host: Host, options: str, join: "Node | None" = None, settings: str = "", program: str = ""
+    ) -> None:
+        self.host = host
+        self.program = program or os.environ["NSN_NODE"]
+        overlay = f"/ip4/{host.address}/udp/9000/quic-v1"
+        chain = f"/ip4/{host.address}/tcp/30333"
+        (host.folder / "nsn.toml").write_text(settings)
+
+        options += " --base-path data --nsn-config nsn.toml --no-mdns --no-telemetry --unsafe-force-node-key-generation"
+        options += f" --listen-addr {chain} --overlay-listen-addr {overlay} --shard-listen-addr {host.address}:9003"
+        options += "" if "--chain" in options else " --chain dev"
+        options += join.bootnodes if join else ""
+        host.start("node", self.program, *options.split())
+
+        self.shards: str = until("the shard service", lambda: self.rpc("relay_v1_status")["listen_addrs"])[0]
+        peer = self.shards.split("/")[-1]
+        self.bootnodes: str = f" --bootnodes {chain}/p2p/{peer} --overlay-bootnodes {overlay}/p2p/{peer}"
+        host.cleanup.callback(self.save_metrics)
+
+    def read(self, request: Request | str) -> str:
+        with self.host.entered(), opener.open(request, timeout=30) as response:
+            return str(response.read().decode())
+
+    def rpc(self, method: str, *params: object) -> Any:
+        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
+        answer = json.loads(self.read(Request("http://127.0.0.1:9944", body, {"Content-Type": "application/json"})))
+        if "error" in answer:
+            raise Failed(f"{method}: {answer['error']}")
+        return answer["result"]
+
+    def metrics(self) -> str:
+        return self.read("http://127.0.0.1:9615/metrics")
+
+    def metric(self, name: str) -> float:
+        """The sum of a metric over its labels."""
+        return sum(map(float, re.findall(rf"^{name}\{{.*\}} (\S+)$", self.metrics(), re.MULTILINE)))
+
+    def save_metrics(self) -> None:
+        with suppress(OSError):
+            (self.host.folder / "metrics.log").write_text(self.metrics())
+
+    def command(self, arguments: str, may_fail: bool = False) -> str:
+        return self.host.run(self.program, *arguments.split(), may_fail=may_fail)
+
+    def publish(self, film: Path) -> str:
+        """Publishes a film on this super-node, and returns its id."""
+        return str(json.loads(self.command(f"content publish {film} --json"))["content_id"])
+
+    def link(self, content: str) -> Link:
+        return Link(self.host, HTTP_PORT, f"/v1/content/{content}")
+
+    def wait_for_overlay(self, peers: int = 1) -> None:
+        until("the overlay", lambda: self.metric("nsn_p2p_connected_peers") >= peers)
+
+
+class Pair:
+    """A super-node behind a line, and a relay that finds it through the directory."""
+
+    def __init__(self, lab: Lab, line: Line, relay_options: str = "", source_settings: str = "") -> None:
+        self.source = Node(lab.host(line), "--super-node", settings=source_settings)
+        self.relay = Node(lab.host(), f"--relay {relay_options}", self.source)
+        self.relay.wait_for_overlay()
+
+    def link(self, film: Path) -> Link:
+        """Publishes a film, which is cold at the relay."""
+        return self.relay.link(self.source.publish(film))
+
+
+def start_nginx(host: Host, server: str, http: str = "") -> None:
+    """Starts nginx with these directives in the blocks of the same names."""
+    temporary = "".join(f"{name}_temp_path {name};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (host.folder / "nginx.conf").write_text(
+        "daemon off; master_process off; pid nginx.pid; events { worker_connections 4096; }"
+        f"http {{ {temporary} access_log off; sendfile on; {http} server {{ listen {NGINX_PORT}; {server} }} }}"
+    )
+    host.start("nginx", "nginx", "-e", "stderr", "-p", str(host.folder), "-c", "nginx.conf")
+    until("nginx", (host.folder / "nginx.pid").exists)
+
+
+class NginxPair:
+    """nginx as an origin behind a line, and as a cache that fetches slices of 1 MiB over kept connections."""
+
+    def __init__(self, lab: Lab, line: Line, tcp: str) -> None:
+        self.name = f"nginx_{tcp}"
+        origin = lab.host(line, tcp)
+        start_nginx(origin, f"root {lab.folder};")
+
+        self.cache = lab.host()
+        start_nginx(
+            self.cache,
+            "location / { slice 1m; proxy_cache films; proxy_cache_key $uri$slice_range; proxy_cache_valid 200 206 1h;"
+            "proxy_set_header Range $slice_range; proxy_set_header Connection ''; proxy_http_version 1.1;"
+            "proxy_pass http://origin; }",
+            "proxy_cache_path cache keys_zone=films:10m;"
+            f"upstream origin {{ server {origin.address}:{NGINX_PORT}; keepalive 512; }}",
+        )
+
+    def link(self, film: Path) -> Link:
+        return Link(self.cache, NGINX_PORT, f"/{film.name}")
+
+
+def nginx_pairs(lab: Lab, line: Line) -> list[NginxPair]:
+    """nginx with CUBIC and with BBR, each on a line of its own."""
+    return [NginxPair(lab, line, tcp) for tcp in ("cubic", "bbr")]
