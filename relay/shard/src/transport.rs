@@ -192,12 +192,6 @@ pub fn split_segments<T: FromIterator<Bytes>>(
     pieces.into_iter().flat_map(cut).collect()
 }
 
-/// The priority of a stream that is sent after all ordinary ones, and after those of its kind that
-/// were opened before it. Shards that take turns would all be complete at the end only.
-pub fn priority_in_order(stream: quinn::StreamId) -> i32 {
-    i32::try_from(stream.index()).map_or(i32::MIN, |index| -1 - index)
-}
-
 /// Flow control windows of a client connection: bytes received but not read yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Windows {

@@ -2,10 +2,10 @@
 
 use super::Answers;
 use crate::{
-    transport::{on_release, priority_in_order},
+    transport::on_release,
     wire::{
         Code, Encoding, GROUP_LEN, GroupSpan, Outboard, Request, Response, ServedFrom, encode,
-        encode_frame, read_frame,
+        encode_frame, priority_in_order, read_frame,
     },
 };
 use bytes::Bytes;

@@ -75,7 +75,7 @@ pub use message::{
 };
 pub use stream::{
     PathKind, PeerGone, RequestReceiver, ResponseReader, ResponseSender, StreamEnd, StreamError,
-    split_incoming,
+    priority_in_order, split_incoming,
 };
 pub use verified::{
     GROUP_LEN, Group, GroupSpan, Node, Outboard, encode, group_count, node_count, nodes_len,

@@ -6,7 +6,7 @@
 mod substream;
 
 use super::{Code, FrameError, Priority, ReadExact, ReadFrameError};
-use crate::{overlay, transport::priority_in_order};
+use crate::overlay;
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use quinn::{RecvStream, SendStream, StoppedError};
@@ -80,6 +80,12 @@ pub enum RequestReceiver {
     Quic(RecvStream),
     /// A substream of the overlay.
     Overlay(substream::Receiver),
+}
+
+/// The priority of a stream that is sent after all ordinary ones, and after those of its kind that
+/// were opened before it. Shards that take turns would all be complete at the end only.
+pub fn priority_in_order(stream: quinn::StreamId) -> i32 {
+    i32::try_from(stream.index()).map_or(i32::MIN, |index| -1 - index)
 }
 
 /// Splits a substream opened by another node into its two halves.
