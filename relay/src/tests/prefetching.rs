@@ -391,9 +391,10 @@ async fn cached_manifest_leads_to_prefetches_after_a_restart() {
     let relay = Node::start_at(folder.path(), Role::Relay, ahead(2)).await;
     relay.directory.add_everywhere(origin.source());
     assert!(!holds(&relay, ids[0]));
-    relay.viewer().await.fetch(manifest.id().into()).await.unwrap();
+    let viewer = relay.viewer().await;
+    viewer.fetch(manifest.id().into()).await.unwrap();
     until(|| holds(&relay, ids[1])).await;
-    relay.viewer().await.fetch(ids[2]).await.unwrap();
+    viewer.fetch(ids[2]).await.unwrap();
     until(|| ids.iter().all(|id| holds(&relay, *id))).await;
 }
 
