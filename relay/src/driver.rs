@@ -306,7 +306,7 @@ impl Driver {
         // Nothing is announced or served before the deny list is in effect.
         let files =
             deny::open_files(config.own_deny_list, config.deny_list, &self.deny, &self.problems);
-        let runner = announcer.run(stop_rest.clone(), self.drain);
+        let runner = announcer.run(stop_rest.clone(), self.drain.clone());
         tasks.spawn(runner.map(|()| Subsystem::Announcer));
 
         let checks = crate::delivery::watch(
@@ -441,7 +441,7 @@ impl Driver {
             tasks.spawn(prefetch_runner.map(|()| Subsystem::Prefetching));
         }
         self.gateway.send_replace(Some(server.gateway()));
-        let running = server.run(stop_server.clone());
+        let running = server.run(stop_server.clone(), self.drain);
         let server = tasks.spawn(running.map(|()| Subsystem::Server));
         RunningSubsystems { tasks, server, stop_server, stop_rest }
     }

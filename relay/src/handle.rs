@@ -41,7 +41,6 @@ pub(crate) struct Shared {
     pub(crate) cache: Option<Arc<Cache>>,
     pub(crate) fills: Fills,
     pub(crate) metrics: Metrics,
-    pub(crate) max_connections: u32,
     pub(crate) deny: DenyList,
     pub(crate) phase: watch::Receiver<Phase>,
     pub(crate) gateway: watch::Receiver<Option<Gateway>>,
@@ -253,10 +252,9 @@ impl Relay {
         }
     }
 
-    /// Utilisation: open connections relative to their limit, from 0 to 255. Rounded to steps of
-    /// 16, so that the service record changes rarely.
+    /// See [`Gateway::load`]; 0 while the service does not run.
     pub fn load(&self) -> u8 {
-        load(self.shared.metrics.viewer_connections.get(), self.shared.max_connections)
+        self.shared.gateway.borrow().as_ref().map_or(0, Gateway::load)
     }
 
     /// Publishes a file: stores its shards and manifest, lists the content and queues its provider
@@ -410,13 +408,6 @@ impl Relay {
     }
 }
 
-fn load(connections: u64, max: u32) -> u8 {
-    let level = connections.saturating_mul(255) / u64::from(max.max(1));
-    let level = u8::try_from(level).unwrap_or(u8::MAX);
-    // 255 is reserved for a full service.
-    if level == u8::MAX { level } else { level / 16 * 16 }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -425,12 +416,5 @@ mod tests {
     fn status_omits_the_stop_reason() {
         let stopped = Phase::Stopped { reason: Some("/srv/nsn is full".to_owned()) };
         assert_eq!(serde_json::to_string(&stopped).unwrap(), r#"{"phase":"stopped"}"#);
-    }
-
-    #[test]
-    fn load_is_rounded_to_steps() {
-        let loads = [0, 1, 128, 129, 1024, 2047, 2048, 5000].map(|n| load(n, 2048));
-        assert_eq!(loads, [0, 0, 0, 16, 112, 240, 255, 255]);
-        assert_eq!(load(1, 0), 255);
     }
 }

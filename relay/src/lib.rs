@@ -236,7 +236,6 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         cache: cache.clone(),
         fills: fills.clone(),
         metrics: metrics.clone(),
-        max_connections: config.server.max_connections,
         deny: deny.clone(),
         phase: phase_receiver,
         gateway: gateway_receiver,

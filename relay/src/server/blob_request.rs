@@ -64,6 +64,9 @@ impl Shared {
             return Err(refusal);
         }
         if !served {
+            if self.drain_deadline().is_some() {
+                return Err(Refusal::NewViewer);
+            }
             viewer.set_served();
             self.remember(viewer.peer);
         }

@@ -10,6 +10,7 @@ pub use super::access::{
     masked, source_label,
 };
 
+pub use super::load::{BUSY_LOAD, FULL_LOAD};
 pub use crate::{pacing::PathStats, playback::Playback};
 
 use super::{
@@ -29,13 +30,14 @@ use crate::{
     lookup::BodyReservation,
     pacing::{DEFAULT_WEIGHT, UplinkPacer, peer_at},
     quota::{ClientId, Slot},
+    sync::lock,
     wire::{Encoding, Priority, ServedFrom, TimeSpent},
 };
 use bytes::Bytes;
 use nsn_base::arrivals::Arrivals;
 use std::{
     net::IpAddr,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
@@ -60,6 +62,8 @@ struct ClientConnection {
     addr: IpAddr,
     /// Counts the connection. Shared by all clients of a reverse proxy's connection.
     connection: Arc<(Slot, GaugeGuard)>,
+    /// Makes a drain wait for this client, whose requests are served meanwhile.
+    finishing: Option<InFlight>,
 }
 
 /// A request for a blob.
@@ -165,6 +169,32 @@ impl Gateway {
         self.0.aborted.clone()
     }
 
+    /// The highest use of connections, bandwidth and CPU time, from 0 to 240 in steps of 16, or
+    /// [`FULL_LOAD`].
+    pub fn load(&self) -> u8 {
+        self.0.load()
+    }
+
+    /// Whether the service drains, or waits for its viewers to leave.
+    pub fn is_leaving(&self) -> bool {
+        self.0.is_leaving()
+    }
+
+    /// Refuses new viewers, and drains the service when the present ones have left, or at `deadline`.
+    pub fn drain_by(&self, deadline: Instant) {
+        *lock(&self.0.load.drain_deadline) = Some(deadline);
+    }
+
+    /// Sets whether the month's traffic is nearly used up. The load is then [`FULL_LOAD`].
+    pub(crate) fn set_traffic_scarce(&self, is_scarce: bool) {
+        self.0.load.is_traffic_scarce.store(is_scarce, Ordering::Relaxed);
+    }
+
+    /// Whether the operator denies a manifest or shard.
+    pub fn is_denied(&self, id: BlobId) -> bool {
+        self.0.lookup.deny.contains(id)
+    }
+
     /// Whether the blob is stored here, according to the index.
     pub fn holds(&self, id: BlobId) -> bool {
         !self.0.is_withholding() && self.0.lookup.holds(id)
@@ -210,7 +240,25 @@ impl GatewayClient {
             viewer.set_served();
         }
         let (shared, viewer) = (Arc::clone(shared), Arc::new(viewer));
-        Self(Arc::new(ClientConnection { shared, viewer, addr, connection }))
+        Self(Arc::new(ClientConnection { shared, viewer, addr, connection, finishing: None }))
+    }
+
+    /// This client for one short response of several blobs, which a drain lets end. Players do not
+    /// recover from half a segment.
+    pub fn finishing(&self) -> Self {
+        let ClientConnection { shared, viewer, addr, connection, .. } = &*self.0;
+        Self(Arc::new(ClientConnection {
+            shared: Arc::clone(shared),
+            viewer: Arc::clone(viewer),
+            addr: *addr,
+            connection: Arc::clone(connection),
+            finishing: (!shared.draining.is_cancelled()).then(|| InFlight::new(Arc::clone(shared))),
+        }))
+    }
+
+    /// Whether its address was served within the last ten minutes.
+    pub fn was_served(&self) -> bool {
+        self.0.viewer.was_served()
     }
 
     /// The client at `addr`, whose requests a reverse proxy sends over this connection. It has quotas
@@ -334,8 +382,8 @@ impl GatewayClient {
         request: BlobRequest,
         playback: Option<&Playback>,
     ) -> Result<BlobBody, Refusal> {
-        let ClientConnection { shared, viewer, addr, .. } = &*self.0;
-        if shared.draining.is_cancelled() {
+        let ClientConnection { shared, viewer, addr, finishing, .. } = &*self.0;
+        if shared.draining.is_cancelled() && finishing.is_none() {
             return Err(Refusal::ShuttingDown);
         }
         let slot = shared.admit_request(*addr)?;

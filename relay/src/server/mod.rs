@@ -29,6 +29,7 @@ mod connection;
 mod crowding;
 pub mod gateway;
 mod listen;
+mod load;
 mod pressure;
 mod request;
 mod response;
@@ -130,6 +131,7 @@ struct Shared {
     /// Running handshakes.
     handshakes: Arc<AtomicU32>,
     scheduling_delay: SchedulingDelay,
+    load: load::LoadState,
     /// Running requests.
     requests: Slots,
     /// At most `server.viewer_table`, about 1 MB.
@@ -285,6 +287,7 @@ impl Server {
             access_log,
             handshakes: Arc::default(),
             scheduling_delay: SchedulingDelay::default(),
+            load: load::LoadState::default(),
             in_flight: watch::Sender::new(0),
             draining: CancellationToken::new(),
             aborted: CancellationToken::new(),
@@ -304,8 +307,8 @@ impl Server {
         Gateway::new(&self.shared)
     }
 
-    /// Serves until `stop`, then drains.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    /// Serves until `stop`, then drains. It cancels `drain` when the viewers that it waits for have left.
+    pub(crate) async fn run(mut self, stop: CancellationToken, drain: CancellationToken) {
         // Clients of the gateway must also end after a panic or a failed socket.
         let _aborted = self.shared.aborted.clone().drop_guard();
         let _draining = self.shared.draining.clone().drop_guard();
@@ -322,6 +325,8 @@ impl Server {
             logging.spawn(writer.run(stop_logging.clone()));
         }
         pacing.spawn(crowding::watch(Arc::clone(&self.shared), self.problems.clone()));
+        let shared = Arc::clone(&self.shared);
+        pacing.spawn(async move { shared.watch_load(|| drain.cancel()).await });
         let shared = Arc::clone(&self.shared);
         pacing.spawn(async move {
             let gauge = &shared.metrics.lateness_seconds;

@@ -33,6 +33,9 @@ const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 100
 /// Interval at which the ledger is saved; a crash loses the bytes since then.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Share of the month's traffic that is kept for present viewers, as its divisor: 5 %.
+const RESERVE_DIVISOR: u64 = 20;
+
 /// Kinds of [`Problems`]: the month's cap is reached, and the ledger cannot be saved.
 const CAPPED: &str = "traffic_cap";
 const UNSAVED: &str = "traffic_unsaved";
@@ -62,6 +65,14 @@ pub struct Status {
     pub bytes_per_second: u64,
     /// Whether the month's maximum is reached, so that nothing is served until the next month.
     pub capped: bool,
+}
+
+impl Status {
+    /// Whether only the reserve of the month's traffic is left.
+    fn is_scarce(&self) -> bool {
+        let usable = self.monthly_bytes - self.monthly_bytes / RESERVE_DIVISOR;
+        self.monthly_bytes > 0 && self.month_bytes >= usable
+    }
 }
 
 impl Limits {
@@ -142,6 +153,7 @@ impl Control {
                 }
                 if let Some(gateway) = relay.gateway().borrow().as_ref() {
                     gateway.set_rates(status.bytes_per_second, limits.bytes_per_second_per_viewer);
+                    gateway.set_traffic_scarce(status.is_scarce());
                 }
             }
             if saved_at.elapsed() >= SAVE_INTERVAL {
