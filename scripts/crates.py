@@ -16,7 +16,7 @@ from pathlib import Path
 
 # Folders of the crates. A crate may use those of earlier lines, and for its tests all.
 LAYERS = """
-    pallets/reputation/runtime-api relay/media relay/placement scripts/wasm-opt
+    pallets/reputation/runtime-api relay/media relay/overview relay/placement scripts/wasm-opt
     pallets/audits/runtime-api pallets/catalogue/runtime-api pallets/reputation
     pallets/audits pallets/validators
     pallets/catalogue

@@ -1,0 +1,355 @@
+//! The overview: a network as one node sees it.
+//!
+//! The node makes it from the chain and from signed service records, so all of it is public. The page
+//! `/network`, `network_v1_status` and `nsn-node network status` show it, and the HTTP front finds its
+//! partners in it. Times are in milliseconds since 1970.
+
+mod history;
+mod text;
+
+pub use history::{AuditLog, Course};
+pub use text::{age, short};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+/// A network as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "NetworkStatus")]
+pub struct Overview {
+    /// Name of the chain.
+    pub chain: String,
+    /// Number of the finalised block.
+    pub block: u32,
+    /// When it was made, in milliseconds since 1970.
+    pub made_ms: u64,
+    /// Number of keys that are bound to an account. At most 4,096 and the partners are listed.
+    pub bound: usize,
+    /// Account of the node that answers; `None` if its key is not bound.
+    pub own_account: Option<String>,
+    /// Accounts of the validators of this session.
+    pub validators: Vec<String>,
+    /// The bound nodes, in the order of their bindings.
+    pub nodes: Vec<Node>,
+    /// Reputation of their accounts and of the validators, by address in SS58.
+    pub accounts: BTreeMap<String, Account>,
+    /// Registered contents that lack copies.
+    pub missing_copies: MissingCopies,
+}
+
+/// A node whose key is bound to an account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "NetworkNode")]
+pub struct Node {
+    /// Its PeerId, base58.
+    pub peer_id: String,
+    /// Its account, in SS58.
+    pub account: String,
+    /// What it does, or did when it last answered.
+    pub roles: Vec<Role>,
+    /// The region that it has announced.
+    pub region: Option<String>,
+    /// Whether it works.
+    pub state: State,
+    /// When it last answered, in milliseconds since 1970.
+    pub seen_ms: Option<u64>,
+    /// Its load at that time, from 0 (idle) to 255 (full); `None` unless it serves video.
+    pub load: Option<u8>,
+    /// Announced addresses of its HTTPS front.
+    pub urls: Vec<String>,
+    /// Announced addresses of its shard service, each with `/p2p/`.
+    pub shard_addrs: Vec<String>,
+    /// Its audits of the last 30 days, as far as the answering node has seen them.
+    pub audits: Tally,
+    /// Whether it is the answering node.
+    pub is_self: bool,
+    /// Whether it is another relay of an account that the answering node trusts (`http.partners`).
+    pub is_partner: bool,
+    /// Checks of a partner's HTTPS front since the answering node has started.
+    pub https_checks: Tally,
+}
+
+/// What a node does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "NodeRole")]
+pub enum Role {
+    /// Its account is a validator, and the block network has not shown it as a mere full node.
+    Validator,
+    /// It is registered to keep contents.
+    Storage,
+    /// It keeps only what is published on it.
+    SuperNode,
+    /// It caches contents for viewers.
+    Relay,
+}
+
+/// Whether a node works.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "NodeState")]
+pub enum State {
+    /// It was not asked yet.
+    #[default]
+    Unknown,
+    /// It answers.
+    Up,
+    /// It answers, but has stopped serving video, for example after a drain.
+    NotServing,
+    /// It has not answered twice in a row.
+    Unreachable,
+    /// Failed audits have paused it as a storage node.
+    Paused,
+    /// A score of its account is below 200.
+    Graylisted,
+}
+
+/// Results of audits or checks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Tally {
+    /// Number of those that were passed.
+    pub passed: u32,
+    /// Number of all.
+    pub total: u32,
+}
+
+/// Reputation of an account. Scores are from 0 to 1000.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AccountReputation")]
+pub struct Account {
+    /// Score for serving video.
+    pub seeder: u16,
+    /// Score for validating.
+    pub validator: u16,
+    /// Score that only governance changes.
+    pub director: u16,
+    /// The last 16 changes that the answering node has seen, the oldest first.
+    pub changes: Course,
+}
+
+/// A change of a score, or successive ones for the same reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ScoreChange")]
+pub struct Change {
+    /// Time of the last one, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The score that has changed.
+    pub component: Component,
+    /// Sum of the changes.
+    pub change: i16,
+    /// The score afterwards.
+    pub score: u16,
+    /// The reason.
+    pub cause: Cause,
+    /// Number of changes.
+    pub times: u32,
+}
+
+/// One of the scores of an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "ScoreComponent")]
+pub enum Component {
+    /// For serving video.
+    Seeder,
+    /// For validating.
+    Validator,
+    /// Changed by governance only.
+    Director,
+}
+
+/// Why a score has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "ScoreCause")]
+pub enum Cause {
+    /// An audit of one of the account's nodes.
+    Audit,
+    /// Two different votes in one round of GRANDPA.
+    Equivocation,
+    /// A call of governance.
+    Governance,
+    /// The binding of a key with lower scores in its history.
+    Binding,
+    /// A session without the validator.
+    Absence,
+    /// A session in which the validator took part.
+    Duty,
+}
+
+/// Registered contents that lack copies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MissingCopies {
+    /// Their number.
+    pub count: u32,
+    /// At most 20 of them, those with the fewest copies first.
+    pub worst: Vec<Copies>,
+}
+
+/// The copies of a registered content.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ContentCopies")]
+pub struct Copies {
+    /// The ContentId, 64 hexadecimal digits.
+    pub content_id: String,
+    /// Title that its publisher gave it, in any words.
+    pub title: String,
+    /// Number of the storage nodes that have to keep it, without those that are down.
+    pub available: u8,
+    /// Number of copies that are paid for.
+    pub paid: u8,
+}
+
+impl Overview {
+    /// A part of the nodes with their accounts, those of the validators, and the own one.
+    pub fn page(&self, offset: usize, limit: usize) -> Self {
+        let nodes: Vec<Node> = self.nodes.iter().skip(offset).take(limit).cloned().collect();
+        let addresses = nodes.iter().map(|node| &node.account);
+        let addresses: BTreeSet<_> =
+            addresses.chain(&self.validators).chain(&self.own_account).collect();
+        let account =
+            |address: &String| Some((address.clone(), self.accounts.get(address)?.clone()));
+
+        Self {
+            chain: self.chain.clone(),
+            own_account: self.own_account.clone(),
+            validators: self.validators.clone(),
+            accounts: addresses.into_iter().filter_map(account).collect(),
+            missing_copies: self.missing_copies.clone(),
+            nodes,
+            ..*self
+        }
+    }
+
+    /// The seeder score of a node's account.
+    pub fn seeder_score(&self, node: &Node) -> u16 {
+        self.accounts.get(&node.account).map_or(0, |account| account.seeder)
+    }
+
+    /// The nodes by region, and last those without one. In each region, those that are down come first.
+    pub fn by_region(&self) -> Vec<&Node> {
+        let mut nodes: Vec<&Node> = self.nodes.iter().collect();
+        nodes.sort_by_key(|node| (node.region.is_none(), &node.region, !node.state.is_down()));
+        nodes
+    }
+
+    /// The relays that are up: the best of each region, then the second best, and so on. Partners count
+    /// as the best, then the score decides, then the load.
+    pub fn relays(&self) -> Vec<&Node> {
+        let is_wanted = |node: &&Node| node.state == State::Up && node.roles.contains(&Role::Relay);
+        let mut relays: Vec<&Node> = self.nodes.iter().filter(is_wanted).collect();
+        relays.sort_by_cached_key(|it| {
+            (!it.is_partner, Reverse(self.seeder_score(it) / 100), it.load)
+        });
+        alternate_regions(relays, |node| node.region.as_deref())
+    }
+
+    /// Accounts of the validators that have no listed node.
+    pub fn unlisted_validators(&self) -> Vec<&String> {
+        let validating = self.nodes.iter().filter(|node| node.roles.contains(&Role::Validator));
+        let listed: BTreeSet<_> = validating.map(|node| &node.account).collect();
+        self.validators.iter().filter(|account| !listed.contains(account)).collect()
+    }
+}
+
+/// Reorders a list: the first item of each region, then the second one of each, and so on.
+pub fn alternate_regions<'a, T>(
+    items: Vec<&'a T>,
+    region: impl Fn(&'a T) -> Option<&'a str>,
+) -> Vec<&'a T> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    let mut ranked = Vec::new();
+    for item in items {
+        let count = counts.entry(region(item)).or_default();
+        ranked.push((*count, item));
+        *count += 1;
+    }
+
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, item)| item).collect()
+}
+
+impl State {
+    /// Whether the node is known not to do its work.
+    pub fn is_down(self) -> bool {
+        !matches!(self, Self::Up | Self::Unknown)
+    }
+}
+
+impl Tally {
+    /// Counts a result.
+    pub fn add(&mut self, has_passed: bool) {
+        self.passed = self.passed.saturating_add(has_passed.into());
+        self.total = self.total.saturating_add(1);
+    }
+}
+
+impl MissingCopies {
+    const MAX_LISTED: usize = 20;
+
+    /// Counts a content, and lists it if it is among the worst.
+    pub fn add(&mut self, content: Copies) {
+        self.count = self.count.saturating_add(1);
+        let place = self.worst.partition_point(|other| other.available <= content.available);
+        self.worst.insert(place, content);
+        self.worst.truncate(Self::MAX_LISTED);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn network(relays: &[(&str, &str, u16)]) -> Overview {
+        let mut overview = Overview::default();
+        for &(name, region, seeder) in relays {
+            overview.accounts.insert(name.into(), Account { seeder, ..Account::default() });
+            overview.nodes.push(Node {
+                account: name.into(),
+                region: Some(region.into()),
+                roles: vec![Role::Relay],
+                state: State::Up,
+                ..Node::default()
+            });
+        }
+        overview
+    }
+
+    #[test]
+    fn each_region_is_among_the_first_relays() {
+        let mut overview =
+            network(&[("a", "eu", 800), ("b", "eu", 900), ("c", "us", 300), ("d", "us", 900)]);
+        overview.nodes[3].state = State::Unreachable;
+
+        let names: Vec<_> = overview.relays().iter().map(|node| &node.account).collect();
+        assert_eq!(names, ["b", "c", "a"]);
+    }
+
+    #[test]
+    fn page_has_its_accounts_and_the_own() {
+        let mut overview = network(&[("a", "eu", 1), ("b", "eu", 2), ("c", "eu", 3)]);
+        overview.own_account = Some("a".into());
+
+        let page = overview.page(2, 5);
+        assert_eq!(page.nodes, overview.nodes[2..]);
+        assert_eq!(Vec::from_iter(page.accounts.keys()), ["a", "c"]);
+    }
+
+    #[test]
+    fn content_with_fewest_copies_is_listed() {
+        let mut missing = MissingCopies::default();
+        for available in [2; 50].into_iter().chain([0]) {
+            missing.add(Copies {
+                content_id: String::new(),
+                title: String::new(),
+                available,
+                paid: 3,
+            });
+        }
+        assert_eq!((missing.count, missing.worst.len(), missing.worst[0].available), (51, 20, 0));
+    }
+}

@@ -1,0 +1,115 @@
+//! The words that page, command and log have in common.
+
+use crate::{Cause, Change, Component, MissingCopies, Node, Overview, Role, State, Tally};
+use std::fmt::{self, Display};
+
+/// Number of characters by which people tell ids apart.
+const SHORT_LEN: usize = 6;
+
+/// The time from `then_ms` to `now_ms`, such as `20 min`.
+pub fn age(then_ms: u64, now_ms: u64) -> String {
+    match now_ms.saturating_sub(then_ms) / 1000 {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// The beginning of an account's address.
+pub fn short(address: &str) -> String {
+    address.chars().take(SHORT_LEN).chain(['…']).collect()
+}
+
+fn count(number: u32, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+impl Overview {
+    /// How many validators may fail, as a sentence. More than two thirds have to vote.
+    pub fn finality_text(&self) -> String {
+        match self.validators.len().saturating_sub(1) / 3 {
+            0 => "Finality tolerates no failure of a validator.".into(),
+            spare => format!("Finality tolerates the failure of {spare} of the validators."),
+        }
+    }
+}
+
+impl Node {
+    /// The end of its PeerId. All of them begin alike.
+    pub fn short_id(&self) -> String {
+        let skipped = self.peer_id.chars().count().saturating_sub(SHORT_LEN);
+        ['…'].into_iter().chain(self.peer_id.chars().skip(skipped)).collect()
+    }
+
+    /// Its roles, such as `validator, storage`.
+    pub fn roles_text(&self) -> String {
+        let name = |role: &Role| match role {
+            Role::Validator => "validator",
+            Role::Storage => "storage",
+            Role::SuperNode => "super-node",
+            Role::Relay => "relay",
+        };
+        let names: Vec<_> = self.roles.iter().map(name).collect();
+        if names.is_empty() { "node".into() } else { names.join(", ") }
+    }
+
+    /// Its state, such as `unreachable, 20 min`.
+    pub fn state_text(&self, now_ms: u64) -> String {
+        let lacks_https = self.roles.contains(&Role::Relay) && self.urls.is_empty();
+        match (self.state, self.seen_ms) {
+            (State::Unknown, _) => "not asked yet".into(),
+            (State::Up, _) if lacks_https => "up, no HTTPS".into(),
+            (State::Up, _) => "up".into(),
+            (State::NotServing, _) => "not serving".into(),
+            (State::Unreachable, Some(seen)) => format!("unreachable, {}", age(seen, now_ms)),
+            (State::Unreachable, None) => "unreachable".into(),
+            (State::Paused, _) => "paused".into(),
+            (State::Graylisted, _) => "graylisted".into(),
+        }
+    }
+
+    /// Its load in percent.
+    pub fn load_percent(&self) -> Option<u16> {
+        self.load.map(|load| (u16::from(load) * 100 + 127) / 255)
+    }
+}
+
+impl Display for Tally {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.total {
+            0 => out.write_str("none"),
+            total => write!(out, "{}/{total}", self.passed),
+        }
+    }
+}
+
+impl Display for MissingCopies {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.count {
+            0 => out.write_str("No film lacks copies"),
+            1 => out.write_str("1 film lacks copies"),
+            count => write!(out, "{count} films lack copies"),
+        }
+    }
+}
+
+impl Display for Change {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let component = match self.component {
+            Component::Seeder => "seeder",
+            Component::Validator => "validator",
+            Component::Director => "director",
+        };
+        let reason = match self.cause {
+            Cause::Audit if self.change < 0 => format!("failed {}", count(self.times, "audit")),
+            Cause::Audit => format!("passed {}", count(self.times, "audit")),
+            Cause::Equivocation => "voted twice in one round".into(),
+            Cause::Governance => "set by governance".into(),
+            Cause::Binding => "bound a key with a lower score".into(),
+            Cause::Absence => format!("missed {}", count(self.times, "session")),
+            Cause::Duty => format!("took part in {}", count(self.times, "session")),
+        };
+        write!(out, "{component} {:+} to {}: {reason}", self.change, self.score)
+    }
+}
