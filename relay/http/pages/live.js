@@ -3,6 +3,8 @@
  * picture, and leads to its film.
  */
 
+import { approach, hasPartners, isServing, leave, locate, untilChange } from './relays.js';
+
 /** Seconds of buffer above which it plays 10 % faster, 25 % faster, and opens the stream anew. */
 const ENOUGH = 0.9;
 const MUCH = 1.8;
@@ -17,6 +19,10 @@ const POLL = 1500;
 
 /** Milliseconds without a new picture after which the stream is opened anew. */
 const STUCK = 15_000;
+
+/** Milliseconds without a new picture after which the relay is checked, and for the channel's state. */
+const SILENT = 1000;
+const TIMEOUT = 10_000;
 
 /** @typedef {{ stream: { stream: number, is_ended: boolean, film: string | null } | null }} Channel */
 
@@ -51,7 +57,7 @@ async function feed(video, url) {
  */
 function open(video) {
     const source = (/** @type {string} */ extension) =>
-        Object.assign(document.createElement('source'), { src: `${video.dataset.live}.${extension}?at=${Date.now()}` });
+        Object.assign(document.createElement('source'), { src: locate(`${video.dataset.live}.${extension}?at=${Date.now()}`) });
     video.replaceChildren(source('mp4'), source('m3u8'));
     if (navigator.userAgent.includes('Firefox')) void feed(video, source('mp4').src);
     else video.load();
@@ -62,15 +68,21 @@ function open(video) {
     });
 }
 
+/** Leaves a relay that does not serve. @param {HTMLVideoElement} video */
+async function checkRelay(video) {
+    if (hasPartners && !(await isServing())) await leave(video.dataset.channel ?? '');
+}
+
 /**
- * Returns when the stream has ended, has failed, or is far behind.
+ * Returns when the stream has ended, has failed, or is far behind, and when the relay has changed.
  * @param {HTMLVideoElement} video
  * @param {AbortSignal} signal
  */
 async function play(video, signal) {
     /** @type {number[]} */
     let ahead = [];
-    for (let [time, movedAt] = [0, performance.now()]; !signal.aborted; await sleep(LOOK)) {
+    const relay = untilChange();
+    for (let [time, movedAt] = [0, performance.now()]; !signal.aborted && !relay.aborted; await sleep(LOOK)) {
         const { buffered, currentTime, paused } = video;
         if (paused && !video.ended && video.played.length > 0) {
             // The viewer has paused. What failed meanwhile is noticed when it goes on.
@@ -79,6 +91,8 @@ async function play(video, signal) {
         }
         if (video.ended || video.error || performance.now() > movedAt + STUCK) return;
         if (currentTime !== time || paused) [time, movedAt] = [currentTime, performance.now()];
+        // The sender may pause too, which is no reason to change.
+        if (time > 0 && performance.now() > movedAt + SILENT) await checkRelay(video);
         // Players of HLS keep their own distance.
         if (paused || buffered.length === 0 || video.currentSrc.includes('.m3u8')) continue;
         ahead = [buffered.end(buffered.length - 1) - currentTime, ...ahead].slice(0, LOOKS);
@@ -95,8 +109,14 @@ async function play(video, signal) {
  */
 export async function follow(video, signal) {
     const status = document.querySelector('[role=status]');
-    for (; !signal.aborted; await sleep(video.currentTime > 0 && !video.ended ? LOOK : POLL)) {
-        const answer = await fetch(video.dataset.channel ?? '', { signal }).catch(() => undefined);
+    let relay = untilChange();
+    const pause = () => (relay.aborted ? 0 : video.currentTime > 0 && !video.ended ? LOOK : POLL);
+    for (void approach(); !signal.aborted; await sleep(pause())) {
+        relay = untilChange();
+        const state = locate(video.dataset.channel ?? '');
+        const answer = await fetch(state, { signal: hasPartners ? AbortSignal.timeout(TIMEOUT) : signal }).catch(() => undefined);
+        if (signal.aborted) return;
+        if (!answer || answer.status >= 500) await checkRelay(video);
         /** @type {Channel | undefined} */
         const channel = await answer?.json().catch(() => undefined);
         const stream = channel?.stream;
@@ -104,6 +124,7 @@ export async function follow(video, signal) {
             status?.replaceChildren('Live now');
             open(video);
             await play(video, signal);
+            if (!relay.aborted) await checkRelay(video);
             continue;
         }
         if (video.currentSrc) video.replaceChildren();

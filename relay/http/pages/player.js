@@ -27,6 +27,9 @@ const ASSUMED_RATE = 5e6;
 /** Removes the listeners of a page when another one takes its place. */
 let page = new AbortController();
 
+/** Changes the relay of the film; unset without partners. @type {Promise<import('./failover.js').Failover | undefined> | undefined} */
+let failover;
+
 const isEmbedded = document.body.classList.contains('embed');
 
 /**
@@ -92,6 +95,7 @@ function addMessages(video) {
     say(unplayed);
     // Browsers report a missing film and an unknown format alike.
     const explain = async () => {
+        if (await (await failover)?.recover()) return;
         const answer = await fetch(video.src, { headers: { range: 'bytes=0-0' }, cache: 'no-store' }).catch(() => undefined);
         if (!answer || video.error?.code === MediaError.MEDIA_ERR_NETWORK) say('The connection was lost. Reload the page to go on.');
         else if (!answer.ok) say(`The film does not arrive: ${(await answer.text()).trim().slice(0, 100)}.`);
@@ -200,8 +204,10 @@ function resumeWhenStuck(video) {
 function watchSpeed(video, onSlow) {
     let waited = 0;
     const timer = setInterval(() => {
+        // A change of the relay and a jump are no signs of a slow one.
+        const isExcused = failover && (video.seeking || video.readyState === video.HAVE_NOTHING);
+        const isWaiting = !video.paused && video.readyState < video.HAVE_FUTURE_DATA && !isExcused;
         // Short waits add up, and are forgotten at a tenth of that speed.
-        const isWaiting = !video.paused && video.readyState < video.HAVE_FUTURE_DATA;
         waited = Math.max(0, waited + (isWaiting ? 100 : -10));
         if (waited < SLOW) return;
         clearInterval(timer);
@@ -233,7 +239,7 @@ async function addSources(video) {
         const source = video.src.replace(/([0-9a-f]{64})(\.\w+|\/audio\.[\w.-]+)$/, `$1/audio.${sound()}.mp4`);
         playFile(source, video.currentTime, video.paused);
     });
-    if (!playlist) return;
+    if (!playlist) return failover && firstPicture(video).then(() => trySpeed(video));
     const isOlder = video.preload === 'none';
     if (!isOlder) await firstPicture(video);
     const stream = await import('./stream.js').then((it) => it.readStream(video, playlist, say)).catch(() => undefined);
@@ -263,7 +269,19 @@ async function addSources(video) {
     });
     // The browser may play another quality than the first.
     if (isOlder || video.error) open(ASSUMED_RATE);
-    else watchSpeed(video, () => reopen ?? open(0));
+    else void trySpeed(video).then(() => reopen ?? open(0));
+}
+
+/**
+ * Resolves when a film arrives too slowly, also from a second relay if there is one.
+ * @param {HTMLVideoElement} video
+ */
+async function trySpeed(video) {
+    const untilSlow = () => new Promise((resolve) => watchSpeed(video, () => resolve(undefined)));
+    await untilSlow();
+    if (!(await (await failover)?.leave())) return;
+    await new Promise((resolve) => video.addEventListener('loadedmetadata', resolve, { once: true }));
+    await untilSlow();
 }
 
 /** @param {HTMLVideoElement} video */
@@ -313,6 +331,10 @@ async function addPlayer(isChosen) {
     void firstPicture(video).then(() => others?.classList.add('shown'));
     if (!video) return;
     if (video.dataset.live) return (await import('./live.js')).follow(video, page.signal);
+    if (document.querySelector('meta[name=partners]')) {
+        const { signal } = page;
+        failover = import('./failover.js').then(({ Failover }) => new Failover(video, signal, say), () => undefined);
+    }
     addMessages(video);
     addKeys(video);
     resumeWhenStuck(video);
@@ -338,7 +360,8 @@ async function addPlayer(isChosen) {
  * @param {string} address
  */
 async function openFilm(address) {
-    const html = await fetch(address).then((answer) => answer.text(), () => '');
+    // A partner's page has its own scripts and partners.
+    const html = await fetch(address, { redirect: 'error' }).then((answer) => answer.text(), () => '');
     const { title, body } = new DOMParser().parseFromString(html, 'text/html');
     if (!body.classList.contains('watch')) return location.assign(address);
     page.abort();
@@ -355,6 +378,9 @@ async function openFilm(address) {
     scrollTo(0, 0);
     await addPlayer(true);
 }
+
+// An address that is copied from the browser should be redirected like the original one.
+if (/[?&]via=1$/.test(location.search)) history.replaceState(null, '', location.href.replace(/[?&]via=1(?=#|$)/, ''));
 
 /** Path of the page that the document shows. */
 let shown = location.pathname;

@@ -3,6 +3,8 @@
  * It knows the playlists of `content publish` only: fragmented MP4 in byte ranges.
  */
 
+import { leave, locate, untilChange } from './relays.js';
+
 /** Seconds that are loaded ahead. */
 const AHEAD = 30;
 
@@ -34,9 +36,26 @@ const once = (target, type) => new Promise((resolve) => target.addEventListener(
 
 /** @param {string} url @param {RequestInit} [options] */
 async function get(url, options) {
-    const response = await fetch(url, options);
+    const signal = AbortSignal.any([untilChange(), ...(options?.signal ? [options.signal] : [])]);
+    const response = await fetch(locate(url), { ...options, signal });
     if (!response.ok) throw new Error((await response.text()).trim().slice(0, 100));
     return response;
+}
+
+/**
+ * Reads a playlist, again if the relay changes meanwhile.
+ * @param {string} address
+ * @returns {Promise<{ text: string, url: string }>}
+ */
+async function getText(address) {
+    const relay = untilChange();
+    try {
+        const response = await get(address);
+        return { text: await response.text(), url: response.url };
+    } catch (error) {
+        if (relay.aborted) return getText(address);
+        throw error;
+    }
 }
 
 /** @param {Bytes} bytes @param {AbortSignal} signal */
@@ -48,7 +67,7 @@ function load({ url, range }, signal) {
 
 /** @param {Rendition} rendition @returns {Promise<List>} */
 async function readList({ url }) {
-    const text = await (await get(url)).text();
+    const { text } = await getText(url);
     /** @param {string} address @param {string} range `LENGTH@START` */
     const bytes = (address, range) => {
         const [length = NaN, start = NaN] = range.split('@').map(Number);
@@ -169,6 +188,7 @@ class Feed {
         for (let failures = 0; source.readyState !== 'closed' && !this.video.error; ) {
             const { signal } = this.loading;
             let pause = 250;
+            const relay = untilChange();
             try {
                 if (await this.step(signal)) {
                     if (failures >= ATTEMPTS) say('');
@@ -183,6 +203,8 @@ class Feed {
                     say(`The film does not arrive: ${error instanceof TypeError ? 'the connection was lost' : /** @type {Error} */ (error).message}.`);
                 }
                 pause = 1000 * Math.min(Math.max(failures, 1), ATTEMPTS);
+                const isRelayFault = !signal.aborted && !isFull && failures < ATTEMPTS;
+                if (relay.aborted || (isRelayFault && (await leave(this.choose(this.rate).url)))) pause = 0;
             }
             if (pause > 0 && !signal.aborted) await once(AbortSignal.any([signal, AbortSignal.timeout(pause)]), 'abort');
             if (signal.aborted) [this.loading, this.until] = [new AbortController(), undefined];
@@ -198,10 +220,9 @@ class Feed {
  */
 export async function readStream(video, address, say) {
     if (!('any' in AbortSignal)) throw new Error('this browser is too old');
-    const response = await get(address);
-    const text = await response.text();
+    const { text, url } = await getText(address);
     /** @param {string} name */
-    const resolve = (name) => new URL(name, response.url).href;
+    const resolve = (name) => new URL(name, url).href;
     const soundLines = [...(text.match(/^#EXT-X-MEDIA:TYPE=AUDIO.*/gm) ?? [])];
     const variants = [...text.matchAll(/^(#EXT-X-STREAM-INF.*)\s+(\S+)/gm)];
     const [, soundCodec, ...otherCodecs] = attribute(variants[0]?.[1] ?? '', 'CODECS').split(',');

@@ -8,7 +8,7 @@ export interface Options {
     readonly relays?: readonly string[] | undefined;
     /** JSON-RPC address of any node, which is asked for more relays. */
     readonly rpc?: string | undefined;
-    /** Region whose relays are wanted, such as `eu`. Default: that of the node that is asked. */
+    /** Region whose relays are preferred, such as `eu`. Default: that of the node that is asked. */
     readonly region?: string | undefined;
 }
 
@@ -22,7 +22,7 @@ const SLOW = 1000;
 const DOUBT_FOR = 60_000;
 const LIST_FOR = 600_000;
 
-/** Maximum relays that are used. */
+/** Maximum relays of the region that are used, and of the other regions. */
 const MAX_RELAYS = 8;
 
 /** Pause after a first failure in ms, doubled with each further one up to the longest. */
@@ -61,6 +61,8 @@ const pools = new Map<string, RelayPool>();
 /** Relays of one set of options, shared by all requests of a page or worker. */
 export class RelayPool {
     readonly relays: Relay[] = [];
+    /** Addresses in other regions. They are not measured, and so come last. */
+    private readonly reserve = new Set<string>();
     private listedAt = -Infinity;
     /** The running search for relays. */
     private listing: Promise<void> | undefined;
@@ -116,10 +118,10 @@ export class RelayPool {
         relay.doubtUntil = now + DOUBT_FOR;
     }
 
-    private add(urls: readonly string[]): void {
+    private add(urls: readonly string[], limit = MAX_RELAYS): void {
         for (const text of urls) {
             const url = text.replace(/\/+$/, '');
-            if (this.relays.length < MAX_RELAYS && !this.relays.some((relay) => relay.url === url)) {
+            if (this.relays.length < limit && !this.relays.some((relay) => relay.url === url)) {
                 const [rate, doubtUntil, failures, pausedUntil] = [0, 0, 0, 0];
                 this.relays.push({ url, rtt: Infinity, rate, doubtUntil, failures, pausedUntil });
             }
@@ -132,41 +134,50 @@ export class RelayPool {
      */
     private async discover(): Promise<void> {
         this.listedAt = performance.now();
-        const listed = this.list().then((urls) => {
-            this.add(urls);
+        const listed = this.list().then(({ near, far }) => {
+            this.add(near.length + this.relays.length > 0 ? near : far);
+            for (const url of far) if (!this.relays.some((relay) => relay.url === url)) this.reserve.add(url);
+            this.add(far, 2 * MAX_RELAYS);
         });
+        const measured = (): Relay[] => this.relays.filter(({ url }) => !this.reserve.has(url));
         if (this.relays.length === 0) await listed;
-        const known = [...this.relays];
+        const known = measured();
         if (known.length > 1) await Promise.any(known.map(measure)).catch(() => undefined);
         void listed.then(() => {
             if (this.relays.length === 1) return;
-            const others = this.relays.filter((relay) => known.length === 1 || !known.includes(relay));
+            const others = measured().filter((relay) => known.length === 1 || !known.includes(relay));
             void Promise.allSettled(others.map(measure));
         });
     }
 
-    /** Relays that the node at `rpc`, or else the first relays, know in the region. */
-    private async list(): Promise<string[]> {
+    /** Relays that the node at `rpc`, or else the first relays, know in the region and elsewhere. */
+    private async list(): Promise<{ near: string[]; far: string[] }> {
         const { rpc, region } = this.options;
         const signal = AbortSignal.timeout(PATIENCE);
-        const query = region === undefined ? '' : `?${new URLSearchParams({ region }).toString()}`;
+        const query = new URLSearchParams({ ...(region === undefined ? {} : { region }), others: '1' }).toString();
         const answers =
             rpc === undefined
-                ? this.relays.slice(0, 2).map(({ url }) => fetch(`${url}/v1/relays${query}`, { signal }))
-                : [fetch(rpc, { ...call('relay_v1_find', region), signal })];
-        const urls = answers.map(async (answer) => {
+                ? this.relays.slice(0, 2).map(({ url }) => fetch(`${url}/v1/relays?${query}`, { signal }))
+                : [call('relay_v1_find', region), call('network_v1_relays', undefined)].map((it) => fetch(rpc, { ...it, signal }));
+        const lists = answers.map(async (answer) => {
             const list: unknown = await (await answer).json();
             const relays = (rpc === undefined ? list : (list as { result?: unknown }).result) as Listed[];
-            return relays.flatMap(({ urls = [] }) => urls);
+            return relays.flatMap(({ urls = [], region }) => urls.map((url) => ({ url, region })));
         });
-        const found = await Promise.all(urls.map((list) => list.catch(() => [])));
+        const all = await Promise.all(lists.map((list) => list.catch(() => [])));
+
         // A list may come from anybody, so it must not lead the page to a device of the home network.
-        return found.flat().filter((url) => url.startsWith('https://'));
+        const found = all.flat().filter(({ url }) => url.startsWith('https://'));
+        const own = region ?? found[0]?.region;
+        const isNear = (relay: Listed): boolean => relay.region === undefined || relay.region === own;
+        return { near: found.filter(isNear).map(({ url }) => url), far: found.filter((it) => !isNear(it)).map(({ url }) => url) };
     }
 }
 
 interface Listed {
     readonly urls?: readonly string[];
+    /** Missing in the lists of earlier versions, which have one region. */
+    readonly region?: string | null | undefined;
 }
 
 /** A JSON-RPC request. */
