@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use codec::Decode;
 use nsn_base::{OverlayKey, Problems};
-use nsn_runtime::{AccountId, Hash, Runtime, opaque::Block};
+use nsn_runtime::{AccountId, Hash, Runtime, RuntimeEvent, opaque::Block};
 use sc_client_api::{HeaderBackend as _, StorageProvider as _};
 use sp_core::storage::StorageKey;
+use sp_io::hashing::twox_128;
 
 /// The full client of an NSN chain.
 pub type Client = sc_service::TFullClient<
@@ -41,6 +42,15 @@ pub(crate) struct ChainHandles {
 pub(crate) fn read<T: Decode>(client: &Client, at: Hash, key: &[u8]) -> Option<T> {
     let encoded = client.storage(at, &StorageKey(key.to_vec())).ok()??;
     T::decode(&mut encoded.0.as_slice()).ok()
+}
+
+/// The events of a block of the best chain. `None` if its state is missing, or if it has events of a runtime
+/// that is newer than this program.
+pub(crate) fn events(client: &Client, number: u32) -> Option<Vec<RuntimeEvent>> {
+    let at = client.hash(number).ok()??;
+    let key = [twox_128(b"System"), twox_128(b"Events")].concat();
+    let records: Vec<frame_system::EventRecord<RuntimeEvent, Hash>> = read(client, at, &key)?;
+    Some(records.into_iter().map(|record| record.event).collect())
 }
 
 /// The account that `key` is bound to at the finalised block. Costs one database read.

@@ -67,6 +67,12 @@ pub struct Settings {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub announce_every: Duration,
+    /// Interval at which each bound node is asked for its state, for `nsn-node network status`; 0 s asks
+    /// partners only. At most one node is asked each second, so a larger network takes longer.
+    /// Default: 30 s.
+    #[serde(with = "humantime_serde")]
+    #[schemars(with = "String")]
+    pub survey_every: Duration,
     /// Audits, in which validators check the nodes that serve shards.
     pub audit: audit::Config,
     /// Searching the directory for the sources of a shard.
@@ -91,6 +97,7 @@ impl Default for Settings {
             service_threads: (cores / 2).max(2),
             drain_limit: Duration::from_secs(20),
             announce_every: Duration::from_secs(600),
+            survey_every: Duration::from_secs(30),
             audit: audit::Config::default(),
             directory: directory::Config::default(),
             overlay: nsn_p2p::Config::default(),
@@ -269,6 +276,15 @@ impl Settings {
         }
     }
 
+    /// The accounts of `http.partners`.
+    pub(crate) fn partner_accounts(&self) -> Result<Option<Vec<nsn_runtime::AccountId>>, Error> {
+        let parse = |text: &String| {
+            let invalid = |error| Error::in_table("http", format!("{text:?} in partners: {error}"));
+            nsn_client::parse_account(text).map_err(invalid)
+        };
+        self.http.partners.as_ref().map(|all| all.iter().map(parse).collect()).transpose()
+    }
+
     fn check(&self) -> Result<(), Error> {
         let invalid = |text: String| Err(Error(text));
         if self.no_overlay && (self.super_node || self.relay) {
@@ -286,6 +302,7 @@ impl Settings {
         self.audit.validate().map_err(|error| Error::in_table("audit", error))?;
         self.directory.validate().map_err(|error| Error::in_table("directory", error))?;
         self.shards.validate().map_err(|error| Error::in_table("shards", error))?;
+        self.partner_accounts()?;
         self.http.validate().map_err(|error| Error::in_table("http", error))
     }
 }

@@ -1,4 +1,4 @@
-//! What a node and its commands agree on: answers of JSON-RPC methods, error codes, and a limit.
+//! What a node and its commands agree on: answers of JSON-RPC methods, error codes, and limits.
 
 use nsn_runtime::AccountId;
 use schemars::JsonSchema;
@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 /// Number of unfinalised blocks that is normal. Usually there are two or three.
 pub const MAX_UNFINALIZED: u32 = 20;
+
+/// Maximum length of a specification that a node passes on, in bytes.
+pub const MAX_SPECIFICATION: usize = 64 << 20;
 
 /// Error codes of the node's own methods, in addition to those of JSON-RPC.
 pub mod code {
@@ -162,4 +165,15 @@ pub struct Relay {
     pub urls: Vec<String>,
     /// Load from the same record, 0 (idle) to 255 (full).
     pub load: u8,
+}
+
+/// A piece of the chain's specification.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SpecificationPiece {
+    /// BLAKE2b-256 hash of the whole specification, 64 hexadecimal digits.
+    pub hash: String,
+    /// At most 256 KiB of its text; empty at the end.
+    pub text: String,
+    /// Address of the HTTPS front at which other machines get it; `None` if the node announces none.
+    pub url: Option<String>,
 }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ServiceSlot, catalogue,
+    PublicRpc, ServiceSlot, catalogue,
     publish::Publisher,
     region::{Finder, LocalRegion},
     supervisor::{BoxError, Policy, ServiceFuture, supervise},
@@ -41,6 +41,8 @@ pub(super) struct Service {
     pub(super) problems: Problems,
     pub(super) public_ip: watch::Receiver<Option<IpAddr>>,
     pub(super) status: watch::Sender<Status>,
+    pub(super) network: nsn_http::Network,
+    pub(super) rpc: Arc<PublicRpc>,
 }
 
 impl Service {
@@ -55,6 +57,8 @@ impl Service {
                 data_dir: self.data_dir.clone(),
                 public_ip: self.public_ip.clone(),
                 status: self.status.clone(),
+                network: self.network.clone(),
+                rpc: Some(self.rpc.clone()),
             };
             let running = nsn_http::run(self.config.clone(), deps, token);
             Ok(((), Box::pin(async move { Box::pin(running).await.map_err(Into::into) })))
@@ -172,10 +176,10 @@ pub(super) fn https_addrs(
     let port = status.https.map(|it| {
         if config.acme.names.is_empty() { public_port.unwrap_or(it.port()) } else { HTTPS_PORT }
     });
-    public
-        .into_iter()
-        .chain(status.names.iter().filter_map(|name| Some(addr(name, port?))))
-        .collect()
+    // A shared name may lead to another relay.
+    let shared = config.shared_url.as_ref().map_or("", PublicUrl::host);
+    let names = status.names.iter().filter(|name| !name.eq_ignore_ascii_case(shared));
+    public.into_iter().chain(names.filter_map(|name| Some(addr(name, port?)))).collect()
 }
 
 /// The URL of an HTTPS address in a service record; `None` if it is another address.
@@ -206,6 +210,7 @@ mod tests {
     #[test]
     fn names_of_the_certificate_become_urls() {
         let status = Status {
+            public_url: None,
             http: None,
             https: Some(([0, 0, 0, 0], 8443).into()),
             names: ["films.example", "203.0.113.7", "2001:db8::7"].map(str::to_owned).to_vec(),

@@ -8,6 +8,7 @@
 //! http         serves the same contents to browsers (nsn_http)
 //! wiring       service record, region, siblings, announcements, first peers, changed settings
 //! region       announces a relay in its region and finds the relays of a region
+//! network      the overview of all bound nodes, their reputation and missing copies
 //! audit        validators only: audits peers that serve shards and reports on them
 //! ```
 //!
@@ -30,7 +31,9 @@ pub mod directory;
 mod first_peers;
 mod http;
 mod live_settings;
+mod network;
 mod overlay;
+mod public_rpc;
 pub mod publish;
 pub mod region;
 mod relay;
@@ -74,6 +77,7 @@ use supervisor::{BoxError, ServiceFuture, supervise_task};
 pub use first_peers::{AddressProtocol, SpecError, bootnodes_of_spec};
 pub use live_settings::LiveSettings;
 pub(crate) use overlay::TopicSubscription;
+pub use public_rpc::PublicRpc;
 pub use supervisor::ServiceSlot;
 
 /// Handles of the services, for each other and for the RPC. Cheap to clone.
@@ -105,6 +109,8 @@ pub struct Handles {
     pub http: watch::Receiver<nsn_http::Status>,
     /// The traffic of the shard service in this month, and its limits.
     pub traffic: watch::Receiver<nsn_relay::traffic::Status>,
+    /// The network as this node sees it.
+    pub overview: watch::Receiver<Arc<nsn_overview::Overview>>,
     /// Recently announced content.
     pub announcements: Announcements,
     /// Lasting problems that the operator can fix.
@@ -119,12 +125,21 @@ impl Handles {
     pub fn account_of(&self, key: &OverlayKey) -> Option<nsn_runtime::AccountId> {
         crate::client::account_of(&self.client, key)
     }
+
+    /// The first address of its HTTPS front that this node announces.
+    pub async fn own_url(&self) -> Option<String> {
+        let overlay = self.overlay.current()?;
+        let record = overlay.peers.service_record(self.identity.peer_id()).await.ok()?;
+        record.https_addrs.iter().find_map(http::url)
+    }
 }
 
 /// The started services.
 pub struct Offchain {
     /// For the RPC.
     pub handles: Handles,
+    /// Needs the node's methods. It is not among the handles, since the methods hold those.
+    pub public_rpc: Arc<PublicRpc>,
     guard: runtime::DrainGuard,
     fatal: CancellationToken,
 }
@@ -149,6 +164,7 @@ struct Metrics {
     relay: nsn_relay::Metrics,
     http: nsn_http::Metrics,
     announcer: announcer::Metrics,
+    network: network::Metrics,
     /// `None` if the node does not audit.
     audit: Option<audit::Metrics>,
 }
@@ -168,6 +184,7 @@ impl Metrics {
             relay: nsn_relay::Metrics::register(registry)?,
             http: nsn_http::Metrics::new(Some(registry))?,
             announcer: announcer::Metrics::register(registry)?,
+            network: network::Metrics::register(registry)?,
             audit: audits.then(|| audit::Metrics::register(registry)).transpose()?,
         })
     }
@@ -207,6 +224,7 @@ pub(crate) fn start(
     let audits = is_validator && settings.audit.enabled && !settings.no_overlay;
     let metrics = Metrics::register(node_config.prometheus_registry(), audits)
         .map_err(|error| format!("metrics cannot be registered: {error}"))?;
+    let partner_accounts = settings.partner_accounts()?;
     let secret = network_secret(&node_config.network)?;
     let (view, view_driver) =
         nsn_chain_view::prepare(ClientChain::new(client.clone()), metrics.chain_view);
@@ -273,6 +291,9 @@ pub(crate) fn start(
     );
     let http_status = watch::Sender::new(nsn_http::Status::default());
     let traffic = watch::Sender::new(nsn_relay::traffic::Status::default());
+    let overview = watch::Sender::new(Arc::default());
+    let partners = nsn_http::Partners::default();
+    let public_rpc = Arc::new(PublicRpc::new());
     let node = Handles {
         identity,
         genesis: client.info().genesis_hash,
@@ -287,6 +308,7 @@ pub(crate) fn start(
         publisher,
         http: http_status.subscribe(),
         traffic: traffic.subscribe(),
+        overview: overview.subscribe(),
         announcements,
         problems: problems.clone(),
         threads: threads.handle(),
@@ -377,9 +399,29 @@ pub(crate) fn start(
             problems: problems.clone(),
             public_ip: wiring.public_ip.subscribe(),
             status: http_status,
+            network: nsn_http::Network {
+                overview: node.overview.clone(),
+                partners: partners.clone(),
+                policy: address_policy,
+            },
+            rpc: Arc::clone(&public_rpc),
         };
         serving.add(|stop| http.run(policy.clone(), stop));
     }
+    let network = Arc::new(network::Service {
+        node: node.clone(),
+        chain: chain.clone(),
+        chain_name: node_config.chain_spec.name().to_owned(),
+        is_validator,
+        survey_every: settings.survey_every,
+        partner_accounts,
+        partners,
+        file: base_path.join("network.json"),
+        metrics: metrics.network,
+        overview,
+    });
+    let run_network = move |token| Box::pin(Arc::clone(&network).run(token));
+    serving.add(|stop| supervise_task("overview", policy.clone(), stop, run_network));
     serving.add(|stop| wiring.run(policy.clone(), stop));
     serving.add(|stop| node.publisher.clone().clean_inbox(stop));
     if let Some(metrics) = metrics.audit {
@@ -395,7 +437,7 @@ pub(crate) fn start(
     }
     let services = run(first_reads, stages, shutdown.clone());
     let guard = threads.run(drain_limit, shutdown, services).map_err(no_threads)?;
-    Ok(Offchain { handles: node, guard, fatal })
+    Ok(Offchain { handles: node, public_rpc, guard, fatal })
 }
 
 /// Secret of the node's network key. The overlay uses the same key, so a node has one PeerId.

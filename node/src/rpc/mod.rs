@@ -1,4 +1,4 @@
-//! JSON-RPC methods: those of every Substrate node (`sdk`), and six groups of this node.
+//! JSON-RPC methods: those of every Substrate node (`sdk`), and seven groups of this node.
 //!
 //! - `node_v1_*`: the node as a whole ([`node`]).
 //! - `p2p_v1_*`: the overlay of this node ([`p2p`]).
@@ -6,6 +6,7 @@
 //! - `content_v1_*`: publishing and finding content ([`content`]).
 //! - `live_v1_*`: channels and live streams ([`live`]).
 //! - `storage_v1_*`: this node as a storage node ([`storage`]).
+//! - `network_v1_*`: all nodes, as this one sees them ([`network`]).
 //!
 //! These groups report on *this node* and its video network, and `rpc.discover` describes them
 //! (`openrpc`). Other data of the chain, such as reputation, is available through runtime APIs, which
@@ -15,6 +16,7 @@
 
 pub mod content;
 pub mod live;
+pub mod network;
 pub mod node;
 mod openrpc;
 pub mod p2p;
@@ -137,6 +139,8 @@ pub struct Deps {
     pub offchain: offchain::Handles,
     /// Dependencies of the GRANDPA methods.
     pub grandpa: Grandpa,
+    /// The `network_v1_*` methods.
+    pub network: network::Network,
 }
 
 /// All methods except those of the module `sdk`.
@@ -149,6 +153,7 @@ pub fn module(
 ) -> Result<RpcModule<()>, Box<dyn std::error::Error + Send + Sync>> {
     use content::ContentApiServer;
     use live::LiveApiServer;
+    use network::NetworkApiServer;
     use node::NodeApiServer;
     use p2p::P2pApiServer;
     use pallet_transaction_payment_rpc::{TransactionPayment, TransactionPaymentApiServer};
@@ -157,7 +162,7 @@ pub fn module(
     use storage::StorageApiServer;
     use substrate_frame_rpc_system::{System, SystemApiServer};
 
-    let Deps { client, pool, offchain, grandpa } = deps.clone();
+    let Deps { client, pool, offchain, grandpa, network } = deps.clone();
     let mut module = RpcModule::new(());
     module.merge(System::new(client.clone(), pool).into_rpc())?;
     module.merge(TransactionPayment::new(client.clone()).into_rpc())?;
@@ -177,6 +182,7 @@ pub fn module(
     module.merge(content::Content::new(offchain.clone()).into_rpc())?;
     module.merge(live::LiveRpc(offchain.clone()).into_rpc())?;
     module.merge(storage::Storage::new(offchain).into_rpc())?;
+    module.merge(network.into_rpc())?;
     let document = document();
     parameters::refuse_unknown(&mut module, &document)?;
     let document = document.into_json();
@@ -193,6 +199,7 @@ fn document() -> openrpc::Document {
     content::describe(&mut document);
     live::describe(&mut document);
     storage::describe(&mut document);
+    network::describe(&mut document);
     document
 }
 

@@ -4,6 +4,7 @@
 use std::{
     collections::HashSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::{Duration, Instant},
 };
 
 use jsonrpsee::{Extensions, core::RpcResult, proc_macros::rpc};
@@ -124,6 +125,11 @@ documented! {
         /// becomes `draining`, then `drained`. Unsafe.
         #[method(name = "relay_v1_drain", with_extensions)]
         async fn drain(&self) -> RpcResult<()>;
+
+        /// Refuses new viewers, or sends them to partners, and drains the shard service when it has sent
+        /// nothing for 30 seconds, or after `seconds`. Returns at once. Unsafe.
+        #[method(name = "relay_v1_drainWithin", with_extensions)]
+        async fn drain_within(&self, seconds: u32) -> RpcResult<()>;
     }
 }
 
@@ -287,6 +293,16 @@ impl RelayApiServer for RelayRpc {
     async fn drain(&self, ext: &Extensions) -> RpcResult<()> {
         check_if_safe(ext)?;
         shard_service(&self.offchain)?.drain();
+        Ok(())
+    }
+
+    async fn drain_within(&self, ext: &Extensions, seconds: u32) -> RpcResult<()> {
+        check_if_safe(ext)?;
+        let service = shard_service(&self.offchain)?;
+        match service.gateway().borrow().as_ref() {
+            Some(gateway) => gateway.drain_by(Instant::now() + Duration::from_secs(seconds.into())),
+            None => service.drain(),
+        }
         Ok(())
     }
 }

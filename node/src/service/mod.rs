@@ -129,6 +129,7 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     };
 
     let relay_region = settings.settings.region.clone().filter(|_| settings.settings.relay);
+    let http = settings.settings.http.clone();
     let (protocol, is_temporary) = (network.overlay_addrs, options.is_temporary);
     let offchain =
         offchain::start(&config, &chain, settings, live_settings, protocol, is_temporary)
@@ -139,6 +140,7 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         client: chain.client.clone(),
         pool: chain.pool.clone(),
         offchain: offchain.handles.clone(),
+        network: rpc::network::Network::new(offchain.handles.clone(), &http, &*config.chain_spec),
         grandpa: rpc::Grandpa::new(&chain.backend, &grandpa_link, &voter_state),
     };
 
@@ -206,6 +208,7 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         telemetry: telemetry.as_mut(),
         task_manager: &mut task_manager,
         rpc,
+        public_rpc: &offchain.public_rpc,
         options: &options,
     };
     tasks::spawn(&mut config, &chain, params)?;

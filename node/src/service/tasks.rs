@@ -21,7 +21,7 @@ use sc_telemetry::Telemetry;
 use sc_utils::mpsc::TracingUnboundedSender;
 
 use super::{Options, application, ports, rpc_server};
-use crate::{client::ChainHandles, rpc};
+use crate::{client::ChainHandles, offchain::PublicRpc, rpc};
 
 /// Dependencies of [`spawn`].
 pub(super) struct Params<'a> {
@@ -31,6 +31,7 @@ pub(super) struct Params<'a> {
     pub(super) task_manager: &'a mut TaskManager,
     /// Dependencies of this node's own RPC methods.
     pub(super) rpc: rpc::Deps,
+    pub(super) public_rpc: &'a PublicRpc,
     pub(super) options: &'a Options,
 }
 
@@ -131,6 +132,7 @@ pub(super) fn spawn(
     let mut module = module.map_err(ServiceError::Application)?;
     let own = rpc::module(&params.rpc, executor).map_err(ServiceError::Application)?;
     module.merge(own).map_err(application)?;
+    params.public_rpc.connect(module.clone().into());
     let registry = config.prometheus_registry().cloned();
     let server = rpc_server::start(
         &mut config.rpc,

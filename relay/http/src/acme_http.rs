@@ -18,10 +18,10 @@ use std::{path::Path, pin::Pin, sync::Arc};
 /// The client of `instant_acme`, with this node's TLS provider.
 pub(crate) struct AcmeHttp(pub(crate) Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>);
 
-/// A client that trusts the certificates in the PEM file `ca`, or those of the system.
-pub(crate) fn https_client<B: Body<Data: Send> + Send>(
-    ca: Option<&Path>,
-) -> Result<Client<HttpsConnector<HttpConnector>, B>, Box<dyn std::error::Error + Send + Sync>> {
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// TLS settings that trust the certificates in the PEM file `ca`, or those of the system.
+pub(crate) fn client_config(ca: Option<&Path>) -> Result<ClientConfig, BoxError> {
     let mut roots = RootCertStore::empty();
     match ca {
         Some(path) => {
@@ -37,6 +37,14 @@ pub(crate) fn https_client<B: Body<Data: Send> + Send>(
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
+    Ok(config)
+}
+
+/// A client with the settings of [`client_config`].
+pub(crate) fn https_client<B: Body<Data: Send> + Send>(
+    ca: Option<&Path>,
+) -> Result<Client<HttpsConnector<HttpConnector>, B>, BoxError> {
+    let config = client_config(ca)?;
     let connector =
         HttpsConnectorBuilder::new().with_tls_config(config).https_only().enable_http1().build();
     Ok(Client::builder(TokioExecutor::new()).build(connector))

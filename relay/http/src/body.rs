@@ -15,13 +15,17 @@ use http::{
 };
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Frame;
-use nsn_relay::gateway::{BlobBody, GatewayClient};
+use nsn_relay::{
+    Refusal,
+    gateway::{BlobBody, GatewayClient},
+};
 use std::{
     collections::VecDeque,
     pin::pin,
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 /// Time after which a client that accepts nothing counts as slow. A film at 2 Mbit/s makes a piece of
 /// 64 KiB last for 250 ms.
@@ -96,10 +100,15 @@ impl Pieces for BlobReader {
 struct Abortable<R> {
     reader: R,
     client: GatewayClient,
+    /// Ends it before that, when the drain begins.
+    draining: Option<CancellationToken>,
 }
 
 impl<R: Pieces> Pieces for Abortable<R> {
     async fn next_piece(&mut self) -> Result<Option<Bytes>, ReadError> {
+        if self.draining.as_ref().is_some_and(CancellationToken::is_cancelled) {
+            return Err(ReadError::Refused(self.client.refuse(Refusal::ShuttingDown)));
+        }
         let reading = pin!(self.reader.next_piece());
         let piece = self.client.unless_aborted(reading).await.map_err(ReadError::Refused)?;
         if let Err(ReadError::Refused(refused)) = &piece {
@@ -134,7 +143,8 @@ pub(crate) fn streamed(
 ) -> ResponseBody {
     entry.set_length(length.unwrap_or(u64::MAX));
     let guard = client.stall_watch.response(client.stall_timeout);
-    let reader = Abortable { reader, client: client.gateway.clone() };
+    let draining = client.leaves_at_drain.then(|| client.gateway.draining());
+    let reader = Abortable { reader, client: client.gateway.clone(), draining };
     let state = (reader, client.send_buffer.clone(), guard, entry);
     let frames =
         stream::try_unfold(state, move |(mut reader, send_buffer, mut guard, entry)| async move {

@@ -37,6 +37,17 @@ pub struct Config {
     /// `https://example.org/films`. A relay announces it to web pages, shared links begin with it,
     /// and `nsn-node doctor` says if it leads elsewhere. Default: none.
     pub public_url: Option<PublicUrl>,
+    /// Accounts whose relays get this node's viewers while it is busy, full or drained, in SS58; at most
+    /// 32. The node's own account always counts, so `[]` names only that. Partners see these viewers and
+    /// can deceive them. Default: none; viewers are not sent elsewhere.
+    pub partners: Option<Vec<String>>,
+    /// Address that this relay shares with others, such as `https://films.example`. Shared links begin
+    /// with it, and the port for HTTPS is closed while the relay does not serve, so that players try the
+    /// next address of the name. Default: none.
+    pub shared_url: Option<PublicUrl>,
+    /// Whether `POST /` answers the JSON-RPC methods for signing, publishing and joining, to any client.
+    /// Default: false.
+    pub json_rpc: bool,
     /// IP addresses and networks of reverse proxies on other machines or in other containers, such as
     /// `["172.17.0.0/16"]`. The limits of a viewer then apply to the address that the proxy sends in the
     /// header X-Forwarded-For. Proxies on this machine are always trusted. Default: none.
@@ -62,6 +73,9 @@ impl Default for Config {
             key: None,
             acme: crate::acme::Config::default(),
             public_url: None,
+            partners: None,
+            shared_url: None,
+            json_rpc: false,
             trusted_proxies: TrustedProxies::default(),
             access_log: false,
             idle_timeout: Duration::from_secs(60),
@@ -86,6 +100,12 @@ impl Config {
         }
         if self.certificate.is_some() && self.acme.is_enabled() {
             return Err("set either certificate and key, or [http.acme]".into());
+        }
+        if self.shared_url.is_some() && self.acme.is_enabled() {
+            return Err("shared_url needs certificate and key instead of [http.acme], whose check may reach another relay".into());
+        }
+        if self.partners.as_ref().is_some_and(|accounts| accounts.len() > crate::MAX_PARTNERS) {
+            return Err(format!("partners has at most {} accounts", crate::MAX_PARTNERS));
         }
         if !(1..=100).contains(&self.name.trim().chars().count()) {
             return Err("name must have 1 to 100 characters".into());

@@ -5,13 +5,19 @@ use crate::{
     acme,
     catalogue::{CachedCatalogue, Catalogue},
     config::{Config, DEFAULT_LISTEN},
+    json_rpc::{Endpoint, PublicRpc},
+    listener::{Listener, SharedPort, bind},
     metrics::Metrics,
     pages::Pages,
-    server::{self, bind},
+    partners::{Checker, Partners},
+    probe::Prober,
+    server,
     service::Front,
+    shared_url,
     tls::{self, CertificateFiles, Certificates},
 };
-use nsn_base::Problems;
+use nsn_base::{AddressPolicy, Problems};
+use nsn_overview::Overview;
 use nsn_relay::{gateway::Gateway, traffic};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -20,12 +26,16 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::Arc,
+    time::Duration,
 };
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// Kind of [`Problems`] while the address for HTTPS cannot be used.
 const PORT_PROBLEM: &str = "https_port";
+
+/// Time after the drain in which connections write what they have buffered.
+const FLUSH_TIME: Duration = Duration::from_millis(500);
 
 /// What the HTTP front needs from the node.
 pub struct Deps {
@@ -45,6 +55,29 @@ pub struct Deps {
     pub public_ip: watch::Receiver<Option<IpAddr>>,
     /// Receives the addresses once the front listens.
     pub status: watch::Sender<Status>,
+    /// The other nodes.
+    pub network: Network,
+    /// Answers JSON-RPC if the settings permit it.
+    pub rpc: Option<Arc<dyn PublicRpc>>,
+}
+
+/// What the front and the node share about other nodes.
+#[derive(Clone)]
+pub struct Network {
+    /// The network as the node sees it.
+    pub overview: watch::Receiver<Arc<Overview>>,
+    /// Receives the results of the checks of partners.
+    pub partners: Partners,
+    /// The addresses at which partners may be checked.
+    pub policy: AddressPolicy,
+}
+
+impl Default for Network {
+    /// No other nodes, for tests and tools.
+    fn default() -> Self {
+        let overview = watch::channel(Arc::default()).1;
+        Self { overview, partners: Partners::default(), policy: AddressPolicy::Global }
+    }
 }
 
 /// Where the front listens.
@@ -58,6 +91,8 @@ pub struct Status {
     /// Domain names and IP addresses at which clients can use HTTPS: those in the certificate, while
     /// it is valid.
     pub names: Vec<String>,
+    /// Address at which viewers reach it through a reverse proxy.
+    pub public_url: Option<String>,
 }
 
 /// Why the front cannot run.
@@ -76,6 +111,9 @@ pub enum RunError {
     /// TLS cannot be set up.
     #[error("cannot set up TLS: {0}")]
     Tls(#[from] rustls::Error),
+    /// The client that checks other fronts cannot be set up.
+    #[error("cannot set up the HTTPS client: {0}")]
+    Client(#[from] io::Error),
     /// A task ended unexpectedly.
     #[error("HTTP task failed")]
     Task,
@@ -87,7 +125,18 @@ pub enum RunError {
 /// # Errors
 /// If the address for plain HTTP cannot be used.
 pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Result<(), RunError> {
-    let Deps { gateway, traffic, catalogue, metrics, problems, data_dir, public_ip, status } = deps;
+    let Deps {
+        gateway,
+        traffic,
+        catalogue,
+        metrics,
+        problems,
+        data_dir,
+        public_ip,
+        status,
+        network,
+        rpc,
+    } = deps;
     let mut tasks = JoinSet::new();
     let plain = listen_plain(config.listen_addr)?;
     let http = plain.local_addr().ok();
@@ -122,12 +171,29 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
         let socket = https.as_ref().and_then(|(_, bound, _)| bound.as_ref().ok());
         status.https = socket.and_then(|socket| socket.local_addr().ok());
         status.http = http;
+        status.public_url = config.public_url.as_ref().map(ToString::to_string);
     });
 
     if let Some(url) = config.public_url.clone() {
         tasks.spawn(url.watch(problems.clone()));
     }
-    let pages = Pages::new(&config, Arc::clone(&catalogue));
+    if let Some(url) = config.shared_url.clone() {
+        tasks.spawn(shared_url::watch(url, Prober::new()?, problems.clone()));
+    }
+    if config.partners.is_some() {
+        let checker = Checker {
+            partners: network.partners.clone(),
+            overview: network.overview.clone(),
+            gateway: gateway.clone(),
+            prober: Prober::new()?,
+            policy: network.policy,
+            gauge: metrics.partners.clone(),
+        };
+        tasks.spawn(checker.run());
+    }
+
+    let has_shared_name = config.shared_url.is_some();
+    let pages = Pages::new(&config, Arc::clone(&catalogue), network.clone());
     let _reading = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&pages.library).prepare()));
     let front = Arc::new(Front {
         pages,
@@ -137,6 +203,10 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
         metrics,
         proxies: config.trusted_proxies,
         access_log: AccessLog { is_enabled: config.access_log },
+        overview: network.overview,
+        partners: config.partners.is_some().then_some(network.partners),
+        json_rpc: rpc.filter(|_| config.json_rpc).map(Endpoint::new),
+        has_shared_name,
     });
     let mut serving = JoinSet::new();
     let abort = CancellationToken::new();
@@ -147,17 +217,22 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
             server::serve(listener, tls, front, config.idle_timeout, stop, abort)
         }
     };
-    serving.spawn(serve(plain, None));
+    serving.spawn(serve(Listener::Open(plain), None));
     if let Some((addr, bound, tls)) = https {
         let (status, stop) = (status.clone(), shutdown.clone());
+        let gateway = gateway.clone();
         serving.spawn(async move {
             let bound = until_bound(addr, bound, &problems);
             let Some(socket) = stop.run_until_cancelled(bound).await else { return };
-            if let Ok(addr) = socket.local_addr() {
-                tracing::info!(target: "nsn::http", %addr, "HTTPS is served");
-                status.send_if_modified(|status| status.https.replace(addr) != Some(addr));
-            }
-            serve(socket, Some(tls)).await;
+            let addr = socket.local_addr().unwrap_or(addr);
+            tracing::info!(target: "nsn::http", %addr, "HTTPS is served");
+            status.send_if_modified(|status| status.https.replace(addr) != Some(addr));
+
+            let listener = match has_shared_name {
+                true => Listener::Shared(SharedPort { addr, socket: Some(socket), gateway, stop }),
+                false => Listener::Open(socket),
+            };
+            serve(listener, Some(tls)).await;
         });
     }
     let ended = tokio::select! {
@@ -175,6 +250,7 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
         () = async {
             if let Some(aborted) = aborted {
                 aborted.cancelled().await;
+                sleep(FLUSH_TIME).await;
             }
         } => {}
     }

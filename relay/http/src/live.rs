@@ -50,7 +50,7 @@ pub(crate) async fn answer<B>(
     }
     let gateway = client.gateway.clone();
     let watch = Watch { viewer: gateway.watch(address).await.map_err(Failure::Refused)?, gateway };
-    let (reader, caching) = match path {
+    let (mut reader, caching) = match path {
         LivePath::Head { after } => {
             let window = watch.after(after).await?;
             let signed = window.as_ref().map(|window| window.signed.clone());
@@ -91,6 +91,9 @@ pub(crate) async fn answer<B>(
         .position
         .is_none()
         .then(|| reader.blobs.iter().map(|it| u64::from(it.len)).sum::<u64>());
+    let client = &client.for_response(length);
+    reader.watch.gateway = client.gateway.clone();
+
     let mut response = document("video/mp4", caching, "");
     let headers = response.headers_mut();
     headers.extend(length.map(|length| (http::header::CONTENT_LENGTH, length.into())));

@@ -14,6 +14,8 @@ pub struct Metrics {
     pub(crate) connections_refused_total: CounterVec<U64>,
     pub(crate) responses_aborted_total: CounterVec<U64>,
     pub(crate) certificate_expiry: Gauge<U64>,
+    pub(crate) redirects_total: Counter<U64>,
+    pub(crate) partners: Gauge<U64>,
 }
 
 impl Metrics {
@@ -33,7 +35,12 @@ impl Metrics {
             "nsn_http_certificate_expiry_timestamp_seconds",
             "Unix time at which the HTTPS certificate expires; 0 without one",
         )?;
+        let redirects = Counter::new("nsn_http_redirects_total", "Requests sent to a partner")?;
+        let partners =
+            Gauge::new("nsn_http_partners", "Partners that have passed their last check")?;
         Ok(Self {
+            redirects_total: register(redirects, registry)?,
+            partners: register(partners, registry)?,
             certificate_expiry: register(certificate_expiry, registry)?,
             connections: register(connections, registry)?,
             requests_total: by("status", "nsn_http_requests_total", "Requests, by status")?,

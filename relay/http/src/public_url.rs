@@ -34,6 +34,11 @@ impl PublicUrl {
         self.0.host().unwrap_or_default().trim_matches(['[', ']'])
     }
 
+    /// Host and port, as the header `Host` has them.
+    pub(crate) fn authority(&self) -> &str {
+        self.0.authority().map_or("", |authority| authority.as_str())
+    }
+
     /// The port, unless it is the usual one.
     pub fn port(&self) -> Option<u16> {
         self.0.port_u16()

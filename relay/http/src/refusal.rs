@@ -3,7 +3,9 @@
 use crate::{
     body::{ResponseBody, empty, text},
     failure::{Failure, failure_response},
-    route::{Route, route},
+    pages,
+    partners::Urgency,
+    route::{Page, Route, route},
     service::{Front, common_headers, preflight},
 };
 use http::{Method, Request, Response, StatusCode, header::RETRY_AFTER};
@@ -75,6 +77,7 @@ impl HandshakeBudget {
 pub(crate) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut builder: auto::Builder<TokioExecutor>,
+    addr: IpAddr,
     reason: Reason,
     front: Arc<Front>,
 ) {
@@ -83,7 +86,7 @@ pub(crate) async fn serve(
         requested.cancel();
         let reason = reason.clone();
         let front = Arc::clone(&front);
-        async move { Ok::<_, Infallible>(respond(request, reason, &front).await) }
+        async move { Ok::<_, Infallible>(respond(&request.map(drop), addr, reason, &front).await) }
     });
     builder.http1().keep_alive(false);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
@@ -96,7 +99,8 @@ pub(crate) async fn serve(
 }
 
 async fn respond(
-    request: Request<Incoming>,
+    request: &Request<()>,
+    addr: IpAddr,
     reason: Reason,
     front: &Front,
 ) -> Response<ResponseBody> {
@@ -104,11 +108,15 @@ async fn respond(
         // After a failed preflight, a page could not read the status.
         (&Method::OPTIONS, _) => preflight(),
         // A refused client needs this list to go elsewhere.
-        (&Method::GET, Ok(Route::Relays { region })) => {
-            let listed = timeout(TIMEOUT / 2, front.relays(region)).await;
+        (&Method::GET, Ok(Route::Relays { region, with_others })) => {
+            let listed = timeout(TIMEOUT / 2, front.relays(region, with_others)).await;
             listed.unwrap_or_else(|_| explain(reason, front))
         }
-        _ => explain(reason, front),
+        // A page takes scripts from its own host only, and needs them to change the relay.
+        (&Method::GET, Ok(Route::Page(Page::Asset(name)))) => {
+            pages::asset(&name).unwrap_or_else(|failure| failure_response(&failure))
+        }
+        _ => redirect_or_explain(request, addr, reason, front).await,
     };
 
     common_headers(response.headers_mut());
@@ -116,6 +124,23 @@ async fn respond(
         *response.body_mut() = empty();
     }
     response
+}
+
+async fn redirect_or_explain(
+    request: &Request<()>,
+    addr: IpAddr,
+    reason: Reason,
+    front: &Front,
+) -> Response<ResponseBody> {
+    let refusal = explain(reason, front);
+    // The limits of one address are no reason to burden a partner.
+    if refusal.status() != StatusCode::SERVICE_UNAVAILABLE {
+        return refusal;
+    }
+
+    let viewer = front.proxies.viewer(addr, request.headers()).unwrap_or(addr);
+    let redirect = front.redirect(viewer, request, Urgency::Full).await;
+    redirect.unwrap_or_else(|| front.pages.for_browser(request, refusal))
 }
 
 /// The status, the cause, and the time to try again.

@@ -22,8 +22,8 @@ pub(crate) enum Route {
     Contents,
     /// `/v1/registered[?before=NUMBER]`: what is registered on the chain, as JSON.
     Registered { before: Option<u32> },
-    /// `/v1/relays?region=NAME`: relays of a region, as JSON.
-    Relays { region: Option<String> },
+    /// `/v1/relays[?region=NAME][&others=1]`: relays of a region, and of the other regions, as JSON.
+    Relays { region: Option<String>, with_others: bool },
     /// `/v1/live/ADDRESS…`: the stream of the channel whose account has this address.
     Live(String, LivePath),
     /// `/health`: whether this node serves.
@@ -66,6 +66,8 @@ pub(crate) enum Page {
     Channel(String, String),
     /// `/feed.xml`: the newest films.
     Feed,
+    /// `/network[?from=NUMBER]`: the nodes of the network, after so many of them.
+    Network { from: u32 },
     /// `/web/NAME`: a file of the pages.
     Asset(String),
 }
@@ -125,6 +127,7 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
             }
             _ => Err(RouteError::Unknown),
         },
+        ("network", "") => Ok(Route::Page(Page::Network { from: number("from")?.unwrap_or(0) })),
         ("feed.xml", "") => Ok(Route::Page(Page::Feed)),
         ("web", name) if !name.is_empty() => Ok(Route::Page(Page::Asset(name.to_owned()))),
         ("v1", rest) => match rest.split_once('/').unwrap_or((rest, "")) {
@@ -143,7 +146,10 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
             ("live", rest) => live_route(rest, uri).ok_or(RouteError::Unknown),
             ("contents", "") => Ok(Route::Contents),
             ("registered", "") => Ok(Route::Registered { before: number("before")? }),
-            ("relays", "") => Ok(Route::Relays { region: query(uri, "region") }),
+            ("relays", "") => Ok(Route::Relays {
+                region: query(uri, "region"),
+                with_others: query(uri, "others").is_some_and(|it| it == "1"),
+            }),
             ("oembed", "") if query(uri, "format").is_some_and(|it| it != "json") => {
                 Err(RouteError::Format)
             }
@@ -227,7 +233,10 @@ mod tests {
             |id, is_embedded| Ok(Route::Page(Page::Player { id, is_embedded, audio: None }));
         assert_eq!(parse(&format!("/embed/{id}")), player(Some(content), true));
         assert_eq!(parse("/watch/film"), player(None, false));
-        assert_eq!(parse("/v1/relays?region=eu"), Ok(Route::Relays { region: Some("eu".into()) }));
+        assert_eq!(
+            parse("/v1/relays?region=eu"),
+            Ok(Route::Relays { region: Some("eu".into()), with_others: false })
+        );
         let selection =
             Selection { search: "a é".into(), after: None, before: Some(7), publisher: None };
         assert_eq!(parse("/?before=7&q=a+%C3%A9"), Ok(Route::Page(Page::List(selection))));

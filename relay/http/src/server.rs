@@ -2,6 +2,7 @@
 
 use crate::{
     joined::joined,
+    listener::Listener,
     metrics::Metrics,
     refusal::{self, HandshakeBudget, Reason},
     service::{Client, Front},
@@ -21,14 +22,14 @@ use std::{
     error::Error,
     future::poll_fn,
     io,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     sync::Arc,
     task::Context,
     time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::{interval, timeout},
@@ -72,21 +73,6 @@ const MAX_UNSENT: u32 = 128 * 1024;
 /// Maximum connections that are in the TLS handshake or being refused.
 const MAX_PENDING: usize = 1024;
 
-/// Binds a TCP socket with a backlog for bursts of viewers.
-pub(crate) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
-    let domain = socket2::Domain::for_address(addr);
-    let socket = socket2::Socket::new(domain, socket2::Type::STREAM, Some(socket2::Protocol::TCP))?;
-    if addr.is_ipv6() && addr.ip().is_unspecified() {
-        // One socket for both families.
-        socket.set_only_v6(false)?;
-    }
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&addr.into())?;
-    socket.listen(1024)?;
-    TcpListener::from_std(socket.into())
-}
-
 /// What the connections of one listener share.
 struct Server {
     /// `None` for plain HTTP.
@@ -100,7 +86,7 @@ struct Server {
 /// Serves connections until `stop`. Then it refuses new ones, while running responses finish until `abort`.
 /// `tls` is `None` for plain HTTP.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    mut listener: Listener,
     tls: Option<Arc<ServerConfig>>,
     front: Arc<Front>,
     idle_timeout: Duration,
@@ -177,7 +163,7 @@ async fn serve_connection(
                 serve_requests(stream, |_| (), client, Version::Any, &server).await;
             }
             Err(reason) => {
-                refusal::serve(stream, server.builder(Version::Any), reason, front).await
+                refusal::serve(stream, server.builder(Version::Any), addr, reason, front).await
             }
         };
     };
@@ -194,7 +180,7 @@ async fn serve_connection(
     let client = match admitted {
         Ok(client) => Client { is_https: true, ..client },
         Err(reason) => {
-            return refusal::serve(stream, server.builder(Version::Any), reason, front).await;
+            return refusal::serve(stream, server.builder(Version::Any), addr, reason, front).await;
         }
     };
     drop(handshake);
@@ -240,6 +226,7 @@ fn admit(addr: IpAddr, send_buffer: SendBuffer, server: &Server) -> Result<Clien
         send_buffer,
         stall_watch: StallWatch::default(),
         stall_timeout: gateway.stall_timeout(),
+        leaves_at_drain: front.has_shared_name,
         _gauge: Arc::new(ConnectionGauge(front.metrics.clone())),
     })
 }

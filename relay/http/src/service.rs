@@ -7,10 +7,12 @@ use crate::{
     content::{ContentReader, ReadError, Reading},
     failure::{Failure, failure_response},
     forwarded::TrustedProxies,
+    json_rpc::Endpoint,
     live,
     media::{self, MediaPolicy},
     metrics::Metrics,
     pages::Pages,
+    partners::{Partners, Urgency},
     range::{Requested, requested, select},
     route::{Route, RouteError, query, route},
     server::ConnectionGauge,
@@ -27,8 +29,9 @@ use http::{
         X_CONTENT_TYPE_OPTIONS,
     },
 };
-use hyper::body::Body;
+use hyper::body::{Body, Incoming};
 use nsn_media::table::{PLAYLIST, WHOLE};
+use nsn_overview::Overview;
 use nsn_relay::{
     BlobId, ContentId,
     content::{extension_of, media_type_of},
@@ -50,6 +53,11 @@ use tokio::sync::watch;
 const IMMUTABLE: HeaderValue =
     HeaderValue::from_static("public, max-age=31536000, immutable, no-transform");
 
+/// Maximum length of a response that a drain lets end, in bytes. Segments are shorter.
+const SHORT_RESPONSE: u64 = 8 << 20;
+
+/// Load of this node, from 0 to 255.
+pub(crate) const NSN_LOAD: HeaderName = HeaderName::from_static("nsn-load");
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
@@ -68,6 +76,13 @@ pub(crate) struct Front {
     pub(crate) metrics: Metrics,
     pub(crate) proxies: TrustedProxies,
     pub(crate) access_log: AccessLog,
+    pub(crate) overview: watch::Receiver<Arc<Overview>>,
+    /// `None` if viewers are not sent elsewhere.
+    pub(crate) partners: Option<Partners>,
+    /// `None` if JSON-RPC is off.
+    pub(crate) json_rpc: Option<Endpoint>,
+    /// Whether other relays answer under the same name.
+    pub(crate) has_shared_name: bool,
 }
 
 /// The client of a connection.
@@ -80,10 +95,22 @@ pub(crate) struct Client {
     pub(crate) send_buffer: SendBuffer,
     pub(crate) stall_watch: StallWatch,
     pub(crate) stall_timeout: Duration,
+    /// Whether a drain breaks its responses off at once, so that the viewer goes on at another address.
+    pub(crate) leaves_at_drain: bool,
     pub(crate) _gauge: Arc<ConnectionGauge>,
 }
 
 impl Client {
+    /// This client for a response of `length` bytes, or for an endless one.
+    pub(crate) fn for_response(&self, length: Option<u64>) -> Self {
+        match length {
+            Some(..=SHORT_RESPONSE) => {
+                Self { gateway: self.gateway.finishing(), leaves_at_drain: false, ..self.clone() }
+            }
+            _ => self.clone(),
+        }
+    }
+
     /// The viewer that has sent a request: this client, or one behind it if it is a proxy.
     fn viewer(self, headers: &HeaderMap, proxies: &TrustedProxies) -> Self {
         let is_https = headers.get(X_FORWARDED_PROTO).map_or(self.is_https, |it| it == "https");
@@ -96,16 +123,18 @@ impl Client {
 
 impl Front {
     /// Answers a request. Never fails: errors are responses.
-    pub(crate) async fn respond<B>(
+    pub(crate) async fn respond(
         self: &Arc<Self>,
         client: Client,
-        request: Request<B>,
+        request: Request<Incoming>,
     ) -> Response<ResponseBody> {
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, ());
         let client = client.viewer(request.headers(), &self.proxies);
         let (watch, metrics) = (client.stall_watch.clone(), self.metrics.clone());
         let gateway = client.gateway.logs_requests().then(|| client.gateway.clone());
         let entry = self.access_log.begin(client.addr, watch, gateway, &request, metrics);
-        let answering = pin!(self.answer(&client, &request, &entry));
+        let answering = pin!(self.answer(&client, &request, body, &entry));
         let answered = client.gateway.unless_aborted(answering).await;
         let answered = answered.map_err(Failure::Refused).flatten();
         let mut response = answered.unwrap_or_else(|failure| {
@@ -114,6 +143,12 @@ impl Front {
             }
             failure_response(&failure)
         });
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE
+            && let Some(redirect) = self.redirect(client.addr, &request, Urgency::Full).await
+        {
+            response = redirect;
+        }
+
         common_headers(response.headers_mut());
         if request.method() == Method::HEAD {
             *response.body_mut() = empty();
@@ -122,19 +157,28 @@ impl Front {
         response
     }
 
-    async fn answer<B>(
+    async fn answer(
         self: &Arc<Self>,
         client: &Client,
-        request: &Request<B>,
+        request: &Request<()>,
+        body: Incoming,
         entry: &LogEntry,
     ) -> Result<Response<ResponseBody>, Failure> {
         match *request.method() {
             Method::GET | Method::HEAD => {}
             Method::OPTIONS => return Ok(preflight()),
+            Method::POST if request.uri().path() == "/" => {
+                let endpoint = self.json_rpc.as_ref().ok_or(Failure::Method)?;
+                return Ok(Box::pin(endpoint.answer(client.addr, body)).await);
+            }
             _ => return Err(Failure::Method),
         }
         let route = route(request.uri()).map_err(Failure::Route)?;
         entry.set_target(route.target());
+        if let Some(redirect) = self.redirect_new_viewer(client, request).await {
+            return Ok(redirect);
+        }
+
         match route {
             Route::Content(id, part) => {
                 self.content(client, request, id, part.as_deref(), entry).await
@@ -166,7 +210,7 @@ impl Front {
                     Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
                 }
             }
-            Route::Relays { region } => Ok(self.relays(region).await),
+            Route::Relays { region, with_others } => Ok(self.relays(region, with_others).await),
             Route::Live(address, path) => {
                 Box::pin(live::answer(client, request, &address, path, entry)).await
             }
@@ -175,19 +219,16 @@ impl Front {
         }
     }
 
-    /// The relays of a region, or of this node's own.
-    pub(crate) async fn relays(&self, region: Option<String>) -> Response<ResponseBody> {
-        match self.catalogue.relays(region).await {
-            Ok(relays) => json(&relays),
-            Err(message) => text(StatusCode::SERVICE_UNAVAILABLE, &message),
-        }
-    }
-
     fn health(&self) -> Response<ResponseBody> {
-        let gateway = self.gateway.borrow();
-        match gateway.as_ref().map(|gateway| gateway.draining().is_cancelled()) {
-            Some(false) => text(StatusCode::OK, "serving"),
-            Some(true) => text(StatusCode::SERVICE_UNAVAILABLE, "draining"),
+        match self.gateway.borrow().as_ref() {
+            Some(gateway) if gateway.is_leaving() => {
+                text(StatusCode::SERVICE_UNAVAILABLE, "draining")
+            }
+            Some(gateway) => {
+                let mut response = text(StatusCode::OK, "serving");
+                response.headers_mut().insert(NSN_LOAD, u16::from(gateway.load()).into());
+                response
+            }
             None => text(StatusCode::SERVICE_UNAVAILABLE, "not running"),
         }
     }
@@ -253,6 +294,8 @@ impl Front {
         if request.method() != Method::HEAD {
             let priority = if range.start == 0 { Priority::Play } else { Priority::Seek };
             entry.set_priority(priority);
+            let length = range.end - range.start;
+            let client = &client.for_response(Some(length));
             let mut reader = ContentReader::new(
                 Arc::clone(&film),
                 client.gateway.clone(),
@@ -264,7 +307,6 @@ impl Front {
             let x_cache = source.map_or("MISS", cache_label);
             response.headers_mut().insert(X_CACHE, HeaderValue::from_static(x_cache));
             entry.set_source(source);
-            let length = range.end - range.start;
             *response.body_mut() = streamed(reader, Some(length), client, entry.clone());
         }
         let headers = response.headers_mut();
@@ -402,7 +444,7 @@ pub(crate) fn common_headers(headers: &mut HeaderMap) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, any.clone());
     headers.insert(TIMING_ALLOW_ORIGIN, any);
     let exposed = "content-length, content-range, accept-ranges, etag, retry-after, nsn-code, \
-                   nsn-first-length, x-cache, server-timing";
+                   nsn-first-length, nsn-load, x-cache, server-timing";
     headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(exposed));
     headers.insert(CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -413,7 +455,7 @@ fn header(value: &str) -> Result<HeaderValue, Failure> {
 }
 
 /// Whether `Cache-Control` asks for nothing but stored data (RFC 9111, 5.2.1.7).
-fn is_only_if_cached(headers: &HeaderMap) -> bool {
+pub(crate) fn is_only_if_cached(headers: &HeaderMap) -> bool {
     let values = headers.get_all(CACHE_CONTROL).into_iter().filter_map(|value| value.to_str().ok());
     let mut directives = values.flat_map(|value| value.split(','));
     directives.any(|directive| directive.trim().eq_ignore_ascii_case("only-if-cached"))

@@ -129,13 +129,13 @@ impl Follower {
 }
 
 /// The last finalised block whose state can be read.
-pub(super) fn finalized(client: &Client) -> BlockRef {
+pub(in crate::offchain) fn finalized(client: &Client) -> BlockRef {
     let info = client.info();
     readable_block(client, BlockRef { number: info.finalized_number, hash: info.finalized_hash })
 }
 
 /// Whether a block is at most [`MAX_AGE`] old. The first one has no time, and counts like the second.
-pub(super) fn is_recent(client: &Client, block: BlockRef) -> bool {
+pub(in crate::offchain) fn is_recent(client: &Client, block: BlockRef) -> bool {
     let slot = slot_ms(client, block.hash);
     let authored = slot.and_then(|slot| authored_ms(client, block.number.max(1), slot));
     authored.is_some_and(|ms| Duration::from_millis(unix_ms().saturating_sub(ms)) <= MAX_AGE)

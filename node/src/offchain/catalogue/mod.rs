@@ -41,7 +41,7 @@ use tokio::sync::watch;
 use super::directory::{Directory, Provider, lookup_error};
 use crate::client::Client;
 
-pub(super) use follower::Follower;
+pub(super) use follower::{Follower, finalized, is_recent};
 pub(super) use metrics::Metrics;
 pub(super) use nodes::placement;
 pub use nodes::{MAX_NODES, StorageNodes};
@@ -187,7 +187,7 @@ impl Catalogue {
         }
         let client = self.client.clone();
         let read = move || {
-            let last = follower::finalized(&client);
+            let last = finalized(&client);
             let slot =
                 follower::slot_ms(&client, last.hash).unwrap_or(nsn_runtime::SLOT_DURATION_MS);
             let authored = |number| follower::authored_ms(&client, number, slot);
@@ -221,7 +221,7 @@ impl Catalogue {
 
     /// Fails if the finalised state is too old to say that something is not registered.
     fn check_recent(&self) -> Result<(), ReadError> {
-        let is_recent = follower::is_recent(&self.client, follower::finalized(&self.client));
+        let is_recent = is_recent(&self.client, finalized(&self.client));
         is_recent.then_some(()).ok_or(ReadError::Outdated)
     }
 
@@ -263,7 +263,7 @@ impl Catalogue {
         call: impl FnOnce(&RuntimeApi, Hash) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<Option<T>, ReadError> {
         let client = self.client.clone();
-        let read = move || read_at(&client, follower::finalized(&client).hash, call);
+        let read = move || read_at(&client, finalized(&client).hash, call);
         Ok(tokio::task::spawn_blocking(read).await??)
     }
 }

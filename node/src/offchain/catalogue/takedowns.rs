@@ -5,15 +5,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use frame_system::EventRecord;
 use futures::{StreamExt as _, stream, stream::BoxStream};
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
     Hash, RuntimeEvent,
     catalogue::{CatalogueApi as _, MAX_PAGE, State},
 };
-use sp_blockchain::HeaderBackend as _;
-use sp_io::hashing::twox_128;
 
 use super::{follower, read_at};
 use crate::client::{self, Client};
@@ -93,14 +90,11 @@ impl Search {
         if last.saturating_sub(self.block) > MAX_BLOCKS {
             return None;
         }
-        let key = [twox_128(b"System"), twox_128(b"Events")].concat();
 
         let mut ids = Vec::new();
         for number in self.block.saturating_add(1)..=last {
-            let at = self.client.hash(number).ok()??;
-            let records: Vec<EventRecord<RuntimeEvent, Hash>> =
-                client::read(&self.client, at, &key)?;
-            ids.extend(records.into_iter().filter_map(|record| match record.event {
+            let events = client::events(&self.client, number)?;
+            ids.extend(events.into_iter().filter_map(|event| match event {
                 RuntimeEvent::Catalogue(pallet_catalogue::Event::ContentTakenDown {
                     id, ..
                 }) => Some(id),

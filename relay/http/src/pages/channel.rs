@@ -44,7 +44,7 @@ pub(super) fn page(site: &Site<'_>, view: &View<'_>) -> Response<ResponseBody> {
     let (sources, state) = if is_live { (&*sources, "Live now") } else { ("", "Not live now") };
     let mut main = format!(
         r#"<div class="stage">
-<video data-live="{live}" data-channel="{root}channel/{address}.json"{poster} controls playsinline aria-label="{name}">{sources}</video>
+<video data-live="{live}" data-channel="{root}channel/{address}.json"{poster} controls playsinline crossorigin aria-label="{name}">{sources}</video>
 </div>
 <h1><bdi>{name}</bdi></h1>
 <p class="facts"><strong role="status">{state}</strong> · Account <code>{address}</code></p>

@@ -154,7 +154,14 @@ mod tests {
     #[tokio::test]
     async fn only_local_visitors_learn_how_to_publish() {
         for is_local in [true, false] {
-            let site = Site { name: "", url: "".into(), root: "".into(), now_ms: 0, is_local };
+            let site = Site {
+                partners: Vec::new(),
+                name: "",
+                url: "".into(),
+                root: "".into(),
+                now_ms: 0,
+                is_local,
+            };
             let body = page(&site, &Selection::default(), &[], None).into_body();
             let html = body.collect().await.unwrap().to_bytes();
             assert_eq!(String::from_utf8_lossy(&html).contains("content publish"), is_local);

@@ -7,6 +7,7 @@ mod channel;
 mod colours;
 mod links;
 mod list;
+mod network;
 mod site;
 mod text;
 mod watch;
@@ -17,14 +18,18 @@ use crate::{
     catalogue::Catalogue,
     config::Config,
     content::{ReadError, Reading},
+    driver::Network,
     facts::{Facts, FactsCache, Kind},
-    failure::Failure,
+    failure::{Failure, failure_response},
     library::{Entry, Library, Selection},
-    route::{Page, RouteError},
+    route::{Page, Route, RouteError, route},
     service::{Client, redirect},
 };
 use futures::{StreamExt, stream};
-use http::{Request, Response, StatusCode, header::HOST};
+use http::{
+    Request, Response, StatusCode,
+    header::{ACCEPT, HOST},
+};
 use nsn_relay::{Channel, ContentId, gateway::GatewayClient, wire::Priority};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
@@ -57,9 +62,11 @@ const MAX_CONTENTS: usize = 4;
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Files of the pages: name, media type and content.
-const ASSETS: [(&str, &str, &str); 4] = [
+const ASSETS: [(&str, &str, &str); 6] = [
+    ("failover.js", "text/javascript; charset=utf-8", include_str!("../../pages/failover.js")),
     ("live.js", "text/javascript; charset=utf-8", include_str!("../../pages/live.js")),
     ("player.js", "text/javascript; charset=utf-8", include_str!("../../pages/player.js")),
+    ("relays.js", "text/javascript; charset=utf-8", include_str!("../../pages/relays.js")),
     ("stream.js", "text/javascript; charset=utf-8", include_str!("../../pages/stream.js")),
     ("icon.svg", SVG, include_str!("../../pages/icon.svg")),
 ];
@@ -77,17 +84,23 @@ pub(crate) struct Pages {
     lists: Arc<Semaphore>,
     name: String,
     public_url: Option<String>,
+    network: Network,
 }
 
 impl Pages {
-    pub(crate) fn new(config: &Config, catalogue: Arc<dyn Catalogue>) -> Self {
+    pub(crate) fn new(config: &Config, catalogue: Arc<dyn Catalogue>, network: Network) -> Self {
         Self {
             library: Library::new(Arc::clone(&catalogue)),
             catalogue,
             facts: Arc::new(FactsCache::new()),
             lists: Arc::new(Semaphore::new(MAX_LISTS)),
             name: config.name.clone(),
-            public_url: config.public_url.as_ref().map(ToString::to_string),
+            public_url: config
+                .shared_url
+                .as_ref()
+                .or(config.public_url.as_ref())
+                .map(ToString::to_string),
+            network,
         }
     }
 
@@ -97,7 +110,7 @@ impl Pages {
         request: &Request<B>,
         page: Page,
     ) -> Result<Response<ResponseBody>, Failure> {
-        let (site, gateway) = (self.site(client, request), &client.gateway);
+        let (site, gateway) = (self.site(Some(client), request), &client.gateway);
         Ok(match page {
             Page::List(selection) => {
                 let (cards, next) = self.cards(gateway, &selection).await;
@@ -113,7 +126,9 @@ impl Pages {
                     (Ok(film), more) => {
                         watch::page(&site, &film, audio.as_deref(), &more.unwrap_or_default())
                     }
-                    (Err(failure), _) => watch::missing(&site, &failure, is_embedded),
+                    (Err(failure), _) => {
+                        watch::missing(&site, failure_response(&failure).status(), is_embedded)
+                    }
                 }
             }
             Page::Channel(address, form) => match gateway.live().channel(&address).await {
@@ -137,12 +152,41 @@ impl Pages {
                     document(SVG, SHORT_LIVED, colours::picture(id))
                 }
             }
-            Page::Asset(name) => {
-                let asset = ASSETS.iter().find(|(known, ..)| *known == name);
-                let (_, media_type, text) = asset.ok_or(Failure::Route(RouteError::Unknown))?;
-                document(media_type, SHORT_LIVED, *text)
+            Page::Network { from } => {
+                let overview = Arc::clone(&self.network.overview.borrow());
+                network::page(&site, &overview, from as usize, |id| gateway.is_denied(id))
             }
+            Page::Asset(name) => asset(&name)?,
         })
+    }
+
+    /// The answer for a failure: a page or a short text, as for [`Self::for_browser`].
+    pub(crate) fn explain(
+        &self,
+        request: &Request<()>,
+        failure: &Failure,
+    ) -> Response<ResponseBody> {
+        self.for_browser(request, failure_response(failure))
+    }
+
+    /// Replaces the text of a refusal by a page if a browser has asked for one.
+    pub(crate) fn for_browser(
+        &self,
+        request: &Request<()>,
+        refusal: Response<ResponseBody>,
+    ) -> Response<ResponseBody> {
+        let accepted = request.headers().get(ACCEPT).and_then(|it| it.to_str().ok());
+        let page = match route(request.uri()) {
+            Ok(Route::Page(page)) if accepted.is_some_and(|it| it.contains("text/html")) => page,
+            _ => return refusal,
+        };
+
+        let is_embedded = matches!(page, Page::Player { is_embedded: true, .. });
+        let mut page = watch::missing(&self.site(None, request), refusal.status(), is_embedded);
+        for (name, value) in refusal.headers() {
+            page.headers_mut().entry(name).or_insert(value.clone());
+        }
+        page
     }
 
     /// A channel in the form that an extension names.
@@ -170,18 +214,20 @@ impl Pages {
         }
     }
 
-    fn site<B>(&self, client: &Client, request: &Request<B>) -> Site<'_> {
+    /// `client` is `None` for a connection that was not admitted.
+    fn site<B>(&self, client: Option<&Client>, request: &Request<B>) -> Site<'_> {
         let url = self.public_url.clone().unwrap_or_else(|| {
             let header =
                 request.headers().get(HOST).and_then(|host| host.as_bytes().try_into().ok());
             let host = request.uri().authority().cloned().or(header);
-            let scheme = if client.is_https { "https" } else { "http" };
+            let scheme = if client.is_none_or(|it| it.is_https) { "https" } else { "http" };
             format!("{scheme}://{}", host.as_ref().map_or("localhost", |host| host.as_str()))
         });
         let depth = request.uri().path().trim_start_matches('/').matches('/').count();
         let root = if depth == 0 { "./".into() } else { "../".repeat(depth) };
-        let is_local = client.addr.to_canonical().is_loopback();
-        Site { name: &self.name, url, root, is_local, now_ms: nsn_base::clock::unix_ms() }
+        let is_local = client.is_some_and(|it| it.addr.to_canonical().is_loopback());
+        let partners = self.network.partners.for_page();
+        Site { name: &self.name, url, root, is_local, partners, now_ms: nsn_base::clock::unix_ms() }
     }
 
     /// The facts of a content that this node serves; `None` if they do not arrive in time.
@@ -256,6 +302,13 @@ impl Pages {
         let cards = self.known_cards(gateway, listing.entries).into_iter();
         cards.filter(|card| card.id != shown && card.kind.plays()).take(MORE_LEN).collect()
     }
+}
+
+/// A file of the pages.
+pub(crate) fn asset(name: &str) -> Result<Response<ResponseBody>, Failure> {
+    let asset = ASSETS.iter().find(|(known, ..)| *known == name);
+    let (_, media_type, text) = asset.ok_or(Failure::Route(RouteError::Unknown))?;
+    Ok(document(media_type, SHORT_LIVED, *text))
 }
 
 /// Whether an entry has the length of its content, or that is unknown. A registration of one byte costs

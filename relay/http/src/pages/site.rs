@@ -1,18 +1,20 @@
 //! What all pages have: head, header, footer and policy.
 
 use super::text::Escaped;
-use crate::body::{ResponseBody, document};
+use crate::{
+    body::{ResponseBody, document},
+    public_url::PublicUrl,
+};
 use http::{HeaderValue, Response, header::CONTENT_SECURITY_POLICY};
 
-/// Pages may load nothing but this node's own files. These have no script of a publisher: see `media`.
-const POLICY: &str = "default-src 'none'; img-src 'self'; media-src 'self' blob:; \
-                      script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'";
+/// Pages run nothing but this node's own scripts. A publisher's file is none: see `media`.
+const POLICY: &str = "default-src 'none'; script-src 'self'; base-uri 'none'";
 
 /// The style sheet. It is part of each page, since browsers paint nothing until a linked one has arrived.
 const STYLE: &str = include_str!("../../pages/style.css");
 
 /// Its hash for the policy. The test of the pages in browsers names the new one after a change.
-const STYLE_HASH: &str = "sha256-BG77rJpp6zJR9qpYcZD98I/luLHsKVj8JKELzIf4PAE=";
+const STYLE_HASH: &str = "sha256-qPx35s+v7zonRQ+iMI1MMAQh+lRJX3vlWWT04PYm6oE=";
 
 /// The site as a request sees it.
 pub(super) struct Site<'a> {
@@ -25,6 +27,8 @@ pub(super) struct Site<'a> {
     pub(super) now_ms: u64,
     /// Whether the visitor is on this node's machine, and so probably its operator.
     pub(super) is_local: bool,
+    /// The other relays from which a page may load pictures and video.
+    pub(super) partners: Vec<PublicUrl>,
 }
 
 /// The parts of a page. All but the title and the search are HTML.
@@ -49,7 +53,7 @@ impl Site<'_> {
 </header>
 <main id="main">
 {main}</main>
-<footer>Served by a node of an NSN network · <a href="{root}feed.xml">Feed of new films</a></footer>
+<footer>Served by a node of <a href="{root}network">an NSN network</a> · <a href="{root}feed.xml">Feed of new films</a></footer>
 "##
         );
         self.document(parts, &body, "'none'")
@@ -70,6 +74,11 @@ impl Site<'_> {
         };
         // Chromium requests the film only after the first paint, unless that waits for the script.
         let blocking = if *class == "watch" { r#" blocking="render""# } else { "" };
+        let partners: Vec<_> = self.partners.iter().map(ToString::to_string).collect();
+        let partners = match partners.join(" ") {
+            urls if urls.is_empty() => urls,
+            urls => format!("<meta name=\"partners\" content=\"{urls}\">\n"),
+        };
         let html = format!(
             r#"<!doctype html>
 <html lang="en">
@@ -77,7 +86,7 @@ impl Site<'_> {
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width">
 <title>{title}{name}</title>
-<script type="module" src="{root}web/player.js"{blocking}></script>
+{partners}<script type="module" src="{root}web/player.js"{blocking}></script>
 <link rel="icon" href="{root}web/icon.svg">
 <link rel="alternate" type="application/atom+xml" href="{root}feed.xml" title="{name}">
 {head}<style>{STYLE}</style>
@@ -88,8 +97,11 @@ impl Site<'_> {
 "#
         );
         let mut response = document("text/html; charset=utf-8", "no-cache", html);
+        let hosts: String =
+            self.partners.iter().map(|url| format!(" https://{}", url.authority())).collect();
         if let Ok(policy) = HeaderValue::from_str(&format!(
-            "{POLICY}; style-src '{STYLE_HASH}'; frame-ancestors {ancestors}"
+            "{POLICY}; img-src 'self'{hosts}; media-src 'self' blob:{hosts}; connect-src 'self'{hosts}; \
+             form-action 'self'; style-src '{STYLE_HASH}'; frame-ancestors {ancestors}"
         )) {
             response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
         }

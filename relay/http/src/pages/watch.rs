@@ -10,7 +10,6 @@ use super::{
 use crate::{
     body::ResponseBody,
     facts::{Facts, Kind, Track},
-    failure::{Failure, failure_response},
 };
 use http::{Response, StatusCode};
 use nsn_media::language::{self, Purpose};
@@ -71,10 +70,9 @@ pub(super) fn embedded(
 /// Says why there is no player.
 pub(super) fn missing(
     site: &Site<'_>,
-    failure: &Failure,
+    status: StatusCode,
     is_embedded: bool,
 ) -> Response<ResponseBody> {
-    let status = failure_response(failure).status();
     let (title, reason) = match status {
         StatusCode::BAD_REQUEST => (
             "This link is incomplete",
@@ -151,7 +149,7 @@ fn stage(site: &Site<'_>, card: &Card, audio: Option<&str>, preload: &str) -> St
             let codecs: String = codecs.collect();
             let hidden = if codecs.is_empty() { " hidden" } else { "" };
             format!(
-                r#"<video src="{contents}{source}"{poster} {loading} controls playsinline aria-label="{title}">
+                r#"<video src="{contents}{source}"{poster} {loading} controls playsinline crossorigin aria-label="{title}">
 {tracks}</video>
 <p class="notice" role="alert"{hidden}><span>{codecs}</span> {download} for a player such as VLC.</p>
 "#

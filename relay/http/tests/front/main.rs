@@ -10,7 +10,10 @@
 
 mod access_log;
 mod acme;
+mod drain;
+mod json_rpc;
 mod misbehaviour;
+mod network;
 mod node;
 mod outage;
 mod pages;

@@ -81,6 +81,15 @@ impl Catalogue for Published {
     }
 }
 
+/// Answers a request that is a number with so many bytes.
+struct Filler;
+
+impl nsn_http::PublicRpc for Filler {
+    fn call(&self, request: Vec<u8>) -> BoxFuture<'_, String> {
+        future::ready("x".repeat(serde_json::from_slice(&request).unwrap())).boxed()
+    }
+}
+
 /// A running node, stopped when dropped.
 pub(crate) struct Node {
     /// Where it listened when it had started.
@@ -90,6 +99,7 @@ pub(crate) struct Node {
     pub(crate) problems: Problems,
     pub(crate) traffic: watch::Sender<traffic::Status>,
     pub(crate) relay: Relay,
+    pub(crate) overview: watch::Sender<Arc<nsn_overview::Overview>>,
     dir: TempDir,
     registry: Registry,
     client: Client<HttpConnector, Empty<Bytes>>,
@@ -154,7 +164,10 @@ impl Node {
         let (status, mut updates) = watch::channel(Status::default());
         let (registry, problems) = (Registry::new(), Problems::default());
         let traffic = watch::Sender::new(traffic::Status::default());
+        let overview = watch::Sender::new(Arc::default());
         let deps = nsn_http::Deps {
+            network: nsn_http::Network { overview: overview.subscribe(), ..Default::default() },
+            rpc: Some(Arc::new(Filler)),
             traffic: traffic.subscribe(),
             public_ip: watch::channel(None).1,
             gateway: relay.gateway(),
@@ -168,7 +181,18 @@ impl Node {
         let status = updates.wait_for(|status| status.http.is_some()).await.unwrap().clone();
         let client = Client::builder(TokioExecutor::new()).build_http();
         let tasks = [AbortOnDropHandle::new(shards), AbortOnDropHandle::new(front)];
-        Self { status, updates, problems, traffic, relay, dir, registry, client, _tasks: tasks }
+        Self {
+            status,
+            updates,
+            problems,
+            traffic,
+            relay,
+            overview,
+            dir,
+            registry,
+            client,
+            _tasks: tasks,
+        }
     }
 
     pub(crate) fn dir(&self) -> &Path {

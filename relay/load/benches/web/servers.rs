@@ -94,6 +94,8 @@ impl Front {
     ) -> Result<Self, Failure> {
         let (status, mut updates) = watch::channel(Status::default());
         let deps = nsn_http::Deps {
+            network: nsn_http::Network::default(),
+            rpc: None,
             public_ip: watch::channel(None).1,
             gateway: relay.relay.gateway(),
             traffic: watch::channel(Default::default()).1,

@@ -1,0 +1,201 @@
+//! Partners: the relays to which this node may send viewers that do not verify what they get.
+//!
+//! Such a viewer shows whatever it is sent, under the name of this node. A score is no protection, since
+//! identities are cheap and audits do not use HTTPS. So the operator names the accounts, and reputation
+//! can only exclude a relay.
+
+mod choice;
+
+pub(crate) use choice::{Partner, Urgency};
+
+use crate::{
+    probe::{Health, Prober, resolve},
+    public_url::PublicUrl,
+};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use nsn_base::{AddressPolicy, sync::lock};
+use nsn_overview::{Node, Overview, State, Tally, alternate_regions};
+use nsn_relay::gateway::{BUSY_LOAD, Gateway};
+use prometheus_endpoint::{Gauge, U64};
+use std::{
+    collections::BTreeMap,
+    hash::Hash,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+use tokio::{sync::watch, time::sleep};
+
+/// Maximum number of partners that are checked.
+pub const MAX_PARTNERS: usize = 32;
+
+/// Maximum number of partners in a page, and of bytes of their addresses. Its policy names each three
+/// times, and nginx refuses more than 4 KiB of headers.
+const MAX_IN_PAGE: usize = 8;
+const MAX_BYTES_IN_PAGE: usize = 900;
+
+/// Maximum number of addresses of a partner that are tried.
+const MAX_URLS: usize = 3;
+
+/// Lowest seeder score of a partner.
+const MIN_SCORE: u16 = 400;
+
+/// Age of a service record from which its addresses may belong to a stranger, in milliseconds.
+const MAX_RECORD_AGE_MS: u64 = 600_000;
+
+/// Interval of the checks, and that while this node is busy and so fills its partners.
+const INTERVAL: Duration = Duration::from_secs(10);
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The results of the checks, by PeerId. Clones share them.
+#[derive(Clone, Default)]
+pub struct Partners(Arc<Mutex<BTreeMap<String, Checks>>>);
+
+#[derive(Default)]
+struct Checks {
+    tally: Tally,
+    /// `None` if the last check has failed.
+    serving: Option<Partner>,
+}
+
+impl Partners {
+    /// The checks of the relay with this PeerId.
+    pub fn checks(&self, peer_id: &str) -> Tally {
+        lock(&self.0).get(peer_id).map(|checks| checks.tally).unwrap_or_default()
+    }
+
+    /// The address of the partner for a request. The same `key` gets the same one while loads stay.
+    pub(crate) fn choose(&self, key: impl Hash, urgency: Urgency) -> Option<PublicUrl> {
+        choice::choose(serving(&lock(&self.0)), key, urgency).map(|partner| partner.url.clone())
+    }
+
+    /// The addresses that a page may use: of as many regions as possible, and in each the least loaded.
+    pub(crate) fn for_page(&self) -> Vec<PublicUrl> {
+        let all = lock(&self.0);
+        let mut partners: Vec<_> = serving(&all).collect();
+        partners.sort_by_key(|partner| partner.load);
+
+        let mut bytes = 0;
+        let fits = |url: &PublicUrl| {
+            bytes += url.authority().len();
+            bytes <= MAX_BYTES_IN_PAGE
+        };
+        let partners = alternate_regions(partners, |partner| partner.region.as_deref());
+        partners.into_iter().take(MAX_IN_PAGE).map(|it| it.url.clone()).take_while(fits).collect()
+    }
+}
+
+fn serving(all: &BTreeMap<String, Checks>) -> impl Iterator<Item = &Partner> {
+    all.values().filter_map(|checks| checks.serving.as_ref())
+}
+
+/// Checks the HTTPS fronts of the partners.
+pub(crate) struct Checker {
+    pub(crate) partners: Partners,
+    pub(crate) overview: watch::Receiver<Arc<Overview>>,
+    pub(crate) gateway: watch::Receiver<Option<Gateway>>,
+    pub(crate) prober: Prober,
+    pub(crate) policy: AddressPolicy,
+    /// Number of partners that serve.
+    pub(crate) gauge: Gauge<U64>,
+}
+
+impl Checker {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        let mut due = Instant::now();
+        loop {
+            let overview = Arc::clone(&self.overview.borrow());
+            let nodes = candidates(&overview);
+            lock(&self.partners.0).retain(|id, _| nodes.iter().any(|node| node.peer_id == *id));
+
+            let has_new = lock(&self.partners.0).len() < nodes.len();
+            let is_busy = self.gateway.borrow().as_ref().is_some_and(|it| it.load() >= BUSY_LOAD);
+            if has_new || is_busy || Instant::now() >= due {
+                due = Instant::now() + INTERVAL;
+                let own = overview.nodes.iter().find(|node| node.is_self);
+                join_all(nodes.into_iter().map(|node| self.check(node, own))).await;
+            }
+
+            self.gauge.set(serving(&lock(&self.partners.0)).count() as u64);
+            sleep(BUSY_INTERVAL).await;
+        }
+    }
+
+    async fn check(&self, node: &Node, own: Option<&Node>) {
+        let urls = node.urls.iter().take(MAX_URLS).filter_map(|url| url.clone().try_into().ok());
+        let checks = urls.map(|url| async move {
+            let health = self.health(&url).await.filter(|health| health.is_serving)?;
+            Some(Partner {
+                url,
+                region: node.region.clone(),
+                is_near: own.is_some_and(|own| own.region == node.region),
+                load: health.load.or(node.load).unwrap_or_default(),
+            })
+        });
+        let serving = join_all(checks).await.into_iter().flatten().next();
+
+        let mut all = lock(&self.partners.0);
+        let checks = all.entry(node.peer_id.clone()).or_default();
+        checks.tally.add(serving.is_some());
+        checks.serving = serving;
+    }
+
+    /// The first answer from an address that the policy allows.
+    async fn health(&self, url: &PublicUrl) -> Option<Health> {
+        let addrs = resolve(url).await.ok()?.into_iter();
+        let allowed = addrs.filter(|addr| self.policy.allows_ip(addr.ip()));
+        let mut answers: FuturesUnordered<_> =
+            allowed.map(|addr| self.prober.health(url, addr)).collect();
+
+        loop {
+            match answers.next().await? {
+                Ok(health) => return Some(health),
+                Err(error) => {
+                    tracing::debug!(target: "nsn::http", %url, %error, "check of a partner failed");
+                }
+            }
+        }
+    }
+}
+
+/// The partners that get viewers if they pass their check.
+fn candidates(overview: &Overview) -> Vec<&Node> {
+    let is_recent = |seen_ms| overview.made_ms.saturating_sub(seen_ms) < MAX_RECORD_AGE_MS;
+    let is_eligible = |node: &&Node| {
+        node.is_partner
+            && !node.urls.is_empty()
+            && node.state != State::Graylisted
+            && node.seen_ms.is_some_and(is_recent)
+            && overview.seeder_score(node) >= MIN_SCORE
+    };
+    let eligible = overview.nodes.iter().filter(is_eligible).collect();
+
+    let mut nodes = alternate_regions(eligible, |node| node.region.as_deref());
+    nodes.truncate(MAX_PARTNERS);
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nsn_overview::Account;
+
+    #[test]
+    fn reputation_only_excludes() {
+        let count = |is_partner, seeder, made_ms| {
+            let urls = vec!["https://films.example".into()];
+            let overview = Overview {
+                nodes: vec![Node { is_partner, urls, seen_ms: Some(0), ..Node::default() }],
+                accounts: [(String::new(), Account { seeder, ..Account::default() })].into(),
+                made_ms,
+                ..Overview::default()
+            };
+            candidates(&overview).len()
+        };
+
+        assert_eq!(count(true, 400, 0), 1);
+        assert_eq!(count(true, 399, 0), 0);
+        assert_eq!(count(false, 1000, 0), 0);
+        assert_eq!(count(true, 1000, MAX_RECORD_AGE_MS), 0);
+    }
+}

@@ -1,0 +1,164 @@
+//! Sends viewers to a partner while this node is busy, full or drained.
+
+use crate::{
+    body::{ResponseBody, text},
+    failure::Failure,
+    partners::Urgency,
+    route::{LivePath, Page, Route, query, route},
+    service::{Client, Front, is_only_if_cached},
+};
+use http::{
+    HeaderValue, Method, Request, Response, StatusCode,
+    header::{LOCATION, RANGE},
+};
+use nsn_base::address::SourcePrefix;
+use nsn_media::table::PLAYLIST;
+use nsn_relay::{
+    ContentId, Refusal,
+    gateway::{BUSY_LOAD, FULL_LOAD, Gateway, Refused},
+};
+use std::net::IpAddr;
+
+/// Query parameter of a request that was redirected. It is not redirected again, so there are no loops.
+const VIA: &str = "via";
+
+/// What a request shows.
+#[derive(Debug, Hash, PartialEq, Eq)]
+enum Subject {
+    Content(ContentId),
+    /// By the address of its account.
+    Channel(String),
+    Site,
+}
+
+/// A request that a partner may answer.
+#[derive(Debug, PartialEq, Eq)]
+struct Movable {
+    subject: Subject,
+    /// Whether a viewer begins to watch with it. Browsers and VLC follow no later redirect.
+    is_start: bool,
+}
+
+impl Front {
+    /// The answer for a new viewer while this node is busy; `None` if it should serve the request.
+    pub(crate) async fn redirect_new_viewer(
+        &self,
+        client: &Client,
+        request: &Request<()>,
+    ) -> Option<Response<ResponseBody>> {
+        self.partners.as_ref()?;
+        let urgency = match self.gateway.borrow().as_ref()?.load() {
+            FULL_LOAD => Urgency::Full,
+            BUSY_LOAD.. => Urgency::Busy,
+            _ => return None,
+        };
+        let Movable { subject, is_start } = movable(request)?;
+        let is_new = is_start || (subject != Subject::Site && !client.gateway.was_served());
+        if is_new { self.redirect(client.addr, request, urgency).await } else { None }
+    }
+
+    /// A redirect to a partner, or 451 for what the operator withholds. `None` if no partner may answer.
+    pub(crate) async fn redirect(
+        &self,
+        viewer: IpAddr,
+        request: &Request<()>,
+        urgency: Urgency,
+    ) -> Option<Response<ResponseBody>> {
+        let partners = self.partners.as_ref()?;
+        let Movable { subject, .. } = movable(request)?;
+        // The deny list is unknown until the shard service has started.
+        let gateway = self.gateway.borrow().clone()?;
+        match check(&gateway, &subject).await {
+            Ok(()) => {}
+            Err(refusal @ Refusal::Denied) => {
+                let refused = Refused { refusal, retry_after: None, others: Vec::new() };
+                return Some(self.pages.explain(request, &Failure::Refused(refused)));
+            }
+            Err(_) => return None,
+        }
+
+        let partner = partners.choose((&subject, SourcePrefix::from_ip(viewer)), urgency)?;
+        let path = request.uri().path().trim_start_matches('/');
+        let query = request.uri().query().map(|query| format!("{query}&")).unwrap_or_default();
+        let location = HeaderValue::try_from(format!("{partner}/{path}?{query}{VIA}=1")).ok()?;
+
+        let mut response =
+            text(StatusCode::TEMPORARY_REDIRECT, &format!("{partner} serves it now"));
+        response.headers_mut().insert(LOCATION, location);
+        self.metrics.redirects_total.inc();
+        Some(response)
+    }
+}
+
+/// Fails unless this node would show the subject.
+async fn check(gateway: &Gateway, subject: &Subject) -> Result<(), Refusal> {
+    match subject {
+        Subject::Content(id) if gateway.is_denied((*id).into()) => Err(Refusal::Denied),
+        Subject::Channel(address) => gateway.live().channel(address).await.map(drop),
+        Subject::Content(_) | Subject::Site => Ok(()),
+    }
+}
+
+/// `None` for requests about this node itself, and for those of clients that verify: they choose their
+/// relays themselves, and have to know which one has sent wrong bytes.
+fn movable(request: &Request<()>) -> Option<Movable> {
+    if !matches!(*request.method(), Method::GET | Method::HEAD)
+        || query(request.uri(), VIA).is_some()
+        || is_only_if_cached(request.headers())
+    {
+        return None;
+    }
+
+    let is_whole = request.headers().get(RANGE).is_none_or(|range| range == "bytes=0-");
+    let (subject, is_start) = match route(request.uri()).ok()? {
+        Route::Content(id, part) => {
+            (Subject::Content(id), is_whole && part.is_none_or(|name| name == PLAYLIST))
+        }
+        Route::Live(_, LivePath::Head { .. }) => return None,
+        Route::Live(address, path) => {
+            (Subject::Channel(address), matches!(path, LivePath::Endless | LivePath::Master))
+        }
+        Route::Page(Page::Player { id, .. }) => (Subject::Content(id?), true),
+        Route::Page(Page::Playlist(id) | Page::Poster(id) | Page::Preview { id, .. }) => {
+            (Subject::Content(id), false)
+        }
+        Route::Page(Page::Channel(address, form)) => (Subject::Channel(address), form.is_empty()),
+        Route::Page(Page::List(_) | Page::Feed | Page::Network { .. }) => (Subject::Site, false),
+        _ => return None,
+    };
+    Some(Movable { subject, is_start })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_start(path: &str, headers: &[(&str, &str)]) -> Option<bool> {
+        let mut request = Request::get(path.replace("ID", &"0".repeat(64)));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        movable(&request.body(()).unwrap()).map(|movable| movable.is_start)
+    }
+
+    #[test]
+    fn seeks_and_segments_are_no_starts() {
+        for path in
+            ["/watch/ID", "/embed/ID", "/v1/content/ID.mp4", "/v1/live/5F.m3u8", "/channel/5F"]
+        {
+            assert_eq!(is_start(path, &[("range", "bytes=0-")]), Some(true), "{path}");
+        }
+        assert_eq!(is_start("/v1/content/ID", &[("range", "bytes=9-")]), Some(false));
+        assert_eq!(is_start("/v1/live/5F/1/2-3.mp4", &[]), Some(false));
+    }
+
+    #[test]
+    fn requests_for_this_node_stay() {
+        for path in
+            ["/health", "/v1/relays", "/v1/shard/ID", "/web/player.js", "/watch/ID?t=3&via=1"]
+        {
+            assert_eq!(is_start(path, &[]), None, "{path}");
+        }
+        assert_eq!(is_start("/v1/content/ID", &[("cache-control", "only-if-cached")]), None);
+    }
+}
