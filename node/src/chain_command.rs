@@ -16,6 +16,11 @@ use nsn_runtime::{AccountId, SessionKeys};
 use sc_network::config::MultiaddrWithPeerId;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::{
+    keys::{create_keys, network_key},
+    new::Charter,
+};
+
 /// Subcommands of `nsn-node chain`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -44,7 +49,7 @@ impl Command {
 /// Public keys of a validator: what `chain keys` prints and `chain new` reads.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-struct Validator {
+pub(crate) struct Validator {
     /// Id of the chain. The node's keys are in a folder of this name.
     chain: String,
     /// Account that the session keys belong to.
@@ -71,7 +76,7 @@ impl Validator {
 }
 
 /// Parses the id of a chain, which is also the name of a folder.
-fn parse_id(text: &str) -> Result<String, String> {
+pub(crate) fn parse_id(text: &str) -> Result<String, String> {
     let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
     if (1..=32).contains(&text.len()) && text.chars().all(allowed) {
         Ok(text.to_owned())

@@ -9,7 +9,7 @@ use nsn_client::doctor;
 use sc_cli::{RunCmd, SubstrateCli};
 
 pub(crate) use self::help::parse;
-use crate::{chain_command, chain_spec, config::NsnArgs, key_command, service};
+use crate::{chain_command, chain_spec, config::NsnArgs, key_command, network_command, service};
 
 /// `nsn-node`.
 #[derive(Debug, Parser)]
@@ -34,6 +34,10 @@ pub enum Subcommand {
     /// Commands for a running node.
     #[command(flatten)]
     Client(nsn_client::Command),
+
+    /// Found or join a network, and see all its nodes.
+    #[command(subcommand)]
+    Network(network_command::Command),
 
     /// Create a chain of your own, or replace the runtime of a chain.
     #[command(subcommand)]

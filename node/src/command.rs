@@ -47,6 +47,7 @@ pub fn run() -> sc_cli::Result<ExitCode> {
             }));
         }
         Some(Subcommand::Chain(command)) => nsn_client::run(command.run()).map_err(application),
+        Some(Subcommand::Network(command)) => nsn_client::run(command.run()).map_err(application),
         Some(Subcommand::Config(command)) => {
             let chain = command.chain.as_ref().map(|chain| cli.load_spec(chain)).transpose()?;
             let chain = chain.map(|chain| chain.chain_type());

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Commands that query or command a running node are in `nsn-client`; those that create keys and
-//! chains are here ([`key_command`], [`chain_command`]).
+//! chains or set up a machine are here ([`key_command`], [`chain_command`], [`network_command`]).
 //!
 //! The chain never waits for the video network. Its services run on a Tokio runtime of their own,
 //! each under a supervisor, and read the chain through lock-free snapshots (`nsn-chain-view`).
@@ -23,8 +23,10 @@ pub mod config;
 mod error;
 mod journal;
 pub mod key_command;
+pub mod network_command;
 pub mod offchain;
 mod retired;
 pub mod rpc;
 pub mod service;
+mod shell;
 mod start;

@@ -1,7 +1,7 @@
 //! Starts the node: checks the settings, prepares the options that the SDK reads, and runs the
 //! services.
 
-use std::{borrow::Cow, path::PathBuf, process::ExitCode};
+use std::{path::PathBuf, process::ExitCode};
 
 use nsn_base::json_file;
 use nsn_client::node_key;
@@ -15,6 +15,7 @@ use crate::{
     config::{self, EffectiveSettings, Settings},
     error::application,
     journal, service,
+    shell::quoted,
 };
 
 /// Log levels unless `--log` is given. At level `info`, libp2p logs a key without explanation for each search
@@ -140,15 +141,6 @@ fn explain(error: sc_cli::Error, cli: &Cli) -> sc_cli::Error {
         file.display()
     );
     sc_cli::Error::Application(text.into())
-}
-
-/// An argument as a shell reads it.
-fn quoted(argument: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+:@%,=".contains(c);
-    match argument.chars().all(is_plain) {
-        true => argument.into(),
-        false => format!("'{}'", argument.replace('\'', r"'\''")).into(),
-    }
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@
 //! | [`api`] | answers of JSON-RPC methods and error codes |
 //! | [`inbox`] | the folder through which `content publish` passes files to the node |
 //! | [`node_key`], [`secret`] | keys as people save them |
+//! | [`network`] | invitations, and the calls by which a new node joins |
 //! | [`amount`] | balances and sizes as people write them |
 //! | [`exit`] | exit statuses |
 
@@ -30,6 +31,7 @@ pub mod exit;
 mod fake_node;
 pub mod inbox;
 mod live;
+pub mod network;
 pub mod node_key;
 mod peer;
 mod progress;
@@ -144,7 +146,8 @@ pub enum Error {
     #[error(
         "the node accepts this command only on its own host: run it there, with the --rpc that \
          the node's log states, or through a tunnel with the node's port on both sides \
-         (`ssh -L PORT:127.0.0.1:PORT NODE`)"
+         (`ssh -L PORT:127.0.0.1:PORT NODE`). A node with --rpc-external or --rpc-methods safe refuses \
+         it there too: start it without that option; json_rpc in [http] serves other machines"
     )]
     Unsafe,
     /// The node answered with an error.

@@ -14,6 +14,7 @@ use super::{
     Error, node_key, print_line,
     storage::{Change, Target, binding_of, duration, target},
     submission::{OwnerArgs, Submission, parse_account},
+    tx::Chain,
 };
 
 /// Subcommands of `nsn-node peer`.
@@ -81,7 +82,11 @@ impl Command {
 /// Binds the key of a running node.
 async fn bind(owner: &OwnerArgs) -> Result<(), Error> {
     let (session, account) = owner.connect().await?;
-    let chain = &session.chain;
+    session.submit(binding(&session.chain, account).await?).await
+}
+
+/// The call that binds the key of the node behind `chain`.
+pub(super) async fn binding(chain: &Chain, account: AccountId) -> Result<Submission, Error> {
     let address = account.to_ss58check();
     let nonce = pallet_reputation::BindNonce::<Runtime>::hashed_key_for(&account);
     let nonce: u32 = chain.read(&nonce).await?.unwrap_or_default();
@@ -101,13 +106,12 @@ async fn bind(owner: &OwnerArgs) -> Result<(), Error> {
     }
     let peer_id = nsn_p2p::identity::peer_id_of(&key).map(|id| id.to_string());
     let call = pallet_reputation::Call::bind_peer { key, proof };
-    let submission = Submission {
+    Ok(Submission {
         call: RuntimeCall::Reputation(call),
         amount: <Runtime as pallet_reputation::Config>::BindingDeposit::get(),
         done: format!("{} is bound to {address}", peer_id.unwrap_or_default()),
         fields: vec![("account", json!(address)), ("key", json!(H256(key)))],
-    };
-    session.submit(submission).await
+    })
 }
 
 /// Takes the next step that ends a binding.

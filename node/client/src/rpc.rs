@@ -23,6 +23,10 @@ pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:9944";
 /// Timeout of a request, unless a command has its own.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Number of further attempts after a rate limit, and the pause before each.
+const RETRIES: u32 = 10;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
 /// Options of every command for a running node: which node, and the format of the output.
 #[derive(Clone, Debug, Args)]
 pub struct ClientArgs {
@@ -122,7 +126,15 @@ impl Rpc {
         method: &str,
         params: ArrayParams,
     ) -> Result<T, ClientError> {
-        self.client.request(method, params).await
+        // Only an HTTPS front limits the rate. At a node's own port, 429 means that it has no connection left.
+        let mut retries = if self.url.starts_with("https://") { RETRIES } else { 0 };
+        loop {
+            match self.client.request(method, params.clone()).await {
+                Err(error) if retries > 0 && http_status(&error) == Some(429) => retries -= 1,
+                result => return result,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
 
     /// The error of a request for the user.
@@ -136,6 +148,11 @@ impl Rpc {
             source => match http_status(&source) {
                 Some(403) => Error::WrongHost { url },
                 Some(429) => Error::NoConnectionLeft { url },
+                Some(405) => {
+                    let reason =
+                        "it takes no calls; an HTTPS front needs json_rpc = true in [http]";
+                    Error::Unreachable { url, source: Box::new(ClientError::Custom(reason.into())) }
+                }
                 _ => Error::Unreachable { url, source: Box::new(source) },
             },
         }

@@ -83,6 +83,11 @@ impl Input {
         }
     }
 
+    /// A text that was read elsewhere. `name` says where, for errors.
+    pub(crate) fn from_text(name: &str, text: &str) -> Self {
+        Self { name: name.to_owned(), text: text.trim().to_owned() }
+    }
+
     /// Reads the file that the argument names, which can also be a pipe such as `/dev/stdin`, or
     /// takes the argument itself.
     ///

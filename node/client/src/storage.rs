@@ -27,7 +27,7 @@ use super::{
         answers::{Overlay, Shards},
     },
     submission::{Session, SignArgs, Submission},
-    text::{count, size},
+    text::{count, exact_units, size},
     tx::Chain,
 };
 
@@ -126,16 +126,7 @@ impl Register {
             session.remark(&note);
         }
         check_binding(&session, peer, &key).await?;
-        let locked = status::earnings(rpc, &key).await.map_or(0, |it| it.deposit);
-        let deposit: Balance = <Runtime as pallet_catalogue::Config>::UnitDeposit::get();
-        let room = size(UNIT_BYTES.saturating_mul(units.into()));
-        let call = pallet_catalogue::Call::register_node { key, units };
-        let submission = Submission {
-            call: RuntimeCall::Catalogue(call),
-            amount: deposit.saturating_mul(units.into()).saturating_sub(locked),
-            done: format!("{peer} keeps contents for others, up to {room}"),
-            fields: vec![("peer_id", json!(peer.to_string())), ("units", json!(units))],
-        };
+        let submission = registration(rpc, Target { peer, key }, units).await;
         session.submit(submission).await?;
         // The node learns of it from a later finalised block, and the next command relies on that.
         let is_known = async {
@@ -151,8 +142,26 @@ impl Register {
     }
 }
 
+/// The call that gives a storage node so many units of room.
+pub(super) async fn registration(
+    rpc: &Rpc,
+    Target { peer, key }: Target,
+    units: u32,
+) -> Submission {
+    let locked = status::earnings(rpc, &key).await.map_or(0, |it| it.deposit);
+    let deposit: Balance = <Runtime as pallet_catalogue::Config>::UnitDeposit::get();
+    let room = size(UNIT_BYTES.saturating_mul(units.into()));
+    let call = pallet_catalogue::Call::register_node { key, units };
+    Submission {
+        call: RuntimeCall::Catalogue(call),
+        amount: deposit.saturating_mul(units.into()).saturating_sub(locked),
+        done: format!("{peer} keeps contents for others, up to {room}"),
+        fields: vec![("peer_id", json!(peer.to_string())), ("units", json!(units))],
+    }
+}
+
 /// Parses a size into the number of whole units of room that it has.
-fn parse_room(text: &str) -> Result<u32, String> {
+pub(super) fn parse_room(text: &str) -> Result<u32, String> {
     let units = u32::try_from(parse_size(text)? / UNIT_BYTES).ok();
     let units = units.filter(|units| (1..=MAX_UNITS).contains(units));
     units.ok_or_else(|| "a storage node has from 64GiB to 4096TiB".to_owned())
@@ -160,7 +169,7 @@ fn parse_room(text: &str) -> Result<u32, String> {
 
 /// Compares `units` with the `room` of the disk in bytes. Returns a note if the disk is too small, but the
 /// node may be registered: with `force`, or with the one unit that a storage node has at least.
-fn check_room(units: u32, room: u64, force: bool) -> Result<Option<String>, String> {
+pub(super) fn check_room(units: u32, room: u64, force: bool) -> Result<Option<String>, String> {
     let offered = UNIT_BYTES.saturating_mul(units.into());
     let lack = format!("the node's disk has room for {}, not for {}", size(room), size(offered));
     match (room / UNIT_BYTES).max(1) {
@@ -194,12 +203,22 @@ async fn retire(peer: Option<PeerId>, sign: &SignArgs) -> Result<(), Error> {
 async fn claim(peer: Option<PeerId>, sign: &SignArgs) -> Result<(), Error> {
     let session = sign.connect().await?;
     let Target { peer, key } = target(session.chain.rpc(), peer).await?;
+    let call = RuntimeCall::Catalogue(pallet_catalogue::Call::claim_rent { key });
+    let fee = match &session.signer {
+        Some(signer) => session.chain.fee_of(signer, call.clone()).await?,
+        None => 0,
+    };
     let rent = match status::earnings(session.chain.rpc(), &key).await {
+        Some(earnings) if earnings.due < fee => format!(
+            ": {} UNIT of rent, which is less than the fee of {} UNIT",
+            exact_units(earnings.due),
+            exact_units(fee)
+        ),
         Some(earnings) => format!(": {} UNIT of rent", status::amount(earnings.due)),
         None => String::new(),
     };
     let submission = Submission {
-        call: RuntimeCall::Catalogue(pallet_catalogue::Call::claim_rent { key }),
+        call,
         amount: 0,
         done: format!("the account has got what {peer} has earned{rent}"),
         fields: vec![("peer_id", json!(peer.to_string()))],

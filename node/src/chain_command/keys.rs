@@ -53,20 +53,30 @@ impl Keys {
 
     /// Creates the keys that do not exist yet.
     pub(super) fn create(&self) -> Result<Validator, Error> {
-        let network_key = network_key(&network_key_file(Some(&self.base_path), &self.id))?;
-        let boot_node = self.public_addr.as_ref().map(|address| boot_node(address, network_key));
-        let keystore = BasePath::new(&self.base_path).config_dir(&self.id).join("keystore");
-        Ok(Validator {
-            chain: self.id.clone(),
-            account: self.account.clone(),
-            keys: session_keys(&keystore)?,
-            boot_node: boot_node.transpose()?,
-        })
+        create_keys(&self.base_path, &self.id, &self.account, self.public_addr.as_ref())
     }
 }
 
+/// Creates the keys of a validator of the chain `id` that do not exist yet.
+pub(crate) fn create_keys(
+    base_path: &Path,
+    id: &str,
+    account: &AccountId,
+    public_addr: Option<&Multiaddr>,
+) -> Result<Validator, Error> {
+    let network_key = network_key(&network_key_file(Some(base_path), id))?;
+    let boot_node = public_addr.map(|address| boot_node(address, network_key));
+    let keystore = BasePath::new(base_path).config_dir(id).join("keystore");
+    Ok(Validator {
+        chain: id.to_owned(),
+        account: account.clone(),
+        keys: session_keys(&keystore)?,
+        boot_node: boot_node.transpose()?,
+    })
+}
+
 /// Reads or creates the network key of the node.
-fn network_key(file: &Path) -> Result<[u8; 32], Error> {
+pub(crate) fn network_key(file: &Path) -> Result<[u8; 32], Error> {
     if file.exists() {
         return Ok(node_key::read(file)?);
     }

@@ -72,7 +72,15 @@ impl New {
         let validators: Vec<Validator> = validators.into_iter().map(|(_, keys)| keys).collect();
         let id = validators.first().map_or("", |first| first.chain.as_str());
         let file = self.output.clone().unwrap_or_else(|| format!("{id}.json").into());
-        let spec = self.specification(id, &validators).map_err(Error::Argument)?;
+        let charter = Charter {
+            id,
+            name: self.name.as_deref().unwrap_or(id),
+            root: &self.root,
+            units: self.units,
+            balances: &self.balance,
+            is_local: self.local,
+        };
+        let spec = charter.specification(&validators).map_err(Error::Argument)?;
         write(&file, &spec.as_json(!self.plain).map_err(Error::Argument)?)?;
 
         // More than two thirds have to vote.
@@ -85,12 +93,27 @@ impl New {
         let file = file.display().to_string();
         Ok(print_as(self.json, json!({ "chain": id, "file": file }), &file)?)
     }
+}
 
-    fn specification(&self, id: &str, validators: &[Validator]) -> Result<Specification, String> {
-        let founders = validators.iter().map(|validator| &validator.account).chain([&self.root]);
+/// What the founders decide about a new chain.
+pub(crate) struct Charter<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) root: &'a AccountId,
+    /// Balance of root and of each validator.
+    pub(crate) units: Balance,
+    /// Balances of further accounts.
+    pub(crate) balances: &'a [(AccountId, Balance)],
+    /// Whether private addresses count.
+    pub(crate) is_local: bool,
+}
+
+impl Charter<'_> {
+    pub(crate) fn specification(&self, validators: &[Validator]) -> Result<Specification, String> {
+        let founders = validators.iter().map(|validator| &validator.account).chain([self.root]);
         let mut balances: BTreeMap<AccountId, Balance> =
             founders.map(|account| (account.clone(), self.units)).collect();
-        balances.extend(self.balance.iter().cloned());
+        balances.extend(self.balances.iter().cloned());
         if balances.values().try_fold(0, |sum: Balance, units| sum.checked_add(*units)).is_none() {
             return Err(
                 "the sum of all balances is too large: lower --units or --balance".to_owned()
@@ -114,8 +137,8 @@ impl New {
             "validators": { "sessionLength": SESSION_LENGTH, "slotDuration": SLOT_DURATION_MS },
         });
         let boot_nodes = validators.iter().filter_map(|validator| validator.boot_node.clone());
-        let kind = if self.local { ChainType::Local } else { ChainType::Live };
-        let builder = chain_spec::builder(self.name.as_deref().unwrap_or(id), id, kind)?;
+        let kind = if self.is_local { ChainType::Local } else { ChainType::Live };
+        let builder = chain_spec::builder(self.name, self.id, kind)?;
         let builder = builder.with_boot_nodes(boot_nodes.collect());
         let spec = builder.with_genesis_config_patch(genesis).build();
         Ok(Specification { spec, genesis: Genesis::Wasm })

@@ -24,6 +24,7 @@ mod interface;
 mod killed;
 mod main_job;
 mod moved;
+mod network;
 mod operations;
 mod own_chain;
 mod players;

@@ -14,8 +14,8 @@ use sp_core::crypto::Ss58Codec as _;
 use super::{GivenId, PartsArgs, describe_known, for_each};
 use crate::{
     Error,
-    api::StorageNode,
-    print_line,
+    api::{RegisteredContent, RegistrationState, StorageNode},
+    print_line, print_remark,
     rpc::{ClientArgs, Rpc},
     text::escape,
 };
@@ -47,12 +47,29 @@ impl Nodes {
                 print_line(format_args!("{}:", describe_known(&rpc, *id).await))?;
             }
             let kept = join_all(nodes.iter().map(|node| Box::pin(kept(node, *id)))).await;
+            let complete = kept.iter().filter(|kept| **kept == Ok(u8::MAX)).count();
             for (node, kept) in nodes.iter().zip(kept) {
                 print_line(if self.node.json { to_json(*id, node, &kept) } else { describe(node, &kept) })?;
+            }
+            if !self.node.json {
+                remark_missing_copies(&rpc, *id, complete).await;
             }
             Ok(())
         })
         .await
+    }
+}
+
+/// Says so if a content has fewer `complete` copies than are paid for.
+async fn remark_missing_copies(rpc: &Rpc, id: ContentId, complete: usize) {
+    let registration = rpc.request("content_v1_registration", rpc_params![id.to_string()]).await;
+    if let Ok(Some(RegisteredContent { copies, state: RegistrationState::Active, .. })) =
+        registration
+        && complete < usize::from(copies)
+    {
+        print_remark(format_args!(
+            "warning: it has {complete} of {copies} copies; `nsn-node network status` shows the nodes that are down"
+        ));
     }
 }
 

@@ -15,6 +15,7 @@ use std::{
 };
 
 use clap::Args;
+use jsonrpsee::rpc_params;
 use nsn_relay::content::{extension_of, media_type_of};
 
 use self::{
@@ -24,8 +25,15 @@ use self::{
     super_node::SuperNode,
     upload::Uploader,
 };
-use super::{for_each, inbox::unreadable, interrupt::Interrupt, material::Material, print_result};
-use crate::{Error, print_remark, rpc::ClientArgs, text::escape};
+use super::{
+    for_each, inbox::unreadable, interrupt::Interrupt, material::Material, print_result,
+    source::is_loopback,
+};
+use crate::{
+    Error, print_remark,
+    rpc::{ClientArgs, Rpc, answers::Shards},
+    text::escape,
+};
 
 /// The message of a command that ends before its first file.
 const NOTHING_DONE: &str = "nothing was published or paid";
@@ -151,8 +159,14 @@ impl Publish {
                 Place::SuperNode(node) => node.publish(&item, &mut interrupt).await?,
                 Place::StorageNodes(uploader) => uploader.publish(&item, &mut interrupt).await?,
             };
+            if self.node.json {
+                return Ok(());
+            }
+            if let Some(link) = link(&self.node.rpc()?, &id).await {
+                print_result(escape(&link))?;
+            }
             // Scripts read the id from the last line.
-            if self.node.json { Ok(()) } else { Ok(print_result(id)?) }
+            Ok(print_result(id)?)
         });
         let published = published.await;
         if !self.node.json
@@ -217,6 +231,20 @@ impl Publish {
             is_quiet: self.node.json,
         }
     }
+}
+
+/// The address of a content's watch page: at a relay with HTTPS, or else at the node on this machine.
+async fn link(rpc: &Rpc, id: &str) -> Option<String> {
+    if let Ok(Some(link)) = rpc.request("network_v1_link", rpc_params![id]).await {
+        return Some(link);
+    }
+
+    let status: Shards = rpc.request("relay_v1_status", rpc_params![]).await.ok()?;
+    let mut addr = status.http?.http.filter(|_| is_loopback(rpc.url()))?;
+    if addr.ip().is_unspecified() {
+        addr.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+    }
+    Some(format!("http://{addr}/watch/{id}"))
 }
 
 /// Checks that a file can be published, as far as that is known without the node.

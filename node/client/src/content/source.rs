@@ -11,7 +11,7 @@ use nsn_relay::client::{self as viewer, Address, DownloadError, ViewError, Viewe
 use crate::{
     Error,
     api::Relay,
-    node_key,
+    node_key, print_remark,
     progress::Bar,
     rpc::{ClientArgs, Rpc, answers::Shards},
 };
@@ -28,7 +28,7 @@ pub(super) struct FetchSource {
     #[arg(long, value_name = "MULTIADDR")]
     from: Option<Address>,
     /// Download from a relay in this region, found through the node at --rpc. If a relay fails,
-    /// the next one is tried.
+    /// the next one is tried, and last those of other regions.
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     region: Option<Region>,
     /// Network key to identify with, a file of 32 bytes or 64 hexadecimal digits. A busy relay
@@ -95,10 +95,21 @@ impl FetchSource {
         Ok(viewer)
     }
 
-    /// The addresses of the relays of a region, in order of preference.
+    /// The addresses of the relays of a region, in order of preference, and then of other regions.
     async fn relays_of(&self, region: &Region) -> Result<Vec<Address>, Error> {
-        let found: Vec<Relay> =
-            self.node.rpc()?.call("relay_v1_find", rpc_params![region, RELAYS]).await?;
+        let rpc = self.node.rpc()?;
+        let mut found: Vec<Relay> = rpc.call("relay_v1_find", rpc_params![region, RELAYS]).await?;
+        // Nodes of earlier versions lack the method.
+        let mut others: Vec<Relay> =
+            rpc.request("network_v1_relays", rpc_params![RELAYS]).await.unwrap_or_default();
+        others.retain(|other| other.region != region.as_str());
+        if found.is_empty() && !others.is_empty() && !self.node.json {
+            print_remark(format_args!(
+                "region {region} has no relay now; trying those of other regions"
+            ));
+        }
+        found.extend(others);
+
         let addresses: Vec<Address> = found
             .iter()
             .flat_map(|relay| {
@@ -143,7 +154,7 @@ pub(crate) async fn addresses_of(rpc: &Rpc) -> Result<Vec<Address>, Error> {
 }
 
 /// Whether the host of a URL is `localhost` or a loopback address.
-fn is_loopback(url: &str) -> bool {
+pub(super) fn is_loopback(url: &str) -> bool {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let host = rest.split(['/', '?']).next().unwrap_or(rest);
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name).trim_matches(['[', ']']);

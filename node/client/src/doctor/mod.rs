@@ -19,6 +19,7 @@ use clap::Args;
 use serde_json::json;
 
 pub use self::health::Health;
+pub(crate) use self::query::root_cause;
 use self::{
     checks::{local, sentence},
     report::{Finding, NodeInfo, Report, Verdict},
@@ -42,6 +43,31 @@ pub struct Settings {
     pub overlay: Option<nsn_p2p::Config>,
     /// Address of the shard service; `None` if the node has none.
     pub shard_addr: Option<SocketAddr>,
+}
+
+/// The problems and warnings of a node.
+pub(crate) struct Concerns {
+    pub(crate) has_problem: bool,
+    /// Each with what to do.
+    pub(crate) lines: Vec<String>,
+}
+
+/// Diagnoses a running node for another command.
+pub(crate) async fn concerns(rpc: &Rpc) -> Result<Concerns, Error> {
+    let (_, answers) = query::query_node(rpc, rpc.url().to_owned()).await?;
+    let findings = checks::check_node(&answers);
+    let line = |Finding { verdict, says, advice, .. }: &Finding| {
+        let advice = advice.as_deref().map(sentence).unwrap_or_default();
+        match verdict {
+            Verdict::Problem => Some(format!("problem: {says} {advice}")),
+            Verdict::Warning => Some(format!("warning: {says} {advice}")),
+            _ => None,
+        }
+    };
+    Ok(Concerns {
+        has_problem: findings.iter().any(|finding| finding.verdict == Verdict::Problem),
+        lines: findings.iter().filter_map(line).collect(),
+    })
 }
 
 impl Command {
@@ -78,7 +104,7 @@ impl Command {
         Ok(match query::query_node(&rpc, url.clone()).await {
             Ok((node, answers)) => Report::new(node, checks::check_node(&answers)),
             Err(Error::Unreachable { source, .. }) => {
-                let why = query::root_cause(&*source);
+                let why = root_cause(&*source);
                 // Boxed: this future takes about 20 KB and is rarely needed.
                 Box::pin(self.without_node(settings(), &why)).await
             }

@@ -67,6 +67,10 @@ pub(super) struct Answers {
     pub(super) shards: RpcAnswer<Shards>,
     /// `node_v1_problems`. Older nodes lack it.
     pub(super) problems: RpcAnswer<Vec<Problem>>,
+    /// The first page of `network_v1_status`. Older nodes lack it.
+    pub(super) network: RpcAnswer<nsn_overview::Overview>,
+    /// `system_nodeRoles`.
+    pub(super) roles: RpcAnswer<Vec<String>>,
 }
 
 impl Answers {
@@ -100,6 +104,8 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         call(rpc, "relay_v1_status"),
         call(rpc, "node_v1_problems"),
     );
+    let (network, roles) =
+        tokio::join!(call(rpc, "network_v1_status"), call(rpc, "system_nodeRoles"));
     let slot_ms = slot_ms.ok();
     let answers = Answers {
         chain_type,
@@ -112,6 +118,8 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         breakers,
         shards,
         problems,
+        network,
+        roles,
     };
     let peer_id = answers.overlay.received().and_then(|overlay| overlay.peer_id.clone());
     Ok((NodeInfo { url, answered: true, name: Some(name), version, chain, peer_id }, answers))
@@ -140,7 +148,7 @@ async fn call<T: DeserializeOwned>(rpc: &Rpc, method: &str) -> RpcAnswer<T> {
 }
 
 /// The innermost cause of an error. The errors around it add nothing for the user.
-pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.last().map(ToString::to_string).unwrap_or_default()
 }

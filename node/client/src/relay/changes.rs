@@ -1,6 +1,6 @@
 //! `nsn-node relay purge`, `deny` and `drain`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use jsonrpsee::rpc_params;
@@ -37,6 +37,17 @@ pub struct Deny {
     reason: Option<String>,
     #[command(flatten)]
     parts: PartsArgs,
+    #[command(flatten)]
+    node: ClientArgs,
+}
+
+/// `relay drain`.
+#[derive(Debug, Args)]
+pub struct Drain {
+    /// Take no new viewers, and let the present ones play on for at most this time, such as 2h. The node
+    /// goes on with that if you stop the command.
+    #[arg(long, value_name = "TIME", value_parser = humantime_serde::re::humantime::parse_duration)]
+    wait: Option<Duration>,
     #[command(flatten)]
     node: ClientArgs,
 }
@@ -91,18 +102,28 @@ impl Deny {
     }
 }
 
-/// Drains the shard service, and waits until that is done.
-pub(super) async fn drain(node: &ClientArgs) -> Result<(), Error> {
-    let rpc = node.rpc()?;
-    loop {
-        // Each time, since a service that has failed and was restarted serves again.
-        rpc.call::<()>("relay_v1_drain", rpc_params![]).await?;
-        let Shards { phase, .. } = rpc.call("relay_v1_status", rpc_params![]).await?;
-        if phase == "drained" {
-            return node
-                .print(json!({ "phase": phase }), "drained; restart the node to serve again");
+impl Drain {
+    /// Drains the shard service, and waits until that is done.
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let rpc = self.node.rpc()?;
+        let began = Instant::now();
+        loop {
+            // Each time, since a service that has failed and was restarted serves again.
+            match self.wait.and_then(|wait| wait.checked_sub(began.elapsed())) {
+                Some(left) => {
+                    let seconds = u32::try_from(left.as_secs()).unwrap_or(u32::MAX);
+                    rpc.call_recent::<()>("relay_v1_drainWithin", rpc_params![seconds]).await?;
+                }
+                None => rpc.call("relay_v1_drain", rpc_params![]).await?,
+            }
+
+            let Shards { phase, .. } = rpc.call("relay_v1_status", rpc_params![]).await?;
+            if phase == "drained" {
+                let text = "drained; restart the node to serve again";
+                return self.node.print(json!({ "phase": phase }), text);
+            }
+            sleep(INTERVAL).await;
         }
-        sleep(INTERVAL).await;
     }
 }
 
@@ -177,7 +198,8 @@ mod tests {
             })
             .unwrap();
         let node = FakeNode::start(module).await;
-        tokio::time::timeout(Duration::from_secs(30), drain(&node.args())).await.unwrap().unwrap();
+        let drain = Drain { wait: None, node: node.args() };
+        tokio::time::timeout(Duration::from_secs(30), drain.run()).await.unwrap().unwrap();
         assert_eq!(drains.load(Ordering::Relaxed), 3);
     }
 }

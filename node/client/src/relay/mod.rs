@@ -10,7 +10,7 @@ use clap::Subcommand;
 use indicatif::DecimalBytes;
 
 use self::{
-    changes::{Deny, Purge},
+    changes::{Deny, Drain, Purge},
     pin::Pin,
 };
 use super::{Error, rpc::ClientArgs};
@@ -33,7 +33,7 @@ pub enum Command {
     /// serve, fetch or announce them any more.
     Deny(Deny),
     /// Stop serving gracefully, and leave the chain running: viewers are referred to other relays.
-    Drain(ClientArgs),
+    Drain(Drain),
 }
 
 /// Traffic such as `5.00 TB`, in decimal units like the limits of network providers.
@@ -49,7 +49,7 @@ impl Command {
             Self::Pin(command) => command.run().await,
             Self::Purge(command) => command.run().await,
             Self::Deny(command) => command.run().await,
-            Self::Drain(node) => changes::drain(node).await,
+            Self::Drain(command) => command.run().await,
         }
     }
 }

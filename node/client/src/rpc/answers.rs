@@ -233,6 +233,16 @@ pub(crate) struct Shards {
     pub(crate) relay: Option<Relay>,
     pub(crate) traffic: Option<traffic::Status>,
     pub(crate) denied: Option<Denied>,
+    pub(crate) http: Option<Http>,
+}
+
+/// Where the HTTP front is reached.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Http {
+    pub(crate) http: Option<std::net::SocketAddr>,
+    pub(crate) https: Option<std::net::SocketAddr>,
+    pub(crate) public_url: Option<String>,
 }
 
 impl Shards {

@@ -17,6 +17,9 @@ use crate::{
     text::{count, escape, size, units_left},
 };
 
+/// Rent that is not worth a claim yet: about the fee of one.
+const SMALL_RENT: Balance = nsn_runtime::UNIT / 1000;
+
 /// The answer of `storage_v1_status`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -126,7 +129,11 @@ fn describe(stored: &Stored, earnings: Option<Earnings>, problems: &[Value]) -> 
         );
         let earned = amount(claimed.saturating_add(due));
         add("earned", format!("{earned} UNIT, and {} expected for this week", amount(expected)));
-        let claim = if due > 0 { "; `nsn-node storage claim` pays it" } else { "" };
+        let claim = match due {
+            0 => "",
+            1..SMALL_RENT => "; the fee of `nsn-node storage claim` would take most of it, or more",
+            _ => "; `nsn-node storage claim` pays it",
+        };
         add("due", format!("{} UNIT{claim}", amount(due)));
         add("deposit", format!("{} UNIT", amount(deposit)));
     }

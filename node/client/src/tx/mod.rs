@@ -39,6 +39,8 @@ const CHECKPOINT_DEPTH: BlockNumber = 5;
 /// Time for new tries while other commands use up the account's nonces.
 const RETRY_LIMIT: Duration = Duration::from_mins(1);
 
+type AccountInfo = frame_system::AccountInfo<Nonce, <Runtime as frame_system::Config>::AccountData>;
+
 /// A running node, and the terms of its chain for signatures.
 pub struct Chain {
     rpc: Rpc,
@@ -118,6 +120,11 @@ impl Chain {
     /// Name of the chain.
     pub(super) fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Hash of block 0.
+    pub(super) fn genesis(&self) -> Hash {
+        self.genesis
     }
 
     /// Version of the chain's runtime.
@@ -270,6 +277,16 @@ impl Chain {
         Ok((terms, best.number))
     }
 
+    /// The fee that a call would cost now.
+    pub(super) async fn fee_of(
+        &self,
+        signer: &Signer,
+        call: RuntimeCall,
+    ) -> Result<Balance, Error> {
+        let (terms, _) = self.terms(signer.account()).await?;
+        self.fee(&sign(signer, call, &terms)).await
+    }
+
     async fn fee(&self, transaction: &UncheckedExtrinsic) -> Result<Balance, Error> {
         /// The fee, as text since it can exceed what JavaScript reads.
         #[derive(Deserialize)]
@@ -289,10 +306,13 @@ impl Chain {
     }
 
     async fn balance(&self, account: &AccountId) -> Result<Balance, Error> {
-        type Account =
-            frame_system::AccountInfo<Nonce, <Runtime as frame_system::Config>::AccountData>;
+        Ok(self.account_info(account).await?.data.free)
+    }
+
+    /// Nonce and balances of an account; zeros if it does not exist.
+    pub(super) async fn account_info(&self, account: &AccountId) -> Result<AccountInfo, Error> {
         let key = frame_system::Account::<Runtime>::hashed_key_for(account);
-        Ok(self.read::<Account>(&key).await?.map_or(0, |account| account.data.free))
+        Ok(self.read(&key).await?.unwrap_or_default())
     }
 
     /// Checks that an account can pay an amount and a fee.

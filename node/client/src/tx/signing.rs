@@ -30,9 +30,14 @@ impl Signer {
     /// # Errors
     /// If the file cannot be read, contains no secret, or that of an account with another scheme.
     pub fn from_file(file: &Path) -> Result<Self, Error> {
+        let input = Input::from_file(file).map_err(|error| Error::Argument(error.to_string()))?;
+        Self::from_input(input, file)
+    }
+
+    /// Like [`Self::from_file`], for a `file` that was read already.
+    pub(crate) fn from_input(input: Input, file: &Path) -> Result<Self, Error> {
         let invalid = |error: &dyn std::fmt::Display| Error::Argument(error.to_string());
-        let secret =
-            Input::from_file(file).and_then(Input::secret).map_err(|error| invalid(&error))?;
+        let secret = input.secret().map_err(|error| invalid(&error))?;
         let pair =
             sr25519::Pair::from_string(&secret.uri, None).map_err(|error| invalid(&error))?;
         let public_key = format!("0x{}", hex::encode(pair.public()));
@@ -43,6 +48,13 @@ impl Signer {
             )));
         }
         Ok(Self::new(pair))
+    }
+
+    /// A secret that follows from this account's and from `purpose`, and reveals nothing of the former.
+    pub(crate) fn derive_secret(&self, purpose: &[u8]) -> [u8; 32] {
+        // The other half is a nonce, which is random after a soft derivation.
+        let secret = self.pair.to_raw_vec();
+        (secret.get(..32), purpose).using_encoded(sp_io::hashing::blake2_256)
     }
 
     /// The account.

@@ -63,6 +63,8 @@ struct Report<'a> {
     /// renews it.
     #[serde(skip_serializing_if = "Option::is_none")]
     ends: Option<u32>,
+    /// Address of its watch page.
+    link: Option<String>,
     warnings: Vec<String>,
 }
 
@@ -115,7 +117,8 @@ impl SuperNode {
         self.has_registered |= ends.is_some();
         if item.is_quiet {
             let file = item.file.display().to_string();
-            let report = Report { file, published: &published, ends, warnings };
+            let link = super::link(&self.rpc, &published.content_id).await;
+            let report = Report { file, published: &published, ends, link, warnings };
             print_result(serde_json::json!(report))?;
         }
         Ok(published.content_id)

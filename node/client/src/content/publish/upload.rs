@@ -79,7 +79,7 @@ impl Uploader {
             let report = json!({
                 "file": file, "content_id": content_id, "media_type": media_type,
                 "total_len": total_len, "copies": copies, "ends": registered.ends,
-                "warnings": warnings,
+                "warnings": warnings, "link": super::link(&self.rpc, &content_id).await,
             });
             report.to_string()
         } else {

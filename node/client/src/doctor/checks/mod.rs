@@ -3,6 +3,7 @@
 mod chain;
 mod families;
 pub(super) mod local;
+mod network;
 mod overlay;
 mod problems;
 mod reach;
@@ -53,6 +54,7 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
         findings.push(unavailable("reachability", &answers.nat));
     }
     findings.extend(shards::findings(&answers.shards, &node, overlay.is_some()));
+    network::add(&mut findings, answers);
     let problems = answers.problems.received();
     problems::add(&mut findings, problems.map(Vec::as_slice).unwrap_or_default(), is_relay);
     findings
@@ -148,7 +150,7 @@ fn unavailable<T>(check: &'static str, answer: &RpcAnswer<T>) -> Finding {
             Verdict::Unknown,
             "The node's RPC does not allow this call (unsafe method).",
         )
-        .advise("run this on the node's host or through an SSH tunnel; a node with --rpc-methods safe, which a proxy needs, never allows it"),
+        .advise("run this on the node's host or through an SSH tunnel; a node with --rpc-external, or with --rpc-methods safe, which a proxy needs, never allows it"),
         RpcAnswer::Failed(why) => {
             Finding::new(check, Verdict::Unknown, format!("The node did not answer this call: {why}."))
         }

@@ -47,6 +47,8 @@ fn check(kind: &str) -> &str {
 pub(super) fn verdict(kind: &str, is_relay: bool) -> Verdict {
     match kind {
         "directory_full" | "memory_limit" | "metrics_port" | "socket_buffer" => Verdict::Warning,
+        // Another node may be the cause.
+        "copies_missing" | "score_fallen" | "shared_url" => Verdict::Warning,
         // Nodes also reach a super-node through the overlay. Viewers of a relay cannot.
         "no_shard_address" if !is_relay => Verdict::Warning,
         _ => Verdict::Problem,

@@ -35,7 +35,8 @@ pub(super) fn findings(
     findings.extend(address(shards, node));
     if let Some(relay) = &shards.relay {
         findings.push(cache(relay));
-        findings.push(region(shards));
+        findings.push(region(shards, node));
+        findings.extend(https(shards, node));
     }
     findings
 }
@@ -128,7 +129,18 @@ fn cache(relay: &Relay) -> Finding {
     }))
 }
 
-fn region(shards: &Shards) -> Finding {
+/// `None` if browsers can reach the relay, or need not: on a test chain they are on its machine.
+fn https(shards: &Shards, node: &NodeView<'_>) -> Option<Finding> {
+    let http = shards.http.as_ref().filter(|_| !node.is_test_chain)?;
+    (http.https.is_none() && http.public_url.is_none()).then(|| {
+        let says = "This relay has no HTTPS, so browsers on other machines cannot use it.";
+        Finding::new("https", Verdict::Warning, says).advise(
+            "set https_listen_addr in [http] and names in [http.acme], or public_url behind a proxy",
+        )
+    })
+}
+
+fn region(shards: &Shards, node: &NodeView<'_>) -> Finding {
     let facts = json!({
         "region": shards.region.as_ref().map(|region| &region.name),
         "set": shards.region.as_ref().is_some_and(|region| region.set),
@@ -137,7 +149,8 @@ fn region(shards: &Shards) -> Finding {
     let finding = match &shards.region {
         None => {
             let says = "This relay has no region, so viewers cannot find it by region: none is set, and no super-node that has a region and a key bound to an account was found.";
-            Finding::new("region", Verdict::Note, says).advise(
+            let verdict = if node.is_test_chain { Verdict::Note } else { Verdict::Warning };
+            Finding::new("region", verdict, says).advise(
                 "set one with --region, or bind the key of a super-node that was started with --region (`nsn-node peer bind`)",
             )
         }

@@ -89,6 +89,8 @@ fn parse_answers(from: &Value) -> Answers {
         breakers: one(from, "breakers"),
         shards: one(from, "shards"),
         problems: one(from, "problems"),
+        network: one(from, "network"),
+        roles: one(from, "roles"),
     }
 }
 
@@ -286,6 +288,30 @@ fn cache_reports_missing_space_and_hit_rate() {
 }
 
 #[test]
+fn relay_without_https_gets_a_warning() {
+    let mut node = healthy();
+    node["shards"]["http"] = json!({ "http": "127.0.0.1:9080" });
+    expect(&node, "https", Verdict::Warning, "no HTTPS");
+
+    node["shards"]["http"]["public_url"] = "https://films.example".into();
+    assert_eq!(find(&node, "https"), None);
+}
+
+#[test]
+fn first_node_needs_no_peers() {
+    let mut node = with("/health/peers", 0.into());
+    node["overlay"]["connected_peers"] = 0.into();
+    node["roles"] = json!(["Authority"]);
+    node["network"] =
+        json!(nsn_overview::Overview { validators: vec!["5F".into()], ..Default::default() });
+    expect(&node, "chain", Verdict::Note, "no other node has joined yet");
+    expect(&node, "peers", Verdict::Note, "no other node has joined yet");
+
+    node["network"]["nodes"] = json!([nsn_overview::Node::default()]);
+    expect(&node, "chain", Verdict::Problem, "no peer");
+}
+
+#[test]
 fn unlisted_relay_is_reported_with_its_region() {
     expect(&healthy(), "region", Verdict::Ok, "in region eu");
     let unlisted = with("/shards/region/listed", false.into());
@@ -294,7 +320,7 @@ fn unlisted_relay_is_reported_with_its_region() {
     let advice = expect(
         &with("/shards/region", Value::Null),
         "region",
-        Verdict::Note,
+        Verdict::Warning,
         "bound to an account",
     );
     assert!(advice.contains("--region") && advice.contains("peer bind`"), "{advice}");

@@ -1,0 +1,202 @@
+//! Makes the node of this machine a member: takes the invitation's UNIT, binds its key and registers its room.
+//! Each step looks at the chain first, so all can be repeated.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use jsonrpsee::rpc_params;
+use nsn_runtime::{Balance, Runtime};
+use serde_json::{Value, json};
+use sp_runtime::traits::Get as _;
+use tokio::time::sleep;
+
+use super::token::{InvitationState, Token};
+use crate::{
+    Error,
+    api::SpecificationPiece,
+    doctor, peer, print_as, print_remark,
+    rpc::{ClientArgs, DEFAULT_URL},
+    storage::{self, Target},
+    submission::Submission,
+    text::{escape, units, units_left},
+    tx::{Chain, Signer},
+};
+
+/// Time for a new node to find its chain, and again to get its certificate and be listed.
+const SETTLING_TIME: Duration = Duration::from_secs(120);
+
+/// Interval at which the node is asked meanwhile.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// More than the fees of all calls.
+const FEES: Balance = nsn_runtime::UNIT / 100;
+
+/// What a node does for the network. It needs at least one of the two.
+#[derive(Clone, Copy, Debug, Args)]
+#[group(required = true, multiple = true)]
+pub struct Roles {
+    /// Serve viewers from a cache.
+    #[arg(long)]
+    pub relay: bool,
+
+    /// Keep films as a storage node with this room, such as 1TiB; rounded down to a multiple of 64 GiB.
+    #[arg(long, value_name = "SIZE", value_parser = storage::parse_room)]
+    pub room: Option<u32>,
+}
+
+/// The steps on the chain for the node of this machine.
+pub struct Enrolment {
+    /// The account that the node is bound to.
+    pub signer: Signer,
+    /// What the node does.
+    pub roles: Roles,
+    /// The invitation; `None` for the founder.
+    pub token: Option<Token>,
+    /// Whether JSON is printed, and nothing else.
+    pub json: bool,
+}
+
+/// The PeerId of the node that runs on this machine with the default port.
+pub async fn running_peer() -> Option<String> {
+    let rpc = ClientArgs::of(DEFAULT_URL).rpc().ok()?;
+    rpc.request("system_localPeerId", rpc_params![]).await.ok()
+}
+
+impl Enrolment {
+    /// Prints a step for people.
+    pub fn remark(&self, line: &str) {
+        if !self.json {
+            print_remark(escape(line));
+        }
+    }
+
+    /// Takes the UNIT through the inviting node, before anything on this machine is changed.
+    ///
+    /// # Errors
+    /// If the account cannot pay the deposits afterwards.
+    pub async fn prepare(&self) -> Result<(), Error> {
+        let Some(token) = &self.token else { return Ok(()) };
+        let chain = Chain::connect(&token.url()).await?;
+        let was_open = self.redeem(&chain).await?;
+
+        let binding: Balance = <Runtime as pallet_reputation::Config>::BindingDeposit::get();
+        let unit: Balance = <Runtime as pallet_catalogue::Config>::UnitDeposit::get();
+        let needed = binding + unit * Balance::from(self.roles.room.unwrap_or(0)) + FEES;
+        let free = chain.account_info(self.signer.account()).await?.data.free;
+        if free >= needed {
+            return Ok(());
+        }
+
+        let reason = if was_open { "was too small" } else { "was used or taken back" };
+        Err(Error::Argument(format!(
+            "the invitation {reason}: the account has {} UNIT, and this node needs {}; ask for another token",
+            units_left(free),
+            units(needed)
+        )))
+    }
+
+    /// Enrols the running node, and prints the address of its film page.
+    ///
+    /// # Errors
+    /// If a call fails, or `doctor` finds a problem in the end.
+    pub async fn run(&self) -> Result<(), Error> {
+        let chain = connect().await?;
+        self.redeem(&chain).await?;
+
+        let target = storage::target(chain.rpc(), None).await?;
+        let peer_id = target.peer.to_string();
+        let account = self.signer.account();
+        if storage::binding_of(&chain, &target.key).await?.is_none_or(|it| it.account != *account) {
+            self.submit(&chain, peer::binding(&chain, account.clone()).await?).await?;
+        }
+        if let Some(units) = self.roles.room {
+            self.register(&chain, target, units).await?;
+        }
+
+        let url = Box::pin(self.settle(&chain)).await?;
+        let json =
+            json!({ "chain": chain.name(), "peer_id": peer_id, "account": account, "url": url });
+        self.remark(&format!("this node is a member of {}; its film page is", chain.name()));
+        Ok(print_as(self.json, json, escape(&url))?)
+    }
+
+    /// Returns whether the invitation was still open.
+    async fn redeem(&self, chain: &Chain) -> Result<bool, Error> {
+        let Some(token) = &self.token else { return Ok(false) };
+        let is_open = token.state(chain).await? == InvitationState::Open;
+        if is_open {
+            token.redeem(chain, self.signer.account()).await?;
+            self.remark(&format!("{} has got the UNIT of the invitation", self.signer.account()));
+        }
+        Ok(is_open)
+    }
+
+    async fn register(&self, chain: &Chain, target: Target, units: u32) -> Result<(), Error> {
+        let rpc = chain.rpc();
+        let status: Value =
+            retry(async || rpc.call("storage_v1_status", rpc_params![]).await).await?;
+        if status.get("units") == Some(&units.into()) {
+            return Ok(());
+        }
+
+        let room = rpc.call("storage_v1_room", rpc_params![]).await?;
+        let note = storage::check_room(units, room, false).map_err(|text| {
+            Error::Argument(text.replace("--force", "`storage register --force`"))
+        })?;
+        if let Some(note) = note {
+            self.remark(&note);
+        }
+        self.submit(chain, storage::registration(rpc, target, units).await).await
+    }
+
+    async fn submit(&self, chain: &Chain, submission: Submission) -> Result<(), Error> {
+        chain.submit(&self.signer, submission.call, submission.amount).await?;
+        self.remark(&submission.done);
+        Ok(())
+    }
+
+    /// Waits until the node has HTTPS and no problem. Returns the address of its film page.
+    async fn settle(&self, chain: &Chain) -> Result<String, Error> {
+        self.remark("waiting for the certificate, and for the checks of `nsn-node doctor`");
+        let rpc = chain.rpc();
+        let deadline = Instant::now() + SETTLING_TIME;
+        loop {
+            let SpecificationPiece { url, .. } =
+                rpc.call("network_v1_specification", rpc_params![0]).await?;
+            let concerns = doctor::concerns(rpc).await?;
+            let url = url.filter(|_| !concerns.has_problem);
+            if url.is_none() && Instant::now() < deadline {
+                sleep(INTERVAL).await;
+                continue;
+            }
+
+            concerns.lines.iter().for_each(|line| self.remark(line));
+            return url.map(|url| format!("{url}/")).ok_or_else(|| {
+                Error::Argument("the node is set up and runs, but has a problem or no certificate yet: do what `nsn-node doctor` says, and repeat this command".into())
+            });
+        }
+    }
+}
+
+/// Connects to the node once blocks would take its calls.
+async fn connect() -> Result<Chain, Error> {
+    retry(async || {
+        let chain = Chain::connect(DEFAULT_URL).await?;
+        chain.check_growth(None).await?;
+        Ok(chain)
+    })
+    .await
+}
+
+/// Repeats a request that fails while the node starts.
+async fn retry<T>(attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    let deadline = Instant::now() + SETTLING_TIME;
+    loop {
+        match attempt().await {
+            Err(Error::Argument(_) | Error::Refused(_)) if Instant::now() < deadline => {
+                sleep(INTERVAL).await
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! `nsn-node network invite`: makes the token with which another machine joins.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use codec::Encode as _;
+use jsonrpsee::rpc_params;
+use nsn_runtime::{Balance, RuntimeCall};
+use serde_json::json;
+
+use super::{
+    read_signer,
+    token::{InvitationState, Token},
+};
+use crate::{
+    Error,
+    amount::parse_units,
+    api::SpecificationPiece,
+    node_key, print_remark,
+    rpc::ClientArgs,
+    text::{escape, exact_units},
+    tx::{Chain, Signer},
+};
+
+/// Least amount of an invitation, which has to pay the fee of its own use.
+const MIN_UNITS: Balance = nsn_runtime::UNIT / 100;
+
+/// `network invite`.
+#[derive(Debug, Args)]
+pub struct Invite {
+    /// Your name for the invitation. The same name gives the same token, and is paid only once [default: a
+    /// new one].
+    name: Option<String>,
+
+    /// UNIT that the invited account gets. A node needs 11, and one more for each 64 GiB of room.
+    #[arg(long, value_name = "AMOUNT", default_value = "30", value_parser = parse_units)]
+    units: Balance,
+
+    /// Get the UNIT of an unused invitation back.
+    #[arg(long, requires = "name", conflicts_with = "units")]
+    take_back: bool,
+
+    /// Pay from the account in this file; - is standard input.
+    #[arg(long, value_name = "FILE")]
+    key_file: PathBuf,
+
+    #[command(flatten)]
+    node: ClientArgs,
+}
+
+impl Invite {
+    /// Prints the token, or takes the invitation back.
+    ///
+    /// # Errors
+    /// If the node takes no new members, or the payment fails.
+    pub async fn run(&self) -> Result<(), Error> {
+        if self.units < MIN_UNITS {
+            return Err(Error::Argument(format!("--units is at least {}", exact_units(MIN_UNITS))));
+        }
+        let inviter = read_signer(&self.key_file)?;
+        let chain = Chain::connect(&self.node.rpc_url).await?;
+        let name = self.name.clone().unwrap_or_else(|| hex::encode(rand::random::<[u8; 6]>()));
+        let token = make_token(&chain, &inviter, &name).await?;
+        let state = token.state(&chain).await?;
+
+        if self.take_back {
+            if state != InvitationState::Open {
+                return Err(Error::Argument(format!(
+                    "this account has no unused invitation {name:?}"
+                )));
+            }
+            token.redeem(&chain, inviter.account()).await?;
+            return self
+                .node
+                .print(json!({ "name": name }), format!("the invitation {name:?} is taken back"));
+        }
+
+        match state {
+            InvitationState::Unpaid => {
+                let units = exact_units(self.units);
+                self.remark(format!(
+                    "paying {units} UNIT into the invitation {name:?}; keep its token secret"
+                ));
+                let dest = token.signer().account().clone().into();
+                let call = pallet_balances::Call::transfer_keep_alive { dest, value: self.units };
+                chain.submit(&inviter, RuntimeCall::Balances(call), self.units).await?;
+            }
+            InvitationState::Open => {
+                self.remark(format!("the invitation {name:?} is paid already"))
+            }
+            InvitationState::Used => {
+                self.remark(format!(
+                    "the invitation {name:?} was used; another name makes a new one"
+                ));
+            }
+        }
+        let token = token.to_string();
+        let json = json!({ "name": name, "token": token, "used": state == InvitationState::Used });
+        self.node.print(json, escape(&token))
+    }
+
+    fn remark(&self, line: String) {
+        if !self.node.json {
+            print_remark(line);
+        }
+    }
+}
+
+/// The token follows from the inviter's secret, so an interrupted command loses no money.
+async fn make_token(chain: &Chain, inviter: &Signer, name: &str) -> Result<Token, Error> {
+    let rpc = chain.rpc();
+    let piece: SpecificationPiece =
+        rpc.call_recent("network_v1_specification", rpc_params![0]).await?;
+    let hash = node_key::parse_hex(&piece.hash)
+        .map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
+
+    let mut urls = [Some(rpc.url()), piece.url.as_deref()].into_iter().flatten();
+    let host = urls.find_map(|url| url.strip_prefix("https://")).ok_or_else(|| {
+        Error::Argument("the node has no HTTPS address at which another machine could join: `nsn-node doctor` says why".into())
+    })?;
+    let seed = inviter.derive_secret(&("nsn/invitation/1", chain.genesis(), name).encode());
+    Ok(Token { host: host.trim_end_matches('/').to_owned(), hash, seed })
+}

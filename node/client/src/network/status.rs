@@ -1,0 +1,139 @@
+//! `nsn-node network status`: all nodes in one table.
+
+use clap::Args;
+use jsonrpsee::rpc_params;
+use nsn_overview::{Account, Copies, Node, Overview, age, short};
+use serde_json::json;
+
+use crate::{
+    Error,
+    rpc::{ClientArgs, Rpc},
+    text::{count, escape},
+};
+
+/// Maximum number of nodes that are read, twice what a node lists.
+const MAX_NODES: usize = 8192;
+
+const HEADINGS: [&str; 10] = [
+    "REGION", "NODE", "ACCOUNT", "ROLES", "STATE", "LOAD", "AUDITS", "SEEDER", "PARTNER", "ADDRESS",
+];
+
+/// `network status`.
+#[derive(Debug, Args)]
+pub struct Status {
+    /// Also list the last changes of each account's scores, with their reasons.
+    #[arg(long)]
+    history: bool,
+    #[command(flatten)]
+    node: ClientArgs,
+}
+
+impl Status {
+    /// Prints the overview.
+    ///
+    /// # Errors
+    /// If the node does not answer, or a film lacks copies.
+    pub async fn run(&self) -> Result<(), Error> {
+        let overview = read(&self.node.rpc()?).await?;
+        let lines = [table(&overview), changes(&overview, self.history), summary(&overview)];
+        let lines: Vec<_> = lines.iter().flatten().map(|line| escape(line)).collect();
+        self.node.print(json!(overview), lines.join("\n"))?;
+
+        match &overview.missing_copies {
+            missing if missing.count == 0 => Ok(()),
+            missing => Err(Error::Argument(format!(
+                "{missing}: start the storage nodes that are down, or add one of another account"
+            ))),
+        }
+    }
+}
+
+/// Reads all pages of the overview.
+async fn read(rpc: &Rpc) -> Result<Overview, Error> {
+    let mut overview: Overview = rpc.call_recent("network_v1_status", rpc_params![]).await?;
+    while overview.nodes.len() < overview.bound.min(MAX_NODES) {
+        let page: Overview =
+            rpc.call("network_v1_status", rpc_params![overview.nodes.len()]).await?;
+        if page.nodes.is_empty() {
+            break;
+        }
+        overview.nodes.extend(page.nodes);
+        overview.accounts.extend(page.accounts);
+    }
+    Ok(overview)
+}
+
+fn table(overview: &Overview) -> Vec<String> {
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
+    let of_node = |node: &Node| {
+        vec![
+            or_dash(node.region.clone()),
+            node.short_id(),
+            short(&node.account),
+            node.roles_text(),
+            node.state_text(overview.made_ms),
+            or_dash(node.load_percent().map(|load| format!("{load} %"))),
+            node.audits.to_string(),
+            overview.seeder_score(node).to_string(),
+            or_dash(node.is_partner.then(|| node.https_checks.to_string())),
+            or_dash(node.urls.first().cloned()),
+        ]
+    };
+    let of_validator = |account: &String| {
+        ["-", "-", &short(account), "validator", "no bound node"].map(str::to_owned).to_vec()
+    };
+
+    let mut rows = vec![HEADINGS.map(str::to_owned).to_vec()];
+    rows.extend(overview.by_region().into_iter().map(of_node));
+    rows.extend(overview.unlisted_validators().into_iter().map(of_validator));
+    align(&rows)
+}
+
+/// Rows as lines with columns of equal width.
+fn align(rows: &[Vec<String>]) -> Vec<String> {
+    let width = |column| {
+        rows.iter().filter_map(|row| row.get(column)).map(|it: &String| it.chars().count()).max()
+    };
+    let widths: Vec<usize> = (0..).map_while(width).collect();
+    let line = |row: &Vec<String>| {
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell}{}", " ".repeat(width + 2 - cell.chars().count())));
+        cells.collect::<String>().trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+/// The losses that were not regained, or else all changes.
+fn changes(overview: &Overview, lists_all: bool) -> Vec<String> {
+    let now_ms = overview.made_ms;
+    let mut lines = vec![String::new()];
+    for (address, Account { seeder, validator, director, changes }) in &overview.accounts {
+        if lists_all {
+            lines.push(format!(
+                "{address}: seeder {seeder}, validator {validator}, director {director}"
+            ));
+            lines.extend(
+                changes.0.iter().map(|it| format!("  {} ago: {it}", age(it.at_ms, now_ms))),
+            );
+        } else if let Some(loss) = changes.open_loss(now_ms) {
+            lines.push(format!("{} {} ago: {loss}", short(address), age(loss.at_ms, now_ms)));
+        }
+    }
+    lines
+}
+
+fn summary(overview: &Overview) -> Vec<String> {
+    let film = |Copies { content_id, title, available, paid }: &Copies| {
+        format!("{available} of {paid} copies: {content_id} {title}")
+    };
+    let mut lines: Vec<_> = overview.missing_copies.worst.iter().map(film).collect();
+
+    let unlisted = overview.bound.saturating_sub(overview.nodes.len());
+    if unlisted > 0 {
+        lines.push(format!("The table leaves out {}.", count(unlisted as u64, "bound node")));
+    }
+    lines.push(format!("{}. {}", overview.missing_copies, overview.finality_text()));
+    lines
+}

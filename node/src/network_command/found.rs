@@ -1,0 +1,91 @@
+//! `nsn-node network found`.
+
+use clap::Args;
+use libp2p::multiaddr::Protocol;
+use nsn_client::{Error, amount::parse_units, network::read_signer, parse_account};
+use nsn_runtime::{AccountId, Balance};
+use sc_service::ChainSpec as _;
+
+use super::{installation::Installation, machine::Machine};
+use crate::chain_command::{Charter, create_keys, parse_id};
+
+/// Default port of the block network.
+const CHAIN_PORT: u16 = 30333;
+
+/// `network found`.
+#[derive(Debug, Args)]
+pub struct Found {
+    /// Name of the network: 1 to 32 characters of a-z, 0-9, - and _.
+    #[arg(value_parser = parse_id)]
+    name: String,
+
+    /// Account that controls the chain, in SS58. Its key should not be on this machine.
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_account)]
+    root: AccountId,
+
+    /// Initial balance of root and of this node's account, in UNIT. There will never be more money.
+    #[arg(long, value_name = "AMOUNT", default_value = "1000000", value_parser = parse_units)]
+    units: Balance,
+
+    /// The nodes are in a private network. Without this option they use public addresses only.
+    #[arg(long)]
+    local: bool,
+
+    #[command(flatten)]
+    machine: Machine,
+}
+
+impl Found {
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let enrolment = self.machine.enrolment(read_signer(&self.machine.key_file)?, None);
+        let installation = self.machine.installation().await?;
+        self.machine.settings.check(self.local)?;
+
+        let account = enrolment.signer.account();
+        match installation.specification()? {
+            Some(present) => self.check_same(&present, account, &installation)?,
+            None => {
+                installation.write_specification(&self.create(account, &installation)?)?;
+                enrolment.remark(&format!("created the chain {}", self.name));
+            }
+        }
+
+        let has_changed = installation.add_option("--validator")?;
+        self.machine.start(&installation, &enrolment, has_changed).await
+    }
+
+    /// Creates the validator's keys, and returns the specification.
+    fn create(&self, account: &AccountId, installation: &Installation) -> Result<String, Error> {
+        let addr = self.machine.settings.host.multiaddr().with(Protocol::Tcp(CHAIN_PORT));
+        let validator = create_keys(&installation.data(), &self.name, account, Some(&addr))?;
+        let charter = Charter {
+            id: &self.name,
+            name: &self.name,
+            root: &self.root,
+            units: self.units,
+            balances: &[],
+            is_local: self.local,
+        };
+        charter.specification(&[validator]).and_then(|it| it.as_json(true)).map_err(Error::Argument)
+    }
+
+    /// Fails unless the same command has made the `present` specification here. Another version of the
+    /// program would make another one, so the two cannot be compared as a whole.
+    fn check_same(
+        &self,
+        present: &str,
+        account: &AccountId,
+        installation: &Installation,
+    ) -> Result<(), Error> {
+        let host = self.machine.settings.host.multiaddr();
+        let is_same = installation.chain()?.id() == self.name
+            && present
+                .contains(&format!("{host}/tcp/{CHAIN_PORT}/p2p/{}", installation.peer_id()?))
+            && [&self.root, account].iter().all(|it| present.contains(&hex::encode(it)));
+        if is_same {
+            Ok(())
+        } else {
+            Err(installation.other_chain("another name, root, account or host"))
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `nsn-node network join`.
+
+use clap::Args;
+use nsn_client::{Error, network::read_token_and_signer};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::machine::Machine;
+use crate::chain_command::parse_id;
+
+/// `network join`.
+#[derive(Debug, Args)]
+pub struct Join {
+    /// What `network invite` has printed, or a file with it; - is standard input, which may have the key too.
+    token: String,
+
+    #[command(flatten)]
+    machine: Machine,
+}
+
+/// The fields of a specification that make a chain. Boot nodes may differ.
+#[derive(Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase")]
+struct ChainIdentity {
+    id: String,
+    #[serde(default)]
+    chain_type: Value,
+    genesis: Value,
+}
+
+impl ChainIdentity {
+    fn of(specification: &str) -> Result<Self, Error> {
+        let invalid =
+            |error| Error::Argument(format!("the chain's specification cannot be used: {error}"));
+        let chain: Self =
+            serde_json::from_str(specification).map_err(|it| invalid(it.to_string()))?;
+        // Another machine has chosen it, and it becomes the name of a folder.
+        parse_id(&chain.id).map_err(|error| invalid(format!("its id: {error}")))?;
+        Ok(chain)
+    }
+
+    fn is_local(&self) -> bool {
+        self.chain_type == "Local" || self.chain_type == "Development"
+    }
+}
+
+impl Join {
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let (token, signer) = read_token_and_signer(&self.token, &self.machine.key_file)?;
+        let enrolment = self.machine.enrolment(signer, Some(token.clone()));
+        let installation = self.machine.installation().await?;
+
+        let present = installation.specification()?;
+        let specification = match present.clone().filter(|present| token.names(present)) {
+            Some(present) => present,
+            None => {
+                enrolment.remark(&format!("fetching the chain from {}", token.url()));
+                token.fetch_specification().await?
+            }
+        };
+        let chain = ChainIdentity::of(&specification)?;
+        self.machine.settings.check(chain.is_local())?;
+
+        match present {
+            Some(present) if ChainIdentity::of(&present)? == chain => {}
+            Some(_) => return Err(installation.other_chain("another first block")),
+            None => {
+                enrolment.prepare().await?;
+                installation.write_specification(&specification)?;
+            }
+        }
+        self.machine.start(&installation, &enrolment, false).await
+    }
+}

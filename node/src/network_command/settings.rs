@@ -1,0 +1,248 @@
+//! The settings that `network found` and `network join` write. Other settings and comments stay.
+
+use std::{
+    fmt,
+    net::IpAddr,
+    path::{self, PathBuf},
+    str::FromStr,
+};
+
+use clap::Args;
+use libp2p::{Multiaddr, multiaddr::Protocol};
+use nsn_base::{AddressPolicy, region::Region};
+use nsn_client::{Error, network::Roles, parse_account};
+use nsn_runtime::AccountId;
+use toml_edit::{Array, DocumentMut, Item, Table, Value};
+
+/// Options that become settings.
+#[derive(Debug, Args)]
+pub(super) struct SettingsArgs {
+    /// Public IP address or domain name of this machine. Without --certificate, the node gets one for it
+    /// from Let's Encrypt, whose terms you accept.
+    #[arg(long)]
+    pub(super) host: Host,
+
+    /// Region of this machine, a name that the network's operators choose, such as eu.
+    #[arg(long, value_name = "NAME")]
+    region: Region,
+
+    /// Trust the relays of this account with your viewers, beside those of your own; can be repeated.
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_account)]
+    partner: Vec<AccountId>,
+
+    /// PEM file with the certificate chain for HTTPS, which the node's user can read.
+    #[arg(long, value_name = "FILE", requires = "certificate_key")]
+    certificate: Option<PathBuf>,
+
+    /// PEM file with its private key.
+    #[arg(long, value_name = "FILE", requires = "certificate")]
+    certificate_key: Option<PathBuf>,
+}
+
+/// How other machines reach this one.
+#[derive(Clone, Debug)]
+pub(super) enum Host {
+    Ip(IpAddr),
+    Name(String),
+}
+
+impl Host {
+    pub(super) fn multiaddr(&self) -> Multiaddr {
+        match self {
+            Self::Ip(ip) => (*ip).into(),
+            Self::Name(name) => Protocol::Dns(name.into()).into(),
+        }
+    }
+}
+
+impl FromStr for Host {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if let Ok(ip) = text.trim_matches(['[', ']']).parse() {
+            return Ok(Self::Ip(ip));
+        }
+        let is_label = |label: &str| {
+            !label.is_empty() && label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-')
+        };
+        let has_domain =
+            text.rsplit_once('.').is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
+        match has_domain && text.split('.').all(is_label) {
+            true => Ok(Self::Name(text.to_ascii_lowercase())),
+            false => Err("give an IP address or a domain name, without https:// and a port"),
+        }
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ip(ip) => ip.fmt(out),
+            Self::Name(name) => name.fmt(out),
+        }
+    }
+}
+
+impl SettingsArgs {
+    /// Finds mistakes before anything is written or paid. `is_local`: whether the chain uses private addresses.
+    pub(super) fn check(&self, is_local: bool) -> Result<(), Error> {
+        for file in self.certificate.iter().chain(&self.certificate_key) {
+            file.metadata()
+                .map_err(|source| Error::File { path: file.display().to_string(), source })?;
+        }
+        match self.host {
+            Host::Ip(ip) if !is_local && !AddressPolicy::Global.allows_ip(ip) => {
+                Err(Error::Argument(format!(
+                    "--host {ip} is no public address: name the one that other machines reach; only a network founded with --local uses private ones"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The text of a settings file with these settings. `name` is that of the network.
+    pub(super) fn apply(&self, text: &str, roles: Roles, name: &str) -> Result<String, Error> {
+        // Comments at the end of a file would move below a new table, so the tables are added as text.
+        let mut text = text.to_owned();
+        for table in ["overlay", "http"] {
+            if text.parse::<DocumentMut>().is_ok_and(|file| !file.contains_key(table)) {
+                text += &format!("\n[{table}]\n");
+            }
+        }
+        let parsed = text.parse().map_err(|error| Error::Argument(format!("nsn.toml: {error}")))?;
+        let mut file = SettingsFile(parsed);
+        file.set("relay", roles.relay);
+        // Never turned off: the chain would still expect its films.
+        if roles.room.is_some() {
+            file.set("super_node", true);
+        }
+        file.set("region", self.region.as_str());
+
+        // The first node has no peer that could prove its address.
+        if let Host::Ip(_) = self.host {
+            let ip = self.host.multiaddr();
+            let addrs = [format!("{ip}/udp/9000/quic-v1"), format!("{ip}/tcp/9000")];
+            file.set("overlay.public_addrs", Array::from_iter(addrs));
+        }
+
+        file.set_default("http.name", name);
+        file.set("http.json_rpc", true);
+        file.set_default("http.partners", Array::new());
+        if !self.partner.is_empty() {
+            file.set(
+                "http.partners",
+                Array::from_iter(self.partner.iter().map(ToString::to_string)),
+            );
+        }
+        if !file.has("http.public_url") {
+            self.add_https(&mut file)?;
+        }
+        Ok(file.0.to_string())
+    }
+
+    fn add_https(&self, file: &mut SettingsFile) -> Result<(), Error> {
+        let any = if nsn_base::host::has_ipv6() { "[::]:443" } else { "0.0.0.0:443" };
+        file.set_default("http.https_listen_addr", any);
+
+        if let Some((certificate, key)) =
+            self.certificate.as_ref().zip(self.certificate_key.as_ref())
+        {
+            file.set("http.certificate", path::absolute(certificate)?.display().to_string());
+            file.set("http.key", path::absolute(key)?.display().to_string());
+            file.set("http.acme.names", Array::new());
+        } else if !file.has("http.certificate") {
+            file.set("http.acme.names", Array::from_iter([self.host.to_string()]));
+        }
+        Ok(())
+    }
+}
+
+/// A settings file. Paths are keys joined by dots.
+struct SettingsFile(DocumentMut);
+
+impl SettingsFile {
+    fn has(&self, path: &str) -> bool {
+        path.split('.').try_fold(self.0.as_item(), |item, key| item.get(key)).is_some()
+    }
+
+    fn set_default(&mut self, path: &str, value: impl Into<Value>) {
+        if !self.has(path) {
+            self.set(path, value);
+        }
+    }
+
+    /// Does nothing below a key that is no table; the node refuses such a file.
+    fn set(&mut self, path: &str, value: impl Into<Value>) {
+        let item = path.split('.').try_fold(self.0.as_item_mut(), |item, key| {
+            let empty = match item.is_inline_table() {
+                true => toml_edit::value(Table::new().into_inline_table()),
+                false => toml_edit::table(),
+            };
+            Some(item.as_table_like_mut()?.entry(key).or_insert(empty))
+        });
+        let Some(item) = item else { return };
+
+        let mut value = value.into();
+        if let Some(old) = item.as_value() {
+            value.decor_mut().clone_from(old.decor());
+        }
+        *item = Item::Value(value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Settings;
+
+    const PACKAGED: &str = include_str!("../../../scripts/package/debian/etc/nsn-node/nsn.toml");
+
+    fn apply(text: &str) -> String {
+        let args = SettingsArgs {
+            host: "11.1.0.1".parse().unwrap(),
+            region: "eu".parse().unwrap(),
+            partner: Vec::new(),
+            certificate: None,
+            certificate_key: None,
+        };
+        args.apply(text, Roles { relay: false, room: Some(1) }, "club").unwrap()
+    }
+
+    #[test]
+    fn second_run_changes_nothing() {
+        for text in
+            ["", PACKAGED, "http = { access_log = true }", "http.acme.email = 'a@b.example'"]
+        {
+            let once = apply(text);
+            assert_eq!(apply(&once), once);
+
+            let Settings { relay, super_node, http, .. } = toml::from_str(&once).unwrap();
+            assert!(super_node && !relay && http.json_rpc, "{once}");
+            assert_eq!(http.partners, Some(Vec::new()));
+            assert_eq!(http.acme.names, ["11.1.0.1"]);
+        }
+    }
+
+    #[test]
+    fn suggestions_stay_in_their_tables() {
+        let edited = apply(PACKAGED).replace("#file", "file").replace("#bytes", "bytes");
+        let settings: Settings = toml::from_str(&edited).unwrap();
+        assert_eq!(settings.shards.server.bytes_per_second, 100_000_000);
+    }
+
+    #[test]
+    fn choices_of_the_operator_stay() {
+        let own = "[http]\npartners = ['5F'] # a friend\npublic_url = 'https://films.example'\n";
+        let edited = apply(own);
+        assert!(edited.contains(own) && !edited.contains("acme"), "{edited}");
+    }
+
+    #[test]
+    fn host_is_an_address_or_a_name() {
+        for text in ["https://a.example", "a.example:443", "11.1.0", "11.1.0.256", "localhost", ""]
+        {
+            assert!(text.parse::<Host>().is_err(), "{text}");
+        }
+        assert_eq!("[2001:db8::1]".parse::<Host>().unwrap().to_string(), "2001:db8::1");
+    }
+}
