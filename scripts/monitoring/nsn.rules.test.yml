@@ -194,3 +194,18 @@ tests:
       - expr: sum by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[3d]))
         eval_time: 51h
         exp_samples: [{ labels: '{alertname="NsnHitRatioFalls", instance="a"}', value: 106 }]
+
+  - name: a storage node restarts, and later is lost, which two nodes see
+    interval: 1m
+    input_series:
+      - { series: 'up{job="nsn", instance="a"}', values: "1x50" }
+      - { series: 'nsn_network_contents_lacking_copies{instance="a"}', values: "1x2 0x16 1x30" }
+      - { series: 'nsn_network_contents_lacking_copies{instance="b"}', values: "1x2 0x16 1x30" }
+      - { series: 'nsn_problem{kind="copies_missing", instance="a"}', values: "1x2 0x16 1x30" }
+      - { series: 'nsn_problem{kind="score_fallen", instance="a"}', values: "0x29 1x20" }
+    promql_expr_test:
+      - expr: sum by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="NsnCopiesMissing"}', value: 21 }
+          - { labels: '{alertname="NsnScoreFallen", instance="a"}', value: 17 }

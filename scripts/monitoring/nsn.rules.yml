@@ -239,11 +239,30 @@ groups:
           description: Run `nsn-node relay status` on the node; it lists the rate of each source.
           runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsnpoordelivery
 
+      # All nodes see the same, so there is one alert. Restarts of a storage node take less than this.
+      - alert: NsnCopiesMissing
+        expr: max(max_over_time(nsn_network_contents_lacking_copies[3m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Films with fewer copies than are paid for: {{ $value }}"
+          description: Run `nsn-node network status`, and start the storage nodes that are down.
+          runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsncopiesmissing
+
+      - alert: NsnScoreFallen
+        expr: max_over_time(nsn_problem{kind="score_fallen"}[3m]) == 1
+        for: 4m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a score of its account has fallen"
+          description: Run `nsn-node doctor` on the node; it names the reason.
+          runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsnscorefallen
+
       # Any other problem that the node reports. `socket_buffer` and `memory_limit` are left out: they only cost
       # speed, and last for ever on small machines and in containers.
       - alert: NsnProblem
         expr: |
-          max_over_time(nsn_problem{kind!~"finality_stalled|no_block_production|session_keys_.*|clock_wrong|content_damaged|disk_low|disk_full|storage_full|relay_not_listed|certificate_expire.|validator_removed|storage_node_dropped|socket_buffer|memory_limit|traffic_cap|responses_broken|source_slow|.*_failed"}[3m]) == 1
+          max_over_time(nsn_problem{kind!~"finality_stalled|no_block_production|session_keys_.*|clock_wrong|content_damaged|disk_low|disk_full|storage_full|relay_not_listed|certificate_expire.|validator_removed|storage_node_dropped|socket_buffer|memory_limit|traffic_cap|responses_broken|source_slow|copies_missing|score_fallen|.*_failed"}[3m]) == 1
         for: 15m
         labels: { severity: warning }
         annotations:
