@@ -4,11 +4,11 @@
 #   scripts/lines.sh [CASE ...] [--runs N] [--parallel N] [--quick] [--check] [--keep FOLDER]
 #
 #   CASE           a name or its beginning, such as film.100ms; --list prints the names [default: all]
-#   --runs N       runs of each case, each with new nodes; a result is their median [default: 3, and 5 for dip]
+#   --runs N       runs of each case, each with new nodes; a result is their median [default: 3; dip 5; link, founding 1]
 #   --parallel N   runs at a time; each takes up to one core [default: 1]
 #   --quick        one run, and one minute of the live stream instead of ten
 #   --check        fail if a target is missed
-#   --keep FOLDER  copy the logs and metrics of the nodes there
+#   --keep FOLDER  copy the logs, metrics and screenshots there
 #
 # NSN_NODE and NSN_LINE select the programs nsn-node and nsn-line instead of building them. The case `released` needs the
 # folder that scripts/released.sh prints in NSN_RELEASED. Needs root and Linux; elsewhere it is skipped, or fails if
@@ -23,7 +23,7 @@ case "${1:-}" in
     -h | --help) exec sed -n '2,/^set /s/^# \{0,1\}//p' scripts/lines.sh ;;
     --list) exec python3 scripts/lines/main.py --list ;;
 esac
-python3 scripts/lines/main.py --list "$@" >/dev/null
+cases=$(python3 scripts/lines/main.py --list "$@")
 
 # When the first process ends, the kernel removes all others, and the lab's networks with them.
 isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
@@ -35,6 +35,8 @@ if [ ! -c /dev/net/tun ] || ! "${isolated[@]}" true 2>/dev/null; then
 fi
 
 scripts/setup.sh --natlab --web >&2
+[[ $cases != *founding* ]] || scripts/setup.sh --monitoring >&2
+[[ ! ${cases/link.rules/} =~ link|founding ]] || (cd relay/web && npm_packages) >&2
 nsn_env
 if [ -z "${NSN_NODE:-}" ] || [ -z "${NSN_LINE:-}" ]; then
     step "building the programs (cold: about 30 minutes on 2 cores, warm: seconds)"

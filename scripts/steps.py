@@ -140,6 +140,11 @@ STEPS = [
         "scripts/lines scripts/lines.sh",
         untested=CHAIN,
     ),
+    Step(
+        "redirects",
+        "NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line scripts/lines.sh link.rules --check",
+        "scripts/lines scripts/lines.sh",
+    ),
     Step("documents", "scripts/documents.py", "README.md docs scripts/documents.py scripts/run.sh scripts/media", fast=True),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
     Step(

@@ -14,7 +14,10 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import certificates
 import fetching
+import founding
+import one_link
 import sending
 from fetching import LOSSY
 from network import Failed, Lab, Line
@@ -49,10 +52,23 @@ CASES: dict[str, Callable[[Lab], list[Result]]] = {
     "released.publish": sending.released_publish,
 }
 
+# Cases that show whether something works, so one run is enough.
+SCENARIOS: dict[str, Callable[[Lab], list[Result]]] = {
+    "link.rules": one_link.rules,
+    "link.refused": one_link.refused,
+    **{f"link.{how}": partial(one_link.failure, how) for how in ("kill", "silence")},
+    "link.nearest": one_link.nearest,
+    "link.crowd.limit": partial(one_link.crowd, True),
+    "link.crowd.line": partial(one_link.crowd, False),
+    "link.shared_name": one_link.shared_name,
+    "founding": founding.founding,
+}
+CASES |= SCENARIOS
+
 
 def keep_logs(folder: Path, target: Path) -> None:
     target.mkdir(parents=True, exist_ok=True)
-    for log in folder.glob("*/*.log"):
+    for log in [*folder.glob("host*/*.log"), *folder.glob("host*/*.png")]:
         shutil.copy(log, target / f"{log.parent.name}-{log.name}")
 
 
@@ -89,11 +105,12 @@ def main() -> int:
         print(*options.cases, sep="\n")
         return 0
 
+    certificates.set_up()
     has_failed = False
     with ThreadPoolExecutor(options.parallel) as threads:
         started = {}
         for case in options.cases:
-            count = options.runs or (1 if options.quick else 5 if case == "dip" else 3)
+            count = options.runs or (1 if options.quick or case in SCENARIOS else 5 if case == "dip" else 3)
             started[case] = [threads.submit(run, case, number, options) for number in range(count)]
 
         for case, runs in started.items():

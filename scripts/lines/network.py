@@ -45,6 +45,11 @@ def until(what: str, attempt: Callable[[], T], seconds: float = 90) -> T:
     raise Failed(f"timed out waiting for {what}{reason}")
 
 
+def require(holds: object, fault: str) -> None:
+    if not holds:
+        raise Failed(fault)
+
+
 @dataclass(frozen=True)
 class Line:
     """Properties of a line, the same in each direction."""
@@ -104,6 +109,7 @@ class Host:
         self.gateway = f"11.{number}.0.254"
         self.folder = lab.folder / f"host{number}"
         self.folder.mkdir()
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
         with returning_home():
             if libc.unshare(CLONE_NEWNET):
@@ -132,8 +138,9 @@ class Host:
     def start(self, name: str, *command: str) -> Path:
         """Starts a program that ends with the lab. Returns its log."""
         log = self.folder / f"{name}.log"
-        with self.entered(), log.open("w") as output:
+        with self.entered(), log.open("a") as output:
             process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        self.processes[name] = process
         self.cleanup.enter_context(process)
         self.cleanup.callback(process.kill)
         return log

@@ -6,12 +6,14 @@ import re
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from signal import Signals
 from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
 from network import MIB, Failed, Host, Lab, Line, until
 
 HTTP_PORT = 9080
+HTTPS_PORT = 443
 NGINX_PORT = 8080
 opener = build_opener(ProxyHandler({}))
 
@@ -57,12 +59,20 @@ class Node:
         options += f" --listen-addr {chain} --overlay-listen-addr {overlay} --shard-listen-addr {host.address}:9003"
         options += "" if "--chain" in options else " --chain dev"
         options += join.bootnodes if join else ""
-        host.start("node", self.program, *options.split())
+        self.options = options
+        self.start()
 
         self.shards: str = until("the shard service", lambda: self.rpc("relay_v1_status")["listen_addrs"])[0]
         peer = self.shards.split("/")[-1]
         self.bootnodes: str = f" --bootnodes {chain}/p2p/{peer} --overlay-bootnodes {overlay}/p2p/{peer}"
         host.cleanup.callback(self.save_metrics)
+
+    def start(self) -> None:
+        self.host.start("node", self.program, *self.options.split())
+
+    def stop(self, how: Signals = Signals.SIGTERM) -> None:
+        self.host.processes["node"].send_signal(how)
+        self.host.processes["node"].wait(60)
 
     def read(self, request: Request | str) -> str:
         with self.host.entered(), opener.open(request, timeout=30) as response:

@@ -1,15 +1,18 @@
 """Viewers: curl for downloads, and players that read as fast as a film plays."""
 
 import socket
+import ssl
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from contextlib import closing
+from dataclasses import dataclass, replace
 from http.client import HTTPConnection, HTTPException
 from typing import TypeVar
+from urllib.parse import urlsplit
 
 from network import MBIT, Failed
-from servers import Link
+from servers import HTTPS_PORT, Link
 
 # Seconds of film that a player has before it plays, and that it reads ahead at most.
 FIRST_BUFFER = 2
@@ -70,11 +73,18 @@ class Player:
             connection.sock = sock
             try:
                 sock.connect((self.link.server, self.link.port))
+                if self.link.port == HTTPS_PORT:
+                    connection.sock = ssl.create_default_context().wrap_socket(sock, server_hostname=self.link.server)
                 connection.request("GET", self.link.path, headers={"Range": f"bytes={self.offset}-"})
-                with connection.getresponse() as response:
-                    return self.watch(response.read1) if response.status == 206 else "refused"
+                with closing(connection), connection.getresponse() as response:
+                    if response.status != 307:
+                        return self.watch(response.read1) if response.status == 206 else "refused"
+                    target = urlsplit(response.headers["location"])
             except (OSError, HTTPException):
                 return "broken"
+
+        link = replace(self.link, server=target.netloc, path=f"{target.path}?{target.query}")
+        return replace(self, link=link, wait=0).play()
 
     def watch(self, read: Callable[[int], bytes]) -> str:
         end = time.monotonic() + self.seconds

@@ -335,6 +335,23 @@ inside apt-get purge -y nsn-node >/dev/null || fail "apt purge fails with a moun
 left=$(inside find $data /etc -path "$data/*" -o -path '/etc/*nsn*'; grep nsn $dir/root/etc/passwd) || true
 [ -z "$left" ] || fail "left behind: $left"
 
+step "the package without a chain founds a network, and the same command again changes nothing"
+put 1
+rm $dir/root/etc/nsn-node/chain.json
+inside sh -c "cd /etc/nsn-node && openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=node \
+    -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem && chown nsn-node key.pem" 2>$dir/openssl.log
+found() {
+    inside nsn-node network found club --root "$(jq -r .ss58Address $dir/chain/root.key)" --local --host 127.0.0.1 \
+        --region eu --relay --certificate /etc/nsn-node/cert.pem --certificate-key /etc/nsn-node/key.pem \
+        --key-file - <$dir/chain/account.key || fail "the network was not founded"
+    inside systemctl show -P MainPID nsn-node
+}
+first=$(found)
+[ "$(found)" = "$first" ] || fail "the repeated command has restarted the node"
+offline curl -skf https://127.0.0.1/network | grep 'validator, relay' >/dev/null || fail "the page lacks the founder"
+inside systemctl is-enabled --quiet nsn-node || fail "the founder would not start after a reboot"
+inside apt-get purge -y nsn-node >/dev/null
+
 if [ $suite = trixie ]; then
     step "the playbook installs, then changes nothing, then upgrades"
     play 1 4

@@ -189,6 +189,7 @@ for (const name of browsers()) {
                 missing: `watch/${UNKNOWN}`,
                 frame: `embed/${ids['Two languages']}`,
                 incomplete: 'embed/film',
+                network: 'network',
             };
             const pictures = process.env.NSN_SCREENSHOTS;
             for (const [width, scheme] of [[375, 'light'], [1280, 'dark'], ...(pictures ? [[375, 'dark'], [1280, 'light']] : [])]) {

@@ -1,0 +1,68 @@
+/**
+ * Plays the film of a page in Chromium, and prints the state of its player ten times a second, for scripts/lines.
+ *
+ *     node viewer.js URL page|frame|stream|picture
+ *
+ * `frame` embeds the page in another site, and `stream` chooses a quality, so that the script loads the film.
+ * `picture` saves screenshots in the working folder instead, and fails if the page is too wide or not accessible.
+ */
+/* global axe, window */
+import assert from 'node:assert/strict';
+import { execSync } from 'node:child_process';
+import { createServer } from 'node:http';
+import { setTimeout as sleep } from 'node:timers/promises';
+import axeCore from 'axe-core';
+import puppeteer from 'puppeteer-core';
+
+const [url, mode] = process.argv.slice(2);
+const browser = await puppeteer.launch({
+    executablePath: execSync('command -v chromium', { encoding: 'utf8' }).trim(),
+    // Chromium's own resolver takes one address of a name from /etc/hosts.
+    args: ['--no-sandbox', '--disable-gpu', '--ignore-certificate-errors', '--no-proxy-server', '--disable-features=AsyncDns'],
+    handleSIGTERM: false,
+});
+process.on('SIGTERM', () => process.exit());
+const page = await browser.newPage();
+page.on('pageerror', (error) => console.log(`error: ${error.message}`));
+page.on('console', (message) => console.log(`console: ${message.text()}`));
+
+let streamed = '';
+page.on('response', (response) => response.status() === 206 && (streamed = response.url()));
+
+if (mode === 'frame') {
+    const html = `<iframe src="${url}" width="640" height="360" allow="fullscreen"></iframe>`;
+    const site = createServer((_, response) => response.setHeader('content-type', 'text/html').end(html));
+    await new Promise((resolve) => site.listen(0, '127.0.0.1', resolve));
+    await page.goto(`http://127.0.0.1:${site.address().port}`);
+} else {
+    await page.goto(url, { waitUntil: 'domcontentloaded' });
+}
+
+if (mode === 'picture') {
+    await page.evaluate(axeCore.source);
+    for (const [width, value] of [[1280, 'light'], [360, 'dark']]) {
+        await page.setViewport({ width, height: 800 });
+        await page.emulateMediaFeatures([{ name: 'prefers-color-scheme', value }]);
+        await page.screenshot({ path: `${width}.png`, fullPage: true });
+        assert.deepEqual(await page.evaluate(async () => (await axe.run()).violations.map(({ id }) => id)), []);
+        assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= window.innerWidth));
+        await page.click('summary');
+    }
+    process.exit();
+}
+
+const frame = page.frames().at(-1);
+await frame.waitForSelector('video');
+await frame.evaluate(() => void Object.assign(document.querySelector('video'), { muted: true }).play().catch(() => 0));
+if (mode === 'stream') {
+    await frame.waitForSelector('select[name=quality] option');
+    await frame.select('select[name=quality]', '180p');
+}
+
+for (;; await sleep(100)) {
+    const { time, source, notice } = await frame.evaluate(() => {
+        const { currentTime: time, currentSrc: source } = document.querySelector('video');
+        return { time, source, notice: document.querySelector('.notice:not([hidden])')?.textContent ?? '' };
+    });
+    console.log(JSON.stringify({ at: Date.now() / 1000, time, source: source.startsWith('blob:') ? streamed : source, notice }));
+}

@@ -1,0 +1,140 @@
+"""Runs the commands of docs/network.md on four hosts and a laptop, with Caddy as the ACME server."""
+
+import json
+import os
+import re
+import shutil
+import signal
+import time
+from contextlib import suppress
+
+from certificates import trust
+from network import Host, Lab, Line, require, until
+from programs import REPOSITORY, Browser, curl
+from results import Result
+
+# Stands in for ssh: runs a command in the network and the folder of a host.
+SSH = """#!/bin/sh
+cd "$(dirname "$0")/../${1#*@}" && shift && exec nsenter --net=namespace sh -c "$*"
+"""
+
+
+def start_acme(host: Host) -> str:
+    """Starts an ACME server whose certificates the lab trusts. Returns the address of its directory."""
+    route = {"match": [{"host": [host.address]}], "handle": [{"handler": "acme_server"}]}
+    apps = {
+        "http": {"servers": {"acme": {"listen": [":443"], "routes": [route]}}},
+        "pki": {"certificate_authorities": {"local": {"install_trust": False}}},
+        "tls": {"automation": {"policies": [{"subjects": [host.address], "issuers": [{"module": "internal"}]}]}},
+    }
+    config = {"admin": {"disabled": True}, "storage": {"module": "file_system", "root": str(host.folder)}, "apps": apps}
+    (host.folder / "caddy.json").write_text(json.dumps(config))
+    host.start("caddy", "env", f"XDG_CONFIG_HOME={host.folder}", "caddy", "run", "--config", "caddy.json")
+
+    directory = f"https://{host.address}/acme/local/directory"
+    until("the ACME server", lambda: curl(host, directory, "-k").status == 200)
+    trust(host.folder / "pki/authorities/local/root.crt")
+    return directory
+
+
+def node_process(host: Host) -> int:
+    return int((host.folder / "nsn/node.pid").read_text())
+
+
+def kill_node(host: Host) -> None:
+    with suppress(OSError):
+        os.kill(node_process(host), signal.SIGKILL)
+        shutil.copy(host.folder / "nsn/node.log", host.folder)
+
+
+class Laptop:
+    """A shell that reaches the servers by `ssh`. The manual's 203.0.113.N is the lab's host N."""
+
+    def __init__(self, lab: Lab, servers: list[Host]) -> None:
+        self.host = lab.host(Line(20, 40, 0.1))
+        self.programs = lab.folder / "bin"
+        self.programs.mkdir()
+        (self.programs / "nsn-node").symlink_to(os.environ["NSN_NODE"])
+        (self.programs / "ssh").write_text(SSH)
+        (self.programs / "ssh").chmod(0o755)
+        shutil.copy(REPOSITORY / "scripts/media/sample.mp4", self.host.folder / "film.mp4")
+
+        directory = start_acme(lab.host())
+        for server in servers:
+            (lab.folder / server.address).symlink_to(server.folder)
+            (server.folder / "namespace").symlink_to(f"/proc/{os.getpid()}/fd/{server.namespace}")
+            (server.folder / "nsn").mkdir()
+            (server.folder / "nsn/nsn.toml").write_text(f"[http.acme]\ndirectory = '{directory}'\n")
+            lab.cleanup.callback(kill_node, server)
+
+    def run(self, script: str) -> str:
+        """Runs commands up to the first that fails, and returns all that they print. Variables last."""
+        script = re.sub(r"203\.0\.113\.(\d)", r"11.\1.0.1", script)
+        setup = f"PATH={self.programs}:$PATH; touch variables; . ./variables; trap 'export -p >variables' EXIT"
+        logged = f"({setup}; set -a; {script}) 2>&1 | tee -a shell.log /dev/stderr"
+        return self.host.run("bash", "-e", "-o", "pipefail", "-c", logged, seconds=900)
+
+
+def start_prometheus(host: Host) -> None:
+    """Watches the host's node with the package's rules, which fire at once here."""
+    folder = REPOSITORY / "scripts/monitoring"
+    rules = re.sub(r"(?m)^ +for: .*\n", "", (folder / "nsn.rules.yml").read_text())
+    (host.folder / "nsn.rules.yml").write_text(rules)
+    (host.folder / "prometheus.yml").write_text((folder / "prometheus.yml").read_text().replace("15s", "2s"))
+    options = "--config.file=prometheus.yml --storage.tsdb.path=series --web.listen-address=127.0.0.1:9090"
+    host.start("prometheus", "prometheus", *options.split())
+
+
+def check_invitations(laptop: Laptop) -> None:
+    """A used invitation and one that was taken back admit no further machine, and change nothing on it."""
+    invite = "nsn-node network invite five --key-file root.key --rpc $rpc"
+    laptop.run(f"nsn-node key generate --file five.key; {invite} >five.token; {invite} --take-back")
+    for token in ("two.token", "five.token"):
+        printed = laptop.run(f"! nsn-node network join {token} --relay --host 11.5.0.1 --region eu --key-file five.key")
+        require("was used or taken back" in printed and not (laptop.host.folder / "nsn").exists(), printed)
+
+
+def founding(lab: Lab) -> list[Result]:
+    servers = [lab.host(Line(100, rtt_ms)) for rtt_ms in (10, 10, 10, 100)]
+    laptop = Laptop(lab, servers)
+    page = (REPOSITORY / "docs/network.md").read_text()
+    keys, commands, status = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)[:3]
+
+    laptop.run(keys)
+    began = time.monotonic()
+    link, film = laptop.run(commands).split()[-2:]
+    seconds = time.monotonic() - began
+
+    until("three copies", lambda: laptop.run(f"nsn-node content nodes {film} --rpc $rpc").count("complete") == 3)
+    browser = Browser(laptop.host, link)
+    browser.wait_playing()
+    browser.close()
+
+    def state() -> object:
+        balances = laptop.run("for key in *.key; do nsn-node account balance --key-file $key --rpc $rpc --json; done")
+        return balances, [node_process(server) for server in servers]
+
+    before = state()
+    laptop.run(commands)
+    require(state() == before, "the repeated commands have paid, or restarted a node")
+    check_invitations(laptop)
+
+    founder = servers[0]
+    start_prometheus(founder)
+    require(laptop.run(status).count(" up ") == len(servers), "a node is not up")
+    lab.router.ip(f"rule add from {servers[1].address} blackhole")
+    lost_at = time.monotonic()
+    until("the alert", lambda: "NsnCopiesMissing" in curl(founder, "http://127.0.0.1:9090/api/v1/alerts").text, 120)
+    noticed = time.monotonic() - lost_at
+
+    network = f"https://{founder.address}/network"
+    for shown in (laptop.run(f"! {status}"), curl(laptop.host, network).text):
+        require("2 of 3 copies" in shown and "unreachable" in shown, f"the lost node does not show: {shown}")
+    require("has 2 of 3" in laptop.run("ssh 11.1.0.1 nsn-node doctor"), "doctor does not name the film")
+    require("2 of 3 copies" in laptop.run(f"nsn-node content nodes {film} --rpc $rpc"), "no warning of the copies")
+    require(Browser(laptop.host, network, "picture").process.wait(60) == 0, "the page is too wide or not accessible")
+
+    return [
+        Result("commands", commands.count("nsn-node "), "commands", at_most=8, detail={"seconds": seconds}),
+        Result("loss_noticed", noticed, "s", at_most=90),
+    ]
