@@ -44,6 +44,8 @@ struct Node {
     /// `None` until it has answered.
     kept: Option<u8>,
     has_accepted: bool,
+    /// Whether it has got an offer since its last problem.
+    is_offered: bool,
     /// Set while it fetches, or should begin to.
     active_until: Option<Instant>,
     problem: Option<Problem>,
@@ -137,6 +139,7 @@ impl Board {
     pub(super) fn set_problem(&mut self, index: usize, problem: Problem, now: Instant) {
         if let Some(node) = self.nodes.get_mut(index) {
             node.active_until = None;
+            node.is_offered = false;
             node.problem = Some(problem);
             node.troubled_since.get_or_insert(now);
         }
@@ -144,7 +147,11 @@ impl Board {
 
     /// Whether to offer the content to a storage node now. The offer counts as made.
     pub(super) fn take_turn(&mut self, index: usize, now: Instant) -> bool {
-        let node = self.line(now).get(index).filter(|node| node.is_free(now));
+        // A node that copies from the first one by itself pauses between its attempts. An offer ends the pause.
+        let is_unprompted =
+            |node: &Node| self.copies() > 0 && node.is_active(now) && !node.is_offered;
+        let node =
+            self.line(now).get(index).filter(|node| node.is_free(now) || is_unprompted(node));
         let Some(kept) = node.map(Node::share) else { return false };
         // To confirm a whole copy takes no time.
         if kept < WHOLE && self.copies() == 0 && !self.is_next(index, now) {
@@ -154,6 +161,7 @@ impl Board {
         let active_until = now + self.stalled();
         if let Some(node) = self.nodes.get_mut(index) {
             node.active_until = Some(active_until);
+            node.is_offered = true;
         }
         true
     }
@@ -387,5 +395,21 @@ mod tests {
             let can_take = board.nodes.iter().any(|node| !node.is_complete() && !node.refuses());
             prop_assert_eq!(!turns(&mut board, now).is_empty(), can_take);
         }
+    }
+
+    #[test]
+    fn node_that_copies_unprompted_is_offered_the_rest() {
+        let now = Instant::now();
+        let mut board = Board::new(1_000_000, (2, 2), 0, now);
+        board.set_kept(0, 0, now);
+        board.set_kept(1, 0, now);
+        assert!(board.take_turn(0, now));
+        board.set_accepted(0);
+
+        board.set_kept(1, 100, now);
+        assert!(!board.take_turn(1, now));
+        board.set_kept(0, WHOLE, now);
+        assert!(board.take_turn(1, now));
+        assert!(!board.take_turn(1, now));
     }
 }
