@@ -42,7 +42,8 @@ def download(link: Link, seconds: float, byte_range: str = "", to: str = "/dev/n
     """Runs curl for at most so many seconds. Fails if the response is refused or breaks off."""
     options = ["-sf", "--noproxy", "*", "-m", str(seconds), "-o", to, *(["-r", byte_range] if byte_range else [])]
     report = "%{size_download} %{time_total} %{exitcode} %{errormsg}"
-    size, took, status, error = link.host.run("curl", *options, "-w", report, link.url, may_fail=True).split(" ", 3)
+    printed = link.host.run("curl", *options, "-w", report, link.url, seconds=seconds + 30, may_fail=True)
+    size, took, status, error = printed.split(" ", 3)
 
     timed_out = "28"
     if status not in ("0", timed_out):

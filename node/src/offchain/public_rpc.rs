@@ -41,6 +41,9 @@ const METHODS: &[&str] = &[
     "system_health",
 ];
 
+/// Methods that wait for other nodes, within limits of their own. They must not hold up the others.
+const WAITING_METHODS: [&str; 2] = ["content_v1_storageNodes", "relay_v1_find"];
+
 /// The functions of `state_call`. Others execute whole blocks.
 const RUNTIME_FUNCTIONS: &[&str] = &[
     "AuraApi_slot_duration",
@@ -83,19 +86,25 @@ impl PublicRpc {
     }
 
     async fn forward(&self, request: &Value) -> Result<String, Refusal> {
-        check(request)?;
+        let method = check(request)?;
         let starting = Refusal { code: code::SERVICE_DOWN, message: "the node is starting" };
         let methods = self.methods.get().ok_or(starting)?.clone();
         // Written anew, so that the methods read exactly what was checked.
         let request = request.to_string();
+        let call = async move { methods.raw_json_request(&request, 1).await };
 
-        let permit = Arc::clone(&self.calls).acquire_owned().await;
-        // Some methods of the SDK block their thread.
-        let answered = spawn_blocking(move || {
-            let _permit = permit;
-            Handle::current().block_on(methods.raw_json_request(&request, 1))
-        });
-        match answered.await {
+        let answered = if WAITING_METHODS.contains(&method) {
+            Ok(call.await)
+        } else {
+            let permit = Arc::clone(&self.calls).acquire_owned().await;
+            // Some methods of the SDK block their thread.
+            spawn_blocking(move || {
+                let _permit = permit;
+                Handle::current().block_on(call)
+            })
+            .await
+        };
+        match answered {
             Ok(Ok((response, _))) => Ok(response),
             Ok(Err(_)) => Err(Refusal { code: INVALID_REQUEST_CODE, message: "Invalid request" }),
             Err(_) => Err(Refusal { code: INTERNAL_ERROR_CODE, message: "Internal error" }),
@@ -120,8 +129,8 @@ impl nsn_http::PublicRpc for PublicRpc {
     }
 }
 
-/// Fails unless any client may make this call.
-fn check(request: &Value) -> Result<(), Refusal> {
+/// The method of a call that any client may make.
+fn check(request: &Value) -> Result<&str, Refusal> {
     let Some(method) = request.get("method").and_then(Value::as_str) else {
         return Err(Refusal { code: INVALID_REQUEST_CODE, message: "send one call, not a batch" });
     };
@@ -134,7 +143,7 @@ fn check(request: &Value) -> Result<(), Refusal> {
         }
         _ => METHODS.contains(&method),
     };
-    is_allowed.then_some(()).ok_or(Refusal {
+    is_allowed.then_some(method).ok_or(Refusal {
         code: code::FAILED,
         message: "its HTTPS address does not pass this call on: run the command on the node's host",
     })

@@ -28,10 +28,10 @@ use tokio::{sync::watch, time::sleep};
 /// Maximum number of partners that are checked.
 pub const MAX_PARTNERS: usize = 32;
 
-/// Maximum number of partners in a page, and of bytes of their addresses. Its policy names each three
+/// Maximum number of partners in a page, and of bytes of their addresses. Its policy names each four
 /// times, and nginx refuses more than 4 KiB of headers.
 const MAX_IN_PAGE: usize = 8;
-const MAX_BYTES_IN_PAGE: usize = 900;
+const MAX_BYTES_IN_PAGE: usize = 640;
 
 /// Maximum number of addresses of a partner that are tried.
 const MAX_URLS: usize = 3;
@@ -61,6 +61,14 @@ impl Partners {
     /// The checks of the relay with this PeerId.
     pub fn checks(&self, peer_id: &str) -> Tally {
         lock(&self.0).get(peer_id).map(|checks| checks.tally).unwrap_or_default()
+    }
+
+    /// Takes out all but the `candidates`. The counts of their checks stay while they are partners.
+    fn exclude_others(&self, candidates: &[&Node], overview: &Overview) {
+        lock(&self.0).retain(|id, checks| {
+            checks.serving.take_if(|_| candidates.iter().all(|node| node.peer_id != *id));
+            overview.nodes.iter().any(|node| node.is_partner && node.peer_id == *id)
+        });
     }
 
     /// The address of the partner for a request. The same `key` gets the same one while loads stay.
@@ -106,9 +114,9 @@ impl Checker {
         loop {
             let overview = Arc::clone(&self.overview.borrow());
             let nodes = candidates(&overview);
-            lock(&self.partners.0).retain(|id, _| nodes.iter().any(|node| node.peer_id == *id));
+            self.partners.exclude_others(&nodes, &overview);
 
-            let has_new = lock(&self.partners.0).len() < nodes.len();
+            let has_new = nodes.iter().any(|node| self.partners.checks(&node.peer_id).total == 0);
             let is_busy = self.gateway.borrow().as_ref().is_some_and(|it| it.load() >= BUSY_LOAD);
             if has_new || is_busy || Instant::now() >= due {
                 due = Instant::now() + INTERVAL;
@@ -164,7 +172,7 @@ fn candidates(overview: &Overview) -> Vec<&Node> {
     let is_eligible = |node: &&Node| {
         node.is_partner
             && !node.urls.is_empty()
-            && node.state != State::Graylisted
+            && !matches!(node.state, State::Graylisted | State::NotServing)
             && node.seen_ms.is_some_and(is_recent)
             && overview.seeder_score(node) >= MIN_SCORE
     };

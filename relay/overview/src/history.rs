@@ -37,11 +37,6 @@ impl Course {
         self.0.drain(..self.0.len().saturating_sub(MAX_CHANGES));
     }
 
-    /// The latest loss.
-    pub fn last_loss(&self) -> Option<&Change> {
-        self.0.iter().rfind(|change| change.change < 0)
-    }
-
     /// The latest loss of the last day that has not been regained.
     pub fn open_loss(&self, now_ms: u64) -> Option<&Change> {
         self.0.iter().rfind(|loss| {
@@ -113,7 +108,7 @@ mod tests {
     #[test]
     fn many_gains_do_not_displace_a_loss() {
         let course = course(&[&[-50, -50][..], &[1; 40]].concat());
-        assert_eq!(course.last_loss().unwrap().to_string(), "seeder -100 to 400: failed 2 audits");
+        assert_eq!(course.open_loss(0).unwrap().to_string(), "seeder -100 to 400: failed 2 audits");
     }
 
     #[test]

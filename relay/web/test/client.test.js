@@ -126,3 +126,17 @@ test('only media is served under a site of its own', () => {
         assert.ok(!isMedia(type), type);
     }
 });
+
+test('a relay of another region stands in for a dead one', async (context) => {
+    const far = await startRelay([film], {});
+    relays.push(far);
+    const dead = Array.from({ length: 8 }, (_, at) => ({ region: 'eu', urls: [`https://127.0.0.1:1/${at}`] }));
+    const listed = { region: 'us', urls: [far.url.replace('http:', 'https:')] };
+
+    const { fetch } = globalThis;
+    context.mock.method(globalThis, 'fetch', async (url, options) => {
+        if (url !== 'rpc') return fetch(url.replace('https:', 'http:'), options);
+        return Response.json({ result: JSON.parse(options.body).method === 'relay_v1_find' ? dead : [listed] });
+    });
+    assert.ok((await read(await createClient({ rpc: 'rpc', region: 'eu' }).fetch(film.id))).equals(bytes));
+});

@@ -54,6 +54,13 @@ async fn relays_of_registered_films_gain_and_lose_reputation() {
     network.wait_audit(&honest, &film, |score| score > 500).await;
     let liar = network.add_relay(Eve, &["--test-corrupt"]).await;
     network.wait_audit(&liar, &film, |score| score < 500).await;
+
+    liar.wait_problem("score_fallen").await;
+    let status = network.validator.query("network_v1_status").await;
+    let honest = &honest.peer_id().await;
+    let listed =
+        status["nodes"].as_array().unwrap().iter().find(|node| node["peer_id"] == *honest).unwrap();
+    assert!(listed["audits"]["passed"].as_u64() > Some(0), "{listed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,4 +77,12 @@ async fn dead_nodes_are_paused_although_no_subject_answers() {
         let paused_in = u64::from(network.listed(&peer_id).await.until.unwrap()) / WINDOW;
         assert!(paused_in <= killed_in + 4, "killed in window {killed_in}, paused in {paused_in}");
     }
+
+    bystander
+        .query_until("network_v1_status", |status| {
+            status["nodes"][0]["state"] == "paused"
+                && status["missing_copies"]["worst"][0]["available"] == 0
+        })
+        .await;
+    assert_eq!(bystander.run(&["network", "status"]).await.status.code(), Some(1));
 }

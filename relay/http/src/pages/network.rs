@@ -6,7 +6,9 @@ use super::{
 };
 use crate::body::ResponseBody;
 use http::Response;
-use nsn_overview::{Account, Change, Component, Copies, Node, Overview, Role, State, age, short};
+use nsn_overview::{
+    Account, Change, Component, Copies, Node, Overview, Role, State, Tally, age, short,
+};
 use nsn_relay::BlobId;
 
 /// Number of nodes on a page. Rows of two, three and four are full.
@@ -64,8 +66,7 @@ fn region_name(nodes: &[&Node]) -> String {
 
 /// The heading, and a tile for each role and for the copies.
 fn summary(overview: &Overview) -> String {
-    let tile = |label: &str, count: usize, remark: &str, is_bad: bool| {
-        let class = if is_bad { "bad" } else { "good" };
+    let tile = |label: &str, count: usize, remark: &str, class: &str| {
         format!(
             r#"<li><strong>{count}</strong> {label} <span class="state {class}">{remark}</span></li>"#
         )
@@ -74,22 +75,25 @@ fn summary(overview: &Overview) -> String {
         let nodes = || overview.nodes.iter().filter(|node| node.roles.contains(&role));
         let count = count.unwrap_or_else(|| nodes().count());
         let label = format!("{label}{}", if count == 1 { "" } else { "s" });
+        let up = nodes().filter(|node| node.state == State::Up).count();
         match nodes().filter(|node| node.state.is_down()).count() {
-            0 => tile(&label, count, "none down", false),
-            down => tile(&label, count, &format!("{down} down"), true),
+            0 if up < count => tile(&label, count, &format!("{} not checked", count - up), ""),
+            0 if count == 0 => tile(&label, count, "none bound", ""),
+            0 => tile(&label, count, "all up", "good"),
+            down => tile(&label, count, &format!("{down} down"), "bad"),
         }
     };
     let copies = match overview.missing_copies.count as usize {
-        0 => tile("films lack copies", 0, "all kept", false),
-        1 => tile("film lacks copies", 1, "at risk", true),
-        count => tile("films lack copies", count, "at risk", true),
+        0 => tile("films lack copies", 0, "none at risk", "good"),
+        1 => tile("film lacks copies", 1, "at risk", "bad"),
+        count => tile("films lack copies", count, "at risk", "bad"),
     };
 
     let validators = of_role("validator", Role::Validator, Some(overview.validators.len()));
     let storage = of_role("storage node", Role::Storage, None);
     let relays = of_role("relay", Role::Relay, None);
     format!(
-        r#"<h1>The network <bdi>{}</bdi></h1>
+        r#"<h1>The network “<bdi>{}</bdi>”</h1>
 <p class="facts">As this node sees it at block {}. {}</p>
 <ul class="tiles">{validators}{storage}{relays}{copies}</ul>
 "#,
@@ -159,9 +163,9 @@ fn card(overview: &Overview, node: &Node) -> String {
     row("Load", node.load_percent().map_or("–".into(), |load| {
         format!(r#"<meter max="100" high="87" optimum="0" value="{load}" aria-label="Load"></meter>{load} %"#)
     }));
-    row("Audits passed", node.audits.to_string());
+    row("Audits", passed(node.audits));
     if node.is_partner {
-        row("HTTPS checks", node.https_checks.to_string());
+        row("HTTPS checks", passed(node.https_checks));
     }
 
     let is_validator_only = node.roles == [Role::Validator];
@@ -177,6 +181,10 @@ fn card(overview: &Overview, node: &Node) -> String {
         node.roles_text(),
         reputation(overview, &node.account, Some(&node.peer_id), component)
     )
+}
+
+fn passed(Tally { passed, total }: Tally) -> String {
+    if total == 0 { "none yet".into() } else { format!("{passed} of {total} passed") }
 }
 
 fn unlisted_validators(overview: &Overview) -> String {

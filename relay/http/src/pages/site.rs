@@ -101,7 +101,7 @@ impl Site<'_> {
             self.partners.iter().map(|url| format!(" https://{}", url.authority())).collect();
         if let Ok(policy) = HeaderValue::from_str(&format!(
             "{POLICY}; img-src 'self'{hosts}; media-src 'self' blob:{hosts}; connect-src 'self'{hosts}; \
-             form-action 'self'; style-src '{STYLE_HASH}'; frame-ancestors {ancestors}"
+             form-action 'self'{hosts}; style-src '{STYLE_HASH}'; frame-ancestors {ancestors}"
         )) {
             response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
         }
