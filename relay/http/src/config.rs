@@ -45,7 +45,7 @@ pub struct Config {
     /// with it, and the port for HTTPS is closed while the relay does not serve, so that players try the
     /// next address of the name. Default: none.
     pub shared_url: Option<PublicUrl>,
-    /// Whether `POST /` answers the JSON-RPC methods for signing, publishing and joining, to any client.
+    /// Whether the path `/` answers any client's JSON-RPC calls for signing, publishing and joining.
     /// Default: false.
     pub json_rpc: bool,
     /// IP addresses and networks of reverse proxies on other machines or in other containers, such as
