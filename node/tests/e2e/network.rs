@@ -29,7 +29,8 @@ async fn fallen_score_is_explained_after_a_restart() {
     let node = Node::start(&setup);
     let reason = "seeder -100 to 400: set by governance";
     node.wait_problem("score_fallen").await;
-    node.assert_doctor_says(reason).await;
+    let report = stdout(node.run(&["doctor"]).await);
+    assert!(report.contains(reason), "{report}");
     let table = stdout(node.run(&["network", "status", "--history"]).await);
     assert_eq!(table.matches(reason).count(), 1, "{table}");
 

@@ -17,8 +17,8 @@ async fn panic_in_a_service_restarts_it_beside_the_chain() {
     assert_eq!(node.metric("nsn_service_failures_total"), 1.0);
     assert_eq!(
         node.metric("nsn_service_up"),
-        7.0,
-        "chain view, catalogue, overlay, relay, wiring, audit, http"
+        8.0,
+        "chain view, catalogue, overlay, relay, wiring, audit, http, network"
     );
     assert!(node.stop().1.success());
 }

@@ -32,7 +32,8 @@ impl Site {
             "[http]\nhttps_listen_addr = '{address}'\ncertificate = {certificate:?}\nkey = {key:?}\n\
              [shards.server]\n{server}"
         )));
-        let film = node.publish_film("film.mp4", 3_000_000).await;
+        // Shorter responses end whole.
+        let film = node.publish_film("film.mp4", 9_000_000).await;
 
         let url = format!("https://{address}");
         let site = Self { node, film_url: format!("{url}/v1/content/{}", film.id), url };

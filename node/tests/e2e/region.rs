@@ -80,8 +80,8 @@ async fn only_bound_relay_is_found_by_its_region() {
     relay.call_until("content_v1_findProviders", rpc_params![&id, 1], some).await;
     assert_eq!(get("eu").await.unwrap()["from"], found["shard_addrs"][0]);
     assert!(same(&file, out.as_ref()));
-    let said = get("us").await.unwrap_err();
-    assert!(said.contains("no relay in region us") && said.contains(&node.rpc_url), "{said}");
+    node.call_until("network_v1_relays", rpc_params![1], some).await;
+    assert_eq!(get("us").await.unwrap()["from"], found["shard_addrs"][0], "another region");
 
     // A full relay names the others of its region.
     let full = unbound.shard_addr().await.parse().unwrap();
