@@ -348,7 +348,8 @@ found() {
 }
 first=$(found)
 [ "$(found)" = "$first" ] || fail "the repeated command has restarted the node"
-offline curl -skf https://127.0.0.1/network | grep 'validator, relay' >/dev/null || fail "the page lacks the founder"
+inside nsn-node network status || fail "the new network has a problem"
+await 60 "the founder on the page" offline sh -c "curl -skf https://127.0.0.1/network | grep 'validator, relay'"
 inside systemctl is-enabled --quiet nsn-node || fail "the founder would not start after a reboot"
 inside apt-get purge -y nsn-node >/dev/null
 
