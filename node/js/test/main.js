@@ -116,7 +116,7 @@ async function parameters() {
     const { peer_id: peer } = await relay.call('p2p_v1_status');
     return {
         ...{ account: bob.address, blob: film, content_id: film, name: 'inbox.txt', nonce: 0, payload: '0x01', peer },
-        ...{ jpeg: '0xffd8ffd9', subscription: '1', target: '203.0.113.9', topic: 'tasks' },
+        ...{ jpeg: '0xffd8ffd9', offset: 0, seconds: 1, subscription: '1', target: '203.0.113.9', topic: 'tasks' },
     };
 }
 
@@ -129,14 +129,14 @@ test('methods answer as described', async () => {
     assert.ok(ajv.validate(JSON.parse(schema), document), ajv.errorsText());
     ajv.addSchema(document, 'document');
 
-    const groups = /^(content|live|node|p2p|relay|storage)_/;
+    const groups = /^(content|live|network|node|p2p|relay|storage)_/;
     const own = (await origin.call('rpc_methods')).methods.filter((name) => groups.test(name));
     assert.deepEqual(document.methods.map(({ name }) => name).sort(), own.sort());
 
     const known = await parameters();
     // The methods of the overlay have another parameter of this name.
     const denied = { ...known, target: '0'.repeat(64) };
-    const last = ['content_v1_remove', 'relay_v1_drain'];
+    const last = ['content_v1_remove', 'relay_v1_drainWithin', 'relay_v1_drain'];
     const methods = [...document.methods.entries()].sort(([, a], [, b]) => last.indexOf(a.name) - last.indexOf(b.name));
     for (const [index, { name, params }] of methods) {
         // Only a WebSocket has subscriptions.

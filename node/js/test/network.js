@@ -2,7 +2,7 @@
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { openSync } from 'node:fs';
-import { readFile } from 'node:fs/promises';
+import { readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
@@ -82,7 +82,10 @@ export class Node {
 /** A validator that keeps films and all states, and a relay that is connected to it. */
 export async function startNetwork(folder) {
     const roles = '--alice --validator --force-authoring --super-node --region=eu --state-pruning=archive';
-    const origin = await Node.start(folder, 'origin', [...roles.split(' '), '--listen-addr=/ip4/127.0.0.1/tcp/0/ws']);
+    const settings = join(folder, 'origin.toml');
+    await writeFile(settings, 'http.json_rpc = true');
+    const more = ['--listen-addr=/ip4/127.0.0.1/tcp/0/ws', `--nsn-config=${settings}`];
+    const origin = await Node.start(folder, 'origin', [...roles.split(' '), ...more]);
     const overlay = await origin.waitListening('p2p_v1_status');
     const blocks = await origin.call('system_localListenAddresses');
     const relay = await Node.start(folder, 'relay', [

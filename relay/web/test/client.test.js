@@ -1,3 +1,4 @@
+/* global Response */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { after, test } from 'node:test';
