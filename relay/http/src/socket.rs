@@ -72,7 +72,9 @@ fn path_stats(info: &TcpInfo, largest_window: &AtomicU32) -> Option<PathStats> {
     let (acknowledged, window) = (u64::from_ne_bytes(*info[120..].first_chunk()?), field(228)?);
     let has_unread = window < largest_window.fetch_max(window, Relaxed) / 8 * 7;
     let rtt = if has_unread { rtt.saturating_sub(ACK_DELAY).max(min_rtt) } else { rtt };
-    Some(PathStats { acknowledged, rtt, min_rtt })
+    // `tcpi_total_retrans`.
+    let lost = field(100)?.into();
+    Some(PathStats { acknowledged, lost, rtt, min_rtt })
 }
 
 impl AsyncRead for Socket {

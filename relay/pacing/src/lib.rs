@@ -11,6 +11,7 @@
 mod debt_bucket;
 mod fair_queue;
 mod governor;
+mod saturation;
 mod uplink;
 
 pub use debt_bucket::DebtBucket;

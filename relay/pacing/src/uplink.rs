@@ -5,9 +5,11 @@ use crate::{
     Pacer, Rates,
     governor::{Governor, INTERVAL, Sample},
     lock,
+    saturation::{Losses, Saturation},
 };
 use nsn_base::{
     AddressPolicy,
+    address::IpGroup,
     clock::unix_ms,
     uplink::{Uplink, UplinkTracker},
 };
@@ -36,6 +38,8 @@ const MIN_PIECE: u64 = 3000;
 pub struct PathStats {
     /// Bytes acknowledged since the connection began.
     pub acknowledged: u64,
+    /// Packets lost since then.
+    pub lost: u64,
     /// Smoothed round-trip time.
     pub rtt: Duration,
     /// Lowest round-trip time.
@@ -46,6 +50,7 @@ struct Path {
     ip: IpAddr,
     read: Box<dyn Fn() -> Option<PathStats> + Send + Sync>,
     acknowledged: AtomicU64,
+    lost: AtomicU64,
 }
 
 /// Paces the viewers on the internet. Takes 150 bytes for each of their connections.
@@ -55,6 +60,7 @@ pub struct UplinkPacer {
     paths: Mutex<HashMap<u64, Arc<Path>>>,
     next_id: AtomicU64,
     capacity: AtomicU64,
+    saturation: AtomicU64,
     /// Bytes since the last reading that were sent without a watched connection.
     unwatched: AtomicU64,
 }
@@ -79,7 +85,14 @@ impl UplinkPacer {
     pub fn new(lanes: usize) -> Arc<Self> {
         let pacer = Pacer::new(Rates { total: 0, viewer: 0, burst: Duration::ZERO, lanes });
         let (paths, next_id, capacity) = Default::default();
-        Arc::new(Self { pacer, paths, next_id, capacity, unwatched: AtomicU64::new(0) })
+        Arc::new(Self {
+            pacer,
+            paths,
+            next_id,
+            capacity,
+            saturation: AtomicU64::new(0),
+            unwatched: AtomicU64::new(0),
+        })
     }
 
     /// Has the connection of a viewer read by `read`, unless the viewer is in a private network.
@@ -90,7 +103,12 @@ impl UplinkPacer {
     ) -> Option<PathGuard> {
         uses_uplink(Some(ip)).then(|| {
             let id = self.next_id.fetch_add(1, Relaxed);
-            let path = Path { ip, read: Box::new(read), acknowledged: AtomicU64::new(0) };
+            let path = Path {
+                ip,
+                read: Box::new(read),
+                acknowledged: AtomicU64::new(0),
+                lost: AtomicU64::new(0),
+            };
             lock(&self.paths).insert(id, Arc::new(path));
             PathGuard(Arc::clone(self), id)
         })
@@ -104,6 +122,11 @@ impl UplinkPacer {
     /// What the uplink carries, in bytes per second; 0 unless that is certain.
     pub fn capacity(&self) -> u64 {
         self.capacity.load(Relaxed)
+    }
+
+    /// The rate at which the uplink has dropped packets lately, in bytes per second; 0 if it has not.
+    pub fn saturation(&self) -> u64 {
+        self.saturation.load(Relaxed)
     }
 
     /// Maximum length of a piece in bytes.
@@ -120,6 +143,7 @@ impl UplinkPacer {
         let govern = async {
             let mut uplink = UplinkTracker::new(Uplink::read(), INTERVAL, unix_ms());
             let (mut governor, mut last) = (Governor::default(), Instant::now());
+            let mut saturation = Saturation::default();
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 if uplink.on_reading(Uplink::read(), unix_ms()).is_some() {
@@ -128,7 +152,10 @@ impl UplinkPacer {
                 let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
                 let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
                 let per_second = |bytes: u64| bytes.saturating_mul(1000) / millis;
-                let (samples, granted) = (self.read(per_second), self.pacer.take_granted());
+                let mut losses = Losses::default();
+                let samples = self.read(per_second, &mut losses);
+                self.saturation.store(saturation.on_reading(&losses), Relaxed);
+                let granted = self.pacer.take_granted();
                 let unwatched = per_second(self.unwatched.swap(0, Relaxed));
                 if !is_late() {
                     governor.on_reading(&samples, per_second(granted), unwatched);
@@ -142,13 +169,19 @@ impl UplinkPacer {
         tokio::join!(self.pacer.run(), govern);
     }
 
-    fn read(&self, per_second: impl Fn(u64) -> u64) -> Vec<Sample> {
+    fn read(&self, per_second: impl Fn(u64) -> u64, losses: &mut Losses) -> Vec<Sample> {
         // Copied, so that new connections do not wait for the system calls.
         let paths: Vec<_> = lock(&self.paths).values().cloned().collect();
         let sample = |path: Arc<Path>| {
-            let PathStats { acknowledged, rtt, min_rtt } = (path.read)()?;
+            let PathStats { acknowledged, lost, rtt, min_rtt } = (path.read)()?;
             let bytes = acknowledged.saturating_sub(path.acknowledged.swap(acknowledged, Relaxed));
             let acknowledged = if bytes < MIN_BYTES { 0 } else { per_second(bytes) };
+
+            let network = (acknowledged > 0).then(|| IpGroup::from_ip(path.ip));
+            let has_lost = lost > path.lost.swap(lost, Relaxed);
+            losses.acknowledged += acknowledged;
+            losses.active.extend(network);
+            losses.losing.extend(network.filter(|_| has_lost));
             Some(Sample { ip: path.ip, acknowledged, rtt, min_rtt })
         };
         paths.into_iter().filter_map(sample).collect()

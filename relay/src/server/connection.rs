@@ -117,7 +117,12 @@ async fn serve_viewer(connection: Connection, peer: PeerId, addr: SocketAddr, sh
     let path = shared.uplink.watch(addr.ip(), move || {
         let quinn::ConnectionStats { udp_tx, frame_rx, path, .. } = watched.stats();
         let acknowledged = udp_tx.bytes.saturating_sub(path.lost_bytes);
-        let stats = pacing::PathStats { acknowledged, rtt: path.rtt, min_rtt: path.min_rtt };
+        let stats = pacing::PathStats {
+            acknowledged,
+            lost: path.lost_packets,
+            rtt: path.rtt,
+            min_rtt: path.min_rtt,
+        };
         // Only after a new acknowledgement: the last round trip of a vanished viewer would hide a queue.
         (acks.swap(frame_rx.acks, Relaxed) != frame_rx.acks).then_some(stats)
     });

@@ -62,7 +62,8 @@ impl Shared {
         let is_uplink_known = self.uplink.capacity() > 0 || self.viewers() >= MIN_WITNESSES;
         let uplink = if is_uplink_known { self.uplink.pacer.total_rate() } else { 0 };
         let used = |limit| shed::percent(self.load.sent_rate.load(Relaxed), limit);
-        level(utilization, used(self.pacer.total_rate()).max(used(uplink)))
+        let limits = [self.pacer.total_rate(), uplink, self.uplink.saturation()];
+        level(utilization, limits.into_iter().map(used).max().unwrap_or(0))
     }
 
     /// Whether the service drains, or waits for its viewers to leave.
