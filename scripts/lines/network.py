@@ -204,6 +204,8 @@ class Lab:
 
         for side, device, address in ((self.router, port, host.gateway), (host, "eth0", host.address)):
             side.ip(f"address add {address}/24 dev {device}")
+            # Chromium aborts its requests when an IPv6 address appears, two seconds later.
+            side.ip(f"link set {device} addrgenmode none")
             side.ip(f"link set {device} txqueuelen 10000 up")
         host.ip(f"route add 11.0.0.0/8 via {host.gateway} congctl {tcp}")
         return host

@@ -178,7 +178,7 @@ def refused(lab: Lab) -> list[Result]:
         require((answer.server, answer.text) == (partner.host.address, "ftyp"), f"{name}: curl has got {answer}")
         waits = {player: play(viewer, player, relays.url("v1/content/ID.mp4"), 4) for player in PLAYERS}
         play(viewer, "ffmpeg", relays.url(f"v1/live/{ALICE}.m3u8"), 3)
-        play(viewer, "mpv", relays.url(f"v1/live/{ALICE}.mp4"), 3)
+        viewer.run(*"mpv --no-config --no-ytdl --vo=null --frames=45".split(), relays.url(f"v1/live/{ALICE}.mp4"))
 
         for path, mode in (("watch/ID", "page"), ("embed/ID", "frame"), (f"channel/{ALICE}", "page")):
             browser = Browser(viewer, relays.url(path), mode)
@@ -273,7 +273,12 @@ def shared_name(lab: Lab) -> list[Result]:
 
     began = time.time()
     with ThreadPoolExecutor() as threads:
-        players = {name: threads.submit(play, lab.host(), name, film, seconds) for name in ("vlc", "mpv")}
+        hosts = {name: lab.host() for name in ("vlc", "mpv")}
+        players = {name: threads.submit(play, host, name, film, seconds) for name, host in hosts.items()}
+        # VLC loads over a megabyte before it starts, which takes long at this rate.
+        until("VLC's start", lambda: "Stream buffering done" in (hosts["vlc"].folder / "vlc.log").read_text())
+        starts = {"vlc": time.time() - began, "mpv": 0}
+
         for number in (0, 1, 2, 0, 1, 2):
             time.sleep(5)
             relays.nodes[number].stop()
@@ -281,7 +286,7 @@ def shared_name(lab: Lab) -> list[Result]:
             relays.nodes[number].wait_for_overlay()
         require(time.time() < began + seconds * 2 / 3, "the players had their film before the last restart")
 
-    results = [Result(name, wait.result(), "s of start and stalls", at_most=5) for name, wait in players.items()]
+    results = [Result(name, wait.result() - starts[name], "s of stall", at_most=5) for name, wait in players.items()]
     results += [Result(name, it.longest_stall(began), "s of stall", at_most=5) for name, it in browsers.items()]
 
     first, _, last = relays.nodes

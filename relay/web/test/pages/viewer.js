@@ -53,6 +53,7 @@ if (mode === 'picture') {
 
 const frame = page.frames().at(-1);
 await frame.waitForSelector('video');
+await frame.$eval('video', (video) => video.addEventListener('error', () => console.log(video.error.message)));
 await frame.evaluate(() => void Object.assign(document.querySelector('video'), { muted: true }).play().catch(() => 0));
 if (mode === 'stream') {
     await frame.waitForSelector('select[name=quality] option');
