@@ -27,7 +27,7 @@ LAYERS = """
     p2p
     relay/shard
     relay/pacing relay/store
-    relay/upstream
+    relay/live relay/upstream
     relay
     relay/http relay/load
     node/client
@@ -36,7 +36,7 @@ LAYERS = """
 """
 
 # Crates whose modules directly below `src` have no import cycle. Tests do not count.
-WITHOUT_CYCLES = "node node/client p2p relay relay/shard relay/store"
+WITHOUT_CYCLES = "node node/client p2p relay relay/live relay/media relay/shard relay/store"
 
 
 def manifests():

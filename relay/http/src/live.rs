@@ -18,7 +18,6 @@ use nsn_relay::{
 };
 use std::{
     collections::VecDeque,
-    fmt::Write,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -29,9 +28,6 @@ const FIND_TIME: Duration = Duration::from_secs(8);
 /// Time without a part after which an empty `free` box is sent. mpv and nginx end silent connections.
 const MAX_SILENCE: Duration = Duration::from_secs(9);
 const FREE_BOX: Bytes = Bytes::from_static(b"\0\0\0\x08free");
-
-/// Number of segments in a playlist. VLC begins with the first one.
-const SEGMENTS: usize = 6;
 
 const PLAYLIST_TYPE: &str = "application/vnd.apple.mpegurl";
 
@@ -62,16 +58,18 @@ pub(crate) async fn answer<B>(
         }
         LivePath::Master => {
             let window = watch.find(|it| !it.head.is_ended).await?;
-            return Ok(document(PLAYLIST_TYPE, "no-store", master(address, &window)));
+            let text =
+                window.playlist.multivariant(address, &window.head, window.codecs.as_deref());
+            return Ok(document(PLAYLIST_TYPE, "no-store", text));
         }
         LivePath::Playlist { stream } => {
             let window =
-                watch.find(|it| it.head.stream == stream && !it.segments().is_empty()).await?;
-            return Ok(document(PLAYLIST_TYPE, "no-store", playlist(&window)));
+                watch.find(|it| it.head.stream == stream && !it.playlist.is_empty()).await?;
+            return Ok(document(PLAYLIST_TYPE, "no-store", window.playlist.media()));
         }
         LivePath::Beginning { stream } => {
             let window = watch.find(|it| it.head.stream == stream).await?;
-            (Reader::new(watch, [window.head.beginning].into(), None), "max-age=60")
+            (Reader::new(watch, [window.head.init_segment].into(), None), "max-age=60")
         }
         LivePath::Parts { stream, first, end } => {
             let window = watch.find(|it| it.head.stream == stream && it.head.end() >= end).await?;
@@ -82,9 +80,9 @@ pub(crate) async fn answer<B>(
             (Reader::new(watch, parts.map(|(_, part)| part.shard).collect(), None), "max-age=60")
         }
         LivePath::Endless => {
-            let window = watch.find(|it| !it.head.is_ended && it.newest_key().is_some()).await?;
-            let position = window.newest_key().map(|next| (window.head.stream, next));
-            (Reader::new(watch, [window.head.beginning].into(), position), "no-store")
+            let window = watch.find(|it| !it.head.is_ended).await?;
+            let position = Some(Position { stream: window.head.stream, next: window.newest_key() });
+            (Reader::new(watch, [window.head.init_segment].into(), position), "no-store")
         }
     };
     let length = reader
@@ -132,17 +130,24 @@ impl Watch {
     }
 }
 
+/// Where an endless response goes on.
+struct Position {
+    stream: u64,
+    /// Number of the next part; `None` while it waits for a keyframe.
+    next: Option<u32>,
+}
+
 /// Reads blobs of a stream, and then all parts from a position on.
 struct Reader {
     watch: Watch,
     blobs: VecDeque<ShardEntry>,
-    /// The stream, and the number of the next part; `None` to end after the blobs.
-    position: Option<(u64, u32)>,
+    /// `None` to end after the blobs.
+    position: Option<Position>,
     current: BlobReader,
 }
 
 impl Reader {
-    fn new(watch: Watch, blobs: VecDeque<ShardEntry>, position: Option<(u64, u32)>) -> Self {
+    fn new(watch: Watch, blobs: VecDeque<ShardEntry>, position: Option<Position>) -> Self {
         Self { watch, blobs, position, current: BlobReader::new(VecDeque::new()) }
     }
 }
@@ -159,15 +164,15 @@ impl Pieces for Reader {
                 self.current = BlobReader::new([body.map_err(ReadError::Refused)?].into());
                 continue;
             }
-            let (Some((stream, next)), Some(window)) =
-                (&mut self.position, self.watch.viewer.window())
-            else {
-                return Ok(None);
-            };
-            let part = window.head.parts_from(*next).next().map(|(_, part)| part.shard);
+            let Some(Position { stream, next }) = &mut self.position else { return Ok(None) };
+            let Some(window) = self.watch.viewer.window() else { return Ok(None) };
+            *next = next.or_else(|| window.newest_key());
+            let part = next.and_then(|next| window.head.parts_from(next).next());
+            let part = part.map(|(_, part)| part.shard);
+
             // After missing parts, browsers would play the sound too early for good.
             if window.head.stream != *stream
-                || *next < window.start
+                || next.is_some_and(|next| next < window.start)
                 || (window.head.is_ended && part.is_none())
             {
                 return Ok(None);
@@ -175,7 +180,10 @@ impl Pieces for Reader {
             let time = window.head.time;
             drop(window);
             match part {
-                Some(part) => (self.blobs, *next) = ([part].into(), *next + 1),
+                Some(part) => {
+                    self.blobs.push_back(part);
+                    *next = next.map(|number| number + 1);
+                }
                 None if began.elapsed() >= MAX_SILENCE => return Ok(Some(FREE_BOX)),
                 None => drop(self.watch.after(time).await?),
             }
@@ -186,29 +194,4 @@ impl Pieces for Reader {
     async fn leave_memory(&mut self) -> bool {
         true
     }
-}
-
-/// A master playlist. It names the stream, so that a player never mixes two.
-fn master(address: &str, Window { head, .. }: &Window) -> String {
-    format!(
-        "#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH={}\n{address}/{}/live.m3u8\n",
-        head.rate() * 8,
-        head.stream
-    )
-}
-
-/// The media playlist with the newest segments (RFC 8216).
-fn playlist(window: &Window) -> String {
-    let all = window.segments();
-    let target = all.iter().map(|it| (it.millis + 500) / 1000).max().unwrap_or(1).max(1);
-    let newest = all.get(all.len().saturating_sub(SEGMENTS)..).unwrap_or_default();
-    let sequence = newest.first().map_or(0, |it| it.sequence);
-    let mut text = format!(
-        "#EXTM3U\n#EXT-X-VERSION:7\n#EXT-X-TARGETDURATION:{target}\n#EXT-X-MEDIA-SEQUENCE:{sequence}\n#EXT-X-MAP:URI=\"init.mp4\"\n"
-    );
-    for segment in newest {
-        let (seconds, parts) = (f64::from(segment.millis) / 1000.0, &segment.parts);
-        let _ = writeln!(text, "#EXTINF:{seconds:.3},\n{}-{}.mp4", parts.start, parts.end - 1);
-    }
-    text + if window.head.is_ended { "#EXT-X-ENDLIST\n" } else { "" }
 }

@@ -2,8 +2,10 @@
 
 use crate::{
     Error,
-    boxes::{FileBoxes, read_at},
-    movie::{Movie, TrackKind},
+    mp4::{
+        boxes::{FileBoxes, is_mp4, read_at},
+        movie::{Movie, TrackKind},
+    },
 };
 use std::io::{self, Read, Seek};
 
@@ -55,13 +57,6 @@ pub fn check<F: Read + Seek>(file: &mut F) -> io::Result<Vec<Finding>> {
         findings.extend(uncommon_container(&head));
     }
     Ok(findings)
-}
-
-/// Whether a file begins like an MP4 or QuickTime file.
-pub(crate) fn is_mp4(head: &[u8]) -> bool {
-    head.get(4..8).is_some_and(|kind| {
-        [b"ftyp", b"mdat", b"moov", b"pnot", b"wide"].iter().any(|known| kind == *known)
-    })
 }
 
 fn check_mp4<F: Read + Seek>(file: &mut F) -> Result<Vec<Finding>, Error> {

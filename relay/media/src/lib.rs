@@ -6,35 +6,34 @@
 //! - [`location_patches`] finds and blanks the place where a film was made.
 //! - [`Film`] joins [`Input`]s, subtitles and a poster in one film file, whose [`Table`] names its parts.
 //! - [`probe`] reads what a page says about a film: its length and its size.
-//! - [`rtmp`] receives the frames of an encoder, and [`live`] makes parts of them, and at the end a film.
+//! - [`rtmp`] receives the frames of an encoder, the [`segmenter`] makes parts of them, and a
+//!   [`RecordingIndex`] a film.
 //! - [`subtitles`] converts SubRip and SubStation Alpha to WebVTT.
 
-mod boxes;
 mod check;
 mod codec;
-mod edits;
-mod faststart;
-mod film;
-mod fragment;
-mod index;
-mod input;
+mod fields;
+pub mod frame;
+mod hls;
 pub mod language;
-pub mod live;
-mod location;
-mod movie;
-mod playlist;
+mod mp4;
+mod package;
 mod probe;
 pub mod rtmp;
 #[cfg(test)]
 mod samples;
+pub mod segmenter;
 pub mod subtitles;
 pub mod table;
 
 pub use check::{Finding, check};
-pub use faststart::index_to_front;
-pub use film::{Film, FilmFile, Loss, index_of_fragments};
-pub use input::Input;
-pub use location::{Patch, location_patches};
+pub use mp4::{
+    faststart::index_to_front,
+    input::Input,
+    location::{Patch, location_patches},
+    recording::RecordingIndex,
+};
+pub use package::{Film, FilmFile, Loss};
 pub use probe::{Probe, UncommonCodec, probe};
 pub use table::Table;
 

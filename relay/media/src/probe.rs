@@ -2,8 +2,11 @@
 //! file that is read, so the tables of an index are skipped.
 
 use crate::{
-    boxes::{BoxType, Fields, header, read_at},
-    codec::{Codec, sample_entry},
+    fields::Fields,
+    mp4::{
+        boxes::{BoxType, header, read_at},
+        sample_entry::{Codec, sample_entry},
+    },
 };
 use std::{
     io::{self, Read, Seek, SeekFrom},

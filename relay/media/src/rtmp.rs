@@ -1,27 +1,46 @@
 //! The server side of RTMP, as far as encoders need it to publish H.264 and AAC.
 //!
-//! It follows Adobe's RTMP specification 1.0, with the plain handshake. The payloads of its messages are those
-//! of FLV tags (FLV specification 10.1, annex E).
+//! It follows Adobe's RTMP specification 1.0, with the plain handshake.
 
 mod amf;
 mod chunks;
+mod flv;
 #[cfg(test)]
 mod tests;
 
-use crate::{boxes::Fields, live::Frame};
+use crate::{fields::Fields, frame::Frame};
 use amf::Value;
 use chunks::{ChunkReader, Message};
-use std::io::{self, Read, Write};
+use std::{
+    collections::VecDeque,
+    io::{self, Read, Write},
+};
 
 /// Version of the protocol, and length of each of the three parts of a handshake.
 const VERSION: u8 = 3;
 const HANDSHAKE_LEN: usize = 1536;
 
-/// Types of messages.
+/// Types of messages (5.4, 6.2 and 7.1).
+const SET_CHUNK_SIZE: u8 = 1;
+const ABORT: u8 = 2;
+const ACKNOWLEDGEMENT: u8 = 3;
+const USER_CONTROL: u8 = 4;
+const WINDOW_SIZE: u8 = 5;
 const AUDIO: u8 = 8;
 const VIDEO: u8 = 9;
+const AMF3_DATA: u8 = 15;
+const AMF3_COMMAND: u8 = 17;
 const DATA: u8 = 18;
 const COMMAND: u8 = 20;
+const AGGREGATE: u8 = 22;
+
+/// Events of a user control message (7.1.7).
+const PING_REQUEST: u16 = 6;
+const PING_RESPONSE: u16 = 7;
+
+/// Ids of the message stream for the connection itself, and of the one on which an encoder publishes.
+const CONTROL_STREAM: u32 = 0;
+const MEDIA_STREAM: u32 = 1;
 
 /// Maximum number of messages before an encoder publishes. OBS and ffmpeg send seven at most.
 const MAX_BEFORE_PUBLISH: usize = 32;
@@ -35,7 +54,7 @@ pub enum Error {
     /// The bytes are not RTMP, or exceed a limit.
     #[error("the encoder does not send valid RTMP: {0}")]
     Protocol(&'static str),
-    /// Pictures or sound have another format than all browsers play.
+    /// Video or audio has another format than all browsers play.
     #[error("the encoder sends {0}: choose H.264 and AAC (ffmpeg: -c:v libx264 -c:a aac)")]
     Codec(String),
 }
@@ -44,6 +63,11 @@ pub enum Error {
 pub struct Connection<S> {
     socket: S,
     chunks: ChunkReader,
+    /// Bytes after which the encoder wants an acknowledgement, and those that the last one has named.
+    window: Option<u32>,
+    acknowledged: u32,
+    /// The remaining frames of the last message.
+    frames: VecDeque<Frame>,
 }
 
 impl<S: Read + Write> Connection<S> {
@@ -53,23 +77,32 @@ impl<S: Read + Write> Connection<S> {
     /// # Errors
     /// See [`Error`].
     pub fn accept(mut socket: S) -> Result<(Self, String), Error> {
-        let (mut version, mut random) = ([0], [0; HANDSHAKE_LEN]);
+        let mut version = [0];
         socket.read_exact(&mut version)?;
         if version != [VERSION] {
             return Err(Error::Protocol("its address must begin with rtmp://"));
         }
+
+        let mut random = [0; HANDSHAKE_LEN];
         socket.read_exact(&mut random)?;
         socket.write_all(&[&[VERSION][..], &[0; HANDSHAKE_LEN], &random].concat())?;
         socket.read_exact(&mut random)?;
         socket.write_all(&chunks::encode_chunk_size())?;
-        let mut connection = Self { socket, chunks: ChunkReader::default() };
+
+        let mut connection = Self {
+            socket,
+            chunks: ChunkReader::default(),
+            window: None,
+            acknowledged: 0,
+            frames: VecDeque::new(),
+        };
         for _ in 0..MAX_BEFORE_PUBLISH {
-            let Message { kind, payload, .. } = connection.chunks.read(&mut connection.socket)?;
+            let Message { kind, payload, .. } = connection.read()?;
             let values = if kind == COMMAND { amf::decode(&payload) } else { Vec::new() };
             let [Value::Text(name), transaction, arguments @ ..] = &values[..] else { continue };
             let result = match name.as_str() {
                 "connect" => status("status", "NetConnection.Connect.Success", ""),
-                "createStream" => Value::Number(1.0),
+                "createStream" => Value::Number(MEDIA_STREAM.into()),
                 "publish" => {
                     let key = arguments.get(1).and_then(Value::text).unwrap_or_default();
                     return Ok((connection, key.to_owned()));
@@ -80,7 +113,7 @@ impl<S: Read + Write> Connection<S> {
                 _ => continue,
             };
             connection.send(
-                0,
+                CONTROL_STREAM,
                 &[Value::Text("_result".into()), transaction.clone(), Value::Null, result],
             )?;
         }
@@ -96,7 +129,10 @@ impl<S: Read + Write> Connection<S> {
             None => status("status", "NetStream.Publish.Start", ""),
             Some(reason) => status("error", "NetStream.Publish.BadName", reason),
         };
-        self.send(1, &[Value::Text("onStatus".into()), Value::Number(0.0), Value::Null, status])
+        self.send(
+            MEDIA_STREAM,
+            &[Value::Text("onStatus".into()), Value::Number(0.0), Value::Null, status],
+        )
     }
 
     /// The next frame; `None` when the encoder has closed the connection.
@@ -105,8 +141,8 @@ impl<S: Read + Write> Connection<S> {
     /// See [`Error`].
     pub fn next_frame(&mut self) -> Result<Option<Frame>, Error> {
         use io::ErrorKind::{ConnectionReset, UnexpectedEof};
-        loop {
-            let Message { kind, millis, payload } = match self.chunks.read(&mut self.socket) {
+        while self.frames.is_empty() {
+            let message = match self.read() {
                 Err(Error::Io(error))
                     if matches!(error.kind(), UnexpectedEof | ConnectionReset) =>
                 {
@@ -114,15 +150,53 @@ impl<S: Read + Write> Connection<S> {
                 }
                 message => message?,
             };
-            let frame = match kind {
-                AUDIO => sound(millis, &payload)?,
-                VIDEO => picture(millis, &payload)?,
-                DATA => metadata(&payload),
-                _ => None,
-            };
-            if frame.is_some() {
-                return Ok(frame);
+            self.frames = flv::frames(&message)?.into();
+        }
+        Ok(self.frames.pop_front())
+    }
+
+    /// Reads a message, and answers it if it is about the connection.
+    fn read(&mut self) -> Result<Message, Error> {
+        let mut message = loop {
+            let message = self.chunks.read_chunk(&mut self.socket)?;
+            self.acknowledge();
+            if let Some(message) = message {
+                break message;
             }
+        };
+
+        let mut fields = Fields(&message.payload);
+        match message.kind {
+            WINDOW_SIZE => self.window = fields.u32(),
+            USER_CONTROL if fields.u16() == Some(PING_REQUEST) => {
+                let stamp = fields.take(4).unwrap_or_default();
+                self.send_control(USER_CONTROL, &[&PING_RESPONSE.to_be_bytes(), stamp].concat());
+            }
+            // After a byte for the format, encoders write these in AMF0 too.
+            AMF3_COMMAND | AMF3_DATA => {
+                message.kind = if message.kind == AMF3_COMMAND { COMMAND } else { DATA };
+                message.payload = fields.0.strip_prefix(&[0]).unwrap_or(fields.0).to_vec();
+            }
+            _ => {}
+        }
+        Ok(message)
+    }
+
+    /// Sends an acknowledgement after half of the window, so that the encoder never has to wait for one.
+    fn acknowledge(&mut self) {
+        let received = self.chunks.received();
+        if self.window.is_some_and(|window| received.wrapping_sub(self.acknowledged) >= window / 2)
+        {
+            self.acknowledged = received;
+            self.send_control(ACKNOWLEDGEMENT, &received.to_be_bytes());
+        }
+    }
+
+    /// An encoder that no longer reads may have sent further frames, so a failure ends only the
+    /// acknowledgements.
+    fn send_control(&mut self, kind: u8, payload: &[u8]) {
+        if self.socket.write_all(&chunks::encode(kind, CONTROL_STREAM, payload)).is_err() {
+            self.window = None;
         }
     }
 
@@ -134,58 +208,4 @@ impl<S: Read + Write> Connection<S> {
 fn status(level: &str, code: &str, description: &str) -> Value {
     let fields = [("level", level), ("code", code), ("description", description)];
     Value::Object(fields.map(|(name, text)| (name.into(), Value::Text(text.into()))).into())
-}
-
-fn metadata(payload: &[u8]) -> Option<Frame> {
-    let values = amf::decode(payload);
-    let fields = values.iter().skip_while(|it| it.text() != Some("onMetaData")).nth(1)?;
-    #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
-    let side = |name| match fields.field(name) {
-        Some(Value::Number(pixels)) => Some(*pixels as u16),
-        _ => None,
-    };
-    let size = side("width").zip(side("height"));
-    let [has_pictures, has_sound] =
-        ["videocodecid", "audiocodecid"].map(|it| fields.field(it).is_some());
-    Some(Frame::Metadata { size, has_pictures, has_sound })
-}
-
-fn sound(millis: u32, payload: &[u8]) -> Result<Option<Frame>, Error> {
-    let [first, kind, data @ ..] = payload else { return Ok(None) };
-    match (first >> 4, kind) {
-        (10, _) if data.is_empty() => Ok(None),
-        (10, 0) => Ok(Some(Frame::SoundConfig(data.into()))),
-        (10, _) => Ok(Some(Frame::Sound { millis, data: data.into() })),
-        (9, _) => Err(extended_codec(payload)),
-        (2 | 14, _) => Err(Error::Codec("MP3".into())),
-        (format, _) => Err(Error::Codec(format!("the sound format {format} of FLV"))),
-    }
-}
-
-fn picture(millis: u32, payload: &[u8]) -> Result<Option<Frame>, Error> {
-    let mut fields = Fields(payload);
-    let (Some(first), Some([kind, high, middle, low])) = (fields.u8(), fields.array()) else {
-        return Ok(None);
-    };
-    let data = fields.0.to_vec();
-    match (first & 0x8f, kind) {
-        (7, 0) => Ok(Some(Frame::PictureConfig(data))),
-        (7, 1) if !data.is_empty() => {
-            let offset = i32::from_be_bytes([high, middle, low, 0]) >> 8;
-            Ok(Some(Frame::Picture { millis, offset, is_key: first >> 4 == 1, data }))
-        }
-        (7, _) => Ok(None),
-        (0x80.., _) => Err(extended_codec(payload)),
-        (2, _) => Err(Error::Codec("Sorenson H.263, which is ffmpeg's default for FLV".into())),
-        (codec, _) => Err(Error::Codec(format!("the picture format {codec} of FLV"))),
-    }
-}
-
-/// The error for a payload of Enhanced RTMP, which names its codec with four characters.
-fn extended_codec(payload: &[u8]) -> Error {
-    Error::Codec(match payload.get(1..5).unwrap_or_default() {
-        b"hvc1" => "HEVC".into(),
-        b"av01" => "AV1".into(),
-        name => name.escape_ascii().to_string(),
-    })
 }

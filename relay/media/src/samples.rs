@@ -1,12 +1,12 @@
 //! Small files for tests.
 
 use crate::Piece;
-pub(crate) use crate::boxes::fields;
+pub(crate) use crate::mp4::boxes::fields;
 use std::{fs::File, os::unix::fs::FileExt};
 
 /// A box.
 pub(crate) fn boxed(kind: &[u8; 4], payload: &[u8]) -> Vec<u8> {
-    crate::boxes::boxed(kind, &[payload]).unwrap()
+    crate::mp4::boxes::boxed(kind, &[payload]).unwrap()
 }
 
 /// The bytes of pieces of these files.

@@ -3,6 +3,11 @@
 //! Parts are ordinary blobs. Whatever passes a head on cannot change it, so nodes and pages need not trust
 //! the relay that they follow.
 
+#![allow(
+    clippy::cast_possible_truncation,
+    reason = "in the code that `Encode` derives for an enum"
+)]
+
 use crate::content::{BlobId, ContentId, MAX_BLOB_LEN, ShardId, manifest::ShardEntry};
 use bytes::Bytes;
 use codec::{Decode, DecodeAll, Encode};
@@ -36,8 +41,8 @@ pub fn live_id(account: &[u8; 32]) -> BlobId {
 }
 
 /// Media type of the film of a stream. It names the channel by the `address` of its account.
-pub fn film_type(has_pictures: bool, address: &str) -> String {
-    format!("{}/mp4;channel={address}", if has_pictures { "video" } else { "audio" })
+pub fn film_type(has_video: bool, address: &str) -> String {
+    format!("{}/mp4;channel={address}", if has_video { "video" } else { "audio" })
 }
 
 /// A part of a stream.
@@ -65,15 +70,29 @@ pub struct Head {
     /// Whether no further part follows.
     pub is_ended: bool,
     /// What players need before any part.
-    pub beginning: ShardEntry,
+    pub init_segment: ShardEntry,
     /// Number of parts before those of this head.
     pub first: u32,
-    /// Number of key parts among them, which numbers the segments of HLS.
-    pub groups: u32,
+    /// Number of key parts among them.
+    pub gops: u32,
     /// The newest parts, at most [`MAX_PARTS`].
     pub parts: Vec<PartEntry>,
     /// The film of an ended stream.
     pub film: Option<ContentId>,
+}
+
+/// The answer to a [`Film`](crate::wire::Request::Film) request.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum FilmStatus {
+    /// The super-node is fetching it.
+    #[codec(index = 0)]
+    Fetching,
+    /// It is stored and synced.
+    #[codec(index = 1)]
+    Stored,
+    /// The last attempt has failed for this reason. The next request begins another.
+    #[codec(index = 2)]
+    Failed(String),
 }
 
 /// Why a head is refused.
@@ -116,7 +135,7 @@ impl Head {
         let is_valid = head.version == VERSION
             && head.channel == *channel
             && head.parts.len() <= MAX_PARTS
-            && head.groups <= head.first
+            && head.gops <= head.first
             && head.first < u32::MAX / 2
             && head.blobs_from(0).all(|blob| (1..=MAX_BLOB_LEN).contains(&blob.len));
         match is_valid {
@@ -144,9 +163,9 @@ impl Head {
         (self.first..self.end()).zip(&self.parts).filter(move |(number, _)| *number >= start)
     }
 
-    /// The beginning, and its parts from the number `start` on.
+    /// The init segment, and its parts from the number `start` on.
     pub fn blobs_from(&self, start: u32) -> impl Iterator<Item = ShardEntry> {
-        [self.beginning].into_iter().chain(self.parts_from(start).map(|(_, part)| part.shard))
+        [self.init_segment].into_iter().chain(self.parts_from(start).map(|(_, part)| part.shard))
     }
 }
 
@@ -168,9 +187,9 @@ mod tests {
             stream: 5,
             time: 100_000,
             is_ended: true,
-            beginning: shard,
+            init_segment: shard,
             first: 9,
-            groups: 3,
+            gops: 3,
             parts: vec![PartEntry { shard, millis: 600, is_key: true }; MAX_PARTS],
             film: Some(ContentId(BlobId([2; 32]))),
         };

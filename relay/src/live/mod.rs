@@ -5,18 +5,23 @@
 //!  depth 0                 depth 1                     depth 2 ◀─ HTTP ─ viewers
 //! ```
 //!
-//! Each channel has one task, its `carrier`. It asks its parent for the next signed head, fetches the new parts
+//! Each channel has one task. It asks its parent for the next signed head, fetches the new parts
 //! once, and then replaces the channel's [`Window`], which wakes viewers and followers. These read the parts
-//! from memory as ordinary blobs, under the limits of the server. `docs/design/live.md` has the reasons.
+//! from memory as ordinary blobs, under the limits of the server. The decisions are in [`nsn_live`].
 
-mod carrier;
+mod archive;
 mod channel;
 mod parents;
-mod window;
+mod task;
 
-pub use channel::{StreamStatus, Viewer};
+pub(crate) use archive::FilmRequest;
+pub use channel::Viewer;
+pub(crate) use nsn_live::audience::Applicant;
+pub use nsn_live::{
+    status::{Event, StreamStatus},
+    window::Window,
+};
 pub use nsn_shard::live::*;
-pub use window::{Segment, Window};
 
 use crate::{
     catalogue::{Catalogue, Channel},
@@ -28,13 +33,13 @@ use crate::{
     quota::{ClientId, Slots},
     store::{Blob, Origin},
     sync::lock,
-    upstream::{Connector, Source},
+    upstream::{Connector, Link, Source},
     wire::Code,
 };
-use carrier::Carrier;
-use channel::Carried;
+use channel::SharedChannel;
 use libp2p::{PeerId, identity::ed25519};
 use nsn_base::Problems;
+use nsn_live::health::Health;
 use quinn::Connection;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -43,6 +48,7 @@ use std::{
     sync::{Arc, Mutex, Weak},
     time::{Duration, Instant},
 };
+use task::ChannelTask;
 use tokio::{
     sync::{Notify, Semaphore, broadcast},
     time::sleep,
@@ -54,10 +60,6 @@ const MAX_OFFLINE: usize = 64;
 
 /// Maximum concurrent reads of the chain for requests.
 const MAX_READERS: usize = 4;
-
-/// Delay from which a stream is late, and the time after which that, or a refusal, is no longer news.
-const LATE: Duration = Duration::from_secs(5);
-const PROBLEM_TIME: Duration = Duration::from_secs(60);
 
 /// Settings of live streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -83,9 +85,8 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let accept = Vec::new();
         Self {
-            accept,
+            accept: Vec::new(),
             streams: 4,
             channels: 16,
             followers: 32,
@@ -93,19 +94,6 @@ impl Default for Config {
             bytes_per_second: 1_250_000,
         }
     }
-}
-
-/// A change of a stream that this node carries.
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case", tag = "event")]
-#[schemars(rename = "StreamEvent")]
-pub enum Event {
-    /// This node has begun to carry it.
-    Started(StreamStatus),
-    /// It has ended, or this node no longer carries it.
-    Ended(StreamStatus),
-    /// Its film is published.
-    Film(StreamStatus),
 }
 
 pub(crate) struct Deps {
@@ -131,15 +119,14 @@ pub struct Live {
     deps: Deps,
     /// The accounts of `config.accept`.
     accepted: Vec<[u8; 32]>,
-    channels: Mutex<HashMap<[u8; 32], Arc<Carried>>>,
+    channels: Mutex<HashMap<[u8; 32], Arc<SharedChannel>>>,
     /// The blobs of all windows.
     blobs: Mutex<HashMap<BlobId, Weak<Blob>>>,
     waiting: Slots,
     readers: Semaphore,
-    /// When a stream or a viewer was last refused for lack of room.
-    full_at: Mutex<Option<Instant>>,
+    health: Mutex<Health>,
     events: broadcast::Sender<Event>,
-    carriers: TaskTracker,
+    tasks: TaskTracker,
     stop: CancellationToken,
 }
 
@@ -158,56 +145,59 @@ impl Live {
             blobs: Mutex::default(),
             waiting: Slots::new(config.waiting, Refusal::Waiting, Refusal::SourceRequests),
             readers: Semaphore::new(MAX_READERS),
-            full_at: Mutex::default(),
+            health: Mutex::default(),
             events: broadcast::Sender::new(64),
-            carriers: TaskTracker::new(),
+            tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
             config,
             deps,
         })
     }
 
-    /// Keeps metrics and problems up to date until `stop`. Then, or when it is dropped, the carriers end.
+    /// Keeps metrics and problems up to date until `stop`. Then, or when it is dropped, the tasks end.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let carriers = self.stop.clone().drop_guard();
-        let mut in_time_at = Instant::now();
+        let tasks = self.stop.clone().drop_guard();
         while stop.run_until_cancelled(sleep(Duration::from_secs(1))).await.is_some() {
-            let (streams, Deps { metrics, problems, .. }) = (self.streams(), &self.deps);
-            let running = || streams.iter().filter(|it| !it.is_ended);
-            let delay = Duration::from_millis(running().map(|it| it.delay_ms).max().unwrap_or(0));
-            metrics.live_channels.set(running().count() as u64);
-            metrics.live_waiting.set(self.waiting.used() as u64);
-            metrics.live_delay_seconds.set(delay.as_secs_f64());
             lock(&self.blobs).retain(|_, blob| blob.strong_count() > 0);
-            if delay < LATE {
-                in_time_at = Instant::now();
-            }
-            match in_time_at.elapsed() > PROBLEM_TIME {
-                true => problems.report(
-                    "live_late",
-                    "a live stream has been more than 5 s late for a minute",
-                    "check this machine's clock, its line, and the uplink of the sender; `live_v1_list` names the stream",
-                ),
-                false => problems.clear("live_late"),
-            }
-            match lock(&self.full_at).is_some_and(|at| at.elapsed() < PROBLEM_TIME) {
-                true => problems.report(
-                    "live_full",
-                    "live streams or their viewers are refused, since a limit is reached",
-                    "raise streams, channels or waiting in [shards.live]",
-                ),
-                false => problems.clear("live_full"),
+            self.report();
+        }
+
+        drop(tasks);
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+
+    fn report(&self) {
+        let Deps { metrics, problems, .. } = &self.deps;
+        let mut running = self.streams();
+        running.retain(|stream| !stream.is_ended);
+        let delay = running.iter().map(|stream| stream.delay_ms).max().unwrap_or(0);
+        let delay = Duration::from_millis(delay);
+        metrics.live_channels.set(running.len() as u64);
+        metrics.live_waiting.set(self.waiting.used() as u64);
+        metrics.live_delay_seconds.set(delay.as_secs_f64());
+
+        let mut health = lock(&self.health);
+        health.on_delay(delay, Instant::now());
+        for problem in health.problems(Instant::now()) {
+            match problem.is_present {
+                true => problems.report(problem.kind, problem.text, problem.remedy),
+                false => problems.clear(problem.kind),
             }
         }
-        drop(carriers);
-        self.carriers.close();
-        self.carriers.wait().await;
+    }
+
+    /// Whether this relay may carry a further stream for viewers.
+    fn has_room(&self) -> bool {
+        let relayed =
+            self.streams().into_iter().filter(|stream| stream.depth > 1 && !stream.is_ended);
+        relayed.count() < self.config.channels
     }
 
     /// The streams that this node carries.
     pub fn streams(&self) -> Vec<StreamStatus> {
-        let carried: Vec<_> = lock(&self.channels).values().cloned().collect();
-        carried.iter().filter_map(|carried| carried.status()).collect()
+        let shared: Vec<_> = lock(&self.channels).values().cloned().collect();
+        shared.iter().filter_map(|shared| shared.status()).collect()
     }
 
     /// Changes of these streams from now on.
@@ -234,7 +224,7 @@ impl Live {
         let slot = self
             .waiting
             .take(client, self.waiting.client_limit(max))
-            .map_err(|it| self.full(it))?;
+            .map_err(|refusal| self.full(refusal))?;
         let channel = self.channel(address).await?;
         let mut channels = lock(&self.channels);
         if !channels.contains_key(&channel.account)
@@ -263,51 +253,61 @@ impl Live {
             return Err(Refusal::NotRegistered);
         }
         let mut channels = lock(&self.channels);
-        let others = channels
-            .iter()
-            .filter(|(other, it)| **other != account && it.sender.borrow().is_some());
+        let others =
+            channels.iter().filter(|(other, shared)| **other != account && shared.has_sender());
         if others.count() >= self.config.streams {
             return Err(self.full(Refusal::Channels));
         }
-        let carried = self.carry(&mut channels, Arc::clone(&channel));
-        carried.state.send_modify(|state| state.channel = channel);
-        if let Some(earlier) = carried.sender.send_replace(Some(connection.clone())) {
+        let shared = self.carry(&mut channels, Arc::clone(&channel));
+        shared.state.send_modify(|state| state.channel = channel);
+        if let Some(earlier) = shared.sender.send_replace(Some(connection.clone())) {
             earlier.close(Code::Limited.into(), b"another sender has taken over");
         }
         Ok(self.config.bytes_per_second)
     }
 
+    /// Answers the `Film` request of a channel's present sender.
+    pub(crate) fn request_film(
+        &self,
+        account: &[u8; 32],
+        request: FilmRequest,
+        connection: &Connection,
+    ) -> Result<FilmStatus, Refusal> {
+        let shared = lock(&self.channels).get(account).cloned().ok_or(Refusal::NotFound)?;
+        if shared.sender.borrow().as_ref().map(Connection::stable_id)
+            != Some(connection.stable_id())
+        {
+            return Err(Refusal::NotFound);
+        }
+        Ok(shared.archive.request(request, Link::Quic(connection.clone())))
+    }
+
     /// Answers the `Follow` request of a relay: the first window after the time `after`, or none within
-    /// [`HEAD_WAIT`]. With a number of `viewers`, the relay takes a place; without, it only asks for one.
+    /// [`HEAD_WAIT`].
     pub(crate) async fn follow(
         &self,
         account: [u8; 32],
         after: u64,
-        viewers: Option<u32>,
-        (peer, is_bound): (PeerId, bool),
+        applicant: Applicant,
     ) -> Result<Option<Arc<Window>>, Refusal> {
-        let carried = lock(&self.channels).get(&account).cloned().ok_or(Refusal::NotFound)?;
-        let depth = carried.state.borrow().window.as_ref().map(|window| window.depth);
-        let max = if depth.ok_or(Refusal::NotFound)? < window::MAX_DEPTH {
-            self.config.followers
-        } else {
-            0
-        };
-        if !lock(&carried.audience).admit(peer, is_bound, viewers, max, Instant::now()) {
+        let shared = lock(&self.channels).get(&account).cloned().ok_or(Refusal::NotFound)?;
+        let takes_followers = shared.window().ok_or(Refusal::NotFound)?.takes_followers();
+        let places = if takes_followers { self.config.followers } else { 0 };
+        if !lock(&shared.audience).admit(applicant, places, Instant::now()) {
             return Err(Refusal::Followers);
         }
-        carried.window_after(after).await
+        shared.window_after(after).await
     }
 
     /// Some of the relays that follow a channel here, for a relay that finds no place.
     pub(crate) fn followers(&self, account: &[u8; 32]) -> Vec<PeerId> {
         lock(&self.channels)
             .get(account)
-            .map(|it| lock(&it.audience).some_followers())
+            .map(|shared| lock(&shared.audience).some_followers(&mut rand::rng()))
             .unwrap_or_default()
     }
 
-    /// The beginning or a part of a stream.
+    /// The init segment or a part of a stream.
     pub(crate) fn blob(&self, id: BlobId) -> Option<Arc<Blob>> {
         lock(&self.blobs).get(&id)?.upgrade()
     }
@@ -315,26 +315,25 @@ impl Live {
     /// The ids that the directory should list for this node: those of streams near their sender, and those of
     /// accepted accounts, so that relays know this super-node when a sender changes to it.
     pub(crate) fn provided(&self) -> Vec<BlobId> {
-        let is_near = |it: &Carried| {
-            it.state.borrow().window.as_ref().is_some_and(|window| window.depth <= 2)
-        };
+        let is_near =
+            |shared: &SharedChannel| shared.window().is_some_and(|window| window.depth <= 2);
         let channels = lock(&self.channels);
-        let near =
-            channels.iter().filter(|(account, it)| is_near(it) && !self.accepted.contains(account));
+        let near = channels
+            .iter()
+            .filter(|(account, shared)| is_near(shared) && !self.accepted.contains(account));
         near.map(|(account, _)| account).chain(&self.accepted).map(live_id).collect()
     }
 
     fn full(&self, refusal: Refusal) -> Refusal {
         if refusal != Refusal::SourceRequests {
-            *lock(&self.full_at) = Some(Instant::now());
+            lock(&self.health).on_refused(Instant::now());
         }
         refusal
     }
 
-    /// A channel as its carrier knows it, or else from the chain.
+    /// A channel as its task knows it, or else from the chain.
     async fn find(&self, account: [u8; 32]) -> Result<Arc<Channel>, Refusal> {
-        let known =
-            || lock(&self.channels).get(&account).map(|it| Arc::clone(&it.state.borrow().channel));
+        let known = || lock(&self.channels).get(&account).map(|shared| shared.channel());
         if let Some(channel) = known() {
             return Ok(channel);
         }
@@ -357,18 +356,18 @@ impl Live {
         if is_withheld { Err(Refusal::Denied) } else { Ok(Arc::new(channel)) }
     }
 
-    /// The state of a channel; starts its carrier if there is none.
+    /// The state of a channel; starts its task if there is none.
     fn carry(
         self: &Arc<Self>,
-        channels: &mut HashMap<[u8; 32], Arc<Carried>>,
+        channels: &mut HashMap<[u8; 32], Arc<SharedChannel>>,
         channel: Arc<Channel>,
-    ) -> Arc<Carried> {
-        let carried = channels.entry(channel.account).or_insert_with(|| {
-            let carried = Arc::new(Carried::new(channel));
-            let carrier = Box::pin(Carrier::new(Arc::clone(self), Arc::clone(&carried)).run());
-            self.carriers.spawn(self.stop.clone().run_until_cancelled_owned(carrier));
-            carried
+    ) -> Arc<SharedChannel> {
+        let shared = channels.entry(channel.account).or_insert_with(|| {
+            let shared = Arc::new(SharedChannel::new(channel, self.config.bytes_per_second));
+            let task = ChannelTask { live: Arc::clone(self), shared: Arc::clone(&shared) };
+            self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task.run())));
+            shared
         });
-        Arc::clone(carried)
+        Arc::clone(shared)
     }
 }

@@ -1,6 +1,6 @@
-//! Requests to the node that a carrier follows, and the search for one.
+//! Requests to the node that a channel follows, and the search for one.
 
-use super::{HEAD_WAIT, Head, HeadError, Live, MAX_HEAD_LEN, live_id};
+use super::{HEAD_WAIT, HeadError, Live, MAX_HEAD_LEN, live_id};
 use crate::{
     catalogue::Channel,
     content::manifest::ShardEntry,
@@ -11,13 +11,14 @@ use crate::{
 };
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use libp2p::{Multiaddr, PeerId};
+use libp2p::Multiaddr;
 use nsn_base::{address::peer_of, clock::unix_ms};
-use std::{
-    collections::{HashSet, VecDeque},
-    sync::Arc,
-    time::Duration,
+use nsn_live::{
+    audience::NAMED_FOLLOWERS,
+    follower::{LeaveReason, Received},
+    parents::Search,
 };
+use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// Timeouts of requests to a parent, which answers `Follow` within [`HEAD_WAIT`].
@@ -26,38 +27,22 @@ const TIMEOUTS: ExchangeTimeouts = ExchangeTimeouts {
     stall: Duration::from_secs(4),
 };
 
-/// Maximum duration of one search, and maximum number of nodes that it asks.
+/// Maximum duration of one search.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
-const MAX_ASKED: usize = 40;
 
-/// Number of earlier parents that are remembered, and of super-nodes from the settings that are asked.
-const MAX_KNOWN: usize = 8;
-
-/// Time by which a parent that did not deliver is asked after the others.
-const PENALTY: Duration = Duration::from_millis(1500);
-
-/// Why a parent is left.
+/// Why a request to a parent has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ParentError {
     #[error(transparent)]
     Exchange(#[from] ExchangeError),
     #[error(transparent)]
-    Head(#[from] HeadError),
-    #[error("it has no new head")]
-    Silent,
+    Left(#[from] LeaveReason),
 }
 
 impl ParentError {
     pub(super) const fn is_not_found(&self) -> bool {
         matches!(self, Self::Exchange(ExchangeError::Refused { code: Code::NotFound, .. }))
     }
-}
-
-/// A verified head, and the depth that it has at this node.
-pub(super) struct Received {
-    pub(super) head: Head,
-    pub(super) signed: Bytes,
-    pub(super) depth: u8,
 }
 
 /// A parent that was found, with its first head.
@@ -78,18 +63,14 @@ impl Live {
     ) -> Result<Received, ParentError> {
         let request = Request::Follow { channel: channel.account, after, viewers };
         let answer = send_request(link, &request, TIMEOUTS).await?;
-        let mut signed = answer.body(1 + MAX_HEAD_LEN, TIMEOUTS.stall, |_| {}).await?;
-        let depth = signed.first().ok_or(ParentError::Silent)?.saturating_add(1);
-        let (signed, key) = (signed.split_off(1), channel.live_key.unwrap_or_default());
-        let head =
-            Head::verify(&signed, &channel.account, &key, unix_ms()).inspect_err(|error| {
-                self.count_refused(if *error == HeadError::Time { "time" } else { "head" });
-            })?;
-        if head.time > after {
-            Ok(Received { head, signed, depth })
-        } else {
-            Err(ParentError::Silent)
+        let answer = answer.body(1 + MAX_HEAD_LEN, TIMEOUTS.stall, |_| {}).await?;
+
+        let received =
+            Received::verify(answer, &channel.account, channel.live_key, after, unix_ms());
+        if let Err(LeaveReason::Head(error)) = received {
+            self.count_refused(if error == HeadError::Time { "time" } else { "head" });
         }
+        Ok(received?)
     }
 
     /// Fetches a blob that has this id and length from a parent.
@@ -133,91 +114,73 @@ impl Live {
     }
 }
 
-/// The parents that a channel has had, the latest first, and whether each has failed to deliver a part.
-#[derive(Default)]
-pub(super) struct Parents {
-    known: VecDeque<(Source, bool)>,
-    searches: u32,
-}
-
-/// The result of a step of a search.
-enum Step {
+/// What a part of a search has found.
+enum Found {
     Candidates(Vec<Source>),
-    Parent(Source, Link, Box<Received>),
+    Parent(Box<Parent>),
 }
 
-impl Parents {
-    /// Marks the latest parent as one that has not delivered.
-    pub(super) fn penalise(&mut self) {
-        self.known.iter_mut().take(1).for_each(|(_, has_failed)| *has_failed = true);
-    }
-
-    /// Asks earlier parents, configured super-nodes and the providers of the channel at once, and the followers
-    /// of those that are full. The first that has a place and a head after the time `after` becomes the parent.
-    pub(super) async fn search(
-        &mut self,
-        live: &Live,
+impl Live {
+    /// Asks the candidates of a search, the providers of the channel, and the followers of those that are full.
+    pub(super) async fn find_parent(
+        &self,
+        mut search: Search,
         channel: &Channel,
         after: u64,
     ) -> Option<Parent> {
-        self.searches = self.searches.wrapping_add(1);
-        let (id, directory) = (live_id(&channel.account), &live.deps.directory);
-        // Records stay for a day, so the newest ones may all be of relays that no longer follow.
+        let id = live_id(&channel.account);
+        let directory = &self.deps.directory;
         let providers =
-            if self.searches % 2 == 1 { directory.sources(id) } else { directory.all_sources(id) };
-        let known = self.known.iter().map(|(source, _)| source);
-        let first = live.deps.super_nodes.iter().take(MAX_KNOWN).chain(known).cloned().collect();
-        let mut steps: FuturesUnordered<BoxFuture<'_, Step>> = FuturesUnordered::new();
-        steps.push(async { Step::Candidates(first) }.boxed());
-        steps.push(providers.map(|found| Step::Candidates(found.unwrap_or_default())).boxed());
-        let failed: Vec<PeerId> = self.known.iter().filter(|it| it.1).map(|it| it.0.peer).collect();
-        let search = async {
-            let mut asked = HashSet::new();
+            if search.is_quick { directory.sources(id) } else { directory.all_sources(id) };
+        let first = std::mem::take(&mut search.first_candidates);
+
+        let mut running: FuturesUnordered<BoxFuture<'_, Option<Found>>> = FuturesUnordered::new();
+        running.push(async { Some(Found::Candidates(first)) }.boxed());
+        running.push(
+            providers.map(|found| Some(Found::Candidates(found.unwrap_or_default()))).boxed(),
+        );
+
+        let searching = async {
             loop {
-                let sources = match steps.next().await? {
-                    Step::Candidates(sources) => sources,
-                    Step::Parent(source, link, received) => return Some((source, link, received)),
+                let candidates = match running.next().await? {
+                    Some(Found::Parent(parent)) => return Some(*parent),
+                    Some(Found::Candidates(candidates)) => candidates,
+                    None => continue,
                 };
-                for source in sources.into_iter().filter(|it| it.peer != live.deps.local_peer) {
-                    // A known parent may have new addresses.
-                    if asked.len() < MAX_ASKED && asked.insert((source.peer, source.addrs.clone()))
-                    {
-                        let pause =
-                            if failed.contains(&source.peer) { PENALTY } else { Duration::ZERO };
-                        steps.push(ask(live, channel, source, after, pause).boxed());
+                for source in candidates {
+                    if let Some(pause) = search.admit(&source) {
+                        running.push(self.ask(channel, source, after, pause).boxed());
                     }
                 }
             }
         };
-        let (source, link, received) = timeout(SEARCH_TIME, search).await.ok()??;
-        tracing::debug!(target: "nsn::shards", channel = channel.address, parent = %source.peer, "following a live stream");
-        self.known.retain(|(known, _)| known.peer != source.peer);
-        self.known.push_front((source.clone(), false));
-        self.known.truncate(MAX_KNOWN);
-        Some(Parent { source, link, received: *received })
+        timeout(SEARCH_TIME, searching).await.ok()?
     }
-}
 
-/// Asks one node for a place after a pause.
-async fn ask(live: &Live, channel: &Channel, source: Source, after: u64, pause: Duration) -> Step {
-    let nothing = Step::Candidates(Vec::new());
-    let (Some(connector), Some(chain)) = (&live.deps.connector, &live.deps.catalogue) else {
-        return nothing;
-    };
-    sleep(pause).await;
-    let Ok(connected) = connector.connect(&source).await else { return nothing };
-    // This notices within a second if the connection is that of a node that has been restarted.
-    let link = connected.link;
-    let request = async { Ok(live.request_head(&link, channel, after, None).await) };
-    match connector.exchange(&link, request).await {
-        Ok(Ok(received)) => Step::Parent(source, link, Box::new(received)),
-        Ok(Err(ParentError::Exchange(ExchangeError::Refused { busy: Some(busy), .. }))) => {
-            let peers = busy
-                .others
-                .into_iter()
-                .filter_map(|addr| peer_of(&Multiaddr::try_from(addr).ok()?));
-            Step::Candidates(chain.sources(peers.take(MAX_KNOWN).collect()).await)
-        }
-        _ => nothing,
+    /// Asks one node for a place after a pause.
+    async fn ask(
+        &self,
+        channel: &Channel,
+        source: Source,
+        after: u64,
+        pause: Duration,
+    ) -> Option<Found> {
+        let connector = self.deps.connector.as_ref()?;
+        sleep(pause).await;
+        let link = connector.connect(&source).await.ok()?.link;
+
+        // This notices within a second if the connection is that of a node that has been restarted.
+        let request = async { Ok(self.request_head(&link, channel, after, None).await) };
+        let others = match connector.exchange(&link, request).await.ok()? {
+            Ok(received) => {
+                return Some(Found::Parent(Box::new(Parent { source, link, received })));
+            }
+            Err(ParentError::Exchange(ExchangeError::Refused { busy, .. })) => busy?.others,
+            Err(_) => return None,
+        };
+
+        let peers = others.into_iter().filter_map(|addr| peer_of(&Multiaddr::try_from(addr).ok()?));
+        let peers = peers.take(NAMED_FOLLOWERS).collect();
+        Some(Found::Candidates(self.deps.catalogue.as_ref()?.sources(peers).await))
     }
 }

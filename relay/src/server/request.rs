@@ -11,6 +11,7 @@ use crate::{
     body::{Body, BodyEncoder},
     content::{BlobId, ContentId},
     error::Refusal,
+    live::{Applicant, FilmRequest},
     lookup::LookupHit,
     quota::Slot,
     wire::{
@@ -184,6 +185,12 @@ impl RequestHandler {
                 // The sender asks for the status each second, so its connection is never idle.
                 Ok(self.send_small((unix_ms(), rate).encode().into()).await)
             }
+            wire::Request::Film { channel, stream, content, title } => {
+                let connection = self.connection.as_ref().ok_or(Refusal::NotFound)?;
+                let film = FilmRequest { stream, content, title };
+                let status = self.shared.lookup.live.request_film(&channel, film, connection)?;
+                Ok(self.send_small(status.encode().into()).await)
+            }
             wire::Request::Status => {
                 let status = ServiceStatus {
                     origin: self.shared.lookup.origin.is_some(),
@@ -226,7 +233,7 @@ impl RequestHandler {
         let (live, peer) = (Arc::clone(&self.shared.lookup.live), self.viewer.peer);
         let is_bound = self.shared.reputation.score(&peer).is_some();
         let window = tokio::select! {
-            window = live.follow(channel, after, viewers, (peer, is_bound)) => window,
+            window = live.follow(channel, after, Applicant { peer, is_bound, viewers }) => window,
             () = self.reply.wait_cancelled() => return Ok(Err(SendError::Gone)),
             () = self.shared.draining.cancelled() => Err(Refusal::ShuttingDown),
         };
@@ -242,8 +249,8 @@ impl RequestHandler {
                 .send(&Response { busy, ..Response::refusal(Code::Busy) }, Bytes::new())
                 .await);
         }
-        let body = window?.map(|window| [&[window.depth][..], &window.signed].concat());
-        Ok(self.send_small(body.unwrap_or_default().into()).await)
+        let body = window?.map(|window| window.follow_answer());
+        Ok(self.send_small(body.unwrap_or_default()).await)
     }
 
     /// `wants_cost`: whether the client asked for the cost.

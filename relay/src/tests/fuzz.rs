@@ -10,6 +10,7 @@
 use super::{pipe::pipe, world::valid_response};
 use crate::{
     Manifest, Substream,
+    live::{Head, PartEntry, entry_of},
     tests::world,
     wire::{
         Encoding, ExchangeError, ExchangeTimeouts, GROUP_LEN, Request, RequestTransport, Response,
@@ -20,6 +21,14 @@ use crate::{
 use codec::{DecodeAll, Encode};
 use futures::AsyncWriteExt;
 use libp2p::PeerId;
+use nsn_live::{
+    Now,
+    film::FilmBuilder,
+    follower::{Follower, Received},
+    recorder::{Action, Recorder},
+    sender::{first_head, push_part},
+};
+use nsn_media::rtmp;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::{
     env,
@@ -130,6 +139,92 @@ fn manifests_decode_without_panic_to_one_value() {
 fn close_reasons_decode_without_panic() {
     fuzz("wire.hex", &corpus("wire.hex"), 1, |input| {
         let _ = decode_close_reason(input);
+    });
+}
+
+/// A socket that receives these bytes, and drops what it sends.
+struct Replay<R>(R);
+
+impl<R: io::Read> io::Read for Replay<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer)
+    }
+}
+
+impl<R> io::Write for Replay<R> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The number of parts that the bytes after an encoder's handshake give. Each must fit into a film.
+fn record(input: &[u8]) -> usize {
+    let handshake = &[3; 1 + 2 * 1536][..];
+    let Ok((mut connection, _)) =
+        rtmp::Connection::accept(Replay(io::Read::chain(handshake, input)))
+    else {
+        return 0;
+    };
+    let now = std::time::Instant::now();
+    let mut recorder = Recorder::default();
+    recorder.on_connected(now);
+    while let Ok(Some(frame)) = connection.next_frame() {
+        recorder.on_frame(frame, now);
+    }
+    recorder.on_disconnected(now);
+
+    let mut film = None;
+    let mut parts = 0;
+    while let Some(action) = recorder.poll_action() {
+        match action {
+            Action::Begin(init_segment) => {
+                film = Some(FilmBuilder::new(init_segment.into()).unwrap())
+            }
+            Action::Append(part) => {
+                film.as_mut().unwrap().add(entry_of(&part.bytes), &part.bytes).unwrap();
+                parts += 1;
+            }
+            _ => {}
+        }
+    }
+    parts
+}
+
+#[test]
+fn any_rtmp_gives_parts_of_a_film() {
+    let corpus = corpus("rtmp.hex");
+    assert!(corpus.iter().all(|input| record(input) > 0));
+    fuzz("rtmp.hex", &corpus, 20, |input| assert!(record(input) <= input.len()));
+}
+
+#[test]
+fn any_signed_head_gives_a_window_within_it() {
+    let key = libp2p::identity::ed25519::Keypair::generate();
+    let shard = entry_of(b"part");
+    let mut head = first_head([1; 32], 5, shard);
+    for is_key in [false, true, false, true] {
+        push_part(&mut head, PartEntry { shard, millis: 600, is_key });
+    }
+
+    fuzz("head.hex", &[head.encode()], 20, |mut input| {
+        let Ok(mutated) = <Head as codec::Decode>::decode(&mut input) else { return };
+        let now = Now { instant: std::time::Instant::now(), unix_ms: 1 };
+        let mut follower = Follower::new(1000, now.instant);
+        for head in [head.clone(), mutated] {
+            let answer = [&[0][..], &Head { time: 1, ..head }.sign(&key)].concat().into();
+            let live_key = Some(key.public().to_bytes());
+            let Ok(received) = Received::verify(answer, &[1; 32], live_key, 0, 1) else { return };
+            follower.on_head(received, true, now.instant);
+            follower.on_fetched(input, now);
+
+            let window = follower.window().unwrap();
+            assert!(window.start >= window.head.first);
+            assert!(window.playlist.media().lines().count() < 200);
+        }
     });
 }
 

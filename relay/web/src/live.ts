@@ -42,6 +42,7 @@ async function* follow(channel: Channel, options: Options, onRelay: OnRelay, sig
                     yield await read('init', head.beginning);
                     position = { stream, next: first + key };
                 }
+                if (!position && !isEnded) continue;
                 // After missing parts, browsers would play the sound too early for good.
                 if (position?.stream !== stream || position.next < first) return;
                 for (const part of parts.slice(position.next - first)) {

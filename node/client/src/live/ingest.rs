@@ -1,14 +1,17 @@
-//! Accepts encoders, one at a time, and passes their frames on. Each connection has a thread.
+//! Accepts encoders, and passes on the frames of one at a time. Each connection has a thread.
 
 use std::{
-    io,
-    net::{SocketAddr, TcpListener, TcpStream},
-    sync::{Arc, Mutex},
+    collections::VecDeque,
+    io::{self, ErrorKind},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    sync::{Arc, Mutex, MutexGuard},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use nsn_media::{live::Frame, rtmp};
+use nsn_base::sync::lock;
+use nsn_live::recorder::TAKEOVER_SILENCE;
+use nsn_media::{frame::Frame, rtmp};
 use nsn_relay::{BlobId, live::STREAM_TIMEOUT};
 use tokio::sync::mpsc;
 
@@ -17,24 +20,40 @@ use crate::{print_remark, text::escape};
 /// Timeout of each read until an encoder publishes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of connections.
-const MAX_CONNECTIONS: usize = 8;
+/// Maximum number of connections that do not publish yet. A further one replaces the oldest, so that idle
+/// connections lock no encoder out.
+const MAX_WAITING: usize = 16;
 
-/// Frames that wait to be cut. Beyond them the encoder notices a slow connection.
-const QUEUE: usize = 16;
+/// Interval at which a second encoder looks whether the first is silent, and the pause after a failed accept.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Minimum time between two lines about refused connections, which any stranger can cause.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Frames that wait for the recorder.
+const QUEUE: usize = 64;
 
 /// What happens at the port for encoders.
 pub(super) enum Input {
     /// An encoder publishes. Shutting the socket down ends that.
-    Opened(TcpStream),
+    Opened(Arc<TcpStream>),
     Frame(Frame),
     Closed,
 }
 
-struct Shared {
+/// The publishing connection while it waits for a frame.
+struct Reading {
+    socket: Arc<TcpStream>,
+    since: Instant,
+}
+
+struct Ingest {
     stream_key: Option<String>,
+    waiting: Mutex<VecDeque<Arc<TcpStream>>>,
     /// Locked by the connection that publishes.
     inputs: Mutex<mpsc::Sender<Input>>,
+    reading: Mutex<Option<Reading>>,
+    refused_at: Mutex<Option<Instant>>,
 }
 
 /// Listens until the process ends. Returns the address with the actual port.
@@ -42,51 +61,125 @@ pub(super) fn listen(
     addr: SocketAddr,
     stream_key: Option<String>,
 ) -> io::Result<(SocketAddr, mpsc::Receiver<Input>)> {
-    let (listener, (sender, inputs)) = (TcpListener::bind(addr)?, mpsc::channel(QUEUE));
-    let (addr, shared) =
-        (listener.local_addr()?, Arc::new(Shared { stream_key, inputs: Mutex::new(sender) }));
-    thread::spawn(move || {
-        for socket in
-            listener.incoming().flatten().filter(|_| Arc::strong_count(&shared) <= MAX_CONNECTIONS)
-        {
-            let shared = Arc::clone(&shared);
-            thread::spawn(move || {
-                if let Err(error) = shared.receive(&socket) {
-                    print_remark(format_args!(
-                        "connection of an encoder ended: {}",
-                        escape(&error.to_string())
-                    ));
-                }
-            });
-        }
+    let listener = TcpListener::bind(addr)?;
+    let addr = listener.local_addr()?;
+    let (sender, inputs) = mpsc::channel(QUEUE);
+    let ingest = Arc::new(Ingest {
+        stream_key,
+        waiting: Mutex::default(),
+        inputs: Mutex::new(sender),
+        reading: Mutex::default(),
+        refused_at: Mutex::default(),
     });
+
+    thread::Builder::new().spawn(move || {
+        for socket in listener.incoming() {
+            if socket.and_then(|socket| ingest.start(Arc::new(socket))).is_err() {
+                thread::sleep(POLL_INTERVAL);
+            }
+        }
+    })?;
     Ok((addr, inputs))
 }
 
-impl Shared {
-    fn receive(&self, socket: &TcpStream) -> Result<(), rtmp::Error> {
+impl Ingest {
+    fn start(self: &Arc<Self>, socket: Arc<TcpStream>) -> io::Result<()> {
+        let mut waiting = lock(&self.waiting);
+        if waiting.len() == MAX_WAITING
+            && let Some(oldest) = waiting.pop_front()
+        {
+            let _ = oldest.shutdown(Shutdown::Both);
+        }
+        waiting.push_back(Arc::clone(&socket));
+
+        let ingest = Arc::clone(self);
+        thread::Builder::new().spawn(move || ingest.serve(&socket)).map(drop)
+    }
+
+    fn serve(&self, socket: &Arc<TcpStream>) {
+        let admitted = self.admit(socket);
+        lock(&self.waiting).retain(|other| !Arc::ptr_eq(other, socket));
+        let Publisher { mut connection, inputs } = match admitted {
+            Ok(publisher) => publisher,
+            Err(error) => return self.report_refusal(&error),
+        };
+
+        let _ = inputs.blocking_send(Input::Opened(Arc::clone(socket)));
+        loop {
+            *lock(&self.reading) =
+                Some(Reading { socket: Arc::clone(socket), since: Instant::now() });
+            let frame = connection.next_frame();
+            *lock(&self.reading) = None;
+            match frame {
+                Ok(Some(frame)) => drop(inputs.blocking_send(Input::Frame(frame))),
+                Ok(None) => break,
+                Err(error) => break report(&error),
+            }
+        }
+        let _ = inputs.blocking_send(Input::Closed);
+    }
+
+    fn admit<'a>(&'a self, socket: &'a TcpStream) -> Result<Publisher<'a>, rtmp::Error> {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         socket.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let (mut connection, key) = rtmp::Connection::accept(socket)?;
+
         // Hashes are compared, so that the time of a refusal says nothing about the key.
         let is_wrong =
             |wanted: &String| BlobId::of(wanted.as_bytes()) != BlobId::of(key.as_bytes());
         let inputs = match self.stream_key.as_ref().is_some_and(is_wrong) {
             true => Err("the stream key is wrong"),
-            false => self.inputs.try_lock().map_err(|_| "another encoder is streaming"),
+            false => self.take_over().ok_or("another encoder is streaming"),
         };
         connection.answer(inputs.as_ref().err().copied())?;
-        let inputs = inputs.map_err(io::Error::other)?;
+
         socket.set_read_timeout(Some(STREAM_TIMEOUT))?;
-        let _ = inputs.blocking_send(Input::Opened(socket.try_clone()?));
-        let ended = loop {
-            match connection.next_frame() {
-                Ok(Some(frame)) => drop(inputs.blocking_send(Input::Frame(frame))),
-                ended => break ended.map(drop),
-            }
-        };
-        let _ = inputs.blocking_send(Input::Closed);
-        ended
+        Ok(Publisher { connection, inputs: inputs.map_err(io::Error::other)? })
     }
+
+    /// Waits until the publishing connection has ended, and ends it if it is silent: after a broken line,
+    /// nothing closes it. `None` if it goes on.
+    fn take_over(&self) -> Option<MutexGuard<'_, mpsc::Sender<Input>>> {
+        let deadline = Instant::now() + TAKEOVER_SILENCE + 5 * POLL_INTERVAL;
+        while Instant::now() < deadline {
+            if let Ok(inputs) = self.inputs.try_lock() {
+                return Some(inputs);
+            }
+            if let Some(silent) =
+                lock(&self.reading).take_if(|reading| reading.since.elapsed() >= TAKEOVER_SILENCE)
+            {
+                let _ = silent.socket.shutdown(Shutdown::Both);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        None
+    }
+
+    fn report_refusal(&self, error: &rtmp::Error) {
+        let mut refused_at = lock(&self.refused_at);
+        if refused_at.is_none_or(|time| time.elapsed() >= REFUSAL_INTERVAL) {
+            *refused_at = Some(Instant::now());
+            report(error);
+        }
+    }
+}
+
+/// The connection that publishes.
+struct Publisher<'a> {
+    connection: rtmp::Connection<&'a TcpStream>,
+    inputs: MutexGuard<'a, mpsc::Sender<Input>>,
+}
+
+fn report(error: &rtmp::Error) {
+    let reason = match error {
+        rtmp::Error::Io(error) if error.kind() == ErrorKind::WouldBlock => {
+            "it has fallen silent".into()
+        }
+        rtmp::Error::Io(error) if error.kind() == ErrorKind::UnexpectedEof => {
+            "it has not published".into()
+        }
+        error => escape(&error.to_string()),
+    };
+    print_remark(format_args!("connection of an encoder ended: {reason}"));
 }

@@ -1,4 +1,4 @@
-//! The file of a live key: the address of the account, and 64 hexadecimal digits of an Ed25519 secret.
+//! The files of the live key and the stream key.
 
 use std::{fs::File, path::Path};
 
@@ -12,7 +12,8 @@ use crate::{
     tx::{Chain, Signer},
 };
 
-/// The key that signs the streams of an account.
+/// The key that signs the streams of an account. Its file has the address of the account, and 64 hexadecimal
+/// digits of an Ed25519 secret.
 pub(super) struct LiveKey {
     pub(super) account: AccountId,
     pub(super) pair: Keypair,
@@ -81,4 +82,23 @@ impl LiveKey {
         }
         Ok(key)
     }
+}
+
+/// Reads the stream key in a file, which is created with a random one if it is missing.
+pub(super) fn stream_key(file: &Path) -> Result<String, Error> {
+    if !file.exists() {
+        node_key::write(file, format!("{:032x}\n", rand::random::<u128>()).as_bytes())?;
+    }
+
+    let bytes = File::open(file).and_then(node_key::read_all);
+    let bytes = bytes.map_err(|source| Error::File { path: file.display().to_string(), source })?;
+    let text = text_file::decode_lossy(&bytes);
+    let key = text.trim();
+    if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+        return Err(Error::Argument(format!(
+            "{} must have one word of letters and digits; delete it to get a new stream key",
+            file.display()
+        )));
+    }
+    Ok(key.into())
 }

@@ -1,30 +1,56 @@
 //! `nsn-node live`: takes the stream of an encoder, and sends it to a super-node.
 //!
 //! ```text
-//!  encoder ─ RTMP ─▶ ingest ─ frames ─▶ stream ─ parts ─▶ recording (on disk)
-//!                                         └─ head ─▶ sender ◀─ Follow, Get ─ super-node
+//!  encoder ─ RTMP ─▶ ingest ─ frames ─▶ studio ─ parts ─▶ outbox ◀─ uplink ◀─ Follow, Get ─ super-node
+//!                                         └─ ended streams ─▶ films ─┘
 //! ```
+//!
+//! The decisions are in [`nsn_live`].
 
+mod controls;
+mod films;
 mod ingest;
 mod key;
+mod outbox;
 mod recording;
-mod sender;
-mod stream;
+mod show;
+mod studio;
+mod uplink;
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use clap::Args;
 use jsonrpsee::rpc_params;
 use nsn_relay::client::Address;
 use serde_json::Value;
+use tokio::{sync::mpsc, time::timeout};
+use tokio_util::sync::CancellationToken;
 
-use self::{key::LiveKey, sender::Sender, stream::Streamer};
+use self::{
+    controls::{EndRequests, Shutdown},
+    films::{Films, Registration},
+    ingest::Input,
+    key::LiveKey,
+    outbox::Outbox,
+    show::{FilmMode, ShowArgs},
+    studio::Studio,
+    uplink::Uplink,
+};
 use crate::{
     Error,
-    content::{Interrupt, Registrar, addresses_of, parse_title},
+    content::{Registrar, addresses_of, parse_title},
     print_remark,
     rpc::ClientArgs,
+    text::size,
 };
+
+/// Time for the node at --rpc to name its pages.
+const SITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `nsn-node live`.
 #[derive(Debug, Args)]
@@ -42,12 +68,15 @@ pub struct Command {
     #[arg(long, value_name = "TEXT", value_parser = parse_title, requires = "account")]
     name: Option<String>,
 
+    #[command(flatten)]
+    show: ShowArgs,
+
     /// Shard service of a super-node that accepts the channel, with `/p2p/PEER_ID`. Can be repeated: if one
     /// fails, the next takes over [default: that of the node at --rpc].
     #[arg(long, value_name = "MULTIADDR")]
     to: Vec<Address>,
 
-    /// Address at which the encoder connects. One that other machines reach needs --stream-key.
+    /// Address at which the encoder connects. One that other machines reach needs a stream key.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:1935")]
     listen: SocketAddr,
 
@@ -55,12 +84,16 @@ pub struct Command {
     #[arg(long, value_name = "TEXT")]
     stream_key: Option<String>,
 
+    /// File with the stream key. If it is missing, it is created with a random one.
+    #[arg(long, value_name = "FILE", conflicts_with = "stream_key")]
+    stream_key_file: Option<PathBuf>,
+
     /// Folder for the recording of a stream. That is deleted when the super-node has the film.
     #[arg(long, value_name = "FOLDER", default_value = "live")]
     folder: PathBuf,
 
     /// Register each film under this title with the account, for 3 copies and 52 weeks, so that storage nodes
-    /// keep it.
+    /// keep it. {date} in it stands for the start of the stream.
     #[arg(long, value_name = "TITLE", value_parser = parse_title, requires = "account")]
     register: Option<String>,
 
@@ -70,55 +103,122 @@ pub struct Command {
 
 impl Command {
     pub(crate) async fn run(&self) -> Result<(), Error> {
-        if !self.listen.ip().is_loopback() && self.stream_key.is_none() {
+        let file_key = self.stream_key_file.as_deref().map(key::stream_key).transpose()?;
+        let stream_key = file_key.clone().or_else(|| self.stream_key.clone());
+        if !self.listen.ip().is_loopback() && stream_key.is_none() {
             return Err(Error::Argument(
-                "anybody who reaches --listen could stream as you: add --stream-key".into(),
+                "anybody who reaches --listen could stream as you: add --stream-key-file stream.key".into(),
             ));
         }
-        let (listen, inputs) =
-            ingest::listen(self.listen, self.stream_key.clone()).map_err(|error| {
-                Error::Argument(format!(
-                    "cannot listen on {}: {error}; choose another address with --listen",
-                    self.listen
-                ))
-            })?;
-        let nodes = if self.to.is_empty() { self.local_node().await? } else { self.to.clone() };
-        let key = match &self.account {
-            Some(account) => {
-                LiveKey::set_up(&self.key, account, self.name.as_deref(), &self.node).await?
-            }
-            None => LiveKey::read(&self.key)?,
+        if self.register.is_some() && self.show.film != FilmMode::Publish {
+            return Err(Error::Argument("--register needs --film publish".into()));
+        }
+        let (listen, inputs) = ingest::listen(self.listen, stream_key).map_err(|error| {
+            Error::Argument(format!(
+                "cannot listen on {}: {error}; choose another address with --listen",
+                self.listen
+            ))
+        })?;
+
+        let outbox = Arc::new(Outbox::new(self.live_key().await?));
+        let films = Films {
+            outbox: Arc::clone(&outbox),
+            registration: self.registration().await?,
+            node: self.node.clone(),
         };
-        let registrar = match self.account.as_ref().zip(self.register.clone()) {
-            Some((account, title)) => {
-                Some((Registrar::with_defaults(account, &self.node).await?.checked().await?, title))
+        let mut uplink = Uplink::new(Arc::clone(&outbox), self.to.clone(), self.node.clone());
+        uplink.check().await?;
+
+        let site = timeout(SITE_TIMEOUT, self.site()).await.ok().flatten();
+        let site = site.unwrap_or_else(|| "https://RELAY".into());
+        let server = format!("rtmp://{}/live", reachable(listen));
+        let mut greeting =
+            format!("waiting for the encoder at {server} (OBS: Settings, Stream, Custom)\n");
+        if let Some(key) = file_key {
+            greeting += &format!("its stream key is {key}; as one address: {server}/{key}\n");
+        }
+        greeting += &format!("viewers open {site}/channel/{}", outbox.key.account);
+        self.stream(inputs, uplink, films, &greeting).await
+    }
+
+    /// Streams until a signal, and finishes the films. Those that cannot wait are left to the next start.
+    async fn stream(
+        &self,
+        inputs: mpsc::Receiver<Input>,
+        uplink: Uplink,
+        films: Films,
+        greeting: &str,
+    ) -> Result<(), Error> {
+        let outbox = Arc::clone(&films.outbox);
+        let folder = self.folder.display().to_string();
+        let (ended, queue) = mpsc::unbounded_channel();
+        let studio = Studio::open(
+            Arc::clone(&outbox),
+            self.folder.clone(),
+            self.show.clone(),
+            self.node.clone(),
+            ended,
+        );
+        let studio = studio.map_err(|source| Error::File { path: folder.clone(), source })?;
+
+        let shutdown = Shutdown::new()?;
+        let end_requests = EndRequests::new()?;
+        print_remark(greeting);
+
+        // A task of its own, so that nothing else holds the recording up.
+        let stop = CancellationToken::new();
+        let recording = tokio::spawn(studio.run(inputs, end_requests, stop.clone()));
+        let result = tokio::select! {
+            finished = Box::pin(films.run(queue)) => finished,
+            error = Box::pin(uplink.run()) => Err(error),
+            () = shutdown.deadline(&stop) => {
+                Err(Error::Interrupted(format!("the same command finishes what is recorded in {folder}")))
             }
-            None => None,
         };
-        let (address, sender) = (key.account.to_string(), Arc::new(Sender::new(key, nodes)));
-        sender.check().await?;
-        print_remark(format_args!(
-            "waiting for the encoder at rtmp://{listen}/live (OBS: Settings, Stream, Custom)"
-        ));
-        let site = self.site().await.unwrap_or_else(|| "https://RELAY".into());
-        print_remark(format_args!("viewers open {site}/channel/{address}"));
-        let streamer =
-            Streamer::new(Arc::clone(&sender), self.folder.clone(), registrar, self.node.clone());
-        tokio::select! {
-            ended = Box::pin(streamer.run(inputs, Interrupt::new()?)) => ended,
-            error = sender.send() => Err(error),
+
+        stop.cancel();
+        recording.await.map_err(std::io::Error::from)??;
+        if outbox.unwritten_len() > 0 {
+            print_remark(format_args!(
+                "the last {} are lost, since the disk is full",
+                size(outbox.unwritten_len())
+            ));
+        }
+        result
+    }
+
+    /// The live key. Once it exists, the command starts without the node too.
+    async fn live_key(&self) -> Result<LiveKey, Error> {
+        let exists = self.key.exists();
+        let Some(account) = &self.account else {
+            if !exists && self.to.is_empty() {
+                // Scripts tell a missing node by the exit status.
+                addresses_of(&self.node.rpc()?).await?;
+            }
+            return LiveKey::read(&self.key);
+        };
+
+        match LiveKey::set_up(&self.key, account, self.name.as_deref(), &self.node).await {
+            Err(Error::Unreachable { url, .. }) if exists => {
+                print_remark(format_args!(
+                    "the node at {url} does not answer, so the channel stays as it is"
+                ));
+                LiveKey::read(&self.key)
+            }
+            key => key,
         }
     }
 
-    async fn local_node(&self) -> Result<Vec<Address>, Error> {
-        let mut addresses = addresses_of(&self.node.rpc()?).await?;
-        addresses.truncate(1);
-        if addresses.is_empty() {
-            return Err(Error::Argument(
-                "the node serves no shards: name a super-node with --to".into(),
-            ));
+    /// How films are registered. Fails if the chain says that none could be.
+    async fn registration(&self) -> Result<Option<Registration>, Error> {
+        let Some((account, title)) = self.account.clone().zip(self.register.clone()) else {
+            return Ok(None);
+        };
+        match async { Registrar::with_defaults(&account, &self.node).await?.checked().await }.await
+        {
+            Ok(_) | Err(Error::Unreachable { .. }) => Ok(Some(Registration { account, title })),
+            Err(error) => Err(error),
         }
-        Ok(addresses)
     }
 
     /// The address of the pages of the node at --rpc.
@@ -132,4 +232,18 @@ impl Command {
             format!("http://{addr}")
         })
     }
+}
+
+/// The address under which other machines reach a socket.
+fn reachable(listen: SocketAddr) -> SocketAddr {
+    if !listen.ip().is_unspecified() {
+        return listen;
+    }
+    let source = nsn_base::uplink::Uplink::read().source(nsn_base::uplink::Family::of(listen.ip()));
+    SocketAddr::new(source.unwrap_or(listen.ip()), listen.port())
+}
+
+/// The free bytes on the disk of a folder; unlimited if they are unknown.
+fn free_bytes(folder: &Path) -> u64 {
+    rustix::fs::statvfs(folder).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }

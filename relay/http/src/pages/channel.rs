@@ -11,20 +11,20 @@ use crate::{
     failure::refusal_status,
 };
 use http::Response;
-use nsn_relay::{BlobId, Channel, Refusal, live::Head};
+use nsn_relay::{BlobId, Channel, Refusal, live::StreamStatus};
 use serde_json::json;
 
 /// What is shown of a channel.
 pub(super) struct View<'a> {
     pub(super) channel: &'a Channel,
-    /// Of its stream, if one runs or has just ended.
-    pub(super) head: Option<&'a Head>,
+    /// Its stream, if one runs or has just ended.
+    pub(super) stream: Option<&'a StreamStatus>,
     pub(super) films: &'a [Card],
 }
 
 impl View<'_> {
-    fn running(&self) -> Option<&Head> {
-        self.head.filter(|head| !head.is_ended)
+    fn running(&self) -> Option<&StreamStatus> {
+        self.stream.filter(|stream| !stream.is_ended)
     }
 }
 
@@ -42,13 +42,18 @@ pub(super) fn page(site: &Site<'_>, view: &View<'_>) -> Response<ResponseBody> {
         r#"<source src="{live}.mp4" type="video/mp4"><source src="{live}.m3u8" type="application/vnd.apple.mpegurl">"#
     );
     let (sources, state) = if is_live { (&*sources, "Live now") } else { ("", "Not live now") };
+    let title = view.running().and_then(|stream| stream.title.as_deref()).map(Escaped);
+    let title = title.map(|title| format!(": <bdi>{title}</bdi>")).unwrap_or_default();
+    let chat = view.running().and_then(|stream| stream.chat.as_deref()).map(Escaped);
+    let chat = chat.map_or("hidden".into(), |url| format!(r#"href="{url}""#));
     let mut main = format!(
         r#"<div class="stage">
 <video data-live="{live}" data-channel="{root}channel/{address}.json"{poster} controls playsinline crossorigin aria-label="{name}">{sources}</video>
 </div>
-<h1><bdi>{name}</bdi></h1>
+<h1><bdi>{name}</bdi><span id="title">{title}</span></h1>
 <p class="facts"><strong role="status">{state}</strong> · Account <code>{address}</code></p>
 <div class="choices">
+<a class="button" id="chat" {chat} target="_blank" rel="nofollow noreferrer">Chat</a>
 <a class="button" href="{root}channel/{address}.rss">Feed</a>
 <details><summary>Share</summary>
 <p><label>Link <input readonly value="{url}/channel/{address}"></label><button hidden aria-label="Copy: Link">Copy</button></p>
@@ -105,7 +110,8 @@ pub(super) fn feed(site: &Site<'_>, view: &View<'_>) -> Response<ResponseBody> {
             "<image><url>{url}/v1/content/{id}</url><title>{name}</title><link>{link}</link></image>\n"
         )
     };
-    let live = |Head { stream, .. }: &Head| {
+    let live = |StreamStatus { stream, title, .. }: &StreamStatus| {
+        let name = Escaped(title.as_ref().unwrap_or(&view.channel.name));
         format!(
             r#"<podcast:liveItem status="live" start="{}">
 <title>{name}</title><guid isPermaLink="false">{address}/{stream}</guid>
@@ -145,14 +151,14 @@ pub(super) fn feed(site: &Site<'_>, view: &View<'_>) -> Response<ResponseBody> {
 }
 
 /// The same for programs.
-pub(super) fn data(View { channel, head, films }: &View<'_>) -> Response<ResponseBody> {
+pub(super) fn data(View { channel, stream, films }: &View<'_>) -> Response<ResponseBody> {
     let film = |card: &Card| json!({ "content_id": card.id, "title": card.title() });
     json(&json!({
         "account": channel.address,
         "name": channel.name,
         "picture": channel.picture,
         "live_key": channel.live_key.map(BlobId),
-        "stream": head.map(|it| json!({ "stream": it.stream, "is_ended": it.is_ended, "film": it.film })),
+        "stream": stream,
         "films": films.iter().map(film).collect::<Vec<_>>(),
     }))
 }

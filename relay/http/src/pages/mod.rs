@@ -197,16 +197,16 @@ impl Pages {
         channel: &Channel,
         form: &str,
     ) -> Response<ResponseBody> {
-        let window = async {
+        let stream = async {
             let viewer = gateway.watch(&channel.address).await.ok()?;
-            timeout(STREAM_WAIT, viewer.window_after(0)).await.ok()?.ok()?
+            timeout(STREAM_WAIT, viewer.window_after(0)).await.ok()?.ok()?;
+            viewer.status()
         };
         let selection =
             Selection { publisher: Some(channel.address.clone()), ..Selection::default() };
-        let (window, (mut films, _)) = tokio::join!(window, self.cards(gateway, &selection));
+        let (stream, (mut films, _)) = tokio::join!(stream, self.cards(gateway, &selection));
         films.retain(|card| card.kind.plays());
-        let view =
-            channel::View { channel, head: window.as_ref().map(|it| &it.head), films: &films };
+        let view = channel::View { channel, stream: stream.as_ref(), films: &films };
         match form {
             "rss" => channel::feed(site, &view),
             "json" => channel::data(&view),

@@ -1,10 +1,19 @@
 //! AMF0, the encoding of commands and metadata.
 
-use crate::boxes::Fields;
+use crate::fields::Fields;
 
 /// Maximum length of a decoded message in bytes, and maximum depth of its objects.
 const MAX_LEN: usize = 64 * 1024;
 const MAX_DEPTH: usize = 8;
+
+/// Markers of the types (AMF0 specification, 2.1).
+const NUMBER: u8 = 0;
+const BOOLEAN: u8 = 1;
+const STRING: u8 = 2;
+const OBJECT: u8 = 3;
+const NULL: u8 = 5;
+const UNDEFINED: u8 = 6;
+const ECMA_ARRAY: u8 = 8;
 
 /// What follows the last field of an object.
 const OBJECT_END: [u8; 3] = [0, 0, 9];
@@ -30,13 +39,13 @@ impl Value {
 
     fn read(from: &mut Fields<'_>, depth: usize) -> Option<Self> {
         match from.u8()? {
-            0 => from.array().map(f64::from_be_bytes).map(Self::Number),
-            1 => from.skip(1).map(|()| Self::Null),
-            2 => read_text(from).map(Self::Text),
-            5 | 6 => Some(Self::Null),
+            NUMBER => from.array().map(f64::from_be_bytes).map(Self::Number),
+            BOOLEAN => from.skip(1).map(|()| Self::Null),
+            STRING => read_text(from).map(Self::Text),
+            NULL | UNDEFINED => Some(Self::Null),
             // An object, or an array with names, whose stated length is not reliable.
-            kind @ (3 | 8) if depth < MAX_DEPTH => {
-                from.skip(if kind == 8 { 4 } else { 0 })?;
+            kind @ (OBJECT | ECMA_ARRAY) if depth < MAX_DEPTH => {
+                from.skip(if kind == ECMA_ARRAY { 4 } else { 0 })?;
                 let mut fields = Vec::new();
                 while !from.0.starts_with(&OBJECT_END) {
                     fields.push((read_text(from)?, Self::read(from, depth + 1)?));
@@ -52,13 +61,13 @@ impl Value {
             [&u16::try_from(text.len()).unwrap_or(0).to_be_bytes(), text.as_bytes()].concat()
         };
         match self {
-            Self::Number(number) => [&[0][..], &number.to_be_bytes()].concat(),
-            Self::Text(value) => [vec![2], text(value)].concat(),
-            Self::Null => vec![5],
+            Self::Number(number) => [&[NUMBER][..], &number.to_be_bytes()].concat(),
+            Self::Text(value) => [vec![STRING], text(value)].concat(),
+            Self::Null => vec![NULL],
             Self::Object(fields) => {
                 let fields =
                     fields.iter().flat_map(|(name, value)| [text(name), value.to_bytes()].concat());
-                [3].into_iter().chain(fields).chain(OBJECT_END).collect()
+                [OBJECT].into_iter().chain(fields).chain(OBJECT_END).collect()
             }
         }
     }

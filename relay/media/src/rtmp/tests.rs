@@ -1,19 +1,20 @@
 use super::*;
-use crate::live::Cutter;
-use proptest::prelude::*;
 
-/// A socket that receives these bytes.
-struct Replay<'a>(&'a [u8]);
+/// A socket that receives some bytes, and keeps those that it sends.
+struct Replay<'a> {
+    received: &'a [u8],
+    sent: Vec<u8>,
+}
 
 impl Read for Replay<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer)
+        self.received.read(buffer)
     }
 }
 
 impl Write for Replay<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        Ok(bytes.len())
+        self.sent.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -30,7 +31,7 @@ fn opening() -> Vec<u8> {
 }
 
 fn frames(bytes: &[u8]) -> Result<Vec<Frame>, Error> {
-    let (mut connection, _) = Connection::accept(Replay(bytes))?;
+    let (mut connection, _) = Connection::accept(Replay { received: bytes, sent: Vec::new() })?;
     std::iter::from_fn(|| connection.next_frame().transpose()).collect()
 }
 
@@ -38,13 +39,17 @@ fn frames(bytes: &[u8]) -> Result<Vec<Frame>, Error> {
 fn chunks_with_extended_times_are_joined() {
     let data = [&[0xaf, 1][..], &[7; 198]].concat();
     let (header, time) = ([4, 255, 255, 255, 0, 0, 200, AUDIO, 1, 0, 0, 0], [1, 0, 0, 0]);
-    let first = [&header[..], &time, &data[..128], &[0xc4], &time, &data[128..]].concat();
     let second = [&[0x84, 0, 0, 23][..], &data[..128], &[0xc4], &data[128..]].concat();
-    let sound = |millis| Frame::Sound { millis, data: vec![7; 198] };
-    assert_eq!(
-        frames(&[opening(), first, second].concat()).unwrap(),
-        [sound(1 << 24), sound((1 << 24) + 23)]
-    );
+    let sound = |stamp| Frame::Audio { stamp, data: vec![7; 198] };
+
+    // Older encoders do not repeat the stamp.
+    for repeated in [&time[..], &[]] {
+        let first = [&header[..], &time, &data[..128], &[0xc4], repeated, &data[128..]].concat();
+        assert_eq!(
+            frames(&[opening(), first, second.clone()].concat()).unwrap(),
+            [sound(1 << 24), sound((1 << 24) + 23)]
+        );
+    }
 }
 
 #[test]
@@ -55,27 +60,57 @@ fn other_codecs_and_huge_messages_are_refused_by_name() {
     assert!(error(vec![4, 0, 0, 0, 255, 255, 255, VIDEO, 1, 0, 0, 0]).contains("15 MiB"));
 }
 
-proptest! {
-    /// Random messages with valid beginnings, and a changed byte anywhere after the handshake.
-    #[test]
-    fn garbage_from_an_encoder_never_panics(
-        messages in prop::collection::vec((0..7_usize, prop::collection::vec(any::<u8>(), 0..40)), 0..30),
-        (at, byte) in any::<(prop::sample::Index, u8)>(),
-    ) {
-        let starts: [(u8, &[u8]); 7] = [
-            (AUDIO, b"\xaf\0\x12\x10"), (AUDIO, b"\xaf\0"), (AUDIO, b"\xaf\x01"), (DATA, b"\x02\0\x0aonMetaData\x08"),
-            (VIDEO, b"\x17\0\0\0\0\x01\x64\0\x1e\xff\xe1\0\x01a\x01\0\x01b"), (VIDEO, b"\x17\0\0\0\0"), (VIDEO, b"\x17\x01"),
-        ];
-        let mut bytes = opening();
-        for (start, rest) in messages {
-            bytes.extend(chunks::encode(starts[start].0, 1, &[starts[start].1, &rest].concat()));
-        }
-        *at.get_mut(&mut bytes[2 * HANDSHAKE_LEN..]) = byte;
-        let mut cutter = Cutter::default();
-        for frame in frames(&bytes).unwrap_or_default() {
-            if let Ok(Some(part)) = cutter.push(frame) {
-                prop_assert_eq!(&part.bytes[4..8], b"moof");
-            }
-        }
-    }
+fn frames_of(kind: u8, payload: &[u8]) -> Vec<Frame> {
+    frames(&[opening(), chunks::encode(kind, 1, payload)].concat()).unwrap()
+}
+
+#[test]
+fn enhanced_headers_are_read_and_further_tracks_skipped() {
+    let video = |composition_offset, is_key| Frame::Video {
+        stamp: 0,
+        composition_offset,
+        is_key,
+        data: b"v".into(),
+    };
+    assert_eq!(frames_of(VIDEO, b"\x90avc1c"), [Frame::VideoConfig(b"c".into())]);
+    assert_eq!(frames_of(VIDEO, b"\x91avc1\xff\xff\xfev"), [video(-2, true)]);
+    assert_eq!(frames_of(VIDEO, b"\xa7\x02123\x03avc1v"), [video(0, false)]);
+    assert_eq!(frames_of(VIDEO, b"\x96\x03hvc1\x01v"), [Frame::OtherTrack]);
+
+    let audio = Frame::Audio { stamp: 0, data: b"a".into() };
+    assert_eq!(frames_of(AUDIO, b"\x95\x00mp4a\x01c"), [Frame::OtherTrack]);
+    assert_eq!(
+        frames_of(AUDIO, b"\x95\x21Opus\x01\0\0\x01bmp4a\0\0\0\x01a"),
+        [audio, Frame::OtherTrack]
+    );
+}
+
+#[test]
+fn aggregate_has_its_frames_from_its_own_stamp_on() {
+    let tag = |stamp| [AUDIO, 0, 0, 3, 0, 0, stamp, 0, 0, 0, 0, 0xaf, 1, 7, 0, 0, 0, 14];
+    let audio = |stamp| Frame::Audio { stamp, data: vec![7] };
+    assert_eq!(frames_of(AGGREGATE, &[tag(100), tag(121)].concat()), [audio(0), audio(21)]);
+}
+
+#[test]
+fn commands_of_type_17_window_and_ping_are_answered() {
+    let opening = opening();
+    let (handshake, publish) = opening.split_at(1 + 2 * HANDSHAKE_LEN);
+    let messages = [
+        chunks::encode(AMF3_COMMAND, 1, &[&[0], &publish[12..]].concat()),
+        chunks::encode(WINDOW_SIZE, 0, &200_u32.to_be_bytes()),
+        chunks::encode(USER_CONTROL, 0, b"\0\x06time"),
+        chunks::encode(DATA, 1, &[0; 100]),
+    ]
+    .concat();
+    let socket = Replay { received: &[handshake, &messages].concat(), sent: Vec::new() };
+    let (mut connection, key) = Connection::accept(socket).unwrap();
+    assert_eq!((key.as_str(), connection.next_frame().unwrap()), ("key", None));
+
+    let count = u32::try_from(messages.len()).unwrap().to_be_bytes();
+    let answers = [
+        chunks::encode(USER_CONTROL, 0, b"\0\x07time"),
+        chunks::encode(ACKNOWLEDGEMENT, 0, &count),
+    ];
+    assert!(connection.socket.sent.ends_with(&answers.concat()));
 }

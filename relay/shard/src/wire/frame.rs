@@ -185,7 +185,7 @@ mod tests {
         check(Request::Live { channel: [7; 32] }, "0021 07 ID");
     }
 
-    /// Requests of all eight kinds.
+    /// Requests of all kinds.
     fn request() -> impl Strategy<Value = Request> {
         let id = || any::<[u8; 32]>().prop_map(BlobId);
         let encoding = || select(vec![Encoding::Raw, Encoding::Verified]);
@@ -210,6 +210,14 @@ mod tests {
             any::<([u8; 32], u64, Option<u32>)>()
                 .prop_map(|(channel, after, viewers)| Request::Follow { channel, after, viewers }),
             any::<[u8; 32]>().prop_map(|channel| Request::Live { channel }),
+            (any::<([u8; 32], u64, Option<String>)>(), id()).prop_map(
+                |((channel, stream, title), id)| Request::Film {
+                    channel,
+                    stream,
+                    content: ContentId(id),
+                    title
+                }
+            ),
         ]
     }
 

@@ -87,6 +87,19 @@ pub enum Request {
         /// Account of the channel.
         channel: [u8; 32],
     },
+    /// Asks a super-node to fetch the film of an ended stream, beside a running one. It follows `Live` on the
+    /// same connection, and is repeated. The body is a SCALE [`FilmStatus`](crate::live::FilmStatus).
+    #[codec(index = 8)]
+    Film {
+        /// Account of the channel.
+        channel: [u8; 32],
+        /// Id of the stream.
+        stream: u64,
+        /// Id of its film.
+        content: ContentId,
+        /// Title of its show.
+        title: Option<String>,
+    },
 }
 
 /// Priority of a request among those of one viewer. An overloaded service refuses lower priorities

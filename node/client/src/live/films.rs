@@ -1,0 +1,192 @@
+//! Turns ended recordings into films, one after the other, beside the running stream.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use nsn_base::sync::lock;
+use nsn_live::{
+    film::{FilmBuilder, start_time},
+    sender::Sender,
+};
+use nsn_relay::{Manifest, live::Head};
+use nsn_runtime::catalogue::MAX_TITLE;
+use serde_json::json;
+use tokio::{
+    sync::mpsc,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+use super::{
+    free_bytes,
+    outbox::Outbox,
+    show::{FilmMode, ShowArgs},
+};
+use crate::{
+    Error,
+    content::{Entry, Registrar},
+    print_remark,
+    progress::Bar,
+    rpc::ClientArgs,
+    text::escape,
+};
+
+/// Time for the last head of a stream to reach the super-node.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Interval at which a full disk is checked for room.
+const DISK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A stream that has ended.
+pub(super) struct Ended {
+    pub(super) head: Head,
+    pub(super) show: ShowArgs,
+    pub(super) folder: PathBuf,
+}
+
+/// With which key file, and under which title, films are registered.
+pub(super) struct Registration {
+    pub(super) account: PathBuf,
+    pub(super) title: String,
+}
+
+pub(super) struct Films {
+    pub(super) outbox: Arc<Outbox>,
+    pub(super) registration: Option<Registration>,
+    pub(super) node: ClientArgs,
+}
+
+impl Films {
+    /// Works until the queue is closed and empty. Returns the last failure, whose recording stays on the disk.
+    pub(super) async fn run(self, mut queue: mpsc::UnboundedReceiver<Ended>) -> Result<(), Error> {
+        let mut result = Ok(());
+        while let Some(ended) = queue.recv().await {
+            let finished = self.finish(&ended).await;
+
+            let stream = ended.head.stream;
+            let announced = self.outbox.wait_for(|sender| !sender.is_announcing(stream));
+            let _ = timeout(ANNOUNCE_TIMEOUT, announced).await;
+            self.outbox.sender.send_modify(|sender| sender.release(stream));
+            let recording = lock(&self.outbox.recordings).remove(&stream);
+
+            match finished {
+                // The files are closed last, which frees their room.
+                Ok(()) => drop(
+                    spawn_blocking(|| {
+                        recording.map(|recording| fs::remove_dir_all(&recording.folder))
+                    })
+                    .await,
+                ),
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    async fn finish(&self, ended: &Ended) -> Result<(), Error> {
+        if ended.show.film == FilmMode::None {
+            return Ok(());
+        }
+
+        let fail = |error: io::Error| {
+            let text = format!("cannot make a film of {}: {error}", ended.folder.display());
+            print_remark(escape(&text));
+            Error::Argument(text)
+        };
+        let stream = ended.head.stream;
+        let manifest =
+            self.blocking(move |outbox| make_film(outbox, stream)).await.map_err(fail)?;
+        if ended.show.film == FilmMode::Publish {
+            return self.publish(ended, &manifest).await;
+        }
+
+        let total_len = manifest.total_len();
+        let file = self.keep(ended, manifest).await.map_err(fail)?;
+        let file = file.display().to_string();
+        self.node
+            .print(json!({ "event": "kept", "file": file, "total_len": total_len }), escape(&file))
+    }
+
+    async fn publish(&self, ended: &Ended, manifest: &Manifest) -> Result<(), Error> {
+        let id = manifest.id();
+        let bytes = manifest.total_len();
+        let title = ended.show.title.clone();
+        self.outbox.sender.send_modify(|sender| sender.offer_film(ended.head.clone(), id, title));
+        self.outbox.wait_for(Sender::is_film_stored).await;
+        self.node.print(json!({ "event": "film", "content_id": id, "total_len": bytes }), id)?;
+
+        let Some(Registration { account, title }) = &self.registration else { return Ok(()) };
+        let mut title = title.replace("{date}", &start_time(ended.head.stream));
+        title.truncate(title.floor_char_boundary(MAX_TITLE as usize));
+        let entry = Entry { id, bytes, media_type: manifest.media_type(), title: &title };
+
+        let mut bar = Bar::new("registering", self.node.json);
+        let registering = async {
+            let registrar = Registrar::with_defaults(account, &self.node).await?;
+            registrar.register(Path::new(&escape(&title)), &entry, &mut bar).await
+        };
+        let registered = registering.await.map(drop);
+        bar.finish();
+        registered.inspect_err(|error| {
+            print_remark(format_args!("{error}; the next start registers this film"))
+        })
+    }
+
+    /// Writes the film beside its recording, as soon as the disk has room for it.
+    async fn keep(&self, ended: &Ended, manifest: Manifest) -> io::Result<PathBuf> {
+        let folder = ended.folder.with_file_name("");
+        if free_bytes(&folder) < manifest.total_len() {
+            print_remark("a film is waiting for room on the disk of --folder");
+        }
+        while free_bytes(&folder) < manifest.total_len() {
+            sleep(DISK_INTERVAL).await;
+        }
+
+        let id = manifest.id().to_string();
+        let path = folder.join(format!("{} {id:.8}.mp4", start_time(ended.head.stream)));
+        self.blocking(move |outbox| {
+            let partial = path.with_extension("part");
+            let mut file = File::create(&partial)?;
+            for shard in manifest.shards() {
+                file.write_all(&outbox.locate(shard.id.into())?.read()?)?;
+            }
+
+            fs::rename(partial, &path)?;
+            nsn_base::json_file::sync(&path).map(|()| path)
+        })
+        .await
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Outbox) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let outbox = Arc::clone(&self.outbox);
+        spawn_blocking(move || work(&outbox)).await?
+    }
+}
+
+/// Makes the film of a recording, and adds its blobs to that.
+fn make_film(outbox: &Outbox, stream: u64) -> io::Result<Manifest> {
+    let recordings = lock(&outbox.recordings);
+    let recording = recordings.get(&stream).ok_or(io::ErrorKind::NotFound)?;
+    let mut builder = FilmBuilder::new(recording.init_segment.clone()).map_err(io::Error::other)?;
+    let parts = recording.parts();
+    drop(recordings);
+
+    for part in parts {
+        let moof = outbox.locate(part.id.into())?.read_first_box()?;
+        builder.add(part, &moof).map_err(io::Error::other)?;
+    }
+    let film = builder.finish(&outbox.key.account.to_string()).map_err(io::Error::other)?;
+
+    if let Some(recording) = lock(&outbox.recordings).get_mut(&stream) {
+        recording.other_blobs.extend(film.blobs);
+    }
+    Ok(film.manifest)
+}

@@ -1,0 +1,45 @@
+//! The options of a show. They are stored with its recording, so a later start does not change its fate.
+
+use clap::{Args, ValueEnum};
+use nsn_live::show::{Show, parse_chat, parse_title};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
+pub(super) struct ShowArgs {
+    /// Title of the show and its film, at most 100 characters [default: the channel's name].
+    #[arg(long, value_name = "TEXT", value_parser = parse_title)]
+    pub(super) title: Option<String>,
+
+    /// Address of a chat, to which the show's page links. It must begin with https://.
+    #[arg(long, value_name = "URL", value_parser = parse_chat)]
+    chat: Option<String>,
+
+    /// What becomes of a stream when it has ended.
+    #[arg(long, value_name = "WHAT", value_enum, default_value_t)]
+    pub(super) film: FilmMode,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum FilmMode {
+    /// A public film on the super-node, also if this machine fails.
+    #[default]
+    Publish,
+    /// An MP4 file in --folder, for `nsn-node content publish`.
+    Keep,
+    /// Nothing.
+    None,
+}
+
+impl ShowArgs {
+    /// For a recording whose options cannot be read: it is neither published nor lost.
+    pub(super) fn unknown() -> Self {
+        Self { film: FilmMode::Keep, ..Self::default() }
+    }
+
+    /// What nodes learn of it.
+    pub(super) fn public(&self) -> Show {
+        let film = Some(self.film == FilmMode::Publish);
+        Show { title: self.title.clone(), chat: self.chat.clone(), film }
+    }
+}

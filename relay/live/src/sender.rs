@@ -1,0 +1,246 @@
+//! What a sender shows its super-node: the head of the running stream, and beside it one film.
+//!
+//! Nodes without the request `Film` fetch a film when a head names it, and take no further head meanwhile.
+//! They get films only between two streams.
+
+use crate::Now;
+use bytes::Bytes;
+use libp2p::identity::ed25519::Keypair;
+use nsn_shard::{
+    content::{ContentId, manifest::ShardEntry},
+    live::{FilmStatus, Head, MAX_PARTS, PartEntry, VERSION},
+    wire::Request,
+};
+use std::time::{Duration, Instant};
+
+/// Time without a new part after which a head is signed anew, so that followers see a sender.
+pub const HEARTBEAT: Duration = Duration::from_secs(2);
+
+/// Time that a super-node may take for the parts of one head before the uplink counts as too slow.
+const MAX_BACKLOG: Duration = Duration::from_secs(10);
+
+/// Pause after a film was refused.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// A head without parts and time.
+pub const fn first_head(channel: [u8; 32], stream: u64, init_segment: ShardEntry) -> Head {
+    Head {
+        version: VERSION,
+        channel,
+        stream,
+        time: 0,
+        is_ended: false,
+        init_segment,
+        first: 0,
+        gops: 0,
+        parts: Vec::new(),
+        film: None,
+    }
+}
+
+/// Adds a part to a head, in place of the oldest if it is full.
+pub fn push_part(head: &mut Head, part: PartEntry) {
+    if head.parts.len() == MAX_PARTS {
+        head.gops += u32::from(head.parts.remove(0).is_key);
+        head.first += 1;
+    }
+    head.parts.push(part);
+}
+
+/// The connected super-node.
+#[derive(Clone, Copy, Debug)]
+pub struct Node {
+    /// Viewers at and below it.
+    pub viewers: u32,
+    /// Bytes per second that it takes.
+    pub rate: u64,
+    /// Time of the newest head that it has with its parts, and when it said so.
+    after: u64,
+    asked_at: Instant,
+    lacks_film_request: bool,
+    /// Whether it is busy with a film although a stream has begun.
+    is_blocked: bool,
+}
+
+struct OfferedFilm {
+    /// The last head of its stream.
+    head: Head,
+    id: ContentId,
+    title: Option<String>,
+    is_stored: bool,
+    retry_at: Option<Instant>,
+}
+
+/// The sender of a channel.
+pub struct Sender {
+    key: Keypair,
+    /// Without its time; `None` if there is nothing to send.
+    head: Option<Head>,
+    /// The time of the latest signature, and that of the first one of this head.
+    time: u64,
+    first_time: Option<u64>,
+    film: Option<OfferedFilm>,
+    node: Option<Node>,
+}
+
+impl Sender {
+    /// A sender with this live key.
+    pub const fn new(key: Keypair) -> Self {
+        Self { key, head: None, time: 0, first_time: None, film: None, node: None }
+    }
+
+    /// Shows the newest head of the running stream, or its last one.
+    pub fn set_head(&mut self, head: Head) {
+        let is_fetching = self.names_film() && !self.is_head_delivered();
+        if let Some(node) = &mut self.node {
+            node.is_blocked |= is_fetching && node.lacks_film_request;
+        }
+        self.replace_head(head);
+    }
+
+    /// Offers the film of the stream with this last head.
+    pub fn offer_film(&mut self, head: Head, id: ContentId, title: Option<String>) {
+        self.film = Some(OfferedFilm { head, id, title, is_stored: false, retry_at: None });
+        self.show_film();
+    }
+
+    /// Forgets an ended stream and its film.
+    pub fn release(&mut self, stream: u64) {
+        self.film.take_if(|film| film.head.stream == stream);
+        self.head.take_if(|head| head.stream == stream);
+    }
+
+    /// Whether a connection should be opened, or stay open.
+    pub fn wants_connection(&self) -> bool {
+        self.head.is_some() && !self.node.is_some_and(|node| node.is_blocked)
+    }
+
+    /// Takes note of a super-node that accepts `rate` bytes per second.
+    pub fn on_connected(&mut self, rate: u64, now: Instant) {
+        self.node = Some(Node {
+            viewers: 0,
+            rate,
+            after: 0,
+            asked_at: now,
+            lacks_film_request: false,
+            is_blocked: false,
+        });
+    }
+
+    /// Forgets the super-node.
+    pub fn on_disconnected(&mut self) {
+        self.node = None;
+        self.show_film();
+    }
+
+    /// Takes a `Follow` request. It is answered when [`Self::has_news`], or after [`HEARTBEAT`].
+    pub fn on_follow(&mut self, after: u64, viewers: u32, now: Instant) {
+        if let Some(node) = &mut self.node {
+            // It cannot have a head that was not signed yet.
+            node.after = after.min(self.time);
+            node.viewers = viewers;
+            node.asked_at = now;
+        }
+
+        let is_confirmed = self.names_film() && self.is_head_delivered();
+        if let Some(film) = &mut self.film {
+            film.is_stored |= is_confirmed;
+        }
+        self.show_film();
+    }
+
+    /// Whether the super-node lacks the present head.
+    pub fn has_news(&self) -> bool {
+        self.head.is_some() && !self.is_head_delivered()
+    }
+
+    /// The body of the response to a `Follow` request.
+    pub fn follow_answer(&mut self, now: Now) -> Bytes {
+        let Some(head) = &self.head else { return Bytes::new() };
+        self.time = now.unix_ms.max(self.time + 1);
+        self.first_time.get_or_insert(self.time);
+
+        let depth = 0;
+        let signed = Head { time: self.time, ..head.clone() }.sign(&self.key);
+        [&[depth][..], &signed].concat().into()
+    }
+
+    /// The request for the film, if one is due.
+    pub fn film_request(&self, now: Instant) -> Option<Request> {
+        let film = self.film.as_ref()?;
+        let is_due = !film.is_stored && film.retry_at.is_none_or(|time| now >= time);
+        (is_due && !self.node?.lacks_film_request).then(|| Request::Film {
+            channel: film.head.channel,
+            stream: film.head.stream,
+            content: film.id,
+            title: film.title.clone(),
+        })
+    }
+
+    /// Takes the answer to that request; `None` if the super-node does not know it.
+    pub fn on_film_status(&mut self, id: ContentId, status: Option<&FilmStatus>, now: Instant) {
+        let Some(film) = self.film.as_mut().filter(|film| film.id == id) else { return };
+        match status {
+            Some(FilmStatus::Fetching) => {}
+            Some(FilmStatus::Stored) => film.is_stored = true,
+            Some(FilmStatus::Failed(_)) => film.retry_at = Some(now + RETRY_PAUSE),
+            None => self.node.iter_mut().for_each(|node| node.lacks_film_request = true),
+        }
+        self.show_film();
+    }
+
+    /// Whether the super-node has the offered film.
+    pub fn is_film_stored(&self) -> bool {
+        self.film.as_ref().is_some_and(|film| film.is_stored)
+    }
+
+    /// Whether viewers still lack the last head of an ended stream.
+    pub fn is_announcing(&self, stream: u64) -> bool {
+        self.has_news() && self.head.as_ref().is_some_and(|head| head.stream == stream)
+    }
+
+    /// The connected super-node.
+    pub const fn node(&self) -> Option<Node> {
+        self.node
+    }
+
+    /// Whether that takes the parts more slowly than they come.
+    pub fn is_behind(&self, now: Instant) -> bool {
+        self.node.is_some_and(|node| !node.is_blocked && now > node.asked_at + MAX_BACKLOG)
+    }
+
+    /// Lets the stream of the film be the head, once an ended stream's last one has been delivered.
+    fn show_film(&mut self) {
+        let Some(film) = &self.film else { return };
+        let is_needed =
+            |head: &Head| !head.is_ended || (head.stream != film.head.stream && self.has_news());
+        if self.head.as_ref().is_some_and(is_needed) {
+            return;
+        }
+
+        let is_named = film.is_stored || self.node.is_some_and(|node| node.lacks_film_request);
+        self.replace_head(Head {
+            is_ended: true,
+            film: is_named.then_some(film.id),
+            ..film.head.clone()
+        });
+    }
+
+    fn replace_head(&mut self, head: Head) {
+        if self.head.as_ref() != Some(&head) {
+            self.head = Some(head);
+            self.first_time = None;
+        }
+    }
+
+    fn names_film(&self) -> bool {
+        self.head
+            .as_ref()
+            .zip(self.film.as_ref())
+            .is_some_and(|(head, film)| head.film == Some(film.id))
+    }
+
+    fn is_head_delivered(&self) -> bool {
+        self.node.zip(self.first_time).is_some_and(|(node, time)| node.after >= time)
+    }
+}

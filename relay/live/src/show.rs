@@ -1,0 +1,116 @@
+//! What a sender says about its stream. It follows the init segment in a `free` box, so heads sign it, and
+//! players skip it. A film does not have it.
+
+use serde::{Deserialize, Serialize};
+
+/// Maximum length of a title in characters, and of a chat's address in bytes.
+const MAX_TITLE: usize = 100;
+const MAX_CHAT: usize = 300;
+
+/// Maximum length of the box in bytes.
+const MAX_LEN: usize = 4096;
+
+/// The type of the box, and what precedes the JSON in it.
+const MARK: &[u8] = b"freensn/show/1";
+
+/// A show. Senders without one get the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Show {
+    /// See [`parse_title`].
+    pub title: Option<String>,
+    /// See [`parse_chat`].
+    pub chat: Option<String>,
+    /// Whether the stream becomes a public film even if its sender never returns. `None` leaves the film to the
+    /// sender.
+    pub film: Option<bool>,
+}
+
+impl Show {
+    /// An init segment with this show.
+    pub fn append_to(&self, init_segment: &[u8]) -> Vec<u8> {
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        let len = u32::try_from(size_of::<u32>() + MARK.len() + json.len()).unwrap_or(0);
+        [init_segment, &len.to_be_bytes(), MARK, &json].concat()
+    }
+
+    /// Splits a stream's init segment into that of its film and the show. Invalid texts are left out.
+    pub fn split(init_segment: &[u8]) -> (&[u8], Self) {
+        let found = || {
+            // It follows `ftyp` and `moov`.
+            let rest = skip_box(skip_box(init_segment)?).filter(|rest| rest.len() <= MAX_LEN)?;
+            let json = rest.get(size_of::<u32>()..)?.strip_prefix(MARK)?;
+            let Self { title, chat, film } = serde_json::from_slice(json).ok()?;
+
+            let title = title.and_then(|text| parse_title(&text).ok());
+            let chat = chat.and_then(|text| parse_chat(&text).ok());
+            Some((init_segment.strip_suffix(rest)?, Self { title, chat, film }))
+        };
+        found().unwrap_or((init_segment, Self::default()))
+    }
+}
+
+fn skip_box(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.get(u32::from_be_bytes(*bytes.first_chunk()?) as usize..)
+}
+
+/// Checks the title of a show.
+///
+/// # Errors
+/// Unless it is one line of at most 100 characters.
+pub fn parse_title(text: &str) -> Result<String, String> {
+    let title = text.trim();
+    if !(1..=MAX_TITLE).contains(&title.chars().count()) || title.contains(char::is_control) {
+        return Err(format!("a title is a line of at most {MAX_TITLE} characters"));
+    }
+    Ok(title.into())
+}
+
+/// Checks the address of a chat.
+///
+/// # Errors
+/// Unless it is an https address of at most 300 bytes. A user name, which could pose as the host, is refused.
+pub fn parse_chat(text: &str) -> Result<String, String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-:[]".contains(c);
+    let has_host =
+        chat_host(text).is_some_and(|host| !host.is_empty() && host.chars().all(is_plain));
+    if !has_host || text.len() > MAX_CHAT || text.contains(|c: char| c.is_control() || c == ' ') {
+        return Err(format!("it must be an https:// address of at most {MAX_CHAT} bytes"));
+    }
+    Ok(text.into())
+}
+
+/// The host in the address of a chat.
+pub fn chat_host(chat: &str) -> Option<&str> {
+    chat.strip_prefix("https://")?.split(['/', '?', '#']).next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INIT_SEGMENT: &[u8] = b"\0\0\0\x08ftyp\0\0\0\x09moov.";
+
+    #[test]
+    fn show_is_split_from_its_init_segment() {
+        let chat = Some("https://chat.example/#/a".into());
+        let show = Show { title: Some("я".repeat(MAX_TITLE)), chat, film: Some(true) };
+        assert_eq!(Show::split(&show.append_to(INIT_SEGMENT)), (INIT_SEGMENT, show));
+        assert_eq!(Show::split(INIT_SEGMENT), (INIT_SEGMENT, Show::default()));
+    }
+
+    #[test]
+    fn node_does_not_trust_the_sender() {
+        for chat in [
+            "javascript:a()",
+            "http://a",
+            "https://",
+            "https://a@b",
+            "https://a\\b",
+            "https://a/\n",
+        ] {
+            let show = Show { title: Some("a\x1b[2J".into()), chat: Some(chat.into()), film: None };
+            assert_eq!(Show::split(&show.append_to(INIT_SEGMENT)).1, Show::default(), "{chat}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! What a node holds of a stream, and where viewers and followers begin in it.
+
+use crate::{hls::Playlist, show::Show};
+use bytes::Bytes;
+use nsn_shard::live::Head;
+use std::time::Duration;
+
+/// Depth from which a node takes no followers, since each step adds delay.
+const MAX_DEPTH: u8 = 4;
+
+/// Maximum bytes of the parts in a window: a whole head at 10 Mbit/s.
+const MAX_LEN: u64 = 48 * 1024 * 1024;
+
+/// Milliseconds that a relay fetches at least when it begins to follow, for pages that come from another one.
+const FIRST_MILLIS: u32 = 2000;
+
+/// Milliseconds without a new part after which a stream counts as paused.
+const PAUSE_MILLIS: u64 = 5000;
+
+/// The newest head of a stream, and the parts of it that this node holds.
+#[derive(Debug)]
+pub struct Window {
+    /// The head.
+    pub head: Head,
+    /// The same with its signature.
+    pub signed: Bytes,
+    /// Number of the first part that is held.
+    pub start: u32,
+    /// Number of steps from the sender.
+    pub depth: u8,
+    /// Time from the signing of the head until its parts were here.
+    pub delay: Duration,
+    /// What the sender says about the stream.
+    pub show: Show,
+    /// The `codecs` parameter of its tracks.
+    pub codecs: Option<String>,
+    /// The same parts as HLS.
+    pub playlist: Playlist,
+    /// When the newest part arrived, in milliseconds since 1970.
+    pub(crate) advanced_ms: u64,
+}
+
+impl Window {
+    /// Number of the part at which a new viewer begins.
+    pub fn newest_key(&self) -> Option<u32> {
+        key_before(&self.head, 0).filter(|number| *number >= self.start)
+    }
+
+    /// Whether other nodes may follow this one.
+    pub const fn takes_followers(&self) -> bool {
+        self.depth < MAX_DEPTH
+    }
+
+    /// Whether its encoder or its sender is away.
+    pub const fn is_paused(&self, unix_ms: u64) -> bool {
+        !self.head.is_ended && unix_ms > self.advanced_ms + PAUSE_MILLIS
+    }
+
+    /// The body of the response to a `Follow` request.
+    pub fn follow_answer(&self) -> Bytes {
+        [&[self.depth][..], &self.signed].concat().into()
+    }
+}
+
+/// The newest key part that begins at least `millis` before the end of a head.
+fn key_before(head: &Head, millis: u32) -> Option<u32> {
+    let mut sum = 0;
+    let found = head.parts_from(0).rfind(|(_, part)| {
+        sum += u32::from(part.millis);
+        part.is_key && sum >= millis
+    });
+    found.map(|(number, _)| number)
+}
+
+/// The numbers from which to hold the parts of a new head, best first. A parent may lack older parts, but without
+/// those that were missed, the responses of viewers have to end. A super-node takes all, for its followers.
+pub(crate) fn starts(known: Option<&Window>, head: &Head, is_from_sender: bool) -> Vec<u32> {
+    let mut sum = 0;
+    let too_old = head.parts_from(0).rfind(|(_, part)| {
+        sum += u64::from(part.shard.len);
+        sum > MAX_LEN
+    });
+    let oldest = too_old.map_or(head.first, |(number, _)| number + 1);
+
+    let known =
+        known.filter(|known| known.head.stream == head.stream && known.head.end() >= head.first);
+    let continued = known.map(|known| known.start).or(is_from_sender.then_some(0));
+    // Without a keyframe, viewers wait for the next one.
+    let newest = key_before(head, 0).unwrap_or(head.end().saturating_sub(1));
+
+    let starts = continued.into_iter().chain(key_before(head, FIRST_MILLIS)).chain([newest]);
+    let mut starts: Vec<_> = starts.map(|start| start.max(oldest)).collect();
+    starts.dedup();
+    starts
+}

@@ -1,0 +1,8 @@
+//! Live streams from the encoder to the last relay, in simulated time.
+
+#![cfg(test)]
+
+mod playlists;
+mod shows;
+mod tree;
+mod world;
