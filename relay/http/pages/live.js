@@ -20,11 +20,14 @@ const POLL = 1500;
 /** Milliseconds without a new picture after which the stream is opened anew. */
 const STUCK = 15_000;
 
-/** Milliseconds without a new picture after which the relay is checked, and for the channel's state. */
+/** Milliseconds without new data after which the relay is checked, and for the channel's state. */
 const SILENT = 1000;
 const TIMEOUT = 10_000;
 
-/** @typedef {{ stream: { stream: number, is_ended: boolean, film: string | null } | null }} Channel */
+/**
+ * @typedef {{ is_ended: boolean, film: string | null, title?: string | null, chat?: string | null }} Stream
+ * @typedef {{ stream: Stream | null }} Channel
+ */
 
 /** @param {number} millis */
 const sleep = (millis) => new Promise((resolve) => setTimeout(resolve, millis));
@@ -68,9 +71,18 @@ function open(video) {
     });
 }
 
+/** Shows the title of a show and the link to its chat. @param {Stream | null | undefined} stream */
+function describeShow(stream) {
+    const title = Object.assign(document.createElement('bdi'), { textContent: stream?.title ?? '' });
+    document.querySelector('#title')?.replaceChildren(stream?.title ? ': ' : '', title);
+
+    const chat = stream?.chat?.startsWith('https://') ? stream.chat : '';
+    Object.assign(document.querySelector('#chat') ?? {}, { href: chat, hidden: !chat });
+}
+
 /** Leaves a relay that does not serve. @param {HTMLVideoElement} video */
 async function checkRelay(video) {
-    if (hasPartners && !(await isServing())) await leave(video.dataset.channel ?? '');
+    if (hasPartners && !(await isServing())) await leave();
 }
 
 /**
@@ -82,6 +94,8 @@ async function play(video, signal) {
     /** @type {number[]} */
     let ahead = [];
     const relay = untilChange();
+    let loadedAt = performance.now();
+    video.onprogress = () => (loadedAt = performance.now());
     for (let [time, movedAt] = [0, performance.now()]; !signal.aborted && !relay.aborted; await sleep(LOOK)) {
         const { buffered, currentTime, paused } = video;
         if (paused && !video.ended && video.played.length > 0) {
@@ -92,7 +106,11 @@ async function play(video, signal) {
         if (video.ended || video.error || performance.now() > movedAt + STUCK) return;
         if (currentTime !== time || paused) [time, movedAt] = [currentTime, performance.now()];
         // The sender may pause too, which is no reason to change.
-        if (time > 0 && performance.now() > movedAt + SILENT) await checkRelay(video);
+        if (time > 0 && performance.now() > loadedAt + SILENT) {
+            await checkRelay(video);
+            if (relay.aborted) return;
+            loadedAt = performance.now();
+        }
         // Players of HLS keep their own distance.
         if (paused || buffered.length === 0 || video.currentSrc.includes('.m3u8')) continue;
         ahead = [buffered.end(buffered.length - 1) - currentTime, ...ahead].slice(0, LOOKS);
@@ -120,11 +138,16 @@ export async function follow(video, signal) {
         /** @type {Channel | undefined} */
         const channel = await answer?.json().catch(() => undefined);
         const stream = channel?.stream;
+        describeShow(stream?.is_ended ? null : stream);
         if (stream && !stream.is_ended) {
             status?.replaceChildren('Live now');
-            open(video);
-            await play(video, signal);
-            if (!relay.aborted) await checkRelay(video);
+            // The next relay has the same stream, so no time is spent on asking it.
+            do {
+                relay = untilChange();
+                open(video);
+                await play(video, signal);
+                if (!relay.aborted) await checkRelay(video);
+            } while (relay.aborted && !signal.aborted);
             continue;
         }
         if (video.currentSrc) video.replaceChildren();

@@ -94,7 +94,7 @@ async function isWithheld(address) {
 /**
  * Changes to the relay that answers first. All are asked at once, so dead ones cost no time. The present one
  * comes last: it may have redirected to a relay that has failed. Resolves with whether any serves.
- * @param {string} address What the page plays.
+ * @param {string} [address] What the page plays, unless the relay is known not to serve.
  */
 export function leave(address) {
     const candidate = async (/** @type {string} */ relay) => {
@@ -107,7 +107,7 @@ export function leave(address) {
         if (!hasPartners) return false;
         leftAt.set(current, performance.now());
         const found = Promise.any(all.map(candidate)).catch(() => undefined);
-        const next = (await isWithheld(address)) ? undefined : await found;
+        const next = address && (await isWithheld(address)) ? undefined : await found;
         if (next) use(next, false);
         return next !== undefined;
     };
