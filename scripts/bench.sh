@@ -16,7 +16,7 @@
 # one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
 # web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
 # (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
-# and address changes run one kind of NAT. line needs root too, and takes 25 minutes with --quick.
+# and address changes run one kind of NAT. line needs root too, and takes an hour with --quick.
 #
 # A missed target is not an error. Exit status 1 means that a benchmark could not run or that --check found
 # a worse result, 2 that no benchmark matches. docs/benchmarks.md explains the results.

@@ -133,6 +133,7 @@ STEPS = [
         fast=True,
     ),
     Step("live streams", "scripts/live.sh", "relay/web scripts/live.sh scripts/media"),
+    Step("shows", "scripts/live.sh shows", "relay/web scripts/live.sh"),
     Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh", untested=CHAIN),
     Step(
         "lines",
@@ -157,7 +158,7 @@ STEPS = [
     Step(
         "fuzzing",
         f"{{ignored}} -E '{FUZZING}'",
-        "relay/shard relay/corpus relay/src/tests/fuzz.rs p2p/base Cargo.lock",
+        "relay/live relay/media relay/shard relay/corpus relay/src/tests/fuzz.rs p2p/base Cargo.lock",
         program=False,
         fast=True,
     ),

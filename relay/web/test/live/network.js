@@ -87,7 +87,7 @@ export async function startSender(name, node, ...options) {
         const rate = '-b:v 900k -maxrate 900k -bufsize 900k -x264-params nal-hrd=cbr -b:a 96k';
         return start('encoder', 'ffmpeg', [...input, ...more, ...`-c:v libx264 -g 30 -c:a aac ${rate} -f flv rtmp://127.0.0.1:${port}/live`.split(' ')]);
     };
-    return Object.assign(child, { encode });
+    return Object.assign(child, { encode, port });
 }
 
 /**

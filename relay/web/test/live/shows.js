@@ -1,0 +1,244 @@
+/**
+ * Untidy encoders, broken lines and troubled disks, each of which must end in the right film: `scripts/live.sh`.
+ * `NSN_LONG` adds what takes minutes or needs root, and `NSN_RELEASED` the programs of b303d338.
+ */
+import assert from 'node:assert/strict';
+import { mkdir, readdir, readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { freePorts } from '../browsers/node.js';
+import { until } from '../pages/remote.js';
+import { ALICE, folder, run, start, startNode, startSender, stopAll } from './network.js';
+
+const X264 = '-c:v libx264 -preset ultrafast';
+const LONG = { skip: !process.env.NSN_LONG };
+const RELEASED = process.env.NSN_RELEASED && join(process.env.NSN_RELEASED, 'b303d338', 'nsn-node');
+
+const words = (text) => text.split(' ').filter(Boolean);
+const ffmpeg = (options) => run('ffmpeg', ...words(`-nostdin -v error -y ${options}`));
+await ffmpeg(`-f lavfi -i testsrc2=s=160x90:r=30 -f lavfi -i anoisesrc=r=48000:seed=1 -t 40 ${X264} -g 30 -c:a aac a.flv`);
+
+const node = await startNode('node', '--super-node');
+let hasFailed = false;
+after(() => stopAll(hasFailed));
+
+const senders = [];
+async function live(...options) {
+    senders.push(await startSender(`sender ${senders.length}`, node, '--account', 'account.key', ...options));
+    return senders.at(-1);
+}
+
+function check(name, options, body) {
+    test(name, options, async (context) => {
+        context.after(() => senders.forEach((sender) => sender.kill('SIGKILL')));
+        await body(context).catch((error) => {
+            hasFailed = true;
+            throw error;
+        });
+    });
+}
+
+const printed = async (sender, pattern) => (await sender.log()).match(pattern) ?? [];
+const films = (sender) => printed(sender, /^[0-9a-f]{64}$/gm);
+const says = (sender, pattern, count = 1) => until(String(pattern), async () => (await printed(sender, pattern)).length >= count, 60);
+const url = (sender, key = 'any') => `rtmp://127.0.0.1:${sender.port}/live/${key}`;
+const inRealTime = (sender, options = '') => start('encoder', 'ffmpeg', words(`-nostdin -v error -re -i a.flv -c copy ${options} -f flv ${url(sender)}`));
+
+async function send(sender, options = '', key) {
+    const before = await printed(sender, /encoder disconnected/g);
+    await ffmpeg(`-i a.flv -c copy ${options} -f flv ${url(sender, key)}`);
+    await says(sender, /encoder disconnected/g, before.length + 1);
+}
+
+/** Ends the show, and returns the id of its film. */
+async function endShow(sender) {
+    const before = await films(sender);
+    sender.kill('SIGUSR1');
+    return until('the film', async () => (await films(sender))[before.length], 60);
+}
+
+async function end(sender) {
+    sender.kill('SIGINT');
+    assert.deepEqual(await sender.ended, [0, null]);
+    return films(sender);
+}
+
+/** The times of the video frames, and of the audio frames that are not filled in. */
+async function frames(source) {
+    const input = source.includes('.') ? source : `${node.url}/v1/content/${source}`;
+    const { stdout } = await run('ffprobe', ...words('-v error -of json -show_entries packet=codec_type,pts_time,size'), input);
+    const { packets } = JSON.parse(stdout);
+    const times = (type, least) => packets.filter((it) => it.codec_type === type && it.size > least).map((it) => Number(it.pts_time));
+    return { video: times('video', 0), audio: times('audio', 40) };
+}
+
+const original = await frames('a.flv');
+
+check('untidy encoders lose no frame and stay in step', {}, async () => {
+    const sender = await live();
+    const cases = [
+        { options: `${X264} -g 30 -vf select='not(between(t,5.5,22))' -vsync passthrough -max_interleave_delta 0`, video: 705 },
+        { options: `${X264} -r 5`, video: 201 },
+        { options: '-bsf:v setts=pts=PTS+1500:dts=DTS+1500 -max_interleave_delta 1', lead: 1.5 },
+        { options: '-bsf:a setts=ts=floor(TS/170)*170' },
+        { options: '-bsf:a setts=ts=TS+5000 -max_interleave_delta 1' },
+    ];
+    for (const { options, video = original.video.length, lead = 0 } of cases) {
+        await send(sender, options);
+        const film = await frames(await endShow(sender));
+        const found = `${options}: ${film.video.length} frames to ${film.video.at(-1)}, ${film.audio.length} to ${film.audio.at(-1)}`;
+        assert.ok(Math.abs(film.video.length - video) <= 1, found);
+        assert.ok(film.audio.length >= original.audio.length - 2, found);
+        assert.ok(Math.abs(film.video.at(-1) - film.audio.at(-1) - lead) < 0.1, found);
+    }
+    await end(sender);
+});
+
+check('silence can be decoded in each layout of channels', {}, async () => {
+    const sender = await live();
+    for (const layout of ['stereo', '5.1', '5.1(side)', '7.1']) {
+        await send(sender, `-t 3 -c:a aac -af aselect='not(between(t,1,2))',aformat=channel_layouts=${layout}`);
+        const { stderr } = await ffmpeg(`-xerror -i ${node.url}/v1/content/${await endShow(sender)} -vn -f null -`);
+        assert.equal(stderr, '', layout);
+    }
+    await says(sender, /with silence/g, 4);
+    await end(sender);
+});
+
+check('a silent encoder is replaced in the same film, and the page describes the show', {}, async (context) => {
+    const sender = await live('--title', '<i>News', '--chat', 'https://chat.example/"');
+    const first = inRealTime(sender);
+    await says(sender, /^live$/gm);
+    await assert.rejects(send(sender), /another encoder is streaming/);
+    const page = await (await fetch(`${node.url}/channel/${ALICE}`)).text();
+    assert.ok(page.includes('&lt;i&gt;News') && page.includes('href="https://chat.example/&quot;"'));
+
+    first.kill('SIGSTOP');
+    const began = Date.now();
+    const second = inRealTime(sender, '-t 1');
+    await says(sender, /encoder connected/g, 2);
+    context.diagnostic(`back after ${Date.now() - began} ms`);
+    assert.ok(Date.now() - began < 5000);
+    await second.ended;
+    assert.equal((await end(sender)).length, 1);
+    assert.match(await node.command('content', 'list'), /<i>News/);
+});
+
+check('shows are recorded while the super-node hangs, and SIGTERM loses none', {}, async (context) => {
+    const sender = await live();
+    node.child.kill('SIGSTOP');
+    context.after(() => node.child.kill('SIGCONT'));
+    await send(sender, '-frames:v 300');
+    sender.kill('SIGUSR1');
+    await says(sender, /has ended/g);
+    await send(sender, '-frames:v 600');
+
+    const began = Date.now();
+    sender.kill('SIGTERM');
+    assert.deepEqual(await sender.ended, [1, null]);
+    assert.ok(Date.now() - began < 10_000);
+    node.child.kill('SIGCONT');
+
+    // Nothing listens at this address.
+    const offline = await startSender('offline', { rpc: `http://127.0.0.1:${(await freePorts(1))[0]}` });
+    await send(offline, '-frames:v 90');
+    await says(offline, /^live$/gm);
+    offline.kill('SIGUSR1');
+    await says(offline, /has ended/g);
+    offline.kill('SIGKILL');
+    await offline.ended;
+
+    const found = await Promise.all((await end(await live())).map(frames));
+    assert.deepEqual(found.map(({ video }) => video.length), [300, 600, 90]);
+    assert.deepEqual(await readdir(join(folder, 'live')), []);
+});
+
+check('a show with a stream key is kept as a file, or not at all', {}, async () => {
+    const listed = await node.command('content', 'list', '--json');
+    for (const mode of ['keep', 'none']) {
+        const sender = await live('--film', mode, '--folder', 'kept', '--stream-key-file', 'stream.key');
+        await assert.rejects(send(sender), /the stream key is wrong/);
+        await send(sender, '-frames:v 45', (await readFile(join(folder, 'stream.key'), 'utf8')).trim());
+        assert.deepEqual(await end(sender), []);
+    }
+    const [file, ...others] = await readdir(join(folder, 'kept'));
+    assert.deepEqual([(await frames(`kept/${file}`)).video.length, others], [45, []]);
+    assert.equal(await node.command('content', 'list', '--json'), listed);
+});
+
+check('b303d338 gives the same ids, and its recordings open', { skip: !RELEASED }, async () => {
+    const released = async (name) => {
+        const [port] = await freePorts(1);
+        senders.push(start(name, RELEASED, ['live', '--listen', `127.0.0.1:${port}`, '--rpc', node.rpc]));
+        await says(senders.at(-1), /viewers open/g);
+        return Object.assign(senders.at(-1), { port });
+    };
+    const ids = [];
+    for (const options of ['-t 9', '-t 9 -an', '-t 9 -vn', '-t 9 -c:v libx264 -threads 1 -c:a aac -ar 44100']) {
+        for (const begin of [() => released(`released ${ids.length}`), live]) {
+            const sender = await begin();
+            await send(sender, options);
+            ids.push(...(await end(sender)));
+        }
+        assert.equal(ids.at(-1), ids.at(-2), options);
+    }
+
+    const killed = await released('killed');
+    await send(killed, '-t 9');
+    killed.kill('SIGKILL');
+    await killed.ended;
+    assert.deepEqual(await end(await live()), [ids[0]]);
+});
+
+check('a super-node of b303d338 takes shows', { skip: !RELEASED }, async (context) => {
+    const [port] = await freePorts(1);
+    const old = await startNode('old', `--super-node --http-listen-addr 127.0.0.1:${port}`, { program: RELEASED });
+    context.after(() => old.child.kill('SIGKILL'));
+    const sender = await startSender('to old', old, '--account', 'account.key', '--title', 'News');
+    senders.push(sender);
+    for (const count of [30, 60]) {
+        await send(sender, `-frames:v ${count}`);
+        assert.equal((await frames(`http://127.0.0.1:${port}/v1/content/${await endShow(sender)}`)).video.length, count);
+    }
+    await end(sender);
+});
+
+check('a full disk at the sender splits the show', LONG, async (context) => {
+    await mkdir(join(folder, 'small'));
+    await run('mount', ...words('-t tmpfs -o size=300k tmpfs small'));
+    context.after(() => run('umount', '-l', 'small'));
+    const sender = await live('--folder', 'small');
+    await inRealTime(sender, '-frames:v 600').ended;
+
+    const found = await Promise.all((await end(sender)).map(frames));
+    assert.ok(found.length > 1);
+    assert.equal(found.flatMap(({ video }) => video).length, 600);
+    await says(sender, /full in less than/g);
+});
+
+check('a full disk at the super-node holds no stream up', LONG, async (context) => {
+    const full = await startNode('full', '--super-node', { settings: "shards.store.reserve = '1000TB'" });
+    context.after(() => full.child.kill('SIGKILL'));
+    const sender = await startSender('to full', full, '--account', 'account.key', '--folder', 'refused');
+    senders.push(sender);
+    await send(sender, '-t 3');
+    sender.kill('SIGUSR1');
+    await says(sender, /has not stored a film/g);
+
+    inRealTime(sender);
+    await ffmpeg(`-xerror -i ${full.url}/v1/live/${ALICE}.mp4 -t 3 -f null -`);
+    assert.match(JSON.stringify(await full.call('node_v1_problems')), /live_not_stored/);
+});
+
+check('a show outlives its sender', LONG, async () => {
+    const sender = await live('--title', 'Orphan', '--folder', 'lost');
+    await inRealTime(sender, '-frames:v 150').ended;
+    await sleep(2000);
+    sender.kill('SIGKILL');
+
+    const listed = async () => (await (await fetch(`${node.url}/channel/${ALICE}.json`)).json()).films;
+    const film = await until('the film', async () => (await listed()).find(({ title }) => /^Orphan.*interrupted/.test(title)), 150);
+    assert.equal((await frames(film.content_id)).video.length, 150);
+    assert.deepEqual(await end(await live('--folder', 'lost')), [film.content_id]);
+});
