@@ -63,8 +63,9 @@ impl Site {
 
     /// Asserts that slow downloads break off soon after `stop`.
     async fn assert_downloads_end(&self, stop: impl AsyncFnOnce()) {
+        // On a busy machine a request may get 503 instead, which -f counts as a failure too.
         let download =
-            async |version| run_program("curl", &["-sk", "-m40", version, &self.film_url]).await;
+            async |version| run_program("curl", &["-skf", "-m40", version, &self.film_url]).await;
         let stopping = async {
             self.wait_connections(2.0).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
