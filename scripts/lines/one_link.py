@@ -176,7 +176,9 @@ def refused(lab: Lab) -> list[Result]:
     def start_all(name: str) -> Result:
         answer = curl(viewer, relays.url("v1/content/ID"))
         require((answer.server, answer.text) == (partner.host.address, "ftyp"), f"{name}: curl has got {answer}")
-        waits = {player: play(viewer, player, relays.url("v1/content/ID.mp4"), 4) for player in PLAYERS}
+        # VLC reads 15 s at a time, and plays all of them.
+        film = relays.url("v1/content/ID.mp4")
+        waits = {player: play(viewer, player, film, 15 if player == "vlc" else 4) for player in PLAYERS}
         play(viewer, "ffmpeg", relays.url(f"v1/live/{ALICE}.m3u8"), 3)
         viewer.run(*"mpv --no-config --no-ytdl --vo=null --frames=45".split(), relays.url(f"v1/live/{ALICE}.mp4"))
 
