@@ -54,7 +54,13 @@ pub(crate) struct Concerns {
 
 /// Diagnoses a running node for another command.
 pub(crate) async fn concerns(rpc: &Rpc) -> Result<Concerns, Error> {
-    let (_, answers) = query::query_node(rpc, rpc.url().to_owned()).await?;
+    let (_, mut answers) = query::query_node(rpc, rpc.url().to_owned()).await?;
+    // The setup has just written chain and bootnodes, so refused peers are strangers, such as the nodes of a
+    // network that ran at this address before. They must not make a first node look cut off.
+    if let query::RpcAnswer::Received(overlay) = &mut answers.overlay {
+        overlay.refused.clear();
+    }
+
     let findings = checks::check_node(&answers);
     let line = |Finding { verdict, says, advice, .. }: &Finding| {
         let advice = advice.as_deref().map(sentence).unwrap_or_default();
