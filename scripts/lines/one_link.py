@@ -95,13 +95,15 @@ def full(node: Node) -> Iterator[None]:
     """Takes all connections of a node that has MAX_CONNECTIONS."""
     with ExitStack() as connections:
 
-        def is_full() -> bool:
+        def take_one() -> bool:
             with node.host.entered():
-                for _ in range(MAX_CONNECTIONS):
-                    connections.enter_context(socket.create_connection(("127.0.0.1", HTTP_PORT)))
-            return curl(node.host, f"https://{node.host.address}/health").status == 503
+                connection = connections.enter_context(socket.create_connection(("127.0.0.1", HTTP_PORT), 10))
+            connection.sendall(b"GET /health HTTP/1.1\r\nHost: relay\r\n\r\n")
+            return connection.recv(4096).startswith(b"HTTP/1.1 200")
 
-        until("a full relay", is_full)
+        # Each is confirmed: a place that a partner's check has taken would be free again a moment later.
+        for _ in range(MAX_CONNECTIONS):
+            until("a place at the relay", take_one)
         yield
 
 
