@@ -7,9 +7,10 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from signal import Signals
+from threading import Event
 
 from certificates import SHARED_NAME, https_settings
 from network import Host, Lab, Line, require, until
@@ -92,19 +93,32 @@ class Relays:
 
 @contextmanager
 def full(node: Node) -> Iterator[None]:
-    """Takes all connections of a node that has MAX_CONNECTIONS."""
-    with ExitStack() as connections:
+    """Takes all connections of a node that has MAX_CONNECTIONS, also those that other nodes give up meanwhile."""
+    is_over = Event()
+    with ExitStack() as connections, ThreadPoolExecutor() as threads:
 
         def take_one() -> bool:
-            with node.host.entered():
-                connection = connections.enter_context(socket.create_connection(("127.0.0.1", HTTP_PORT), 10))
-            connection.sendall(b"GET /health HTTP/1.1\r\nHost: relay\r\n\r\n")
-            return connection.recv(4096).startswith(b"HTTP/1.1 200")
+            with ExitStack() as attempt, suppress(OSError):
+                with node.host.entered():
+                    connection = attempt.enter_context(socket.create_connection(("127.0.0.1", HTTP_PORT), 10))
+                connection.sendall(b"GET /health HTTP/1.1\r\nHost: relay\r\n\r\n")
+                if connection.recv(4096).startswith(b"HTTP/1.1 200"):
+                    connections.push(attempt.pop_all())
+                    return True
+            return False
 
-        # Each is confirmed: a place that a partner's check has taken would be free again a moment later.
-        for _ in range(MAX_CONNECTIONS):
-            until("a place at the relay", take_one)
-        yield
+        def keep_full() -> None:
+            while not is_over.wait(0.05):
+                take_one()
+
+        threads.submit(keep_full)
+        try:
+            until("a full relay", lambda: curl(node.host, f"https://{node.host.address}/health").status == 503)
+            # The place of that check, or of a partner's, may have become free.
+            time.sleep(1)
+            yield
+        finally:
+            is_over.set()
 
 
 def limit_month(node: Node, limit: int) -> None:
