@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Checks that crates depend on each other in the direction of LAYERS, that the modules of those in
-WITHOUT_CYCLES import each other in one direction too.
+"""Checks that crates depend on each other in the direction of LAYERS, and that the modules directly below
+`src` of each crate import each other in one direction too. Tests do not count.
 
   scripts/crates.py    prints each dependency that goes against the direction; exit status 1 if there is
                        one or an import cycle
@@ -34,9 +34,6 @@ LAYERS = """
     node
     node/tests p2p/testnet
 """
-
-# Crates whose modules directly below `src` have no import cycle. Tests do not count.
-WITHOUT_CYCLES = "node node/client p2p relay relay/live relay/media relay/shard relay/store"
 
 
 def manifests():
@@ -86,14 +83,15 @@ def import_cycle(folder):
 
 def main():
     os.chdir(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-    wrong = list(against_the_direction(manifests()))
+    crates = manifests()
+    wrong = list(against_the_direction(crates))
     for folder, used in wrong:
         print(f"{folder} depends on {used}, against the direction of data flow")
     print(f"{len(wrong)} dependencies of crates go against the direction of data flow")
-    cycles = {folder: cycle for folder in WITHOUT_CYCLES.split() if (cycle := import_cycle(folder))}
+    cycles = {folder: cycle for folder in crates if (cycle := import_cycle(folder))}
     for folder, cycle in cycles.items():
         print(f"modules of {folder} import each other: {' -> '.join(cycle)}")
-    print(f"{len(cycles)} of {len(WITHOUT_CYCLES.split())} crates have an import cycle")
+    print(f"{len(cycles)} of {len(crates)} crates have an import cycle")
     return 1 if wrong or cycles else 0
 
 

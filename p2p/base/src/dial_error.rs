@@ -1,14 +1,13 @@
 //! Classification of dial errors: whether a failure concerns the peer, and its kind.
 
-use crate::relay_error::RelayError;
+use crate::{error_chain::causes, relay_error::RelayError};
 use libp2p::{
     TransportError,
-    swarm::{ConnectionError, DialError, derive_prelude::Either},
+    swarm::{ConnectionError, DialError},
 };
 use std::{
     error::Error,
     io::{self, ErrorKind},
-    iter,
 };
 use thiserror::Error;
 
@@ -109,27 +108,6 @@ fn is_own_refusal(cause: &(dyn Error + 'static)) -> bool {
     cause.is::<DialBudgetExceeded>() || cause.is::<AttemptSkipped>() || cause.is::<AddressBanned>()
 }
 
-/// The error and the errors that it wraps, from the outermost to the innermost.
-///
-/// `source` alone does not reach all of them: `io::Error` and `Either` skip the error directly
-/// inside them. `Either<io::Error, io::Error>` is the error of two boxed transports that
-/// `or_transport` combines.
-pub fn causes<'a>(
-    error: &'a (dyn Error + 'static),
-) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    iter::successors(Some(error), |&error| wrapped(error))
-}
-
-fn wrapped<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
-    if let Some(error) = error.downcast_ref::<io::Error>() {
-        return error.get_ref().map(|inner| -> &(dyn Error + 'static) { inner });
-    }
-    match error.downcast_ref::<Either<io::Error, io::Error>>() {
-        Some(Either::Left(inner) | Either::Right(inner)) => Some(inner),
-        None => error.source(),
-    }
-}
-
 /// Classifies a transport error: refused, timed out, unreachable, not permitted or not supported;
 /// [`ErrorKind::Other`] for the rest.
 pub fn kind_of(error: &io::Error) -> ErrorKind {
@@ -184,7 +162,7 @@ fn kind_of_text(text: &str) -> ErrorKind {
 mod tests {
     use super::*;
     use crate::Multiaddr;
-    use libp2p::swarm::ConnectionDenied;
+    use libp2p::swarm::{ConnectionDenied, derive_prelude::Either};
     use nix::errno::Errno;
     use std::convert::Infallible;
 

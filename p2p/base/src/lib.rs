@@ -9,6 +9,7 @@ pub mod clock;
 pub mod coturn;
 pub mod dial_error;
 pub mod error;
+pub mod error_chain;
 pub mod host;
 pub mod human_duration;
 pub mod identity;

@@ -1,6 +1,6 @@
 //! Errors of circuits and relay reservations.
 
-use crate::dial_error::causes;
+use crate::error_chain::causes;
 use libp2p::relay::{
     client::transport,
     outbound::hop::{ConnectError, ReserveError},

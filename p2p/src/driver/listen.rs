@@ -1,9 +1,8 @@
 //! Listening on the configured addresses.
 
-use crate::{
-    Config, Multiaddr, RunError, address::ip_of, behaviour::Behaviour, dial_error::causes,
-};
+use crate::{Config, Multiaddr, RunError, address::ip_of, behaviour::Behaviour};
 use libp2p::{Swarm, TransportError, multiaddr::Protocol};
+use nsn_base::error_chain::causes;
 use nsn_base::host;
 use socket2::{Domain, Socket, Type};
 use std::{io, net::SocketAddr};

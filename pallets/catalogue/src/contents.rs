@@ -10,8 +10,11 @@ use sp_runtime::ArithmeticError;
 
 use crate::{
     Config, Contents, Error, Event, Ledger, NumberOf, Pallet, Settings, Sizes, Totals,
-    retention::KEPT_WEEKS, types::Registration,
+    types::Registration,
 };
+
+/// Number of weeks for which a content stays listed after its end, and can be renewed.
+pub(crate) const KEPT_WEEKS: u32 = 4;
 
 /// Key of the content `number` in [`Contents`].
 pub(crate) fn content_key(number: u32) -> [u8; 4] {

@@ -11,12 +11,9 @@ use pallet_catalogue_runtime_api::State;
 
 use crate::{
     Config, Contents, Ledger, NumberOf, Pallet, Sweeping, WeightInfo,
-    contents::{content_key, number_of_key},
+    contents::{KEPT_WEEKS, content_key, number_of_key},
     types::Sweep,
 };
-
-/// Number of weeks for which a content stays listed after its end, and can be renewed.
-pub(crate) const KEPT_WEEKS: u32 = 4;
 
 /// Maximum number of contents checked per block. Ten million take 78,000 blocks, less than three days
 /// with a block time of three seconds.

@@ -1,7 +1,7 @@
 //! Counts each request when its response has ended, and passes it to the access log of the shard
 //! service.
 
-use crate::{content::ReadError, metrics::Metrics, stall::StallWatch};
+use crate::{client::stall::StallWatch, content::ReadError, metrics::Metrics};
 use http::{Request, StatusCode, Version};
 use nsn_base::sync::lock;
 use nsn_relay::{

@@ -1,6 +1,6 @@
 //! Settings of the HTTP front.
 
-use crate::{forwarded::TrustedProxies, public_url::PublicUrl};
+use crate::{client::forwarded::TrustedProxies, public_url::PublicUrl};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -32,7 +32,7 @@ pub struct Config {
     /// PEM file with the private key of the certificate. Default: none.
     pub key: Option<PathBuf>,
     /// Certificates from an ACME server, such as Let's Encrypt.
-    pub acme: crate::acme::Config,
+    pub acme: crate::tls::acme::Config,
     /// Address at which viewers reach this node through a reverse proxy, such as
     /// `https://example.org/films`. A relay announces it to web pages, shared links begin with it,
     /// and `nsn-node doctor` says if it leads elsewhere. Default: none.
@@ -71,7 +71,7 @@ impl Default for Config {
             https_listen_addr: None,
             certificate: None,
             key: None,
-            acme: crate::acme::Config::default(),
+            acme: crate::tls::acme::Config::default(),
             public_url: None,
             partners: None,
             shared_url: None,

@@ -2,22 +2,23 @@
 
 use crate::{
     access_log::AccessLog,
-    acme,
     catalogue::{CachedCatalogue, Catalogue},
     config::{Config, DEFAULT_LISTEN},
-    json_rpc::{Endpoint, PublicRpc},
-    listener::{Listener, SharedPort, bind},
+    handlers::{
+        Front,
+        json_rpc::{Endpoint, PublicRpc},
+        pages::Pages,
+    },
     metrics::Metrics,
-    pages::Pages,
-    partners::{Checker, Partners},
-    probe::Prober,
-    server,
-    service::Front,
-    shared_url,
-    tls::{self, CertificateFiles, Certificates},
+    network::Network,
+    partners::{Checker, probe::Prober, shared_url},
+    server::{
+        self,
+        listener::{Listener, SharedPort, bind},
+    },
+    tls::{self, CertificateFiles, Certificates, acme},
 };
-use nsn_base::{AddressPolicy, Problems};
-use nsn_overview::Overview;
+use nsn_base::Problems;
 use nsn_relay::{gateway::Gateway, traffic};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -59,25 +60,6 @@ pub struct Deps {
     pub network: Network,
     /// Answers JSON-RPC if the settings permit it.
     pub rpc: Option<Arc<dyn PublicRpc>>,
-}
-
-/// What the front and the node share about other nodes.
-#[derive(Clone)]
-pub struct Network {
-    /// The network as the node sees it.
-    pub overview: watch::Receiver<Arc<Overview>>,
-    /// Receives the results of the checks of partners.
-    pub partners: Partners,
-    /// The addresses at which partners may be checked.
-    pub policy: AddressPolicy,
-}
-
-impl Default for Network {
-    /// No other nodes, for tests and tools.
-    fn default() -> Self {
-        let overview = watch::channel(Arc::default()).1;
-        Self { overview, partners: Partners::default(), policy: AddressPolicy::Global }
-    }
 }
 
 /// Where the front listens.

@@ -36,7 +36,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     pub(crate) fn of(media_type: &str) -> Self {
-        let is_inline = crate::media::policy(media_type).is_inline;
+        let is_inline = crate::response::media::policy(media_type).is_inline;
         match media_type.to_ascii_lowercase().split_once('/') {
             Some(("video" | "application", _)) if is_inline => Self::Film,
             Some(("audio", _)) if is_inline => Self::Sound,

@@ -3,7 +3,7 @@
 //! ```text
 //!  browser, player              this crate                                    nsn-relay
 //!    │ GET /v1/content/ID       server    accept ─ TLS ─ limits ──────────────▶ gateway
-//!    │ Range: bytes=N-          service   route ─ range ─ headers                 │
+//!    │ Range: bytes=N-          handlers  route ─ range ─ headers                 │
 //!    ◀───────────────────────── content   offsets to shards, read ahead ◀─────────┘
 //! ```
 //!
@@ -15,44 +15,30 @@
 //! `/v1/manifest/ID` and `/v1/shard/ID`, and verify what they get themselves.
 
 mod access_log;
-pub mod acme;
-mod acme_http;
-mod body;
 mod catalogue;
+mod client;
 mod config;
 mod content;
 mod driver;
 mod facts;
-mod failure;
-mod forwarded;
-mod joined;
-mod json_rpc;
+mod handlers;
 mod library;
-mod listener;
-mod live;
-mod media;
 mod metrics;
-mod pages;
+mod network;
 mod partners;
-mod probe;
 mod public_url;
-mod range;
-mod redirect;
-mod refusal;
-mod relays;
+mod response;
 mod route;
 mod server;
-mod service;
-mod shared_url;
-mod socket;
-mod stall;
 mod tls;
 
 pub use catalogue::{Catalogue, ListedContent, ListedRegistration, ListedRelay, Registrations};
+pub use client::forwarded::TrustedProxies;
 pub use config::{Config, DEFAULT_LISTEN};
-pub use driver::{Deps, Network, RunError, Status, run};
-pub use forwarded::TrustedProxies;
-pub use json_rpc::PublicRpc;
+pub use driver::{Deps, RunError, Status, run};
+pub use handlers::json_rpc::PublicRpc;
 pub use metrics::Metrics;
+pub use network::Network;
 pub use partners::{MAX_PARTNERS, Partners};
 pub use public_url::PublicUrl;
+pub use tls::acme;

@@ -5,11 +5,13 @@
 //! can only exclude a relay.
 
 mod choice;
+pub(crate) mod probe;
+pub(crate) mod shared_url;
 
 pub(crate) use choice::{Partner, Urgency};
 
 use crate::{
-    probe::{Health, Prober, resolve},
+    partners::probe::{Health, Prober, resolve},
     public_url::PublicUrl,
 };
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};

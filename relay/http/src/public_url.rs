@@ -1,10 +1,10 @@
 //! The address at which viewers reach a node behind a reverse proxy, and a check that it leads there.
 
-use crate::acme_http::https_client;
+use crate::tls::client::https_client;
 use bytes::Bytes;
 use http::{StatusCode, Uri};
 use http_body_util::Empty;
-use nsn_base::{Problems, dial_error::causes};
+use nsn_base::{Problems, error_chain::causes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{fmt, time::Duration};

@@ -35,7 +35,7 @@ pub(crate) enum Route {
 /// What follows the address in a path of a live stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LivePath {
-    /// `.mp4`: the beginning, and all parts from the newest key picture on.
+    /// `.mp4`: the init segment, and all parts from the newest keyframe on.
     Endless,
     /// `.m3u8`: the master playlist.
     Master,
@@ -44,7 +44,7 @@ pub(crate) enum LivePath {
     /// `/STREAM/live.m3u8`: the media playlist.
     Playlist { stream: u64 },
     /// `/STREAM/init.mp4`.
-    Beginning { stream: u64 },
+    InitSegment { stream: u64 },
     /// `/STREAM/FIRST-LAST.mp4`: these parts, joined.
     Parts { stream: u64, first: u32, end: u32 },
 }
@@ -178,7 +178,7 @@ fn live_route(rest: &str, uri: &Uri) -> Option<Route> {
             let (stream, name) = rest.strip_prefix('/')?.split_once('/')?;
             match (stream.parse().ok()?, name) {
                 (stream, "live.m3u8") => LivePath::Playlist { stream },
-                (stream, "init.mp4") => LivePath::Beginning { stream },
+                (stream, "init.mp4") => LivePath::InitSegment { stream },
                 (stream, _) => {
                     let (first, last) = name.strip_suffix(".mp4")?.split_once('-')?;
                     LivePath::Parts {

@@ -1,13 +1,21 @@
 //! Accepts HTTP connections, over TCP or TLS, and serves their requests.
 
+mod joined;
+pub(crate) mod listener;
+mod refusal;
+
 use crate::{
-    joined::joined,
-    listener::Listener,
-    metrics::Metrics,
-    refusal::{self, HandshakeBudget, Reason},
-    service::{Client, Front},
-    socket::{SendBuffer, Socket},
-    stall::StallWatch,
+    client::{
+        Client, ConnectionGauge,
+        socket::{SendBuffer, Socket},
+        stall::StallWatch,
+    },
+    handlers::Front,
+    server::{
+        joined::joined,
+        listener::Listener,
+        refusal::{HandshakeBudget, Reason},
+    },
     tls,
 };
 use http_body_util::BodyExt;
@@ -125,15 +133,6 @@ pub(crate) async fn serve(
         connections.spawn(serve_connection(stream, addr.ip(), handshake, Arc::clone(&server)));
     }
     connections.shutdown().await;
-}
-
-/// Counts an open connection until dropped.
-pub(crate) struct ConnectionGauge(Metrics);
-
-impl Drop for ConnectionGauge {
-    fn drop(&mut self) {
-        self.0.connections.dec();
-    }
 }
 
 async fn serve_connection(

@@ -1,5 +1,8 @@
 //! The certificate for HTTPS: read from files, which may change, or set by the ACME client.
 
+pub mod acme;
+pub(crate) mod client;
+
 use nsn_base::{Problems, host::user_name, sync::lock};
 use prometheus_endpoint::{Gauge, U64};
 use rustix::process::geteuid;

@@ -4,10 +4,10 @@
 use crate::{
     Source,
     content::{BlobId, ContentId, ProviderRecord},
-    region::Region,
 };
 use futures::future::BoxFuture;
 use libp2p::PeerId;
+use nsn_base::region::Region;
 
 /// A super-node whose service record states a region.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -120,14 +120,9 @@ impl Service {
     /// action (WANIPConnection:1, section 2.4.6).
     pub(super) async fn is_connected(&self) -> bool {
         let WanService { addr, path, service_type } = &self.found;
-        let body = format!(
-            "<?xml version=\"1.0\"?>\
-             <s:Envelope xmlns:s=\"http://schemas.xmlsoap.org/soap/envelope/\" \
-             s:encodingStyle=\"http://schemas.xmlsoap.org/soap/encoding/\"><s:Body>\
-             <u:GetStatusInfo xmlns:u=\"{service_type}\"></u:GetStatusInfo></s:Body></s:Envelope>"
-        );
+        let body = format!(include_str!("get_status_info.xml"), service_type = service_type);
         let action = format!("\"{service_type}#GetStatusInfo\"");
-        call(*addr, path, &action, &body).await.is_ok_and(|response| {
+        call(*addr, path, &action, body.trim_end()).await.is_ok_and(|response| {
             upnp_description::element(&response, "NewConnectionStatus") == Some("Connected")
         })
     }

@@ -5,9 +5,9 @@
 //! (TLS-ALPN-01, RFC 8737 and 8738), so nothing else has to listen. Account and certificate are kept
 //! in the node's data directory, since ACME servers limit how often they issue one.
 
-use crate::{
-    acme_http::{AcmeHttp, https_client},
-    tls::{Certificate, CertificateError, CertificateFiles, Certificates, PROBLEM},
+use crate::tls::{
+    Certificate, CertificateError, CertificateFiles, Certificates, PROBLEM,
+    client::{AcmeHttp, https_client},
 };
 use instant_acme::{
     Account, AccountCredentials, AuthorizationState, AuthorizationStatus, ChallengeType,

@@ -8,8 +8,8 @@ use super::{
     with_status,
 };
 use crate::{
-    body::ResponseBody,
     facts::{Facts, Kind, Track},
+    response::ResponseBody,
 };
 use http::{Response, StatusCode};
 use nsn_media::language::{self, Purpose};

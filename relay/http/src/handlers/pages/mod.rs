@@ -14,16 +14,19 @@ mod watch;
 
 use self::{list::Card, site::Site};
 use crate::{
-    body::{ResponseBody, document, json},
     catalogue::Catalogue,
+    client::Client,
     config::Config,
     content::{ReadError, Reading},
-    driver::Network,
     facts::{Facts, FactsCache, Kind},
-    failure::{Failure, failure_response},
     library::{Entry, Library, Selection},
+    network::Network,
+    response::{
+        ResponseBody, document,
+        failure::{Failure, failure_response},
+        json, redirect,
+    },
     route::{Page, Route, RouteError, route},
-    service::{Client, redirect},
 };
 use futures::{StreamExt, stream};
 use http::{
@@ -63,12 +66,12 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Files of the pages: name, media type and content.
 const ASSETS: [(&str, &str, &str); 6] = [
-    ("failover.js", "text/javascript; charset=utf-8", include_str!("../../pages/failover.js")),
-    ("live.js", "text/javascript; charset=utf-8", include_str!("../../pages/live.js")),
-    ("player.js", "text/javascript; charset=utf-8", include_str!("../../pages/player.js")),
-    ("relays.js", "text/javascript; charset=utf-8", include_str!("../../pages/relays.js")),
-    ("stream.js", "text/javascript; charset=utf-8", include_str!("../../pages/stream.js")),
-    ("icon.svg", SVG, include_str!("../../pages/icon.svg")),
+    ("failover.js", "text/javascript; charset=utf-8", include_str!("../../../pages/failover.js")),
+    ("live.js", "text/javascript; charset=utf-8", include_str!("../../../pages/live.js")),
+    ("player.js", "text/javascript; charset=utf-8", include_str!("../../../pages/player.js")),
+    ("relays.js", "text/javascript; charset=utf-8", include_str!("../../../pages/relays.js")),
+    ("stream.js", "text/javascript; charset=utf-8", include_str!("../../../pages/stream.js")),
+    ("icon.svg", SVG, include_str!("../../../pages/icon.svg")),
 ];
 
 const SVG: &str = "image/svg+xml";

@@ -6,9 +6,8 @@ use super::{
     text::{self, Escaped},
 };
 use crate::{
-    body::{ResponseBody, document},
     facts::Kind,
-    media,
+    response::{ResponseBody, document, media},
 };
 use chrono::SecondsFormat;
 use http::Response;

@@ -1,6 +1,6 @@
 //! Requests `/health` of an HTTPS front, on a new connection as a new viewer does.
 
-use crate::{acme_http::client_config, public_url::PublicUrl, service::NSN_LOAD};
+use crate::{public_url::PublicUrl, response::NSN_LOAD, tls::client::client_config};
 use bytes::Bytes;
 use http::{Request, StatusCode, header::HOST};
 use http_body_util::Empty;

@@ -4,7 +4,7 @@ use super::{
     site::{Parts, Site},
     text::Escaped,
 };
-use crate::body::ResponseBody;
+use crate::response::ResponseBody;
 use http::Response;
 use nsn_overview::{
     Account, Change, Component, Copies, Node, Overview, Role, State, Tally, age, short,

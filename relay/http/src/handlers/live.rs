@@ -2,11 +2,15 @@
 
 use crate::{
     access_log::LogEntry,
-    body::{BlobReader, Pieces, ResponseBody, document, streamed},
+    client::Client,
     content::ReadError,
-    failure::Failure,
+    handlers::content::whole,
+    response::{
+        ResponseBody, document,
+        failure::Failure,
+        stream::{BlobReader, Pieces, streamed},
+    },
     route::LivePath,
-    service::{Client, whole},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header::RANGE};
@@ -67,7 +71,7 @@ pub(crate) async fn answer<B>(
                 watch.find(|it| it.head.stream == stream && !it.playlist.is_empty()).await?;
             return Ok(document(PLAYLIST_TYPE, "no-store", window.playlist.media()));
         }
-        LivePath::Beginning { stream } => {
+        LivePath::InitSegment { stream } => {
             let window = watch.find(|it| it.head.stream == stream).await?;
             (Reader::new(watch, [window.head.init_segment].into(), None), "max-age=60")
         }

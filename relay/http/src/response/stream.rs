@@ -1,19 +1,14 @@
-//! Bodies of responses.
+//! Bodies that are read piece by piece, as fast as the client accepts them.
 
 use crate::{
     access_log::LogEntry,
+    client::{Client, socket::SendBuffer},
     content::{ContentReader, ReadError},
-    failure::{Failure, failure_response},
-    service::Client,
-    socket::SendBuffer,
+    response::ResponseBody,
 };
 use bytes::Bytes;
 use futures::stream;
-use http::{
-    HeaderValue, Response, StatusCode,
-    header::{CACHE_CONTROL, CONTENT_TYPE},
-};
-use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use nsn_relay::{
     Refusal,
@@ -33,10 +28,6 @@ const SLOW_AFTER: Duration = Duration::from_millis(100);
 
 /// Longest interval between attempts to free the memory of a slow client, whose shard may still be arriving.
 const MAX_MEMORY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Body of a response. An error breaks the connection, so that a truncated body never looks
-/// complete.
-pub(crate) type ResponseBody = UnsyncBoxBody<Bytes, ReadError>;
 
 /// Something that is read piece by piece.
 pub(crate) trait Pieces: Send + 'static {
@@ -162,38 +153,4 @@ pub(crate) fn streamed(
             Ok(Some((Frame::data(piece), (reader, send_buffer, guard, entry))))
         });
     BodyExt::boxed_unsync(StreamBody::new(frames))
-}
-
-pub(crate) fn empty() -> ResponseBody {
-    full(Bytes::new())
-}
-
-/// A body of known bytes.
-pub(crate) fn full(bytes: Bytes) -> ResponseBody {
-    Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
-}
-
-/// A short answer as text.
-pub(crate) fn text(status: StatusCode, message: &str) -> Response<ResponseBody> {
-    let mut response = document("text/plain; charset=utf-8", "no-store", format!("{message}\n"));
-    *response.status_mut() = status;
-    response
-}
-
-/// A response from memory with these values of `Content-Type` and `Cache-Control`.
-pub(crate) fn document(
-    media_type: &'static str,
-    caching: &'static str,
-    body: impl Into<Bytes>,
-) -> Response<ResponseBody> {
-    let mut response = Response::new(full(body.into()));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(caching));
-    response
-}
-
-/// A value as JSON.
-pub(crate) fn json(value: &impl serde::Serialize) -> Response<ResponseBody> {
-    let Ok(body) = serde_json::to_vec(value) else { return failure_response(&Failure::Internal) };
-    document("application/json", "no-cache", body)
 }

@@ -2,8 +2,8 @@
 
 use super::text::Escaped;
 use crate::{
-    body::{ResponseBody, document},
     public_url::PublicUrl,
+    response::{ResponseBody, document},
 };
 use http::{HeaderValue, Response, header::CONTENT_SECURITY_POLICY};
 
@@ -11,7 +11,7 @@ use http::{HeaderValue, Response, header::CONTENT_SECURITY_POLICY};
 const POLICY: &str = "default-src 'none'; script-src 'self'; base-uri 'none'";
 
 /// The style sheet. It is part of each page, since browsers paint nothing until a linked one has arrived.
-const STYLE: &str = include_str!("../../pages/style.css");
+const STYLE: &str = include_str!("../../../pages/style.css");
 
 /// Its hash for the policy. The test of the pages in browsers names the new one after a change.
 const STYLE_HASH: &str = "sha256-qPx35s+v7zonRQ+iMI1MMAQh+lRJX3vlWWT04PYm6oE=";

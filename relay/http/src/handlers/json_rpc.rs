@@ -1,6 +1,6 @@
 //! JSON-RPC by `POST /`, within limits of rate, size and memory. The node decides which methods it has.
 
-use crate::body::{ResponseBody, document, text};
+use crate::response::{ResponseBody, document, text};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Response, StatusCode, header::RETRY_AFTER};

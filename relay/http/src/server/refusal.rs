@@ -1,12 +1,14 @@
 //! Answers to connections that the shard service does not admit, because it is full, drained or not running.
 
 use crate::{
-    body::{ResponseBody, empty, text},
-    failure::{Failure, failure_response},
-    pages,
+    handlers::{Front, pages},
     partners::Urgency,
+    response::{
+        ResponseBody, common_headers, empty,
+        failure::{Failure, failure_response},
+        preflight, text,
+    },
     route::{Page, Route, route},
-    service::{Front, common_headers, preflight},
 };
 use http::{Method, Request, Response, StatusCode, header::RETRY_AFTER};
 use hyper::{body::Incoming, service::service_fn};

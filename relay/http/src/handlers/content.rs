@@ -1,239 +1,89 @@
-//! Answers HTTP requests.
+//! Contents in ranges, and manifests and shards for clients that verify.
 
+use super::Front;
 use crate::{
-    access_log::{AccessLog, LogEntry},
-    body::{BlobReader, ResponseBody, empty, json, streamed, text},
-    catalogue::CachedCatalogue,
+    access_log::LogEntry,
+    client::Client,
     content::{ContentReader, ReadError, Reading},
-    failure::{Failure, failure_response},
-    forwarded::TrustedProxies,
-    json_rpc::Endpoint,
-    live,
-    media::{self, MediaPolicy},
-    metrics::Metrics,
-    pages::Pages,
-    partners::{Partners, Urgency},
-    range::{Requested, requested, select},
-    route::{Route, RouteError, query, route},
-    server::ConnectionGauge,
-    socket::SendBuffer,
-    stall::StallWatch,
+    response::{
+        ResponseBody, empty,
+        failure::Failure,
+        header,
+        media::{self, MediaPolicy},
+        range::{Requested, requested, select},
+        redirect,
+        stream::{BlobReader, streamed},
+    },
+    route::{RouteError, query},
 };
 use http::{
-    HeaderMap, HeaderValue, Method, Request, Response, StatusCode,
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode,
     header::{
-        ACCEPT_RANGES, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
-        ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
-        CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY,
-        CONTENT_TYPE, ETAG, HeaderName, IF_NONE_MATCH, IF_RANGE, LOCATION, RANGE,
-        X_CONTENT_TYPE_OPTIONS,
+        ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE,
+        CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, IF_RANGE, RANGE,
     },
 };
-use hyper::body::{Body, Incoming};
 use nsn_media::table::{PLAYLIST, WHOLE};
-use nsn_overview::Overview;
 use nsn_relay::{
     BlobId, ContentId,
     content::{extension_of, media_type_of},
-    gateway::{BlobBody, Gateway, GatewayClient, GatewayRequest},
+    gateway::{BlobBody, GatewayRequest},
     store::films::Film,
-    traffic,
     wire::{Code, Encoding, GROUP_LEN, Priority, ServedFrom},
 };
-use std::{
-    collections::VecDeque,
-    ops::Range,
-    pin::pin,
-    sync::Arc,
-    time::{Duration, Instant},
-};
-use tokio::sync::watch;
+use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 /// A year in seconds: the bytes of an id never change.
 const IMMUTABLE: HeaderValue =
     HeaderValue::from_static("public, max-age=31536000, immutable, no-transform");
 
-/// Maximum length of a response that a drain lets end, in bytes. Segments are shorter.
-const SHORT_RESPONSE: u64 = 8 << 20;
-
-/// Load of this node, from 0 to 255.
-pub(crate) const NSN_LOAD: HeaderName = HeaderName::from_static("nsn-load");
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
-const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 /// Length of the manifest, which the first groups may follow.
 const FIRST_LENGTH: HeaderName = HeaderName::from_static("nsn-first-length");
-const TIMING_ALLOW_ORIGIN: HeaderName = HeaderName::from_static("timing-allow-origin");
-const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName =
-    HeaderName::from_static("cross-origin-resource-policy");
-
-/// What all connections share.
-pub(crate) struct Front {
-    pub(crate) gateway: watch::Receiver<Option<Gateway>>,
-    pub(crate) traffic: watch::Receiver<traffic::Status>,
-    pub(crate) catalogue: CachedCatalogue,
-    pub(crate) pages: Pages,
-    pub(crate) metrics: Metrics,
-    pub(crate) proxies: TrustedProxies,
-    pub(crate) access_log: AccessLog,
-    pub(crate) overview: watch::Receiver<Arc<Overview>>,
-    /// `None` if viewers are not sent elsewhere.
-    pub(crate) partners: Option<Partners>,
-    /// `None` if JSON-RPC is off.
-    pub(crate) json_rpc: Option<Endpoint>,
-    /// Whether other relays answer under the same name.
-    pub(crate) has_shared_name: bool,
-}
-
-/// The client of a connection.
-#[derive(Clone)]
-pub(crate) struct Client {
-    pub(crate) gateway: GatewayClient,
-    pub(crate) addr: std::net::IpAddr,
-    /// Whether the viewer uses HTTPS, here or at a proxy.
-    pub(crate) is_https: bool,
-    pub(crate) send_buffer: SendBuffer,
-    pub(crate) stall_watch: StallWatch,
-    pub(crate) stall_timeout: Duration,
-    /// Whether a drain breaks its responses off at once, so that the viewer goes on at another address.
-    pub(crate) leaves_at_drain: bool,
-    pub(crate) _gauge: Arc<ConnectionGauge>,
-}
-
-impl Client {
-    /// This client for a response of `length` bytes, or for an endless one.
-    pub(crate) fn for_response(&self, length: Option<u64>) -> Self {
-        match length {
-            Some(..=SHORT_RESPONSE) => {
-                Self { gateway: self.gateway.finishing(), leaves_at_drain: false, ..self.clone() }
-            }
-            _ => self.clone(),
-        }
-    }
-
-    /// The viewer that has sent a request: this client, or one behind it if it is a proxy.
-    fn viewer(self, headers: &HeaderMap, proxies: &TrustedProxies) -> Self {
-        let is_https = headers.get(X_FORWARDED_PROTO).map_or(self.is_https, |it| it == "https");
-        match proxies.viewer(self.addr, headers) {
-            Some(addr) => Self { gateway: self.gateway.forwarded(addr), addr, is_https, ..self },
-            None => self,
-        }
-    }
-}
 
 impl Front {
-    /// Answers a request. Never fails: errors are responses.
-    pub(crate) async fn respond(
-        self: &Arc<Self>,
-        client: Client,
-        request: Request<Incoming>,
-    ) -> Response<ResponseBody> {
-        let (head, body) = request.into_parts();
-        let request = Request::from_parts(head, ());
-        let client = client.viewer(request.headers(), &self.proxies);
-        let (watch, metrics) = (client.stall_watch.clone(), self.metrics.clone());
-        let gateway = client.gateway.logs_requests().then(|| client.gateway.clone());
-        let entry = self.access_log.begin(client.addr, watch, gateway, &request, metrics);
-        let answering = pin!(self.answer(&client, &request, body, &entry));
-        let answered = client.gateway.unless_aborted(answering).await;
-        let answered = answered.map_err(Failure::Refused).flatten();
-        let mut response = answered.unwrap_or_else(|failure| {
-            if let Failure::Refused(refused) = &failure {
-                entry.set_refusal(refused.refusal);
-            }
-            failure_response(&failure)
-        });
-        if response.status() == StatusCode::SERVICE_UNAVAILABLE
-            && let Some(redirect) = self.redirect(client.addr, &request, Urgency::Full).await
-        {
-            response = redirect;
-        }
-
-        common_headers(response.headers_mut());
-        if request.method() == Method::HEAD {
-            *response.body_mut() = empty();
-        }
-        entry.set_status(response.status(), response.body().size_hint().exact());
-        response
-    }
-
-    async fn answer(
-        self: &Arc<Self>,
+    /// A manifest, and the groups of the first shard before `to`.
+    pub(super) async fn manifest(
+        &self,
         client: &Client,
         request: &Request<()>,
-        body: Incoming,
+        id: ContentId,
+        to: Option<u32>,
         entry: &LogEntry,
     ) -> Result<Response<ResponseBody>, Failure> {
-        match *request.method() {
-            Method::GET | Method::HEAD => {}
-            Method::OPTIONS => return Ok(preflight()),
-            Method::POST if request.uri().path() == "/" => {
-                let endpoint = self.json_rpc.as_ref().ok_or(Failure::Method)?;
-                return Ok(Box::pin(endpoint.answer(client.addr, body)).await);
-            }
-            _ => return Err(Failure::Method),
+        let fill = !is_only_if_cached(request.headers());
+        let mut wanted = vec![whole(id.into(), fill)];
+        if let Some(to) = to {
+            let film = find_film(&reading(client, fill), id).await?;
+            let groups = film.parts(0..1).map(|(id, _)| groups(id, 0, to, fill));
+            wanted.extend(groups);
         }
-        let route = route(request.uri()).map_err(Failure::Route)?;
-        entry.set_target(route.target());
-        if let Some(redirect) = self.redirect_new_viewer(client, request).await {
-            return Ok(redirect);
-        }
-
-        match route {
-            Route::Content(id, part) => {
-                self.content(client, request, id, part.as_deref(), entry).await
-            }
-            Route::Manifest { id, to } => {
-                let fill = !is_only_if_cached(request.headers());
-                let mut wanted = vec![whole(id.into(), fill)];
-                if let Some(to) = to {
-                    let film = find_film(&reading(client, fill), id).await?;
-                    let groups = film.parts(0..1).map(|(id, _)| groups(id, 0, to, fill));
-                    wanted.extend(groups);
-                }
-                self.blobs(client, &wanted, entry).await
-            }
-            Route::Shard { id, from, to } => {
-                let fill = !is_only_if_cached(request.headers());
-                let wanted = match (from, to) {
-                    (0, None) => GatewayRequest { encoding: Encoding::Verified, ..whole(id, fill) },
-                    // The end is unknown until the blob is found, so the client has to name it.
-                    (_, None) => return Err(Failure::Route(RouteError::Query)),
-                    (from, Some(to)) => groups(id, from, to, fill),
-                };
-                self.blobs(client, &[wanted], entry).await
-            }
-            Route::Contents => Ok(json(&self.catalogue.contents(Instant::now()).as_ref())),
-            Route::Registered { before } => {
-                match self.catalogue.registered(before, Instant::now()).await {
-                    Ok(contents) => Ok(json(&contents.as_ref())),
-                    Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
-                }
-            }
-            Route::Relays { region, with_others } => Ok(self.relays(region, with_others).await),
-            Route::Live(address, path) => {
-                Box::pin(live::answer(client, request, &address, path, entry)).await
-            }
-            Route::Health => Ok(self.health()),
-            Route::Page(page) => Box::pin(self.pages.answer(client, request, page)).await,
-        }
+        self.blobs(client, &wanted, entry).await
     }
 
-    fn health(&self) -> Response<ResponseBody> {
-        match self.gateway.borrow().as_ref() {
-            Some(gateway) if gateway.is_leaving() => {
-                text(StatusCode::SERVICE_UNAVAILABLE, "draining")
-            }
-            Some(gateway) => {
-                let mut response = text(StatusCode::OK, "serving");
-                response.headers_mut().insert(NSN_LOAD, u16::from(gateway.load()).into());
-                response
-            }
-            None => text(StatusCode::SERVICE_UNAVAILABLE, "not running"),
-        }
+    /// The groups of a blob from `from` and before `to`, with the hashes to verify them.
+    pub(super) async fn shard(
+        &self,
+        client: &Client,
+        request: &Request<()>,
+        id: BlobId,
+        from: u32,
+        to: Option<u32>,
+        entry: &LogEntry,
+    ) -> Result<Response<ResponseBody>, Failure> {
+        let fill = !is_only_if_cached(request.headers());
+        let wanted = match (from, to) {
+            (0, None) => GatewayRequest { encoding: Encoding::Verified, ..whole(id, fill) },
+            // The end is unknown until the blob is found, so the client has to name it.
+            (_, None) => return Err(Failure::Route(RouteError::Query)),
+            (from, Some(to)) => groups(id, from, to, fill),
+        };
+        self.blobs(client, &[wanted], entry).await
     }
 
-    async fn content<B>(
+    /// A content or a part of a film file, whole or in the requested range.
+    pub(super) async fn content<B>(
         self: &Arc<Self>,
         client: &Client,
         request: &Request<B>,
@@ -415,43 +265,6 @@ fn groups(id: BlobId, from: u32, to: u32, fill: bool) -> GatewayRequest {
     let byte = |group: u32| u64::from(group).saturating_mul(GROUP_LEN.into());
     let range = Some((byte(from), byte(to)));
     GatewayRequest { range, encoding: Encoding::Verified, ..whole(id, fill) }
-}
-
-/// A permanent redirect to a relative address.
-pub(crate) fn redirect(address: &str) -> Result<Response<ResponseBody>, Failure> {
-    let mut response = Response::new(empty());
-    *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    response.headers_mut().insert(LOCATION, header(address)?);
-    Ok(response)
-}
-
-/// The answer to a browser that asks whether a page may send `Range`.
-pub(crate) fn preflight() -> Response<ResponseBody> {
-    let mut response = Response::new(empty());
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    let headers = response.headers_mut();
-    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, HEAD"));
-    // Players add headers of their own. Older browsers do not know the wildcard.
-    let allowed = "*, range, if-range, if-none-match, cache-control, content-type";
-    headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(allowed));
-    headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("86400"));
-    response
-}
-
-/// Headers of every response. Content is public, so any page may read it.
-pub(crate) fn common_headers(headers: &mut HeaderMap) {
-    let any = HeaderValue::from_static("*");
-    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, any.clone());
-    headers.insert(TIMING_ALLOW_ORIGIN, any);
-    let exposed = "content-length, content-range, accept-ranges, etag, retry-after, nsn-code, \
-                   nsn-first-length, nsn-load, x-cache, server-timing";
-    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(exposed));
-    headers.insert(CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-}
-
-fn header(value: &str) -> Result<HeaderValue, Failure> {
-    HeaderValue::from_str(value).map_err(|_| Failure::Internal)
 }
 
 /// Whether `Cache-Control` asks for nothing but stored data (RFC 9111, 5.2.1.7).

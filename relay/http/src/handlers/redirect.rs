@@ -1,11 +1,11 @@
 //! Sends viewers to a partner while this node is busy, full or drained.
 
 use crate::{
-    body::{ResponseBody, text},
-    failure::Failure,
+    client::Client,
+    handlers::{Front, content::is_only_if_cached},
     partners::Urgency,
+    response::{ResponseBody, failure::Failure, text},
     route::{LivePath, Page, Route, query, route},
-    service::{Client, Front, is_only_if_cached},
 };
 use http::{
     HeaderValue, Method, Request, Response, StatusCode,

@@ -1,9 +1,9 @@
 //! The answer of `/v1/relays`.
 
 use crate::{
-    body::{ResponseBody, json, text},
     catalogue::ListedRelay,
-    service::Front,
+    handlers::Front,
+    response::{ResponseBody, json, text},
 };
 use http::{Response, StatusCode};
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Checks each address of a name that several relays share.
 
 use crate::{
-    probe::{Prober, resolve},
+    partners::probe::{Prober, resolve},
     public_url::PublicUrl,
 };
 use futures::future::join_all;

@@ -5,9 +5,9 @@ use super::{
     text::{self, Escaped},
 };
 use crate::{
-    body::ResponseBody,
     facts::{Facts, Kind, Track},
     library::{Entry, Selection},
+    response::ResponseBody,
 };
 use http::Response;
 use nsn_media::language;

@@ -6,10 +6,7 @@ use super::{
     text::{self, Escaped},
     with_status,
 };
-use crate::{
-    body::{ResponseBody, document, json},
-    failure::refusal_status,
-};
+use crate::response::{ResponseBody, document, failure::refusal_status, json};
 use http::Response;
 use nsn_relay::{BlobId, Channel, Refusal, live::StreamStatus};
 use serde_json::json;
@@ -125,8 +122,11 @@ pub(super) fn feed(site: &Site<'_>, view: &View<'_>) -> Response<ResponseBody> {
     let item = |card: &Card| {
         let (id, title, facts) = (card.id, Escaped(card.title()), &card.facts);
         let date = text::time(card.entry.as_ref().map_or(0, |it| it.listed_ms)).to_rfc2822();
-        let (file, len, media_type) =
-            (&facts.file, facts.len, crate::media::policy(&facts.media_type).content_type);
+        let (file, len, media_type) = (
+            &facts.file,
+            facts.len,
+            crate::response::media::policy(&facts.media_type).content_type,
+        );
         format!(
             r#"<item>
 <title>{title}</title><link>{url}/watch/{id}</link><guid isPermaLink="false">{id}</guid><pubDate>{date}</pubDate>

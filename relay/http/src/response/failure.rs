@@ -1,8 +1,8 @@
 //! Answers without content: their status, their code in the shard protocol, and a short text.
 
 use crate::{
-    body::{ResponseBody, text},
     content::ReadError,
+    response::{ResponseBody, text},
     route::RouteError,
 };
 use http::{

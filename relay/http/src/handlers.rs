@@ -1,0 +1,142 @@
+//! Answers HTTP requests.
+
+mod content;
+pub(crate) mod json_rpc;
+mod live;
+pub(crate) mod pages;
+mod redirect;
+mod relays;
+
+use self::{json_rpc::Endpoint, pages::Pages};
+use crate::{
+    access_log::{AccessLog, LogEntry},
+    catalogue::CachedCatalogue,
+    client::{Client, forwarded::TrustedProxies},
+    metrics::Metrics,
+    partners::{Partners, Urgency},
+    response::{
+        NSN_LOAD, ResponseBody, common_headers, empty,
+        failure::{Failure, failure_response},
+        json, preflight, text,
+    },
+    route::{Route, route},
+};
+use http::{Method, Request, Response, StatusCode};
+use hyper::body::{Body, Incoming};
+use nsn_overview::Overview;
+use nsn_relay::{gateway::Gateway, traffic};
+use std::{pin::pin, sync::Arc, time::Instant};
+use tokio::sync::watch;
+
+/// What all connections share.
+pub(crate) struct Front {
+    pub(crate) gateway: watch::Receiver<Option<Gateway>>,
+    pub(crate) traffic: watch::Receiver<traffic::Status>,
+    pub(crate) catalogue: CachedCatalogue,
+    pub(crate) pages: Pages,
+    pub(crate) metrics: Metrics,
+    pub(crate) proxies: TrustedProxies,
+    pub(crate) access_log: AccessLog,
+    pub(crate) overview: watch::Receiver<Arc<Overview>>,
+    /// `None` if viewers are not sent elsewhere.
+    pub(crate) partners: Option<Partners>,
+    /// `None` if JSON-RPC is off.
+    pub(crate) json_rpc: Option<Endpoint>,
+    /// Whether other relays answer under the same name.
+    pub(crate) has_shared_name: bool,
+}
+
+impl Front {
+    /// Answers a request. Never fails: errors are responses.
+    pub(crate) async fn respond(
+        self: &Arc<Self>,
+        client: Client,
+        request: Request<Incoming>,
+    ) -> Response<ResponseBody> {
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, ());
+        let client = client.viewer(request.headers(), &self.proxies);
+        let (watch, metrics) = (client.stall_watch.clone(), self.metrics.clone());
+        let gateway = client.gateway.logs_requests().then(|| client.gateway.clone());
+        let entry = self.access_log.begin(client.addr, watch, gateway, &request, metrics);
+        let answering = pin!(self.answer(&client, &request, body, &entry));
+        let answered = client.gateway.unless_aborted(answering).await;
+        let answered = answered.map_err(Failure::Refused).flatten();
+        let mut response = answered.unwrap_or_else(|failure| {
+            if let Failure::Refused(refused) = &failure {
+                entry.set_refusal(refused.refusal);
+            }
+            failure_response(&failure)
+        });
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE
+            && let Some(redirect) = self.redirect(client.addr, &request, Urgency::Full).await
+        {
+            response = redirect;
+        }
+
+        common_headers(response.headers_mut());
+        if request.method() == Method::HEAD {
+            *response.body_mut() = empty();
+        }
+        entry.set_status(response.status(), response.body().size_hint().exact());
+        response
+    }
+
+    async fn answer(
+        self: &Arc<Self>,
+        client: &Client,
+        request: &Request<()>,
+        body: Incoming,
+        entry: &LogEntry,
+    ) -> Result<Response<ResponseBody>, Failure> {
+        match *request.method() {
+            Method::GET | Method::HEAD => {}
+            Method::OPTIONS => return Ok(preflight()),
+            Method::POST if request.uri().path() == "/" => {
+                let endpoint = self.json_rpc.as_ref().ok_or(Failure::Method)?;
+                return Ok(Box::pin(endpoint.answer(client.addr, body)).await);
+            }
+            _ => return Err(Failure::Method),
+        }
+        let route = route(request.uri()).map_err(Failure::Route)?;
+        entry.set_target(route.target());
+        if let Some(redirect) = self.redirect_new_viewer(client, request).await {
+            return Ok(redirect);
+        }
+
+        match route {
+            Route::Content(id, part) => {
+                self.content(client, request, id, part.as_deref(), entry).await
+            }
+            Route::Manifest { id, to } => self.manifest(client, request, id, to, entry).await,
+            Route::Shard { id, from, to } => self.shard(client, request, id, from, to, entry).await,
+            Route::Contents => Ok(json(&self.catalogue.contents(Instant::now()).as_ref())),
+            Route::Registered { before } => {
+                match self.catalogue.registered(before, Instant::now()).await {
+                    Ok(contents) => Ok(json(&contents.as_ref())),
+                    Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
+                }
+            }
+            Route::Relays { region, with_others } => Ok(self.relays(region, with_others).await),
+            Route::Live(address, path) => {
+                Box::pin(live::answer(client, request, &address, path, entry)).await
+            }
+            Route::Health => Ok(self.health()),
+            Route::Page(page) => Box::pin(self.pages.answer(client, request, page)).await,
+        }
+    }
+
+    fn health(&self) -> Response<ResponseBody> {
+        match self.gateway.borrow().as_ref() {
+            Some(gateway) if gateway.is_leaving() => {
+                text(StatusCode::SERVICE_UNAVAILABLE, "draining")
+            }
+            Some(gateway) => {
+                let mut response = text(StatusCode::OK, "serving");
+                response.headers_mut().insert(NSN_LOAD, u16::from(gateway.load()).into());
+                response
+            }
+            None => text(StatusCode::SERVICE_UNAVAILABLE, "not running"),
+        }
+    }
+}
