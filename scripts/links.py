@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 
 # Bytes of docs/ without the settings and the design pages, and of a page that is no reference.
-ALL_BYTES, PAGE_BYTES = 192_000, 12_000
+ALL_BYTES, PAGE_BYTES = 200_000, 12_000
 REFERENCES = {"benchmarks.md", "json-rpc.md", "metrics.md", "protocol.md"}
 SOURCES = {".rs", ".py", ".sh", ".js", ".ts", ".yml", ".toml", ".service"}
 

@@ -16,6 +16,7 @@ mod fields;
 pub mod frame;
 mod hls;
 pub mod language;
+mod mp3;
 mod mp4;
 mod package;
 mod probe;
@@ -65,6 +66,12 @@ pub enum Error {
     /// The file ends too early, or its parts do not fit together.
     #[error("the file is incomplete or damaged")]
     Damaged,
+    /// The file has another format.
+    #[error("it is neither an MP4 nor a QuickTime file")]
+    Format,
+    /// A QuickTime file has audio, but no AAC.
+    #[error("it is a QuickTime file whose sound is not AAC")]
+    QuickTimeSound,
     /// The index, or the number of parts, exceeds what films need.
     #[error("the index of the file is too large")]
     TooLarge,

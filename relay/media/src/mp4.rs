@@ -8,6 +8,7 @@ pub(crate) mod index;
 pub(crate) mod input;
 pub(crate) mod location;
 pub(crate) mod movie;
+mod quicktime;
 pub(crate) mod recording;
 pub(crate) mod sample_entry;
 pub(crate) mod write;

@@ -9,7 +9,7 @@ use crate::{
     mp4::{
         fragment::{Rendition, cuts, split},
         index::{self, head},
-        input::Input,
+        input::{Input, Stream},
     },
     subtitles::to_webvtt,
     table::{PLAYLIST, Table},
@@ -55,6 +55,18 @@ pub enum Loss {
     /// A sound track that would keep browsers from playing the others.
     #[error("its {0} sound is only in the saved film, since not all browsers play it")]
     Codec(String),
+    /// A sound track of a QuickTime file, such as the spatial audio of an iPhone.
+    #[error("its {0} sound track is left out")]
+    QuickTimeSound(String),
+    /// Chapter marks.
+    #[error("its chapters are left out")]
+    Chapters,
+    /// A quality whose rotation tag differs from that of the first one.
+    #[error(
+        "it has another rotation tag than the first quality, so some players turn the picture when they change to \
+         it; --convert mends that"
+    )]
+    Rotation,
 }
 
 impl Film {
@@ -106,12 +118,18 @@ impl Film {
         Ok(FilmFile { pieces: file.pieces, media_type, losses })
     }
 
-    /// The sound tracks, those that all browsers play first.
+    /// The sound tracks, those that all browsers play first, and among them the default one.
     fn sounds(&self, cuts: &[i64]) -> Vec<Rendition<'_>> {
-        let own = self.qualities.first().into_iter().flat_map(Input::sounds);
+        let mut own: Vec<_> = self.qualities.first().into_iter().flat_map(Input::sounds).collect();
+        let is_default = |it: &&Stream| it.track.is_enabled && it.track.codec.is_common;
+        let first_common = own.iter().position(|it| it.track.codec.is_common);
+        if let Some((first, default)) = first_common.zip(own.iter().position(is_default)) {
+            own.swap(first, default);
+        }
+
         let added = self.audio.iter().filter_map(|(tag, it)| Some((tag, it.sounds().next()?)));
         let mut sounds: Vec<Rendition<'_>> = Vec::new();
-        for (language, stream) in own.map(|it| (&it.track.language, it)).chain(added) {
+        for (language, stream) in own.into_iter().map(|it| (&it.track.language, it)).chain(added) {
             let label = match sounds.iter().any(|it| it.label.eq_ignore_ascii_case(language)) {
                 true => format!("{language}-{}", sounds.len() + 1),
                 false => language.clone(),
@@ -128,6 +146,14 @@ impl Film {
         for (number, input) in self.qualities.iter().enumerate() {
             let file = input.streams.first().map_or(0, |stream| stream.file);
             losses.extend((input.left_out > 0).then_some((file, Loss::Tracks)));
+            losses.extend((number == 0 && input.has_chapters).then_some((file, Loss::Chapters)));
+            losses.extend(
+                input.left_out_codecs.iter().map(|it| (file, Loss::QuickTimeSound(it.clone()))),
+            );
+
+            let rotation = |at: usize| qualities.get(at).map(|it| it.stream.track.rotation);
+            losses.extend((rotation(number) != rotation(0)).then_some((file, Loss::Rotation)));
+
             // The one sound track of a further quality is taken for the same as that of the first.
             let is_same = number > 0 && !sounds.is_empty() && input.sounds().count() == 1;
             for stream in input.sounds().filter(|_| !is_same) {

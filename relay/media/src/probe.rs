@@ -3,8 +3,10 @@
 
 use crate::{
     fields::Fields,
+    mp3,
     mp4::{
         boxes::{BoxType, header, read_at},
+        movie::{language_of, rotation},
         sample_entry::{Codec, sample_entry},
     },
 };
@@ -20,13 +22,17 @@ const MAX_READ: u64 = 8 * 1024;
 /// Maximum number of boxes that are looked at within another one.
 const MAX_CHILDREN: usize = 24;
 
-/// Facts about a film. All are unknown unless it is an MP4, QuickTime, WebM or Matroska file.
+/// Facts about a film. All are unknown unless it is an MP4, QuickTime, WebM, Matroska or MP3 file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Probe {
     /// Its length.
     pub duration: Option<Duration>,
-    /// Width and height of its pictures in pixels.
+    /// Width and height of its pictures in pixels, after their rotation.
     pub size: Option<(u16, u16)>,
+    /// Bytes of an MP4 file's index, which a browser loads whole before it starts.
+    pub index_len: u64,
+    /// Language tag of an MP4 file's first sound track.
+    pub language: Option<String>,
     /// Of its first video track and its first sound track, the codecs that not all browsers play.
     pub uncommon: Vec<UncommonCodec>,
 }
@@ -53,7 +59,10 @@ pub fn probe<F: Read + Seek>(file: &mut F) -> io::Result<Probe> {
     if head.starts_with(&[0x1a, 0x45, 0xdf, 0xa3]) {
         add_matroska(&mut probe, Fields(&head));
     } else if let Some(moov) = find(file, 0..len, &[b"moov"])? {
+        probe.index_len = moov.end - moov.start;
         add_mp4(&mut probe, file, moov)?;
+    } else {
+        probe.duration = mp3::duration(file, &head, len)?;
     }
     probe.duration = probe.duration.filter(|duration| !duration.is_zero());
     probe.size = probe.size.filter(|(width, height)| *width > 0 && *height > 0);
@@ -102,7 +111,11 @@ fn add_mp4<F: Read + Seek>(probe: &mut Probe, file: &mut F, moov: Range<u64>) ->
         let codec = if is_video { Codec::of_video(&entry) } else { Codec::of_audio(&entry) };
         if is_video {
             let mut fields = Fields(entry.payload.get(24..).unwrap_or_default());
-            probe.size = fields.u16().zip(fields.u16());
+            let size = fields.u16().zip(fields.u16());
+            let is_turned = matches!(rotation(&payload(file, &trak, &[b"tkhd"])?), Some(90 | 270));
+            probe.size = if is_turned { size.map(|(width, height)| (height, width)) } else { size };
+        } else {
+            probe.language = language_of(&payload(file, &trak, &[b"mdia", b"mdhd"])?);
         }
         if !codec.is_common {
             let Codec { name, parameter, .. } = codec;
@@ -174,7 +187,7 @@ mod tests {
     #[test]
     fn length_size_and_codecs_are_found() {
         let (duration, size) = (Some(Duration::from_secs(12)), Some((320, 180)));
-        assert_eq!(probed(MATROSKA), Probe { duration, size, uncommon: Vec::new() });
+        assert_eq!(probed(MATROSKA), Probe { duration, size, ..Probe::default() });
         let sample = probed(include_bytes!("../../../scripts/media/sample.mp4"));
         assert_eq!((sample.duration.unwrap().as_secs(), sample.size), (12, Some((640, 360))));
         let mut film = Film::new(&[false]);

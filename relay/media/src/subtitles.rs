@@ -1,9 +1,11 @@
 //! Subtitles for browsers, which read WebVTT in UTF-8 only. Files from the internet are SubRip or
 //! SubStation Alpha in any encoding, and follow no specification closely.
 
+mod substation;
+
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 /// First line of a WebVTT file.
 const SIGNATURE: &str = "WEBVTT";
@@ -57,15 +59,16 @@ pub fn to_webvtt(text: &str, delay: Duration) -> Result<String, SubtitleError> {
         return delayed(&text, delay);
     }
     let is_substation = text.lines().any(|line| line.trim() == "[Events]");
-    let mut cues = if is_substation { substation_cues(&text) } else { subrip_cues(&text) }?;
+    let mut cues = if is_substation { substation::cues(&text) } else { subrip_cues(&text) }?;
     if cues.is_empty() {
         return Err(SubtitleError::Format);
     }
     cues.sort_by_key(|cue| cue.start);
     let mut converted = format!("{SIGNATURE}\n");
-    for Cue { start, end, lines } in cues {
+    for Cue { start, end, lines, is_at_top } in cues {
         let text = lines.join("\n");
-        let is_at_top = ["\\an7", "\\an8", "\\an9"].iter().any(|tag| text.contains(tag));
+        let is_at_top =
+            is_at_top || ["\\an7", "\\an8", "\\an9"].iter().any(|tag| text.contains(tag));
         let settings = if is_at_top { " line:0" } else { "" };
         converted += &format!("\n{} --> {}{settings}\n", clock(start + delay), clock(end + delay));
         // An empty line would end the cue.
@@ -80,7 +83,8 @@ pub fn to_webvtt(text: &str, delay: Duration) -> Result<String, SubtitleError> {
 struct Cue<'a> {
     start: Duration,
     end: Duration,
-    lines: Vec<&'a str>,
+    lines: Vec<Cow<'a, str>>,
+    is_at_top: bool,
 }
 
 /// Each line with times begins a cue, since numbers and empty lines are often missing.
@@ -98,24 +102,9 @@ fn subrip_cues(text: &str) -> Result<Vec<Cue<'_>>, SubtitleError> {
                 if let Some(last) = cues.last_mut() {
                     last.lines.pop_if(|line| line.trim().parse::<u32>().is_ok());
                 }
-                cues.push(Cue { start, end, lines: Vec::new() });
+                cues.push(Cue { start, end, lines: Vec::new(), is_at_top: false });
             }
-            None => cues.last_mut().into_iter().for_each(|last| last.lines.push(line)),
-        }
-    }
-    Ok(cues)
-}
-
-fn substation_cues(text: &str) -> Result<Vec<Cue<'_>>, SubtitleError> {
-    let mut cues = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        let fields: Vec<_> = line.strip_prefix("Dialogue:").unwrap_or("").splitn(10, ',').collect();
-        // `\p1` begins a drawing.
-        if let [_, from, to, _, _, _, _, _, _, text] = fields[..]
-            && !text.contains("\\p1")
-        {
-            let (start, end) = time(from).zip(time(to)).ok_or(SubtitleError::Time(number))?;
-            cues.push(Cue { start, end, lines: vec![text] });
+            None => cues.last_mut().into_iter().for_each(|last| last.lines.push(line.into())),
         }
     }
     Ok(cues)
@@ -234,8 +223,20 @@ mod tests {
                     Dialogue: 0,0:00:01.50,0:00:02.00,Sign,,0,0,0,,{\\p1}m 0 0 l 9 9\n";
         assert_eq!(
             convert(text).unwrap(),
-            "WEBVTT\n\n00:00:01.500 --> 00:00:02.000\nYes, you\nNo\n"
+            "WEBVTT\n\n00:00:01.500 --> 00:00:02.000\n<b>Yes, you\nNo</b>\n"
         );
+    }
+
+    #[test]
+    fn substation_alpha_keeps_columns_styles_and_emphasis() {
+        let text = "[V4+ Styles]\nFormat: Name, Alignment, Italic, Bold\nStyle: Sign,8,-1,-1\nStyle: Plain,2,0,-1\n\
+                    [Events]\nFormat: Start, End, Style, Text\n\
+                    Dialogue: 0:00:01.00,0:00:02.00,Sign,Exit, {\\i0}left{\\r}!\n\
+                    Dialogue: 0:00:03.00,0:00:04.00,Plain,{\\bord2\\i1}So{\\blur1} it{\\i0} is\n\
+                    Dialogue: 0:00:05.00,0:00:06.00,Sign,{\\an2\\i0}Down\n";
+        let expected = "WEBVTT\n\n00:00:01.000 --> 00:00:02.000 line:0\n<i>Exit, </i>left<i>!</i>\n\n\
+                        00:00:03.000 --> 00:00:04.000\n<i>So it</i> is\n\n00:00:05.000 --> 00:00:06.000\nDown\n";
+        assert_eq!(convert(text).unwrap(), expected);
     }
 
     #[test]
@@ -280,6 +281,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn override_codes_give_closed_spans(text in r"(\{\\|\}|\\|[ibur01é]|an8){0,40}") {
+            let converted = convert(&format!("[Events]\nDialogue: 0,0:00:01,0:00:02,,,,,,,{text}")).unwrap();
+            prop_assert_eq!(converted.matches('<').count(), 2 * converted.matches("</").count());
+        }
+
         #[test]
         fn any_text_stays_in_its_cue(text in "([<>{}&\\\\/é\r\n -]|font|an8|N|b){0,40}", bytes: Vec<u8>, tag: String) {
             let converted = convert(&format!("00:01,0 --> 00:02,0\n{text}")).unwrap();

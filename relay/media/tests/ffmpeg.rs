@@ -8,7 +8,7 @@
     reason = "clippy.toml allows them only in functions marked as tests, not in their helpers"
 )]
 
-use nsn_media::{Film, Input, Loss, Piece, Table, check, index_to_front};
+use nsn_media::{Error, Film, Input, Loss, Piece, Table, check, index_to_front, probe};
 use std::{
     fs::{self, File},
     ops::Range,
@@ -158,4 +158,83 @@ fn languages_stay_and_losses_are_named() {
         assert!(languages.iter().all(|it| log.contains(&format!("{it}: Audio: aac"))), "{log}");
     }
     assert_eq!(decoded(dir, "audio.en.mp4"), decoded(dir, "plain.mp4"));
+}
+
+#[test]
+fn quicktime_files_become_film_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    // The higher rate needs version 2 of the sound description.
+    for rate in [48_000, 96_000] {
+        let Some(_) =
+            ffmpeg(dir, &format!("-y {SOURCE} -ar {rate} -metadata:s:a language=ger a.mov"))
+        else {
+            return;
+        };
+        assert_eq!(write_film(dir, "a.mov"), []);
+        assert_eq!(decoded(dir, "film.mp4"), decoded(dir, "a.mov"));
+        assert!(dir.join("audio.de.m3u8").exists());
+    }
+
+    ffmpeg(dir, "-i a.mov -map 0 -map 0:a -c copy -c:a:1 pcm_s16le both.mov");
+    assert_eq!(write_film(dir, "both.mov"), [(0, Loss::QuickTimeSound("uncompressed".into()))]);
+
+    ffmpeg(dir, "-i a.mov -c copy -c:a pcm_s16le pcm.mov -c copy a.mkv");
+    let read = |name| Input::read(&mut File::open(dir.join(name)).unwrap(), 0);
+    assert!(matches!(read("pcm.mov"), Err(Error::QuickTimeSound)));
+    assert!(matches!(read("a.mkv"), Err(Error::Format)));
+}
+
+#[test]
+fn default_sound_comes_first_and_chapters_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let Some(_) = ffmpeg(dir, &format!("{SOURCE} plain.mp4")) else { return };
+    fs::write(
+        dir.join("chapters"),
+        ";FFMETADATA1\n[CHAPTER]\nTIMEBASE=1/1\nSTART=0\nEND=6\ntitle=A\n",
+    )
+    .unwrap();
+    let russian = "-metadata:s:a:0 language=rus -disposition:a:0 0";
+    let english = "-metadata:s:a:1 language=eng -disposition:a:1 default";
+    ffmpeg(
+        dir,
+        &format!("-i plain.mp4 -i chapters -map 0 -map 0:a -c copy {russian} {english} two.mp4"),
+    );
+
+    assert_eq!(write_film(dir, "two.mp4"), [(0, Loss::Chapters)]);
+    let probed = probe(&mut File::open(dir.join("film.mp4")).unwrap()).unwrap();
+    assert_eq!(probed.language.as_deref(), Some("en"));
+    assert!(fs::read_to_string(dir.join("film.m3u8")).unwrap().contains("\"en\",DEFAULT=YES"));
+}
+
+#[test]
+fn mp3_files_have_a_length() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    for options in [
+        "-q:a 5",
+        "-q:a 5 -ac 2 -ar 22050",
+        "-write_xing 0",
+        "-write_xing 0 -id3v2_version 0 -ar 8000",
+    ] {
+        let Some(_) = ffmpeg(dir, &format!("-y -f lavfi -i sine=d=7 {options} a.mp3")) else {
+            return;
+        };
+        let probed = probe(&mut File::open(dir.join("a.mp3")).unwrap()).unwrap();
+        assert_eq!(probed.duration.unwrap().as_secs(), 7, "{options}");
+    }
+}
+
+#[test]
+fn rotation_tags_are_compared() {
+    let plain = include_bytes!("../../../scripts/media/sample.mp4");
+    let mut turned = plain.to_vec();
+    let matrix = plain.windows(4).position(|kind| kind == b"tkhd").unwrap() + 44;
+    turned[matrix..matrix + 8].rotate_left(4);
+    assert_eq!(probe(&mut std::io::Cursor::new(&turned)).unwrap().size, Some((360, 640)));
+
+    let read = |file: &[u8], number| Input::read(&mut std::io::Cursor::new(file), number).unwrap();
+    let film = Film { qualities: vec![read(&turned, 0), read(plain, 1)], ..Film::default() };
+    assert_eq!(film.assemble().unwrap().losses, [(1, Loss::Rotation)]);
 }

@@ -208,7 +208,11 @@ impl Publish {
         let warnings = prepared.warnings();
         // A film file is MP4, whatever it was made from.
         let extension = prepared.media_type.as_deref().and_then(extension_of).map(OsStr::new);
-        let extension = extension.filter(|_| self.convert).or(file.extension()).unwrap_or_default();
+        let is_quicktime = file.extension().is_some_and(|it| it.eq_ignore_ascii_case("mov"));
+        let extension = extension
+            .filter(|_| self.convert || is_quicktime)
+            .or(file.extension())
+            .unwrap_or_default();
         let name = match &self.registration.title {
             Some(title) => PathBuf::from(title.replace('/', "∕")).with_added_extension(extension),
             None => file.with_extension(extension),

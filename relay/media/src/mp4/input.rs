@@ -5,9 +5,10 @@ use crate::{
     Error,
     fields::Fields,
     mp4::{
-        boxes::{BoxType, Boxes, FileBoxes, find},
+        boxes::{BoxType, Boxes, FileBoxes, HEADER, boxed, find, is_mp4, read_at},
         edits::Edit,
         movie::{Track, TrackKind},
+        quicktime,
         sample_entry::with_apple_tag,
     },
 };
@@ -33,6 +34,9 @@ pub struct Input {
     pub(crate) streams: Vec<Stream>,
     /// Number of tracks with further pictures or with text.
     pub(crate) left_out: usize,
+    /// Codecs of the sound tracks of a QuickTime file that MP4 cannot take over.
+    pub(crate) left_out_codecs: Vec<String>,
+    pub(crate) has_chapters: bool,
 }
 
 /// A track with its samples.
@@ -67,20 +71,31 @@ impl Input {
     /// `number`.
     ///
     /// # Errors
-    /// The file cannot be read, is no complete MP4 file, is encrypted, or has an edit list that joins
+    /// The file cannot be read, is no complete MP4 or QuickTime file, is encrypted, or has an edit list that joins
     /// several parts or changes the speed.
     pub fn read<F: Read + Seek>(file: &mut F, number: usize) -> Result<Self, Error> {
+        match Self::read_boxes(file, number) {
+            Err(Error::Damaged) if !is_mp4(&read_at(file, 0, HEADER as u64)?) => Err(Error::Format),
+            read => read,
+        }
+    }
+
+    fn read_boxes<F: Read + Seek>(file: &mut F, number: usize) -> Result<Self, Error> {
         let mut boxes = FileBoxes::new(file)?;
+        let mut is_quicktime = false;
         let moov = loop {
             let found = boxes.next_box()?.ok_or(Error::Damaged)?;
             match &found.kind {
-                // QuickTime describes sound in another way.
-                b"ftyp" if boxes.read(&found)?.starts_with(b"qt  ") => return Err(Error::Damaged),
+                b"ftyp" => is_quicktime = boxes.read(&found)?.starts_with(b"qt  "),
                 b"moov" => break boxes.read(&found)?,
                 _ => {}
             }
         };
-        let mut input = Self::of_index(&moov, number)?;
+
+        let mut input = match is_quicktime {
+            true => Self::of_quicktime_index(&moov, number)?,
+            false => Self::of_index(&moov, number)?,
+        };
         if let Some(extends) = find(&moov, &[b"mvex"]) {
             while let Some(found) = boxes.next_box()? {
                 if found.kind == *b"moof" {
@@ -127,14 +142,43 @@ impl Input {
         self.streams.iter().filter(|stream| !stream.is_video())
     }
 
+    /// Reads a payload of `moov` in a QuickTime file. Fails if all of its sound would be lost.
+    fn of_quicktime_index(moov: &[u8], file: usize) -> Result<Self, Error> {
+        let mut converted = Vec::new();
+        let mut left_out_codecs = Vec::new();
+        for child in Boxes(moov) {
+            let Some(track) = Track::parse(child.payload).filter(|_| child.kind == *b"trak") else {
+                converted.extend(child.whole);
+                continue;
+            };
+            match quicktime::to_mp4(child.payload) {
+                Err(Error::QuickTimeSound) => left_out_codecs.push(track.codec.name),
+                trak => converted.extend(boxed(b"trak", &[&trak?])?),
+            }
+        }
+
+        let input = Self::of_index(&converted, file)?;
+        if !input.has_sound() && !left_out_codecs.is_empty() {
+            return Err(Error::QuickTimeSound);
+        }
+        Ok(Self { left_out_codecs, ..input })
+    }
+
     /// Reads a payload of `moov`.
     pub(super) fn of_index(moov: &[u8], file: usize) -> Result<Self, Error> {
-        let mut input = Self { streams: Vec::new(), left_out: 0 };
+        let has_chapter_track =
+            Boxes(moov).any(|it| find(it.payload, &[b"tref", b"chap"]).is_some());
+        let has_chapters = has_chapter_track || find(moov, &[b"udta", b"chpl"]).is_some();
+        let mut input =
+            Self { streams: Vec::new(), left_out: 0, left_out_codecs: Vec::new(), has_chapters };
+
         for trak in Boxes(moov).filter(|child| child.kind == *b"trak").map(|child| child.payload) {
             let trak = &*with_apple_tag(trak);
             let Some(track) = Track::parse(trak) else {
                 let handler = find(trak, &[b"mdia", b"hdlr"]).and_then(|it| it.get(8..12));
-                input.left_out += usize::from(matches!(handler, Some(b"sbtl" | b"subt" | b"clcp")));
+                let has_subtitles = matches!(handler, Some(b"sbtl" | b"subt" | b"subp" | b"clcp"))
+                    || (matches!(handler, Some(b"text")) && !has_chapter_track);
+                input.left_out += usize::from(has_subtitles);
                 continue;
             };
             let is_video = track.kind == TrackKind::Video;

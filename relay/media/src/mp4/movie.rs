@@ -9,6 +9,9 @@ use crate::{
     },
 };
 
+/// Flag of `tkhd`.
+const TRACK_ENABLED: u32 = 1;
+
 /// What a track contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TrackKind {
@@ -29,12 +32,17 @@ pub(crate) struct Track {
     /// Tag of BCP 47.
     pub(crate) language: String,
     pub(crate) is_encrypted: bool,
+    /// Whether players choose it by default.
+    pub(crate) is_enabled: bool,
+    /// See [`rotation`].
+    pub(crate) rotation: u16,
 }
 
 impl Track {
     /// Reads the payload of `trak`. `None` unless it is a readable track with video or audio.
     pub(crate) fn parse(trak: &[u8]) -> Option<Self> {
-        let id = after_times(find(trak, &[b"tkhd"])?)?;
+        let header = find(trak, &[b"tkhd"])?;
+        let id = after_times(header)?;
         let times = find(trak, &[b"mdia", b"mdhd"])?;
         let timescale = after_times(times)?;
         let mut handler = Fields(find(trak, &[b"mdia", b"hdlr"])?);
@@ -57,10 +65,21 @@ impl Track {
             }
             TrackKind::Audio => Codec::of_audio(&entry),
         };
-        let [high, low, ..] = *times.last_chunk::<4>()?;
-        let language = language::unpack(u16::from_be_bytes([high, low]));
+        let language = language_of(times)?;
         let is_encrypted = matches!(&entry.kind, b"encv" | b"enca");
-        Some(Self { id, kind, timescale, codec, size, language, is_encrypted })
+        let is_enabled = Fields(header).u32()? & TRACK_ENABLED != 0;
+        let rotation = rotation(header).unwrap_or(0);
+        Some(Self {
+            id,
+            kind,
+            timescale,
+            codec,
+            size,
+            language,
+            is_encrypted,
+            is_enabled,
+            rotation,
+        })
     }
 }
 
@@ -95,4 +114,23 @@ pub(crate) fn after_times(header: &[u8]) -> Option<u32> {
     let version = fields.u32()? >> 24;
     fields.skip(if version == 1 { 16 } else { 8 })?;
     fields.u32()
+}
+
+/// The language tag in a payload of `mdhd`.
+pub(crate) fn language_of(header: &[u8]) -> Option<String> {
+    Fields(header.last_chunk::<4>()?).u16().map(language::unpack)
+}
+
+/// The clockwise rotation in a payload of `tkhd`: 0, 90, 180 or 270 degrees.
+pub(crate) fn rotation(header: &[u8]) -> Option<u16> {
+    // The matrix has nine fields, and width and height follow it.
+    let mut matrix = Fields(header.last_chunk::<44>()?);
+    let cosine = matrix.u32()?.cast_signed();
+    let sine = matrix.u32()?.cast_signed();
+    Some(match (cosine, sine) {
+        (0, 1..) => 90,
+        (..=-1, 0) => 180,
+        (0, ..=-1) => 270,
+        _ => 0,
+    })
 }

@@ -7,7 +7,7 @@ use crate::{
 use std::borrow::Cow;
 
 /// Length of the fields before the boxes in the description of a video track.
-const VIDEO_FIELDS: usize = 78;
+pub(super) const VIDEO_FIELDS: usize = 78;
 
 /// How a track is encoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,7 +141,7 @@ fn av1(mut config: Fields<'_>) -> Option<String> {
 }
 
 /// The boxes in the description of an audio track. QuickTime has two longer versions of its fields.
-fn audio_boxes(entry: &[u8]) -> Option<&[u8]> {
+pub(super) fn audio_boxes(entry: &[u8]) -> Option<&[u8]> {
     let mut fields = Fields(entry);
     fields.skip(8)?;
     let len = match fields.u16()? {
@@ -153,7 +153,7 @@ fn audio_boxes(entry: &[u8]) -> Option<&[u8]> {
 }
 
 /// The `esds` box, which QuickTime has within `wave`.
-fn esds(boxes: &[u8]) -> Option<Fields<'_>> {
+pub(super) fn esds(boxes: &[u8]) -> Option<Fields<'_>> {
     find(boxes, &[b"esds"]).or_else(|| find(boxes, &[b"wave", b"esds"])).map(Fields)
 }
 

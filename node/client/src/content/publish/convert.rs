@@ -153,6 +153,9 @@ fn plan(source: &Media, with_qualities: bool) -> Plan {
             plan.subtitles.push((language, format!("-map 0:{index} -c:s srt")));
         }
     }
+    if !source.chapters.is_empty() {
+        plan.advice.push(nsn_media::Loss::Chapters.to_string());
+    }
     plan
 }
 
@@ -164,9 +167,23 @@ pub(super) async fn picture(film: &Path) -> Option<Vec<u8>> {
         "{:.3}",
         (probe.duration.unwrap_or_default() / 5).min(Duration::from_mins(5)).as_secs_f64()
     );
-    let options = "-map 0:V:0 -vf scale='min(960,iw*sar)':'ow/dar',setsar=1,thumbnail=12 -frames:v 1 -q:v 5 \
-                   -pix_fmt yuvj420p -bitexact -f mjpeg pipe:1";
-    let taken = command("ffmpeg", &["-ss", &at], film).args(options.split_whitespace()).output();
+    take_jpeg(film, &["-ss", &at], "V").await
+}
+
+/// Like [`picture`], or else the cover in a file with sound alone.
+pub(super) async fn picture_or_cover(file: &Path) -> Option<Vec<u8>> {
+    let probe = nsn_media::probe(&mut fs::File::open(file).ok()?).ok()?;
+    let is_sound = probe.size.is_none() && probe.duration.is_some();
+    if is_sound { take_jpeg(file, &[], "v").await } else { picture(file).await }
+}
+
+/// A picture of the first stream of this type, by the stream specifiers of ffmpeg.
+async fn take_jpeg(file: &Path, input_options: &[&str], stream_type: &str) -> Option<Vec<u8>> {
+    let options = format!(
+        "-map 0:{stream_type}:0 -vf scale='min(960,iw*sar)':'ow/dar',setsar=1,thumbnail=12 -frames:v 1 -q:v 5 \
+         -pix_fmt yuvj420p -bitexact -f mjpeg pipe:1"
+    );
+    let taken = command("ffmpeg", input_options, file).args(options.split_whitespace()).output();
     let taken = timeout(PICTURE_TIMEOUT, taken).await.ok()?.ok()?;
     Some(taken.stdout).filter(|jpeg| taken.status.success() && !jpeg.is_empty())
 }

@@ -224,9 +224,11 @@ fn read_small(file: &Path) -> Result<Vec<u8>, Error> {
     fs::read(file).map_err(|error| unreadable(file, error))
 }
 
-/// Reads the indexes of MP4 files.
+/// Reads the indexes of MP4 and QuickTime files.
 fn read_inputs(files: &[&Path]) -> Result<Vec<Input>, Error> {
-    let (mut inputs, mut commands) = (Vec::new(), Vec::new());
+    let mut inputs = Vec::new();
+    let mut reasons = Vec::new();
+    let mut commands = Vec::new();
     for (number, file) in files.iter().enumerate() {
         let mut opened = fs::File::open(file).map_err(|error| unreadable(file, error))?;
         match Input::read(&mut opened, number) {
@@ -238,7 +240,11 @@ fn read_inputs(files: &[&Path]) -> Result<Vec<Input>, Error> {
                 );
                 return Err(refused(file, format!("{why}: {advice}")));
             }
-            Err(nsn_media::Error::Damaged) => {
+            Err(error @ nsn_media::Error::QuickTimeSound) => {
+                return Err(refused(file, format!("{error}; --convert mends that")));
+            }
+            Err(error @ (nsn_media::Error::Damaged | nsn_media::Error::Format)) => {
+                reasons.push(format!("{}: {error}", file.display()));
                 commands.push(ffmpeg(file, "-map 0 -map -0:t -c copy -sn -dn", "web"))
             }
             Err(error) => return Err(refused(file, error)),
@@ -248,8 +254,9 @@ fn read_inputs(files: &[&Path]) -> Result<Vec<Input>, Error> {
         return Ok(inputs);
     }
     Err(Error::Argument(format!(
-        "subtitles, posters, languages and qualities need complete MP4 files; --convert makes them, or without \
+        "{}. Subtitles, posters, languages and qualities need MP4 files; --convert makes them, or without \
          encoding again: {}",
+        reasons.join("; "),
         commands.join(" && ")
     )))
 }

@@ -95,7 +95,7 @@ impl SuperNode {
     ) -> Result<String, Error> {
         let published = self.store(item, interrupt).await?;
         if let Some(film) = &item.pictured
-            && let Some(jpeg) = convert::picture(film).await
+            && let Some(jpeg) = convert::picture_or_cover(film).await
         {
             // Nodes of earlier versions have no pictures, and the film is published in any case.
             let params = rpc_params![&published.content_id, hex::encode(jpeg)];

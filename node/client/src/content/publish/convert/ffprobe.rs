@@ -19,6 +19,7 @@ const MAX_AAC_CONFIG: u32 = 7;
 pub(super) struct Media {
     streams: Vec<Stream>,
     pub(super) format: Format,
+    pub(super) chapters: Vec<serde_json::Value>,
     /// The sample aspect ratio in the bitstream of H.264 video. Firefox shows this one, Chromium that of
     /// the container.
     coded_aspect: Option<String>,
@@ -62,7 +63,7 @@ pub(super) struct Stream {
 impl Media {
     /// Runs ffprobe. A file that it cannot read has no streams.
     pub(super) async fn read(file: &Path) -> io::Result<Self> {
-        let options = ["-of", "json", "-show_streams", "-show_format"];
+        let options = ["-of", "json", "-show_streams", "-show_format", "-show_chapters"];
         let probed = command("ffprobe", &options, file).output().await?;
         let mut media: Self = serde_json::from_slice(&probed.stdout).unwrap_or_default();
 
