@@ -267,18 +267,19 @@ run_verifier() {
     NSN_BROWSERS=installed node relay/web/test/browsers/speed.js | take_results || failed+=(web.verifier_mb_s)
 }
 
-# Measures the first picture of the watch page.
-run_watch_page() {
-    wanted web.watch_page || return 0
+# Measures the watch page: the benchmark $1 with the script $2.
+run_page() {
+    wanted "$1" || return 0
     build_node
-    node relay/web/test/pages/speed.js | take_results || failed+=(web.watch_page)
+    node "relay/web/test/pages/$2.js" | take_results || failed+=("$1")
 }
 
 for each in $groups; do
-    [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s,web.watch_page || build_player
+    [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s,web.watch_page,web.adaptation || build_player
     run_group "$each"
     [ "$each" != web ] || run_verifier
-    [ "$each" != web ] || run_watch_page
+    [ "$each" != web ] || run_page web.watch_page speed
+    [ "$each" != web ] || run_page web.adaptation adaptation
     [ "$each" != web ] || run_live web.live_delay delay
     [ "$each" != relay ] || run_live relay.live_viewers viewers
     [ "$each" != nat ] || run_nat

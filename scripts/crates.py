@@ -28,7 +28,7 @@ LAYERS = """
     relay/shard
     relay/pacing relay/store
     relay/live relay/upstream
-    relay
+    relay relay/site
     relay/http relay/load
     node/client
     node

@@ -106,7 +106,7 @@ enter_copy() {
     (cd "$1" && npm_packages)
     copy=$(mktemp -d)
     trap 'rm -rf "$copy"' EXIT
-    git ls-files -z --cached --others --exclude-standard "$1" relay/http/pages scripts |
+    git ls-files -z --cached --others --exclude-standard "$1" docs/live.md scripts |
         xargs -0 cp --parents -t "$copy"
     ln -s "$PWD/$1/node_modules" "$copy/$1/"
     cd "$copy/$1" || return

@@ -9,7 +9,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 baseline=b303d338
 tests='(^|/)tests?/|(^|/)test_|\.test\.|^zombienet/js/|^scripts/natlab/'
 # scripts/typescript.sh checks the types of these, with the settings of their packages.
-packaged='^(node/js/src|relay/web/src|relay/http/pages)/'
+packaged='^(node/js/src|relay/web/src)/'
 
 git cat-file -e "$baseline" || die "the repository has no commit $baseline" "git fetch --unshallow gets the whole history."
 python=()

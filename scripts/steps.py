@@ -120,7 +120,7 @@ STEPS = [
     Step(
         "package",
         "scripts/package/test.sh $NSN_NODE",
-        "scripts/package scripts/release.sh scripts/monitoring docs/install.md docs/backup.md docs/containers.md",
+        "scripts/package scripts/release.sh scripts/monitoring docs/install.md docs/live.md docs/backup.md docs/containers.md",
         root=True,
     ),
     Step("alerts and dashboards", "scripts/monitoring/test.sh", "scripts/monitoring docs/monitoring.md"),
@@ -133,7 +133,7 @@ STEPS = [
         fast=True,
     ),
     Step("live streams", "scripts/live.sh", "relay/web scripts/live.sh scripts/media"),
-    Step("shows", "scripts/live.sh shows", "relay/web scripts/live.sh"),
+    Step("shows", "scripts/live.sh shows", "relay/web scripts/live.sh docs/live.md"),
     Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh", untested=CHAIN),
     Step(
         "lines",
@@ -151,7 +151,7 @@ STEPS = [
     Step(
         "npm packages",
         "scripts/typescript.sh",
-        "relay/web relay/http/pages node/js scripts/typescript.sh",
+        "relay/web node/js scripts/typescript.sh",
         program=False,
         fast=True,
     ),

@@ -19,6 +19,8 @@ export default defineConfig(
             '@typescript-eslint/no-non-null-assertion': 'off',
         },
     },
+    // The compiler checks their names.
+    { files: ['src/**/*.js'], rules: { 'no-undef': 'off' } },
     {
         files: ['**/*.js'],
         languageOptions: {

@@ -176,7 +176,7 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
 
     let has_shared_name = config.shared_url.is_some();
     let pages = Pages::new(&config, Arc::clone(&catalogue), network.clone());
-    let _reading = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&pages.library).prepare()));
+    let _reading = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&pages.cards.library).prepare()));
     let front = Arc::new(Front {
         pages,
         gateway: gateway.clone(),

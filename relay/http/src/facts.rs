@@ -1,10 +1,14 @@
-//! What the pages know of a content from its bytes: length, poster, languages, and what a browser plays.
+//! Reads the [`Facts`] of a content from its bytes, and keeps them.
 
-use crate::content::{ReadError, Reading};
+use crate::{
+    content::{ReadError, Reading},
+    response::media,
+};
 use lru::LruCache;
 use nsn_base::sync::lock;
 use nsn_media::{Probe, language, probe, table::PLAYLIST};
 use nsn_relay::{ContentId, content::extension_of, store::films::Film};
+use nsn_site::{Facts, Kind, Track};
 use std::{
     io::{self, Read, Seek, SeekFrom},
     num::NonZeroUsize,
@@ -25,140 +29,102 @@ const MAX_PLAYLIST: u64 = 1024 * 1024;
 /// Maximum number of sound tracks, of subtitles, and of playlists in an older film.
 const MAX_TRACKS: usize = 32;
 
-/// What a page does with a content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Film,
-    Sound,
-    Picture,
-    Other,
+/// The facts of a file whose bytes are not known.
+pub(crate) fn of_file(id: ContentId, media_type: &str, len: u64) -> Facts {
+    let content_type = media::policy(media_type).content_type;
+    let file = extension_of(media_type).map_or_else(|| id.to_string(), |it| format!("{id}.{it}"));
+    Facts { file, kind: kind_of(media_type), content_type, len, ..Facts::default() }
 }
 
-impl Kind {
-    pub(crate) fn of(media_type: &str) -> Self {
-        let is_inline = crate::response::media::policy(media_type).is_inline;
-        match media_type.to_ascii_lowercase().split_once('/') {
-            Some(("video" | "application", _)) if is_inline => Self::Film,
-            Some(("audio", _)) if is_inline => Self::Sound,
-            Some(("image", _)) if is_inline => Self::Picture,
-            _ => Self::Other,
-        }
-    }
-
-    pub(crate) fn plays(self) -> bool {
-        matches!(self, Self::Film | Self::Sound)
+pub(crate) fn kind_of(media_type: &str) -> Kind {
+    let is_inline = media::policy(media_type).is_inline;
+    match media_type.to_ascii_lowercase().split_once('/') {
+        Some(("video" | "application", _)) if is_inline => Kind::Film,
+        Some(("audio", _)) if is_inline => Kind::Sound,
+        Some(("image", _)) if is_inline => Kind::Picture,
+        _ => Kind::Other,
     }
 }
 
-/// Facts about a content. Addresses are relative to `/v1/content/`, and have no character that HTML escapes.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Facts {
-    /// Address, media type and length of what a browser plays without a script, and what is downloaded.
-    pub(crate) file: String,
-    pub(crate) media_type: String,
-    pub(crate) len: u64,
-    /// Address of its playlist, if it has one.
-    pub(crate) playlist: Option<String>,
-    /// Whether the playlist has several qualities, so that a script can change from the file to it.
-    pub(crate) has_qualities: bool,
-    /// Whether a script should play the playlist from the start, since the files of an older film start late.
-    pub(crate) is_older: bool,
-    pub(crate) poster: Option<String>,
-    /// Its sound tracks, if it has several: each as a whole film.
-    pub(crate) sounds: Vec<Track>,
-    pub(crate) subtitles: Vec<Track>,
-    /// The further contents of an older film.
-    pub(crate) parts: Vec<ContentId>,
-    pub(crate) probe: Probe,
+async fn read(reading: &Reading, film: &Arc<Film>) -> Result<Facts, ReadError> {
+    let (id, media_type) = (film.id, film.manifest.media_type());
+    let mut facts = of_file(id, media_type, film.manifest.total_len());
+    if media_type.to_ascii_lowercase().contains("mpegurl") {
+        add_playlist(&mut facts, reading, id).await?;
+    } else if facts.kind.plays() {
+        let (table, probe) = futures::try_join!(reading.table(film), read_probe(reading, film))?;
+        add_parts(&mut facts, id, &table.names());
+        facts.probe = probe;
+    }
+    Ok(facts)
 }
 
-/// Sound or subtitles in a language.
-#[derive(Clone, Debug)]
-pub(crate) struct Track {
-    pub(crate) tag: String,
-    pub(crate) address: String,
-}
-
-impl Facts {
-    /// Those of a file whose bytes are not known.
-    pub(crate) fn of_file(id: ContentId, media_type: &str, len: u64) -> Self {
-        let file =
-            extension_of(media_type).map_or_else(|| id.to_string(), |it| format!("{id}.{it}"));
-        Self { file, media_type: media_type.to_owned(), len, ..Self::default() }
-    }
-
-    async fn read(reading: &Reading, film: &Arc<Film>) -> Result<Self, ReadError> {
-        let (id, media_type) = (film.id, film.manifest.media_type());
-        let mut facts = Self::of_file(id, media_type, film.manifest.total_len());
-        if media_type.to_ascii_lowercase().contains("mpegurl") {
-            facts.add_playlist(reading, id).await?;
-        } else if Kind::of(media_type).plays() {
-            let (table, probe) =
-                futures::try_join!(reading.table(film), read_probe(reading, film))?;
-            facts.add_parts(id, &table.names());
-            facts.probe = probe;
-        }
-        Ok(facts)
-    }
-
-    /// Adds the parts of a film file.
-    fn add_parts(&mut self, id: ContentId, names: &[&str]) {
-        let tracks = |kind: &str, extension: &str| {
-            let track = |name: &&str| {
-                let tag = name.strip_prefix(kind)?.strip_suffix(extension)?;
-                language::is_tag(tag)
-                    .then(|| Track { tag: tag.to_owned(), address: format!("{id}/{name}") })
-            };
-            names.iter().filter_map(track).take(MAX_TRACKS).collect::<Vec<_>>()
+/// Adds the parts of a film file.
+fn add_parts(facts: &mut Facts, id: ContentId, names: &[&str]) {
+    let tracks = |kind: &str, extension: &str| {
+        let track = |name: &&str| {
+            let tag = name.strip_prefix(kind)?.strip_suffix(extension)?;
+            language::is_tag(tag)
+                .then(|| Track { tag: tag.to_owned(), address: format!("{id}/{name}") })
         };
-        self.sounds = tracks("audio.", ".mp4");
-        self.subtitles = tracks("subtitles.", ".vtt");
-        self.poster =
-            names.iter().find(|it| it.starts_with("poster.")).map(|name| format!("{id}/{name}"));
-        self.playlist = names.contains(&PLAYLIST).then(|| format!("{id}/{PLAYLIST}"));
-        self.has_qualities = tracks("quality.", ".m3u8").len() > 1;
-    }
+        names.iter().filter_map(track).take(MAX_TRACKS).collect::<Vec<_>>()
+    };
+    facts.sounds = tracks("audio.", ".mp4");
+    facts.subtitles = tracks("subtitles.", ".vtt");
+    facts.poster =
+        names.iter().find(|it| it.starts_with("poster.")).map(|name| format!("{id}/{name}"));
+    facts.playlist = names.contains(&PLAYLIST).then(|| format!("{id}/{PLAYLIST}"));
+    facts.has_qualities = tracks("quality.", ".m3u8").len() > 1;
+}
 
-    /// Follows the playlist of an older film to its subtitles, and to the file of its best quality.
-    async fn add_playlist(&mut self, reading: &Reading, id: ContentId) -> Result<(), ReadError> {
-        let text = read_playlist(reading, id).await?;
-        (self.playlist, self.is_older) = (Some(self.file.clone()), true);
-        let (mut best, mut bandwidth) = ((0, text.clone()), 0);
-        let named = text.lines().filter_map(|line| {
-            if let Some(rate) = attribute(line, "BANDWIDTH") {
-                bandwidth = rate.parse().unwrap_or(0_u64);
-            }
-            Some((line, bandwidth, named(line)?))
-        });
-        for (line, bandwidth, (part, address)) in named.take(MAX_TRACKS).collect::<Vec<_>>() {
-            self.parts.push(part);
-            if line.contains("com.apple.hls.poster") {
-                self.poster = Some(address.to_owned());
-            } else if address.ends_with(".m3u8") {
-                let list = read_playlist(reading, part).await?;
-                let Some((file, address)) = list.lines().find_map(self::named) else { continue };
-                self.parts.push(file);
-                let tag = attribute(line, "LANGUAGE").filter(|tag| language::is_tag(tag));
-                if let Some(tag) = tag.filter(|_| line.contains("TYPE=SUBTITLES")) {
-                    self.subtitles.push(Track { tag: tag.to_owned(), address: address.to_owned() });
-                } else if !line.starts_with('#') && bandwidth >= best.0 {
-                    best = (bandwidth, list);
-                }
+/// Follows the playlist of an older film to its subtitles, and to the file of its best quality.
+async fn add_playlist(
+    facts: &mut Facts,
+    reading: &Reading,
+    id: ContentId,
+) -> Result<(), ReadError> {
+    let text = read_playlist(reading, id).await?;
+    facts.playlist = Some(facts.file.clone());
+    facts.is_older = true;
+
+    let (mut best, mut bandwidth) = ((0, text.clone()), 0);
+    let named = text.lines().filter_map(|line| {
+        if let Some(rate) = attribute(line, "BANDWIDTH") {
+            bandwidth = rate.parse().unwrap_or(0_u64);
+        }
+        Some((line, bandwidth, named(line)?))
+    });
+    for (line, bandwidth, (part, address)) in named.take(MAX_TRACKS).collect::<Vec<_>>() {
+        facts.parts.push(part);
+        if line.contains("com.apple.hls.poster") {
+            facts.poster = Some(address.to_owned());
+        } else if address.ends_with(".m3u8") {
+            let list = read_playlist(reading, part).await?;
+            let Some((file, address)) = list.lines().find_map(self::named) else { continue };
+            facts.parts.push(file);
+            let tag = attribute(line, "LANGUAGE").filter(|tag| language::is_tag(tag));
+            if let Some(tag) = tag.filter(|_| line.contains("TYPE=SUBTITLES")) {
+                facts.subtitles.push(Track { tag: tag.to_owned(), address: address.to_owned() });
+            } else if !line.starts_with('#') && bandwidth >= best.0 {
+                best = (bandwidth, list);
             }
         }
-        let mut files = best.1.lines().filter_map(self::named);
-        if let Some((id, _)) = files.next().filter(|first| files.all(|other| other == *first)) {
-            let film = reading.film(id).await?;
-            let file = Self::of_file(id, film.manifest.media_type(), film.manifest.total_len());
-            (self.file, self.media_type, self.len) = (file.file, file.media_type, file.len);
-            self.probe = read_probe(reading, &film).await?;
-        }
-        let seconds =
-            |line: &str| line.strip_prefix("#EXTINF:")?.split(',').next()?.parse::<f64>().ok();
-        let duration = Duration::try_from_secs_f64(best.1.lines().filter_map(seconds).sum());
-        self.probe.duration = duration.ok().filter(|duration| !duration.is_zero());
-        Ok(())
     }
+    let mut files = best.1.lines().filter_map(self::named);
+    if let Some((id, _)) = files.next().filter(|first| files.all(|other| other == *first)) {
+        let film = reading.film(id).await?;
+        let file = of_file(id, film.manifest.media_type(), film.manifest.total_len());
+        facts.file = file.file;
+        facts.kind = file.kind;
+        facts.content_type = file.content_type;
+        facts.len = file.len;
+        facts.probe = read_probe(reading, &film).await?;
+    }
+    let seconds =
+        |line: &str| line.strip_prefix("#EXTINF:")?.split(',').next()?.parse::<f64>().ok();
+    let duration = Duration::try_from_secs_f64(best.1.lines().filter_map(seconds).sum());
+    facts.probe.duration = duration.ok().filter(|duration| !duration.is_zero());
+    Ok(())
 }
 
 /// The value of an attribute in a line of a playlist, unless it has a comma.
@@ -253,7 +219,7 @@ impl FactsCache {
         if let Some(known) = self.get(id) {
             return Ok(known);
         }
-        let facts = Arc::new(Box::pin(Facts::read(reading, &film)).await?);
+        let facts = Arc::new(Box::pin(read(reading, &film)).await?);
         lock(&self.0).put(id, Arc::clone(&facts));
         Ok(facts)
     }

@@ -15,6 +15,7 @@
 //! `/v1/manifest/ID` and `/v1/shard/ID`, and verify what they get themselves.
 
 mod access_log;
+mod cards;
 mod catalogue;
 mod client;
 mod config;

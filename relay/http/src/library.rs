@@ -49,10 +49,16 @@ pub(crate) struct Entry {
     pub(crate) number: Option<u32>,
     pub(crate) ends_ms: Option<u64>,
     /// Address of the account that has registered it, or whose stream it was on this node.
-    publisher: Option<String>,
+    pub(crate) publisher: Option<String>,
 }
 
 impl Entry {
+    /// Whether it is the recording of a stream of its publisher.
+    pub(crate) fn is_recording(&self) -> bool {
+        channel_of(&self.media_type)
+            .is_some_and(|address| self.publisher.as_deref() == Some(address))
+    }
+
     fn new(id: &str, name: &str, media_type: String, len: u64, listed_ms: u64) -> Option<Self> {
         let essence = media_type.split(';').next().unwrap_or_default();
         let stem = name.rsplit_once('.').filter(|_| media_type_of(name) == essence);
@@ -73,8 +79,7 @@ impl Entry {
     }
 
     fn of_content(it: ListedContent) -> Option<Self> {
-        let publisher =
-            it.media_type.split_once(";channel=").map(|(_, address)| address.to_owned());
+        let publisher = channel_of(&it.media_type).map(str::to_owned);
         let entry =
             Self::new(&it.content_id, &it.name, it.media_type, it.total_len, it.published_ms)?;
         Some(Self { publisher, ..entry })
@@ -108,6 +113,11 @@ impl Entry {
             ..*registered
         }
     }
+}
+
+/// The address of the account that the media type of a recording names.
+fn channel_of(media_type: &str) -> Option<&str> {
+    media_type.split_once(";channel=").map(|(_, address)| address)
 }
 
 /// A text in small letters without accents, however these are encoded.
@@ -192,7 +202,9 @@ impl Library {
             (Some(own), Some(registered)) if self.catalogue.is_published(id) => {
                 Some(own.with_registration(&registered))
             }
-            (stored, registered) => registered.or(stored),
+            (own, None) if self.catalogue.is_published(id) => own,
+            // Any account can name any channel in a media type.
+            (kept, registered) => registered.or(kept.map(|it| Entry { publisher: None, ..it })),
         }
     }
 

@@ -3,9 +3,14 @@
 use crate::library::Selection;
 use http::Uri;
 use nsn_relay::{BlobId, ContentId, gateway::Target};
+use nsn_site::MaxSize;
+use std::ops::RangeInclusive;
 
 /// Maximum length of a search in characters. The rest is ignored.
 const MAX_SEARCH: usize = 200;
+
+/// Number of characters in the address of an account, which depends on the chain.
+const ADDRESS_LEN: RangeInclusive<usize> = 46..=50;
 
 /// What a path names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +44,8 @@ pub(crate) enum LivePath {
     Endless,
     /// `.m3u8`: the master playlist.
     Master,
+    /// `.json`: the state of a stream that this node carries.
+    Status,
     /// `/head[?after=TIME]`: the first signed head after that time.
     Head { after: u64 },
     /// `/STREAM/live.m3u8`: the media playlist.
@@ -52,7 +59,7 @@ pub(crate) enum LivePath {
 /// What a path of the pages names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Page {
-    /// `/[?q=WORDS][&after=ID]`: the list. `before=NUMBER` begins at a registration.
+    /// `/[?q=WORDS][&publisher=ADDRESS][&after=ID]`: the list. `before=NUMBER` begins at a registration.
     List(Selection),
     /// `/watch/ID[?audio=LANGUAGE]`, and `/embed/ID` for a frame. Without an id, the page says so.
     Player { id: Option<ContentId>, is_embedded: bool, audio: Option<String> },
@@ -61,15 +68,44 @@ pub(crate) enum Page {
     /// `/poster/ID`: a picture for a film.
     Poster(ContentId),
     /// `/v1/oembed?url=ADDRESS[&maxwidth=PIXELS][&maxheight=PIXELS]`.
-    Preview { id: ContentId, max_size: (Option<u32>, Option<u32>) },
-    /// `/channel/ADDRESS[.rss|.json]`: the address, and the extension.
-    Channel(String, String),
+    Preview { id: ContentId, max_size: MaxSize },
+    /// The channel of the account with this address.
+    Channel(String, ChannelForm),
     /// `/feed.xml`: the newest films.
     Feed,
     /// `/network[?from=NUMBER]`: the nodes of the network, after so many of them.
     Network { from: u32 },
     /// `/web/NAME`: a file of the pages.
     Asset(String),
+}
+
+impl Page {
+    /// Whether any site may show it in an `iframe`.
+    pub(crate) fn is_frame(&self) -> bool {
+        matches!(
+            self,
+            Self::Player { is_embedded: true, .. } | Self::Channel(_, ChannelForm::Frame)
+        )
+    }
+}
+
+/// The form in which a channel is requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChannelForm {
+    /// `/channel/ADDRESS`.
+    Page,
+    /// `/embed/ADDRESS`.
+    Frame,
+    /// `/channel/ADDRESS.rss`.
+    Feed,
+    /// `/channel/ADDRESS.json`.
+    Json,
+}
+
+impl ChannelForm {
+    pub(crate) fn has_player(self) -> bool {
+        matches!(self, Self::Page | Self::Frame)
+    }
 }
 
 impl Route {
@@ -108,25 +144,29 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
             search: query(uri, "q").unwrap_or_default().chars().take(MAX_SEARCH).collect(),
             after: query(uri, "after").map(|id| content_id(&id)).transpose()?,
             before: number("before")?,
-            publisher: None,
+            publisher: query(uri, "publisher").filter(|text| is_address(text)),
         }))),
         ("health", "") => Ok(Route::Health),
         ("watch", id) if id.ends_with(".m3u") => Ok(Route::Page(Page::Playlist(content_id(id)?))),
+        ("embed", address) if is_address(address) => {
+            Ok(Route::Page(Page::Channel(address.into(), ChannelForm::Frame)))
+        }
         ("watch" | "embed", id) => {
             let (id, audio) = (content_id(id.trim_end_matches('/')).ok(), query(uri, "audio"));
             Ok(Route::Page(Page::Player { id, is_embedded: first == "embed", audio }))
         }
         ("poster", id) => Ok(Route::Page(Page::Poster(content_id(id)?))),
-        ("channel", name) => match name
-            .trim_end_matches('/')
-            .split_once('.')
-            .unwrap_or((name.trim_end_matches('/'), ""))
-        {
-            (address, form @ ("" | "rss" | "json")) => {
-                Ok(Route::Page(Page::Channel(address.into(), form.into())))
-            }
-            _ => Err(RouteError::Unknown),
-        },
+        ("channel", name) => {
+            let name = name.trim_end_matches('/');
+            let (address, extension) = name.split_once('.').unwrap_or((name, ""));
+            let form = match extension {
+                "" => ChannelForm::Page,
+                "rss" => ChannelForm::Feed,
+                "json" => ChannelForm::Json,
+                _ => return Err(RouteError::Unknown),
+            };
+            Ok(Route::Page(Page::Channel(address.into(), form)))
+        }
         ("network", "") => Ok(Route::Page(Page::Network { from: number("from")?.unwrap_or(0) })),
         ("feed.xml", "") => Ok(Route::Page(Page::Feed)),
         ("web", name) if !name.is_empty() => Ok(Route::Page(Page::Asset(name.to_owned()))),
@@ -156,7 +196,7 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
             ("oembed", "") => {
                 let url = query(uri, "url").unwrap_or_default();
                 let id = url.split(['/', '?', '#']).find_map(|name| content_id(name).ok());
-                let max_size = (number("maxwidth")?, number("maxheight")?);
+                let max_size = MaxSize { width: number("maxwidth")?, height: number("maxheight")? };
                 Ok(Route::Page(Page::Preview { id: id.ok_or(RouteError::Unknown)?, max_size }))
             }
             _ => Err(RouteError::Unknown),
@@ -171,6 +211,7 @@ fn live_route(rest: &str, uri: &Uri) -> Option<Route> {
     let path = match rest {
         ".mp4" => LivePath::Endless,
         ".m3u8" => LivePath::Master,
+        ".json" => LivePath::Status,
         "/head" => {
             LivePath::Head { after: query(uri, "after").map_or(Some(0), |it| it.parse().ok())? }
         }
@@ -191,6 +232,13 @@ fn live_route(rest: &str, uri: &Uri) -> Option<Route> {
         }
     };
     Some(Route::Live(address.to_owned(), path))
+}
+
+/// Whether a text has the form of an account's address, and is no part of an id.
+fn is_address(text: &str) -> bool {
+    ADDRESS_LEN.contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        && !text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Parses `ID` or `ID.EXTENSION`. Players want an extension, and the content's type does not depend

@@ -3,7 +3,8 @@
 /// Tag of a track whose language is not known.
 pub(crate) const UNKNOWN: &str = "und";
 
-/// Widespread languages: tag, both codes, and the language's own name. Others are called by their tags.
+/// Widespread languages: tag, both codes, and the language's own name. Film files contain these names, so
+/// a new entry would change ids.
 const KNOWN: &str = "ar ara ara العربية,bg bul bul Български,bn ben ben বাংলা,ca cat cat Català,\
     cs ces cze Čeština,da dan dan Dansk,de deu ger Deutsch,el ell gre Ελληνικά,en eng eng English,\
     es spa spa Español,fa fas per فارسی,fi fin fin Suomi,fr fra fre Français,he heb heb עברית,\
@@ -14,9 +15,25 @@ const KNOWN: &str = "ar ara ara العربية,bg bul bul Български,bn 
     tr tur tur Türkçe,uk ukr ukr Українська,ur urd urd اردو,vi vie vie Tiếng Việt,zh zho chi 中文,\
     und und und Original";
 
+/// Further languages in the same form, for pages only.
+const FURTHER: &str = "af afr afr Afrikaans,am amh amh አማርኛ,az aze aze Azərbaycan,be bel bel Беларуская,\
+    bs bos bos Bosanski,cy cym wel Cymraeg,eo epo epo Esperanto,et est est Eesti,eu eus baq Euskara,\
+    fil fil fil Filipino,ga gle gle Gaeilge,gl glg glg Galego,gu guj guj ગુજરાતી,ha hau hau Hausa,\
+    hy hye arm Հայերեն,is isl ice Íslenska,jv jav jav Jawa,ka kat geo ქართული,kk kaz kaz Қазақша,\
+    km khm khm ខ្មែរ,kn kan kan ಕನ್ನಡ,ku kur kur Kurdî,lo lao lao ລາວ,lt lit lit Lietuvių,\
+    lv lav lav Latviešu,mk mkd mac Македонски,ml mal mal മലയാളം,mn mon mon Монгол,mr mar mar मराठी,\
+    ms msa may Melayu,mt mlt mlt Malti,my mya bur မြန်မာ,nb nob nob Norsk bokmål,ne nep nep नेपाली,\
+    nn nno nno Norsk nynorsk,pa pan pan ਪੰਜਾਬੀ,ps pus pus پښتو,si sin sin සිංහල,sl slv slv Slovenščina,\
+    so som som Soomaali,sq sqi alb Shqip,te tel tel తెలుగు,tl tgl tgl Tagalog,uz uzb uzb Oʻzbek,\
+    yo yor yor Yorùbá,yue yue yue 粵語,zu zul zul isiZulu";
+
 /// Tag, code and name of the language with this tag or code.
 fn known(wanted: &str) -> Option<[&'static str; 3]> {
-    KNOWN.split(',').find_map(|line| {
+    find(KNOWN, wanted)
+}
+
+fn find(list: &'static str, wanted: &str) -> Option<[&'static str; 3]> {
+    list.split(',').find_map(|line| {
         let mut words = line.splitn(4, ' ');
         let [tag, code, other, name] = [(); 4].map(|()| words.next().unwrap_or_default());
         let is_wanted = [tag, code, other].iter().any(|it| it.eq_ignore_ascii_case(wanted));
@@ -54,15 +71,24 @@ pub fn tag_of(code: &str) -> &str {
     known(code).map_or(code, |[tag, ..]| tag)
 }
 
-/// The name of a language in menus, such as `Português (BR)`.
-pub fn name(tag: &str) -> String {
+/// The name of a language in playlists, such as `Português (BR)`; or else its tag.
+pub(crate) fn name(tag: &str) -> String {
+    name_in(&[KNOWN], tag)
+}
+
+/// The name of a language on pages; or else its tag.
+pub fn display_name(tag: &str) -> String {
+    name_in(&[KNOWN, FURTHER], tag)
+}
+
+fn name_in(lists: &[&'static str], tag: &str) -> String {
     match split_purpose(tag) {
-        (tag, Some(Purpose::Captions)) => return format!("{} (SDH)", name(tag)),
-        (tag, Some(Purpose::Forced)) => return format!("{} (forced)", name(tag)),
+        (tag, Some(Purpose::Captions)) => return format!("{} (SDH)", name_in(lists, tag)),
+        (tag, Some(Purpose::Forced)) => return format!("{} (forced)", name_in(lists, tag)),
         (_, None) => {}
     }
     let (language, rest) = tag.split_once('-').unwrap_or((tag, ""));
-    match known(language) {
+    match lists.iter().find_map(|list| find(list, language)) {
         Some([.., name]) if rest.is_empty() => name.to_owned(),
         Some([.., name]) => format!("{name} ({})", rest.to_ascii_uppercase()),
         None => tag.to_owned(),
@@ -99,6 +125,7 @@ mod tests {
             ["en-SDH", "pt-br-forced"].map(name),
             ["English (SDH)", "Português (BR) (forced)"]
         );
+        assert_eq!([name("lt"), display_name("lit-sdh")], ["lt", "Lietuvių (SDH)"]);
         assert_eq!((pack("und"), unpack(0).as_str()), (0x55c4, "und"));
     }
 }

@@ -15,7 +15,7 @@ import { playLive } from './live-player.js';
 import type { ErrorDetail, Message, RelayDetail } from './messages.js';
 import { RelayPool, type Options, type Relay } from './relays.js';
 import { bestRelay, findSource, type Source } from './source.js';
-import { resumeWhenStuck } from './stuck.js';
+import { resumeWhenStuck } from './playback/stall.js';
 
 /** Attributes that the player inside gets as they are. */
 const VIDEO = (

@@ -43,7 +43,8 @@ export async function playHls(
         video.src = url;
         return undefined;
     }
-    const hls = new Hls(lang === null ? {} : { audioPreference: { lang } });
+    // Playlists name the best quality first, with which hls.js would begin on any line.
+    const hls = new Hls({ startLevel: -1, ...(lang !== null && { audioPreference: { lang } }) });
     const { href } = new URL(url, location.href);
     hls.once('hlsManifestLoaded', (_, { sessionData, url: base }) => {
         const poster = sessionData?.['com.apple.hls.poster']?.VALUE;

@@ -3,21 +3,8 @@
 import { NsnError } from './error.js';
 import { nextHead, type Channel, type Head } from './head.js';
 import { KEEP_ALIVE } from './messages.js';
+import { feed, LOOK, needsFeed, pacer, sleep } from './playback/live.js';
 import { RelayPool, type Options, type Relay } from './relays.js';
-
-/** Seconds of buffer above which it plays 10 % faster, 25 % faster, and opens the stream anew. */
-const ENOUGH = 0.9;
-const MUCH = 1.8;
-const TOO_MUCH = 6;
-
-/** Ms between two looks at the buffer, and their number for one decision: the buffer grows in steps. */
-const LOOK = 250;
-const LOOKS = 8;
-
-/** Ms without a new picture after which the stream is opened anew. */
-const STUCK = 15_000;
-
-const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
 export interface LivePlayer {
     readonly video: HTMLVideoElement;
@@ -27,46 +14,13 @@ export interface LivePlayer {
     readonly onWait: (error: NsnError | undefined) => void;
 }
 
-/** Plays an endless MP4 response through a media source. Firefox drops half of its pictures when it loads it itself. */
-async function feed(video: HTMLVideoElement, url: string): Promise<void> {
-    const source = new MediaSource();
-    const event = (target: EventTarget, type: string): Promise<Event> =>
-        new Promise((resolve) => {
-            target.addEventListener(type, resolve, { once: true });
-        });
-    video.src = URL.createObjectURL(source);
-    await event(source, 'sourceopen');
-    URL.revokeObjectURL(video.src);
-    const buffer = source.addSourceBuffer('video/mp4');
-    const write = async (piece: BufferSource): Promise<void> => {
-        buffer.appendBuffer(piece);
-        await event(buffer, 'updateend');
-        if (buffer.buffered.length > 0 && video.currentTime < buffer.buffered.start(0)) video.currentTime = buffer.buffered.start(0);
-    };
-    await fetch(url).then(({ body }) => body?.pipeTo(new WritableStream({ write }))).catch(() => undefined);
-    if (source.readyState === 'open') source.endOfStream(video.readyState > 0 ? undefined : 'network');
-}
-
 /** Returns when the stream has ended, has failed, or is far behind. */
 async function watch(video: HTMLVideoElement, signal: AbortSignal): Promise<void> {
-    let ahead: number[] = [];
-    for (let [time, movedAt, looks] = [0, performance.now(), 0]; !signal.aborted; looks++) {
+    const pace = pacer(video, performance.now());
+    do {
         await sleep(LOOK);
-        if ('serviceWorker' in navigator && looks % LOOKS === 0) navigator.serviceWorker.controller?.postMessage(KEEP_ALIVE);
-        const { buffered, currentTime, paused } = video;
-        if (paused && !video.ended && video.played.length > 0) {
-            // The viewer has paused. What failed meanwhile is noticed when it goes on.
-            movedAt = performance.now();
-            continue;
-        }
-        if (video.ended || video.error || performance.now() > movedAt + STUCK) return;
-        if (currentTime !== time || paused) [time, movedAt] = [currentTime, performance.now()];
-        if (paused || buffered.length === 0) continue;
-        ahead = [buffered.end(buffered.length - 1) - currentTime, ...ahead].slice(0, LOOKS);
-        const least = ahead.length === LOOKS ? Math.min(...ahead) : 0;
-        if (least > TOO_MUCH) return;
-        video.playbackRate = least > MUCH ? 1.25 : least > ENOUGH ? 1.1 : 1;
-    }
+        if ('serviceWorker' in navigator) navigator.serviceWorker.controller?.postMessage(KEEP_ALIVE);
+    } while (!signal.aborted && pace(performance.now()));
 }
 
 /** Plays the streams of a channel until `signal`. Returns the film of one that was shown to its end. */
@@ -98,7 +52,7 @@ export async function playLive(channel: Channel, options: Options, player: LiveP
         }
         // A new address, since browsers would play what they have loaded before.
         const url = `${player.address(relay)}?at=${String(time)}`;
-        if (navigator.userAgent.includes('Firefox')) void feed(video, url);
+        if (needsFeed()) void feed(video, url);
         else video.src = url;
         shown = head.stream;
         if (isPlaying) video.play().catch(() => undefined);

@@ -198,7 +198,7 @@ impl Front {
     /// The name under which a content is saved: its title, or else the beginning of its id.
     async fn file_name(&self, film: &Film) -> String {
         let extension = extension_of(film.manifest.media_type()).map(|it| format!(".{it}"));
-        let entry = self.pages.library.entry(film.id).await;
+        let entry = self.pages.cards.library.entry(film.id).await;
         let entry = entry.filter(|entry| entry.len == film.manifest.total_len());
         let title = entry.map(|entry| entry.title);
         let id = || film.id.to_string().chars().take(12).collect();

@@ -8,6 +8,7 @@ use crate::{
     response::{
         ResponseBody, document,
         failure::Failure,
+        json,
         stream::{BlobReader, Pieces, streamed},
     },
     route::LivePath,
@@ -60,6 +61,7 @@ pub(crate) async fn answer<B>(
                 if window.is_some() { StatusCode::OK } else { StatusCode::NO_CONTENT };
             return Ok(response);
         }
+        LivePath::Status => return Ok(json(&watch.viewer.status().ok_or(Failure::NotLive)?)),
         LivePath::Master => {
             let window = watch.find(|it| !it.head.is_ended).await?;
             let text =

@@ -122,7 +122,7 @@ fn movable(request: &Request<()>) -> Option<Movable> {
         Route::Page(Page::Playlist(id) | Page::Poster(id) | Page::Preview { id, .. }) => {
             (Subject::Content(id), false)
         }
-        Route::Page(Page::Channel(address, form)) => (Subject::Channel(address), form.is_empty()),
+        Route::Page(Page::Channel(address, form)) => (Subject::Channel(address), form.has_player()),
         Route::Page(Page::List(_) | Page::Feed | Page::Network { .. }) => (Subject::Site, false),
         _ => return None,
     };

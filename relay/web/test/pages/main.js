@@ -34,7 +34,8 @@ const ids = await publishThings(node, folder);
 await new Promise((resolve) => site.listen(0, 'localhost', resolve));
 
 const UNKNOWN = '0'.repeat(64);
-const FILMS = ['Late sound', 'Two languages', 'Plain', 'Train', 'Fractal', MARKUP, 'Older film'];
+const FILMS = ['Late sound', 'Two languages', 'Plain', 'Train', 'Fractal', MARKUP, 'Older film', 'Upright', 'Song'];
+const SOUNDS = [MARKUP, 'Song'];
 /** Films that a browser may refuse. */
 const UNCOMMON = ['Phone', 'Holiday'];
 const CUE = 'Grüße, I <3 you';
@@ -52,7 +53,7 @@ function look() {
 test('the policy allows the style sheet', async () => {
     const page = await fetch(node.url);
     const hash = createHash('sha256').update(/<style>([^]*)<\/style>/.exec(await page.text())[1]).digest('base64');
-    assert.ok(page.headers.get('content-security-policy').includes(hash), `STYLE_HASH in pages/site.rs is sha256-${hash}`);
+    assert.ok(page.headers.get('content-security-policy').includes(hash));
 });
 
 for (const name of browsers()) {
@@ -97,10 +98,10 @@ for (const name of browsers()) {
             const titles = () => browser.run(() => Array.from(document.querySelectorAll('main li a'), (link) => link.textContent));
             const lengths = () => browser.run(() => document.querySelectorAll('time').length);
             // All films but the AVI have a length.
-            await until('a complete list', async () => (await open(''), (await lengths()) === 8));
+            await until('a complete list', async () => (await open(''), (await lengths()) === 10));
             const expected = Object.keys(ids).map((title) => title.replace('/', '∕').replace('\u202e', '\ufffd'));
             assert.deepEqual((await titles()).toSorted(), expected.toSorted());
-            for (const title of ['Late sound', 'Plain', 'Fractal', 'Phone', 'Train']) {
+            for (const title of ['Late sound', 'Plain', 'Fractal', 'Phone', 'Train', 'Song']) {
                 assert.equal((await fetch(`${node.url}/poster/${ids[title]}`)).headers.get('content-type'), 'image/jpeg', title);
             }
         });
@@ -110,9 +111,9 @@ for (const name of browsers()) {
                 await open('');
                 await browser.click(link(title));
                 // Firefox plays sound alone only with a sound card.
-                const reason = title === MARKUP ? /no sound/ : UNCOMMON.includes(title) && /this browser does not play/i;
+                const reason = SOUNDS.includes(title) ? /no sound/ : UNCOMMON.includes(title) && /this browser does not play/i;
                 const isExplained = ({ notice }) => reason && reason.test(notice);
-                await state(title, (now) => isExplained(now) || (now.time > 1.2 && !now.notice && (now.height > 0 || title === MARKUP)));
+                await state(title, (now) => isExplained(now) || (now.time > 1.2 && !now.notice && (now.height > 0 || SOUNDS.includes(title))));
             }
             await open('');
             await browser.click(link('Jury'));
@@ -138,11 +139,14 @@ for (const name of browsers()) {
             await browser.press('ArrowDown');
             await tabTo('[name=speed]');
             await browser.press('ArrowDown');
-            await tabTo('summary');
+            await tabTo('[popovertarget]');
             await browser.press('Enter');
-            await tabTo('details input');
+            await tabTo('#share input');
             assert.equal(await browser.run(() => document.activeElement.value), `${node.url}/watch/${ids['Two languages']}`);
-            await tabTo('details button');
+            await tabTo('[type=checkbox]');
+            await browser.press(' ');
+            assert.match(await browser.run(() => document.querySelector('#share input').value), /\?t=[5-9]$/);
+            await tabTo('#share button');
             await browser.press('k');
             await state('subtitles and speed', ({ cue, speed, paused }) => cue === CUE && speed === 1.25 && !paused);
         });
@@ -172,6 +176,15 @@ for (const name of browsers()) {
             await plays('the film in the other language');
         });
 
+        await context.test('an upright QuickTime film has its shape, and forced subtitles follow its sound', async () => {
+            await open(`watch/${ids.Upright}?t=0m4s`);
+            await state('the playlist at the time in the link', ({ source, time }) => source.startsWith('blob:') && time === 4);
+            assert.ok(await browser.run(() => document.querySelector('video').offsetHeight > 0.6 * window.innerHeight));
+            await choose('audio', 'Deutsch');
+            const shown = () => [...document.querySelector('video').textTracks].find(({ mode }) => mode === 'showing').label;
+            assert.equal(await browser.run(shown), 'Deutsch (forced)');
+        });
+
         await context.test('a frame starts by itself on request', async () => {
             await open(`embed/${ids.Plain}?autoplay=1`);
             await plays('the film in the frame');
@@ -182,6 +195,8 @@ for (const name of browsers()) {
                 list: '',
                 search: '?q=%22%3E%3Cb%3E',
                 watch: `watch/${ids.Train}`,
+                share: `watch/${ids.Plain}`,
+                upright: `watch/${ids.Upright}`,
                 sound: `watch/${ids[MARKUP]}`,
                 hevc: `watch/${ids.Phone}`,
                 picture: `watch/${ids.Jury}`,
@@ -199,6 +214,7 @@ for (const name of browsers()) {
                     await open(path);
                     await until(`the page ${page}`, () => browser.run(() => document.readyState === 'complete'));
                     await browser.run(() => document.querySelector('details')?.setAttribute('open', ''));
+                    if (page === 'share') await browser.click('[popovertarget]');
                     await browser.run(axeCore.source);
                     const found = await browser.run(async () => {
                         const { violations } = await axe.run({ preload: false });
@@ -217,7 +233,7 @@ for (const name of browsers()) {
                 await browser.goto(`http://localhost:${site.address().port}/element.html?${id}`);
                 await until('the element', () => browser.run(() => !!document.querySelector('nsn-video').video.currentSrc));
                 await browser.run(() => void Object.assign(document.querySelector('nsn-video'), { muted: true }).play().catch(() => 0));
-                const { notice, poster } = await state(title, (now) => (now.time > 0.5 && (now.height > 0 || title === MARKUP)) || (now.notice && !FILMS.includes(title)));
+                const { notice, poster } = await state(title, (now) => (now.time > 0.5 && (now.height > 0 || SOUNDS.includes(title))) || (now.notice && !FILMS.includes(title)));
                 if (!FILMS.includes(title) && !UNCOMMON.includes(title)) assert.match(notice, /no film|not online|cannot be/, title);
                 if (!['Late sound', 'Train', 'Older film'].includes(title)) continue;
                 await until('subtitles', () => browser.run(() => (document.querySelector('nsn-video').textTracks[0].mode = 'showing')));
@@ -242,6 +258,16 @@ for (const name of browsers()) {
 
         if (name !== 'chromium') return;
 
+        await context.test('the full screen has the menus', async () => {
+            await open(`watch/${ids.Train}`);
+            await browser.click('#fullscreen');
+            const isFull = () => document.querySelector('video').offsetHeight === window.innerHeight;
+            await until('the full screen', () => browser.run(isFull));
+            await until('the menu', () => browser.run(() => document.querySelector('[name=quality]').checkVisibility()));
+            await browser.press('f');
+            await until('the page', () => browser.run(() => document.querySelector('h1').checkVisibility()));
+        });
+
         await context.test('a removed element is freed', async () => {
             await browser.goto(`http://localhost:${site.address().port}/element.html?${ids.Plain}`);
             await browser.run(async () => {
@@ -265,10 +291,7 @@ for (const name of browsers()) {
             const small = join(folder, 'Train.mkv.converted/360p.mp4');
             const id = await node.publish(join(folder, 'side.mp4'), '--quality', small);
             await open(`embed/${id}?autoplay=1`);
-            await plays('the file');
-            await choose('quality', '360p');
-            await until('the return', () => browser.run(() => document.querySelector('select[name=quality]').disabled));
-            await state('the file again', ({ source, notice, time }) => !source.startsWith('blob:') && !notice && time > 2);
+            await state('the file', ({ source, notice, time }) => !source.startsWith('blob:') && !notice && time > 2);
             await promisify(execFile)(process.env.NSN_NODE, ['content', 'remove', id, '--rpc-url', node.rpc]);
         });
 

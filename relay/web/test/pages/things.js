@@ -28,6 +28,9 @@ export async function publishThings(node, folder) {
     await make('-f lavfi -i mandelbrot=s=800x600 -frames:v 1 Jury.jpg');
     const tags = '-metadata:s:a:0 language=eng -metadata:s:a:1 language=fre -metadata:s:s:0 language=ger';
     await make(`-f lavfi -i gradients=s=854x480:r=25:seed=1 -i de.m4a -i plain.srt -map 0 -map 1 -map 1 -map 2 -t 6 ${x264} -c:a ac3 -ac 6 ${tags} Train.mkv`);
+    await make(`-i SAMPLE -vf crop=202:360 ${x264} -c:a copy Upright.mov -vf crop=202:360,scale=100:180 ${x264} -an upright-small.mov`);
+    await make('-i de.m4a -i Jury.jpg -map 0 -map 1 -c:v copy Song.mp3');
+    const forced = ['en', 'de'].flatMap((tag) => ['--subtitles', `${tag}-forced=${file('plain.srt')}`]);
 
     // A film as 6e46441 published it: playlists that name other contents.
     await make('-i SAMPLE -c copy -f hls -hls_time 2 -hls_playlist_type vod -hls_segment_type fmp4 -hls_flags single_file old.m3u8');
@@ -52,6 +55,8 @@ export async function publishThings(node, folder) {
         ['Phone', file('Phone.mp4')],
         ['Fractal', file('Fractal.webm')],
         ['Train', file('Train.mkv'), '--convert'],
+        ['Song', file('Song.mp3')],
+        ['Upright', file('Upright.mov'), '--quality', file('upright-small.mov'), '--audio', `de=${file('de.m4a')}`, ...forced],
         ['Plain', SAMPLE, '--title', 'Plain'],
         ['Two languages', SAMPLE, '--title', 'Two languages', '--audio', `de=${file('de.m4a')}`, '--subtitles', `de=${file('latin.srt')}`],
         ['Late sound', file('late.mp4'), '--title', 'Late sound', '--quality', file('small.mp4'), '--subtitles', `de=${file('utf16.srt')}`],

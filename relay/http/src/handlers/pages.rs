@@ -1,0 +1,291 @@
+//! Answers requests for pages: collects what each one shows, and sends what [`nsn_site`] makes of it.
+
+use crate::{
+    cards::{CardList, Cards},
+    catalogue::Catalogue,
+    client::Client,
+    config::Config,
+    library::Selection,
+    network::Network,
+    response::{
+        ResponseBody, document,
+        failure::{Failure, failure_response, refusal_status},
+        header, json, redirect,
+    },
+    route::{ChannelForm, Page, Route, RouteError, route},
+};
+use http::{
+    Request, Response, StatusCode,
+    header::{ACCEPT, CONTENT_SECURITY_POLICY, HOST},
+};
+use nsn_relay::{BlobId, ContentId, gateway::GatewayClient, live::StreamStatus};
+use nsn_site::{
+    Card, Channel, ChannelFeed, ChannelFrame, ChannelPage, EmbedPage, Feed, ListPage, Missing,
+    MissingPage, NetworkPage, Player, Poster, Profile, Show, Site, Template, WatchPage, assets,
+};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// Time that the page of a player waits for the list below it.
+const MORE_WAIT: Duration = Duration::from_millis(20);
+
+/// Time that the page of a channel waits for its stream, which a relay has to find first.
+const STREAM_WAIT: Duration = Duration::from_millis(700);
+
+/// `Cache-Control` of what may change with this program, or with a publication.
+const SHORT_LIVED: &str = "max-age=300";
+
+type Answer = Result<Response<ResponseBody>, Failure>;
+
+/// What the pages share.
+pub(crate) struct Pages {
+    pub(crate) cards: Arc<Cards>,
+    name: String,
+    public_url: Option<String>,
+    network: Network,
+}
+
+impl Pages {
+    pub(crate) fn new(config: &Config, catalogue: Arc<dyn Catalogue>, network: Network) -> Self {
+        let public_url = config.shared_url.as_ref().or(config.public_url.as_ref());
+        Self {
+            cards: Cards::new(catalogue),
+            name: config.name.clone(),
+            public_url: public_url.map(ToString::to_string),
+            network,
+        }
+    }
+
+    pub(crate) async fn answer(
+        &self,
+        client: &Client,
+        request: &Request<()>,
+        page: Page,
+    ) -> Answer {
+        let site = &self.site(Some(client), request, &page);
+        let gateway = &client.gateway;
+        match &page {
+            Page::List(selection) => self.list(site, gateway, selection).await,
+            Page::Feed => {
+                let films = &self.cards.films(gateway, &Selection::default()).await;
+                render("application/atom+xml; charset=utf-8", &Feed { site, films })
+            }
+            Page::Player { id, audio, .. } => {
+                let answer = self.player(site, gateway, *id, audio.as_deref()).await;
+                answer.or_else(|failure| missing(site, &page, failure_response(&failure).status()))
+            }
+            Page::Channel(address, form) => match gateway.live().channel(address).await {
+                Ok(channel) => self.channel(site, gateway, &channel, *form).await,
+                Err(refusal) if form.has_player() => {
+                    missing(site, &page, refusal_status(refusal).0)
+                }
+                Err(refusal) => Err(Failure::Refused(gateway.refuse(refusal))),
+            },
+            Page::Playlist(id) => {
+                let text = nsn_site::playlist(site, &self.cards.one(gateway, *id).await?);
+                Ok(document("audio/x-mpegurl; charset=utf-8", "no-cache", text))
+            }
+            Page::Preview { id, max_size } => {
+                Ok(json(&nsn_site::oembed(site, &self.cards.one(gateway, *id).await?, *max_size)))
+            }
+            Page::Poster(id) => self.poster(gateway, *id).await,
+            Page::Network { from } => {
+                let overview = &Arc::clone(&self.network.overview.borrow());
+                let is_denied = &|id| gateway.is_denied(id);
+                html(site, &NetworkPage { site, overview, from: *from as usize, is_denied })
+            }
+            Page::Asset(path) => asset(path),
+        }
+    }
+
+    /// The answer for a failure: a page or a short text, as for [`Self::for_browser`].
+    pub(crate) fn explain(
+        &self,
+        request: &Request<()>,
+        failure: &Failure,
+    ) -> Response<ResponseBody> {
+        self.for_browser(request, failure_response(failure))
+    }
+
+    /// Replaces the text of a refusal by a page if a browser has asked for one.
+    pub(crate) fn for_browser(
+        &self,
+        request: &Request<()>,
+        refusal: Response<ResponseBody>,
+    ) -> Response<ResponseBody> {
+        let accepted = request.headers().get(ACCEPT).and_then(|it| it.to_str().ok());
+        let page = match route(request.uri()) {
+            Ok(Route::Page(page)) if accepted.is_some_and(|it| it.contains("text/html")) => page,
+            _ => return refusal,
+        };
+
+        let site = self.site(None, request, &page);
+        let Ok(mut page) = missing(&site, &page, refusal.status()) else { return refusal };
+        for (name, value) in refusal.headers() {
+            page.headers_mut().entry(name).or_insert(value.clone());
+        }
+        page
+    }
+
+    async fn list(&self, site: &Site, gateway: &GatewayClient, selection: &Selection) -> Answer {
+        let is_first = *selection == Selection::default();
+        let shows = if is_first { shows(gateway).await } else { Vec::new() };
+        let CardList { cards, next } = self.cards.list(gateway, selection).await;
+
+        let search = selection.search.trim();
+        let publisher = selection.publisher.as_deref();
+        html(
+            site,
+            &ListPage { site, search, publisher, is_first, shows: &shows, cards: &cards, next },
+        )
+    }
+
+    async fn player(
+        &self,
+        site: &Site,
+        gateway: &GatewayClient,
+        id: Option<ContentId>,
+        audio: Option<&str>,
+    ) -> Answer {
+        let id = id.ok_or(Failure::Route(RouteError::Id))?;
+        let card = self.cards.one(gateway, id);
+        if site.is_frame {
+            return html(site, &EmbedPage { site, player: Player { card: &card.await?, audio } });
+        }
+
+        let (card, more) = tokio::join!(card, timeout(MORE_WAIT, self.cards.more(gateway, id)));
+        let player = Player { card: &card?, audio };
+        html(site, &WatchPage { site, player, more: &more.unwrap_or_default() })
+    }
+
+    async fn poster(&self, gateway: &GatewayClient, id: ContentId) -> Answer {
+        let facts = self.cards.facts(gateway, id).await?;
+        if let Some(poster) = facts.as_ref().and_then(|facts| facts.poster.as_ref()) {
+            return redirect(&format!("../v1/content/{poster}"));
+        }
+        if let Some(file) = self.cards.catalogue.picture(id)
+            && let Ok(bytes) = tokio::fs::read(file).await
+        {
+            return Ok(document("image/jpeg", SHORT_LIVED, bytes));
+        }
+        Ok(document(assets::SVG, SHORT_LIVED, Poster::new(id).to_string()))
+    }
+
+    async fn channel(
+        &self,
+        site: &Site,
+        gateway: &GatewayClient,
+        record: &nsn_relay::Channel,
+        form: ChannelForm,
+    ) -> Answer {
+        let stream = async {
+            let viewer = gateway.watch(&record.address).await.ok()?;
+            timeout(STREAM_WAIT, viewer.window_after(0)).await.ok()?.ok()?;
+            viewer.status()
+        };
+        let selection =
+            Selection { publisher: Some(record.address.clone()), ..Selection::default() };
+        let (stream, films) = tokio::join!(stream, self.cards.films(gateway, &selection));
+
+        let channel = Channel {
+            address: &record.address,
+            profile: Profile { name: record.name.clone(), picture: record.picture },
+            stream: stream.as_ref().filter(|stream| !stream.is_ended),
+            films: &films,
+        };
+        match form {
+            ChannelForm::Page => html(site, &ChannelPage { site, channel }),
+            ChannelForm::Frame => html(site, &ChannelFrame { site, channel }),
+            ChannelForm::Feed => {
+                render("application/rss+xml; charset=utf-8", &ChannelFeed { site, channel })
+            }
+            ChannelForm::Json => Ok(channel_json(record, stream.as_ref(), &films)),
+        }
+    }
+
+    /// `client` is `None` for a connection that was not admitted.
+    fn site(&self, client: Option<&Client>, request: &Request<()>, page: &Page) -> Site {
+        let url = self.public_url.clone().unwrap_or_else(|| {
+            let header =
+                request.headers().get(HOST).and_then(|host| host.as_bytes().try_into().ok());
+            let host = request.uri().authority().cloned().or(header);
+            let scheme = if client.is_none_or(|it| it.is_https) { "https" } else { "http" };
+            format!("{scheme}://{}", host.as_ref().map_or("localhost", |host| host.as_str()))
+        });
+        let depth = request.uri().path().trim_start_matches('/').matches('/').count();
+        Site {
+            name: self.name.clone(),
+            url,
+            root: if depth == 0 { "./".into() } else { "../".repeat(depth) },
+            now_ms: nsn_base::clock::unix_ms(),
+            is_local: client.is_some_and(|it| it.addr.to_canonical().is_loopback()),
+            is_frame: page.is_frame(),
+            partners: self.network.partners.for_page().iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+/// A file of the pages.
+pub(crate) fn asset(path: &str) -> Answer {
+    let asset = assets::find(path).ok_or(Failure::Route(RouteError::Unknown))?;
+    Ok(document(asset.media_type, SHORT_LIVED, asset.text.into_owned()))
+}
+
+/// The running streams that this node carries, those with most viewers first.
+async fn shows(gateway: &GatewayClient) -> Vec<Show> {
+    let mut shows = Vec::new();
+    for stream in gateway.live().streams() {
+        if !stream.is_ended
+            && let Ok(channel) = gateway.live().channel(&stream.account).await
+        {
+            shows.push(Show { stream, picture: channel.picture });
+        }
+    }
+    shows.sort_by_key(|show| Reverse((show.stream.viewers, show.stream.stream)));
+    shows
+}
+
+/// A channel for programs, also with a stream that has just ended.
+fn channel_json(
+    channel: &nsn_relay::Channel,
+    stream: Option<&StreamStatus>,
+    films: &[Card],
+) -> Response<ResponseBody> {
+    let film = |card: &Card| serde_json::json!({ "content_id": card.id, "title": card.title() });
+    json(&serde_json::json!({
+        "account": channel.address,
+        "name": channel.name,
+        "picture": channel.picture,
+        "live_key": channel.live_key.map(BlobId),
+        "stream": stream,
+        "films": films.iter().map(film).collect::<Vec<_>>(),
+    }))
+}
+
+/// The page that explains this status of another page.
+fn missing(site: &Site, page: &Page, status: StatusCode) -> Answer {
+    let missing = match (page, status) {
+        (Page::Channel(..), StatusCode::NOT_FOUND) => Missing::Channel,
+        (Page::Channel(..), StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS) => Missing::DeniedChannel,
+        (_, StatusCode::BAD_REQUEST) => Missing::Link,
+        (_, StatusCode::NOT_FOUND) => Missing::Film,
+        (_, StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS) => Missing::DeniedFilm,
+        (_, StatusCode::BAD_GATEWAY) => Missing::Source,
+        _ => Missing::Capacity,
+    };
+
+    let mut response = html(site, &MissingPage { site, missing })?;
+    *response.status_mut() = status;
+    Ok(response)
+}
+
+fn html(site: &Site, page: &impl Template) -> Answer {
+    let mut response = render("text/html; charset=utf-8", page)?;
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, header(&site.policy())?);
+    Ok(response)
+}
+
+fn render(media_type: &'static str, view: &impl Template) -> Answer {
+    let text = view.render().map_err(|_| Failure::Internal)?;
+    Ok(document(media_type, "no-cache", text))
+}

@@ -1,0 +1,65 @@
+//! The page that says why there is no player.
+
+use crate::site::Site;
+use askama::Template;
+
+/// What is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Missing {
+    /// The id is incomplete.
+    Link,
+    /// No node has the film.
+    Film,
+    /// The film is denied or taken down.
+    DeniedFilm,
+    /// No source delivers the film.
+    Source,
+    /// The account has no channel.
+    Channel,
+    /// The channel is denied or barred.
+    DeniedChannel,
+    /// The node refuses the request for now.
+    Capacity,
+}
+
+impl Missing {
+    fn title(self) -> &'static str {
+        match self {
+            Self::Link => "This link is incomplete",
+            Self::Film => "This film is not online",
+            Self::DeniedFilm => "This film is not shown here",
+            Self::Source => "This film cannot be reached",
+            Self::Channel => "There is no such channel",
+            Self::DeniedChannel => "This channel is not shown here",
+            Self::Capacity => "This node is busy",
+        }
+    }
+
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Link => {
+                "The link to a film ends with 64 digits and letters. Some may have been cut off."
+            }
+            Self::Film => {
+                "No node has it. It was taken back, its time has ended, or the link has a mistake."
+            }
+            Self::DeniedFilm => "The operator of this node withholds it, or it was taken down.",
+            Self::Source => {
+                "This node gets it from no other one at the moment. It may not be online any more."
+            }
+            Self::Channel => "It was deleted, or the link has a mistake.",
+            Self::DeniedChannel => "It is barred, or the operator of this node withholds it.",
+            Self::Capacity => "Try again in a minute.",
+        }
+    }
+}
+
+/// The page for a request that has failed.
+#[derive(Template)]
+#[template(path = "missing.html")]
+pub struct MissingPage<'a> {
+    /// The site.
+    pub site: &'a Site,
+    /// Why it has failed.
+    pub missing: Missing,
+}

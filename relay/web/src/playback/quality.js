@@ -1,0 +1,74 @@
+/** Chooses the quality of a film by the rate of the connection and by the buffer. No clock and no I/O. */
+
+/** @typedef {{ peak: number, average: number }} Rates Of a quality with its sound, in bit/s. */
+
+/** Seconds of buffer from which it covers the peaks of a quality, and the errors of a measurement. */
+const SAFE_BUFFER = 6;
+
+/** Part of the connection's rate that a quality may need: with less buffer than that, and with more. */
+const CAUTIOUS_SHARE = 0.8;
+const SHARE = 0.95;
+
+/** Milliseconds over which the present rate of a response is measured. */
+const WINDOW = 700;
+
+/** Seconds of buffer that should be left when a segment is complete. */
+const RESERVE = 2;
+
+/**
+ * The best quality that the connection carries, or else the smallest.
+ * @template {Rates} T
+ * @param {T[]} qualities The best first; not empty.
+ * @param {number} rate In bit/s.
+ * @param {number} buffered Seconds.
+ */
+export function chooseQuality(qualities, rate, buffered) {
+    /** @param {T} quality */
+    const fits = ({ peak, average }) => (buffered < SAFE_BUFFER ? peak < rate * CAUTIOUS_SHARE : average < rate * SHARE);
+    return /** @type {T} */ (qualities.find(fits) ?? qualities.at(-1));
+}
+
+/**
+ * The estimate after a measurement. A slower connection counts at once, a faster one by half.
+ * @param {number} estimate
+ * @param {number} measured
+ */
+export const nextEstimate = (estimate, measured) => Math.min(measured, (estimate + measured) / 2);
+
+/**
+ * Whether a segment should be given up: its rest would come too late, and a smaller quality sooner.
+ * @param {{ missing: number, instead: number }} bits Of its rest, and of all of it in the other quality.
+ * @param {number} rate In bit/s.
+ * @param {number} buffered Seconds.
+ */
+export const shouldAbandon = ({ missing, instead }, rate, buffered) => instead < missing && missing / rate > buffered - RESERVE;
+
+/** Measures the rate of one response. Times are milliseconds. */
+export class RateMeter {
+    bits = 0;
+
+    /** @param {number} began Time of the request. */
+    constructor(began) {
+        this.began = began;
+        /** The bits so far at each arrival, from the last one before the window on. */
+        this.arrivals = [{ at: began, bits: 0 }];
+    }
+
+    /** @param {number} bytes @param {number} now */
+    add(bytes, now) {
+        this.bits += 8 * bytes;
+        this.arrivals.push({ at: now, bits: this.bits });
+        while ((this.arrivals[1]?.at ?? now) <= now - WINDOW) this.arrivals.shift();
+    }
+
+    /** Bit/s since the request. @param {number} now */
+    mean(now) {
+        return (1000 * this.bits) / (now - this.began + 1);
+    }
+
+    /** Bit/s within the window; unknown until that has passed. @param {number} now */
+    recent(now) {
+        const [first] = this.arrivals;
+        return first && first.at <= now - WINDOW ? (1000 * (this.bits - first.bits)) / (now - first.at) : undefined;
+    }
+}
