@@ -448,8 +448,10 @@ web() {
     have cvlc || packages="${packages}vlc-bin vlc-plugin-base "
     # A screen for players, from which tests read the picture.
     have Xvfb || packages="${packages}xvfb "
-    ! have dpkg-query || dpkg-query -Wf '${Status}' vlc-plugin-video-output 2>/dev/null | grep -q 'ok installed' ||
-        packages="${packages}vlc-plugin-video-output "
+    for name in vlc-plugin-video-output libnginx-mod-stream; do
+        ! have dpkg-query || dpkg-query -Wf '${Status}' $name 2>/dev/null | grep -q 'ok installed' ||
+            packages="$packages$name "
+    done
     if [ "$check" = yes ]; then
         [ -z "$packages" ] || missing "programs for the web player from the packages: $packages"
         return 0

@@ -17,6 +17,7 @@ case "${2:-}" in
     --debian-13) suite=trixie more=libssl3t64,ansible-core,python3-apt ;;
     *) die "unknown argument $2" ;;
 esac
+command -v ffmpeg >/dev/null || scripts/setup.sh --web
 [ "${3:-}" = inside ] ||
     exec unshare --mount --pid --mount-proc --fork --kill-child scripts/package/test.sh "$node" "${2:-}" inside
 
@@ -31,7 +32,7 @@ export DPKG_DEB_COMPRESSOR_TYPE=zstd DPKG_DEB_COMPRESSOR_LEVEL=1 TMPDIR=$dir
 
 fail() {
     tail -n 20 $dir/*.log >&2
-    [ -z "$init" ] || inside journalctl -u nsn-node -o cat -n 40 >&2
+    [ -z "$init" ] || inside journalctl -u 'nsn-*' -o cat -n 40 >&2
     die "$1" "The logs are above."
 }
 
@@ -278,6 +279,20 @@ logged info "Running JSON-RPC server" || fail "the journal has no messages"
 
 step "the relay raises no alert"
 await 120 "the end of the relay's problems" is_quiet
+
+step "a channel as a service, as docs/live.md sets it up"
+mapfile -t commands < <(example live 3)
+inside bash -c "exec ${commands[0]%%#*} --rpc $rpc" >$dir/live.log 2>&1 &
+await 120 "the channel" grep "waiting for the encoder" $dir/live.log
+kill "$(pgrep -P "$(pgrep -P $!)")"
+wait $!
+echo "NSN_OPTIONS=--rpc $rpc" >$dir/root/etc/nsn-node/live-news.options
+inside bash -c "${commands[1]}"
+await 30 "the stream key" inside sh -c "${commands[2]%%#*} | grep 'its stream key'"
+offline ffmpeg -nostdin -v error -re -i scripts/media/sample.mp4 -t 2 -c copy -f flv \
+    "rtmp://127.0.0.1/live/$(cat $dir/root/var/lib/nsn-live/news/stream.key)"
+inside systemctl reload nsn-live@news
+await 30 "the film of the show" inside sh -c "journalctl -u nsn-live@news -o cat | grep -Ex '[0-9a-f]{64}'"
 
 step "a reload refuses wrong settings and applies others"
 settings=$dir/root/etc/nsn-node/nsn.toml

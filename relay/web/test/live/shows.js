@@ -2,13 +2,15 @@
  * Untidy encoders, broken lines and troubled disks, each of which must end in the right film: `scripts/live.sh`.
  * `NSN_LONG` adds what takes minutes or needs root, and `NSN_RELEASED` the programs of b303d338.
  */
+/* global axe */
 import assert from 'node:assert/strict';
-import { mkdir, readdir, readFile } from 'node:fs/promises';
+import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import axeCore from 'axe-core';
 import { freePorts } from '../browsers/node.js';
-import { until } from '../pages/remote.js';
+import { control, until } from '../pages/remote.js';
 import { ALICE, folder, run, start, startNode, startSender, stopAll } from './network.js';
 
 const X264 = '-c:v libx264 -preset ultrafast';
@@ -123,6 +125,83 @@ check('a silent encoder is replaced in the same film, and the page describes the
     await second.ended;
     assert.equal((await end(sender)).length, 1);
     assert.match(await node.command('content', 'list'), /<i>News/);
+});
+
+check('a show is found, framed, and named by its film', {}, async (context) => {
+    const sender = await live('--title', '<b>News', '--chat', 'https://chat.example/');
+    const browser = await control('chromium', folder);
+    context.after(() => browser.close());
+    const shows = (pattern) => until(String(pattern), async () => pattern.test(await browser.run(() => document.body.innerText)), 60);
+    const inspect = async (name) => {
+        await browser.run(axeCore.source);
+        assert.deepEqual(await browser.run(async () => (await axe.run({ preload: false })).violations.map(({ id }) => id)), [], name);
+        if (process.env.NSN_SCREENSHOTS) await writeFile(join(process.env.NSN_SCREENSHOTS, `show-${name}.png`), await browser.screenshot());
+    };
+
+    const encoder = sender.encode();
+    context.after(() => encoder.kill());
+    await browser.goto(`${node.url}/embed/${ALICE}`);
+    assert.match((await fetch(browser.page.url())).headers.get('content-security-policy'), /frame-ancestors \*$/);
+    await shows(/Turn the sound on[^]*<b>News[^]*Live now/);
+    await inspect('frame');
+    await browser.click('#unmute');
+    assert.ok(await browser.run(() => !document.querySelector('video').muted));
+
+    await browser.goto(node.url);
+    await shows(/Live now[^]*<b>News/);
+    await inspect('list');
+    await browser.click('.shows a');
+    await shows(/Live now\s+\d watching[^]*Chat/);
+    await inspect('channel');
+    encoder.kill();
+    await shows(/The stream is paused/);
+
+    await browser.goto(`${node.url}/watch/${await endShow(sender)}`);
+    await shows(/Streamed by/);
+    await until('the link', () => browser.page.reload().then(() => browser.run(() => document.querySelector('.by a').href.includes('/channel/'))));
+    await inspect('film');
+    await end(sender);
+});
+
+check('RTMPS arrives through nginx as the manual sets it up', {}, async (context) => {
+    const sender = await live('--stream-key', 'secret');
+    const [port] = await freePorts(1);
+    await run('openssl', ...words('req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout privkey.pem -out fullchain.pem'));
+    const [, block] = /```nginx\n([^`]*)/.exec(await readFile(new URL('../../../../docs/live.md', import.meta.url), 'utf8'));
+    const local = block.replace(' 1936', ` 127.0.0.1:${port}`).replace(':1935;', `:${sender.port};`).replaceAll(/\/etc\S*\//g, '');
+    const main = `load_module modules/ngx_stream_module.so; daemon off; master_process off; pid ${folder}/pid; events {}`;
+    await writeFile(join(folder, 'nginx.conf'), main + local);
+    const nginx = start('nginx', '/usr/sbin/nginx', ['-e', 'stderr', '-c', join(folder, 'nginx.conf')]);
+    context.after(() => nginx.kill('SIGKILL'));
+
+    await until('nginx', () => ffmpeg(`-re -i a.flv -c copy -frames:v 60 -f flv rtmps://127.0.0.1:${port}/live/secret`));
+    await says(sender, /encoder disconnected/g);
+    assert.equal((await frames((await end(sender))[0])).video.length, 60);
+});
+
+check('playlists keep their rules with uneven keyframes', LONG, async () => {
+    const sender = await live();
+    const encoder = inRealTime(sender, `${X264} -g 999 -force_key_frames 1,2,3,4,5,6,20,21,22,23,24,25,26`);
+    const text = async (name) => (await fetch(`${node.url}/v1/live/${name}`)).text();
+    const name = (await text(`${ALICE}.m3u8`)).trim().split('\n').at(-1);
+
+    let newest = { name: '', at: Date.now() };
+    for (; encoder.exitCode === null; await sleep(200)) {
+        const playlist = await text(name);
+        const segments = Array.from(playlist.matchAll(/#EXTINF:([\d.]+).*\n(.*)/g), ([, seconds, name]) => ({ seconds: Number(seconds), name }));
+        assert.match(playlist, /TARGETDURATION:2\n/);
+        assert.ok(segments.every(({ seconds }) => seconds < 2.5), playlist);
+        assert.ok(/SEQUENCE:0\n/.test(playlist) || segments.reduce((sum, { seconds }) => sum + seconds, 0) >= 6, playlist);
+
+        const last = segments.at(-1);
+        if (last.name !== newest.name) newest = { name: last.name, at: Date.now() };
+        assert.ok(Date.now() - newest.at <= 3000, playlist);
+
+        const bytes = await (await fetch(`${node.url}/v1/live/${name.replace('live.m3u8', last.name)}`)).arrayBuffer();
+        const [, bandwidth] = /:BANDWIDTH=(\d+).*CODECS=/.exec(await text(`${ALICE}.m3u8`));
+        assert.ok(last.seconds < 1 || (8 * bytes.byteLength) / last.seconds <= Number(bandwidth) + 1);
+    }
+    await end(sender);
 });
 
 check('shows are recorded while the super-node hangs, and SIGTERM loses none', {}, async (context) => {
