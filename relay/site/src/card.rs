@@ -63,7 +63,7 @@ impl Publisher {
     }
 
     pub(crate) fn short_address(&self) -> String {
-        nsn_overview::short(&self.address)
+        text::short_address(&self.address)
     }
 }
 

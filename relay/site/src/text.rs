@@ -31,6 +31,13 @@ pub(crate) fn printable(c: char) -> char {
     if c.is_control() || is_special { char::REPLACEMENT_CHARACTER } else { c }
 }
 
+/// Both ends of an account's address. An impostor finds one with the same beginning within minutes.
+pub(crate) fn short_address(address: &str) -> String {
+    const SHOWN: usize = 6;
+    let end = address.get(address.len().saturating_sub(SHOWN)..).unwrap_or_default();
+    format!("{address:.SHOWN$}…{end}")
+}
+
 /// `1 viewer` or `2 viewers`.
 pub(crate) fn count(number: u64, unit: &str) -> String {
     format!("{number} {unit}{}", if number == 1 { "" } else { "s" })

@@ -90,7 +90,7 @@ impl Player<'_> {
     }
 
     /// Whether subtitles are shown without being asked for: the forced ones in the language of the sound. With a
-    /// single sound track, any forced ones will do.
+    /// single sound track, or one in an unknown language, any forced ones will do.
     fn is_default(&self, subtitles: &Track) -> bool {
         let facts = &self.card.facts;
         let spoken = self.sound().map(|sound| &sound.tag).or(facts.probe.language.as_ref());
@@ -98,6 +98,7 @@ impl Player<'_> {
 
         let forced = || facts.subtitles.iter().filter(|track| track.is_forced());
         let matching = forced().find(|track| track.tag.split('-').next() == spoken);
-        matching.or_else(|| forced().next().filter(|_| facts.sounds.is_empty())) == Some(subtitles)
+        let takes_any = facts.sounds.is_empty() || spoken == Some("und");
+        matching.or_else(|| forced().next().filter(|_| takes_any)) == Some(subtitles)
     }
 }

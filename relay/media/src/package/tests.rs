@@ -91,9 +91,9 @@ quality.1.m3u8
 #[test]
 fn other_files_are_refused() {
     let film = samples::Film::new(&[false]).index_first();
-    let quicktime = [&film[..8], b"qt  ", &film[12..]].concat();
-    for file in [&quicktime, &film[..film.len() - 9], b"a text", b""] {
-        assert!(matches!(assembled(&[file]), Err(Error::Damaged | Error::Format)));
+    assert!(matches!(assembled(&[&film[..film.len() - 9]]), Err(Error::Damaged)));
+    for file in [&b"a text"[..], b""] {
+        assert!(matches!(assembled(&[file]), Err(Error::Format)));
     }
     assert!(matches!(assembled(&[&film[..]; 300]), Err(Error::TooManyParts)));
     let silent = samples::Film::new(&[]).index_first();

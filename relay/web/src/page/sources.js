@@ -13,8 +13,13 @@ import { readStream } from './stream.js';
  */
 function retimeSubtitles(video, isStream) {
     for (const track of video.querySelectorAll('track')) {
-        const source = track.src.replace(/(\/subtitles\.[^.]+)(\.hls)?\.vtt$/, isStream ? '$1.hls.vtt' : '$1.vtt');
-        if (source !== track.src) track.src = source;
+        const retime = () => {
+            const source = track.src.replace(/(\/subtitles\.[^.]+)(\.hls)?\.vtt$/, isStream ? '$1.hls.vtt' : '$1.vtt');
+            if (source !== track.src) track.src = source;
+        };
+        // Firefox fails a track whose address changes while it loads.
+        track.onload = () => setTimeout(retime);
+        if (track.track.mode === 'disabled' || track.readyState >= track.LOADED) retime();
     }
 }
 
