@@ -67,7 +67,9 @@ async fn restart_keeps_the_cache_and_drops_partial_writes() {
     let lost = manifest.shards()[1].id.into();
     let relay = Node::start_at(folder.path(), Role::Relay, config()).await;
     fs::write(relay.file("relay", lost), b"").unwrap();
-    assert_eq!(relay.status().cache, cache_status);
+    // The capacity follows the free space of the disk, which other programs change.
+    let restarted = relay.status().cache;
+    assert_eq!((restarted.entries, restarted.bytes), (cache_status.entries, cache_status.bytes));
     assert_eq!(fs::read_dir(folder.path().join("relay/tmp")).unwrap().count(), 0);
     let viewer = relay.viewer().await;
     let bytes = viewer.fetch(id).await.unwrap().0;
