@@ -47,7 +47,8 @@ pub(crate) fn kind_of(media_type: &str) -> Kind {
 }
 
 async fn read(reading: &Reading, film: &Arc<Film>) -> Result<Facts, ReadError> {
-    let (id, media_type) = (film.id, film.manifest.media_type());
+    let id = film.id;
+    let media_type = film.manifest.media_type();
     let mut facts = of_file(id, media_type, film.manifest.total_len());
     if media_type.to_ascii_lowercase().contains("mpegurl") {
         add_playlist(&mut facts, reading, id).await?;
@@ -87,7 +88,9 @@ async fn add_playlist(
     facts.playlist = Some(facts.file.clone());
     facts.is_older = true;
 
-    let (mut best, mut bandwidth) = ((0, text.clone()), 0);
+    let mut best_playlist = text.clone();
+    let mut best_bandwidth = 0;
+    let mut bandwidth = 0;
     let named = text.lines().filter_map(|line| {
         if let Some(rate) = attribute(line, "BANDWIDTH") {
             bandwidth = rate.parse().unwrap_or(0_u64);
@@ -105,12 +108,13 @@ async fn add_playlist(
             let tag = attribute(line, "LANGUAGE").filter(|tag| language::is_tag(tag));
             if let Some(tag) = tag.filter(|_| line.contains("TYPE=SUBTITLES")) {
                 facts.subtitles.push(Track { tag: tag.to_owned(), address: address.to_owned() });
-            } else if !line.starts_with('#') && bandwidth >= best.0 {
-                best = (bandwidth, list);
+            } else if !line.starts_with('#') && bandwidth >= best_bandwidth {
+                best_bandwidth = bandwidth;
+                best_playlist = list;
             }
         }
     }
-    let mut files = best.1.lines().filter_map(self::named);
+    let mut files = best_playlist.lines().filter_map(self::named);
     if let Some((id, _)) = files.next().filter(|first| files.all(|other| other == *first)) {
         let film = reading.film(id).await?;
         let file = of_file(id, film.manifest.media_type(), film.manifest.total_len());
@@ -122,7 +126,7 @@ async fn add_playlist(
     }
     let seconds =
         |line: &str| line.strip_prefix("#EXTINF:")?.split(',').next()?.parse::<f64>().ok();
-    let duration = Duration::try_from_secs_f64(best.1.lines().filter_map(seconds).sum());
+    let duration = Duration::try_from_secs_f64(best_playlist.lines().filter_map(seconds).sum());
     facts.probe.duration = duration.ok().filter(|duration| !duration.is_zero());
     Ok(())
 }

@@ -56,7 +56,8 @@ impl Front {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, ());
         let client = client.viewer(request.headers(), &self.proxies);
-        let (watch, metrics) = (client.stall_watch.clone(), self.metrics.clone());
+        let watch = client.stall_watch.clone();
+        let metrics = self.metrics.clone();
         let gateway = client.gateway.logs_requests().then(|| client.gateway.clone());
         let entry = self.access_log.begin(client.addr, watch, gateway, &request, metrics);
         let answering = pin!(self.answer(&client, &request, body, &entry));
