@@ -26,8 +26,8 @@ use crate::{
     AccountId, Aura, Balance, Balances, Block, BlockNumber, Catalogue, DAYS, EXISTENTIAL_DEPOSIT,
     Hash, Nonce, PalletInfo, Reputation, Runtime, RuntimeCall, RuntimeEvent, RuntimeFreezeReason,
     RuntimeHoldReason, RuntimeOrigin, RuntimeTask, SESSION_LENGTH, SLOT_DURATION_MS, SS58_PREFIX,
-    Session, SessionKeys, System, UNIT, VERSION, Validators, WINDOW_LENGTH, governance::deposit,
-    offences::EquivocationPenalty,
+    Session, SessionKeys, System, UNBIND_DAYS, UNIT, VERSION, Validators, WINDOW_LENGTH,
+    governance::deposit, offences::EquivocationPenalty,
 };
 
 /// Maximum number of validators. It limits all lists of validators, in consensus and in audits.
@@ -71,6 +71,19 @@ impl Get<u64> for SlotDuration {
             return SLOT_DURATION_MS;
         }
         pallet_validators::SlotDuration::<Runtime>::get()
+    }
+}
+
+/// Number of blocks in `N` days of the chain.
+pub struct Days<const N: u32>;
+
+impl<const N: u32> Get<BlockNumber> for Days<N> {
+    fn get() -> BlockNumber {
+        #[cfg(test)]
+        if sp_externalities::with_externalities(|_| ()).is_none() {
+            return N * DAYS;
+        }
+        pallet_validators::DayLength::<Runtime>::get().unwrap_or(DAYS).saturating_mul(N)
     }
 }
 
@@ -220,10 +233,6 @@ impl pallet_offences::Config for Runtime {
 /// Deposit per binding. It is the price of a peer that starts with neutral reputation.
 const BINDING_DEPOSIT: Balance = 10 * UNIT;
 
-/// Time for which a key stays bound after an unbind request: as long as offences can be proven.
-/// Audits of the key end much sooner.
-const UNBIND_DELAY: BlockNumber = KEPT_SESSIONS * SESSION_LENGTH;
-
 /// Number of revisions in the change log. If every block changes a score, they cover two hours, the
 /// same as the stored block hashes.
 const KEPT_REVISIONS: u32 = 2_400;
@@ -236,7 +245,7 @@ const MAX_TOUCHED: u32 = 2_048;
 impl pallet_reputation::Config for Runtime {
     type BindingDeposit = ConstU128<BINDING_DEPOSIT>;
     type Currency = Balances;
-    type DayLength = ConstU32<DAYS>;
+    type DayLength = Days<1>;
     type KeptRevisions = ConstU32<KEPT_REVISIONS>;
     type MaxKeysPerAccount = ConstU32<16>;
     type MaxRecordEntries = ConstU32<256>;
@@ -244,7 +253,7 @@ impl pallet_reputation::Config for Runtime {
     type OnWithdraw = Catalogue;
     type RecordOrigin = EnsureRoot<AccountId>;
     type RuntimeHoldReason = RuntimeHoldReason;
-    type UnbindDelay = ConstU32<UNBIND_DELAY>;
+    type UnbindDelay = Days<UNBIND_DAYS>;
     type WeightInfo = crate::weights::pallet_reputation::Weights<Runtime>;
 }
 
@@ -274,10 +283,10 @@ parameter_types! {
     /// A content of a GiB costs 0.156 units in a year, with three copies. Others have three days
     /// to fetch what a retired storage node has, which is 3 TB at 100 Mbit/s. In a day, audits may
     /// pause a quarter of all units, so that the others can take over their contents.
-    pub const CatalogueTerms: Terms = Terms {
+    pub CatalogueTerms: Terms = Terms {
         price: UNIT / 1_000,
-        week: 7 * DAYS,
-        grace: 3 * DAYS,
+        week: Days::<7>::get(),
+        grace: Days::<3>::get(),
         max_drops_per_day: Percent::from_percent(25),
     };
 }

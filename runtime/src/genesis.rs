@@ -66,7 +66,10 @@ fn test_chain(validators: &[(Sr25519Keyring, Ed25519Keyring)]) -> Value {
         audits: AuditsConfig { window_length: TEST_WINDOW_LENGTH },
         balances: BalancesConfig { balances },
         // Any number of storage nodes can fail, since test networks are small.
-        catalogue: CatalogueConfig { grace: TEST_GRACE, max_drops_per_day: Percent::one() },
+        catalogue: CatalogueConfig {
+            grace: Some(TEST_GRACE),
+            max_drops_per_day: Some(Percent::one())
+        },
         session: SessionConfig { keys },
         sudo: SudoConfig { key: Some(Sr25519Keyring::Alice.to_account_id()) },
         validators: ValidatorsConfig { session_length: TEST_SESSION_LENGTH },

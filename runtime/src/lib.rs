@@ -116,8 +116,11 @@ pub const SLOT_DURATION_MS: u64 = 3_000;
 pub const MINUTES: BlockNumber = 20;
 /// Blocks per hour.
 pub const HOURS: BlockNumber = 60 * MINUTES;
-/// Blocks per day.
+/// Blocks per day at the default block time, and on chains without [`pallet_validators::DayLength`].
 pub const DAYS: BlockNumber = 24 * HOURS;
+/// Days for which a key stays bound after an unbind request: as long as offences can be proven with sessions
+/// of ten minutes. Audits of the key end much sooner.
+pub const UNBIND_DAYS: u32 = 7;
 /// Default length of a session in blocks, 10 minutes.
 pub const SESSION_LENGTH: BlockNumber = 10 * MINUTES;
 /// Default length of an audit window in blocks: half a session.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use jsonrpsee::rpc_params;
-use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
+use nsn_runtime::{AccountId, BlockNumber, DAYS, Runtime, RuntimeCall, UNBIND_DAYS};
 use serde::Deserialize;
 use serde_json::json;
 use sp_core::{H256, H512, Pair as _, crypto::Ss58Codec as _, ed25519};
@@ -137,7 +137,10 @@ async fn unbind(Change { peer, sign }: &Change) -> Result<(), Error> {
     let is_last = binding.leaves.is_some();
     let done = match is_last {
         true => format!("{peer} is not bound any more, and {address} has its deposit back"),
-        false => wait(<Runtime as pallet_reputation::Config>::UnbindDelay::get()),
+        false => {
+            let day = chain.read(&pallet_validators::DayLength::<Runtime>::hashed_key()).await?;
+            wait(UNBIND_DAYS.saturating_mul(day.unwrap_or(DAYS)))
+        }
     };
     let fields =
         vec![("account", json!(address)), ("key", json!(H256(key))), ("bound", json!(!is_last))];

@@ -193,12 +193,13 @@ pub mod pallet {
     /// Times of a chain, fixed at genesis.
     #[pallet::genesis_config]
     pub struct GenesisConfig<T: Config> {
-        /// Length of a week in blocks, at least 7.
-        pub week_length: u32,
-        /// Number of blocks after which a stopped storage node gets its deposit back.
-        pub grace: u32,
-        /// Share of all units that audits may pause in a day, in percent. 100 is no limit.
-        pub max_drops_per_day: Percent,
+        /// Length of a week in blocks, at least 7. `None` for that of `DefaultTerms`, which may depend on
+        /// the genesis of earlier pallets.
+        pub week_length: Option<u32>,
+        /// Number of blocks after which a stopped storage node gets its deposit back; `None` as above.
+        pub grace: Option<u32>,
+        /// Share of all units that audits may pause in a day, in percent. 100 is no limit; `None` as above.
+        pub max_drops_per_day: Option<Percent>,
         #[serde(skip)]
         #[allow(missing_docs)]
         pub marker: PhantomData<T>,
@@ -206,8 +207,7 @@ pub mod pallet {
 
     impl<T: Config> Default for GenesisConfig<T> {
         fn default() -> Self {
-            let Terms { week, grace, max_drops_per_day, .. } = T::DefaultTerms::get();
-            Self { week_length: week, grace, max_drops_per_day, marker: PhantomData }
+            Self { week_length: None, grace: None, max_drops_per_day: None, marker: PhantomData }
         }
     }
 
@@ -216,16 +216,18 @@ pub mod pallet {
         // Called when a chain specification is built. The trait has no other way to reject an
         // invalid genesis than a panic.
         fn build(&self) {
+            let default = T::DefaultTerms::get();
+            let week = self.week_length.unwrap_or(default.week);
             assert!(
-                self.week_length >= MIN_WEEK,
-                "genesis: catalogue.weekLength is {} blocks, must be at least {MIN_WEEK}",
-                self.week_length
+                week >= MIN_WEEK,
+                "genesis: catalogue.weekLength is {week} blocks, must be at least {MIN_WEEK}"
             );
+
             Settings::<T>::put(Terms {
-                price: T::DefaultTerms::get().price,
-                week: self.week_length,
-                grace: self.grace,
-                max_drops_per_day: self.max_drops_per_day,
+                price: default.price,
+                week,
+                grace: self.grace.unwrap_or(default.grace),
+                max_drops_per_day: self.max_drops_per_day.unwrap_or(default.max_drops_per_day),
             });
         }
     }

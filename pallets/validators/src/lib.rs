@@ -140,6 +140,12 @@ pub mod pallet {
     #[pallet::storage]
     pub type SlotDuration<T: Config> = StorageValue<_, u64, ValueQuery, T::DefaultSlotDuration>;
 
+    /// Number of slots in a day. Only set at genesis. Chains that began with an earlier runtime lack it, and
+    /// keep the days and weeks by which they have counted so far.
+    #[pallet::storage]
+    #[pallet::whitelist_storage]
+    pub type DayLength<T: Config> = StorageValue<_, u32>;
+
     /// Session keys of the current session, with their accounts. At most `MaxValidators` entries of
     /// an account and its keys: 32 kB with three keys and 256 validators.
     #[pallet::storage]
@@ -186,6 +192,9 @@ pub mod pallet {
         }
     }
 
+    /// Milliseconds in a day.
+    const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
     #[pallet::genesis_build]
     impl<T: Config> BuildGenesisConfig for GenesisConfig<T> {
         // Called when a chain specification is built. The trait has no other way to reject an
@@ -202,6 +211,10 @@ pub mod pallet {
                 "genesis: validators.slotDuration must be at least 1000 ms"
             );
             SlotDuration::<T>::put(self.slot_duration);
+
+            let slots = DAY_MS.div_ceil(self.slot_duration);
+            DayLength::<T>::put(u32::try_from(slots).unwrap_or(u32::MAX));
+
             if let Err(reason) = Pallet::<T>::replace_list(self.initial.clone()) {
                 panic!(
                     "genesis: validators.initial has a duplicate or too many entries ({reason:?})"

@@ -278,6 +278,31 @@ fn genesis_sets_the_block_time() {
 }
 
 #[test]
+fn periods_follow_the_block_time_of_new_chains() {
+    use frame_support::traits::Get as _;
+
+    let mut genesis = genesis_json(DEV_RUNTIME_PRESET);
+    genesis["validators"]["slotDuration"] = json!(1_000);
+    genesis["catalogue"]["grace"] = json!(null);
+    let day = <Runtime as pallet_reputation::Config>::DayLength::get;
+    let unbind_delay = <Runtime as pallet_reputation::Config>::UnbindDelay::get;
+
+    Chain::new(&genesis).run(|| {
+        let terms = pallet_catalogue::Settings::<Runtime>::get();
+        assert_eq!([day(), terms.grace], [86_400, 3 * 86_400]);
+        assert_eq!([unbind_delay(), terms.week], [7 * 86_400; 2]);
+
+        // The state of a chain that an earlier runtime has founded.
+        let old_terms = pallet_catalogue::Terms { week: 7 * DAYS, ..terms };
+        pallet_catalogue::Settings::<Runtime>::put(old_terms);
+        pallet_validators::DayLength::<Runtime>::kill();
+        crate::Executive::execute_on_runtime_upgrade();
+        assert_eq!([day(), unbind_delay()], [DAYS, 7 * DAYS]);
+        assert_eq!(pallet_catalogue::Settings::<Runtime>::get(), old_terms);
+    });
+}
+
+#[test]
 fn sudo_replaces_a_validator() {
     let mut chain = Chain::preset(LOCAL_TESTNET_RUNTIME_PRESET);
     chain.add_keystore();
