@@ -1,5 +1,7 @@
 //! `nsn-node account`: sends UNIT, so that a new operator can pay the deposits, and shows what is left.
 
+mod deposits;
+
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -7,6 +9,7 @@ use nsn_runtime::{AccountId, Balance, RuntimeCall};
 use serde_json::json;
 use sp_core::crypto::Ss58Codec as _;
 
+use self::deposits::Deposits;
 use super::{
     Error,
     amount::parse_units,
@@ -23,9 +26,9 @@ pub enum Command {
     /// Send UNIT to an account.
     Send(Send),
 
-    /// Show what an account can spend, and whether transactions of it still wait for a block.
+    /// Show what an account can spend, its deposits, and whether transactions of it still wait for a block.
     ///
-    /// JSON has the balance as text, in 10^-12 UNIT.
+    /// JSON has the amounts as text, in 10^-12 UNIT.
     Balance(Account),
 }
 
@@ -91,17 +94,22 @@ impl Account {
         let account = account.ok_or_else(|| Error::Argument("name the account".into()))?;
         let chain = Chain::connect(&self.node.rpc_url).await?;
         let (free, waiting) = chain.account(account).await?;
+        let deposits = Deposits::read(&chain, account).await?;
+
         if self.node.json {
             let account = account.to_ss58check();
             let free = free.to_string();
             return Ok(print_line(
-                json!({ "account": account, "free": free, "waiting": waiting }),
+                json!({ "account": account, "free": free, "waiting": waiting, "deposits": deposits.to_json() }),
             )?);
         }
         print_line(format_args!("{} UNIT", units_left(free)))?;
         if waiting > 0 {
             let waiting = count(waiting as u64, "transaction");
             print_line(format_args!("{waiting} in the node's pool may still take effect"))?;
+        }
+        for line in deposits.lines() {
+            print_line(line)?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Version of the first runtime with contents.
-const FIRST_VERSION: u32 = 4;
+pub(super) const FIRST_VERSION: u32 = 4;
 
 /// Version of the first runtime that charges for the started week.
 const STARTED_WEEK_VERSION: u32 = 5;
