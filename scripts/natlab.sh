@@ -38,6 +38,10 @@
 #                       relays behind routers: mapped, ds_lite, closed; and changes of the uplink:
 #                       route, vpn, sleep, docker, dns. Takes about two minutes
 #
+#   home [CASE ...] [--long] [--keep]
+#                       relays with HTTPS while routers restart and get new addresses: pcp, upnp,
+#                       forwarded; and two nodes in one home: neighbours. Takes about three minutes
+#
 #   share [ROUND ...] [--keep]
 #                       ten viewers beside a greedy one at an uplink of 20 Mbit/s: http, quic,
 #                       http_late, quic_late; 40 seconds each
@@ -52,6 +56,7 @@
 #
 #   rebind SITE         change the public address of the site and clear the mappings of its NAT
 #   rebind SITE mapping only clear the mappings
+#   restart-router SITE restart its miniupnpd, which loses all port mappings
 #   kill-stun, revive-stun
 #                       stop or resume the answers of the STUN servers
 #   loss SITE PERCENT   drop packets in both directions
@@ -178,7 +183,7 @@ command=${1:-}
 [ $# -eq 0 ] || shift
 
 case "$command" in
-    selftest | matrix | times | doctor | uplink | share)
+    selftest | matrix | times | doctor | uplink | home | share)
         # Installs missing programs, and checks again.
         can_run || [ "$(id -u)" != 0 ] || { scripts/setup.sh --natlab && can_run; } || true
         [ -z "$reason" ] || skip_or_fail
@@ -188,7 +193,7 @@ case "$command" in
         scripts/setup.sh --natlab
         can_run || die "the NAT lab cannot run on this machine: $reason"
         ;;
-    down | exec | sites | counters | machine | rebind | kill-stun | revive-stun | loss | rate)
+    down | exec | sites | counters | machine | rebind | restart-router | kill-stun | revive-stun | loss | rate)
         [ "$(id -u)" = 0 ] || die "the NAT lab needs root"
         choose_lab "$named"
         ;;
@@ -211,7 +216,7 @@ case "$command" in
         step "measuring (about half a minute)"
         measure scripts/natlab/selftest.py "$lab_dir" "$natlab" "$lab_dir/machine"
         ;;
-    matrix | times | doctor | uplink | share)
+    matrix | times | doctor | uplink | home | share)
         # Checks the arguments before building anything, and prints the sites.
         needed=$(python3 "scripts/natlab/$command.py" --check "$@")
         read -ra sites <<<"$needed"
@@ -230,6 +235,7 @@ case "$command" in
             times) step "measuring starts and address changes (about a minute per kind)" ;;
             doctor) step "starting nodes and running nsn-node doctor (about a minute)" ;;
             uplink) step "starting nodes behind routers, and changing their uplinks (about two minutes)" ;;
+            home) step "starting nodes at home, and restarting them and their routers (about three minutes)" ;;
             share) step "sharing an uplink (40 seconds per round)" ;;
         esac
         measure "scripts/natlab/$command.py" "$lab_dir" "$natlab" "$@"
@@ -261,6 +267,10 @@ case "$command" in
             "" | mapping) rebind "$@" ;;
             *) die "rebind accepts only 'mapping', got $2" ;;
         esac
+        ;;
+    restart-router)
+        need_site "${1:-}"
+        restart_router "$1"
         ;;
     kill-stun) kill_stun ;;
     revive-stun) revive_stun ;;

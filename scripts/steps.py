@@ -134,6 +134,7 @@ STEPS = [
     ),
     Step("live streams", "scripts/live.sh", "relay/web scripts/live.sh scripts/media"),
     Step("shows", "scripts/live.sh shows", "relay/web scripts/live.sh docs/live.md"),
+    Step("nodes at home", "scripts/natlab.sh home", "scripts/natlab scripts/natlab.sh", untested=CHAIN),
     Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh", untested=CHAIN),
     Step(
         "lines",
@@ -193,6 +194,7 @@ LONG = [
     Step("licences and sources", "nice -n 19 scripts/deny.sh --offline", builds=True, early=True),
     Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
     Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
+    Step("nodes at home", "scripts/natlab.sh home --long"),
     Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),
     Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
     Step("reputation of relays", "scripts/zombienet.sh reputation"),

@@ -210,7 +210,6 @@ impl RunningOverlay {
             protocols: protocols.clone(),
             policy,
             has_network: config.listen.iter().any(|addr| ip_of(addr).is_some()),
-            tick: config.tick,
             public_addrs: config.public_addrs.clone(),
             bootnodes: config.bootstrap.nodes().into_iter().map(|(peer, _)| peer).collect(),
             reputation: reputation.clone(),
@@ -353,7 +352,7 @@ impl RunningOverlay {
                     let (peers, mut cx) = self.peers();
                     peers.on_located(peer, addrs, &mut cx);
                 }
-                dht::Output::CircuitAddrs(hint) => self.nat.learn(hint),
+                dht::Output::CircuitAddrs(hint) => self.learn_circuits(hint),
             }
         }
         self.evict_lookup_connections();

@@ -85,8 +85,10 @@ def best_possible(a, b):
 class Node:
     """A running nsn-node on a site."""
 
-    def __init__(self, world, where, *options, settings="", prefix=()):
-        """`settings` are added to those of the world. `prefix` is a command that runs the node."""
+    def __init__(self, world, where, *options, settings="", prefix=(), port_offset=0):
+        """`settings` are added to those of the world. `prefix` is a command that runs the node. `port_offset`
+        moves the ports of the chain, for a second node on a host."""
+        self.rpc_port = RPC_PORT + port_offset
         self.world, self.where = world, where
         self.folder = f"{world.folder}/{where}-{world.next_number()}"
         os.mkdir(self.folder)
@@ -97,26 +99,32 @@ class Node:
         config = f"{self.folder}.toml"
         with open(config, "w") as file:
             file.write(world.settings + settings)
+        self.command = [
+            "ip", "netns", "exec", world.lab.namespace(where), *prefix, world.binary,
+            "--chain", world.chain, "--base-path", f"{self.folder}/data",
+            "--node-key-file", self.key, "--name", where,
+            "--port", str(30333 + port_offset), "--rpc-port", str(self.rpc_port),
+            "--prometheus-port", str(METRICS_PORT + port_offset), "--no-mdns", "--no-telemetry",
+            "--nsn-config", config, "-l", os.environ.get("NATLAB_LOG", "nsn=debug"), *options,
+        ]
+        self.start()
+
+    def start(self):
+        """Starts the process, also again after `stop`."""
         self.started = time.monotonic()
-        with open(self.log, "w") as log:
+        with open(self.log, "a") as log:
             self.process = subprocess.Popen(
-                ["ip", "netns", "exec", world.lab.namespace(where), *prefix, world.binary,
-                 "--chain", world.chain, "--base-path", f"{self.folder}/data",
-                 "--node-key-file", self.key, "--name", where,
-                 "--port", "30333", "--rpc-port", str(RPC_PORT),
-                 "--prometheus-port", str(METRICS_PORT), "--no-mdns", "--no-telemetry",
-                 "--nsn-config", config, "-l", os.environ.get("NATLAB_LOG", "nsn=debug"), *options],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
+                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
                 start_new_session=True,
             )
 
     def rpc(self, method, *params, limit=10):
         """Calls a JSON-RPC method from the node's own host. None if it does not answer."""
-        connection = http.client.HTTPConnection("127.0.0.1", RPC_PORT, timeout=limit)
+        connection = http.client.HTTPConnection("127.0.0.1", self.rpc_port, timeout=limit)
         with self.world.lab.tcp(self.where) as sock:
             sock.settimeout(limit)
             try:
-                sock.connect(("127.0.0.1", RPC_PORT))
+                sock.connect(("127.0.0.1", self.rpc_port))
                 connection.sock = sock
                 body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
                 connection.request(

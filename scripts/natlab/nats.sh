@@ -43,7 +43,7 @@ nat_rules() {
                 iifname wan meta l4proto tcp dnat ip to tcp dport map @cone_tcp"
             ;;
         symmetric) masquerade="masquerade fully-random" ;;
-        # miniupnpd hangs on a PCP request that its rules deny, so it gets none by IPv4.
+        # The provider's NAT maps no ports.
         ds_lite) inward="meta nfproto ipv4 udp dport { 1900, 5351 } drop" ;;
         udp_blocked) outward="meta l4proto udp counter name blocked_udp drop" ;;
     esac

@@ -23,7 +23,7 @@ start_coturn() {
 # Starts miniupnpd on the NAT $1 with the internal address $2. It maps ports by UPnP, NAT-PMP and
 # PCP; for the kind $3 `ds_lite` it also opens the IPv6 firewall.
 start_miniupnpd() {
-    local name="miniupnpd-$1" config="$lab_dir/miniupnpd-$1.conf" tries=0 no_ipv6=yes
+    local name="miniupnpd-$1" config="$lab_dir/miniupnpd-$1.conf" no_ipv6=yes
     [ "$3" != ds_lite ] || no_ipv6=no
     cat >"$config" <<CONFIG
 ext_ifname=wan
@@ -42,10 +42,33 @@ uuid=6e736e00-0000-4000-8000-$(printf %012d "$lab")
 allow 1024-65535 ${2%.*}.0/24 1024-65535
 deny 0-65535 0.0.0.0/0 0-65535
 CONFIG
-    start_server "$1" "$name" miniupnpd -d -f "$config" -P "$lab_dir/$name.pid"
-    until in_ns "$1" ss -Hltn "src $2:5000 or sport = 5000" 2>/dev/null | grep -q .; do
+    run_miniupnpd "$1"
+}
+
+# Runs miniupnpd on the NAT $1 as a daemon. With -d it would log 65,000 lines for each PCP request that it denies.
+run_miniupnpd() {
+    local name="miniupnpd-$1" config="$lab_dir/miniupnpd-$1.conf" tries=0
+    start_server "$1" "$name" miniupnpd -f "$config" -P "$lab_dir/$name.pid"
+    until in_ns "$1" ss -Hltn "sport = 5000" 2>/dev/null | grep -q .; do
         tries=$((tries + 1))
         [ $tries -lt 100 ] || die "miniupnpd did not start" "Its log is $lab_dir/log/$name.log"
         sleep 0.05
     done
+}
+
+# Restarts the router of site $1. It loses all mappings and connections, and keeps its address.
+restart_router() {
+    local pids chain
+    pids=$(ip netns pids "$(ns "$1.nat")")
+    [ -n "$pids" ] || die "the router of $1 maps no ports"
+    # shellcheck disable=SC2086 # a list of words
+    kill -KILL $pids
+    while [ -n "$(ip netns pids "$(ns "$1.nat")")" ]; do sleep 0.05; done
+    rm -f "$lab_dir/miniupnpd-$1.nat.pid"
+
+    for chain in miniupnpd prerouting_miniupnpd postrouting_miniupnpd; do
+        in_ns "$1.nat" nft flush chain inet lab $chain
+    done
+    rebind "$1" mapping >/dev/null
+    run_miniupnpd "$1.nat"
 }

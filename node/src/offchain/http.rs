@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     PublicRpc, ServiceSlot, catalogue,
+    https_ports::PublicPorts,
     publish::Publisher,
     region::{Finder, LocalRegion},
     supervisor::{BoxError, Policy, ServiceFuture, supervise},
@@ -151,11 +152,11 @@ impl Catalogue for NodeCatalogue {
 }
 
 /// The addresses of the front for the service record: that of its proxy, and one for each name in its
-/// certificate. `public_port` is the port at which peers have reached it.
+/// certificate. A name is left out while it has no public port.
 pub(super) fn https_addrs(
     status: &Status,
     config: &nsn_http::Config,
-    public_port: Option<u16>,
+    ports: PublicPorts,
 ) -> Vec<Multiaddr> {
     let addr = |name: &str, port| {
         let host = match name.parse::<IpAddr>() {
@@ -172,14 +173,19 @@ pub(super) fn https_addrs(
             site.with(Protocol::HttpPath(url.folder().into()))
         }
     });
-    // An ACME server has reached the names at this port, wherever it leads.
-    let port = status.https.map(|it| {
-        if config.acme.names.is_empty() { public_port.unwrap_or(it.port()) } else { HTTPS_PORT }
-    });
+    let port = |name: &str| {
+        let port = match name.parse::<IpAddr>() {
+            Ok(IpAddr::V4(_)) => ports.ipv4,
+            Ok(IpAddr::V6(_)) => ports.ipv6,
+            Err(_) => ports.domain,
+        };
+        // An ACME server has reached the names at this port, wherever it leads.
+        port.map(|port| if config.acme.names.is_empty() { port } else { HTTPS_PORT })
+    };
     // A shared name may lead to another relay.
     let shared = config.shared_url.as_ref().map_or("", PublicUrl::host);
     let names = status.names.iter().filter(|name| !name.eq_ignore_ascii_case(shared));
-    public.into_iter().chain(names.filter_map(|name| Some(addr(name, port?)))).collect()
+    public.into_iter().chain(names.filter_map(|name| Some(addr(name, port(name)?)))).collect()
 }
 
 /// The URL of an HTTPS address in a service record; `None` if it is another address.
@@ -212,11 +218,13 @@ mod tests {
         let status = Status {
             public_url: None,
             http: None,
+            https_high_port: None,
             https: Some(([0, 0, 0, 0], 8443).into()),
             names: ["films.example", "203.0.113.7", "2001:db8::7"].map(str::to_owned).to_vec(),
         };
+        let ports = PublicPorts { ipv4: Some(8443), ipv6: Some(8443), domain: Some(8443) };
         let urls = |status: &Status, settings: &str| -> Vec<String> {
-            https_addrs(status, &toml::from_str(settings).unwrap(), None)
+            https_addrs(status, &toml::from_str(settings).unwrap(), ports)
                 .iter()
                 .filter_map(url)
                 .collect()

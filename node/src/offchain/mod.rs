@@ -30,6 +30,7 @@ mod chain_view_tests;
 pub mod directory;
 mod first_peers;
 mod http;
+mod https_ports;
 mod live_settings;
 mod network;
 mod overlay;
@@ -330,6 +331,7 @@ pub(crate) fn start(
         live_settings: live_settings.clone(),
         gateway: watch::Sender::new(None),
         http_config: settings.http.clone(),
+        address_policy,
         public_ip: watch::Sender::new(None),
     };
 

@@ -5,15 +5,16 @@
 //! Either service may be restarted at any time, so each task here starts over when a slot changes.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use libp2p::{PeerId, multiaddr::Protocol};
 use nsn_p2p::{
     Overlay, OverlayKey,
     gossip::{ContentAnnouncement, Topic},
+    nat::ServiceAddress,
     peers::{LocalServices, Roles, StatusError},
 };
 use nsn_relay::{
@@ -27,6 +28,7 @@ use super::{
     announcer::Announcer,
     first_peers::FirstPeers,
     http::{HTTPS_PORT, https_addrs},
+    https_ports::PortChooser,
     live_settings::{self, LiveSettings},
     region::{RegionAnnouncer, find::FoundRelay},
     relay::{follow_gateway, next_change},
@@ -38,6 +40,9 @@ const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Interval at which the load in the service record is updated.
 const LOAD_EVERY: Duration = Duration::from_secs(10);
+
+/// Interval at which the proofs of HTTPS are looked at.
+const HTTPS_EVERY: Duration = Duration::from_secs(1);
 
 /// Interval at which the region's sibling relays are updated. The shard service names them to
 /// viewers under load.
@@ -62,6 +67,7 @@ pub(super) struct Wiring {
     pub(super) gateway: watch::Sender<Option<Gateway>>,
     /// Settings of the HTTP front, whose addresses are in the service record.
     pub(super) http_config: nsn_http::Config,
+    pub(super) address_policy: nsn_base::AddressPolicy,
     /// The IPv4 address at which peers have reached port 443, for certificates.
     pub(super) public_ip: watch::Sender<Option<IpAddr>>,
 }
@@ -131,6 +137,7 @@ impl Wiring {
         let mut relays = self.node.relay.watch();
         let mut regions = self.node.region.watch();
         let mut http = self.node.http.clone();
+        let mut chooser = PortChooser::new(self.address_policy, Instant::now());
         loop {
             let overlay = overlays.borrow_and_update().clone();
             let relay = relays.borrow_and_update().clone();
@@ -140,8 +147,9 @@ impl Wiring {
             if let Some(phase) = &mut phase {
                 phase.mark_unchanged();
             }
+            let https = self.public_https_addrs().await;
             if let Some(overlay) = overlay {
-                self.publish_services(&overlay, relay.as_ref()).await;
+                self.publish_services(&overlay, relay.as_ref(), &https, &mut chooser).await;
             }
             tokio::select! {
                 _ = overlays.changed() => {}
@@ -149,24 +157,47 @@ impl Wiring {
                 _ = regions.changed() => {}
                 () = next_change(phase.as_mut()) => {}
                 () = next_change(Some(&mut http)) => {}
+                () = self.https_change(&https), if self.http_config.https_listen_addr.is_some() => {}
                 // An unchanged record is not signed again, so this costs nothing.
                 () = tokio::time::sleep(LOAD_EVERY) => {}
             }
         }
     }
 
-    /// The IPv4 address at which peers have reached the HTTPS front.
-    async fn public_https_addr(&self, overlay: &Overlay) -> Option<SocketAddr> {
-        self.http_config.https_listen_addr?;
-        let https = overlay.nat.status().await.ok()?.ipv4?.https?;
-        https.proven.then_some(https.address)
+    /// The addresses that NAT traversal has found for HTTPS, by IPv4 and by IPv6.
+    async fn public_https_addrs(&self) -> [Option<ServiceAddress>; 2] {
+        let found = async {
+            self.http_config.https_listen_addr?;
+            let status = self.node.overlay.current()?.nat.status().await.ok()?;
+            Some([status.ipv4, status.ipv6].map(|family| family?.https))
+        };
+        found.await.unwrap_or_default()
     }
 
-    async fn publish_services(&self, overlay: &Overlay, relay: Option<&Relay>) {
-        let https = self.public_https_addr(overlay).await;
-        let at_443 = https.filter(|addr| addr.port() == HTTPS_PORT).map(|addr| addr.ip());
+    /// Waits until these addresses or their proofs change.
+    async fn https_change(&self, known: &[Option<ServiceAddress>; 2]) {
+        loop {
+            tokio::time::sleep(HTTPS_EVERY).await;
+            if self.public_https_addrs().await != *known {
+                return;
+            }
+        }
+    }
+
+    async fn publish_services(
+        &self,
+        overlay: &Overlay,
+        relay: Option<&Relay>,
+        https: &[Option<ServiceAddress>; 2],
+        chooser: &mut PortChooser,
+    ) {
+        let [ipv4, _] = https;
+        let at_443 = ipv4.as_ref().filter(|it| it.proven && it.address.port() == HTTPS_PORT);
+        let at_443 = at_443.map(|it| it.address.ip());
         self.public_ip.send_if_modified(|ip| std::mem::replace(ip, at_443) != at_443);
         let http = self.node.http.borrow().clone();
+        let ports = http.https.map(|listen| chooser.ports(https, listen.port(), Instant::now()));
+
         let services = match relay {
             None => LocalServices::default(),
             Some(relay) => match relay.ready().await {
@@ -174,12 +205,9 @@ impl Wiring {
                     roles: self.roles,
                     region: self.node.region.name(),
                     shard_listen: vec![listen],
-                    https_addrs: https_addrs(
-                        &http,
-                        &self.http_config,
-                        https.map(|addr| addr.port()),
-                    ),
+                    https_addrs: https_addrs(&http, &self.http_config, ports.unwrap_or_default()),
                     https_listen: http.https,
+                    https_high_port: http.https_high_port,
                     needs_443: !self.http_config.acme.names.is_empty(),
                     arrivals: relay.gateway().borrow().as_ref().map(|it| it.arrivals().clone()),
                     load: relay.load(),

@@ -7,6 +7,9 @@ use std::{
     net::{Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket},
 };
 
+/// The lowest port that needs no privilege, and the lowest that most routers map.
+pub const MIN_UNPRIVILEGED_PORT: u16 = 1024;
+
 /// Whether sockets for IPv6 can be opened on this machine. It does not tell whether the machine has
 /// an IPv6 address other than loopback.
 pub fn has_ipv6() -> bool {

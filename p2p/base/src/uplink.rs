@@ -8,14 +8,14 @@ use std::{
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
     sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// Addresses whose routes stand for the internet: those of a.root-servers.net. Nothing is sent there.
 const INTERNET_V4: Ipv4Addr = Ipv4Addr::new(198, 41, 0, 4);
 const INTERNET_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0x503, 0xba3e, 0, 0, 0, 2, 0x30);
 
-/// Delay of a reading from which on the machine counts as having slept. Peers have closed all
+/// Lead of the wall clock over the monotonic one from which the machine counts as having slept. Peers have closed all
 /// connections by then, and the router may have dropped its mappings.
 const SLEEP: Duration = Duration::from_secs(10);
 
@@ -112,15 +112,31 @@ pub struct UplinkChange {
 #[derive(Clone, Debug)]
 pub struct UplinkTracker {
     current: Uplink,
-    /// The last reading, with its time in milliseconds since the Unix epoch.
-    last: (Uplink, u64),
-    interval: Duration,
+    last: Reading,
+}
+
+/// The uplink at one moment, by both clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    /// The uplink.
+    pub uplink: Uplink,
+    /// The monotonic clock, which stops while the machine sleeps.
+    pub instant: Instant,
+    /// The wall clock, in milliseconds since the Unix epoch.
+    pub unix_ms: u64,
+}
+
+impl Reading {
+    /// `uplink` at the present time.
+    pub fn now(uplink: Uplink) -> Self {
+        Self { uplink, instant: Instant::now(), unix_ms: crate::clock::unix_ms() }
+    }
 }
 
 impl UplinkTracker {
-    /// Begins with a first reading. `interval` is the time between two readings.
-    pub fn new(uplink: Uplink, interval: Duration, unix_ms: u64) -> Self {
-        Self { current: uplink, last: (uplink, unix_ms), interval }
+    /// Begins with a first reading.
+    pub fn new(first: Reading) -> Self {
+        Self { current: first.uplink, last: first }
     }
 
     /// The uplink since the last change.
@@ -129,13 +145,17 @@ impl UplinkTracker {
     }
 
     /// Handles a reading. Another uplink counts once two readings agree on it, since routes are
-    /// replaced in steps. Sleep shows on the wall clock only: the monotonic one stops meanwhile.
-    pub fn on_reading(&mut self, uplink: Uplink, unix_ms: u64) -> Option<UplinkChange> {
-        let (previous, read_at) = std::mem::replace(&mut self.last, (uplink, unix_ms));
-        let elapsed = Duration::from_millis(unix_ms.saturating_sub(read_at));
-        let has_slept = elapsed > self.interval.saturating_add(SLEEP);
+    /// replaced in steps. Sleep shows on the wall clock only, and a stall of the process on both.
+    pub fn on_reading(&mut self, reading: Reading) -> Option<UplinkChange> {
+        let previous = std::mem::replace(&mut self.last, reading);
+        let elapsed = Duration::from_millis(reading.unix_ms.saturating_sub(previous.unix_ms));
+        let awake = reading.instant.saturating_duration_since(previous.instant);
+        let has_slept = elapsed.saturating_sub(awake) > SLEEP;
+
+        let uplink = reading.uplink;
         let has_moved = |family| uplink.source(family) != self.current.source(family);
-        let is_outdated = |family: &Family| has_slept || (uplink == previous && has_moved(*family));
+        let is_outdated =
+            |family: &Family| has_slept || (uplink == previous.uplink && has_moved(*family));
         let families: Vec<Family> = Family::ALL.into_iter().filter(is_outdated).collect();
         (!families.is_empty()).then(|| {
             self.current = uplink;
@@ -199,27 +219,34 @@ mod tests {
     const VPN: Uplink = Uplink { v4: Some(Ipv4Addr::new(10, 9, 0, 2)), v6: None };
 
     fn tracker() -> UplinkTracker {
-        UplinkTracker::new(HOME, Duration::from_secs(1), 0)
+        UplinkTracker::new(Reading { unix_ms: 0, ..Reading::now(HOME) })
+    }
+
+    /// A reading one second after the last one, by the monotonic clock.
+    fn next(tracker: &UplinkTracker, uplink: Uplink, unix_ms: u64) -> Reading {
+        Reading { uplink, instant: tracker.last.instant + Duration::from_secs(1), unix_ms }
     }
 
     #[test]
     fn change_needs_two_equal_readings() {
         let mut tracker = tracker();
-        assert_eq!(tracker.on_reading(Uplink::default(), 1000), None);
-        assert_eq!(tracker.on_reading(HOME, 2000), None, "a route was replaced");
-        assert_eq!(tracker.on_reading(VPN, 3000), None);
+        assert_eq!(tracker.on_reading(next(&tracker, Uplink::default(), 1000)), None);
+        assert_eq!(tracker.on_reading(next(&tracker, HOME, 2000)), None, "a route was replaced");
+        assert_eq!(tracker.on_reading(next(&tracker, VPN, 3000)), None);
         let change = UplinkChange { uplink: VPN, families: vec![Family::V4] };
-        assert_eq!(tracker.on_reading(VPN, 4000), Some(change));
-        assert_eq!((tracker.on_reading(VPN, 5000), tracker.current()), (None, VPN));
+        assert_eq!(tracker.on_reading(next(&tracker, VPN, 4000)), Some(change));
+        assert_eq!((tracker.on_reading(next(&tracker, VPN, 5000)), tracker.current()), (None, VPN));
     }
 
     #[test]
     fn sleep_outdates_both_families() {
         let mut tracker = tracker();
-        assert_eq!(tracker.on_reading(HOME, 9000), None, "a busy machine");
+        let instant = tracker.last.instant + Duration::from_secs(40);
+        let late = Reading { uplink: HOME, instant, unix_ms: 40_000 };
+        assert_eq!(tracker.on_reading(late), None, "a busy machine");
         let change = UplinkChange { uplink: HOME, families: Family::ALL.into() };
-        assert_eq!(tracker.on_reading(HOME, 8 * 3_600_000), Some(change));
-        assert_eq!(tracker.on_reading(HOME, 0), None, "the clock was set back");
+        assert_eq!(tracker.on_reading(next(&tracker, HOME, 8 * 3_600_000)), Some(change));
+        assert_eq!(tracker.on_reading(next(&tracker, HOME, 0)), None, "the clock was set back");
     }
 
     #[test]

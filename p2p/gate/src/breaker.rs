@@ -93,7 +93,7 @@ impl DialBreakers {
     /// Shortens the wait of a peer that has new addresses, but not below the first wait after its
     /// last failure. So false reports of new addresses cause at most one dial every
     /// [`Config::base`].
-    pub(crate) fn on_address_changed(&mut self, peer: &PeerId) {
+    pub fn on_address_changed(&mut self, peer: &PeerId) {
         if let Some(entry) = self.peers.peek_mut(peer)
             && let Some(until) = entry.until
         {

@@ -99,8 +99,8 @@ impl ConnectionGate {
         self.lock().allow_extra_connection(peer, now().instant);
     }
 
-    /// Marks a dial as an address probe: a dial-back for another peer, or a second connection to a
-    /// peer that is connected already.
+    /// Marks a dial as an address probe: a dial-back for another peer, a second connection to a
+    /// peer that is connected already, or a guessed circuit.
     pub fn register_address_probe(&self, id: ConnectionId) {
         self.lock().register_address_probe(id);
     }

@@ -34,6 +34,8 @@ pub enum Event {
     Mapped(Port, Multiaddr),
     /// Such a port mapping has ended.
     Unmapped(Port, Multiaddr),
+    /// The router has restarted or has another public address. All mappings are being requested again.
+    RouterChanged,
 }
 
 /// Channels to the STUN worker.
@@ -194,12 +196,20 @@ impl BackgroundTasks {
         channels.map(|channels| channels.state.borrow().views(now)).unwrap_or_default()
     }
 
-    /// Returns the external address of a port's mapping, preferably one with the requested port.
-    pub fn external_address(&self, port: Port, family: Family) -> Option<SocketAddr> {
-        let state = self.mapping.as_ref()?.state.borrow();
+    /// Returns the external addresses of a port's mappings, those with the requested ports first.
+    pub fn external_addresses(&self, port: Port, family: Family) -> Vec<SocketAddr> {
+        let Some(channels) = &self.mapping else { return Vec::new() };
+        let state = channels.state.borrow();
         let mapped = state.active.iter().filter(|active| active.port == port).map(|it| it.external);
-        let mapped = mapped.filter(|external| Family::of(external.ip()) == family);
-        mapped.min_by_key(|external| external.port() != port.external)
+
+        let mut addrs: Vec<_> = mapped.filter(|addr| Family::of(addr.ip()) == family).collect();
+        addrs.sort_by_key(|addr| port.external_ports().take_while(|it| *it != addr.port()).count());
+        addrs
+    }
+
+    /// Whether the IPv4 router has refused the last request for a port by any method.
+    pub fn is_refused(&self, port: Port) -> bool {
+        self.mapping.as_ref().is_some_and(|channels| channels.state.borrow().is_refused(port))
     }
 
     /// Updates the gauges of the port mappings.

@@ -31,6 +31,10 @@ const MAX_PEERS: usize = 4;
 /// name may resolve to different addresses.
 const MAX_SERVERS: usize = 64;
 
+/// Interval at which a node with forwarded ports has its public address observed anew. Neither its router nor
+/// its connections, which migrate, would tell it of a change.
+pub(super) const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(20);
+
 /// Observations of the listen port of one transport.
 #[derive(Debug, Default)]
 struct ObservedPort {
@@ -199,6 +203,17 @@ impl ObservedPorts {
         let known = self.tcp.observer_count(self.tcp_lifetime, now) > 0
             || is_recent(self.tcp.last_dial, self.retry);
         if needed.tcp && !known { self.tcp.next(now) } else { None }
+    }
+
+    /// Returns a peer to dial if a check of the public address is due.
+    pub(super) fn next_address_check(&mut self, now: Instant) -> Option<(PeerId, Multiaddr)> {
+        let is_due = self.udp.last_dial.is_none_or(|at| now >= at + ADDRESS_CHECK_INTERVAL);
+        if is_due { self.udp.next(now) } else { None }
+    }
+
+    /// Whether this connection was dialled to observe a port.
+    pub(super) fn is_dial(&self, id: ConnectionId) -> bool {
+        self.dials.contains(&id)
     }
 
     /// Stores the connection id of a dial returned by `next`.

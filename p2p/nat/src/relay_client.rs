@@ -24,7 +24,7 @@ use std::{
     collections::{HashMap, HashSet},
     io,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 /// Dependencies of NAT traversal, and the settings of other sections that it needs.
@@ -37,8 +37,6 @@ pub struct NatDeps {
     pub policy: AddressPolicy,
     /// Whether this node listens on an IP address. In-process transports have no NAT.
     pub has_network: bool,
-    /// Interval of [`Nat::on_tick`](super::Nat::on_tick).
-    pub tick: Duration,
     /// External addresses from the configuration.
     pub public_addrs: Vec<Multiaddr>,
     /// Bootnodes, which may be used as relays without an account.
@@ -117,12 +115,16 @@ impl RelayClient {
         self.reservations.views(&self.local, now)
     }
 
-    /// Takes circuit addresses of a peer from the directory.
-    pub(super) fn learn(&self, hint: CircuitHint) {
+    /// Takes circuit addresses of a peer from a third party. Returns whether any is new.
+    pub(super) fn learn(&self, hint: CircuitHint) -> bool {
         let policy = self.policy;
         let allowed = hint.addresses.into_iter().filter(|addr| policy.allows_circuit(addr));
         let hint = CircuitHint { peer: hint.peer, addresses: allowed.collect() };
-        self.shared.lock().learn(&hint, false);
+
+        let mut paths = self.shared.lock();
+        let known = paths.circuits(&hint.peer);
+        paths.learn(&hint, false);
+        paths.circuits(&hint.peer).iter().any(|addr| !known.contains(addr))
     }
 
     pub(super) fn on_circuits(&mut self, event: &client::Event, now: Instant) {
@@ -184,9 +186,11 @@ impl RelayClient {
         }
         let needed = match self.mode {
             ReservationMode::Auto if !direct => Need::All,
-            ReservationMode::Auto if needs_ipv6 && self.policy == AddressPolicy::Global => {
+            ReservationMode::Auto if self.policy == AddressPolicy::Any => Need::None,
+            ReservationMode::Auto if needs_ipv6 && self.reservations.knows_ipv6_relay() => {
                 Need::Ipv6
             }
+            ReservationMode::Auto if reach.ipv4 && !reach.has_own_ipv4 => Need::One,
             ReservationMode::Always => Need::All,
             ReservationMode::Auto | ReservationMode::Never => Need::None,
         };

@@ -1,6 +1,7 @@
 //! Public addresses of the shard service and of HTTPS, and their proofs. Pure: no clock or I/O.
 //!
-//! Each service has at most one candidate by family. A peer is asked to dial it back, and it is proven
+//! Each service has one candidate at a time by family, which moves on to the next possible address after a
+//! failure. A peer is asked to dial it back, and it is proven
 //! if a connection attempt [arrives](nsn_base::arrivals) meanwhile. The proof is renewed like that of
 //! the overlay's addresses.
 
@@ -9,7 +10,11 @@ use libp2p::multiaddr::Protocol;
 use nsn_base::{arrivals::Service, uplink::Family};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::{collections::BTreeMap, net::SocketAddr, time::Instant};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    time::Instant,
+};
 
 /// Where a service's address is known from, the most reliable first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -41,8 +46,17 @@ pub struct ServiceAddress {
     pub failures: u32,
 }
 
+/// An address at which a service may be reachable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PossibleAddr {
+    pub(crate) addr: SocketAddr,
+    pub(crate) source: AddressSource,
+}
+
 #[derive(Debug)]
 struct Candidate {
+    /// All possible addresses, the best first and each once. One of them is `addr`.
+    possible: Vec<PossibleAddr>,
     addr: SocketAddr,
     source: AddressSource,
     proven_at: Option<Instant>,
@@ -54,47 +68,100 @@ struct Candidate {
     avoid: Option<PeerId>,
 }
 
+impl Candidate {
+    /// Changes to a possible address. Only an unchanged one keeps its proof.
+    fn select(&mut self, PossibleAddr { addr, source }: PossibleAddr) {
+        if self.addr != addr {
+            self.proven_at = None;
+            self.testing = None;
+        }
+        self.addr = addr;
+        self.source = source;
+    }
+
+    fn on_failed(&mut self, server: PeerId, config: &Config, now: Instant) {
+        self.failures = self.failures.saturating_add(1);
+        self.avoid = Some(server);
+        self.proven_at.take_if(|_| self.failures >= config.withdraw_after);
+
+        let next = self.possible.iter().skip_while(|it| it.addr != self.addr).nth(1);
+        let count = u32::try_from(self.possible.len()).unwrap_or(1).max(1);
+        self.next_test =
+            now + backoff(config.retry, self.failures.div_ceil(count), config.retest) / count;
+        if let Some(&next) = next.or(self.possible.first()).filter(|_| self.proven_at.is_none()) {
+            self.select(next);
+        }
+    }
+}
+
 /// The candidates: at most four.
 #[derive(Debug)]
 pub(crate) struct ServiceAddrs {
     config: Config,
     candidates: BTreeMap<(Service, Family), Candidate>,
+    has_failed_mapping: bool,
 }
 
 impl ServiceAddrs {
     pub(crate) fn new(config: &Config) -> Self {
-        Self { config: config.clone(), candidates: BTreeMap::new() }
+        Self { config: config.clone(), candidates: BTreeMap::new(), has_failed_mapping: false }
     }
 
-    /// Sets or removes a candidate. Only an unchanged address keeps its proof.
+    /// Sets the possible addresses of a service, the best first and each once.
     pub(crate) fn set(
         &mut self,
         key: (Service, Family),
-        candidate: Option<(SocketAddr, AddressSource)>,
+        possible: Vec<PossibleAddr>,
         now: Instant,
     ) {
-        let Some((addr, source)) = candidate else {
+        let Some(&best) = possible.first() else {
             self.candidates.remove(&key);
             return;
         };
-        match self.candidates.get_mut(&key).filter(|known| known.addr == addr) {
-            Some(known) if known.source == source => {}
-            // A new mapping may have opened the port, or an ended one closed it.
-            Some(known) => (known.source, known.failures, known.next_test) = (source, 0, now),
-            None => {
-                let (proven_at, testing, avoid) = (None, None, None);
-                let new = Candidate {
-                    addr,
-                    source,
-                    proven_at,
-                    testing,
-                    next_test: now,
-                    failures: 0,
-                    avoid,
-                };
-                self.candidates.insert(key, new);
+        let candidate = self.candidates.entry(key).or_insert(Candidate {
+            possible: Vec::new(),
+            addr: best.addr,
+            source: best.source,
+            proven_at: None,
+            testing: None,
+            next_test: now,
+            failures: 0,
+            avoid: None,
+        });
+
+        // A new mapping may have opened the port, or an ended one closed it.
+        let current = PossibleAddr { addr: candidate.addr, source: candidate.source };
+        if candidate.possible.first() != Some(&best) || !possible.contains(&current) {
+            candidate.select(best);
+            candidate.failures = 0;
+            candidate.next_test = now;
+        }
+        candidate.possible = possible;
+    }
+
+    /// Tests the services whose dial-backs have failed again `at` this time, from their best address.
+    pub(crate) fn retry_failed(&mut self, at: Instant) {
+        for candidate in self.candidates.values_mut().filter(|it| it.failures > 0) {
+            candidate.failures = candidate.failures.min(self.config.withdraw_after);
+            candidate.next_test = at;
+            if let Some(&best) =
+                candidate.possible.first().filter(|_| candidate.proven_at.is_none())
+            {
+                candidate.select(best);
             }
         }
+    }
+
+    /// Whether the dial-back of a mapped port has failed since the last call.
+    pub(crate) fn take_failed_mapping(&mut self) -> bool {
+        std::mem::take(&mut self.has_failed_mapping)
+    }
+
+    /// The IPv4 address at which a service was reached without a mapping, behind a NAT.
+    pub(crate) fn forwarded_ip(&self) -> Option<IpAddr> {
+        let proven = self.candidates.values().filter(|it| it.proven_at.is_some());
+        let forwarded = proven.filter(|it| it.source == AddressSource::Peers);
+        forwarded.map(|it| it.addr.ip()).find(IpAddr::is_ipv4)
     }
 
     /// Drops the candidates of a family whose uplink has changed.
@@ -145,11 +212,8 @@ impl ServiceAddrs {
             candidates.find(|((service, _), known)| multiaddr(*service, known.addr) == *addr);
         let Some((_, candidate)) = found else { return false };
         if let (Some(_), DialBack::Failed(server)) = (candidate.testing.take(), outcome) {
-            let config = &self.config;
-            (candidate.failures, candidate.avoid) =
-                (candidate.failures.saturating_add(1), Some(server));
-            candidate.next_test = now + backoff(config.retry, candidate.failures, config.retest);
-            candidate.proven_at.take_if(|_| candidate.failures >= config.withdraw_after);
+            self.has_failed_mapping |= candidate.source == AddressSource::Router;
+            candidate.on_failed(server, &self.config, now);
         }
         true
     }
@@ -194,7 +258,11 @@ mod tests {
         fn new(addr: &str, source: AddressSource) -> Self {
             let (addr, now): (SocketAddr, _) = (addr.parse().unwrap(), Instant::now());
             let mut addrs = ServiceAddrs::new(&Config::default());
-            addrs.set((Service::Shards, Family::of(addr.ip())), Some((addr, source)), now);
+            addrs.set(
+                (Service::Shards, Family::of(addr.ip())),
+                vec![PossibleAddr { addr, source }],
+                now,
+            );
             Self { addrs, addr, now, arrived: None }
         }
 
@@ -256,5 +324,37 @@ mod tests {
             }
             assert_eq!(scene.is_advertised(), after, "{addr} {source:?}");
         }
+    }
+
+    #[test]
+    fn failed_mapping_is_requested_again_and_the_next_one_is_tested() {
+        let mut scene = Scene::new("8.8.8.8:9003", AddressSource::Router);
+        let other = "8.8.8.8:1024".parse().unwrap();
+        let possible =
+            [scene.addr, other].map(|addr| PossibleAddr { addr, source: AddressSource::Router });
+        let key = (Service::Shards, Family::V4);
+        scene.addrs.set(key, possible.to_vec(), scene.now);
+        assert!(scene.is_tested_after(0));
+        scene.finish_test(false);
+        assert!(scene.addrs.take_failed_mapping() && !scene.is_advertised());
+
+        scene.addr = other;
+        scene.addrs.set(key, possible.to_vec(), scene.now);
+        assert!(scene.is_tested_after(5));
+        scene.finish_test(true);
+        assert!(!scene.addrs.take_failed_mapping() && scene.is_advertised());
+    }
+
+    #[test]
+    fn returning_router_ends_the_backoff() {
+        let mut scene = Scene::new("8.8.8.8:9003", AddressSource::Router);
+        for _ in 0..6 {
+            assert!(scene.is_tested_after(300));
+            scene.finish_test(false);
+        }
+        assert!(!scene.is_tested_after(60));
+
+        scene.addrs.retry_failed(scene.now);
+        assert!(scene.is_tested_after(0));
     }
 }

@@ -1,13 +1,18 @@
 //! The ports of the services beside the overlay: their mappings, and the choice of their
 //! [candidates](crate::service_addrs).
 
-use crate::{AddressPolicy, Nat, address::ip_of, service_addrs::AddressSource};
+use crate::{
+    AddressPolicy, Nat,
+    address::ip_of,
+    service_addrs::{AddressSource, PossibleAddr},
+};
 use nsn_base::{
     arrivals::{Arrivals, Service},
     uplink::Family,
 };
 use nsn_mapping::{Port, Transport};
 use std::{
+    collections::HashSet,
     net::{IpAddr, SocketAddr},
     time::Instant,
 };
@@ -22,6 +27,8 @@ pub struct ServicePorts {
     pub shards: Option<SocketAddr>,
     /// The HTTPS front, likewise.
     pub https: Option<SocketAddr>,
+    /// A second port of HTTPS, for routers that map no port below 1024.
+    pub https_high_port: Option<u16>,
     /// Whether HTTPS is of no use at another public port than 443.
     pub needs_443: bool,
     /// What arrives at them. Without it, no address can be proven.
@@ -37,12 +44,10 @@ impl ServicePorts {
     }
 }
 
-fn port_of(service: Service, listen: SocketAddr) -> Port {
+fn port_of(service: Service, port: u16) -> Port {
     match service {
-        Service::Shards => Port::new(Transport::Udp, listen.port()),
-        Service::Https => {
-            Port { transport: Transport::Tcp, port: listen.port(), external: HTTPS_PORT }
-        }
+        Service::Shards => Port::new(Transport::Udp, port),
+        Service::Https => Port { transport: Transport::Tcp, port, external: HTTPS_PORT },
     }
 }
 
@@ -65,12 +70,33 @@ impl Nat {
 
     /// The ports that the router can forward to the services.
     pub(super) fn mappable_service_ports(&self) -> impl Iterator<Item = Port> {
-        [Service::Shards, Service::Https].into_iter().filter_map(|service| {
-            let listen = self.service_ports.listen_addr(service)?;
-            let is_mappable =
-                listen.ip().is_unspecified() || self.uplink.current().contains(listen.ip());
-            is_mappable.then(|| port_of(service, listen))
-        })
+        [Service::Shards, Service::Https].into_iter().flat_map(|service| self.ports_of(service))
+    }
+
+    /// The ports of a service that are to be mapped, the best first.
+    fn ports_of(&self, service: Service) -> Vec<Port> {
+        let is_mappable = |ip: IpAddr| ip.is_unspecified() || self.uplink.current().contains(ip);
+        let listen = self.service_ports.listen_addr(service).filter(|addr| is_mappable(addr.ip()));
+        let Some(listen) = listen else { return Vec::new() };
+
+        let uses_high_port = service == Service::Https && self.maps_high_port;
+        let high_port = self.service_ports.https_high_port.filter(|_| uses_high_port);
+        [listen.port()].into_iter().chain(high_port).map(|port| port_of(service, port)).collect()
+    }
+
+    /// Maps the high port of HTTPS too, once the router has refused the low one.
+    fn map_high_port_if_needed(&mut self) {
+        let Some(listen) = self.service_ports.https.filter(|_| !self.maps_high_port) else {
+            return;
+        };
+        let port = port_of(Service::Https, listen.port());
+
+        if self.background.is_refused(port)
+            && self.background.external_addresses(port, Family::V4).is_empty()
+        {
+            self.maps_high_port = true;
+            self.map_ports();
+        }
     }
 
     /// Chooses the candidates again. Local chains need none, since all listen addresses count there.
@@ -78,12 +104,14 @@ impl Nat {
         if self.policy == AddressPolicy::Any {
             return;
         }
+        self.map_high_port_if_needed();
+
         let mut own = Vec::new();
         for service in [Service::Shards, Service::Https] {
             for family in Family::ALL {
-                let candidate = self.candidate(service, family, now);
-                own.extend(candidate.map(|(addr, _)| addr.ip()));
-                self.service_addrs.set((service, family), candidate, now);
+                let possible = self.possible_addrs(service, family, now);
+                own.extend(possible.iter().map(|it| it.addr.ip()));
+                self.service_addrs.set((service, family), possible, now);
             }
         }
         if let Some(arrivals) = &self.service_ports.arrivals {
@@ -91,25 +119,48 @@ impl Nat {
         }
     }
 
-    fn candidate(
+    /// The addresses at which a service may be reachable, the best first and each once.
+    fn possible_addrs(&self, service: Service, family: Family, now: Instant) -> Vec<PossibleAddr> {
+        let Some(listen) = self.service_ports.listen_addr(service) else { return Vec::new() };
+        let mut possible = self.addrs_of_best_source(service, listen, family, now);
+
+        // ACME servers need port 443, which the operator has to forward if the router refuses it.
+        if self.service_ports.needs_443 && service == Service::Https && family == Family::V4 {
+            for it in possible.iter_mut().filter(|it| it.addr.port() != HTTPS_PORT) {
+                it.addr.set_port(HTTPS_PORT);
+                if it.source == AddressSource::Router {
+                    it.source = AddressSource::Peers;
+                }
+            }
+        }
+
+        let mut seen = HashSet::new();
+        possible.retain(|it| seen.insert(it.addr));
+        possible
+    }
+
+    fn addrs_of_best_source(
         &self,
         service: Service,
+        listen: SocketAddr,
         family: Family,
         now: Instant,
-    ) -> Option<(SocketAddr, AddressSource)> {
-        let (listen, uplink) = (self.service_ports.listen_addr(service)?, self.uplink.current());
-        let at = |source| move |ip: IpAddr| (SocketAddr::new(ip, listen.port()), source);
+    ) -> Vec<PossibleAddr> {
+        let uplink = self.uplink.current();
+        let at = |ip, port, source| PossibleAddr { addr: SocketAddr::new(ip, port), source };
         let is_usable = |ip: &IpAddr| Family::of(*ip) == family && self.policy.allows_ip(*ip);
         let is_anywhere = listen.ip().is_unspecified();
+
         if Family::of(listen.ip()) != family && !(is_anywhere && listen.is_ipv6()) {
-            return None;
+            return Vec::new();
         }
         if is_usable(&listen.ip()) {
-            return Some(at(AddressSource::Operator)(listen.ip()));
+            return vec![at(listen.ip(), listen.port(), AddressSource::Operator)];
         }
         if !is_anywhere && !uplink.contains(listen.ip()) {
-            return None;
+            return Vec::new();
         }
+
         let addresses = self.reachability.addresses();
         let ips = |operator| {
             let own = addresses.iter().filter(move |(_, it)| match operator {
@@ -118,24 +169,32 @@ impl Nat {
             });
             own.filter_map(|(addr, _)| ip_of(addr)).filter(is_usable)
         };
-        let configured = ips(true).next().filter(|_| is_anywhere).map(at(AddressSource::Operator));
-        let mapped = self.background.external_address(port_of(service, listen), family);
-        let mapped = mapped.map(|addr| (addr, AddressSource::Router));
-        // ACME servers need port 443, which the operator has to forward if the router refuses it.
-        let is_needed = |addr: &SocketAddr| {
-            self.service_ports.needs_443 && service == Service::Https && addr.is_ipv4()
-        };
-        let mapped =
-            mapped.map(|(addr, source)| match is_needed(&addr) && addr.port() != HTTPS_PORT {
-                true => (SocketAddr::new(addr.ip(), HTTPS_PORT), AddressSource::Peers),
-                false => (addr, source),
-            });
+        if let Some(ip) = ips(true).next().filter(|_| is_anywhere) {
+            return vec![at(ip, listen.port(), AddressSource::Operator)];
+        }
+
+        let ports = self.ports_of(service).into_iter();
+        let mapped = ports.flat_map(|port| self.background.external_addresses(port, family));
+        let mut mapped: Vec<_> =
+            mapped.map(|addr| PossibleAddr { addr, source: AddressSource::Router }).collect();
+        if let Some(ip) = mapped.first().map(|first| first.addr.ip()) {
+            // The operator may have forwarded the port that the router refuses to map.
+            if service == Service::Https && family == Family::V4 {
+                mapped.push(at(ip, HTTPS_PORT, AddressSource::Peers));
+            }
+            return mapped;
+        }
+
         // The overlay may listen on another address than that of the uplink.
         let own = ips(false).min_by_key(|ip| Some(*ip) != uplink.source(family));
-        let own = own.or(uplink.global_source(family)).map(at(AddressSource::Listener));
-        let forwarded =
-            |ip| (SocketAddr::new(ip, port_of(service, listen).external), AddressSource::Peers);
-        let public = || self.reachability.public_ip(now).filter(is_usable).map(forwarded);
-        configured.or(mapped).or(own).or_else(public)
+        if let Some(ip) = own.or(uplink.global_source(family)) {
+            return vec![at(ip, listen.port(), AddressSource::Listener)];
+        }
+
+        let Some(ip) = self.reachability.public_ip(now).filter(is_usable) else {
+            return Vec::new();
+        };
+        let ports = self.ports_of(service).into_iter().flat_map(|port| [port.external, port.port]);
+        ports.map(|port| at(ip, port, AddressSource::Peers)).collect()
     }
 }

@@ -20,7 +20,7 @@ impl Nat {
                 (info.operator, "operator"),
                 (info.listened, "listener"),
                 (info.mapped, "router"),
-                (!info.observers.is_empty(), "peers"),
+                (!info.observers.is_empty() || info.forwarded.is_some(), "peers"),
             ]
             .into_iter()
             .filter_map(|(applies, source)| applies.then_some(source))

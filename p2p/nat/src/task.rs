@@ -1,8 +1,10 @@
 //! NAT traversal in the overlay's task: passes swarm events to the reachability state machine and
 //! executes its actions.
 
+mod neighbours;
 mod observation;
 
+use self::observation::Forwarding;
 use super::{
     Behaviour, Config, Effect, ReachabilityStatus,
     autonat::client::DialBackResult,
@@ -34,9 +36,8 @@ use libp2p::{
 };
 use nsn_base::{
     Tasks,
-    clock::unix_ms,
     routes::is_ipv6_beside_vpn,
-    uplink::{Family, Uplink, UplinkChange, UplinkTracker, set_ipv6_hidden},
+    uplink::{Family, Reading, Uplink, UplinkChange, UplinkTracker, set_ipv6_hidden},
 };
 use nsn_mapping::{BackgroundTasks, Port, StunReport, Transport};
 use std::{
@@ -46,6 +47,9 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+
+/// Time that the router gets to map all ports again, before they are tested.
+const REMAP_TIME: Duration = Duration::from_secs(3);
 
 /// An open connection.
 struct Connection {
@@ -78,6 +82,9 @@ pub struct Nat {
     may_hide_ipv6: bool,
     pub(super) service_ports: ServicePorts,
     pub(super) service_addrs: ServiceAddrs,
+    /// Whether the router has refused the port of HTTPS, so that the high one is mapped too.
+    pub(super) maps_high_port: bool,
+    forwarding: Option<Forwarding>,
     /// Dial-backs to request for these, each with a server to avoid.
     service_tests: Vec<(Multiaddr, Option<PeerId>)>,
     /// Families of the addresses that peers have advertised since the last call of `advance`.
@@ -135,9 +142,11 @@ impl Nat {
             policy,
             has_network: deps.has_network,
             may_hide_ipv6,
-            uplink: UplinkTracker::new(uplink.unwrap_or_default(), deps.tick, unix_ms()),
+            uplink: UplinkTracker::new(Reading::now(uplink.unwrap_or_default())),
             service_ports: ServicePorts::default(),
             service_addrs: ServiceAddrs::new(config),
+            maps_high_port: false,
+            forwarding: None,
             identified: Vec::new(),
             service_tests: Vec::new(),
             gate,
@@ -189,6 +198,10 @@ impl Nat {
                 tracing::info!(target: "nsn::nat", %addr, "port mapping lost");
                 self.apply_event(Event::Unmapped(addr), now);
             }
+            BackgroundEvent::Mapping(nsn_mapping::Event::RouterChanged) => {
+                tracing::info!(target: "nsn::nat", "the router has restarted or has another address; mapping the ports again");
+                self.on_router_back(now);
+            }
             BackgroundEvent::Turn(event) => {
                 self.turn.on_worker_event(event, now);
                 self.due = true;
@@ -207,12 +220,22 @@ impl Nat {
             }
         }
         if has_changed {
-            tracing::info!(target: "nsn::nat", "public address or NAT mapping changed");
-            self.is_addr_outdated = true;
-            self.turn.on_network_change();
-            self.apply_event(Event::NatRebound, now);
+            self.on_rebound(now);
         }
         self.apply_event(Event::Stun(report), now);
+    }
+
+    fn on_rebound(&mut self, now: Instant) {
+        tracing::info!(target: "nsn::nat", "public address or NAT mapping changed");
+        self.is_addr_outdated = true;
+        self.turn.on_network_change();
+        self.apply_event(Event::NatRebound, now);
+    }
+
+    /// Tests the addresses again that have failed while the router was away, without their backoff.
+    fn on_router_back(&mut self, now: Instant) {
+        self.service_addrs.retry_failed(now + REMAP_TIME);
+        self.apply_event(Event::RouterBack(now + REMAP_TIME), now);
     }
 
     /// Handles a new listen address.
@@ -277,6 +300,11 @@ impl Nat {
             shows_port,
             since: now,
         };
+        // After a power failure, the machine is up long before the line.
+        if self.connections.is_empty() && self.last_status.state == ReachabilityState::Offline {
+            self.background.remap();
+            self.on_router_back(now);
+        }
         self.connections.insert(id, connection);
         self.update_connection_counts(now);
         turn_side.is_some()
@@ -343,9 +371,9 @@ impl Nat {
         self.due = true;
     }
 
-    /// Takes circuit addresses of a peer from the directory.
-    pub fn learn(&self, hint: CircuitHint) {
-        self.relayed.learn(hint);
+    /// Takes circuit addresses of a peer from a third party. Returns whether any is new.
+    pub fn learn(&self, hint: CircuitHint) -> bool {
+        self.relayed.learn(hint)
     }
 
     /// Returns whether the closed listener belonged to a relay reservation or a TURN allocation.
@@ -376,6 +404,8 @@ impl Nat {
         if !self.service_addrs.on_dial_back(&addr, outcome, now) {
             self.metrics.count_dial_back(&outcome);
             self.apply_event(Event::DialBack { addr, outcome }, now);
+        } else if self.service_addrs.take_failed_mapping() {
+            self.background.remap();
         }
     }
 
@@ -383,6 +413,7 @@ impl Nat {
         let Uplink { v4, v6 } = change.uplink;
         tracing::info!(target: "nsn::nat", ?v4, ?v6, "uplink changed, or the machine has slept");
         self.metrics.count_network_change();
+        self.forwarding = None;
         self.observed_ports.on_network_change(now);
         self.is_addr_outdated = true;
         self.turn.on_network_change();
@@ -398,13 +429,15 @@ impl Nat {
     /// changed.
     pub fn on_tick(&mut self, now: Instant) -> bool {
         let reading = self.has_network.then(|| read_uplink(self.may_hide_ipv6));
-        let change = reading.and_then(|uplink| self.uplink.on_reading(uplink, unix_ms()));
+        let change = reading.and_then(|uplink| self.uplink.on_reading(Reading::now(uplink)));
         let has_changed = change.is_some();
         match change {
             Some(change) => self.on_uplink_changed(change, now),
             // Not before the next tick, by which the old mappings have ended.
             None => self.update_candidates(now),
         }
+        self.forwarding =
+            self.forwarding.or(self.service_addrs.forwarded_ip().map(Forwarding::new));
         self.due = true;
         let verdict = self.reachability.verdict(now);
         let (state, nat) = (verdict.state, verdict.nat);

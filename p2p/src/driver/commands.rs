@@ -37,6 +37,7 @@ impl RunningOverlay {
         let ports = crate::nat::ServicePorts {
             shards: services.shard_listen.first().copied(),
             https: services.https_listen,
+            https_high_port: services.https_high_port,
             needs_443: services.needs_443,
             arrivals: services.arrivals.clone(),
         };

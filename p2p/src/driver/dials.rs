@@ -86,11 +86,22 @@ impl RunningOverlay {
         }
         let is_unreachable = self.peers.on_dial_failed(peer, id, error);
         let Some(peer) = peer else { return };
+        if let Some(dial) = self.nat.dial_to_neighbour(peer, error) {
+            self.dial(dial);
+        }
         if is_unreachable {
             self.on_peer_unreachable(&peer, now);
         }
         self.bootstrap.on_failed(id);
         self.dht.on_dial_failed(&peer, id, error, &mut self.swarm.behaviour_mut().kad, now);
+    }
+
+    /// Adds circuit addresses of a peer. Its backoff is cut short, since earlier dials may have lacked them.
+    pub(super) fn learn_circuits(&mut self, hint: nsn_base::address::CircuitHint) {
+        let peer = hint.peer;
+        if self.nat.learn(hint) {
+            self.swarm.behaviour_mut().gate.backoff.breakers.on_address_changed(&peer);
+        }
     }
 
     /// Searches from time to time for another node that uses this node's key.

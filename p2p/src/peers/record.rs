@@ -72,6 +72,8 @@ pub struct LocalServices {
     pub shard_listen: Vec<SocketAddr>,
     /// TCP address of the HTTPS front, whose port is mapped too.
     pub https_listen: Option<SocketAddr>,
+    /// Its second port, for routers that map no port below 1024.
+    pub https_high_port: Option<u16>,
     /// Whether HTTPS is of no use at another public port than 443, as with ACME.
     pub needs_443: bool,
     /// What arrives at these ports, which proves that they are reachable.

@@ -18,7 +18,11 @@ use crate::{
     },
     tls::{self, CertificateFiles, Certificates, acme},
 };
-use nsn_base::Problems;
+use nsn_base::{
+    Problems,
+    host::MIN_UNPRIVILEGED_PORT,
+    uplink::{Family, Uplink},
+};
 use nsn_relay::{gateway::Gateway, traffic};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -34,6 +38,9 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// Kind of [`Problems`] while the address for HTTPS cannot be used.
 const PORT_PROBLEM: &str = "https_port";
+
+/// Second port of HTTPS behind a NAT, since most routers map no port below 1024.
+const HIGH_PORT: u16 = 9443;
 
 /// Time after the drain in which connections write what they have buffered.
 const FLUSH_TIME: Duration = Duration::from_millis(500);
@@ -70,6 +77,8 @@ pub struct Status {
     pub http: Option<SocketAddr>,
     /// Address of HTTPS.
     pub https: Option<SocketAddr>,
+    /// Second port of HTTPS behind a NAT, for routers that map no port below 1024.
+    pub https_high_port: Option<u16>,
     /// Domain names and IP addresses at which clients can use HTTPS: those in the certificate, while
     /// it is valid.
     pub names: Vec<String>,
@@ -210,11 +219,23 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
             tracing::info!(target: "nsn::http", %addr, "HTTPS is served");
             status.send_if_modified(|status| status.https.replace(addr) != Some(addr));
 
-            let listener = match has_shared_name {
-                true => Listener::Shared(SharedPort { addr, socket: Some(socket), gateway, stop }),
+            let listener = |addr, socket| match has_shared_name {
+                true => Listener::Shared(SharedPort {
+                    addr,
+                    socket: Some(socket),
+                    gateway: gateway.clone(),
+                    stop: stop.clone(),
+                }),
                 false => Listener::Open(socket),
             };
-            serve(listener, Some(tls)).await;
+            let high = high_addr(addr).and_then(|addr| Some(listener(addr, bind(addr).ok()?)));
+            if high.is_some() {
+                status.send_modify(|status| status.https_high_port = Some(HIGH_PORT));
+            }
+
+            let listeners = [listener(addr, socket)].into_iter().chain(high);
+            let serving: Vec<_> = listeners.map(|it| serve(it, Some(Arc::clone(&tls)))).collect();
+            futures::future::join_all(serving).await;
         });
     }
     let ended = tokio::select! {
@@ -240,6 +261,14 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
     serving.shutdown().await;
     status.send_replace(Status::default());
     ended
+}
+
+/// The second address of HTTPS, if the first has a low port and may need a port mapping.
+fn high_addr(first: SocketAddr) -> Option<SocketAddr> {
+    let is_needed = first.port() < MIN_UNPRIVILEGED_PORT
+        && !first.ip().is_loopback()
+        && Uplink::read().global_source(Family::V4).is_none();
+    is_needed.then(|| SocketAddr::new(first.ip(), HIGH_PORT))
 }
 
 /// Binds the address for HTTPS again until that succeeds.

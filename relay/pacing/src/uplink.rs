@@ -10,8 +10,7 @@ use crate::{
 use nsn_base::{
     AddressPolicy,
     address::IpGroup,
-    clock::unix_ms,
-    uplink::{Uplink, UplinkTracker},
+    uplink::{Reading, Uplink, UplinkTracker},
 };
 use std::{
     collections::HashMap,
@@ -141,12 +140,12 @@ impl UplinkPacer {
     /// for none. Readings are skipped while `is_late`: without CPU time, round trips seem long too.
     pub async fn run(&self, is_late: impl Fn() -> bool, report: impl Fn(u64)) {
         let govern = async {
-            let mut uplink = UplinkTracker::new(Uplink::read(), INTERVAL, unix_ms());
+            let mut uplink = UplinkTracker::new(Reading::now(Uplink::read()));
             let (mut governor, mut last) = (Governor::default(), Instant::now());
             let mut saturation = Saturation::default();
             loop {
                 tokio::time::sleep(INTERVAL).await;
-                if uplink.on_reading(Uplink::read(), unix_ms()).is_some() {
+                if uplink.on_reading(Reading::now(Uplink::read())).is_some() {
                     governor = Governor::default();
                 }
                 let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();

@@ -1,12 +1,16 @@
 //! Selection of the relay or super-node to fetch from.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use clap::Args;
 use jsonrpsee::rpc_params;
 use libp2p::{PeerId, identity::Keypair};
 use nsn_base::{region::Region, uplink::has_route};
 use nsn_relay::client::{self as viewer, Address, DownloadError, ViewError, Viewer};
+use serde_json::Value;
 
 use crate::{
     Error,
@@ -64,7 +68,16 @@ impl FetchSource {
                 bar.print_line(&format!("fetching from {from}"));
             }
             let others = relays.iter().filter(|other| other.peer != from.peer).copied().collect();
-            match fetch(&Route { from: *from, others }, bar).await {
+            let fetched = fetch(&Route { from: *from, others }, bar).await;
+            if matches!(fetched, Err(Error::Relay(ViewError::Dial(_))))
+                && self.is_own_public(from.socket.ip()).await
+            {
+                print_remark(format_args!(
+                    "{} is the public address of this network, which many routers do not serve from inside: name the relay's local address with --from",
+                    from.socket.ip()
+                ));
+            }
+            match fetched {
                 Ok(fetched) => return Ok((*from, fetched)),
                 Err(error) if self.region.is_some() && is_relay_fault(&error) => {
                     bar.print_line(&format!("{}: {error}", from.peer));
@@ -75,6 +88,20 @@ impl FetchSource {
         }
         let region = self.region.as_ref().map_or("", Region::as_str);
         Err(all_relays_failed(region, &failed))
+    }
+
+    /// Whether the node on this machine is behind a NAT with this address.
+    async fn is_own_public(&self, ip: IpAddr) -> bool {
+        let Some(rpc) = self.node.rpc().ok().filter(|rpc| is_loopback(rpc.url())) else {
+            return false;
+        };
+        let status: Value =
+            rpc.request("p2p_v1_natStatus", rpc_params![]).await.unwrap_or_default();
+        let text = |path| status.pointer(path).and_then(Value::as_str).unwrap_or_default();
+
+        let mapped = text("/mappings/0/external").parse().map(|addr: SocketAddr| addr.ip());
+        let is_public = mapped == Ok(ip) || text("/public_ip").parse() == Ok(ip);
+        is_public && ip.is_ipv4() && text("/ipv4/source").parse() != Ok(ip)
     }
 
     pub(super) async fn connect(

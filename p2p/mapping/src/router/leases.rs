@@ -24,6 +24,10 @@ const MAX_REFUSAL: Duration = Duration::from_secs(86_400);
 /// Minimum time between renewals, regardless of the lease.
 const MIN_RENEW: Duration = Duration::from_secs(10);
 
+/// Distances from the listen port of the external ports that replace a refused one. They keep clear of the
+/// other default ports.
+const FALLBACK_OFFSETS: [u16; 4] = [0, 10, 20, 30];
+
 /// Transport protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -61,6 +65,13 @@ impl Port {
     /// A port that is to have the same number outside.
     pub const fn new(transport: Transport, port: u16) -> Self {
         Self { transport, port, external: port }
+    }
+
+    /// The external ports to ask for, the best first. They are fixed, so that links survive a restart.
+    pub(crate) fn external_ports(self) -> impl Iterator<Item = u16> {
+        let fallbacks =
+            FALLBACK_OFFSETS.into_iter().filter_map(move |it| self.port.checked_add(it));
+        std::iter::once(self.external).chain(fallbacks.filter(move |port| *port != self.external))
     }
 }
 
@@ -185,6 +196,18 @@ pub(crate) struct MappingState {
     pub(crate) active: Vec<ActiveMapping>,
     /// Last request for each port and method.
     pub(super) attempts: Vec<MappingAskView>,
+}
+
+impl MappingState {
+    /// Whether the IPv4 router has refused to map `port`.
+    pub(crate) fn is_refused(&self, port: Port) -> bool {
+        self.attempts.iter().any(|attempt| {
+            attempt.transport == port.transport
+                && attempt.port == port.port
+                && attempt.way != MappingMethod::Pinhole.label()
+                && attempt.last == Some(MappingError::Refused.label())
+        })
+    }
 }
 
 /// All leases: up to three per port, 300 bytes each.
@@ -334,6 +357,14 @@ impl Leases {
             self.changes.push(Change::Mapped(key.port, external));
         }
         true
+    }
+
+    /// Marks a granted mapping whose address is not public. It is kept and renewed, since it works if the
+    /// router is the exposed host of a modem.
+    pub(super) fn on_private_address(&mut self, key: LeaseKey) {
+        if let Some(lease) = self.leases.get_mut(&key) {
+            lease.last = Some(MappingError::Impossible.label());
+        }
     }
 
     /// Postpones the next request after a failure that the router has limited to this time.

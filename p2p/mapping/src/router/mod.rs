@@ -2,12 +2,14 @@
 //!
 //! A mapping reported by the router is only a candidate; the overlay advertises it after a
 //! successful dial-back. [`leases`] decides when to request which mapping, [`worker`] is the task
-//! that sends the requests, and [`discover`] queries the router without creating a mapping.
+//! that sends the requests, [`monitor`] notices restarts of the router, and [`discover`] queries
+//! the router without creating a mapping.
 
 mod discover;
 mod gateway;
 mod http;
 mod leases;
+mod monitor;
 mod pcp;
 mod pinhole;
 #[cfg(test)]

@@ -46,7 +46,17 @@ pub(super) async fn map(
     port: Port,
     active: Option<ActiveMapping>,
 ) -> Result<(Granted, PortMapping), PcpFailure> {
-    let mapping = request_mapping(config, uplink, nonce_key, port, active).await?;
+    let preferred = active.map_or(port.external, |active| active.external.port());
+    let mut mapping = request_mapping(config, uplink, nonce_key, port, preferred).await?;
+
+    // A router replaces a port that it refuses by any other one, which would change with each start.
+    let granted = mapping.external_port().get();
+    let is_fixed = granted == preferred || port.external_ports().any(|fixed| fixed == granted);
+    if !is_fixed && port.external != port.port {
+        _ = mapping.try_drop().await;
+        mapping = request_mapping(config, uplink, nonce_key, port, port.port).await?;
+    }
+
     let (ip, protocol) = match mapping.mapping_type() {
         PortMappingType::Pcp { external_ip, .. } => {
             (external_ip.to_canonical(), MappingProtocol::Pcp)
@@ -65,7 +75,8 @@ pub(super) async fn map(
     Ok((Granted { external, lease, protocol }, mapping))
 }
 
-async fn router(config: &Config) -> Result<IpAddr, MappingError> {
+/// The IPv4 router: the configured one, or the default gateway.
+pub(super) async fn router(config: &Config) -> Result<IpAddr, MappingError> {
     match config.gateway {
         Some(router) => Ok(router),
         None => Ok(default_gateway().await.ok_or(MappingError::NoRouter)?.into()),
@@ -95,7 +106,7 @@ async fn request_mapping(
     uplink: Uplink,
     nonce_key: &[u8; 32],
     port: Port,
-    active: Option<ActiveMapping>,
+    external_port: u16,
 ) -> Result<PortMapping, PcpFailure> {
     let router = router(config).await?;
     // A router that the operator names is used whatever the uplink is.
@@ -107,10 +118,7 @@ async fn request_mapping(
         Transport::Tcp => InternetProtocol::Tcp,
     };
     let options = PortMappingOptions {
-        // Prefer the current external port, then the requested one.
-        external_port: active
-            .and_then(|active| NonZeroU16::new(active.external.port()))
-            .or(NonZeroU16::new(port.external)),
+        external_port: NonZeroU16::new(external_port),
         lifetime_seconds: u32::try_from(config.lease.as_secs()).ok(),
         timeout_config: Some(timeout_config(config)),
     };

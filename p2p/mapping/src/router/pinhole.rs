@@ -5,12 +5,12 @@
 
 use super::{
     gateway::default_gateway_v6,
-    leases::{ActiveMapping, Granted, MappingError, MappingProtocol, Port, Transport},
-    pcp::nonce,
+    leases::{Granted, MappingError, MappingProtocol, Port, Transport},
+    pcp::{PcpFailure, nonce},
 };
 use crate::config::MappingConfig as Config;
 use std::{
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::{Ipv6Addr, SocketAddr},
     time::Duration,
 };
 use tokio::{net::UdpSocket, time::timeout};
@@ -33,7 +33,7 @@ pub(super) async fn request(
     own: Ipv6Addr,
     port: Port,
     lease: Duration,
-) -> Result<Granted, MappingError> {
+) -> Result<Granted, PcpFailure> {
     let router = default_gateway_v6(crab_nat::GATEWAY_PORT).await.ok_or(MappingError::NoRouter)?;
     let request = encode(own, nonce(nonce_key, (*router.ip()).into(), port), port, lease);
     let socket = UdpSocket::bind((own, 0)).await.map_err(|_| MappingError::Io)?;
@@ -43,22 +43,19 @@ pub(super) async fn request(
         socket.send(&request).await.map_err(|_| MappingError::Io)?;
         match timeout(wait, socket.recv(&mut response)).await {
             Ok(Ok(length)) => {
-                let lease = decode(response.get(..length).unwrap_or_default(), &request)?;
-                let external = SocketAddr::new(own.into(), port.port);
-                return Ok(Granted { external, lease, protocol: MappingProtocol::Pcp });
+                let listen = SocketAddr::new(own.into(), port.port);
+                return decode(response.get(..length).unwrap_or_default(), &request, listen);
             }
-            Ok(Err(_)) => return Err(MappingError::Io),
+            Ok(Err(_)) => return Err(MappingError::Io.into()),
             Err(_) => wait = wait.saturating_mul(2),
         }
     }
-    Err(MappingError::Timeout)
+    Err(MappingError::Timeout.into())
 }
 
 /// Closes the port again.
-pub(super) async fn remove(config: &Config, nonce_key: &[u8; 32], active: ActiveMapping) {
-    if let IpAddr::V6(own) = active.external.ip() {
-        let _ = request(config, nonce_key, own, active.port, Duration::ZERO).await;
-    }
+pub(super) async fn remove(config: &Config, nonce_key: &[u8; 32], own: Ipv6Addr, port: Port) {
+    _ = request(config, nonce_key, own, port, Duration::ZERO).await;
 }
 
 fn encode(own: Ipv6Addr, nonce: [u32; 3], port: Port, lease: Duration) -> Vec<u8> {
@@ -67,28 +64,43 @@ fn encode(own: Ipv6Addr, nonce: [u32; 3], port: Port, lease: Duration) -> Vec<u8
     let (own, number) = (own.octets(), port.port.to_be_bytes());
     let nonce = nonce.map(u32::to_be_bytes);
     let header: [&[u8]; 3] = [&[VERSION, MAP, 0, 0], &seconds.to_be_bytes(), &own];
-    // Nothing is translated, so the external port and address are the internal ones.
+    // Most routers translate nothing, so the suggested port and address are the internal ones.
     let map: [&[u8]; 5] = [nonce.as_flattened(), &[protocol, 0, 0, 0], &number, &number, &own];
     [header.concat(), map.concat()].concat()
 }
 
-/// Returns the granted lease.
-fn decode(response: &[u8], request: &[u8]) -> Result<Duration, MappingError> {
+/// Reads the response to a request for the address `listen`.
+fn decode(response: &[u8], request: &[u8], listen: SocketAddr) -> Result<Granted, PcpFailure> {
     let Some(&[version, opcode, _, result, a, b, c, d]) = response.first_chunk() else {
-        return Err(MappingError::Malformed);
+        return Err(MappingError::Malformed.into());
     };
-    let identity = HEADER_LEN..HEADER_LEN + IDENTITY_LEN;
-    let seconds = u32::from_be_bytes([a, b, c, d]);
+    let lease = Duration::from_secs(u32::from_be_bytes([a, b, c, d]).into());
     if result != 0 {
-        Err(MappingError::Refused)
-    } else if (version, opcode) != (VERSION, MAP | RESPONSE)
-        || response.get(identity.clone()) != request.get(identity)
-        || seconds == 0
-    {
-        Err(MappingError::Malformed)
-    } else {
-        Ok(Duration::from_secs(seconds.into()))
+        let lasts = (version == VERSION && !lease.is_zero()).then_some(lease);
+        return Err(PcpFailure { error: MappingError::Refused, lasts });
     }
+
+    let identity = HEADER_LEN..HEADER_LEN + IDENTITY_LEN;
+    let assigned = response.get(identity.end..).and_then(assigned_addr);
+    let assigned = assigned.ok_or(MappingError::Malformed)?;
+    if (version, opcode) != (VERSION, MAP | RESPONSE)
+        || response.get(identity.clone()) != request.get(identity)
+        || lease.is_zero()
+    {
+        return Err(MappingError::Malformed.into());
+    }
+
+    // Some firewalls leave the fields empty, or name their IPv4 address.
+    let is_named = assigned.is_ipv6() && !assigned.ip().is_unspecified() && assigned.port() != 0;
+    let external = if is_named { assigned } else { listen };
+    Ok(Granted { external, lease, protocol: MappingProtocol::Pcp })
+}
+
+/// The external port and address at the end of a response.
+fn assigned_addr(fields: &[u8]) -> Option<SocketAddr> {
+    let (port, rest) = fields.split_first_chunk()?;
+    let ip = Ipv6Addr::from(*rest.first_chunk::<16>()?);
+    Some(SocketAddr::new(ip.to_canonical(), u16::from_be_bytes(*port)))
 }
 
 #[cfg(test)]
@@ -106,15 +118,16 @@ mod tests {
             response[at] = byte;
             response
         };
-        assert_eq!(decode(&changed(2, 0), &request), Ok(hour));
-        assert_eq!(decode(&changed(3, 2), &request), Err(MappingError::Refused));
+        let read = |response: &[u8]| decode(response, &request, (own, 9003).into());
+        assert_eq!(read(&changed(2, 0)).unwrap().lease, hour);
+        assert_eq!(read(&changed(47, 7)).unwrap().external.to_string(), "[2a00:7::2]:9003");
         assert_eq!(
-            decode(&changed(24, 9), &request),
-            Err(MappingError::Malformed),
-            "another nonce"
+            read(&changed(3, 2)),
+            Err(PcpFailure { error: MappingError::Refused, lasts: Some(hour) })
         );
-        for length in 0..42 {
-            assert!(decode(&changed(2, 0)[..length], &request).is_err());
+        assert_eq!(read(&changed(24, 9)), Err(MappingError::Malformed.into()), "another nonce");
+        for length in 0..MESSAGE_LEN {
+            assert!(read(&changed(2, 0)[..length]).is_err());
         }
     }
 }

@@ -5,7 +5,7 @@ mod upnp_router;
 
 use self::{
     pcp_router::{Gateway, gateway},
-    upnp_router::{RouterBehaviour, upnp},
+    upnp_router::{RouterBehaviour, upnp, upnp_at},
 };
 use super::{
     ActiveMapping, MappingCommand, MappingError, MappingProtocol, MappingState, Port, RouterView,
@@ -132,13 +132,42 @@ async fn upnp_maps_the_listen_port_and_removes_it() {
 }
 
 #[tokio::test]
-async fn occupied_port_is_replaced_by_any_other() {
-    let (search, requests) = upnp(RouterBehaviour::PortTaken).await;
-    let mut running = TestWorker::upnp(search);
+async fn occupied_port_is_replaced_by_a_fixed_one_or_else_any() {
+    for (behaviour, port) in
+        [(RouterBehaviour::PortTaken, 9010), (RouterBehaviour::AllPortsTaken, 4321)]
+    {
+        let (search, requests) = upnp(behaviour).await;
+        let mut running = TestWorker::upnp(search);
+        running.send(MappingCommand::MapPorts(vec![UDP])).await;
+        assert_eq!(running.next_event().await, mapped(port));
+        running.stop().await;
+        assert!(calls(&requests).contains(&format!("DeletePortMapping {port}")));
+    }
+}
+
+#[tokio::test]
+async fn gateway_is_preferred_to_a_faster_device() {
+    let (search, access_point) = upnp(RouterBehaviour::PrivateAddress).await;
+    let gateway = IpAddr::from([127, 0, 0, 9]);
+    upnp_at(RouterBehaviour::DeafToFirstSearch, (gateway, search.port()).into()).await;
+
+    let config = Config { pcp: false, upnp_search: search, gateway: Some(gateway), ..config() };
+    let mut running = TestWorker::start(config, AddressPolicy::Global);
     running.send(MappingCommand::MapPorts(vec![UDP])).await;
-    assert_eq!(running.next_event().await, mapped(4321));
-    running.stop().await;
-    assert!(calls(&requests).contains(&"DeletePortMapping 4321".to_owned()));
+    assert_eq!(running.next_event().await, mapped(9000));
+    assert!(calls(&access_point).is_empty());
+}
+
+#[tokio::test]
+async fn mapping_behind_a_modem_is_kept() {
+    let (search, requests) = upnp(RouterBehaviour::PrivateAddress).await;
+    let running = TestWorker::upnp(search);
+    running.send(MappingCommand::MapPorts(vec![UDP])).await;
+    running.wait_for_outcome("impossible", 1).await;
+    running.send(MappingCommand::Retry).await;
+    running.wait_for_outcome("impossible", 2).await;
+
+    assert!(!calls(&requests).contains(&"DeletePortMapping 9000".to_owned()));
 }
 
 #[tokio::test]
@@ -289,8 +318,12 @@ async fn unresponsive_router_does_not_delay_shutdown() {
     running.next_event().await;
     // The next request gets no response.
     let (router, _) = gateway(Gateway::Silent).await;
-    let silent =
-        Config { gateway: Some(router), remove_timeout: Duration::from_millis(200), ..config() };
+    let silent = Config {
+        upnp: false,
+        gateway: Some(router),
+        remove_timeout: Duration::from_millis(200),
+        ..config()
+    };
     let busy = TestWorker::start(silent, AddressPolicy::Global);
     busy.send(MappingCommand::MapPorts(vec![UDP])).await;
     assert!(busy.stop().await < Duration::from_secs(2));

@@ -4,13 +4,13 @@
 //! of each call.
 
 use super::{
-    gateway::local_towards,
+    gateway::{default_gateway, local_towards},
     http,
     leases::{ActiveMapping, Granted, MappingError, MappingProtocol, Port},
     upnp_description,
     upnp_service::{Service, io_error},
 };
-use crate::config::MappingConfig as Config;
+use crate::{AddressPolicy, config::MappingConfig as Config};
 use futures::{StreamExt, stream::FuturesUnordered};
 use nsn_base::uplink::Uplink;
 use std::{
@@ -42,13 +42,15 @@ pub(super) async fn map(
     port: Port,
     mapping: Option<ActiveMapping>,
 ) -> Result<Granted, MappingError> {
-    let (service, ip) = select(find_services(config).await?, config).await?;
+    let (service, ip) = connected_service(config).await?;
     let local = local_towards(service.router(), uplink)?;
     let local = SocketAddr::new(local, port.port);
     let seconds = u32::try_from(config.lease.as_secs()).unwrap_or(u32::MAX);
-    // Prefer the current external port, then the requested one, then any port.
-    let preferred_port = mapping.map_or(port.external, |mapping| mapping.external.port());
-    let external_port = service.add(port.transport, preferred_port, local, seconds).await?;
+
+    let current = mapping.map(|mapping| mapping.external.port());
+    let others = port.external_ports().filter(|other| Some(*other) != current);
+    let preferred: Vec<u16> = current.into_iter().chain(others).collect();
+    let external_port = service.add(port.transport, &preferred, local, seconds).await?;
     Ok(Granted {
         external: SocketAddr::new(ip, external_port),
         lease: config.lease,
@@ -58,7 +60,7 @@ pub(super) async fn map(
 
 /// Searches for a router and returns the public address that it reports. Creates no mapping.
 pub(super) async fn external_address(config: &Config) -> Result<IpAddr, MappingError> {
-    Ok(select(find_services(config).await?, config).await?.1)
+    Ok(connected_service(config).await?.1)
 }
 
 /// Removes a mapping. It may belong to any of the router's services.
@@ -70,12 +72,10 @@ pub(super) async fn remove(config: &Config, mapping: ActiveMapping) {
     }
 }
 
-/// Selects the service through which the router is connected, with the public address that it
+/// Finds the service through which the router is connected, with the public address that it
 /// reports. Routers may list one for each kind of uplink, of which only one is in use.
-async fn select(
-    services: Vec<Service>,
-    config: &Config,
-) -> Result<(Service, IpAddr), MappingError> {
+pub(super) async fn connected_service(config: &Config) -> Result<(Service, IpAddr), MappingError> {
+    let services = find_services(config).await?;
     let is_only = services.len() == 1;
     // A service that does not answer must leave time for the mapping.
     let limit = if is_only { config.timeout } else { config.timeout / 2 };
@@ -88,22 +88,36 @@ async fn select(
         (service, answer)
     };
     let mut answers: FuturesUnordered<_> = services.into_iter().map(query).collect();
-    let (mut disconnected, mut error) = (None, MappingError::NoRouter);
+    let mut best: Option<(_, Service, IpAddr)> = None;
+    let mut error = MappingError::NoRouter;
     while let Some((service, answer)) = answers.next().await {
         match answer {
-            Ok((ip, true)) => return Ok((service, ip)),
-            // It may have no status to report.
-            Ok((ip, false)) => disconnected = Some((service, ip)),
+            Ok((ip, true)) if AddressPolicy::Global.allows_ip(ip) => return Ok((service, ip)),
+            // It may be behind another NAT, or have no status to report.
+            Ok((ip, is_connected)) => {
+                let rank = (AddressPolicy::Global.allows_ip(ip), is_connected);
+                if best.as_ref().is_none_or(|(best, ..)| *best < rank) {
+                    best = Some((rank, service, ip));
+                }
+            }
             Err(failed) => error = failed,
         }
     }
-    disconnected.ok_or(error)
+    best.map(|(_, service, ip)| (service, ip)).ok_or(error)
 }
 
 /// Searches for a router that supports port mapping, and returns its services.
 async fn find_services(config: &Config) -> Result<Vec<Service>, MappingError> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.map_err(|_| MappingError::Io)?;
     let host = config.upnp_search;
+    let gateway = match config.gateway {
+        Some(gateway) => Some(gateway),
+        None if host.ip().is_multicast() => default_gateway().await.map(IpAddr::from),
+        None => None,
+    };
+    // A firewall on this machine drops the responses to a multicast, but not those to this address.
+    let unicast = gateway.map(|ip| SocketAddr::new(ip, host.port())).filter(|addr| *addr != host);
+
     let wait = Duration::from_secs(2).min(config.timeout / 2);
     let search = async {
         for _ in 0..SEARCHES {
@@ -112,7 +126,11 @@ async fn find_services(config: &Config) -> Result<Vec<Service>, MappingError> {
                     "M-SEARCH * HTTP/1.1\r\nHOST: {host}\r\nMAN: \"ssdp:discover\"\r\nMX: 1\r\n\
                      ST: urn:schemas-upnp-org:device:InternetGatewayDevice:{version}\r\n\r\n"
                 );
-                if socket.send_to(search.as_bytes(), host).await.is_err() {
+                let mut is_sent = false;
+                for to in unicast.into_iter().chain([host]) {
+                    is_sent |= socket.send_to(search.as_bytes(), to).await.is_ok();
+                }
+                if !is_sent {
                     return;
                 }
             }
@@ -121,42 +139,72 @@ async fn find_services(config: &Config) -> Result<Vec<Service>, MappingError> {
         std::future::pending().await
     };
     tokio::select! {
-        found = read_responses(&socket, wait) => found,
+        found = read_responses(&socket, gateway, wait) => found,
         // There is no network, or it does not support multicast.
         () = search => Err(MappingError::NoRouter),
     }
 }
 
-/// Reads responses until one leads to a router with port mapping services. The first may come from
-/// another device without a usable description.
-async fn read_responses(socket: &UdpSocket, wait: Duration) -> Result<Vec<Service>, MappingError> {
+/// Reads responses until one of the `gateway` leads to port mapping services. Other devices count only if none
+/// does, since an old router that serves as an access point responds too.
+async fn read_responses(
+    socket: &UdpSocket,
+    gateway: Option<IpAddr>,
+    wait: Duration,
+) -> Result<Vec<Service>, MappingError> {
     let ends = Instant::now() + wait;
     let mut buffer = [0; MAX_DATAGRAM];
-    let mut tried = Vec::new();
+    let mut seen = Vec::new();
+    let mut others = FuturesUnordered::new();
     let mut last = MappingError::NoRouter;
+
     for _ in 0..MAX_RESPONSES {
         let response = timeout_at(ends, socket.recv_from(&mut buffer)).await;
-        let Ok(Ok((length, from))) = response else { return Err(last) };
+        let Ok(Ok((length, from))) = response else { break };
         let response = buffer.get(..length).unwrap_or_default();
         let Some(location) = upnp_description::location(response, from) else {
             last = MappingError::Malformed;
             continue;
         };
-        if tried.contains(&location) {
+        if seen.contains(&location) {
             continue;
         }
-        match timeout(wait, http::get(location.0, &location.1)).await {
-            Ok(Ok(description)) => {
-                let services = upnp_description::services(&description, location.0);
-                if !services.is_empty() {
-                    return Ok(services.into_iter().map(Service::new).collect());
-                }
-                last = MappingError::Malformed;
-            }
-            Ok(Err(error)) => last = io_error(&error),
-            Err(_) => last = MappingError::Timeout,
+        seen.push(location.clone());
+
+        let (addr, path) = location;
+        if gateway.is_some_and(|gateway| gateway != from.ip()) {
+            others.push(services_at(addr, path, wait / 2));
+            continue;
         }
-        tried.push(location);
+        match services_at(addr, path, wait).await {
+            Ok(services) => return Ok(services),
+            Err(error) => last = error,
+        }
     }
-    Err(last)
+
+    let mut services = Vec::new();
+    while let Some(found) = others.next().await {
+        match found {
+            Ok(found) => services.extend(found),
+            Err(error) => last = error,
+        }
+    }
+    if services.is_empty() { Err(last) } else { Ok(services) }
+}
+
+/// The port mapping services in the description of a device; at least one.
+async fn services_at(
+    addr: SocketAddr,
+    path: String,
+    limit: Duration,
+) -> Result<Vec<Service>, MappingError> {
+    let response =
+        timeout(limit, http::get(addr, &path)).await.map_err(|_| MappingError::Timeout)?;
+    let description = response.map_err(|error| io_error(&error))?;
+
+    let services = upnp_description::services(&description, addr);
+    if services.is_empty() {
+        return Err(MappingError::Malformed);
+    }
+    Ok(services.into_iter().map(Service::new).collect())
 }

@@ -14,6 +14,7 @@ use igd_next::{
     AddAnyPortError, AddPortError, GetExternalIpError, PortMappingProtocol, RequestError,
     aio::{Gateway, Provider},
 };
+use nsn_base::host::MIN_UNPRIVILEGED_PORT;
 use std::{
     collections::HashMap,
     io,
@@ -25,6 +26,9 @@ const DESCRIPTION: &str = "nsn-node";
 
 /// The service that igd-next names in its messages.
 const IGD_NEXT_SERVICE: &str = "urn:schemas-upnp-org:service:WANIPConnection:1";
+
+/// Error code for a mapping that does not exist (WANIPConnection:1, section 2.4.15).
+const NO_SUCH_ENTRY: &str = "714";
 
 /// Maximum number of tags in a SOAP response, which normally has about 20. igd-next parses nested
 /// elements recursively, so 64 KiB of them would overflow the stack and abort the process.
@@ -116,39 +120,63 @@ impl Service {
         })
     }
 
-    /// Whether the router is connected to the internet through this service. igd-next lacks this
-    /// action (WANIPConnection:1, section 2.4.6).
+    /// Whether the router is connected to the internet through this service.
     pub(super) async fn is_connected(&self) -> bool {
-        let WanService { addr, path, service_type } = &self.found;
-        let body = format!(include_str!("get_status_info.xml"), service_type = service_type);
-        let action = format!("\"{service_type}#GetStatusInfo\"");
-        call(*addr, path, &action, body.trim_end()).await.is_ok_and(|response| {
+        self.query("GetStatusInfo", "").await.is_ok_and(|response| {
             upnp_description::element(&response, "NewConnectionStatus") == Some("Connected")
         })
     }
 
-    /// Maps the preferred external port, or another one if that is not possible. Returns the mapped
-    /// port.
+    /// Whether the router says that it has no mapping of this external port.
+    pub(super) async fn lacks_mapping(&self, transport: Transport, port: u16) -> bool {
+        let protocol = protocol(transport);
+        let arguments = format!(
+            "<NewRemoteHost></NewRemoteHost><NewExternalPort>{port}</NewExternalPort><NewProtocol>{protocol}</NewProtocol>"
+        );
+        self.query("GetSpecificPortMappingEntry", &arguments).await.is_ok_and(|response| {
+            upnp_description::element(&response, "errorCode") == Some(NO_SUCH_ENTRY)
+        })
+    }
+
+    /// Calls an action of WANIPConnection:1 that igd-next lacks.
+    async fn query(&self, action: &str, arguments: &str) -> io::Result<String> {
+        let WanService { addr, path, service_type } = &self.found;
+        let body = format!(
+            include_str!("soap_request.xml"),
+            action = action,
+            arguments = arguments,
+            service_type = service_type
+        );
+        call(*addr, path, &format!("\"{service_type}#{action}\""), body.trim_end()).await
+    }
+
+    /// Maps the first possible one of the preferred external ports, or else any. Returns the mapped port.
     pub(super) async fn add(
         &self,
         transport: Transport,
-        preferred_port: u16,
+        preferred_ports: &[u16],
         local: SocketAddr,
         seconds: u32,
     ) -> Result<u16, MappingError> {
         let protocol = protocol(transport);
         // A router that supports only permanent mappings may say so before or after it says that
         // the port is in use. 0 means permanent.
-        for seconds in [seconds, 0] {
-            let added =
-                self.gateway.add_port(protocol, preferred_port, local, seconds, DESCRIPTION).await;
-            match added {
-                Ok(()) => return Ok(preferred_port),
-                Err(AddPortError::OnlyPermanentLeasesSupported) if seconds != 0 => continue,
-                Err(AddPortError::RequestError(error @ RequestError::IoError(_))) => {
-                    return Err(request_error(&error));
+        'lease: for seconds in [seconds, 0] {
+            for &port in preferred_ports {
+                match self.gateway.add_port(protocol, port, local, seconds, DESCRIPTION).await {
+                    Ok(()) => return Ok(port),
+                    Err(AddPortError::OnlyPermanentLeasesSupported) if seconds != 0 => {
+                        continue 'lease;
+                    }
+                    Err(AddPortError::RequestError(error @ RequestError::IoError(_))) => {
+                        return Err(request_error(&error));
+                    }
+                    Err(_) => {}
                 }
-                Err(_) => {}
+            }
+            // The node also listens on a high port then, for which a fixed external one is likelier.
+            if local.port() < MIN_UNPRIVILEGED_PORT {
+                break;
             }
             match self.gateway.add_any_port(protocol, local, seconds, DESCRIPTION).await {
                 Ok(0) => return Err(MappingError::Malformed),

@@ -6,6 +6,7 @@ use super::{
         ActiveMapping, Change, Granted, LeaseKey, Leases, MappingError, MappingMethod,
         MappingState, Port, Transport,
     },
+    monitor,
     pcp::{self, PcpFailure},
     pinhole, upnp,
 };
@@ -15,7 +16,12 @@ use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered}
 use libp2p::multiaddr::Protocol;
 use nsn_base::{address::quic_addr, clock::sleep_until, uplink::UplinkChange};
 use prometheus_endpoint::{CounterVec, U64};
-use std::{collections::HashMap, net::SocketAddr, time::Instant};
+use std::{
+    collections::HashMap,
+    net::{Ipv6Addr, SocketAddr},
+    pin::pin,
+    time::Instant,
+};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
@@ -32,8 +38,16 @@ pub(crate) enum MappingCommand {
     Uplink(UplinkChange),
 }
 
-/// Result of a request. A mapping by PCP or NAT-PMP comes with what is needed to remove it.
-type RequestResult = Result<(Granted, Option<PortMapping>), PcpFailure>;
+/// What is needed to remove a mapping.
+enum Removal {
+    Upnp,
+    Pcp(PortMapping),
+    /// The address from which it was requested.
+    Pinhole(Ipv6Addr),
+}
+
+/// Result of a request.
+type RequestResult = Result<(Granted, Removal), PcpFailure>;
 
 /// The worker. Keeps up to three leases and as many pending requests per port, see
 /// `nat.mapping.max_ports`.
@@ -47,8 +61,7 @@ pub(crate) struct Worker {
     state: watch::Sender<MappingState>,
     outcomes: CounterVec<U64>,
     leases: Leases,
-    /// Mappings by PCP and NAT-PMP, which are needed to remove them.
-    mappings: HashMap<LeaseKey, PortMapping>,
+    mappings: HashMap<LeaseKey, Removal>,
     requests: FuturesUnordered<BoxFuture<'static, (LeaseKey, RequestResult)>>,
     removals: FuturesUnordered<BoxFuture<'static, ()>>,
 }
@@ -82,6 +95,9 @@ impl Worker {
     /// Runs until the command channel closes, then removes all mappings within
     /// `nat.mapping.remove_timeout`.
     pub(crate) async fn run(mut self) {
+        let monitored = watch::Sender::new(Vec::new());
+        let mut router_changes = pin!(monitor::changes(self.config.clone(), monitored.subscribe()));
+
         loop {
             let wakes_at = self.leases.wakes_at();
             tokio::select! {
@@ -93,6 +109,10 @@ impl Worker {
                 },
                 Some((key, answer)) = self.requests.next() => self.on_result(key, answer),
                 Some(()) = self.removals.next() => {}
+                Some(()) = router_changes.next() => {
+                    self.leases.retry_all(Instant::now());
+                    _ = self.events.send(Event::RouterChanged).await;
+                }
                 () = sleep_until(wakes_at) => {}
             }
             for (key, active) in self.leases.due(Instant::now()) {
@@ -103,6 +123,11 @@ impl Worker {
             }
             for change in self.leases.changes() {
                 let event = match change {
+                    Change::Mapped(_, addr) | Change::Lost(_, addr)
+                        if !self.policy.allows_ip(addr.ip()) =>
+                    {
+                        continue;
+                    }
                     Change::Mapped(port, addr) => {
                         Event::Mapped(port, multiaddr(port.transport, addr))
                     }
@@ -115,7 +140,11 @@ impl Worker {
                     break;
                 }
             }
-            self.state.send_replace(self.leases.state());
+
+            let mut state = self.leases.state();
+            monitored.send_replace(state.active.clone());
+            state.active.retain(|mapping| self.policy.allows_ip(mapping.external.ip()));
+            self.state.send_replace(state);
         }
         let limit = self.config.remove_timeout;
         let removed = async {
@@ -147,17 +176,17 @@ impl Worker {
             let attempt = async {
                 match key.method {
                     MappingMethod::Upnp => {
-                        Ok((upnp::map(&config, uplink, key.port, active).await?, None))
+                        Ok((upnp::map(&config, uplink, key.port, active).await?, Removal::Upnp))
                     }
                     MappingMethod::Pcp => {
                         let mapped = pcp::map(&config, uplink, &nonce_key, key.port, active).await;
-                        mapped.map(|(granted, mapping)| (granted, Some(mapping)))
+                        mapped.map(|(granted, mapping)| (granted, Removal::Pcp(mapping)))
                     }
                     MappingMethod::Pinhole => {
                         let own = uplink.v6.ok_or(MappingError::NoRouter)?;
                         let granted =
                             pinhole::request(&config, &nonce_key, own, key.port, config.lease);
-                        Ok((granted.await?, None))
+                        Ok((granted.await?, Removal::Pinhole(own)))
                     }
                 }
             };
@@ -168,43 +197,45 @@ impl Worker {
     }
 
     fn on_result(&mut self, key: LeaseKey, answer: RequestResult) {
-        let (mut result, refused_for) = match answer {
-            Ok((granted, mapping)) => {
-                self.mappings.extend(mapping.map(|mapping| (key, mapping)));
+        let (result, refused_for) = match answer {
+            Ok((granted, removal)) => {
+                self.mappings.insert(key, removal);
                 (Ok(granted), None)
             }
             Err(PcpFailure { error, lasts }) => (Err(error), lasts),
         };
         let granted = result.ok();
-        if granted.is_some_and(|granted| !self.policy.allows_ip(granted.external.ip())) {
-            result = Err(MappingError::Impossible);
-        }
-        let label = result.err().map_or("mapped", MappingError::label);
+        let is_private =
+            granted.is_some_and(|granted| !self.policy.allows_ip(granted.external.ip()));
+        let error = result.err().or(is_private.then_some(MappingError::Impossible));
+        let label = error.map_or("mapped", MappingError::label);
         self.outcomes.with_label_values(&[label]).inc();
         let wanted = self.leases.on_result(key, result, Instant::now());
+        if is_private {
+            self.leases.on_private_address(key);
+        }
         if let Some(lasts) = refused_for {
             self.leases.on_refused_for(key, lasts, Instant::now());
         }
         if let Some(Granted { external, protocol, lease }) = granted
-            && (!wanted || result.is_err())
+            && !wanted
         {
-            // The mapping is not needed or not usable.
             let ends = Instant::now() + lease;
             self.remove(key, ActiveMapping { port: key.port, external, protocol, ends });
         }
     }
 
     fn remove(&mut self, key: LeaseKey, active: ActiveMapping) {
-        let (config, mapping) = (self.config.clone(), self.mappings.remove(&key));
+        let Some(removal) = self.mappings.remove(&key) else { return };
+        let config = self.config.clone();
         let nonce_key = self.nonce_key;
         let removal = async move {
             let removed = async {
-                match (key.method, mapping) {
-                    (MappingMethod::Pcp, Some(mapping)) => drop(mapping.try_drop().await),
-                    (MappingMethod::Pcp, None) => {}
-                    (MappingMethod::Upnp, _) => upnp::remove(&config, active).await,
-                    (MappingMethod::Pinhole, _) => {
-                        pinhole::remove(&config, &nonce_key, active).await
+                match removal {
+                    Removal::Pcp(mapping) => drop(mapping.try_drop().await),
+                    Removal::Upnp => upnp::remove(&config, active).await,
+                    Removal::Pinhole(own) => {
+                        pinhole::remove(&config, &nonce_key, own, key.port).await
                     }
                 }
             };

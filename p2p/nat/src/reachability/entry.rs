@@ -44,6 +44,9 @@ pub(crate) struct AddressEntry {
     pub(crate) listened: bool,
     /// Whether the router reports a port mapping with this external address.
     pub(crate) mapped: bool,
+    /// When it was last derived from an observed IP address and a listen port, which the operator may have
+    /// forwarded.
+    pub(crate) forwarded: Option<Instant>,
     /// Networks from which peers observe the address, with the last time.
     pub(crate) observers: Vec<(IpGroup, Instant)>,
     pub(crate) status: AddressStatus,
@@ -69,6 +72,7 @@ impl AddressEntry {
             operator: false,
             listened: false,
             mapped: false,
+            forwarded: None,
             observers: Vec::new(),
             status: AddressStatus::Candidate,
             reached_by: Vec::new(),
@@ -84,7 +88,16 @@ impl AddressEntry {
 
     /// Whether there is any source for the address.
     pub(super) fn has_source(&self) -> bool {
-        self.operator || self.listened || self.mapped || !self.observers.is_empty()
+        self.operator
+            || self.listened
+            || self.mapped
+            || self.forwarded.is_some()
+            || !self.observers.is_empty()
+    }
+
+    /// Whether only a mapping or a forwarded port explains that it can be reached.
+    pub(super) fn is_opened_by_router(&self) -> bool {
+        self.mapped || (self.forwarded.is_some() && self.observers.is_empty())
     }
 
     /// Whether the address is exempt from the limit of candidates.
@@ -180,6 +193,7 @@ impl AddressEntry {
         let (is_recent_observation, is_recent_dial_back) =
             (is_within(config.observed_lasts), is_within(config.proof_lasts));
         self.observers.retain(|(_, at)| is_recent_observation(*at));
+        self.forwarded.take_if(|at| !is_recent_observation(*at));
         self.reached_by.retain(|(_, at)| is_recent_dial_back(*at));
         if self.testing.is_some_and(|until| until <= now) {
             self.on_unanswered(config, now);

@@ -59,6 +59,10 @@ pub(crate) enum Event {
     ListenerClosed(Multiaddr),
     /// A peer in this network observes this address, on a connection dialled from the listen port.
     Observed { addr: Multiaddr, network: IpGroup },
+    /// An observed IP address with a listen port, which the operator may have forwarded.
+    MaybeForwarded(Multiaddr),
+    /// The router is back after a restart or an outage; failed addresses are to be tested again at this time.
+    RouterBack(Instant),
     /// The router has created a port mapping with this external address.
     Mapped(Multiaddr),
     /// The port mapping has ended.
@@ -95,6 +99,8 @@ pub(crate) enum Action {
 pub(crate) struct Reach {
     /// Whether an IPv4 address is advertised; on local chains, any address.
     pub(crate) ipv4: bool,
+    /// Whether such an address is one of this machine, not of a NAT.
+    pub(crate) has_own_ipv4: bool,
     /// Whether an IPv6 address is proven or configured. Home routers block most of them.
     pub(crate) ipv6: bool,
     /// Whether the operator has configured an address.
@@ -157,6 +163,14 @@ impl Reachability {
             Event::Listening(addr) => self.on_listening(addr, now),
             Event::ListenerClosed(addr) => self.on_listener_closed(&addr, now),
             Event::Observed { addr, network } => self.on_observed(addr, network, now),
+            Event::MaybeForwarded(addr) => self.on_maybe_forwarded(&addr, now),
+            Event::RouterBack(test_at) => {
+                let opened =
+                    self.entries.values_mut().filter(|it| it.mapped || it.forwarded.is_some());
+                for entry in opened.filter(|entry| !entry.status.is_advertised()) {
+                    entry.schedule_recheck(&self.config, test_at);
+                }
+            }
             Event::Mapped(addr) => {
                 if self.policy.allows(&addr)
                     && let Some(entry) = self.candidate(&addr, true, now)
@@ -265,6 +279,22 @@ impl Reachability {
         }
         if let Some(public) = self.evidence.observed_ip(&self.config, now) {
             self.on_public_ip(public, false, now);
+        }
+    }
+
+    fn on_maybe_forwarded(&mut self, addr: &Multiaddr, now: Instant) {
+        let is_translated = ip_of(addr).is_some_and(|ip| !self.local.contains_key(&ip));
+        let has_mapping = self
+            .entries
+            .iter()
+            .any(|(addr, entry)| entry.mapped && ip_of(addr).is_some_and(|ip| ip.is_ipv4()));
+
+        if is_translated
+            && !has_mapping
+            && self.policy.allows(addr)
+            && let Some(entry) = self.candidate(addr, false, now)
+        {
+            entry.forwarded = Some(now);
         }
     }
 
@@ -452,6 +482,7 @@ impl Reachability {
         for (addr, entry) in self.entries.iter().filter(|(_, entry)| entry.status.is_advertised()) {
             let is_ipv6 = matches!(addr.iter().next(), Some(Protocol::Ip6(_) | Protocol::Dns6(_)));
             reach.ipv4 |= !is_ipv6 || self.policy == AddressPolicy::Any;
+            reach.has_own_ipv4 |= !is_ipv6 && entry.listened;
             reach.ipv6 |= is_ipv6 && (entry.operator || !entry.reached_by.is_empty());
             reach.is_configured |= entry.operator;
         }

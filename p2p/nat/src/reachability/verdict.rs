@@ -214,7 +214,10 @@ impl Evidence {
         let blocked = self.silent_rounds > 0 && self.udp == 0 && self.open > 0;
         // A dial-back comes from a port to which this node has sent nothing.
         let is_unfiltered = entries.clone().any(|(addr, entry)| {
-            is_udp(addr) && entry.status.is_advertised() && !entry.is_own() && !entry.mapped
+            is_udp(addr)
+                && entry.status.is_advertised()
+                && !entry.is_own()
+                && !entry.is_opened_by_router()
         });
         let nat = if blocked {
             NatType::UdpBlocked
@@ -251,7 +254,7 @@ impl Evidence {
             if is_local && translated && !entry.operator && !global {
                 continue;
             }
-            let state = match (is_local, entry.mapped) {
+            let state = match (is_local, entry.is_opened_by_router()) {
                 (true, _) => ReachabilityState::Public,
                 (false, true) => ReachabilityState::Mapped,
                 // Reachable thanks to the NAT's filtering behaviour; classified below.

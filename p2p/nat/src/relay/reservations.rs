@@ -27,6 +27,9 @@ use std::{
 /// chosen.
 const REPUTATION_STEP: u16 = 100;
 
+/// Number of relays at which a peer of the same home is looked for.
+const LIKELY_RELAYS: usize = 3;
+
 /// Relay-related information that a connected peer advertises.
 #[derive(Clone, Debug)]
 pub(crate) struct RelayInfo {
@@ -46,6 +49,8 @@ pub(crate) enum Need {
     None,
     /// One at a relay with IPv6, for peers with IPv6 alone.
     Ipv6,
+    /// One, for peers behind the same NAT: many routers do not let them reach its public address.
+    One,
     /// The configured number.
     All,
 }
@@ -219,6 +224,24 @@ impl Reservations {
         self.relays.values().any(|relay| ip_of(&relay.addr).is_none_or(|ip| ip.is_ipv4()))
     }
 
+    /// Whether any known relay is reachable by IPv6.
+    pub(crate) fn knows_ipv6_relay(&self) -> bool {
+        self.relays.values().any(|relay| relay.has_ipv6)
+    }
+
+    /// Circuit addresses at the relays of this node's reservations, and then at the nearest others.
+    pub(crate) fn likely_circuits(&self) -> Vec<Multiaddr> {
+        let mut relays: Vec<_> = self.relays.iter().filter(|(_, relay)| relay.connected).collect();
+        relays.sort_by_key(|(_, relay)| {
+            (relay.state == State::Idle, relay.rtt.unwrap_or(Duration::MAX))
+        });
+        relays
+            .iter()
+            .take(LIKELY_RELAYS)
+            .map(|(peer, relay)| circuit_addr(&relay.addr, peer))
+            .collect()
+    }
+
     /// Number of active reservations.
     pub(crate) fn active(&self) -> usize {
         self.relays.values().filter(|relay| matches!(relay.state, State::Active(..))).count()
@@ -228,8 +251,8 @@ impl Reservations {
     pub(crate) fn wanted(&self) -> usize {
         match self.needed {
             Some((Need::All, _)) => self.config.reservations,
-            // It is no fault if no relay has IPv6.
-            Some((Need::Ipv6, _)) => self.active().min(1),
+            // It is no fault if there is no such relay.
+            Some((Need::Ipv6 | Need::One, _)) => self.active().min(1),
             _ => 0,
         }
     }
@@ -271,10 +294,10 @@ impl Reservations {
             }
         };
         let elapsed = now.saturating_duration_since(since);
-        let is_useful = |relay: &Relay| needed == Need::All || relay.has_ipv6;
+        let is_useful = |relay: &Relay| needed != Need::Ipv6 || relay.has_ipv6;
         let wanted = match needed {
             Need::None => 0,
-            Need::Ipv6 => 1,
+            Need::Ipv6 | Need::One => 1,
             Need::All => self.config.reservations,
         };
         if needed != Need::All && elapsed >= self.config.release_after {

@@ -3,8 +3,10 @@
 use super::{Connection, Event, Nat, NeededPorts, ReachabilityState};
 use crate::{
     AddressPolicy, Multiaddr,
-    address::{IpGroup, is_udp, strip_peer_id},
+    address::{IpGroup, ip_of, is_udp, quic_addr, strip_peer_id},
+    observed_ports::ADDRESS_CHECK_INTERVAL,
 };
+use libp2p::multiaddr::Protocol;
 use libp2p::swarm::{
     ConnectionId,
     dial_opts::{DialOpts, PeerCondition},
@@ -12,6 +14,20 @@ use libp2p::swarm::{
 use nsn_base::uplink::Family;
 use nsn_mapping::Transport;
 use std::{net::IpAddr, time::Instant};
+
+/// The public address of a node whose services have been reached at forwarded ports.
+#[derive(Clone, Copy)]
+pub(super) struct Forwarding {
+    ip: IpAddr,
+    /// Limits how often peers that disagree can start a search for the address.
+    changed_at: Option<Instant>,
+}
+
+impl Forwarding {
+    pub(super) fn new(ip: IpAddr) -> Self {
+        Self { ip, changed_at: None }
+    }
+}
 
 impl Nat {
     /// Whether this is the only UDP connection from the listen port. Without one, the NAT drops the
@@ -44,13 +60,40 @@ impl Nat {
                 return;
             }
             // A relay may report its own address. The transport must be that of the connection.
-            if is_udp(&addr) == connection.udp {
+            let udp = connection.udp;
+            if is_udp(&addr) == udp {
+                let public =
+                    ip_of(&addr).filter(|ip| ip.is_ipv4() && self.policy == AddressPolicy::Global);
+                if let Some(public) = public {
+                    self.on_public_ipv4(public, id, now);
+                }
                 self.observed_addrs.push(addr.clone());
                 if self.is_main_family(Some(ip)) {
-                    self.observed_ports.on_observed(connection.udp, network, now);
+                    self.observed_ports.on_observed(udp, network, now);
                 }
                 self.apply_event(Event::Observed { addr, network }, now);
             }
+        }
+    }
+
+    /// Handles the IPv4 address that a peer observes: notices a change, and tries the listen ports there.
+    fn on_public_ipv4(&mut self, ip: IpAddr, id: ConnectionId, now: Instant) {
+        if self.observed_ports.is_dial(id)
+            && let Some(forwarding) = &mut self.forwarding
+            && forwarding.ip != ip
+            && forwarding.changed_at.is_none_or(|at| now >= at + ADDRESS_CHECK_INTERVAL)
+        {
+            *forwarding = Forwarding { ip, changed_at: Some(now) };
+            self.observed_ports.on_network_change(now);
+            self.on_rebound(now);
+        }
+
+        for port in self.ports.keys() {
+            let addr = match port.transport {
+                Transport::Udp => quic_addr((ip, port.port).into()),
+                Transport::Tcp => Multiaddr::from(ip).with(Protocol::Tcp(port.port)),
+            };
+            self.reachability.on_event(Event::MaybeForwarded(addr), now);
         }
     }
 
@@ -69,7 +112,11 @@ impl Nat {
                 ),
             tcp: listens(Transport::Tcp) && self.last_status.state == ReachabilityState::Cone,
         };
-        let (peer, addr) = self.observed_ports.next(needed, now)?;
+        let next = self.observed_ports.next(needed, now);
+        let (peer, addr) = match self.forwarding {
+            Some(_) => next.or_else(|| self.observed_ports.next_address_check(now))?,
+            None => next?,
+        };
         let opts =
             DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(vec![addr]).build();
         self.observed_ports.on_dial(opts.connection_id());

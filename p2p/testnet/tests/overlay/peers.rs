@@ -16,6 +16,7 @@ fn services() -> LocalServices {
         region: Some("eu-1".parse().unwrap()),
         https_addrs: vec![],
         https_listen: None,
+        https_high_port: None,
         needs_443: false,
         arrivals: None,
         shard_listen: vec!["127.0.0.1:9003".parse().unwrap()],

@@ -22,6 +22,8 @@ pub(super) enum RouterBehaviour {
     DeafToFirstSearch,
     /// The requested external port is in use.
     PortTaken,
+    /// So is every port that is asked for by its number.
+    AllPortsTaken,
     /// Only mappings without expiry are supported.
     Permanent,
     /// Both, and the router checks the port first.
@@ -63,6 +65,7 @@ impl RouterBehaviour {
         let permanent = (lease != "0").then_some(725);
         match self {
             Self::PortTaken => taken,
+            Self::AllPortsTaken => Some(718),
             Self::Permanent => permanent,
             Self::PortTakenThenPermanent => taken.or(permanent),
             Self::PermanentThenPortTaken => permanent.or(taken),
@@ -143,9 +146,14 @@ fn description(behaviour: RouterBehaviour) -> String {
 
 /// Starts a UPnP router on loopback. Returns its search address and its request log.
 pub(super) async fn upnp(behaviour: RouterBehaviour) -> (SocketAddr, Calls) {
+    upnp_at(behaviour, ([127, 0, 0, 1], 0).into()).await
+}
+
+/// Like [`upnp`], with the address for searches.
+pub(super) async fn upnp_at(behaviour: RouterBehaviour, addr: SocketAddr) -> (SocketAddr, Calls) {
     let calls = Calls::default();
-    let http = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let search = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let http = TcpListener::bind((addr.ip(), 0)).await.unwrap();
+    let search = UdpSocket::bind(addr).await.unwrap();
     let (search_addr, http_addr) = (search.local_addr().unwrap(), http.local_addr().unwrap());
     tokio::spawn(async move {
         let (mut buffer, mut searches) = ([0; 2048], 0);
@@ -158,10 +166,9 @@ pub(super) async fn upnp(behaviour: RouterBehaviour) -> (SocketAddr, Calls) {
                     continue;
                 }
             }
-            let port = http_addr.port();
             let location = match behaviour {
                 RouterBehaviour::ForeignDescription => "http://127.0.0.2:1/root.xml".to_owned(),
-                _ => format!("http://127.0.0.1:{port}/root.xml"),
+                _ => format!("http://{http_addr}/root.xml"),
             };
             let response = match behaviour {
                 RouterBehaviour::Garbage => "\0\0\0".to_owned(),
