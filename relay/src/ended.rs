@@ -29,7 +29,11 @@ pub(crate) async fn remove_ended(
     catalogue: Arc<dyn Catalogue>,
     stop: CancellationToken,
 ) {
-    let state = async |id| Some(catalogue.content(id).await.ok()??.state);
+    let state = async |id| {
+        let was_final = catalogue.is_final();
+        let content = catalogue.content(id).await.ok()??;
+        (was_final && catalogue.is_final()).then_some(content.state)
+    };
     let all = async {
         loop {
             sleep(INTERVAL).await;

@@ -138,6 +138,10 @@ where
         match block.number.checked_sub(ancestor.number) {
             None | Some(0) => Ok(false),
             Some(distance) if distance > MAX_WALK => Ok(false),
+            // A warp sync has skipped the headers in between.
+            Some(_) if self.0.info().block_gap.is_some_and(|gap| ancestor.number <= gap.end) => {
+                Ok(false)
+            }
             Some(_) => {
                 let common = lowest_common_ancestor(&*self.0, block.hash, ancestor.hash)?;
                 Ok(common.hash == ancestor.hash)

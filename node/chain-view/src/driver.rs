@@ -106,10 +106,16 @@ impl<C: Chain> Driver<C> {
             // one.
             if best.block.number < finalized.block.number { finalized.clone() } else { best }
         };
-        let changed = differs(&old.finalized, &finalized);
         self.metrics.finalized(&finalized);
         let head = best.block;
-        self.shared.store(Arc::new(Snapshot { best, finalized }));
+        let new = Snapshot { best, finalized };
+        let best_differs = match (old.best_if_lagging(), new.best_if_lagging()) {
+            (Some(old), Some(new)) => differs(old, new),
+            (old, new) => old.is_some() != new.is_some(),
+        };
+        let changed = best_differs || differs(&old.finalized, &new.finalized);
+
+        self.shared.store(Arc::new(new));
         self.best.send_if_modified(|known| std::mem::replace(known, head) != head);
         changed
     }

@@ -51,7 +51,7 @@ use left_right::LeftRightTables;
 pub use client::{Chain, ClientChain, Heads, ReadError, readable_block};
 pub use driver::Driver;
 pub use metrics::Metrics;
-pub use view::{BlockRef, Snapshot, View};
+pub use view::{BlockRef, MAX_FINALITY_LAG, Snapshot, View};
 
 /// Maximum number of bound keys in a view: 1,000,000, which take 118 MB in both tables
 /// together. Further keys of a chain, in key order, count as unbound, and the driver logs a
@@ -74,10 +74,12 @@ impl ChainView {
     }
 
     /// Scores of `key` in the finalised state, which no reorg reverts. Penalties depend on them.
-    /// `None` if the key is not bound.
+    /// `None` if the key is not bound. While finality lags, a key that was bound later has neutral scores.
     #[inline]
     pub fn scores(&self, key: &OverlayKey) -> Option<Scores> {
-        self.shared.load().finalized.table_scores(key)
+        let snapshot = self.shared.load();
+        let bound_later = || snapshot.best_if_lagging()?.scores(key).map(|_| Scores::default());
+        snapshot.finalized.table_scores(key).or_else(bound_later)
     }
 
     /// Scores of `key` at the best block. They are some seconds newer, but a reorg may revert them.
@@ -85,12 +87,14 @@ impl ChainView {
         self.shared.load().best.scores(key)
     }
 
-    /// Whether `key` is bound to a validator in the finalised state.
+    /// Whether `key` is bound to a validator in the finalised state, or at the best block while finality lags.
     pub fn is_validator(&self, key: &OverlayKey) -> bool {
-        self.shared.load().finalized.validators.contains(key)
+        let snapshot = self.shared.load();
+        snapshot.finalized.validators.contains(key)
+            || snapshot.best_if_lagging().is_some_and(|best| best.validators.contains(key))
     }
 
-    /// A counter that increases when the *finalised* reputation or validator keys change.
+    /// A counter that increases when the answers of [`Self::scores`] or [`Self::is_validator`] may have changed.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.clone()
     }

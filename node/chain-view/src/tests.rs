@@ -250,6 +250,28 @@ fn daily_decay_notifies_subscribers() {
 }
 
 #[test]
+fn without_finality_new_keys_are_known_and_none_is_punished() {
+    let fixture = fixture(Tree::new());
+    let new_key = [99; 32];
+    let finalized = fixture.tree.grow(block(GENESIS, 0), 2, |n| n.earn(KEY, seeder(700)));
+    let mut best = finalized;
+    for id in 0..u64::from(crate::MAX_FINALITY_LAG) {
+        best = fixture.tree.grow(best, 3 + id, |n| {
+            n.earn(KEY, seeder(0));
+            n.earn(new_key, seeder(0));
+        });
+    }
+    fixture.set(best, finalized);
+    assert_eq!(fixture.view.scores(&new_key), None);
+
+    let mut changes = fixture.view.changes();
+    changes.mark_unchanged();
+    fixture.set(fixture.tree.grow(best, 1_000, |_| {}), finalized);
+    assert!(changes.has_changed().unwrap());
+    assert_eq!([KEY, new_key].map(|key| fixture.view.scores(&key).unwrap().seeder), [700, 500]);
+}
+
+#[test]
 fn unreadable_block_keeps_the_previous_view() {
     let fixture = fixture(Tree::new());
     let base = block(GENESIS, 0);

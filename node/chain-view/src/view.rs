@@ -163,3 +163,15 @@ pub struct Snapshot {
     /// State of the finalised block. Used for penalties.
     pub finalized: View,
 }
+
+/// Number of blocks by which the finalised block may trail the best one before services look beyond it. No
+/// ordinary reorg is that deep.
+pub const MAX_FINALITY_LAG: u32 = 100;
+
+impl Snapshot {
+    /// The best view if finality lags by more than [`MAX_FINALITY_LAG`].
+    pub(super) fn best_if_lagging(&self) -> Option<&View> {
+        let lag = self.best.block.number.saturating_sub(self.finalized.block.number);
+        (lag > MAX_FINALITY_LAG).then_some(&self.best)
+    }
+}

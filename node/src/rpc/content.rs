@@ -122,7 +122,7 @@ documented! {
         /// Lists the contents registered on the chain, newest first, also those that have ended or
         /// were taken back lately. `before` is the number of the last one of the previous page;
         /// `limit` is the page size: 100 by default, at most 1,000. An empty page is the end of the
-        /// list. While the node has no finalised block of the last ten minutes, it returns an error
+        /// list. While the node has no block of the last ten minutes, it returns an error
         /// instead of an empty list.
         #[method(name = "content_v1_registered")]
         async fn registered(

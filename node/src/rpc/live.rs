@@ -38,7 +38,7 @@ documented! {
     /// The `live_v1_*` methods.
     #[rpc(server)]
     pub trait LiveApi {
-        /// The channel of the account with this SS58 address at the finalised block; null if it has none.
+        /// The channel of the account with this SS58 address, from the same block as `content_v1_registered`; null if it has none.
         #[method(name = "live_v1_channel")]
         async fn channel(&self, account: String) -> RpcResult<Option<ChannelStatus>>;
 

@@ -177,6 +177,9 @@ impl Shared {
         number: u32,
         proofs: u8,
     ) -> bool {
+        if !self.catalogue.is_final() {
+            return false;
+        }
         let Some(content) = self.registered(number).await else { return false };
         let before = predecessors(view, &content);
         let Some(manifest) = self.origin.manifest(content.id).await else { return false };
@@ -196,6 +199,9 @@ impl Shared {
         let Some(id) = self.origin.replica_id(number) else {
             return Checked::Deleted(number, true);
         };
+        if !self.catalogue.is_final() {
+            return Checked::Deleted(number, false);
+        }
         let Ok(content) = self.catalogue.content(id).await else {
             return Checked::Deleted(number, false);
         };
@@ -214,8 +220,11 @@ impl Shared {
         }
     }
 
-    /// Deletes a replica. Returns false if the disk fails.
+    /// Deletes a replica. Returns false if the disk fails, or if finality has begun to lag.
     pub(super) async fn delete(&self, id: ContentId, reason: &str) -> bool {
+        if !self.catalogue.is_final() {
+            return false;
+        }
         match self.origin.remove_replica(id).await {
             Ok(Some(_)) => {
                 self.metrics.storage_deletions_total.with_label_values(&[reason]).inc();

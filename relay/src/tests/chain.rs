@@ -37,6 +37,7 @@ struct State {
     addresses: HashMap<PeerId, SocketAddr>,
     revision: u32,
     is_unreadable: bool,
+    lacks_finality: bool,
     /// Number of lookups by content id.
     lookups: usize,
     views: Vec<(PeerId, watch::Sender<Arc<CatalogueView>>)>,
@@ -123,6 +124,10 @@ impl Chain {
         lock(&self.0).is_unreadable = is_unreadable;
     }
 
+    pub(super) fn set_final(&self, is_final: bool) {
+        lock(&self.0).lacks_finality = !is_final;
+    }
+
     pub(super) fn retire(&self, number: u32) {
         self.set_state(number, ContentState::Retired);
     }
@@ -146,6 +151,10 @@ impl Catalogue for SeenBy {
         let mut hash = [0; 32];
         hash[..8].copy_from_slice(&Arc::as_ptr(&self.chain.0).addr().to_le_bytes());
         hash
+    }
+
+    fn is_final(&self) -> bool {
+        !lock(&self.chain.0).lacks_finality
     }
 
     fn watch(&self) -> watch::Receiver<Arc<CatalogueView>> {

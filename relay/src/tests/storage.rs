@@ -354,6 +354,22 @@ async fn ended_film_rests_until_renewal_or_new_films() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deletion_waits_for_finality() {
+    let chain = Chain::default();
+    let nodes = [storage_node(&chain, config()).await];
+    let film = film(85).await.0;
+    let client = connect(&nodes[0]).await;
+    chain.set_final(false);
+
+    chain.set_state(publish(&chain, &nodes, &film).await, ContentState::TakenDown);
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(client.kept(&[film.id()]).await.unwrap(), [255]);
+
+    chain.set_final(true);
+    until(|| nodes[0].relay.content_info(film.id()).is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unreadable_chain_deletes_nothing() {
     let (chain, nodes) = network(2).await;
     let (film, _) = film(81).await;

@@ -13,10 +13,16 @@ use tokio::sync::watch;
 /// Maximum number of contents in one call of [`Catalogue::contents`].
 pub const MAX_NUMBERS: usize = 1000;
 
-/// What the finalised chain says about contents and storage nodes. The node implements it.
+/// What the chain says about contents and storage nodes. The node implements it.
 pub trait Catalogue: Send + Sync + 'static {
     /// Hash of the chain's first block, which tells it from all others.
     fn chain(&self) -> [u8; 32];
+
+    /// Whether the answers come from a finalised block. While finality lags far behind, they come from a
+    /// later one that a reorg may revert, so nothing may be deleted because of them.
+    fn is_final(&self) -> bool {
+        true
+    }
 
     /// The storage nodes and the number of contents. It begins with [`CatalogueView::default`], and
     /// does not change while the node synchronises the chain, so that nobody acts by an old list.
@@ -59,7 +65,7 @@ pub trait Catalogue: Send + Sync + 'static {
     fn parse_account(&self, address: &str) -> Option<[u8; 32]>;
 }
 
-/// The storage nodes at a finalised block.
+/// The storage nodes at one block.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogueView {
     /// The storage nodes to which contents are assigned. A paused node counts itself among them, so

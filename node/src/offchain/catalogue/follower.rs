@@ -1,4 +1,4 @@
-//! Follows the finalised block, and reads the list of storage nodes whenever it has changed.
+//! Follows the settled block, and reads the list of storage nodes whenever it has changed.
 //!
 //! While the node catches up with the chain, the last known list stays. By an old one, a storage node
 //! would fetch what others keep now.
@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use nsn_base::{Problems, clock::unix_ms};
-use nsn_chain_view::{BlockRef, readable_block};
+use nsn_chain_view::BlockRef;
 use nsn_p2p::OverlayKey;
 use nsn_relay::CatalogueView;
 use nsn_runtime::{
@@ -23,9 +23,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{MAX_NODES, Metrics, RuntimeApi, StorageNodes, read_at};
-use crate::client::Client;
+use crate::client::{Client, settled};
 
-/// Age of the finalised block from which the node is catching up with the chain.
+/// Age of the best block from which the node is catching up with the chain.
 const MAX_AGE: Duration = Duration::from_mins(10);
 
 /// Maximum number of notifications merged into one update. They carry no data.
@@ -51,7 +51,8 @@ impl Follower {
         // Subscribed before the first update, so that no change in between is missed. A notification
         // pins its block until it is dropped.
         let finalized = self.client.finality_notification_stream().map(drop);
-        let mut finalized = finalized.ready_chunks(WAKEUPS);
+        let imported = self.client.import_notification_stream().map(drop);
+        let mut wakeups = futures::stream::select(finalized, imported).ready_chunks(WAKEUPS);
         loop {
             let worker = self.clone();
             if let Err(error) = tokio::task::spawn_blocking(move || worker.refresh()).await {
@@ -59,17 +60,17 @@ impl Follower {
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                next = finalized.next() => if next.is_none() { return },
+                next = wakeups.next() => if next.is_none() { return },
             }
         }
     }
 
-    /// Moves to the finalised block. If its state cannot be read (there is none during a warp sync),
+    /// Moves to the settled block. If its state cannot be read (there is none during a warp sync),
     /// the next block triggers another attempt. Blocks during the runtime calls.
     pub(in crate::offchain) fn refresh(&self) {
-        let block = finalized(&self.client);
+        let block = settled(&self.client);
         let known = self.nodes.borrow().clone();
-        if known.block == block || !is_recent(&self.client, block) {
+        if known.block == block || !has_caught_up(&self.client) {
             return;
         }
         match self.read(&known, block) {
@@ -128,16 +129,11 @@ impl Follower {
     }
 }
 
-/// The last finalised block whose state can be read.
-pub(in crate::offchain) fn finalized(client: &Client) -> BlockRef {
+/// Whether the best block is at most [`MAX_AGE`] old. Block 0 has no time, so it never is.
+pub(in crate::offchain) fn has_caught_up(client: &Client) -> bool {
     let info = client.info();
-    readable_block(client, BlockRef { number: info.finalized_number, hash: info.finalized_hash })
-}
-
-/// Whether a block is at most [`MAX_AGE`] old. The first one has no time, and counts like the second.
-pub(in crate::offchain) fn is_recent(client: &Client, block: BlockRef) -> bool {
-    let slot = slot_ms(client, block.hash);
-    let authored = slot.and_then(|slot| authored_ms(client, block.number.max(1), slot));
+    let slot = slot_ms(client, info.best_hash);
+    let authored = slot.and_then(|slot| authored_ms(client, info.best_number, slot));
     authored.is_some_and(|ms| Duration::from_millis(unix_ms().saturating_sub(ms)) <= MAX_AGE)
 }
 

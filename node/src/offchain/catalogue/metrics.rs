@@ -42,7 +42,7 @@ impl Metrics {
             failures: register(
                 Counter::new(
                     "nsn_catalogue_failures_total",
-                    "Finalised blocks whose catalogue could not be read",
+                    "Blocks whose catalogue could not be read",
                 )?,
                 registry,
             )?,

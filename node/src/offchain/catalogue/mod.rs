@@ -1,8 +1,8 @@
-//! The chain's catalogue at the finalised block: the registered contents, and the storage nodes that
+//! The chain's catalogue at the [`settled`] block: the registered contents, and the storage nodes that
 //! keep them.
 //!
 //! ```text
-//! client ── finalised block ──> Follower ── StorageNodes ──> shard service, audits, RPC
+//! client ─── settled block ───> Follower ── StorageNodes ──> shard service, audits, RPC
 //!    └───────────── contents, when something asks for them ──────────┘
 //! ```
 //!
@@ -23,7 +23,7 @@ use std::{ops::Range, sync::Arc};
 
 use futures::{future::BoxFuture, stream::BoxStream};
 use libp2p::PeerId;
-use nsn_chain_view::{BlockRef, readable_block};
+use nsn_chain_view::{BlockRef, MAX_FINALITY_LAG, readable_block};
 use nsn_p2p::{OverlayKey, identity::peer_id_of};
 use nsn_relay::{
     BlobId, CatalogueError, CatalogueView, Channel, ContentId, ContentState, DirectoryError,
@@ -39,9 +39,9 @@ use sp_blockchain::HeaderBackend as _;
 use tokio::sync::watch;
 
 use super::directory::{Directory, Provider, lookup_error};
-use crate::client::Client;
+use crate::client::{Client, finalized, settled, unfinalized_at_depth};
 
-pub(super) use follower::{Follower, finalized, is_recent};
+pub(super) use follower::{Follower, has_caught_up};
 pub(super) use metrics::Metrics;
 pub(super) use nodes::placement;
 pub use nodes::{MAX_NODES, StorageNodes};
@@ -60,7 +60,7 @@ pub enum ReadError {
     Interrupted(#[from] tokio::task::JoinError),
     /// What was not found may be registered in a later block.
     #[error(
-        "this node does not know what is registered on the chain, since it has no finalised block of the last ten minutes: wait until it has fetched the newest blocks; `nsn-node doctor` says why it does not"
+        "this node does not know what is registered on the chain, since it has no block of the last ten minutes: wait until it has fetched the newest blocks; `nsn-node doctor` says why it does not"
     )]
     Outdated,
 }
@@ -114,7 +114,7 @@ pub(super) fn build(
 }
 
 impl Catalogue {
-    /// The storage nodes at the finalised block.
+    /// The storage nodes at the settled block.
     pub fn nodes(&self) -> StorageNodes {
         self.nodes.borrow().clone()
     }
@@ -168,7 +168,7 @@ impl Catalogue {
         Ok(read.unwrap_or_default())
     }
 
-    /// Like [`Self::registrations`] at the finalised block, on a thread that may block.
+    /// Like [`Self::registrations`] at the settled block, on a thread that may block.
     pub(super) async fn numbered(
         &self,
         numbers: Vec<u32>,
@@ -177,7 +177,7 @@ impl Catalogue {
     }
 
     /// Registrations, each with the time from its block to its end in milliseconds since 1970. The times of
-    /// blocks that this node does not have are estimated from the finalised one.
+    /// blocks that this node does not have are estimated from the settled one.
     pub(super) async fn with_times(
         &self,
         contents: Vec<Content<AccountId>>,
@@ -187,7 +187,7 @@ impl Catalogue {
         }
         let client = self.client.clone();
         let read = move || {
-            let last = finalized(&client);
+            let last = settled(&client);
             let slot =
                 follower::slot_ms(&client, last.hash).unwrap_or(nsn_runtime::SLOT_DURATION_MS);
             let authored = |number| follower::authored_ms(&client, number, slot);
@@ -219,10 +219,9 @@ impl Catalogue {
         Ok(newest)
     }
 
-    /// Fails if the finalised state is too old to say that something is not registered.
+    /// Fails if the state is too old to say that something is not registered.
     fn check_recent(&self) -> Result<(), ReadError> {
-        let is_recent = is_recent(&self.client, finalized(&self.client));
-        is_recent.then_some(()).ok_or(ReadError::Outdated)
+        has_caught_up(&self.client).then_some(()).ok_or(ReadError::Outdated)
     }
 
     /// The storage nodes of a content in the order of responsibility, with their addresses:
@@ -256,14 +255,14 @@ impl Catalogue {
         Ok(nodes.collect())
     }
 
-    /// Calls the runtime API at the finalised block, on a thread that may block. `None` if the
+    /// Calls the runtime API at the settled block, on a thread that may block. `None` if the
     /// runtime has no catalogue.
     async fn read<T: Send + 'static>(
         &self,
         call: impl FnOnce(&RuntimeApi, Hash) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<Option<T>, ReadError> {
         let client = self.client.clone();
-        let read = move || read_at(&client, finalized(&client).hash, call);
+        let read = move || read_at(&client, settled(&client).hash, call);
         Ok(tokio::task::spawn_blocking(read).await??)
     }
 }
@@ -284,6 +283,18 @@ fn read_at<T>(
             format!("this program does not know version {version} of the catalogue; update it")
                 .into(),
         )),
+    }
+}
+
+/// The channel of an account in the state of block `at`.
+fn channel_at(
+    api: &RuntimeApi,
+    at: Hash,
+    account: [u8; 32],
+) -> Result<Option<nsn_runtime::catalogue::Channel>, ApiError> {
+    match api.has_api::<dyn ChannelApi<Block, AccountId>>(at)? {
+        true => api.channel(at, account.into()),
+        false => Ok(None),
     }
 }
 
@@ -316,6 +327,10 @@ impl nsn_relay::Catalogue for Catalogue {
         self.client.info().genesis_hash.0
     }
 
+    fn is_final(&self) -> bool {
+        unfinalized_at_depth(&self.client, MAX_FINALITY_LAG).is_none()
+    }
+
     fn watch(&self) -> watch::Receiver<Arc<CatalogueView>> {
         self.views.clone()
     }
@@ -346,11 +361,17 @@ impl nsn_relay::Catalogue for Catalogue {
     }
 
     fn channel(&self, key: [u8; 32]) -> BoxFuture<'_, Result<Option<Channel>, CatalogueError>> {
-        let read = move |api: &RuntimeApi, at| match api
-            .has_api::<dyn ChannelApi<Block, AccountId>>(at)?
-        {
-            true => api.channel(at, key.into()),
-            false => Ok(None),
+        let client = self.client.clone();
+        let read = move |api: &RuntimeApi, at| {
+            let mut channel = channel_at(api, at, key)?;
+            // A bar waits for finality. If the finalised state is pruned, it may be an old one, and holds.
+            if let Some(channel) = channel.as_mut().filter(|channel| channel.barred)
+                && let Ok(finalized) =
+                    channel_at(&client.runtime_api(), finalized(&client).hash, key)
+            {
+                channel.barred = finalized.is_some_and(|channel| channel.barred);
+            }
+            Ok(channel)
         };
         Box::pin(async move {
             Ok(self.read(read).await.map_err(failed)?.flatten().map(|channel| Channel {

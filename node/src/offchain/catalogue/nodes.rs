@@ -17,7 +17,7 @@ use nsn_runtime::{
 /// for its room. Further ones, in the order of registration, keep nothing.
 pub const MAX_NODES: usize = 65_536;
 
-/// The storage nodes at one finalised block. Cheap to clone.
+/// The storage nodes at one block. Cheap to clone.
 #[derive(Clone)]
 pub struct StorageNodes {
     /// The block.

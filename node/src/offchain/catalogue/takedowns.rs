@@ -6,11 +6,13 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream, stream::BoxStream};
+use nsn_chain_view::BlockRef;
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
     Hash, RuntimeEvent,
     catalogue::{CatalogueApi as _, MAX_PAGE, State},
 };
+use sp_consensus::BlockStatus;
 
 use super::{follower, read_at};
 use crate::client::{self, Client};
@@ -21,9 +23,12 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of blocks whose events are read at once. Older ones have no state by default.
 const MAX_BLOCKS: u32 = 256;
 
+/// Depth from which the SDK's database cannot revert a block, finalised or not.
+const CANONICALIZATION_DELAY: u32 = 4_096;
+
 /// The contents that were taken down, and later ones as they are finalised. A content may come again.
 pub(super) fn follow(client: Arc<Client>) -> BoxStream<'static, Vec<ContentId>> {
-    let block = follower::finalized(&client).number;
+    let block = irreversible(&client).number;
     let search = Search { client, block, next_page: None, needs_scan: true };
 
     let batches = stream::unfold(search, |mut search| async move {
@@ -38,6 +43,17 @@ pub(super) fn follow(client: Arc<Client>) -> BoxStream<'static, Vec<ContentId>> 
         Some((found.unwrap_or_default(), search))
     });
     batches.boxed()
+}
+
+/// The finalised block. If its state is pruned, the newest block that this node cannot revert stands in, since
+/// all earlier takedowns would be lifted otherwise.
+fn irreversible(client: &Client) -> BlockRef {
+    let finalized = client::finalized(client);
+    let is_pruned =
+        || matches!(client.block_status(finalized.hash), Ok(BlockStatus::InChainPruned));
+
+    let canonical = client::unfinalized_at_depth(client, CANONICALIZATION_DELAY);
+    canonical.filter(|_| is_pruned()).unwrap_or(finalized)
 }
 
 /// How far the chain has been read.
@@ -55,11 +71,11 @@ impl Search {
     /// Reads a page of a running scan, and the events of new blocks. `None` if the finalised block has
     /// no state. Blocks the thread.
     fn step(&mut self) -> Option<Vec<ContentId>> {
-        let finalized = follower::finalized(&self.client);
+        let finalized = irreversible(&self.client);
         let mut found = self.scan_page(finalized.hash)?;
 
         // While the node catches up with the chain, each step would ask for a new scan.
-        if finalized.number > self.block && follower::is_recent(&self.client, finalized) {
+        if finalized.number > self.block && follower::has_caught_up(&self.client) {
             match self.events_until(finalized.number) {
                 Some(ids) => found.extend(ids),
                 None => self.needs_scan = true,

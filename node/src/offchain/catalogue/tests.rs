@@ -58,7 +58,7 @@ async fn catalogue_follows_the_finalised_chain() {
     });
     let new = chain.author(old, slot, vec![(publish, Alice, 2)], true).await;
     follower.refresh();
-    assert!(!views.has_changed().unwrap(), "not finalised yet");
+    assert_eq!(views.borrow().next_number, 0, "not finalised yet");
 
     chain.client.finalize_block(new, None, true).unwrap();
     follower.refresh();

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::roster::Roster;
 use crate::{
     client::{self, Client},
-    offchain::catalogue::is_recent,
+    offchain::catalogue::has_caught_up,
 };
 
 /// Maximum number of blocks whose events are read at once. Older ones have no state by default.
@@ -43,7 +43,7 @@ impl History {
         roster: &Roster,
         now_ms: u64,
     ) {
-        if last.number == self.block || !is_recent(client, last) {
+        if last.number == self.block || !has_caught_up(client) {
             return;
         }
 

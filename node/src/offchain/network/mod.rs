@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::report::Metrics;
 use self::{copies::CopyScan, history::History, roster::Roster, survey::Survey};
-use super::{Handles, catalogue::finalized, supervisor::BoxError};
+use super::{Handles, supervisor::BoxError};
 use crate::client::ChainHandles;
 
 /// Interval at which the overview is made.
@@ -146,7 +146,7 @@ impl Service {
 
     /// Reads the chain, and publishes a new overview. Blocks the thread.
     fn update(&self, known: &mut Knowledge) {
-        let block = finalized(&self.chain.client);
+        let block = crate::client::settled(&self.chain.client);
         let Knowledge { roster, history, survey, copies, .. } = known;
         if roster.refresh(&self.node, block.hash, self.partner_accounts.as_deref()) {
             let ids: BTreeSet<&str> = roster.members.iter().map(|it| &*it.peer_id).collect();
