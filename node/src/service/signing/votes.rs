@@ -62,6 +62,11 @@ impl VoteSelector {
             let head = self.client.header(head).ok()??;
             let base = self.client.header(base).ok()??;
 
+            // After `import-blocks`, the last round is older than the finalised block. GRANDPA ignores
+            // a vote below that block, and its round would wait for ever.
+            let finalized = self.client.header(self.client.info().finalized_hash).ok()??;
+            let base = if finalized.number > base.number { finalized } else { base };
+
             let rules = VotingRulesBuilder::<Block, Client>::default().build();
             let restricted = rules.restrict_vote(self.client.clone(), &base, &head, &head).await;
             Some(restricted.map_or_else(|| head.hash(), |(hash, _)| hash))
