@@ -19,7 +19,7 @@ use nsn_live::{
     parents::Search,
 };
 use std::{sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Timeouts of requests to a parent, which answers `Follow` within [`HEAD_WAIT`].
 const TIMEOUTS: ExchangeTimeouts = ExchangeTimeouts {
@@ -29,6 +29,9 @@ const TIMEOUTS: ExchangeTimeouts = ExchangeTimeouts {
 
 /// Maximum duration of one search.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
+
+/// Time after which a quick search asks all providers. The newest one may have vanished without a word.
+const QUICK_TIME: Duration = Duration::from_secs(1);
 
 /// Why a request to a parent has failed.
 #[derive(Debug, thiserror::Error)]
@@ -134,15 +137,24 @@ impl Live {
             if search.is_quick { directory.sources(id) } else { directory.all_sources(id) };
         let first = std::mem::take(&mut search.first_candidates);
 
+        let as_candidates =
+            |found: Result<_, _>| Some(Found::Candidates(found.unwrap_or_default()));
         let mut running: FuturesUnordered<BoxFuture<'_, Option<Found>>> = FuturesUnordered::new();
         running.push(async { Some(Found::Candidates(first)) }.boxed());
-        running.push(
-            providers.map(|found| Some(Found::Candidates(found.unwrap_or_default()))).boxed(),
-        );
+        running.push(providers.map(as_candidates).boxed());
 
         let searching = async {
+            let quick_ends = Instant::now() + QUICK_TIME;
             loop {
-                let candidates = match running.next().await? {
+                let found = tokio::select! {
+                    found = running.next() => found?,
+                    () = sleep_until(quick_ends), if search.is_quick => {
+                        search.is_quick = false;
+                        running.push(directory.all_sources(id).map(as_candidates).boxed());
+                        continue;
+                    }
+                };
+                let candidates = match found {
                     Some(Found::Parent(parent)) => return Some(*parent),
                     Some(Found::Candidates(candidates)) => candidates,
                     None => continue,
