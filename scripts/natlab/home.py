@@ -15,6 +15,8 @@ from uplink import SETTLE_LIMIT, Scene, advertised, best_block, expect, get, pro
 
 # Seconds after a change until viewers and blocks must be back.
 RECOVERY = 60
+# Seconds without a line while a router starts.
+OUTAGE = 150
 NAME = "films.example"
 # A firewall on the machine that opens only the ports of docs/install.md.
 FIREWALL = """table inet firewall { chain input {
@@ -81,6 +83,14 @@ class Home:
         self.relay.join()
         self.relay.wait("had no proof of HTTPS", SETTLE_LIMIT, lambda: proven(self.relay, service="https"))
 
+    def reboot_router(self) -> None:
+        """The line is down for as long as a DSL router takes to start, and comes back with a new address."""
+        self.scene.lab.do("loss", self.where, "100")
+        time.sleep(OUTAGE)
+        self.scene.lab.do("rebind", self.where)
+        self.scene.lab.do("restart-router", self.where)
+        self.scene.lab.do("loss", self.where, "0")
+
     def survives_restarts(self, is_long: bool) -> str:
         lab = self.scene.lab
         self.relay.wait("had no viewers", 2 * SETTLE_LIMIT, self.is_back)
@@ -90,6 +100,8 @@ class Home:
             times.append(self.recovers("a restart of the router", lambda: lab.do("restart-router", self.where)))
             times.append(self.recovers("a restart of the node", self.restart_node))
         times.append(self.recovers("a new address", lambda: lab.do("rebind", self.where)))
+        if is_long:
+            times.append(self.recovers("an outage", self.reboot_router))
         return f"{self.link}; viewers/blocks after " + ", ".join(times)
 
 
@@ -121,7 +133,8 @@ def forwarded(scene: Scene, _is_long: bool) -> str:
 
     def has_failed() -> bool:
         https = relay.rpc("p2p_v1_natStatus")["ipv4"]["https"] or {}
-        return bool(https.get("failures") and home.announced("shard_addrs", relay) and not home.announced("urls", relay))
+        is_listed = home.announced("shard_addrs", relay)
+        return bool(https.get("failures") and is_listed and not home.announced("urls", relay))
 
     relay.wait("still announced a closed port", SETTLE_LIMIT, has_failed)
     forward("443")

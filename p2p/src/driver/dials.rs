@@ -86,7 +86,9 @@ impl RunningOverlay {
         }
         let is_unreachable = self.peers.on_dial_failed(peer, id, error);
         let Some(peer) = peer else { return };
-        if let Some(dial) = self.nat.dial_to_neighbour(peer, error) {
+        if !self.swarm.is_connected(&peer)
+            && let Some(dial) = self.nat.dial_to_new_neighbour(peer, error)
+        {
             self.dial(dial);
         }
         if is_unreachable {

@@ -68,6 +68,11 @@ impl RunningOverlay {
                     self.gossip.on_disconnected(&peer_id);
                 }
             }
+            SwarmEvent::Dialing { peer_id: Some(peer), .. } if !self.swarm.is_connected(&peer) => {
+                if let Some(dial) = self.nat.dial_to_known_neighbour(peer) {
+                    self.dial(dial);
+                }
+            }
             SwarmEvent::OutgoingConnectionError { peer_id, connection_id, error, .. } => {
                 let _span = dial_span(peer_id).entered();
                 self.on_dial_failed(peer_id, connection_id, &error);

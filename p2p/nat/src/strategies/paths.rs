@@ -223,6 +223,12 @@ impl Paths {
         circuits.into_iter().flatten().map(|circuit| circuit.addr.clone()).collect()
     }
 
+    /// Returns the direct addresses of a peer if the last attempt at them has failed.
+    pub(crate) fn failed_addresses(&self, peer: &PeerId) -> Vec<Multiaddr> {
+        let failed = self.peers.peek(peer).filter(|peer| peer.direct_failed.is_some());
+        failed.map(|peer| peer.direct.clone()).unwrap_or_default()
+    }
+
     // Attempts.
 
     /// Marks a dial as hole punching.
