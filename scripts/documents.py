@@ -58,12 +58,27 @@ $ echo //Charlie >other.key; other="--key-file other.key --rpc http://127.0.0.1:
 $ nsn-node peer bind $other && nsn-node storage register --room 64GiB $other
 …
 """
+# Before docs/rescue.md, the block that it undoes is finalised.
+BROKEN = """
+$ rpc() { curl -s 127.0.0.1:9944 --json "$(jq -n '{jsonrpc: "2.0", id: 1, $method, $params}' --arg method $1 --argjson params "[$2]")" | jq .result; }
+$ is_final() { (($(rpc chain_getHeader $(rpc chain_getFinalizedHead) | jq -r .number) >= 3)); }
+$ is_final && cp -r --sparse=always two old
+"""
+# Afterwards another block is finalised in its place, and both fields of a specification keep the old one out.
+RESCUED = """
+$ is_final && new=$(rpc chain_getBlockHash 3) && [[ $new != *$bad* ]]
+$ nsn-node export-blocks --chain my_chain.json --base-path old --to 3 --binary old.blocks
+$ imports() { nsn-node import-blocks --chain $1 --base-path $(mktemp -d) --binary old.blocks; }
+$ jq ".forkBlocks = [[3, $new]]" my_chain.json >fork.json
+$ imports my_chain.json && ! imports rescued.json && ! imports fork.json
+"""
 # The pages of each story, in docs/. An entry of several lines is a console block.
 STORIES = {
     "readme": ["../README"],
     "tutorial": ["tutorial", "relay", "http", "json-rpc", "troubleshooting", "takedown"],
     "storage": [STORAGE, "storage-node", "publishing"],
     "chain": ["own-chain", "accounts", "validator"],
+    "rescue": ["own-chain", BROKEN, "rescue", RESCUED],
     "dapps": ["dapps", "examples/README"],
 }
 # Pages that are generated, or whose commands scripts/package/test.sh and scripts/monitoring/test.sh run.

@@ -9,9 +9,13 @@ use std::{
 };
 
 use nsn_base::text_file;
-use nsn_runtime::{SLOT_DURATION_MS, SS58_PREFIX, TOKEN_DECIMALS, TOKEN_SYMBOL, WASM_BINARY};
-use sc_chain_spec::{ChainSpecBuilder, json_merge};
+use nsn_runtime::{
+    SLOT_DURATION_MS, SS58_PREFIX, TOKEN_DECIMALS, TOKEN_SYMBOL, WASM_BINARY, opaque::Block,
+};
+use sc_chain_spec::{ChainSpecBuilder, ChainSpecExtension, json_merge};
+use sc_client_api::{BadBlocks, ForkBlocks};
 use sc_service::{BasePath, ChainType};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sp_genesis_builder::{DEV_RUNTIME_PRESET, LOCAL_TESTNET_RUNTIME_PRESET};
 
@@ -19,7 +23,19 @@ pub(crate) use self::genesis::Genesis;
 pub use self::genesis::Specification;
 
 /// A chain specification of an NSN chain; its genesis state is a preset of the runtime.
-pub type ChainSpec = sc_service::GenericChainSpec;
+pub type ChainSpec = sc_service::GenericChainSpec<Extensions>;
+
+/// Fields of a specification by which operators choose a fork in an emergency (docs/rescue.md).
+#[derive(Clone, Default, Deserialize, Serialize, ChainSpecExtension)]
+#[serde(rename_all = "camelCase")]
+pub struct Extensions {
+    /// Numbers, each with the only hash that is imported for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fork_blocks: ForkBlocks<Block>,
+    /// Hashes of blocks that are never imported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bad_blocks: BadBlocks<Block>,
+}
 
 /// Name of the program, and of its default data directory.
 pub(crate) const EXECUTABLE: &str = "nsn-node";
@@ -97,7 +113,11 @@ pub fn from_file(path: &Path) -> Result<Specification, String> {
 ///
 /// # Errors
 /// When the runtime was built without its wasm (`SKIP_WASM_BUILD`).
-pub(crate) fn builder(name: &str, id: &str, kind: ChainType) -> Result<ChainSpecBuilder, String> {
+pub(crate) fn builder(
+    name: &str,
+    id: &str,
+    kind: ChainType,
+) -> Result<ChainSpecBuilder<Extensions>, String> {
     let wasm = WASM_BINARY.ok_or(
         "this binary was built without the wasm runtime (SKIP_WASM_BUILD was set); build it again without it",
     )?;
@@ -106,7 +126,7 @@ pub(crate) fn builder(name: &str, id: &str, kind: ChainType) -> Result<ChainSpec
         ("tokenDecimals", TOKEN_DECIMALS.into()),
         ("ss58Format", SS58_PREFIX.into()),
     ];
-    Ok(ChainSpec::builder(wasm, None)
+    Ok(ChainSpec::builder(wasm, Extensions::default())
         .with_name(name)
         .with_id(id)
         .with_protocol_id("nsn")
