@@ -15,7 +15,7 @@ use crate::{
     cli::{self, Cli, ConfigCmd, DoctorCmd, Subcommand},
     config::{self, EffectiveSettings, Settings},
     error::{application, check_home},
-    service, start,
+    old_blocks, service, start,
 };
 
 /// Parses the command line and runs the command. Returns the exit status.
@@ -61,10 +61,12 @@ pub fn run() -> sc_cli::Result<ExitCode> {
         Some(Subcommand::ExportChainSpec(command)) => command.run(cli.load_spec(&command.chain)?),
         Some(Subcommand::CheckBlock(command)) => runner(&cli, command)?.async_run(|config| {
             let Parts { client, task_manager, import_queue, .. } = service::partial(&config)?;
+old_blocks::check_reexecution(&client, command)?;
             Ok((command.run(client, import_queue), task_manager))
         }),
         Some(Subcommand::ExportBlocks(command)) => runner(&cli, command)?.async_run(|config| {
             let Parts { client, task_manager, .. } = service::partial(&config)?;
+old_blocks::check_export_blocks(&client, command)?;
             Ok((command.run(client, config.database), task_manager))
         }),
         Some(Subcommand::ImportBlocks(command)) => runner(&cli, command)?.async_run(|config| {
@@ -73,6 +75,8 @@ pub fn run() -> sc_cli::Result<ExitCode> {
         }),
         Some(Subcommand::ExportState(command)) => runner(&cli, command)?.async_run(|config| {
             let Parts { client, task_manager, .. } = service::partial(&config)?;
+old_blocks::check_export_state(&client, command)?;
+print_remark("an exported state can be queried, but no block can be built on it; docs/rescue.md says how to save a chain");
             Ok((command.run(client, config.chain_spec), task_manager))
         }),
         Some(Subcommand::PurgeChain(command)) => {

@@ -25,6 +25,7 @@ mod journal;
 pub mod key_command;
 pub mod network_command;
 pub mod offchain;
+mod old_blocks;
 mod retired;
 pub mod rpc;
 pub mod service;
