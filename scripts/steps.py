@@ -179,6 +179,7 @@ STEPS = [
 # End-to-end tests that are parts of their own in the release test.
 VERSIONS, PLAYERS, LOSSES = "test(/^versions::|released_programs_follow/)", "test(/^players::/)", "test(film_outlives_half_of)"
 UPGRADE, RENT = "test(/^storage::upgrade::/)", "test(twelve_nodes_are_paid)"
+LONG_CHAINS = "test(/^long_chain::/)"
 
 # The release test: these steps instead of those above with the same name, and more.
 LONG = [
@@ -213,6 +214,7 @@ LONG = [
         alone=True,
     ),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
+    Step("long chains", f"{{ignored}} -E '{LONG_CHAINS}' -j 1", alone=True),
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
     Step("upgrade of storage nodes", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{UPGRADE}'", alone=True),
     Step("rent of storage nodes", f"NSN_WINDOWS={{windows}} {{ignored}} -E '{RENT}'", alone=True),
@@ -442,7 +444,7 @@ def run_tests(name, profile, programs, report, again, is_long):
     selected = f"({selected}) - {FUZZING} - {SIMULATION}"
     command = [*shlex.split(NEXTEST), "--no-tests=pass", f"--profile={profile}"]
     if is_long and profile == "e2e":
-        selected = f"({selected}) - {VERSIONS} - {PLAYERS} - {LOSSES} - {UPGRADE} - {RENT}"
+        selected = f"({selected}) - {VERSIONS} - {PLAYERS} - {LOSSES} - {UPGRADE} - {RENT} - {LONG_CHAINS}"
     if profile == "changed" and (slowest := slowest_tests(changed)):
         selected = f"({selected}) - test(/^({'|'.join(slowest)})$/)"
     command += ["-E", selected]

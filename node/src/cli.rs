@@ -25,6 +25,10 @@ pub struct Cli {
     /// Substrate's options for running a node.
     #[command(flatten, next_help_heading = help::SDK)]
     pub run: RunCmd,
+
+    /// Whether `--sync` was given, which [`RunCmd`] does not tell from its default.
+    #[arg(skip)]
+    has_sync_mode: bool,
 }
 
 /// Subcommands.
@@ -151,6 +155,7 @@ impl Cli {
             has_rpc_port: self.run.rpc_params.rpc_port.is_some(),
             has_metrics_port: self.run.prometheus_params.prometheus_port.is_some(),
             has_chain_port: network.port.is_some() || !network.listen_addr.is_empty(),
+            has_sync_mode: self.has_sync_mode,
             is_temporary: self.has_temporary_data(),
             nsn: self.nsn.clone(),
             ending: Default::default(),

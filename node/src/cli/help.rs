@@ -57,7 +57,10 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
         }
         error
     })?;
-    Cli::from_arg_matches(&matches)
+
+    let has_sync_mode =
+        matches.value_source("sync") == Some(clap::parser::ValueSource::CommandLine);
+    Ok(Cli { has_sync_mode, ..Cli::from_arg_matches(&matches)? })
 }
 
 fn command() -> Command {

@@ -1,8 +1,8 @@
 //! Consensus: AURA authors blocks, and GRANDPA finalises them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::OptionFuture};
 use pallet_validators::FinalityProvider;
 use sc_client_api::HeaderBackend as _;
 use sc_consensus_aura::{SlotProportion, StartAuraParams};
@@ -19,13 +19,16 @@ use super::{
     partial::JUSTIFICATION_PERIOD,
     signing::{Gate, OwnBlockImport},
 };
-use crate::client::ChainHandles;
+use crate::client::{ChainHandles, Client};
 
 /// Expected time for a GRANDPA message to reach all validators. Substrate's usual value.
-const GOSSIP_DURATION: Duration = Duration::from_millis(333);
+pub(super) const GOSSIP_DURATION: Duration = Duration::from_millis(333);
 
 /// Part of a slot for building the block. The rest is for its propagation.
 const PROPOSAL_SHARE: f32 = 2.0 / 3.0;
+
+/// Interval at which a validator looks for the end of its warp sync.
+const STATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Dependencies of [`spawn`].
 pub(super) struct Params<'a> {
@@ -78,7 +81,7 @@ pub(super) fn spawn(
         let aura = sc_consensus_aura::start_aura::<AuraPair, _, _, _, _, _, _, _, _, _, _>(
             StartAuraParams {
                 slot_duration,
-                client,
+                client: client.clone(),
                 select_chain: params.select_chain,
                 block_import: params.block_import,
                 proposer_factory,
@@ -133,11 +136,27 @@ pub(super) fn spawn(
             telemetry,
             offchain_tx_pool_factory: OffchainTransactionPoolFactory::new(pool),
         };
+        let voter = sc_consensus_grandpa::run_grandpa_voter(voter)?;
+        let warping = (is_authority && config.network.sync_mode.is_warp()).then_some(client);
+        let ready = OptionFuture::from(warping.map(until_warped));
         task_manager.spawn_essential_handle().spawn_blocking(
             "grandpa-voter",
             None,
-            halt.add(sc_consensus_grandpa::run_grandpa_voter(voter)?),
+            halt.add(ready.then(|_| voter)),
         );
     }
     Ok(halt)
+}
+
+/// Waits until a warp sync has stored its state, and GRANDPA has noted that. The voter starts over then, and
+/// would lose the catch-up message that it got before. Peers that wait for its vote offer the next one
+/// after two minutes.
+async fn until_warped(client: Arc<Client>) {
+    loop {
+        let has_state = client.info().finalized_state.is_some();
+        tokio::time::sleep(STATE_INTERVAL).await;
+        if has_state {
+            return;
+        }
+    }
 }

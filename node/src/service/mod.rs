@@ -8,6 +8,8 @@ mod consensus;
 mod dead_connections;
 mod disk;
 mod ending;
+mod final_state;
+mod first_sync;
 mod halt;
 mod health;
 mod network;
@@ -17,9 +19,11 @@ mod partial;
 mod ports;
 mod prepare;
 mod reload;
+mod rounds;
 mod rpc_server;
 mod signing;
 mod spawner;
+mod syncing;
 mod tasks;
 pub(crate) mod wasm;
 
@@ -84,6 +88,10 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     }
     let has_http_addr = settings.settings.http.listen_addr.is_some();
 
+    let database = partial::open_database(&config)?;
+    let prefers_warp = settings.settings.relay && !options.has_sync_mode;
+    config.network.sync_mode = first_sync::mode(&config, &database, prefers_warp);
+
     let Partial {
         client,
         backend,
@@ -94,7 +102,7 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         transaction_pool,
         other:
             Other { grandpa_import, grandpa_link, vote_selector, mut telemetry, problems, clock, slot },
-    } = partial(&config)?;
+    } = partial::with_database(&config, database)?;
     // An archive stays one without `--state-pruning`, and has the RPC methods of one.
     if config.state_pruning.is_none() && backend.requires_full_sync() {
         config.state_pruning = Some(PruningMode::ArchiveAll);
@@ -114,6 +122,7 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         grandpa_link: &grandpa_link,
         import_queue,
         clock,
+        min_warp_blocks: if prefers_warp { first_sync::MIN_BLOCKS } else { 0 },
         task_manager: &task_manager,
     })?;
 
@@ -168,6 +177,8 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     let metrics = health::Metrics::new(&registry, is_validator).map_err(application)?;
     let health = health::watch(observer, chain.clone(), !config.disable_grandpa, metrics);
     spawner.spawn_blocking("chain-health", None, health);
+    let pruning = rounds::prune(chain.client.clone(), voter_state.clone(), slot);
+    spawner.spawn_blocking("prune-rounds", None, pruning);
     spawner.spawn_blocking("prepare-runtime", None, prepare::run(chain.client.clone()));
     #[cfg(target_os = "linux")]
     spawner.spawn_blocking("dead-connections", None, dead_connections::run(chain.network.clone()));

@@ -6,18 +6,21 @@ use std::sync::Arc;
 use nsn_base::{routes::is_ipv6_beside_vpn, uplink::Uplink};
 use nsn_runtime::opaque::Block;
 use sc_client_api::HeaderBackend;
+use sc_consensus::ImportQueue as _;
 use sc_network::{
     NetworkBackend, NotificationService, ProtocolName,
     config::{FullNetworkConfiguration, NetworkBackendType, NetworkConfiguration},
     multiaddr::Protocol,
 };
+use sc_network_sync::{engine::SyncingEngine, service::network::NetworkServiceProvider};
 use sc_service::{
-    BuildNetworkParams, Configuration, TaskManager, WarpSyncConfig, error::Error as ServiceError,
+    BuildNetworkAdvancedParams, Configuration, TaskManager, error::Error as ServiceError,
 };
 
 use super::{
     Backend, Client, GrandpaLink, Pool,
     clock::{Clock, ClockAnnounce},
+    syncing,
 };
 use crate::offchain::AddressProtocol;
 
@@ -30,6 +33,7 @@ pub(super) struct Params<'a> {
     pub(super) grandpa_link: &'a GrandpaLink,
     pub(super) import_queue: sc_consensus::DefaultImportQueue<Block>,
     pub(super) clock: Clock,
+    pub(super) min_warp_blocks: u32,
     pub(super) task_manager: &'a TaskManager,
 }
 
@@ -94,8 +98,17 @@ pub(super) fn hide_ipv6_beside_vpn(config: &mut NetworkConfiguration) {
 pub(super) fn build<N: NetworkBackend<Block, nsn_runtime::Hash>>(
     params: Params<'_>,
 ) -> Result<Network, ServiceError> {
-    let Params { config, client, backend, pool, grandpa_link, import_queue, clock, task_manager } =
-        params;
+    let Params {
+        config,
+        client,
+        backend,
+        pool,
+        grandpa_link,
+        import_queue,
+        clock,
+        min_warp_blocks,
+        task_manager,
+    } = params;
     let registry = config.prometheus_registry().cloned();
     let mut net_config =
         FullNetworkConfiguration::<Block, nsn_runtime::Hash, N>::new(&config.network, registry);
@@ -117,25 +130,51 @@ pub(super) fn build<N: NetworkBackend<Block, nsn_runtime::Hash>>(
     }
     let overlay_addrs = AddressProtocol::register(&mut net_config, client.info().genesis_hash);
 
-    let warp_sync = Arc::new(sc_consensus_grandpa::warp_proof::NetworkProvider::new(
+    let provider = NetworkServiceProvider::new();
+    let params = syncing::Params {
+        config,
+        client: client.clone(),
         backend,
-        grandpa_link.shared_authority_set().clone(),
-        Vec::new(),
-    ));
+        grandpa_link,
+        network: provider.handle(),
+        spawner: task_manager.spawn_handle(),
+        min_warp_blocks,
+    };
+    let strategy = syncing::strategy(params, &mut net_config)?;
+    let (engine, sync_service, block_announce_config) = SyncingEngine::new(
+        (&config.role).into(),
+        client.clone(),
+        config.prometheus_registry(),
+        metrics.clone(),
+        &net_config,
+        config.protocol_id(),
+        config.chain_spec.fork_id(),
+        Box::new(ClockAnnounce(clock)),
+        strategy,
+        provider.handle(),
+        import_queue.service(),
+        net_config.peer_store_handle(),
+    )?;
+    task_manager.spawn_essential_handle().spawn_blocking("syncing", None, engine.run());
+
     let (service, system_rpc, transactions, sync, _bitswap) =
-        sc_service::build_network(BuildNetworkParams {
-            config,
+        sc_service::build_network_advanced(BuildNetworkAdvancedParams {
+            role: config.role,
+            protocol_id: config.protocol_id(),
+            fork_id: config.chain_spec.fork_id(),
+            announce_block: config.announce_block,
             net_config,
             client,
             transaction_pool: pool,
             spawn_handle: task_manager.spawn_handle(),
             spawn_essential_handle: task_manager.spawn_essential_handle(),
             import_queue,
-            block_announce_validator_builder: Some(Box::new(|_| Box::new(ClockAnnounce(clock)))),
-            warp_sync_config: Some(WarpSyncConfig::WithProvider(warp_sync)),
-            block_relay: None,
+            sync_service,
+            block_announce_config,
+            network_service_provider: provider,
+            metrics_registry: config.prometheus_registry(),
             metrics,
-            gap_sync_body_policy: None,
+            blocks_pruning: config.blocks_pruning,
         })?;
     Ok(Network {
         service,

@@ -13,6 +13,8 @@ pub struct Options {
     pub(crate) has_chain_port: bool,
     /// The same for `--prometheus-port`.
     pub(crate) has_metrics_port: bool,
+    /// Whether `--sync` was given.
+    pub(crate) has_sync_mode: bool,
     /// Whether the data directory is deleted when the node stops.
     pub(crate) is_temporary: bool,
     /// The options of the video network, to resolve the settings again on SIGHUP.

@@ -18,6 +18,7 @@ use super::{
     Backend, Client, GrandpaLink, Pool, SelectChain,
     clock::{Clock, ClockVerifier},
     disk,
+    final_state::FinalStatePin,
     signing::VoteSelector,
     spawner::Spawner,
 };
@@ -67,6 +68,24 @@ pub struct Other {
 /// If the disk is full, the database or the keystore cannot be opened, the runtime has no wasm, or
 /// telemetry or a metric cannot be set up.
 pub fn partial(config: &Configuration) -> Result<Partial, ServiceError> {
+    with_database(config, open_database(config)?)
+}
+
+/// Opens the chain's database, or creates it.
+pub(super) fn open_database(config: &Configuration) -> Result<Arc<Backend>, ServiceError> {
+    disk::check(&data_dir(config))?;
+
+    let mut settings = config.db_config();
+    // `--blocks-pruning` must keep the justifications of which warp proofs consist.
+    settings.pruning_filters.push(Arc::new(sc_consensus_grandpa::GrandpaPruningFilter));
+    sc_service::new_db_backend(settings).map_err(|error| explain(error.into()))
+}
+
+/// Like [`partial`], with an open database.
+pub(super) fn with_database(
+    config: &Configuration,
+    backend: Arc<Backend>,
+) -> Result<Partial, ServiceError> {
     let telemetry = config
         .telemetry_endpoints
         .clone()
@@ -78,10 +97,7 @@ pub fn partial(config: &Configuration) -> Result<Partial, ServiceError> {
         })
         .transpose()?;
 
-    disk::check(&data_dir(config))?;
     let executor = super::wasm::executor(&config.executor, config.base_path.path());
-    let backend: Arc<Backend> =
-        sc_service::new_db_backend(config.db_config()).map_err(|error| explain(error.into()))?;
     // The client uses the genesis only while its database has no state. Building it from a specification
     // that is not raw runs the runtime.
     let unused = Storage::default();
@@ -104,6 +120,9 @@ pub fn partial(config: &Configuration) -> Result<Partial, ServiceError> {
             false,
         )?;
     let client = Arc::new(client);
+    let pin = FinalStatePin::new(&client, &backend);
+    task_manager.spawn_handle().spawn("final-state-pin", None, pin.run());
+
     let telemetry = telemetry.map(|(worker, telemetry)| {
         task_manager.spawn_handle().spawn("telemetry", None, worker.run());
         telemetry

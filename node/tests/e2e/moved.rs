@@ -9,6 +9,15 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn validator_without_its_database_repeats_its_vote() {
+    move_validator("--sync=full").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn validator_votes_soon_after_a_warp_sync() {
+    move_validator("--sync=warp").await;
+}
+
+async fn move_validator(sync_mode: &str) {
     let dir = tempfile::tempdir().unwrap();
     let three = |genesis: &mut _| set_validators(genesis, &VALIDATORS[..3]);
     let spec = chain_spec(dir.path(), &NODE, &fast("local"), three).await;
@@ -31,7 +40,7 @@ async fn validator_without_its_database_repeats_its_vote() {
     let (took, status, _) = bob.stop();
     assert!(status.success() && took.as_secs() < 20, "{status} after {took:?}");
 
-    let moved = setup("moved", "--bob", &bootnodes);
+    let moved = setup("moved", "--bob", &bootnodes).with(&[sync_mode]);
     for file in files(&old).iter().filter(|file| file.contains("/keystore/")) {
         let copy = moved.base.join(file);
         fs::create_dir_all(copy.parent().unwrap()).unwrap();

@@ -1,16 +1,14 @@
 //! What dApps see while a node gets no new blocks, or finality stands still.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
-use clap::Parser as _;
 use jsonrpsee::{
     core::client::{Subscription, SubscriptionClientT as _},
     rpc_params,
     ws_client::{WsClient, WsClientBuilder},
 };
-use nsn_node::{cli::Cli, service};
+use nsn_node::service;
 use nsn_runtime::{Header, opaque::Block};
-use sc_cli::SubstrateCli as _;
 use sc_client_api::HeaderBackend as _;
 use sc_consensus::{
     BlockImport as _, BlockImportParams, ForkChoiceStrategy, StateAction, StorageChanges,
@@ -19,20 +17,13 @@ use serde_json::Value;
 use sp_consensus::BlockOrigin;
 use sp_runtime::traits::Header as _;
 
-use crate::harness::{Node, Setup, TIMEOUT};
+use crate::harness::{Node, Setup, TIMEOUT, with_database};
 
 /// Number of blocks after the last finalised one: 70 minutes without finality.
 const BLOCKS: u32 = 1_400;
 
 /// Writes empty blocks into the database of a node that is not running.
-fn write_blocks(base: &Path) {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let cli = Cli::parse_from(["nsn-node", "--chain=dev", "--base-path", base.to_str().unwrap()]);
-    let config = cli.create_configuration(&cli.run, runtime.handle().clone()).unwrap();
-    let parts = {
-        let _context = runtime.enter();
-        service::partial(&config).unwrap()
-    };
+async fn write_blocks(parts: &service::Partial) {
     let genesis = parts.client.info().genesis_hash;
     let mut parent = parts.client.header(genesis).unwrap().unwrap();
     for number in 1..=BLOCKS {
@@ -46,12 +37,9 @@ fn write_blocks(base: &Path) {
                 ..Default::default()
             }));
         import.fork_choice = Some(ForkChoiceStrategy::LongestChain);
-        runtime.block_on(parts.client.import_block(import)).unwrap();
+        parts.client.import_block(import).await.unwrap();
         parent = header;
     }
-    drop(parts);
-    // Ends the tasks that keep the database open.
-    runtime.shutdown_timeout(Duration::from_secs(10));
 }
 
 async fn client(node: &Node) -> WsClient {
@@ -79,9 +67,9 @@ async fn follow(client: &WsClient) -> (Subscription<Value>, u32) {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_follower_stops_none_without_finality() {
     let dir = tempfile::tempdir().unwrap();
-    let base = dir.path().to_path_buf();
-    tokio::task::spawn_blocking(move || write_blocks(&base)).await.unwrap();
-    let node = Node::start(&Setup::of_chain("dev", dir.path(), &["--no-overlay", "--no-grandpa"]));
+    let setup = Setup::of_chain("dev", dir.path(), &["--no-overlay", "--no-grandpa"]);
+    with_database(&setup, write_blocks);
+    let node = Node::start(&setup);
     let clients = [client(&node).await, client(&node).await];
     let (mut first, blocks) = follow(&clients[0]).await;
     assert_eq!(blocks, BLOCKS);

@@ -12,18 +12,22 @@ mod tests;
 /// Slots without progress after which something is wrong.
 const STANDSTILL_AFTER: u32 = 20;
 
+/// Time without progress after which a sync counts as stalled.
+const SYNC_PATIENCE: Duration = Duration::from_secs(20);
+
 /// Time after which another node with the same keys counts as stopped. The turn of a validator comes
 /// every 13 minutes at the latest, with 256 validators.
 const TWIN_MEMORY: Duration = Duration::from_mins(15);
 
 /// Kinds of all problems that [`judge`] returns.
-pub(super) const KINDS: [&str; 7] = [
+pub(super) const KINDS: [&str; 8] = [
     "finality_stalled",
     "low_reputation",
     "no_block_production",
     "relay_not_listed",
     "session_keys_missing",
     "session_keys_used_twice",
+    "sync_stalled",
     "validator_removed",
 ];
 
@@ -47,6 +51,8 @@ pub(super) struct Input {
     pub(super) peers: usize,
     /// Whether the node is far behind its peers.
     pub(super) is_syncing: bool,
+    /// Bytes that a warp sync has fetched.
+    pub(super) warp_bytes: u64,
     /// Number of validators of the session; 0 if unknown.
     pub(super) validators: usize,
     /// This node as a validator. `None` if it was not started as one.
@@ -120,6 +126,14 @@ impl Height {
     }
 }
 
+/// How far a sync has come, and since when.
+#[derive(Clone, Copy, Debug)]
+struct SyncProgress {
+    best: u32,
+    warp_bytes: u64,
+    since: Instant,
+}
+
 /// What [`judge`] remembers from earlier calls.
 #[derive(Clone, Debug)]
 pub(super) struct State {
@@ -131,13 +145,15 @@ pub(super) struct State {
     finalized: Height,
     /// The last block that another node signed with this node's keys, and when it came.
     twin: Option<(u32, Instant)>,
+    /// Outlasts a sync that ends without progress, since the SDK disconnects peers that do not deliver.
+    sync: Option<SyncProgress>,
 }
 
 impl State {
     /// The state of a node that starts now, on a chain with this block time.
     pub(super) fn new(slot: Duration, now: Instant) -> Self {
         let height = Height { number: 0, since: now };
-        Self { slot, in_sync_since: now, best: height, finalized: height, twin: None }
+        Self { slot, in_sync_since: now, best: height, finalized: height, twin: None, sync: None }
     }
 
     /// Time without progress after which something is wrong.
@@ -146,9 +162,13 @@ impl State {
     }
 
     fn update(&mut self, input: &Input, now: Instant) {
+        let Input { best, warp_bytes, .. } = *input;
+        self.sync = self.sync.filter(|sync| sync.best == best && sync.warp_bytes == warp_bytes);
         if input.is_syncing {
-            *self = Self { twin: self.twin, ..Self::new(self.slot, now) };
+            let sync = self.sync.or(Some(SyncProgress { best, warp_bytes, since: now }));
+            *self = Self { twin: self.twin, sync, ..Self::new(self.slot, now) };
         }
+
         self.best.update(input.best, now);
         self.finalized.update(input.finalized.unwrap_or_default(), now);
         self.twin = match input.twin_block {
@@ -165,6 +185,7 @@ impl State {
 pub(super) fn judge(state: &mut State, input: &Input, now: Instant) -> Vec<Problem> {
     state.update(input, now);
     let mut problems: Vec<Problem> = twin(state).into_iter().collect();
+    problems.extend(stalled_sync(state, now));
     if now.duration_since(state.in_sync_since) >= state.patience() {
         // Without new blocks there is nothing to finalise.
         let chain = no_block(state, input, now).or_else(|| no_finality(state, input, now));
@@ -180,6 +201,19 @@ pub(super) fn judge(state: &mut State, input: &Input, now: Instant) -> Vec<Probl
 
 fn problem(kind: &'static str, message: String, cure: &str, section: &str) -> Problem {
     Problem { kind, message, cure: format!("{cure}; see docs/validator.md#{section}") }
+}
+
+fn stalled_sync(state: &State, now: Instant) -> Option<Problem> {
+    let sync = state.sync.filter(|sync| now.duration_since(sync.since) >= SYNC_PATIENCE)?;
+    Some(Problem {
+        kind: "sync_stalled",
+        message: format!(
+            "the sync has made no progress for over {} s, at block #{}",
+            SYNC_PATIENCE.as_secs(),
+            sync.best
+        ),
+        cure: "with peers, a warp sync changes to a full one within a minute; if the problem lasts, name a node that runs without --blocks-pruning by --bootnodes; see docs/install.md#sync".to_owned(),
+    })
 }
 
 fn no_block(state: &State, input: &Input, now: Instant) -> Option<Problem> {

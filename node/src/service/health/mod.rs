@@ -19,6 +19,7 @@ use sp_consensus::SyncOracle as _;
 use tokio::time::MissedTickBehavior;
 
 use self::{judge::Input, twin::TwinDetector};
+use super::first_sync;
 use crate::client::ChainHandles;
 
 pub(super) use metrics::Metrics;
@@ -53,12 +54,14 @@ pub(super) async fn watch(
             }
             _ = timer.tick() => {}
         }
+        let status = sync.status().await.ok();
         let info = observer.client.info();
         let input = Input {
             best: info.best_number,
             finalized: has_votes.then_some(info.finalized_number),
             peers: sync.num_connected_peers(),
             is_syncing: sync.is_major_syncing(),
+            warp_bytes: status.as_ref().and_then(first_sync::warp_bytes).unwrap_or(0),
             twin_block: twin_block.take(),
             ..observer.standing()
         };

@@ -1,6 +1,7 @@
 //! Starts nodes, queries them, and terminates them by process id at the end of each test.
 
 mod commands;
+mod database;
 mod programs;
 mod setup;
 
@@ -37,6 +38,7 @@ pub(crate) use self::{
     commands::{
         Film, files, get, make_file, outcome, publish, run, run_program, same, signed, stdout,
     },
+    database::with_database,
     programs::{curl, ffmpeg, has_clients},
     setup::{NODE, Setup, VALIDATOR, chain_spec, fast, key_file, relay_setup},
 };
@@ -417,7 +419,8 @@ pub(crate) async fn start_relay(bootnode: &Node, args: &[&str]) -> Node {
 /// Stops nodes one after the other. Each must exit with success.
 pub(crate) fn stop_all(nodes: impl IntoIterator<Item = Node>) {
     for node in nodes {
-        assert!(node.stop().1.success());
+        let (_, status, log) = node.stop();
+        assert!(status.success(), "{status}; log:\n{log}");
     }
 }
 

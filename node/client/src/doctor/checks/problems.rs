@@ -35,7 +35,7 @@ pub(super) fn add(findings: &mut Vec<Finding>, problems: &[Problem], is_relay: b
 fn check(kind: &str) -> &str {
     match kind {
         "clock_wrong" => "clock",
-        "finality_stalled" | "no_block_production" => "chain",
+        "finality_stalled" | "no_block_production" | "sync_stalled" => "chain",
         "overlay_failed" => "overlay",
         "relay_not_listed" => "region",
         "shard_service_failed" | "traffic_cap" => "shard_service",

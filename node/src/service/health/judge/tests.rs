@@ -67,6 +67,7 @@ fn healthy_nodes_have_no_problems() {
             ..healthy(slot)
         }),
         ("warp sync, without a state", |slot| Input {
+            warp_bytes: slot.into(),
             is_syncing: true,
             validators: 0,
             own: None,
@@ -199,4 +200,21 @@ fn second_node_is_remembered_until_its_next_turn() {
     assert!(has_twin(judge(&mut state, &seen, start)));
     assert!(has_twin(judge(&mut state, &healthy(1), start + TWIN_MEMORY - SLOT)));
     assert!(!has_twin(judge(&mut state, &healthy(2), start + TWIN_MEMORY)));
+}
+
+#[test]
+fn sync_without_progress_is_a_problem() {
+    let is_stalled = |problems: &Vec<Problem>| problems.iter().any(|it| it.kind == "sync_stalled");
+    let syncing = |slot| Input { is_syncing: true, own: None, ..before_block_1(slot) };
+
+    let fetching = observe(|slot| Input { warp_bytes: slot.into(), ..syncing(slot) });
+    assert!(!fetching.iter().any(is_stalled));
+
+    // Its only peer is disconnected again and again, until a better one comes.
+    let flapping = observe(|slot| match slot < 5 * MINUTE {
+        true => Input { is_syncing: slot % 4 == 0, ..syncing(slot) },
+        false => healthy(slot),
+    });
+    assert_eq!(flapping.iter().position(is_stalled), Some(7));
+    assert_eq!(flapping.iter().filter(|it| is_stalled(it)).count(), 5 * MINUTE as usize - 7);
 }
