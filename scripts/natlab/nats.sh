@@ -153,7 +153,8 @@ revive_stun() {
 
 # Drops $2 percent of the packets of site $1 in both directions.
 lose() {
-    local port
+    local port chance="numgen random mod 100 < $2"
+    [ "$2" -lt 100 ] || chance=""
     port=port$(site_number "$1")
     in_ns wan nft -f - <<RULES
         table bridge loss_$1 { }
@@ -162,8 +163,8 @@ lose() {
             counter lost { }
             chain forward {
                 type filter hook forward priority filter; policy accept;
-                iifname $port numgen random mod 100 < $2 counter name lost drop
-                oifname $port numgen random mod 100 < $2 counter name lost drop
+                iifname $port $chance counter name lost drop
+                oifname $port $chance counter name lost drop
             }
         }
 RULES

@@ -39,7 +39,7 @@ async fn wait_history(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes ten minutes"]
+#[ignore = "takes ten minutes; scripts/test.sh --long runs it"]
 async fn empty_relay_warps_or_else_syncs_in_full() {
     let mut founder = Founder::new().await;
     founder.write_blocks(BLOCKS, BLOCKS, &founder.first_calls());
@@ -68,7 +68,7 @@ async fn empty_relay_warps_or_else_syncs_in_full() {
     old_blocks::check(warped, &warped_setup, &founder.films[0], &old_block).await;
     old_blocks::check(pruned, &pruned_setup, &founder.films[0], &old_block).await;
 
-    // Root forces a change of voters while nobody votes.
+    // Root forces a change of voters while the voter is off.
     stop_all([validator]);
     founder.setup.args.push("--no-grandpa".into());
     let validator = Node::start(&founder.setup);

@@ -49,7 +49,7 @@ async fn streams(origin: &Node, relay: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes five minutes"]
+#[ignore = "takes five minutes; scripts/test.sh --long runs it"]
 async fn services_go_on_and_nothing_is_punished() {
     let mut founder = Founder::new().await;
     let live_key = Some(Identity::from_secret(LIVE_KEY).unwrap().key());
