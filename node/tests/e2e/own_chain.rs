@@ -108,7 +108,9 @@ async fn new_operator_joins_with_a_key_file() {
     assert!(error.contains("Send it at least 10.0"), "{error}");
     let sent = signed(&node, &["account", "send", &address, "12.5"], &root).await.unwrap();
     assert_eq!((&sent["account"], &sent["finalized"]), (&json!(address), &json!(true)));
-    let balance = signed(&node, &["account", "balance"], &own).await.unwrap();
+    let mut balance = signed(&node, &["account", "balance"], &own).await.unwrap();
+    let deposits = balance.as_object_mut().unwrap().remove("deposits").unwrap();
+    assert_eq!(deposits["reserved"], "0");
     assert_eq!(balance, json!({ "account": address, "free": "12500000000000", "waiting": 0 }));
     let bound = bind().await.unwrap();
     let key = format!("0x{}", key_of(&node).await);

@@ -2,7 +2,7 @@
 
 use jsonrpsee::rpc_params;
 use serde_json::Value;
-use sp_keyring::Sr25519Keyring::Alice;
+use sp_keyring::Sr25519Keyring::{Alice, Eve};
 
 use crate::harness::{Film, Node, Setup, key_file, outcome, run, signed, stdout, stop_all};
 
@@ -46,6 +46,9 @@ async fn commands_work(relay: &Node, film: &Film) {
     for kind in ["reserved", "contents", "channel"] {
         assert_ne!(balance["deposits"][kind].as_str().unwrap(), "0", "{kind}");
     }
+    let operator = Eve.to_account_id().to_string();
+    let balance = stdout(relay.run(&["account", "balance", &operator]).await);
+    assert!(balance.contains("deposited for storage nodes: 1 UNIT"), "{balance}");
 }
 
 /// Calls each method that reads, with each form in which one takes a block or a film.
