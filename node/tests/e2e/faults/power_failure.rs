@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     faults::strace,
-    harness::{NODE, Node, origin, relay_setup, stdout, until},
+    harness::{NODE, Node, origin, relay_setup, stdout, stop_all, until},
 };
 
 /// The calls by which files change, and those that report to a client.
@@ -126,7 +126,7 @@ async fn reported_films_and_state_survive_power_failures() {
     let other = origin.publish_film("other.mp4", 2_500_000).await;
     other.fetch(&shards).await;
     stdout(node.run(&["relay", "deny", &other.id]).await);
-    assert!(node.stop().1.success());
+    stop_all([node]);
 
     let trace = read_trace(&trace).await;
     let mut published = needed(lost(&trace, &setup.base, Some("content_id")));
