@@ -293,9 +293,7 @@ async fn exercise(origin: &Node, relay: &Node, dir: &Path, lines: &mut Lines) ->
 
     relay.wait_providers(&id).await;
     get(&id, &relay.shard_addr().await, &dir.join("film.mp4")).await.unwrap();
-    let contents = origin.query("content_v1_list").await;
-    let mut ids = contents.as_array().unwrap().iter().map(|content| &content["content_id"]);
-    let other = ids.find(|other| **other != *id).unwrap();
+    let other = &origin.publish_film("other.mp4", 1_000).await.id;
     let cached = |explained: &Value| explained["why"].is_string();
     let explained = relay.call_until("relay_v1_explain", rpc_params![&id], cached).await;
     fields("answer", "relay_v1_explain", &explained, lines);

@@ -123,14 +123,13 @@ pub(super) async fn collect(origin: &Node, relay: &Node, dir: &Path, lines: &mut
     let values = Values::of(origin, relay, dir).await;
     relay.query_until("relay_v1_status", |status| status["denied"]["registered"] == 1).await;
 
-    // The test of `content_v1_remove` has deleted the film, and the storage node fetches it again.
     let film = values.fill("FILM");
-    let is_back = async || {
+    let is_whole = async || {
         let status = origin.query("storage_v1_status").await;
         let is_served = origin.curl_content(&film).await.status == 200;
         (is_served && status["whole"] == status["contents"]).then_some(())
     };
-    until(TIMEOUT, "the removed film", is_back).await;
+    until(TIMEOUT, "the released film", is_whole).await;
 
     for command in COMMANDS {
         add_command(command, &values, lines).await;
