@@ -241,6 +241,28 @@ async fn hedges_stay_within_their_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn alternative_of_a_slow_source_is_connected_without_a_hedge() {
+    let blobs = [blob(300_000, 1250)];
+    let closed_gate = Arc::new(Semaphore::new(0));
+    let slow = stepping(&blobs, &[Step::Groups(1), Step::Wait(closed_gate)]);
+    let alternative = Node::start(Role::Origin, one_shard()).await;
+    alternative.publish_shard(&blobs[0].1).await;
+    let unbound = Source { seeder_score: None, ..alternative.source() };
+
+    let mut settings = config();
+    settings.upstream.hedge.burst = 0;
+    settings.upstream.hedge.silent_after = Duration::from_secs(60);
+    settings.upstream.stall_timeout = Duration::from_secs(60);
+    let relay = Node::relay_of([slow.source.clone(), unbound], settings).await;
+    let _reading = open(&relay, blobs[0].0, None).await;
+
+    until(|| relay.metrics.upstream.p2p_peers.get() == 1).await;
+    assert_eq!(slow.ranges(), [None]);
+    assert_eq!(alternative.relay.status().viewers, 1);
+    assert_eq!(relay.metrics.upstream.hedges_total.with_label_values(&["asked"]).get(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stalled_fills_do_not_block_others() {
     let slow = [mib(1320), mib(1321)];
     let (id, bytes) = blob(100_000, 1322);

@@ -261,16 +261,17 @@ impl<'a> BlobFetch<'a> {
                         .on(connection, &running.progress)
                 });
                 let deadlines = all.max_by_key(|deadlines| (deadlines.slow, deadlines.silent))?;
-                let mut budget = lock(&self.upstream.budget);
                 if now >= deadlines.silent {
                     AttemptReason::Failover
                 } else if self.running.len().max(self.hedges + 1) >= self.upstream.config.parallel {
                     return Some(deadlines.silent);
-                } else if now >= deadlines.slow && budget.take() {
+                } else if now < deadlines.slow {
+                    return Some(deadlines.slow.min(deadlines.silent));
+                } else if lock(&self.upstream.budget).take() {
                     AttemptReason::Hedge
                 } else {
-                    let may_hedge = now < deadlines.slow && budget.has();
-                    return Some(if may_hedge { deadlines.slow } else { deadlines.silent });
+                    self.upstream.prepare_failover(&best.candidate.source, now);
+                    return Some(deadlines.silent);
                 }
             };
             let candidate = self.sources.take()?;

@@ -1,8 +1,8 @@
 //! Health checks of sources, which also keep connections to them open.
 //!
-//! Configured super-nodes, sibling relays and recently used sources are asked for their status:
-//! every `interval` while they answer, with a backoff while they do not. The [`Schedule`] decides;
-//! [`Upstream::watch_health`] sends the requests.
+//! Configured super-nodes, sibling relays, recently used sources and the alternatives of slow ones
+//! are asked for their status: every `interval` while they answer, with a backoff while they do not.
+//! The [`Schedule`] decides; [`Upstream::watch_health`] sends the requests.
 
 use super::{Source, Upstream, breaker::SourceFault};
 use crate::{
@@ -188,11 +188,22 @@ impl Upstream {
             tokio::select! {
                 () = stop.cancelled() => break,
                 () = sleep(SCHEDULE_INTERVAL) => {}
+                () = self.schedule_changed.notified() => {}
                 // The panic hook has reported a panic; other checks are not affected.
                 Some(_) = checks.join_next(), if !checks.is_empty() => {}
             }
         }
         checks.shutdown().await;
+    }
+
+    /// Has a source checked at once unless it is on the schedule, so that a failover to it needs no handshake.
+    pub(super) fn prepare_failover(&self, source: &Source, now: Instant) {
+        let mut schedule = lock(&self.schedule);
+        let before = schedule.checks.len();
+        schedule.add_or_renew(source, now);
+        if schedule.checks.len() > before {
+            self.schedule_changed.notify_one();
+        }
     }
 
     fn publish(&self, now: Instant) {

@@ -62,7 +62,7 @@ impl HedgeBudget {
     }
 
     /// Whether a hedge is available.
-    pub(super) fn has(&self) -> bool {
+    fn has(&self) -> bool {
         self.balance >= 100
     }
 

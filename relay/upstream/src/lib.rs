@@ -92,6 +92,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
+use tokio::sync::Notify;
 use wire::{Code, ExchangeError};
 
 /// Divisor of `upstream.memory` for the groups that are kept of unfinished fetches.
@@ -214,6 +215,8 @@ pub struct Upstream {
     stats: Mutex<SourceStats>,
     budget: Mutex<HedgeBudget>,
     schedule: Mutex<Schedule>,
+    /// Wakes [`Self::watch_health`] for a check that must not wait.
+    schedule_changed: Notify,
     holders: Holders,
     /// `None` without a chain.
     catalogue: Option<Arc<dyn Catalogue>>,
@@ -245,6 +248,7 @@ impl Upstream {
             stats: Mutex::new(SourceStats::new(&config)),
             budget: Mutex::new(HedgeBudget::new(&config.hedge)),
             schedule: Mutex::new(schedule),
+            schedule_changed: Notify::new(),
             holders: Holders::new(films),
             catalogue,
             memory: MemoryBudget::new(config.memory),

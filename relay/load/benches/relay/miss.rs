@@ -330,7 +330,7 @@ async fn measure_failover(
         longest = longest.max(last.elapsed());
         last = Instant::now();
         received.extend_from_slice(&group.bytes);
-        // Later, a hedge may connect to the other one too.
+        // Later, the relay may connect to the other one too.
         first_asked = first_asked.or_else(|| far.iter().find(|far| served(far) > 0));
         if group.index == 16 {
             failed = first_asked;
