@@ -364,11 +364,12 @@ inside sh -c "cd /etc/nsn-node && openssl req -x509 -newkey rsa:2048 -nodes -sub
     chown nsn-node key.pem && cat cert.pem >>/etc/ssl/certs/ca-certificates.crt" 2>$dir/openssl.log
 found() {
     inside nsn-node network found club --root "$(jq -r .ss58Address $dir/chain/root.key)" --local --host 10.9.0.1 \
-        --region eu --relay "${certificate[@]}" --key-file - <$dir/chain/account.key || fail "the network was not founded"
-    inside systemctl show -P MainPID nsn-node
+        --region eu --relay "${certificate[@]}" "$@" --key-file - <$dir/chain/account.key &&
+        inside systemctl show -P MainPID nsn-node
 }
-first=$(found)
-[ "$(found)" = "$first" ] || fail "the repeated command has restarted the node"
+first=$(found) || fail "the network was not founded"
+[ "$(found)" = "$first" ] || fail "the repeated command has failed, or restarted the node"
+[[ $(found --stun-server 10.9.0.1:3478 2>&1) == *"Edit properties.stunServers"* ]] || fail "a new STUN server is ignored"
 inside nsn-node network status || fail "the new network has a problem"
 await 60 "the founder on the page" offline sh -c "curl -skf https://127.0.0.1/network | grep 'validator, relay'"
 inside systemctl is-enabled --quiet nsn-node || fail "the founder would not start after a reboot"

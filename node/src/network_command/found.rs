@@ -4,6 +4,7 @@ use clap::Args;
 use libp2p::multiaddr::Protocol;
 use nsn_client::{Error, amount::parse_units, network::read_signer, parse_account};
 use nsn_runtime::{AccountId, Balance};
+use nsn_service::config::STUN_PROPERTY;
 use sc_service::ChainSpec as _;
 
 use super::{installation::Installation, machine::Machine};
@@ -48,7 +49,10 @@ impl Found {
 
         let account = enrolment.signer.account();
         match installation.specification()? {
-            Some(present) => self.check_same(&present, account, &installation)?,
+            Some(present) => {
+                self.check_same(&present, account, &installation)?;
+                self.check_stun_servers(&installation)?;
+            }
             None => {
                 installation.write_specification(&self.create(account, &installation)?)?;
                 enrolment.remark(&format!("created the chain {}", self.name));
@@ -93,5 +97,18 @@ impl Found {
         } else {
             Err(installation.other_chain("another name, root, account or host"))
         }
+    }
+
+    /// Fails if the command names other STUN servers than the present specification, which it never changes.
+    fn check_stun_servers(&self, installation: &Installation) -> Result<(), Error> {
+        let listed = installation.chain()?.properties().remove(STUN_PROPERTY);
+        if self.stun_server.is_empty() || listed == Some(self.stun_server.clone().into()) {
+            return Ok(());
+        }
+
+        Err(Error::Argument(format!(
+            "the chain exists, and does not name these STUN servers. Edit properties.{STUN_PROPERTY} in {}, and restart the node",
+            installation.file("chain.json").display()
+        )))
     }
 }

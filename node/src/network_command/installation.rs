@@ -50,7 +50,7 @@ impl Installation {
         }
     }
 
-    fn file(&self, name: &str) -> PathBuf {
+    pub(super) fn file(&self, name: &str) -> PathBuf {
         match self {
             Self::Package => Path::new("/etc/nsn-node").join(name),
             Self::Folder(dir) => dir.join(name),
