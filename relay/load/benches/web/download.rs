@@ -31,9 +31,13 @@ pub(crate) fn run(quick: bool) -> Outcomes {
             of_nginx.push(megabytes_per_second(&servers.nginx.url, options)?);
             of_relay.push(megabytes_per_second(&relay.url, options)?);
         }
+
+        // The speed of a virtual machine drifts, so only the two sides of one round are compared.
+        let pairs = of_relay.iter().zip(&of_nginx);
+        let mut ratios: Vec<_> = pairs.map(|(relay, nginx)| relay / nginx).collect();
         outcomes.push(Outcome {
             bench,
-            value: rounded(median(&mut of_relay) / median(&mut of_nginx)),
+            value: rounded(median(&mut ratios)),
             unit: "x nginx",
             better: "higher",
             target: Some(1.3),

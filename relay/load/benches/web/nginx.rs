@@ -29,13 +29,14 @@ impl Nginx {
         let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|name| format!("{name}_temp_path {root}/{name};\n"))
             .concat();
+        // Without `multi_accept`, a busy nginx leaves new players waiting before its core is the limit.
         fs::write(
             &config,
             format!(
                 "daemon off;\nmaster_process off;\npid {root}/nginx.pid;\n\
-                 events {{ worker_connections 10000; }}\n\
+                 events {{ worker_connections 10000; multi_accept on; }}\n\
                  http {{\n{temporary}access_log off;\nsendfile on;\ntypes {{ video/mp4 mp4; }}\nkeepalive_requests 1000000000;\n\
-                 server {{\nlisten 127.0.0.1:{port} ssl http2;\nlisten 127.0.0.1:{plain_port};\nroot {root};\n\
+                 server {{\nlisten 127.0.0.1:{port} ssl http2 backlog=4096;\nlisten 127.0.0.1:{plain_port};\nroot {root};\n\
                  ssl_protocols TLSv1.3;\nssl_certificate {root}/chain.pem;\n\
                  ssl_certificate_key {root}/key.pem;\n}}\n}}\n"
             ),
