@@ -120,7 +120,7 @@ pub enum Refusal {
     UpstreamCorrupt,
     /// The maximum number of clients that offer contents is reached.
     Offers,
-    /// An offered content is not registered on the chain, or not yet at the finalised block.
+    /// An offered content is not registered on the chain, or not yet at the settled block.
     NotRegistered,
     /// An offered content is not assigned to this node.
     NotAssigned,

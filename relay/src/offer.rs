@@ -166,7 +166,7 @@ impl Offerer {
     ///
     /// # Errors
     /// [`ExchangeError::Refused`] with [`Code::Busy`] if the node has too many offers;
-    /// [`Code::NotFound`] if the content is not registered at its finalised block yet;
+    /// [`Code::NotFound`] if the content is not registered at its settled block yet;
     /// [`Code::BadRequest`] if the content is not assigned to this node; [`Code::TooLarge`] if it has
     /// no room, or the file has another length than registered. Otherwise the connection has failed.
     pub async fn offer(&self, content: &Arc<LocalContent>) -> Result<(), ExchangeError> {

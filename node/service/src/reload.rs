@@ -122,8 +122,8 @@ mod tests {
         let running = read().unwrap().settings;
         let (live, applied) = watch::channel(LiveSettings::of(&running));
         let before = running.shards.cache.capacity;
-        let (chain, args) = (sc_service::ChainType::Live.into(), args.clone());
-        let mut reloader = Reloader { args, chain, mdns: false, running, live };
+        let chain = sc_service::ChainType::Live.into();
+        let mut reloader = Reloader { args: args.clone(), chain, mdns: false, running, live };
 
         let text = "[shards]\nserver.bytes_per_second = 5\ncache.capacity = 12345678901\n";
         fs::write(&file, text).unwrap();

@@ -5,7 +5,7 @@ use prometheus_endpoint::{Counter, Gauge, PrometheusError, Registry, U64, regist
 
 use super::StorageNodes;
 
-/// Metrics of the catalogue at the finalised block.
+/// Metrics of the catalogue at the settled block.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     contents: Gauge<U64>,

@@ -125,7 +125,7 @@ impl<R: Pieces> Pieces for Abortable<R> {
 async fn wait_for_client(send_buffer: &SendBuffer, reader: &mut impl Pieces) {
     let mut room = pin!(send_buffer.has_room());
     let mut pause = SLOW_AFTER;
-    // Otherwise there is no timer: waking a connection costs nearly as much as sending a piece.
+    // The timer runs only while memory can be freed, since a wake-up costs nearly as much as sending a piece.
     while reader.holds_memory() {
         if timeout(pause, room.as_mut()).await.is_ok() {
             return;

@@ -28,7 +28,7 @@ pub enum Code {
     /// The service is overloaded. The header says how long to wait, and may name other relays.
     #[codec(index = 5)]
     Busy = 5,
-    /// The client exceeded a limit of its own: too many connections, or it reads too slowly.
+    /// The client is banned, reads too slowly, or has too many requests over the overlay.
     #[codec(index = 6)]
     Limited = 6,
     /// A source has or may have the blob, but none delivered it.
