@@ -2,13 +2,12 @@
 
 use super::{
     scripted::{Reply, Step, serving},
-    world::{Node, ScriptedServer, TIMEOUTS, blob, config, get_as, raw, until},
+    world::{Node, ScriptedServer, TIMEOUTS, blob, config, get_as, raw, until, without_hedges},
 };
 use crate::{
     Source,
     wire::{Priority, send_request},
 };
-use std::time::Duration;
 
 fn less_reputed(server: &ScriptedServer) -> Source {
     Source { seeder_score: None, ..server.source.clone() }
@@ -22,11 +21,7 @@ async fn busy_source_is_asked_last() {
         _ => reply,
     });
     let other = serving(&blobs);
-    let mut settings = config();
-    // No hedged requests.
-    settings.upstream.hedge.burst = 0;
-    settings.upstream.hedge.silent_after = Duration::from_secs(20);
-    let relay = Node::relay_of([best.source.clone(), less_reputed(&other)], settings).await;
+    let relay = Node::relay_of([best.source.clone(), less_reputed(&other)], without_hedges()).await;
     let viewer = relay.viewer().await;
     let mut counts = Vec::new();
     for (id, bytes) in &blobs {

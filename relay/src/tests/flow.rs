@@ -5,7 +5,7 @@ use super::{
     verified::one_shard,
     world::{
         Node, Role, ScriptedServer, TIMEOUTS, blob, config, get_raw, noise, other_relay, raw,
-        raw_from_host, until, without_retries,
+        raw_from_host, until, without_hedges, without_retries,
     },
 };
 use crate::{
@@ -116,7 +116,7 @@ async fn when_a_source_is_wrong_another_continues() {
     let (id, bytes) = mib(1020);
     let corrupt = stepping(&[(id, bytes.clone())], &[Step::Groups(30), Step::Wrong]);
     let healthy = serving(&[(id, bytes.clone())]);
-    let relay = Node::relay_of([corrupt.source.clone(), healthy.second()], config()).await;
+    let relay = Node::relay_of([corrupt.source.clone(), healthy.second()], without_hedges()).await;
     assert!(rest(open(&relay, id, None).await).await.unwrap().0 == bytes);
     assert_eq!(healthy.ranges(), [Some((30 << 14, 1 << 20))]);
     assert_eq!(relay.upstream_failures("wrong_hash"), 1);

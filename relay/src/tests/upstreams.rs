@@ -2,7 +2,7 @@
 
 use super::{
     scripted::{Reply, Step, gated, serving},
-    world::{Node, Role, ScriptedServer, blob, config, noise, until},
+    world::{Node, Role, ScriptedServer, blob, config, noise, until, without_hedges},
 };
 use crate::{
     BlobId, Config, Source,
@@ -16,14 +16,11 @@ use std::{
 
 /// Short timeouts, so that a stalled source is abandoned soon.
 fn short_timeouts() -> Config {
-    let mut config = config();
+    let mut config = without_hedges();
     config.upstream.header_timeout = Duration::from_millis(300);
     config.upstream.stall_timeout = Duration::from_millis(300);
     config.upstream.pool.connect_timeout = Duration::from_millis(300);
     config.upstream.deadline = Duration::from_secs(2);
-    // No second source before the first has failed.
-    config.upstream.hedge.after = Duration::from_secs(60);
-    config.upstream.hedge.silent_after = Duration::from_secs(60);
     config
 }
 

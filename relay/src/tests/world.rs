@@ -60,6 +60,14 @@ pub(crate) fn config() -> Config {
     config
 }
 
+/// Settings with which no second source is asked before the first has failed, even on a busy machine.
+pub(super) fn without_hedges() -> Config {
+    let mut config = config();
+    config.upstream.hedge.after = Duration::from_secs(60);
+    config.upstream.hedge.silent_after = Duration::from_secs(60);
+    config
+}
+
 /// Settings for tests, with shards of this length.
 pub(super) fn shards_of(len: u32) -> Config {
     let mut config = config();
