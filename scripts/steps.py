@@ -140,6 +140,7 @@ STEPS = [
         "NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line scripts/lines.sh short --quick --check",
         "scripts/lines scripts/lines.sh",
         untested=CHAIN,
+        alone=True,
     ),
     Step(
         "redirects",

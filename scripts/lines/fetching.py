@@ -44,7 +44,7 @@ def film(line: Line, lab: Lab, at_least: float = 0) -> list[Result]:
 
 
 def short(lab: Lab) -> list[Result]:
-    """The case of CI, whose other steps share the processor: a whole film at several times the rate of CUBIC."""
+    """The case of CI: a whole film at several times the rate of CUBIC."""
     pair = Pair(lab, replace(LOSSY, mbit=20))
     file = make_film(lab, 20)
     copy = lab.folder / "copy"
