@@ -38,7 +38,9 @@ impl Reloader {
     /// Reads the settings again on each `signal`. Never returns.
     pub(crate) async fn run(mut self, mut signal: Signal) {
         while signal.recv().await.is_some() {
-            let (args, chain, mdns) = (self.args.clone(), self.chain.clone(), self.mdns);
+            let args = self.args.clone();
+            let chain = self.chain.clone();
+            let mdns = self.mdns;
             let read = move || EffectiveSettings::resolve(&args)?.for_chain(chain, mdns);
             match tokio::task::spawn_blocking(read).await {
                 Ok(read) => self.update(read),
