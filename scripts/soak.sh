@@ -11,6 +11,8 @@
 # scripts/bench.sh, and progress on standard error. The test fails if a node exits unexpectedly or logs
 # an error, if a film, a stream or an upload does not arrive, or if a player stalls. Growth beyond its target is no
 # error. Use `--hours 0.2` for a quick check, and at least one hour for valid results.
+#
+# NSN_NODE and NSN_LOAD select the programs nsn-node and nsn-load instead of building them.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -62,10 +64,13 @@ nsn_env
 node=${NSN_NODE:-}
 load=${NSN_LOAD:-}
 if [ -z "$node" ] || [ -z "$load" ]; then
-    step "building in release (cold: about 25 minutes on 2 cores)"
-    cargo build --locked --release -p nsn-node -p nsn-load --bin nsn-node --bin nsn-load
-    node="$CARGO_TARGET_DIR/release/nsn-node"
-    load="$CARGO_TARGET_DIR/release/nsn-load"
+    step "building in release (cold: about an hour on 2 cores)"
+    # The same selection as in scripts/bench.sh, so that both share one build of the dependencies.
+    programs=(--bin nsn-load)
+    [ -n "$node" ] || programs+=(--bin nsn-node)
+    cargo build --workspace --release --locked --bench web "${programs[@]}"
+    node=${node:-$CARGO_TARGET_DIR/release/nsn-node}
+    load=${load:-$CARGO_TARGET_DIR/release/nsn-load}
 fi
 [ -x "$node" ] || die "not an executable: $node"
 [ -x "$load" ] || die "not an executable: $load"
