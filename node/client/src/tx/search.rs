@@ -27,6 +27,10 @@ const FINALITY_LIMIT: Duration = Duration::from_secs(30);
 /// Time without an answer after which the node counts as lost. A restart takes less.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(30);
 
+/// JSON-RPC error code of `author_submitExtrinsic` for a transaction that the pool has already. The SDK's pool also
+/// gives it for a new transaction, if a block arrives during the call.
+const ALREADY_IMPORTED: i32 = 1013;
+
 /// A transaction, and the blocks that may contain it.
 pub(super) struct Search {
     transaction: Transaction,
@@ -125,11 +129,8 @@ impl Search {
 impl Chain {
     /// Submits a transaction, and waits for its outcome.
     pub(super) async fn execute(&self, search: Search) -> Result<Included, Error> {
-        match self.send(&search).await {
-            Ok(_) => self.follow(search).await,
-            Err(ClientError::Call(refusal)) => Err(CallError::Refused(reason(&refusal)).into()),
-            Err(_) => Err(CallError::ConnectionLost.into()),
-        }
+        check_submission(self.send(&search).await)?;
+        self.follow(search).await
     }
 
     async fn send(&self, search: &Search) -> Result<Hash, ClientError> {
@@ -187,6 +188,16 @@ impl Chain {
     }
 }
 
+/// Checks by the answer to a submission that the transaction is in the node's pool.
+fn check_submission(answer: Result<Hash, ClientError>) -> Result<(), CallError> {
+    match answer {
+        Ok(_) => Ok(()),
+        Err(ClientError::Call(refusal)) if refusal.code() == ALREADY_IMPORTED => Ok(()),
+        Err(ClientError::Call(refusal)) => Err(CallError::Refused(reason(&refusal))),
+        Err(_) => Err(CallError::ConnectionLost),
+    }
+}
+
 /// Why the node refuses a transaction. The message has only the kind of the reason, if there is more.
 fn reason(refusal: &ErrorObjectOwned) -> String {
     let details = refusal.data().and_then(|data| serde_json::from_str(data.get()).ok());
@@ -203,6 +214,18 @@ mod tests {
     /// A transaction that was signed at block 100.
     fn signed(account: Sr25519Keyring, remark: &str, nonce: u32) -> Transaction {
         format::signed(&own(), account, remark, nonce).unwrap()
+    }
+
+    #[test]
+    fn transaction_in_the_pool_is_not_refused() {
+        let check = |code, message: &str, details: &str| {
+            let error = ErrorObjectOwned::owned(code, message, Some(details));
+            check_submission(Err(ClientError::Call(error)))
+        };
+
+        assert!(check(1013, "Transaction Already Imported", "Any { .. }").is_ok());
+        let invalid = check(1010, "Invalid Transaction", "Transaction is outdated");
+        assert!(matches!(invalid, Err(CallError::Refused(reason)) if reason.contains("outdated")));
     }
 
     #[test]
