@@ -47,7 +47,7 @@ impl ChainIdentity {
 impl Join {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let (token, signer) = read_token_and_signer(&self.token, &self.machine.key_file)?;
-        let enrolment = self.machine.enrolment(signer, Some(token.clone()));
+        let mut enrolment = self.machine.enrolment(signer, Some(token.clone()));
         let installation = self.machine.installation().await?;
 
         let present = installation.specification()?;

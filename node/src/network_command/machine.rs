@@ -37,7 +37,7 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn enrolment(&self, signer: Signer, token: Option<Token>) -> Enrolment {
-        Enrolment { signer, roles: self.roles, token, json: self.json }
+        Enrolment { signer, roles: self.roles, token, funded_at: 0, json: self.json }
     }
 
     /// Where the node is set up. Fails if another node runs here, which the calls would reach instead.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use jsonrpsee::rpc_params;
-use nsn_runtime::Balance;
+use nsn_runtime::{Balance, BlockNumber};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -51,6 +51,9 @@ pub struct Enrolment {
     pub roles: Roles,
     /// The invitation; `None` for the founder.
     pub token: Option<Token>,
+    /// A block at which the account has its UNIT; 0 until [`Self::prepare`] knows one. A new node's blocks
+    /// can be recent and still be older than that.
+    pub funded_at: BlockNumber,
     /// Whether JSON is printed, and nothing else.
     pub json: bool,
 }
@@ -73,7 +76,7 @@ impl Enrolment {
     ///
     /// # Errors
     /// If the account cannot pay the deposits afterwards.
-    pub async fn prepare(&self) -> Result<(), Error> {
+    pub async fn prepare(&mut self) -> Result<(), Error> {
         let Some(token) = &self.token else { return Ok(()) };
         let chain = Chain::connect(&token.url()).await?;
         let was_open = self.redeem(&chain).await?;
@@ -83,6 +86,7 @@ impl Enrolment {
         let needed = deposits.binding.saturating_add(room).saturating_add(FEES);
         let free = chain.account_info(self.signer.account()).await?.data.free;
         if free >= needed {
+            self.funded_at = chain.rpc().best_header().await?.number;
             return Ok(());
         }
 
@@ -99,7 +103,7 @@ impl Enrolment {
     /// # Errors
     /// If a call fails, or `doctor` finds a problem in the end.
     pub async fn run(&self) -> Result<(), Error> {
-        let chain = connect().await?;
+        let chain = connect(self.funded_at).await?;
         self.redeem(&chain).await?;
 
         let target = storage::target(chain.rpc(), None).await?;
@@ -177,11 +181,18 @@ impl Enrolment {
     }
 }
 
-/// Connects to the node once blocks would take its calls.
-async fn connect() -> Result<Chain, Error> {
+/// Connects to the node once it has the block `needed`, and blocks would take its calls.
+async fn connect(needed: BlockNumber) -> Result<Chain, Error> {
     retry(async || {
         let chain = Chain::connect(DEFAULT_URL).await?;
         chain.check_growth(None).await?;
+
+        let best = chain.rpc().best_header().await?.number;
+        if best < needed {
+            return Err(Error::Argument(format!(
+                "the node does not get the chain's blocks; it has {best} of {needed}: `nsn-node doctor` says why"
+            )));
+        }
         Ok(chain)
     })
     .await
