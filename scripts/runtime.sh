@@ -28,8 +28,8 @@ wasm() {
         # Makes Cargo compile the crate that reads the hash again when the hash changes.
         "--cfg=metadata_hash_$hash"
     )
-    # CI compiles with Clippy, which optimises less.
-    env -u RUSTC_WORKSPACE_WRAPPER CARGO_ENCODED_RUSTFLAGS="$(IFS=$'\x1f' && echo "${flags[*]}")" \
+    # CI compiles with Clippy, which optimises less. The low priority leaves the cores to the nodes of other tests.
+    nice -n 19 env -u RUSTC_WORKSPACE_WRAPPER CARGO_ENCODED_RUSTFLAGS="$(IFS=$'\x1f' && echo "${flags[*]}")" \
         ${hash:+RUNTIME_METADATA_HASH="$hash"} \
         cargo rustc --locked -p nsn-runtime --lib --crate-type cdylib --no-default-features \
         --features "$1" --target wasm32v1-none --profile "$2" >&2

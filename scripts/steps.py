@@ -100,8 +100,7 @@ SIMULATION = "(package(nsn-testnet) & test(/^(sim|simulated)::/))"
 STEPS = [
     Step(
         "upgrade of released chains",
-        # It compiles the runtime, and must leave the cores to the nodes of other steps.
-        "nice -n 19 scripts/runtime.sh --rehearse",
+        "scripts/runtime.sh --rehearse",
         "runtime pallets Cargo.lock node/tests/released scripts/runtime.sh scripts/rehearse.py",
         program=False,
         builds=True,
@@ -185,7 +184,7 @@ LONG_CHAINS = "test(/^long_chain::/)"
 # The release test: these steps instead of those above with the same name, and more.
 LONG = [
     Step("build of released programs", "nice -n 19 scripts/released.sh", builds=True, early=True),
-    Step("runtime for a release", "nice -n 19 scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True, early=True),
+    Step("runtime for a release", "scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True, early=True),
     Step("benchmarks of the pallets", "nice -n 19 scripts/benchmark.sh --compile", builds=True, early=True),
     Step(
         "Rust documentation",
