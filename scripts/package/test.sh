@@ -90,15 +90,16 @@ start_chain() {
 
 # ---- packages ---------------------------------------------------------------------------------------
 
-# Makes a package, alone in the folder $1.
+# Makes a package, alone in the folder $1. Further arguments are options of scripts/release.sh.
 package() {
-    scripts/release.sh --program "$node" --chain $dir/chain/test.json --to "$dir/$1" >/dev/null
+    scripts/release.sh --program "$node" --chain $dir/chain/test.json --to "$dir/$1" "${@:2}" >/dev/null
     (cd "$dir/$1" && sha256sum --quiet -c SHA256SUMS && rm nsn-node-* SHA256SUMS)
 }
 
 # Makes the next version in the folder 2. Each of its files for /etc has changed.
 next_package() {
-    package 2
+    # An optimised program would give both packages the same version, that of its commit.
+    package 2 --version "$(dpkg-deb -f $dir/1/*.deb Version)+next"
     dpkg-deb -R $dir/2/*.deb $dir/next
     sed -i '1s/$/ /' $dir/next/usr/share/nsn-node/etc/*/*
     dpkg-deb -b $dir/next $dir/2/*.deb
