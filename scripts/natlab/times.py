@@ -213,7 +213,8 @@ def main():
                 cases[kind] = {"seconds": round(seconds, 2), **detail}
                 outcome = detail.get("reason") if not detail["arrived"] else f"{seconds:.1f} s"
                 stale = detail.get("stale_until_s")
-                after = f", old address last returned after {stale} s" if stale else ""
+                last_returned = detail.get("stale_told_by", {}).items()
+                after = "".join(f", {node} returned the old address until {at} s" for node, at in last_returned)
                 say(f"  {name}.{kind}: {outcome}{after}")
                 lost |= not detail["arrived"] or (stale or 0) > FORGOTTEN
                 late |= seconds > target
