@@ -66,6 +66,10 @@ impl RunningOverlay {
                     self.peers.on_disconnected(&peer_id, unix_ms());
                     self.nat.on_peer_disconnected(&peer_id, now);
                     self.gossip.on_disconnected(&peer_id);
+                } else {
+                    // A push uses any one connection and is not acknowledged, so the last one may
+                    // have been lost with this connection.
+                    self.swarm.behaviour_mut().push_identify(vec![peer_id]);
                 }
             }
             SwarmEvent::Dialing { peer_id: Some(peer), .. } if !self.swarm.is_connected(&peer) => {

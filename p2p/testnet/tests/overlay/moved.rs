@@ -1,18 +1,22 @@
 //! A peer whose addresses have changed.
 
 use crate::{
-    nodes::{start, stop_all},
+    nodes::{TIMEOUT, start, stop_all},
     raw::Raw,
+    reachable::{Claims, ClaimsEvent, claims},
 };
-use futures::future::poll_fn;
+use futures::{StreamExt, future::poll_fn};
 use libp2p::{
-    Transport,
+    Swarm, Transport,
     core::transport::{ListenerId, MemoryTransport, TransportEvent},
+    identify,
     multiaddr::Protocol,
+    swarm::{ConnectionId, SwarmEvent},
 };
 use nsn_p2p::{Multiaddr, dht::Key};
 use nsn_testnet::wire::record;
 use std::{pin::Pin, time::Duration};
+use tokio::time::timeout;
 
 const ATTEMPTS: &str = "nsn_p2p_nat_traversal_attempts_total{strategy=\"direct\"}";
 const TIMEOUTS: &str =
@@ -92,4 +96,32 @@ async fn book_peer_is_dialled_at_its_new_address() {
     assert_eq!(client.overlay.dht.find_providers(key, 1).await.unwrap(), [peer]);
     client.wait_for("it to be found", |c| c.connected == 2).await.unwrap();
     stop_all([client, after, boot]).await;
+}
+
+/// The connection over which the next identify message arrives.
+async fn next_identify(swarm: &mut Swarm<Claims>) -> ConnectionId {
+    loop {
+        let event = timeout(TIMEOUT, swarm.select_next_some()).await.unwrap();
+        if let SwarmEvent::Behaviour(ClaimsEvent::Identify(event)) = event
+            && let identify::Event::Received { connection_id, .. } = event
+        {
+            return connection_id;
+        }
+    }
+}
+
+#[tokio::test]
+async fn addresses_are_pushed_again_when_one_of_two_connections_closes() {
+    let node = start(1, vec![], |_| {});
+    let address = node.address().await.unwrap();
+    let mut swarm = claims(2);
+    swarm.dial(address.clone()).unwrap();
+    let first = next_identify(&mut swarm).await;
+    swarm.dial(address).unwrap();
+    while next_identify(&mut swarm).await == first {}
+
+    swarm.close_connection(first);
+
+    assert_ne!(next_identify(&mut swarm).await, first);
+    stop_all([node]).await;
 }
