@@ -28,7 +28,7 @@ test('a film that cannot be registered stops no stream, and the next start regis
     // Other tracks end the stream.
     sender.encode('320:180', '-an');
     await until('the second stream', async () => (await printed(sender, /^live$/gm)).length === 2, 60);
-    assert.match(await sender.log(), /the next start registers this film/);
+    await until('the failed registration', async () => (await sender.log()).includes('the next start registers this film'), 60);
     sender.kill('SIGINT');
     assert.deepEqual(await sender.ended, [1, null]);
 
