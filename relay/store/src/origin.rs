@@ -34,7 +34,7 @@ use crate::{
 use bytes::Bytes;
 use codec::{Decode, DecodeAll, Encode};
 use index::{Content, Index};
-use replicas::ReplicaRecord;
+use replicas::{ReplicaRecord, Reservations};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
@@ -65,6 +65,8 @@ pub struct Origin {
     state: Mutex<Index>,
     /// Serialises changes of the list of contents.
     listing: tokio::sync::Mutex<()>,
+    /// Room of the replicas that are being fetched. It is locked before `listing`.
+    reservations: tokio::sync::Mutex<Reservations>,
     /// Signals that a blob was lost or restored.
     damage_changed: Notify,
 }
@@ -168,6 +170,7 @@ impl Origin {
             max_contents: config.origin_contents,
             state: Mutex::default(),
             listing: tokio::sync::Mutex::default(),
+            reservations: tokio::sync::Mutex::default(),
             damage_changed: Notify::new(),
         }
     }

@@ -27,9 +27,9 @@ use crate::{
 use bytes::Bytes;
 use codec::{Decode, Encode};
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     io,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Instant,
 };
 
@@ -87,6 +87,25 @@ impl Replica {
     }
 }
 
+/// Room for the missing shards of a replica, reserved until it is dropped.
+///
+/// All fetches of a content share one, because an offer can arrive during a fetch. With a reservation of
+/// its own, the offer would evict resting replicas or be refused, although the content fits.
+pub(super) struct Reservation {
+    origin: Arc<Origin>,
+    room: Mutex<Room>,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let room = std::mem::take(&mut *lock(&self.room));
+        self.origin.release(room);
+    }
+}
+
+/// The reservations of the replicas that are being fetched.
+pub(super) type Reservations = HashMap<ContentId, Weak<Reservation>>;
+
 /// A replica that is being fetched. It reserves disk space for the missing shards until it is
 /// dropped.
 pub struct ReplicaFetch {
@@ -94,7 +113,7 @@ pub struct ReplicaFetch {
     id: ContentId,
     manifest: Manifest,
     missing: Vec<ShardEntry>,
-    promised: Mutex<Room>,
+    reservation: Arc<Reservation>,
 }
 
 impl ReplicaFetch {
@@ -113,7 +132,7 @@ impl ReplicaFetch {
             return Err(io::Error::new(io::ErrorKind::NotFound, text).into());
         }
         self.origin.put(shard.id.into(), bytes).await?;
-        let taken = lock(&self.promised).take(Room::of_blob(shard.len.into()));
+        let taken = lock(&self.reservation.room).take(Room::of_blob(shard.len.into()));
         self.origin.release(taken);
         let mut state = lock(&self.origin.state);
         if let Some(content) = state.contents.get_mut(&self.id) {
@@ -143,13 +162,6 @@ impl ReplicaFetch {
     }
 }
 
-impl Drop for ReplicaFetch {
-    fn drop(&mut self) {
-        let promised = std::mem::take(&mut *lock(&self.promised));
-        self.origin.release(promised);
-    }
-}
-
 impl Origin {
     /// Begins to fetch the content with `number` on the chain, or continues. It is listed under
     /// `name`, unless it is here already.
@@ -162,16 +174,22 @@ impl Origin {
         name: String,
         manifest: Manifest,
     ) -> Result<ReplicaFetch, OriginError> {
+        // Held to the end, so that a content is listed only once.
+        let mut reservations = self.reservations.lock().await;
+
         let id = manifest.id();
         let mut known = HashSet::new();
         let is_missing =
             |part: &&ShardEntry| self.len_of(part.id.into()).is_none() && known.insert(part.id);
         let missing: Vec<_> = manifest.shards().iter().filter(is_missing).copied().collect();
-        let mut room = Room::default();
-        missing.iter().for_each(|part| room += Room::of_blob(part.len.into()));
-        self.reserve(room).await?;
-        let (origin, promised) = (Arc::clone(self), Mutex::new(room));
-        let fetch = ReplicaFetch { origin, id, manifest, missing, promised };
+        let reservation = match reservations.get(&id).and_then(Weak::upgrade) {
+            Some(shared) => shared,
+            None => self.reserve_shards(&missing).await?,
+        };
+        reservations.retain(|_, other| other.strong_count() > 0);
+        reservations.insert(id, Arc::downgrade(&reservation));
+
+        let fetch = ReplicaFetch { origin: Arc::clone(self), id, manifest, missing, reservation };
         let is_listed = lock(&self.state).contents.contains_key(&id);
         if !is_listed {
             self.list_replica(number, name, id, &fetch.manifest).await?;
@@ -181,6 +199,17 @@ impl Origin {
         self.renumber_replica(id, number).await?;
         self.count_missing(id, &fetch.manifest);
         Ok(fetch)
+    }
+
+    async fn reserve_shards(
+        self: &Arc<Self>,
+        shards: &[ShardEntry],
+    ) -> Result<Arc<Reservation>, OriginError> {
+        let mut room = Room::default();
+        shards.iter().for_each(|shard| room += Room::of_blob(shard.len.into()));
+        self.reserve(room).await?;
+
+        Ok(Arc::new(Reservation { origin: Arc::clone(self), room: Mutex::new(room) }))
     }
 
     async fn list_replica(

@@ -155,6 +155,23 @@ async fn interrupted_replica_continues_after_restart() {
 }
 
 #[tokio::test]
+async fn fetches_of_one_replica_share_their_room() {
+    // Room for the three shards and the manifest.
+    let world = World::with(crate::Config { origin_blobs: 4, ..crate::Config::default() }).await;
+    let begin = || world.origin.begin_replica(7, "Film".into(), film().0);
+    let promised_blobs = || lock(&world.origin.state).promised.blobs;
+
+    let (first, second) = tokio::join!(begin(), begin());
+    let second = second.unwrap();
+    drop(first.unwrap());
+    assert_eq!(promised_blobs(), 3);
+
+    drop(second);
+    assert_eq!(promised_blobs(), 0);
+    assert!(fetch(&world.origin, 9).await.unwrap());
+}
+
+#[tokio::test]
 async fn published_content_is_no_replica() {
     let mut world = World::new().await;
     let (id, _) = world.publish("mine.mp4", &noise(3000, 11)).await;
