@@ -395,34 +395,50 @@ async fn viewer_follows_the_redirect_of_a_busy_relay() {
     assert_eq!((busy.requests(), other.requests()), (1, 2));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn viewer_resumes_a_truncated_body() {
-    let (id, bytes) = mib(1900);
-    let server = ScriptedServer::of(&[(id, bytes.clone())], |get, reply| match get.nth {
-        0 => reply.in_steps([Step::Groups(30), Step::Reset(Code::Internal)]),
-        _ => reply,
+/// Fetches a blob whose first response is changed by `change` and reset after `groups` groups. Returns the
+/// requested ranges. The reset waits until the viewer has read these groups, since it discards unread data.
+async fn fetch_after_reset(
+    id: BlobId,
+    bytes: &[u8],
+    groups: usize,
+    change: fn(&mut Reply),
+) -> Vec<Range> {
+    let gate = Arc::new(Semaphore::new(0));
+    let steps =
+        [Step::Groups(groups), Step::Wait(Arc::clone(&gate)), Step::ResetAtOnce(Code::Internal)];
+    let server = ScriptedServer::of(&[(id, bytes.to_vec())], move |get, mut reply| {
+        if get.nth > 0 {
+            return reply;
+        }
+        change(&mut reply);
+        reply.in_steps(steps.clone())
     });
     let config = ViewerConfig { tries: 2, ..ViewerConfig::default() };
     let viewer = Viewer::connect(server.address(), None, config).await.unwrap();
-    assert!(viewer.fetch(id).await.unwrap().0 == bytes);
-    assert_eq!(server.ranges(), [None, Some((30 << 14, 1 << 20))]);
+
+    let reset = async {
+        until(|| viewer.received() >= (groups * GROUP) as u64).await;
+        gate.add_permits(1);
+    };
+    let (fetched, ()) = tokio::join!(viewer.fetch(id), reset);
+
+    assert!(fetched.unwrap().0 == bytes);
+    server.ranges()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn viewer_resumes_a_truncated_body() {
+    let (id, bytes) = mib(1900);
+    let ranges = fetch_after_reset(id, &bytes, 30, |_| ()).await;
+    assert_eq!(ranges, [None, Some((30 << 14, 1 << 20))]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn viewer_restarts_after_a_wrong_length() {
     let (id, bytes) = blob(20 * GROUP, 1910);
-    let server = ScriptedServer::of(&[(id, bytes.clone())], |get, mut reply| {
-        if get.nth > 0 {
-            return reply;
-        }
-        reply.claim(24 * GROUP_LEN, None);
-        reply.in_steps([Step::Groups(16), Step::Reset(Code::Internal)])
-    });
-    let config = ViewerConfig { tries: 2, ..ViewerConfig::default() };
-    let viewer = Viewer::connect(server.address(), None, config).await.unwrap();
-    assert!(viewer.fetch(id).await.unwrap().0 == bytes);
+    let ranges = fetch_after_reset(id, &bytes, 16, |reply| reply.claim(24 * GROUP_LEN, None)).await;
     let wrong_rest = Some((16 << 14, 24 << 14));
-    assert_eq!(server.ranges(), [None, wrong_rest, None]);
+    assert_eq!(ranges, [None, wrong_rest, None]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
