@@ -73,6 +73,16 @@ SCENARIOS: dict[str, Callable[[Lab], list[Result]]] = {
 CASES |= SCENARIOS
 
 
+def default_runs(case: str, is_quick: bool) -> int:
+    """The number of runs of a case without `--runs`."""
+    # About one run in ten is slow, which docs/design/lines.md names as a limit.
+    if case == "film.jitter":
+        return 3
+    if is_quick or case in SCENARIOS:
+        return 1
+    return 5 if case == "dip" else 3
+
+
 def keep_logs(folder: Path, target: Path) -> None:
     target.mkdir(parents=True, exist_ok=True)
     for log in [*folder.glob("host*/*.log"), *folder.glob("host*/*.png")]:
@@ -117,7 +127,7 @@ def main() -> int:
     with ThreadPoolExecutor(options.parallel) as threads:
         started = {}
         for case in options.cases:
-            count = options.runs or (1 if options.quick or case in SCENARIOS else 5 if case == "dip" else 3)
+            count = options.runs or default_runs(case, options.quick)
             started[case] = [threads.submit(run, case, number, options) for number in range(count)]
 
         for case, runs in started.items():
