@@ -3,7 +3,7 @@
 # output, and progress on standard error.
 #
 #   scripts/bench.sh [GROUP] [NAME ...] [--quick] [--compare FILE]
-#   scripts/bench.sh --check
+#   scripts/bench.sh --check [NAME ...]
 #
 #   GROUP           chain, overlay, dht, relay, web, keep, nat, line, or all [default: all]
 #   NAME            run only the benchmarks whose names begin with it, such as chain.feed
@@ -87,7 +87,7 @@ done
 
 # The expected results, as JSON.
 kept() {
-    jq -R 'select(test("^[a-z]")) | [splits(" +")]
+    jq -cR 'select(test("^[a-z]")) | [splits(" +")]
         | { bench: .[0], value: .[1] | tonumber, tolerance: .[2] | tonumber }' $tolerances
 }
 
@@ -139,7 +139,10 @@ results=$(mktemp)
 trap 'rm -f "$results" "$results.kept"' EXIT
 if [ -n "$check" ]; then
     compare=$results.kept
-    kept >"$compare"
+    kept | while IFS= read -r expected; do
+        ! asked "$(jq -r .bench <<<"$expected")" || printf '%s\n' "$expected"
+    done >"$compare"
+    [ -s "$compare" ] || { say "$tolerances has no result that matches ${names[*]}" && exit 2; }
     mapfile -t names < <(jq -r .bench "$compare")
 fi
 failed=()
@@ -293,4 +296,5 @@ if [ -n "$check" ]; then
     [ -z "$missing" ] || die "no benchmark has measured $missing" "Correct the names in $tolerances."
 fi
 [ "$check$worse" != yesyes ] ||
-    die "a result is worse than in $tolerances by more than its tolerance" "The table above marks it."
+    die "a result is worse than in $tolerances by more than its tolerance" \
+        "The table above marks it. Other load changes results; scripts/bench.sh --check NAME repeats one."
