@@ -26,8 +26,10 @@ const FILM: &str = "-v error -f lavfi -i testsrc2=s=1280x720:r=25 -t 60 -pix_fmt
 /// Maximum times relative to nginx: from the cache, from the super-node, and through the service worker.
 const TARGETS: [f64; 3] = [1.1, 3.0, 1.27];
 
-pub(crate) fn run(quick: bool) -> Outcomes {
-    let rounds = if quick { 3 } else { 11 };
+/// Measured rounds, also with `--quick`. Single seeks differ widely: the median of three can be twice as long.
+const ROUNDS: usize = 11;
+
+pub(crate) fn run(_quick: bool) -> Outcomes {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("film.mp4");
     let made = Command::new("ffmpeg").args(FILM.split_whitespace()).arg(&file).status();
@@ -38,17 +40,17 @@ pub(crate) fn run(quick: bool) -> Outcomes {
         return Err("ffmpeg cannot make the film; see its messages above".into());
     }
     let film = fs::read(file)?;
-    threads("service")?.block_on(measure(&film, rounds))
+    threads("service")?.block_on(measure(&film))
 }
 
-async fn measure(film: &[u8], rounds: usize) -> Outcomes {
+async fn measure(film: &[u8]) -> Outcomes {
     let servers = Servers::start(film).await?;
     let far = DelayProxy::start(servers.origin.address.socket, LinkProfile::delay(DELAY))?;
     let source = Source { addrs: vec![far.addr()], ..servers.origin.source() };
     let full = servers.full_relay(config()).await?;
     let mut browser = Browser::start().await?;
     let mut times: [Vec<Times>; 4] = Default::default();
-    for round in 0..=rounds {
+    for round in 0..=ROUNDS {
         // The worker keeps manifests, so each round has an id of its own for the same bytes.
         let content = servers.publish_as(&format!("video/mp4;round={round}")).await?;
         full.relay.fill_cache(&[content.into()]).await?;
