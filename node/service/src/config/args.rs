@@ -63,7 +63,7 @@ pub struct Args {
 
     /// TCP address for HTTPS, on a relay or super-node.
     ///
-    /// Needs a certificate in [http] of the settings.
+    /// Needs a certificate in `[http]` of the settings.
     #[arg(long, value_name = "IP:PORT")]
     pub https_listen_addr: Option<SocketAddr>,
 
