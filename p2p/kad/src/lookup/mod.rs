@@ -21,7 +21,8 @@
 //! **Late responses.** A response that is late by the measured response times no longer blocks the
 //! lookup: the next peer is queried in the meantime. It still counts when it arrives. Measured
 //! times mean nothing while this node itself is slow, so a lookup without any response gives up no
-//! query because of them.
+//! query because of them. Nor does one that has found no provider among few peers: the late one may
+//! hold the only record.
 
 mod providers;
 mod response_timeout;
@@ -328,11 +329,19 @@ impl Lookup {
         let progress = self.candidates.progress(now);
         let may_query = self.queries < self.settings.width * QUERIES_PER_PEER;
         let has_next = may_query && progress.next.iter().any(Option::is_some);
-        // If too few peers are left, late responses are awaited longer. Without any response this
-        // node itself may be slow, so no query is given up before it has failed.
+        // If too few peers are left, late responses are awaited longer.
         let awaits_late = progress.responses < self.settings.width
-            && self.waiting.iter().any(|waiting| waiting.given_up_at > now || self.responses == 0);
+            && self.waiting.iter().any(|waiting| waiting.given_up_at > now || !self.has_result());
         (!has_next && !progress.is_waiting && !awaits_late).then_some(End::Converged)
+    }
+
+    /// Whether it has found anything that it looks for. Until then a query is awaited until it fails,
+    /// since callers take an empty result as proof of absence, and cache it.
+    fn has_result(&self) -> bool {
+        match self.goal {
+            Goal::Providers(_) => self.responses > 0 && !self.providers.is_empty(),
+            Goal::Closest | Goal::Peer(_) => self.responses > 0,
+        }
     }
 
     /// Time at which a timer may change the result of [`Self::next`] or [`Self::end`].

@@ -108,6 +108,11 @@ impl Providers {
         self.counting(wanted).take(wanted).map(|reported| reported.provider).collect()
     }
 
+    /// Whether no provider is known or was reported.
+    pub(super) fn is_empty(&self) -> bool {
+        self.reported.is_empty()
+    }
+
     /// Whether at least `wanted` providers count.
     pub(super) fn are_enough(&self, wanted: usize) -> bool {
         self.reported.len() >= wanted && self.counting(wanted).count() >= wanted

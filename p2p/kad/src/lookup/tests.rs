@@ -317,6 +317,34 @@ fn without_responses_no_query_is_given_up() {
 }
 
 #[test]
+fn late_peer_is_awaited_until_a_provider_is_found() {
+    let (local, target, now) = (peer(0), target(1), Instant::now());
+    let seeds = [contact(1, 1), contact(2, 2), contact(3, 3)];
+    let mut lookup = Lookup::new(settings(1), Goal::Providers(8), local, target, seeds, now);
+    let [prompt, holder, _silent] = [(); 3].map(|()| lookup.next(now, |_| TIMEOUT).unwrap().peer);
+    let later = now + TIMEOUT * GIVE_UP_FACTOR;
+
+    lookup.on_answer(&prompt, None, KadResponse::default(), |_| {});
+    assert_eq!(lookup.end(later), None);
+
+    lookup.on_answer(&holder, None, providers([9]), |_| {});
+    assert_eq!(lookup.end(later), Some(End::Converged), "the silent peer is given up");
+    assert_eq!(lookup.outcome(End::Converged).providers, [peer(9)]);
+}
+
+#[test]
+fn lookup_without_providers_ends_when_the_late_query_fails() {
+    let (local, target, now) = (peer(0), target(1), Instant::now());
+    let seeds = [contact(1, 1), contact(2, 2)];
+    let mut lookup = Lookup::new(settings(1), Goal::Providers(8), local, target, seeds, now);
+    let [prompt, silent] = [(); 2].map(|()| lookup.next(now, |_| TIMEOUT).unwrap().peer);
+
+    lookup.on_answer(&prompt, None, KadResponse::default(), |_| {});
+    lookup.on_failure(&silent);
+    assert_eq!(lookup.end(now), Some(End::Converged));
+}
+
+#[test]
 fn lookup_times_out() {
     let (local, target, now) = (peer(0), target(1), Instant::now());
     let seeds = (1..50).map(|n| contact(n, 1));
