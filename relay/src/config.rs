@@ -170,6 +170,12 @@ impl Config {
             positive("warm.table", self.warm.table),
             at_most("warm.min_score", self.warm.min_score, 1000, "must be from 0 to 1000"),
             positive("warm.accounts", self.warm.accounts),
+            at_most(
+                "warm.announced_delay",
+                self.warm.announced_delay.as_secs(),
+                60,
+                "must be at most 1 min",
+            ),
             positive("warm.queue", self.warm.queue),
             positive("warm.contents", self.warm.contents),
             at_most("warm.ahead", self.warm.ahead, 64, "must be from 0 to 64"),

@@ -95,7 +95,7 @@ impl PrefetchPlanner {
         }
     }
 
-    /// Queues the manifest of announced content.
+    /// Queues the manifest of announced content, to be fetched after `warm.announced_delay`.
     ///
     /// # Errors
     /// The reason if it is refused.
@@ -127,7 +127,7 @@ impl PrefetchPlanner {
             len,
             kind: BlobKind::Manifest { shards, total_len },
             trigger: PrefetchTrigger::Announced(account),
-            queued_at: now,
+            due_at: now + self.config.announced_delay,
             charged: true,
         });
         Ok(())
@@ -202,7 +202,7 @@ impl PrefetchPlanner {
                 len: part.len,
                 kind: BlobKind::Shard,
                 trigger: PrefetchTrigger::Ahead,
-                queued_at: now,
+                due_at: now,
                 charged: true,
             });
         }
@@ -272,7 +272,10 @@ impl PrefetchPlanner {
             return NextAction::Nothing;
         }
         while let Some(item) = self.front() {
-            if now.saturating_duration_since(item.queued_at) >= self.patience(item.trigger) {
+            if now < item.due_at {
+                return NextAction::At(item.due_at);
+            }
+            if now.saturating_duration_since(item.due_at) >= self.patience(item.trigger) {
                 self.take_front();
                 self.forget(&item);
                 return NextAction::Refused(PrefetchRefusal::Busy);
@@ -429,7 +432,7 @@ impl PrefetchPlanner {
                     len: part.len,
                     kind: BlobKind::Shard,
                     trigger,
-                    queued_at: now,
+                    due_at: now,
                     charged: false,
                 });
             }

@@ -57,6 +57,8 @@ pub(crate) fn config() -> Config {
     config.cache.scrub_rate = 0;
     // Without prefetching only a test's own requests reach a source.
     config.warm.ahead = 0;
+    // The directory of these tests lists a content at once.
+    config.warm.announced_delay = Duration::ZERO;
     config
 }
 

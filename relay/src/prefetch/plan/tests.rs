@@ -67,7 +67,7 @@ fn announced(film: &Manifest, account: u8, score: u16) -> AnnouncedContent {
 }
 
 fn config() -> Config {
-    Config { ahead: 4, bytes_per_second: 0, ..Config::default() }
+    Config { ahead: 4, bytes_per_second: 0, announced_delay: Duration::ZERO, ..Config::default() }
 }
 
 fn whole(len: u32, manifest: Option<Manifest>) -> FetchOutcome {
@@ -110,6 +110,21 @@ fn announced_content_is_prefetched_up_to_the_limit() {
     assert_eq!(refused, []);
     assert_eq!(plan.unread(), u64::from(2 * LEN + len_of(&film)));
     assert!(plan.is_idle());
+}
+
+#[test]
+fn announced_content_waits_for_its_provider_record() {
+    let now = Instant::now();
+    let delay = 5 * SECOND;
+    // The delay does not count as time in the queue.
+    let config = Config { announced_delay: delay, patience: SECOND, ..config() };
+    let (mut plan, cache, film) = (PrefetchPlanner::new(config, now), cache(), film(1, 1));
+    plan.announced(&announced(&film, 1, 500), &cache, now).unwrap();
+
+    assert_eq!(run(&mut plan, &cache, &film, now + delay - SECOND), (vec![], vec![]));
+
+    let fetched = vec![film.id().into(), shard(1, 0)];
+    assert_eq!(run(&mut plan, &cache, &film, now + delay), (fetched, vec![]));
 }
 
 #[test]
@@ -333,7 +348,7 @@ fn busy_service_delays_prefetches_until_they_expire() {
 #[test]
 fn reads_precede_announcements_at_a_common_rate() {
     let now = Instant::now();
-    let config = Config { bytes_per_second: 1000, parallel: 9, ..Config::default() };
+    let config = Config { bytes_per_second: 1000, parallel: 9, ..config() };
     let (mut plan, cache, film) = (PrefetchPlanner::new(config, now), cache(), film(1, 3));
     plan.announced(&announced(&self::film(2, 1), 1, 500), &cache, now).unwrap();
     plan.learn(film.id().into(), Some(&film));

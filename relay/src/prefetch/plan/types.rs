@@ -46,8 +46,8 @@ pub(in crate::prefetch) struct PrefetchItem {
     pub(in crate::prefetch) len: u32,
     pub(in crate::prefetch) kind: BlobKind,
     pub(in crate::prefetch) trigger: PrefetchTrigger,
-    /// When it was queued first.
-    pub(super) queued_at: Instant,
+    /// Earliest time of its fetch, from which its time in the queue counts.
+    pub(super) due_at: Instant,
     /// Whether its account has been charged.
     pub(super) charged: bool,
 }
