@@ -49,9 +49,9 @@ pub struct Config {
     /// Bytes prefetched from the beginning of an announced content; the rest follows when viewers
     /// read it. Default: 32 MiB.
     pub content_bytes: u64,
-    /// Time between the announcement of a content and its prefetch; at most 1 min. The announcement arrives
-    /// before the provider record is in the directory, and an earlier lookup would cache "not found" for
-    /// viewers too. Default: 5 s.
+    /// Time between the announcement of a content and its prefetch; at most 1 min. The announcement
+    /// arrives before the provider record is in the directory, and an earlier lookup would cache
+    /// "not found" for viewers too. Default: 5 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub announced_delay: Duration,
