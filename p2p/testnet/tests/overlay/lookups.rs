@@ -186,13 +186,21 @@ async fn unresponsive_peer_is_skipped_by_adaptive_timeout() {
     for n in 0..30 {
         assert_eq!(dht.find_providers(key(n), 1).await, Ok(vec![]));
     }
+    announce(&net.nodes[1], key(100)).await;
     reader.overlay.peers.connect(silent.addr.clone()).await.unwrap();
     reader.wait_for("the silent one", |c| c.routing_table == 5).await.unwrap();
+
+    // There is no second provider, so the lookup queries all peers.
     let started = Instant::now();
-    assert_eq!(dht.find_providers(key(100), 1).await, Ok(vec![]));
+    assert_eq!(dht.find_providers(key(100), 2).await, Ok(vec![net.nodes[1].peer_id()]));
     let took = started.elapsed();
     assert!(took < Duration::from_secs(2), "{took:?}, although the peer timeout is 3 s");
     assert!(silent.request_count() >= 1);
+
+    // Without any provider it awaits the silent peer, which may hold the only record.
+    let started = Instant::now();
+    assert_eq!(dht.find_providers(key(101), 1).await, Ok(vec![]));
+    assert!(started.elapsed() >= Duration::from_secs(2), "{:?}", started.elapsed());
     net.stop().await.unwrap();
 }
 
