@@ -129,12 +129,15 @@ async fn relay_changes_region_after_three_measurements() {
     let [one, two] = [DelayedSuperNode::new(1), DelayedSuperNode::new(80)];
     let relay = relay(quick(), vec![one.in_region("one"), two.in_region("two")]).await;
     wait_for_region(&relay, "one").await;
+    // On a busy machine the first measurement may have selected the other region.
+    let changes = relay.metrics.upstream.region_changes_total.get();
+
     let began = std::time::Instant::now();
     one.ms.store(160, SeqCst);
     wait_for_region(&relay, "two").await;
     // Three measurements, one second apart; the first may follow at once.
     assert!(began.elapsed() >= Duration::from_secs(2), "{:?}", began.elapsed());
-    assert_eq!(relay.metrics.upstream.region_changes_total.get(), 2);
+    assert_eq!(relay.metrics.upstream.region_changes_total.get(), changes + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
