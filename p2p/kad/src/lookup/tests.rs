@@ -318,7 +318,9 @@ fn without_responses_no_query_is_given_up() {
 
 #[test]
 fn late_peer_is_awaited_until_a_provider_is_found() {
-    let (local, target, now) = (peer(0), target(1), Instant::now());
+    let local = peer(0);
+    let target = target(1);
+    let now = Instant::now();
     let seeds = [contact(1, 1), contact(2, 2), contact(3, 3)];
     let mut lookup = Lookup::new(settings(1), Goal::Providers(8), local, target, seeds, now);
     let [prompt, holder, _silent] = [(); 3].map(|()| lookup.next(now, |_| TIMEOUT).unwrap().peer);
@@ -334,7 +336,9 @@ fn late_peer_is_awaited_until_a_provider_is_found() {
 
 #[test]
 fn lookup_without_providers_ends_when_the_late_query_fails() {
-    let (local, target, now) = (peer(0), target(1), Instant::now());
+    let local = peer(0);
+    let target = target(1);
+    let now = Instant::now();
     let seeds = [contact(1, 1), contact(2, 2)];
     let mut lookup = Lookup::new(settings(1), Goal::Providers(8), local, target, seeds, now);
     let [prompt, silent] = [(); 2].map(|()| lookup.next(now, |_| TIMEOUT).unwrap().peer);

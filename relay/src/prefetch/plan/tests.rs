@@ -118,7 +118,9 @@ fn announced_content_waits_for_its_provider_record() {
     let delay = 5 * SECOND;
     // The delay does not count as time in the queue.
     let config = Config { announced_delay: delay, patience: SECOND, ..config() };
-    let (mut plan, cache, film) = (PrefetchPlanner::new(config, now), cache(), film(1, 1));
+    let mut plan = PrefetchPlanner::new(config, now);
+    let cache = cache();
+    let film = film(1, 1);
     plan.announced(&announced(&film, 1, 500), &cache, now).unwrap();
 
     assert_eq!(run(&mut plan, &cache, &film, now + delay - SECOND), (vec![], vec![]));
