@@ -30,8 +30,8 @@ esac
 if [ "${1:-}" = --long ]; then
     [ "$(id -u)" = 0 ] || die "the release test needs root" "It runs the NAT lab and installs the package."
     programs+=(--browsers)
-    # Nothing may be skipped, and the benchmarks and their load generator are needed too.
-    export NSN_REQUIRE_NATLAB=1 NSN_REQUIRE_WEB=1 NSN_BUILD_ALL=1
+    # Nothing may be skipped.
+    export NSN_REQUIRE_NATLAB=1 NSN_REQUIRE_WEB=1
 fi
 # Some tests run real STUN and TURN servers, players and proxies. Without these programs, they are skipped.
 scripts/setup.sh ${programs[@]+"${programs[@]}"}
@@ -39,15 +39,14 @@ nsn_env
 
 [[ "${1:-}" =~ ^(--changed|-E)$ ]] || scripts/check.sh
 step "building node and tests (cold: about 30 minutes on 2 cores)"
-if [ -n "${NSN_BUILD_ALL:-}" ]; then
-    cargo build --workspace --all-targets --locked
-else
-    cargo nextest run --workspace --locked --no-run
-fi
+# All targets, since steps also run programs that belong to no test, such as nsn-line.
+cargo build --workspace --all-targets --locked
 # The other scripts use this program instead of building one.
 export NSN_NODE="${NSN_TEST_PROGRAM:-$CARGO_TARGET_DIR/debug/nsn-node}"
 
 if [ "${1:-}" = -E ]; then
     exec cargo nextest run --workspace --locked --no-fail-fast -E "${2:?"-E wants an expression"}"
 fi
+# Decoders of received bytes are fuzzed with a million inputs of each kind.
+export NSN_FUZZ_CASES="${NSN_FUZZ_CASES:-1000000}"
 exec scripts/steps.py "$@"

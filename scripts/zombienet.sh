@@ -34,7 +34,11 @@ done
 
 scripts/setup.sh --zombienet
 nsn_env
+# Cargo's selection for the example chain. It matches the build of nsn-node, here or in scripts/test.sh, so
+# that no dependency is compiled again.
+selection=(--workspace --all-targets)
 if [ -z "${NSN_NODE:-}" ]; then
+    selection=(-p nsn-node -p example-node)
     step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
     cargo build --locked -p nsn-node
     NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
@@ -43,9 +47,6 @@ fi
 
 if [[ " ${tests[*]} " == *" zombienet/example.zndsl "* ]]; then
     step "building example-node and its runtime"
-    # With the same selection as for nsn-node, Cargo compiles no dependency again.
-    selection=(-p nsn-node -p example-node)
-    [ -z "${NSN_BUILD_ALL:-}" ] || selection=(--workspace --all-targets)
     env -u SKIP_EXAMPLE_RUNTIME_WASM_BUILD nice -n 19 cargo build --locked "${selection[@]}"
     export NSN_EXAMPLE_NODE="$CARGO_TARGET_DIR/debug/example-node"
 fi

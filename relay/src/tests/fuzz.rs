@@ -1,5 +1,5 @@
 //! Fuzzing of everything that is decoded from the network. The inputs are random mutations of a
-//! saved corpus. `NSN_FUZZ_CASES` sets the number of cases per kind: 20,000 by default, more in CI,
+//! saved corpus. `NSN_FUZZ_CASES` sets the number of cases per kind: 20,000 by default, more in its step,
 //! and a twentieth of it for bodies, which are long.
 //!
 //! The corpus is in `relay/corpus/*.hex`, one input per line. A failing input is printed as such a
