@@ -2,7 +2,7 @@
 
 use super::{
     scripted::Reply,
-    world::{Node, Role, ScriptedServer, config},
+    world::{Node, Role, ScriptedServer, config, until},
 };
 use crate::{
     Config, Region, SuperNode,
@@ -93,18 +93,30 @@ async fn nearest_super_node_by_median_determines_the_region() {
     let [near, far, farther] =
         [DelayedSuperNode::new(2), DelayedSuperNode::new(60), DelayedSuperNode::new(90)];
     let nodes = vec![farther.in_region("near"), far.in_region("far"), near.in_region("near")];
-    let relay = relay(quick(), nodes).await;
+    // All three answer, so a short timeout would only drop answers on a busy machine.
+    let mut settings = quick();
+    settings.region.timeout = Duration::from_secs(5);
+    let relay = relay(settings, nodes).await;
     wait_for_region(&relay, "near").await;
-    assert_eq!(measured(&relay), ["near", "far"]);
-    let status = relay.status().region;
+
+    let metrics = &relay.metrics.upstream;
+    let answered = metrics.region_measurements_total.with_label_values(&["answered"]);
+    until(|| answered.get() >= 3).await;
+
+    let mut status = relay.status().region;
+    until(|| {
+        status = relay.status().region;
+        matches!(&status.measured[..], [first, _] if first.round_trip.as_millis() < 60)
+    })
+    .await;
+
+    let [first, second] = &status.measured[..] else { unreachable!() };
+    assert_eq!([&first.region, &second.region], [&region("near"), &region("far")]);
+    assert!(first.round_trip.as_millis() >= 2, "{first:?}");
+    assert!(second.round_trip.as_millis() >= 60, "{second:?}");
     assert_eq!((status.name, status.set), (Some(region("near")), false));
-    let ms = |at: usize| status.measured[at].round_trip.as_millis();
-    assert!((2..60).contains(&ms(0)) && ms(1) >= 60, "{:?}", status.measured);
-    assert!(relay.metrics.upstream.region_round_trip_seconds.get() >= 0.002);
-    assert_eq!(relay.metrics.upstream.region_changes_total.get(), 1);
-    let answered =
-        relay.metrics.upstream.region_measurements_total.with_label_values(&["answered"]).get();
-    assert!(answered >= 3, "{answered}");
+    assert!(metrics.region_round_trip_seconds.get() >= 0.002);
+    assert_eq!(metrics.region_changes_total.get(), 1);
     assert!(near.server.requests() >= 3 && far.server.requests() >= 3);
 }
 
