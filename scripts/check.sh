@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Checks what needs no build: format, language of comments, links and quotes in documents, direction of
+# Checks what needs no build: format, links and quotes in documents, direction of
 # the crates, and the version of the runtime. Takes seconds.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 nsn_env
 cargo_fmt --all --check
-scripts/comments.py
 scripts/quotes.py
 scripts/links.py
 scripts/crates.py

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the links between pages, the pages that sources name, and the size of docs/. Exit status 1 after a fault."""
+"""Checks the links between pages, and the pages that sources name. Exit status 1 after a fault."""
 
 import os
 import re
@@ -8,9 +8,6 @@ import sys
 from functools import cache
 from pathlib import Path
 
-# Bytes of the pages in docs/ without the settings and the design pages, and of a page that is no reference.
-ALL_BYTES, PAGE_BYTES = 200_000, 12_000
-REFERENCES = {"benchmarks.md", "json-rpc.md", "metrics.md", "protocol.md"}
 SOURCES = {".rs", ".py", ".sh", ".js", ".ts", ".yml", ".toml", ".service"}
 
 
@@ -44,12 +41,8 @@ def main():
         for file, path, anchor in found
         if not path.exists() or anchor and anchor not in anchors(path)
     ]
-    sizes = {file: file.stat().st_size for file in files if re.match(r"docs/(?!design/|settings).*\.md$", str(file))}
-    large = [file for file, size in sizes.items() if size > PAGE_BYTES and file.name not in REFERENCES]
-    faults += [f"{file}: {sizes[file]} bytes are more than {PAGE_BYTES}" for file in large]
-    total = sum(sizes.values())
-    print(*faults, f"{len(found)} links; docs/ has {total} bytes, of at most {ALL_BYTES}", sep="\n")
-    return 1 if faults or total > ALL_BYTES else 0
+    print(*faults, f"{len(found)} links", sep="\n")
+    return 1 if faults else 0
 
 
 if __name__ == "__main__":

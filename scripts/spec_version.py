@@ -15,11 +15,11 @@ import re
 import sys
 import tomllib
 
-from comments import TOKEN
-
 SOURCES = ("runtime/src", "pallets/*/src", "pallets/*/runtime-api/src")
 # Files of tests and benchmarks.
 OTHERS = re.compile(r"/(tests?|mock|benchmarks|benchmarking)(/|\.rs$)")
+# A string, a character or a comment of Rust. Strings are matched so that a `//` inside one begins no comment.
+TOKEN = re.compile(r'r(#*)".*?"\1|b?"(?:\\.|[^"\\])*"|' + r"'(?:\\.|[^'\\\n])'" + r"|//[^\n]*|/\*.*?\*/", re.S)
 SDK = re.compile(r"(frame|pallet|sp)-")
 VERSION = re.compile(r"^ *spec_version: (\d+),", re.M)
 

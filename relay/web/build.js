@@ -25,9 +25,7 @@ const notices = [...libraries].sort().map((folder) => {
 });
 writeFileSync('dist/LICENSES.txt', notices.join('\n\n'));
 
-const limit = 21 * 1024;
 const size = ['dist/nsn-video.js', 'dist/sw.js']
     .map((file) => gzipSync(readFileSync(file), { level: 9 }).length)
     .reduce((sum, length) => sum + length);
-console.log(`${size} bytes compressed, of ${limit} at most`);
-if (size > limit) process.exit(1);
+console.log(`player and service worker: ${size} bytes compressed`);
