@@ -26,9 +26,24 @@ pub struct Cli {
     #[command(flatten, next_help_heading = help::SDK)]
     pub run: RunCmd,
 
+    /// Options of the runtime's off-chain workers.
+    #[command(flatten, next_help_heading = help::SDK)]
+    workers: WorkerArgs,
+
     /// Whether `--sync` was given, which [`RunCmd`] does not tell from its default.
     #[arg(skip)]
     has_sync_mode: bool,
+}
+
+/// The options of off-chain workers that the SDK lacks.
+#[derive(Debug, Args)]
+struct WorkerArgs {
+    /// Allow the runtime's off-chain workers to send HTTP requests.
+    ///
+    /// The runtime, and so the chain's root account, can then reach every address that this machine
+    /// can reach, including this node's unsafe JSON-RPC methods.
+    #[arg(long)]
+    offchain_worker_http: bool,
 }
 
 /// Subcommands.
@@ -139,6 +154,9 @@ pub struct DoctorCmd {
     /// the JSON-RPC port are used.
     #[command(flatten, next_help_heading = help::SDK)]
     pub run: RunCmd,
+
+    #[command(flatten, next_help_heading = help::SDK)]
+    _workers: WorkerArgs,
 }
 
 impl Cli {
@@ -156,6 +174,7 @@ impl Cli {
             has_metrics_port: self.run.prometheus_params.prometheus_port.is_some(),
             has_chain_port: network.port.is_some() || !network.listen_addr.is_empty(),
             has_sync_mode: self.has_sync_mode,
+            has_offchain_http: self.workers.offchain_worker_http,
             is_temporary: self.has_temporary_data(),
             ending: Default::default(),
         }

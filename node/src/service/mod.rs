@@ -14,6 +14,7 @@ mod halt;
 mod health;
 mod network;
 mod notify;
+mod offchain_workers;
 mod options;
 mod partial;
 mod ports;
@@ -166,6 +167,7 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         ending: ending.clone(),
     };
     upkeep::spawn(&config, &chain, params, &spawner)?;
+    offchain_workers::spawn(&config, &chain, &options, &spawner);
 
     // A validator makes blocks without video, so a restart would do harm.
     let watched = (!is_validator).then(|| video.runtime());

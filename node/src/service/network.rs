@@ -1,5 +1,4 @@
-//! The chain's own block network, not the overlay. The runtime's off-chain workers do not run, since no
-//! pallet has one: `--offchain-worker` has no effect.
+//! The chain's own block network, not the overlay.
 
 use std::sync::Arc;
 

@@ -14,6 +14,8 @@ pub struct Options {
     pub(crate) has_metrics_port: bool,
     /// Whether `--sync` was given.
     pub(crate) has_sync_mode: bool,
+    /// Whether off-chain workers may send HTTP requests.
+    pub(crate) has_offchain_http: bool,
     /// Whether the data directory is deleted when the node stops.
     pub(crate) is_temporary: bool,
     /// Has the reason if the node stops itself.

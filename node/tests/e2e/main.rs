@@ -26,6 +26,7 @@ mod long_chain;
 mod main_job;
 mod moved;
 mod network;
+mod offchain_workers;
 mod operations;
 mod own_chain;
 mod players;

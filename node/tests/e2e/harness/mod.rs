@@ -384,6 +384,10 @@ impl Node {
         panic!("the node did not stop; log:\n{}", self.log_text());
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         signal_to(&self.child, signal);
     }
