@@ -153,6 +153,12 @@ impl SettingsArgs {
         } else if !file.has("http.certificate") {
             file.set("http.acme.names", Array::from_iter([self.host.to_string()]));
         }
+
+        // A certificate file may have a wildcard, or the names of other machines.
+        let needs_name = file.has("http.certificate") && matches!(self.host, Host::Name(_));
+        if needs_name || file.has("http.host") {
+            file.set("http.host", self.host.to_string());
+        }
         Ok(())
     }
 }
@@ -221,6 +227,23 @@ mod tests {
             assert_eq!(http.partners, Some(Vec::new()));
             assert_eq!(http.acme.names, ["11.1.0.1"]);
         }
+    }
+
+    #[test]
+    fn name_is_stored_beside_a_certificate_file() {
+        let args = SettingsArgs {
+            host: "three.club.example".parse().unwrap(),
+            region: "eu".parse().unwrap(),
+            partner: Vec::new(),
+            certificate: Some("chain.pem".into()),
+            certificate_key: Some("key.pem".into()),
+        };
+        let host = |text: &str| toml::from_str::<Settings>(text).unwrap().http.host;
+
+        let named = args.apply("", Roles { relay: true, room: None }, "club").unwrap();
+        assert_eq!(host(&named).unwrap(), "three.club.example");
+        assert_eq!(host(&apply(&named)).unwrap(), "11.1.0.1");
+        assert_eq!(host(&apply("")), None);
     }
 
     #[test]

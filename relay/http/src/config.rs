@@ -1,6 +1,7 @@
 //! Settings of the HTTP front.
 
 use crate::{client::forwarded::TrustedProxies, public_url::PublicUrl};
+use rustls::pki_types::ServerName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -31,6 +32,10 @@ pub struct Config {
     pub certificate: Option<PathBuf>,
     /// PEM file with the private key of the certificate. Default: none.
     pub key: Option<PathBuf>,
+    /// Domain name or IP address of this node, for a certificate that has a wildcard or also names other
+    /// machines. The node announces only this name, and its links begin with it. Ignored if the certificate
+    /// is not valid for it. Default: none; the names in the certificate.
+    pub host: Option<String>,
     /// Certificates from an ACME server, such as Let's Encrypt.
     pub acme: crate::tls::acme::Config,
     /// Uploads from browsers and other HTTP clients, by invitation.
@@ -73,6 +78,7 @@ impl Default for Config {
             https_listen_addr: None,
             certificate: None,
             key: None,
+            host: None,
             acme: crate::tls::acme::Config::default(),
             upload: nsn_upload::Config::default(),
             public_url: None,
@@ -106,6 +112,11 @@ impl Config {
         }
         if self.shared_url.is_some() && self.acme.is_enabled() {
             return Err("shared_url needs certificate and key instead of [http.acme], whose check may reach another relay".into());
+        }
+        if self.host.as_deref().is_some_and(|host| ServerName::try_from(host).is_err()) {
+            return Err(
+                "host must be a domain name or an IP address, without https:// and a port".into()
+            );
         }
         if self.partners.as_ref().is_some_and(|accounts| accounts.len() > crate::MAX_PARTNERS) {
             return Err(format!("partners has at most {} accounts", crate::MAX_PARTNERS));

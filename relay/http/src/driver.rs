@@ -137,7 +137,7 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
     let http = plain.local_addr().ok();
     let mut https = None;
     if let Some(addr) = config.https_listen_addr {
-        let certificates = Arc::new(Certificates::default());
+        let certificates = Arc::new(Certificates::new(&config));
         if let Some((certificate, key)) = config.certificate.clone().zip(config.key.clone()) {
             let files = CertificateFiles { certificate, key };
             files.refresh(&certificates, &problems);

@@ -27,6 +27,8 @@ use std::{
 use tokio::{sync::watch, time::sleep};
 use x509_parser::extensions::GeneralName;
 
+use crate::Config;
+
 /// ALPN name of ACME's validation (RFC 8737).
 const ACME_ALPN: &[u8] = b"acme-tls/1";
 
@@ -77,7 +79,7 @@ pub(crate) enum CertificateError {
 #[derive(Debug)]
 pub(crate) struct Certificate {
     key: Arc<CertifiedKey>,
-    /// Domain names and IP addresses in it, without wildcards.
+    /// Domain names and IP addresses in it, wildcards included.
     names: Vec<String>,
     pub(crate) not_before: SystemTime,
     pub(crate) not_after: SystemTime,
@@ -108,6 +110,13 @@ impl Certificate {
         })
     }
 
+    /// Whether clients accept it for `host`. A wildcard stands for one label.
+    fn covers(&self, host: &str) -> bool {
+        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
+        let has = |wanted: &str| self.names.iter().any(|name| name.eq_ignore_ascii_case(wanted));
+        has(host) || wildcard.is_some_and(|wildcard| has(&wildcard))
+    }
+
     /// Kind and text of the problem if the certificate should have been renewed by now.
     fn problem_at(&self, now: SystemTime) -> Option<(&'static str, String)> {
         let life = self.not_after.duration_since(self.not_before).unwrap_or_default();
@@ -123,10 +132,29 @@ impl Certificate {
     }
 }
 
-/// A name at which clients can reach the server.
+fn is_wildcard(name: &str) -> bool {
+    name.starts_with("*.")
+}
+
+impl Config {
+    /// Whether the certificate file has a wildcard, and `host` does not say which name is this node's. The
+    /// certificate's other names then often lead to other machines. Reads the files.
+    pub fn has_unnamed_wildcard(&self) -> bool {
+        let files = self.certificate.clone().zip(self.key.clone());
+        let Some((certificate, key)) = files else { return false };
+
+        let files = CertificateFiles { certificate, key };
+        files.load().is_ok_and(|certificate| {
+            certificate.names.iter().any(|name| is_wildcard(name))
+                && self.host.as_ref().is_none_or(|host| !certificate.covers(host))
+        })
+    }
+}
+
+/// A domain name or IP address of a certificate.
 fn host(name: &GeneralName<'_>) -> Option<String> {
     match name {
-        GeneralName::DNSName(name) if !name.starts_with("*.") => Some((*name).to_owned()),
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => {
             let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
             let ip = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
@@ -142,14 +170,27 @@ pub(crate) struct Certificates {
     current: watch::Sender<Option<Arc<Certificate>>>,
     /// Certificates for running ACME validations, by the name that the ACME server asks for.
     challenges: Mutex<HashMap<String, Arc<CertifiedKey>>>,
+    /// The name of this node, if the settings state it.
+    host: Option<String>,
+    /// The name that it shares with other relays.
+    shared_host: Option<String>,
 }
 
 impl Certificates {
+    /// No certificate yet, for the node with these settings.
+    pub(crate) fn new(config: &Config) -> Self {
+        let shared_host = config.shared_url.as_ref().map(|url| url.host().to_owned());
+        Self { host: config.host.clone(), shared_host, ..Self::default() }
+    }
+
     /// Replaces the certificate, and returns whether it is another one. Open connections keep theirs.
     pub(crate) fn set(&self, certificate: Certificate) -> bool {
         self.current.send_if_modified(|current| {
             let is_new = current.as_ref().is_none_or(|old| old.key.cert != certificate.key.cert);
             if is_new {
+                if let Some(host) = self.host.as_ref().filter(|host| !certificate.covers(host)) {
+                    tracing::warn!(target: "nsn::http", %host, "host in [http] is ignored, since the certificate is not valid for it");
+                }
                 *current = Some(Arc::new(certificate));
             }
             is_new
@@ -171,7 +212,16 @@ impl Certificates {
         let current = self.current.borrow();
         let valid =
             current.iter().filter(|current| (current.not_before..current.not_after).contains(&now));
-        valid.flat_map(|current| current.names.clone()).collect()
+        valid.flat_map(|current| self.names_in(current)).collect()
+    }
+
+    /// The names of this node in a certificate. Without a stated one, these are all but the wildcards.
+    fn names_in(&self, certificate: &Certificate) -> Vec<String> {
+        if self.host.as_ref().is_some_and(|host| certificate.covers(host)) {
+            let stated = self.host.iter().chain(&self.shared_host);
+            return stated.filter(|name| certificate.covers(name)).cloned().collect();
+        }
+        certificate.names.iter().filter(|name| !is_wildcard(name)).cloned().collect()
     }
 
     /// Passes the names on whenever they change: with a new certificate, and when it expires. Sets the
@@ -348,6 +398,22 @@ mod tests {
         certificates.set(certificate);
         assert_eq!(certificates.names_at(begin), ["films.example", "203.0.113.7", "2001:db8::7"]);
         assert!(certificates.names_at(end).is_empty());
+    }
+
+    #[test]
+    fn stated_host_replaces_the_names_of_a_certificate_that_covers_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut certificate = write_files(dir.path(), "*.club.example").load().unwrap();
+        certificate.names.push("club.example".into());
+
+        for (host, expected) in [
+            ("three.club.example", "three.club.example"),
+            ("club.example", "club.example"),
+            ("a.three.club.example", "club.example"),
+        ] {
+            let config = Config { host: Some(host.into()), ..Config::default() };
+            assert_eq!(Certificates::new(&config).names_in(&certificate), [expected]);
+        }
     }
 
     #[test]
