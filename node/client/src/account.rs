@@ -58,6 +58,10 @@ pub struct Account {
     #[arg(long, value_name = "FILE", conflicts_with = "account")]
     key_file: Option<PathBuf>,
 
+    /// Leave out the lines about deposits.
+    #[arg(long, conflicts_with = "json")]
+    no_deposits: bool,
+
     #[command(flatten)]
     node: ClientArgs,
 }
@@ -94,21 +98,26 @@ impl Account {
         let account = account.ok_or_else(|| Error::Argument("name the account".into()))?;
         let chain = Chain::connect(&self.node.rpc_url).await?;
         let (free, waiting) = chain.account(account).await?;
-        let deposits = Deposits::read(&chain, account).await?;
 
         if self.node.json {
+            let deposits = Deposits::read(&chain, account).await?;
             let account = account.to_ss58check();
             let free = free.to_string();
             return Ok(print_line(
                 json!({ "account": account, "free": free, "waiting": waiting, "deposits": deposits.to_json() }),
             )?);
         }
+
+        let deposits = match self.no_deposits {
+            true => None,
+            false => Some(Deposits::read(&chain, account).await?),
+        };
         print_line(format_args!("{} UNIT", units_left(free)))?;
         if waiting > 0 {
             let waiting = count(waiting as u64, "transaction");
             print_line(format_args!("{waiting} in the node's pool may still take effect"))?;
         }
-        for line in deposits.lines() {
+        for line in deposits.iter().flat_map(Deposits::lines) {
             print_line(line)?;
         }
         Ok(())

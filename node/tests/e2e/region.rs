@@ -82,6 +82,10 @@ async fn only_bound_relay_is_found_by_its_region() {
     assert!(same(&file, out.as_ref()));
     node.call_until("network_v1_relays", rpc_params![1], some).await;
     assert_eq!(get("us").await.unwrap()["from"], found["shard_addrs"][0], "another region");
+    for (region, status) in [("eu", 0), ("us", 1)] {
+        let args = ["content", "get", &id, "--region", region, "--strict-region", "-o", out];
+        assert_eq!(node.run(&args).await.status.code(), Some(status), "only {region}");
+    }
 
     // A full relay names the others of its region.
     let full = unbound.shard_addr().await.parse().unwrap();

@@ -35,6 +35,9 @@ pub(super) struct FetchSource {
     /// the next one is tried, and last those of other regions.
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     region: Option<Region>,
+    /// Fail instead of trying the relays of other regions, for example to monitor one region.
+    #[arg(long, requires = "region", conflicts_with = "from")]
+    strict_region: bool,
     /// Network key to identify with, a file of 32 bytes or 64 hexadecimal digits. A busy relay
     /// gives more bandwidth to keys bound to an account with a high reputation [default: a new
     /// key].
@@ -122,13 +125,17 @@ impl FetchSource {
         Ok(viewer)
     }
 
-    /// The addresses of the relays of a region, in order of preference, and then of other regions.
+    /// The addresses of the relays of a region, in order of preference, and then of other regions
+    /// unless `--strict-region` excludes them.
     async fn relays_of(&self, region: &Region) -> Result<Vec<Address>, Error> {
         let rpc = self.node.rpc()?;
         let mut found: Vec<Relay> = rpc.call("relay_v1_find", rpc_params![region, RELAYS]).await?;
-        // Nodes of earlier versions lack the method.
-        let mut others: Vec<Relay> =
-            rpc.request("network_v1_relays", rpc_params![RELAYS]).await.unwrap_or_default();
+        let mut others: Vec<Relay> = Vec::new();
+        if !self.strict_region {
+            // Nodes of earlier versions lack the method.
+            others =
+                rpc.request("network_v1_relays", rpc_params![RELAYS]).await.unwrap_or_default();
+        }
         others.retain(|other| other.region != region.as_str());
         if found.is_empty() && !others.is_empty() && !self.node.json {
             print_remark(format_args!(

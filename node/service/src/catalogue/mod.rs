@@ -94,6 +94,8 @@ pub(crate) struct Catalogue {
     nodes: watch::Receiver<StorageNodes>,
     views: watch::Receiver<Arc<CatalogueView>>,
     directory: Directory,
+    /// Selects the block at which registrations, links and channels are read.
+    block: fn(&Client) -> BlockRef,
 }
 
 /// Creates a reader of the catalogue, and the follower that keeps its list of storage nodes current.
@@ -112,11 +114,21 @@ pub(crate) fn build(
         nodes: nodes.subscribe(),
         views: views.subscribe(),
         directory,
+        block: settled,
     };
     (catalogue, Follower { client, own_key, nodes, views, metrics, problems })
 }
 
 impl Catalogue {
+    /// A reader of the finalised block if `is_required`, however far that lags behind the best one.
+    pub(crate) fn with_finality(&self, is_required: bool) -> Self {
+        let mut reader = self.clone();
+        if is_required {
+            reader.block = |client| finalized(client.headers());
+        }
+        reader
+    }
+
     /// The storage nodes at the settled block.
     pub(crate) fn nodes(&self) -> StorageNodes {
         self.nodes.borrow().clone()
@@ -254,14 +266,15 @@ impl Catalogue {
         Ok(nodes.collect())
     }
 
-    /// Calls the runtime API at the settled block, on a thread that may block. `None` if the
+    /// Calls the runtime API at this reader's block, on a thread that may block. `None` if the
     /// runtime has no catalogue.
     async fn read<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Chain, Hash) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<Option<T>, ReadError> {
         let client = self.client.clone();
-        let read = move || read_at(&client, settled(&client).hash, call);
+        let block = self.block;
+        let read = move || read_at(&client, block(&client).hash, call);
         Ok(tokio::task::spawn_blocking(read).await??)
     }
 }

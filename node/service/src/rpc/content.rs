@@ -125,18 +125,25 @@ documented! {
         /// were taken back lately. `before` is the number of the last one of the previous page;
         /// `limit` is the page size: 100 by default, at most 1,000. An empty page is the end of the
         /// list. While the node has no block of the last ten minutes, it returns an error
-        /// instead of an empty list.
+        /// instead of an empty list. With `finalized`, it reads the finalised block even if that is
+        /// over 100 blocks old.
         #[method(name = "content_v1_registered")]
         async fn registered(
             &self,
             before: Option<u32>,
             limit: Option<u32>,
+            finalized: Option<bool>,
         ) -> RpcResult<Vec<RegisteredContent>>;
 
         /// The registration of the content `content_id` on the chain; null if it is not registered,
         /// or an error if the node cannot know, as with `content_v1_registered`.
+        /// `finalized` is the same as there.
         #[method(name = "content_v1_registration")]
-        async fn registration(&self, content_id: String) -> RpcResult<Option<RegisteredContent>>;
+        async fn registration(
+            &self,
+            content_id: String,
+            finalized: Option<bool>,
+        ) -> RpcResult<Option<RegisteredContent>>;
 
         /// The link `link`, given as `ADDRESS/NAME` or as the id of the registered content that it leads
         /// to; null if there is none. `-/NAME` is that of an upload to this node.
@@ -328,16 +335,23 @@ impl ContentApiServer for Content {
         &self,
         before: Option<u32>,
         limit: Option<u32>,
+        finalized: Option<bool>,
     ) -> RpcResult<Vec<RegisteredContent>> {
         let limit = page_limit(limit, DEFAULT_PAGE, MAX_PAGE).map_err(bad_argument)?;
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let newest = self.services.catalogue.newest(before, limit).await.map_err(failed)?;
+        let catalogue = self.services.catalogue.with_finality(finalized == Some(true));
+        let newest = catalogue.newest(before, limit).await.map_err(failed)?;
         Ok(newest.into_iter().map(registered_content).collect())
     }
 
-    async fn registration(&self, content_id: String) -> RpcResult<Option<RegisteredContent>> {
+    async fn registration(
+        &self,
+        content_id: String,
+        finalized: Option<bool>,
+    ) -> RpcResult<Option<RegisteredContent>> {
         let id = content_id.parse::<ContentId>().map_err(bad_argument)?;
-        let registration = self.services.catalogue.registration(id).await.map_err(failed)?;
+        let catalogue = self.services.catalogue.with_finality(finalized == Some(true));
+        let registration = catalogue.registration(id).await.map_err(failed)?;
         Ok(registration.map(registered_content))
     }
 

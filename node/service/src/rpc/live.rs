@@ -39,8 +39,9 @@ documented! {
     #[rpc(server)]
     pub trait LiveApi {
         /// The channel of the account with this SS58 address, from the same block as `content_v1_registered`; null if it has none.
+        /// `finalized` is the same as there.
         #[method(name = "live_v1_channel")]
-        async fn channel(&self, account: String) -> RpcResult<Option<ChannelStatus>>;
+        async fn channel(&self, account: String, finalized: Option<bool>) -> RpcResult<Option<ChannelStatus>>;
 
         /// The live streams that this node carries, with those that have just ended.
         #[method(name = "live_v1_list")]
@@ -71,9 +72,14 @@ impl LiveRpc {
 
 #[jsonrpsee::core::async_trait]
 impl LiveApiServer for LiveRpc {
-    async fn channel(&self, account: String) -> RpcResult<Option<ChannelStatus>> {
+    async fn channel(
+        &self,
+        account: String,
+        finalized: Option<bool>,
+    ) -> RpcResult<Option<ChannelStatus>> {
         let account = nsn_primitives::parse_account(&account).map_err(bad_argument)?;
-        let channel = self.0.catalogue.channel(account.into()).await.map_err(failed)?;
+        let catalogue = self.0.catalogue.with_finality(finalized == Some(true));
+        let channel = catalogue.channel(account.into()).await.map_err(failed)?;
         let streams = self.live().map(|live| live.streams()).unwrap_or_default();
         Ok(channel.map(|channel| ChannelStatus {
             stream: streams.into_iter().find(|it| it.account == channel.address),

@@ -7,7 +7,7 @@ use nsn_base::Identity;
 use nsn_runtime::catalogue::Profile;
 use pallet_catalogue::Call;
 use pallet_reputation::Outcome;
-use serde_json::Value;
+use serde_json::{Value, json};
 use sp_keyring::Sr25519Keyring::{Alice, Bob, Charlie};
 use tokio::process::Command;
 
@@ -46,6 +46,32 @@ async fn streams(origin: &Node, relay: &Node) {
         .await;
     let frames = ffmpeg(dir.path(), &format!("-i {playlist} -frames:v 50 -f framecrc -"));
     assert_eq!(frames.lines().filter(|line| !line.starts_with('#')).count(), 50);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn methods_read_the_finalised_block_on_request() {
+    let founder = Founder::new().await;
+    let profile = Some(Profile { name: "News".into(), picture: None, live_key: None });
+    let mut planned = founder.first_calls();
+    let not_final =
+        [(Alice, register(&founder.films[1])), (Charlie, Call::set_channel { profile }.into())];
+    planned.extend(not_final.map(|(signer, call)| Planned { block: FINALIZED + 1, signer, call }));
+    // The settled block is 100 below the best one.
+    founder.write_blocks(FINALIZED + 101, FINALIZED, &planned);
+
+    let node = Node::start(&founder.setup.with(&["--no-grandpa"]));
+    let id = &founder.films[1].id;
+    let account = Charlie.to_account_id();
+    for (finalized, sees_new) in [(None, true), (Some(true), false)] {
+        let list = node.call("content_v1_registered", rpc_params![json!(null), 9, finalized]).await;
+        assert_eq!(list.as_array().unwrap().len(), 1 + usize::from(sees_new), "{list}");
+
+        let film = node.call("content_v1_registration", rpc_params![id, finalized]).await;
+        assert_eq!(film.is_object(), sees_new, "{film}");
+
+        let channel = node.call("live_v1_channel", rpc_params![&account, finalized]).await;
+        assert_eq!(channel.is_object(), sees_new, "{channel}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
