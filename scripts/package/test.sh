@@ -308,7 +308,7 @@ await 20 "the new limit" logged info "settings changed on SIGHUP: shards.server.
 step "a backup, as docs/backup.md makes it"
 identity=$(peer_id)
 inside bash -ec "$(example backup 1)" 2>$dir/backup.log || fail "the backup failed"
-mv $dir/root/root/nsn-node.tar.gz $dir/
+mv $dir/root/root/nsn-node.tar $dir/
 
 step "an upgrade lets a viewer finish"
 wait $packages || fail "the other packages could not be made"
@@ -339,7 +339,7 @@ step "the package of 6e46441 on a disk of its own, with the edited settings and 
 data=/var/lib/nsn-node
 inside sh -c "mkdir $data && mount -t tmpfs -o mode=755 tmpfs $data"
 put released
-cp $dir/nsn-node.tar.gz $dir/root/root/
+cp $dir/nsn-node.tar $dir/root/root/
 inside bash -ec "$(example backup 2)" || fail "the backup could not be restored"
 await 30 "HTTP on port 80" offline curl -sf http://127.0.0.1/health
 [ "$(peer_id)" = "$identity" ] || fail "the restored node has another key"

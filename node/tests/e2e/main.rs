@@ -10,6 +10,7 @@
 )]
 
 mod audits;
+mod backup;
 mod bad_input;
 mod dead_connections;
 mod directory;
@@ -29,6 +30,7 @@ mod network;
 mod offchain_workers;
 mod operations;
 mod own_chain;
+mod payments;
 mod players;
 mod publisher;
 mod refusals;
@@ -38,6 +40,7 @@ mod relay_rpc;
 mod released;
 mod reputation;
 mod rounds;
+mod secret_links;
 mod sick_chain;
 mod standstill;
 mod storage;
@@ -46,6 +49,7 @@ mod topics;
 mod upgrade;
 mod uploads;
 mod versions;
+mod visitors;
 mod warp;
 mod web_origins;
 

@@ -4,6 +4,7 @@ mod commands;
 mod database;
 mod programs;
 mod setup;
+mod uploads;
 
 use std::{
     io::{BufRead, BufReader, Read, Write as _},
@@ -41,6 +42,7 @@ pub(crate) use self::{
     database::with_database,
     programs::{curl, ffmpeg, has_clients},
     setup::{NODE, Setup, VALIDATOR, chain_spec, fast, key_file, relay_setup},
+    uploads::path_of,
 };
 use crate::tx;
 
