@@ -102,7 +102,7 @@ impl Token {
     pub(super) async fn redeem(&self, chain: &Chain, account: &AccountId) -> Result<(), Error> {
         let call =
             pallet_balances::Call::transfer_all { dest: account.clone().into(), keep_alive: true };
-        chain.submit(&self.signer(), RuntimeCall::Balances(call), 0).await.map(drop)
+        chain.submit_shared(&self.signer(), RuntimeCall::Balances(call), 0).await.map(drop)
     }
 
     fn digits(&self) -> String {

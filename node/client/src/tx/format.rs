@@ -6,10 +6,11 @@
 #[cfg(test)]
 pub(super) mod tests;
 
-use codec::{Compact, Decode as _, Encode as _};
+use codec::{Compact, Decode as _, DecodeAll as _, DecodeLimit as _, Encode as _};
 use frame_support::traits::GetCallMetadata as _;
 use nsn_metadata::Metadata;
-use nsn_runtime::{AccountId, Address, Hash, Nonce, RuntimeCall, Signature};
+use nsn_runtime::{AccountId, Address, Balance, Hash, Nonce, RuntimeCall, Signature};
+use sp_core::{Pair as _, sr25519};
 use sp_io::hashing::blake2_256;
 use sp_runtime::generic::Era;
 
@@ -24,6 +25,9 @@ const INDICES_LEN: usize = 2;
 
 /// Length of a payload above which its hash is signed instead.
 const MAX_PLAIN_PAYLOAD: usize = 256;
+
+/// Maximum nesting of a call that a node shows.
+const MAX_CALL_DEPTH: u32 = 16;
 
 /// The extensions of the NSN runtime that have values.
 const OWN_EXTENSIONS: [Extension; 7] = [
@@ -67,7 +71,7 @@ pub(super) struct Transaction {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Sender {
     pub(super) account: AccountId,
-    nonce: Nonce,
+    pub(super) nonce: Nonce,
 }
 
 impl Transaction {
@@ -169,19 +173,65 @@ impl Format {
         call: &[u8],
         terms: &Terms,
     ) -> Result<Transaction, CallError> {
-        let extensions = self.extensions()?;
-        let explicit: Vec<u8> = extensions.iter().flat_map(|it| it.explicit(terms)).collect();
-        let implicit: Vec<u8> = extensions.iter().flat_map(|it| it.implicit(terms)).collect();
+        let payload = self.payload(call, &self.explicit(terms)?, terms)?;
+        self.assemble(signer.account(), signer.sign(&payload), call, terms)
+    }
 
-        let payload = [call, &explicit, &implicit].concat();
-        let signature = match payload.len() > MAX_PLAIN_PAYLOAD {
-            true => signer.sign(&blake2_256(&payload)),
-            false => signer.sign(&payload),
+    /// A transaction with a void signature, for a question about its fee. The node could submit a valid one.
+    pub(super) fn draft(
+        &self,
+        account: &AccountId,
+        call: &[u8],
+        terms: &Terms,
+    ) -> Result<Transaction, CallError> {
+        self.assemble(account, sr25519::Signature::from_raw([0; 64]), call, terms)
+    }
+
+    /// The signature of a transaction, if `account` has made it under these terms, with any tip.
+    pub(super) fn verify(
+        &self,
+        transaction: &Transaction,
+        account: &AccountId,
+        terms: &Terms,
+    ) -> Option<sr25519::Signature> {
+        let Transaction { bytes, call, sender, .. } = transaction;
+        let mut rest = bytes.as_slice();
+        let (.., signature) = <(Compact<u32>, u8, Address, Signature)>::decode(&mut rest).ok()?;
+        let Signature::Sr25519(signature) = signature else { return None };
+        let explicit = rest.strip_suffix(call.as_slice())?;
+
+        let nonce = match self.is_trusted {
+            true => sender.as_ref()?.nonce,
+            false => nonce_without_metadata(call, explicit)?,
         };
+        let payload = self.payload(call, explicit, terms).ok()?;
+        let public = sr25519::Public::from_raw(account.clone().into());
+        (nonce == terms.nonce && sr25519::Pair::verify(&signature, payload, &public))
+            .then_some(signature)
+    }
 
-        let address = Address::Id(signer.account().clone());
-        let preamble = (SIGNED, address, Signature::from(signature)).encode();
-        let bytes = [&preamble, &explicit, call].concat().encode();
+    /// The values of the extensions in a transaction.
+    fn explicit(&self, terms: &Terms) -> Result<Vec<u8>, CallError> {
+        Ok(self.extensions()?.iter().flat_map(|it| it.explicit(terms)).collect())
+    }
+
+    /// The bytes that are signed.
+    fn payload(&self, call: &[u8], explicit: &[u8], terms: &Terms) -> Result<Vec<u8>, CallError> {
+        let mut payload = [call, explicit].concat();
+        payload.extend(self.extensions()?.iter().flat_map(|it| it.implicit(terms)));
+
+        Ok(if payload.len() > MAX_PLAIN_PAYLOAD { blake2_256(&payload).to_vec() } else { payload })
+    }
+
+    fn assemble(
+        &self,
+        account: &AccountId,
+        signature: sr25519::Signature,
+        call: &[u8],
+        terms: &Terms,
+    ) -> Result<Transaction, CallError> {
+        let preamble = (SIGNED, Address::Id(account.clone()), Signature::from(signature)).encode();
+        let bytes = [&preamble, &self.explicit(terms)?, call].concat().encode();
 
         // If it could not be read back, it would not be found in its block.
         let transaction = self.decode(&bytes).filter(|it| it.call == call);
@@ -222,4 +272,12 @@ impl Format {
         }
         Ok(extensions)
     }
+}
+
+/// The nonce of a transaction by the types of the NSN runtime. The call must be whole, since a signature does not
+/// cover where it ends: other signed bytes could pass for the nonce.
+fn nonce_without_metadata(mut call: &[u8], mut explicit: &[u8]) -> Option<Nonce> {
+    RuntimeCall::decode_all_with_depth_limit(MAX_CALL_DEPTH, &mut call).ok()?;
+    let values = <(Era, Compact<Nonce>, Compact<Balance>, bool)>::decode_all(&mut explicit);
+    values.ok().map(|(_, Compact(nonce), ..)| nonce)
 }

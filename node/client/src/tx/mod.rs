@@ -3,23 +3,21 @@
 mod deposits;
 mod format;
 mod newest;
+mod nonce_lock;
 mod outcome;
 mod search;
 mod signing;
-
-use std::time::{Duration, Instant};
+mod submit;
 
 use codec::{Decode, Encode};
 use jsonrpsee::rpc_params;
 use nsn_metadata::Metadata;
 use nsn_runtime::{
-    AccountId, Balance, BlockNumber, Hash, Header, Nonce, Runtime, RuntimeCall, TOKEN_DECIMALS,
-    VERSION,
+    AccountId, Balance, BlockNumber, Hash, Nonce, Runtime, RuntimeCall, TOKEN_DECIMALS, VERSION,
 };
 use serde::Deserialize;
-use sp_core::{Bytes, crypto::Ss58Codec as _};
+use sp_core::Bytes;
 use sp_runtime::generic::Era;
-use tokio::time::sleep;
 
 pub use outcome::CallError;
 pub use signing::Signer;
@@ -27,7 +25,6 @@ pub use signing::Signer;
 use self::{
     deposits::Deposits,
     format::{Format, Terms, Transaction},
-    search::Search,
 };
 use super::{
     Error, print_remark,
@@ -36,16 +33,14 @@ use super::{
 };
 
 /// Number of blocks for which a signature is valid: a bit more than 3 minutes.
-const LIFETIME: u64 = 64;
+const LIFETIME: BlockNumber = 64;
 
 /// The signature names a block this far below the best one, so that it stays valid if the newest
 /// blocks are replaced. Also if finality stands still, that block is recent.
 const CHECKPOINT_DEPTH: BlockNumber = 5;
 
-/// Time for new tries while other commands use up the account's nonces.
-const RETRY_LIMIT: Duration = Duration::from_mins(1);
-
-/// The variable that lets the metadata of a node on another machine decide how calls are encoded, if it is 1.
+/// The variable that lets the node's metadata decide how calls are encoded if it is 1, and forbids that if it is 0.
+/// Without it, a node at a loopback address may.
 const TRUST_VARIABLE: &str = "NSN_TRUST_METADATA";
 
 type AccountInfo = frame_system::AccountInfo<Nonce, <Runtime as frame_system::Config>::AccountData>;
@@ -137,8 +132,11 @@ impl Chain {
         }
         let genesis = rpc.call("chain_getBlockHash", rpc_params![0]).await?;
 
-        let is_trusted =
-            is_loopback(rpc.url()) || std::env::var(TRUST_VARIABLE).is_ok_and(|it| it == "1");
+        let is_trusted = match std::env::var(TRUST_VARIABLE).as_deref() {
+            Ok("1") => true,
+            Ok("0") => false,
+            _ => is_loopback(rpc.url()),
+        };
         let format = Format { metadata: metadata(&rpc).await?, is_trusted };
         Ok(Self { rpc, name, genesis, runtime, format, slot_ms, halt })
     }
@@ -244,56 +242,6 @@ impl Chain {
         )))
     }
 
-    /// Signs a call, submits it, and waits until it is finalised, or for half a minute after its
-    /// inclusion if finality stands still. `amount` is what the call takes from the balance: a
-    /// deposit, or what it sends.
-    ///
-    /// If an earlier command has left the same call in the node's pool, this waits for that one instead. It
-    /// signs anew only if the transaction before can never take effect, so the call takes effect once at most.
-    ///
-    /// # Errors
-    /// If the account has too little money, the node refuses the transaction, no block takes it, or the call
-    /// fails, also inside of `sudo.sudo`.
-    pub async fn submit(
-        &self,
-        signer: &Signer,
-        call: RuntimeCall,
-        amount: Balance,
-    ) -> Result<Included, Error> {
-        let encoded = self.encode(&call).await?;
-        let until = Instant::now() + RETRY_LIMIT;
-        loop {
-            if let Some(earlier) =
-                self.earlier(signer.account(), &encoded, is_payment(&call)).await?
-            {
-                print_remark(
-                    "an earlier command has sent the same call, which still waits in the node's pool: waiting for that one, and sending nothing",
-                );
-                return self.follow(earlier).await;
-            }
-            self.check_growth(None).await?;
-            let (terms, best) = self.terms(signer.account()).await?;
-            let transaction = self.format.sign(signer, &encoded, &terms)?;
-            let fee = self.fee(&transaction).await?;
-            self.check_balance(signer.account(), amount, fee).await?;
-            match self.execute(Search::new(transaction, best)).await {
-                Err(Error::Call(error)) if error.is_outrun() && Instant::now() < until => {
-                    sleep(newest::ASK_EVERY).await;
-                }
-                result => return result,
-            }
-        }
-    }
-
-    /// Like [`Self::submit`], for a call that needs no signature.
-    ///
-    /// # Errors
-    /// If the node refuses the transaction, or the call fails.
-    pub async fn submit_unsigned(&self, call: RuntimeCall) -> Result<Included, Error> {
-        let best = self.rpc.best_header().await?;
-        self.execute(Search::new(Transaction::bare(self.encode(&call).await?), best.number)).await
-    }
-
     /// The transactions of an account that wait in the node's pool.
     async fn pending(&self, account: &AccountId) -> Result<Vec<Transaction>, Error> {
         let pool: Vec<Bytes> = self.rpc.call("author_pendingExtrinsics", rpc_params![]).await?;
@@ -301,44 +249,28 @@ impl Chain {
         Ok(all.filter(|one| one.sender.as_ref().is_some_and(|it| it.account == *account)).collect())
     }
 
-    /// A transaction with the same call that an earlier command has left in the node's pool. A payment may be
-    /// wanted twice, so that of another command that has just begun does not count.
-    async fn earlier(
-        &self,
-        account: &AccountId,
-        call: &[u8],
-        is_payment: bool,
-    ) -> Result<Option<Search>, Error> {
-        let mut pending = self.pending(account).await?;
-        pending.retain(|transaction| transaction.call == call);
-        let Some(transaction) = pending.pop() else { return Ok(None) };
-        let best = self.rpc.best_header().await?;
-        let search = Search::new(transaction, best.number);
-        let number = search.signed_at().min(best.number);
-        let hash: Hash = self.rpc.call("chain_getBlockHash", rpc_params![number]).await?;
-        let signed_at: Header = self.rpc.call("chain_getHeader", rpc_params![hash]).await?;
-        if !is_payment || self.halt.is_some() || newest::is_old(&signed_at, self.slot_ms) {
-            return Ok(Some(search));
-        }
-        print_remark("another command is sending the same payment; this one is sent in addition");
-        Ok(None)
+    async fn block_hash(&self, number: BlockNumber) -> Result<Hash, Error> {
+        self.rpc.call("chain_getBlockHash", rpc_params![number]).await
     }
 
-    /// Terms for the next transaction of an account, and the number of the best block.
-    async fn terms(&self, account: &AccountId) -> Result<(Terms, BlockNumber), Error> {
-        let params = rpc_params![account.to_ss58check()];
-        let nonce: Nonce = self.rpc.call("system_accountNextIndex", params).await?;
-        let best = self.rpc.best_header().await?;
-        let checkpoint = best.number.saturating_sub(CHECKPOINT_DEPTH);
-        let terms = Terms {
+    /// Terms for a new transaction, and the number of the best block.
+    async fn new_terms(&self, nonce: Nonce) -> Result<(Terms, BlockNumber), Error> {
+        let best = self.rpc.best_header().await?.number;
+        let era = Era::mortal(LIFETIME.into(), best.saturating_sub(CHECKPOINT_DEPTH).into());
+        Ok((self.terms(nonce, era, best).await?, best))
+    }
+
+    /// Terms of a transaction that is valid in the block `at`.
+    async fn terms(&self, nonce: Nonce, era: Era, at: BlockNumber) -> Result<Terms, Error> {
+        let birth = BlockNumber::try_from(era.birth(at.into())).unwrap_or(at);
+        Ok(Terms {
             genesis: self.genesis,
             spec_version: self.runtime.spec_version,
             transaction_version: self.runtime.transaction_version,
             nonce,
-            era: Era::mortal(LIFETIME, checkpoint.into()),
-            era_block: self.rpc.call("chain_getBlockHash", rpc_params![checkpoint]).await?,
-        };
-        Ok((terms, best.number))
+            era,
+            era_block: self.block_hash(birth).await?,
+        })
     }
 
     /// The fee that a call would cost now.
@@ -347,19 +279,21 @@ impl Chain {
         signer: &Signer,
         call: RuntimeCall,
     ) -> Result<Balance, Error> {
-        let (terms, _) = self.terms(signer.account()).await?;
-        let call = self.encode(&call).await?;
-        self.fee(&self.format.sign(signer, &call, &terms)?).await
+        let nonce = self.next_nonce(signer.account()).await?;
+        self.fee(signer.account(), &self.encode(&call).await?, nonce).await
     }
 
-    async fn fee(&self, transaction: &Transaction) -> Result<Balance, Error> {
+    async fn fee(&self, account: &AccountId, call: &[u8], nonce: Nonce) -> Result<Balance, Error> {
         /// The fee, as text since it can exceed what JavaScript reads.
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Info {
             partial_fee: String,
         }
-        let params = rpc_params![Bytes(transaction.bytes.clone()), None::<Hash>];
+
+        let (terms, _) = self.new_terms(nonce).await?;
+        let draft = self.format.draft(account, call, &terms)?;
+        let params = rpc_params![Bytes(draft.bytes), None::<Hash>];
         let info: Info = self.rpc.call("payment_queryInfo", params).await?;
         info.partial_fee.parse().map_err(|_| CallError::Unreadable("the fee").into())
     }
@@ -395,14 +329,4 @@ impl Chain {
         let chain = self.name.clone();
         Err(CallError::Balance { account: account.clone(), chain, free, needed, amount }.into())
     }
-}
-
-/// Whether a call pays again each time. Others have no further effect, or fail.
-fn is_payment(call: &RuntimeCall) -> bool {
-    matches!(
-        call,
-        RuntimeCall::Balances(_)
-            | RuntimeCall::Utility(_)
-            | RuntimeCall::Catalogue(pallet_catalogue::Call::renew { .. })
-    )
 }

@@ -45,6 +45,16 @@ pub enum CallError {
         "another transaction of the account took the place of this one, which had no effect: try again"
     )]
     Displaced,
+    /// The node shows another transaction with the nonce, whose signature proves nothing.
+    #[error(
+        "the node says that another transaction of the account took the place of this one, but does not prove it, so the call may still take effect: look at another node before you try again"
+    )]
+    Unproven,
+    /// Another command of this machine does not release the account's next nonce.
+    #[error(
+        "another command of this account on this machine does not finish, so the call was not sent: end that command, and try again"
+    )]
+    NoTurn,
     /// No block contains the transaction yet.
     #[error(
         "the chain stands still, and the call may still take effect when it goes on{}: run `nsn-node doctor` on the node, and look before you try again",
@@ -80,23 +90,19 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the transaction can never take effect, but the same call with a new nonce and era can: another
-    /// command has used the nonce, or the node's pool still checks against an old block after the initial
-    /// synchronisation. From there the era begins at another block, whose hash is part of what is signed.
-    pub(super) fn is_outrun(&self) -> bool {
-        match self {
-            Self::Displaced => true,
-            Self::Refused(reason) => [
-                "ancient birth block",
-                "bad signature",
-                "State already discarded",
-                "is outdated",
-                "too low priority",
-            ]
-            .iter()
-            .any(|cause| reason.contains(cause)),
-            _ => false,
-        }
+    /// Whether the node says that a transaction in a block or in its pool has the nonce.
+    pub(super) fn is_nonce_taken(&self) -> bool {
+        self.is_refused_for(&["is outdated", "too low priority"])
+    }
+
+    /// Whether the node's pool may still check against an old block, as after the initial synchronisation. From
+    /// there the era begins at another block, whose hash is part of what is signed.
+    pub(super) fn is_era_unknown(&self) -> bool {
+        self.is_refused_for(&["ancient birth block", "bad signature", "State already discarded"])
+    }
+
+    fn is_refused_for(&self, causes: &[&str]) -> bool {
+        matches!(self, Self::Refused(reason) if causes.iter().any(|cause| reason.contains(cause)))
     }
 }
 

@@ -16,7 +16,7 @@ use super::{
     newest::ASK_EVERY,
     outcome,
 };
-use crate::Error;
+use crate::{Error, print_remark};
 
 /// Time without progress after which the command ends, though the transaction may still get into a block.
 const PATIENCE: Duration = Duration::from_mins(3);
@@ -34,6 +34,12 @@ const ALREADY_IMPORTED: i32 = 1013;
 /// A transaction, and the blocks that may contain it.
 pub(super) struct Search {
     transaction: Transaction,
+    /// The same call and nonce as this command has signed them before; at most 120.
+    replaced: Vec<Transaction>,
+    /// Whether the same call and nonce from another command count as this transaction.
+    is_shared: bool,
+    /// Whether the node's pool has taken it.
+    is_pooled: bool,
     /// First block in question.
     first: BlockNumber,
     /// Last block in which it would be valid.
@@ -41,6 +47,27 @@ pub(super) struct Search {
     /// Numbers that grow while the chain goes on, and when they last did.
     progress: (BlockNumber, BlockNumber),
     since: Instant,
+}
+
+/// What has used the nonce of a transaction, by the word of the node.
+pub(super) enum Outcome {
+    Included(Included),
+    Displaced(Rival),
+}
+
+/// Another transaction with the same account and nonce, in a finalised block.
+pub(super) struct Rival {
+    pub(super) transaction: Transaction,
+    pub(super) number: BlockNumber,
+}
+
+impl Outcome {
+    pub(super) fn included(self) -> Result<Included, Error> {
+        match self {
+            Self::Included(included) => Ok(included),
+            Self::Displaced(_) => Err(CallError::Displaced.into()),
+        }
+    }
 }
 
 /// A transaction in a block.
@@ -83,7 +110,34 @@ impl Search {
             Era::Mortal(..) => (block(era.birth(next)), block(era.death(next) - 1)),
         };
         let first = birth.saturating_add(1);
-        Self { transaction, first, last, progress: (0, 0), since: Instant::now() }
+        Self {
+            transaction,
+            replaced: Vec::new(),
+            is_shared: true,
+            is_pooled: true,
+            first,
+            last,
+            progress: (0, 0),
+            since: Instant::now(),
+        }
+    }
+
+    /// Adds a new signature of the same call and nonce. A block may still have an earlier one.
+    pub(super) fn extend(&mut self, again: Self) {
+        self.replaced.push(std::mem::replace(&mut self.transaction, again.transaction));
+        self.first = self.first.min(again.first);
+        self.last = self.last.max(again.last);
+    }
+
+    /// The search after the node has said that the nonce is taken, which means by a simultaneous command.
+    /// `is_additional`: whether the call is wanted even if that command has the same one.
+    pub(super) fn refused(self, is_additional: bool) -> Self {
+        Self { is_shared: !is_additional, is_pooled: false, ..self }
+    }
+
+    /// Whether a transaction is the searched one, with one of its own signatures.
+    fn contains(&self, other: &Transaction) -> bool {
+        self.transaction == *other || self.replaced.contains(other)
     }
 
     /// The newest block when the transaction was signed, if a command of this program has signed it.
@@ -91,20 +145,20 @@ impl Search {
         self.first.saturating_add(CHECKPOINT_DEPTH - 1)
     }
 
-    /// Finds the transaction among those of a block, or another one that has used its nonce. If that has
-    /// the same call, an earlier command has sent it, so this one's work is done.
+    /// Finds the transaction among those of a block, or another one that has used its nonce. Returns its
+    /// index, and whether it does this command's work.
     fn find(&self, format: &Format, extrinsics: &[Bytes]) -> Option<(usize, bool)> {
         let own = &self.transaction;
         extrinsics.iter().enumerate().find_map(|(index, bytes)| {
             let other = format.decode(bytes)?;
-            let is_own = other.call == own.call;
+            let is_own = self.contains(&other) || (self.is_shared && other.call == own.call);
             (other.sender == own.sender && (is_own || own.sender.is_some()))
                 .then_some((index, is_own))
         })
     }
 
-    /// Judges the chain at the time `now`. Returns the transaction's place and whether that is finalised, or
-    /// why there is none; `None` while that is open.
+    /// Judges the chain at the time `now`. Returns where the nonce was used and whether that is finalised, or
+    /// why it was not; `None` while that is open.
     fn judge(&mut self, view: &View, now: Instant) -> Option<Result<(Place, bool), CallError>> {
         let progress = match view.place {
             Some(place) if place.is_own => (place.number, 0),
@@ -119,7 +173,7 @@ impl Search {
                 let is_finalized = place.number <= view.finalized;
                 (is_finalized || waited >= FINALITY_LIMIT).then_some(Ok((place, is_finalized)))
             }
-            Some(place) if place.number <= view.finalized => Some(Err(CallError::Displaced)),
+            Some(place) if place.number <= view.finalized => Some(Ok((place, true))),
             None if self.last <= view.finalized => Some(Err(CallError::NotIncluded)),
             _ => (waited >= PATIENCE).then_some(Err(CallError::Open { last: self.last })),
         }
@@ -127,47 +181,51 @@ impl Search {
 }
 
 impl Chain {
-    /// Submits a transaction, and waits for its outcome.
-    pub(super) async fn execute(&self, search: Search) -> Result<Included, Error> {
-        check_submission(self.send(&search).await)?;
-        self.follow(search).await
-    }
-
-    async fn send(&self, search: &Search) -> Result<Hash, ClientError> {
+    /// Submits a transaction to the node's pool.
+    pub(super) async fn send(&self, search: &Search) -> Result<(), CallError> {
         let params = rpc_params![Bytes(search.transaction.bytes.clone())];
-        self.rpc.request("author_submitExtrinsic", params).await
+        check_submission(self.rpc.request("author_submitExtrinsic", params).await)
     }
 
     /// Waits for the outcome of a submitted transaction.
-    pub(super) async fn follow(&self, mut search: Search) -> Result<Included, Error> {
-        let (mut heard, mut is_lost) = (Instant::now(), false);
+    pub(super) async fn follow(&self, mut search: Search) -> Result<Outcome, Error> {
+        let mut heard = Instant::now();
         loop {
             match self.look(&mut search).await {
-                Ok(Some(included)) => return Ok(included),
+                Ok(Some(outcome)) => return Ok(outcome),
                 Ok(None) => {
-                    // A restarted node has an empty pool. The same transaction takes effect once at most.
-                    if is_lost {
-                        let _ = self.send(&search).await;
+                    // The same transaction takes effect once at most.
+                    if !search.is_pooled {
+                        search.is_pooled = self.send(&search).await.is_ok();
                     }
-                    (heard, is_lost) = (Instant::now(), false);
+                    heard = Instant::now();
                 }
                 Err(error @ Error::Call(_)) => return Err(error),
-                Err(_) if heard.elapsed() < CONNECTION_LIMIT => is_lost = true,
+                // A restarted node has an empty pool.
+                Err(_) if heard.elapsed() < CONNECTION_LIMIT => search.is_pooled = false,
                 Err(_) => return Err(CallError::ConnectionLost.into()),
             }
             sleep(ASK_EVERY).await;
         }
     }
 
-    async fn look(&self, search: &mut Search) -> Result<Option<Included>, Error> {
+    /// The encoded transactions of a block.
+    pub(super) async fn transactions(&self, hash: Hash) -> Result<Vec<Bytes>, Error> {
+        let SignedBlock { block } = self.rpc.call("chain_getBlock", rpc_params![hash]).await?;
+        Ok(block.extrinsics)
+    }
+
+    async fn look(&self, search: &mut Search) -> Result<Option<Outcome>, Error> {
         // Read first, so that the blocks up to this one do not change while they are searched.
         let finalized = self.rpc.finalized_header().await?.number;
         let best = self.rpc.best_header().await?.number;
         let mut place = None;
+        let mut found = None;
         for number in search.first..=best.min(search.last) {
-            let hash: Hash = self.rpc.call("chain_getBlockHash", rpc_params![number]).await?;
-            let SignedBlock { block } = self.rpc.call("chain_getBlock", rpc_params![hash]).await?;
-            if let Some((index, is_own)) = search.find(&self.format, &block.extrinsics) {
+            let hash = self.block_hash(number).await?;
+            let block = self.transactions(hash).await?;
+            if let Some((index, is_own)) = search.find(&self.format, &block) {
+                found = block.get(index).and_then(|bytes| self.format.decode(bytes));
                 place = Some(Place { number, hash, index, is_own });
                 break;
             }
@@ -178,13 +236,23 @@ impl Chain {
         let Some(end) = search.judge(&View { finalized, best, place }, Instant::now()) else {
             return Ok(None);
         };
-        let (Place { number, hash, index, .. }, is_finalized) = end?;
+        let (Place { number, hash, index, is_own }, is_finalized) = end?;
+        match found {
+            Some(transaction) if !is_own => {
+                return Ok(Some(Outcome::Displaced(Rival { transaction, number })));
+            }
+            Some(transaction) if !search.contains(&transaction) => print_remark(
+                "another command has sent the same call with the same nonce, so it is executed once for both",
+            ),
+            _ => {}
+        }
+
         let params = rpc_params![Bytes(outcome::events_key()), hash];
         let events: Option<Bytes> = self.rpc.call("state_getStorage", params).await?;
         let events = events.map(|events| events.0).unwrap_or_default();
         // A signature is valid under one runtime only, so its metadata describes the events.
         outcome::check(&self.format.metadata, &events, index)?;
-        Ok(Some(Included { block: hash, number, is_finalized }))
+        Ok(Some(Outcome::Included(Included { block: hash, number, is_finalized })))
     }
 }
 
@@ -244,6 +312,18 @@ mod tests {
     }
 
     #[test]
+    fn refused_payment_is_found_only_by_its_own_signatures() {
+        let [first, second, foreign] = [(); 3].map(|()| signed(Alice, "pay", 7));
+        let mut search = Search::new(first.clone(), 100);
+        search.extend(Search::new(second.clone(), 101));
+        let search = search.refused(true);
+
+        for (transaction, is_own) in [(first, true), (second, true), (foreign, false)] {
+            assert_eq!(search.find(&own(), &[Bytes(transaction.bytes)]), Some((0, is_own)));
+        }
+    }
+
+    #[test]
     fn only_final_blocks_end_the_search() {
         let mut search = Search::new(signed(Alice, "pay", 7), 100);
         assert_eq!((search.first, search.last, search.signed_at()), (96, 158, 100));
@@ -266,7 +346,7 @@ mod tests {
         assert!(matches!(judge(103, 120, Some((103, true)), 60), Some(Ok(true))));
         // Another transaction has its nonce.
         assert!(judge(103, 120, Some((104, false)), 61).is_none());
-        assert!(matches!(judge(104, 120, Some((104, false)), 62), Some(Err(CallError::Displaced))));
+        assert!(matches!(judge(104, 120, Some((104, false)), 62), Some(Ok(true))));
         // The chain stands still, goes on, and passes the last block that may have it.
         assert!(judge(104, 120, None, 100).is_none() && judge(104, 120, None, 241).is_none());
         assert!(matches!(judge(104, 120, None, 242), Some(Err(CallError::Open { last: 158 }))));

@@ -1,8 +1,9 @@
 //! The account that signs calls.
 
-use std::path::Path;
+use std::{path::Path, sync::Mutex};
 
 use codec::Encode as _;
+use nsn_base::sync::lock;
 use nsn_runtime::AccountId;
 use sp_core::{Pair as _, sr25519};
 
@@ -12,13 +13,15 @@ use crate::{Error, secret::Input};
 pub struct Signer {
     pair: sr25519::Pair,
     account: AccountId,
+    /// The signatures that it has made: usually one for each call of the command, at most 600 or 40 KB.
+    signatures: Mutex<Vec<sr25519::Signature>>,
 }
 
 impl Signer {
     /// An account by its key pair.
     pub fn new(pair: sr25519::Pair) -> Self {
         let account = pair.public().into();
-        Self { pair, account }
+        Self { pair, account, signatures: Mutex::default() }
     }
 
     /// Reads the account from a key file: a secret phrase, a seed or the JSON of `key generate`.
@@ -54,7 +57,15 @@ impl Signer {
     }
 
     pub(super) fn sign(&self, message: &[u8]) -> sr25519::Signature {
-        self.pair.sign(message)
+        let signature = self.pair.sign(message);
+        lock(&self.signatures).push(signature);
+        signature
+    }
+
+    /// Whether a signature is one of this command. Each sr25519 signature is random, and only the key can turn it
+    /// into another valid one.
+    pub(super) fn has_made(&self, signature: &sr25519::Signature) -> bool {
+        lock(&self.signatures).contains(signature)
     }
 
     /// The account.

@@ -173,27 +173,45 @@ impl Registrar {
         match catalogue::content(&self.chain, entry.id).await? {
             None | Some(Content { state: State::Ended | State::Retired, .. }) => {
                 if !self.pay(file, entry, &terms, bar).await? {
-                    return Box::pin(self.register(file, entry, bar)).await;
+                    // Nothing more is signed, since only the node says that the payment has failed.
+                    let content = catalogue::registered(&self.chain, entry.id).await?;
+                    self.accept(file, entry, &content, bar)?;
                 }
             }
             Some(content) => {
-                check(&content, self.signer.account(), entry.bytes)
-                    .map_err(|reason| Error::Argument(format!("{name} {reason}")))?;
-                let (copies, title) = (content.copies, String::from_utf8_lossy(&content.title));
-                bar.warn(format!("{name} is registered already, as {title:?} and for {copies} copies, which stays so"
-                ));
+                self.accept(file, entry, &content, bar)?;
                 let until = terms.next_week().saturating_add(self.weeks);
                 if let Some((call, rent)) = terms.renewal(&content, until) {
                     let day = terms.day(until);
                     bar.print_line(&format!("renewing it until {day}: {} UNIT", units(rent)));
                     bar.wait("waiting until the renewal is final");
-                    self.chain.submit(&self.signer, call, rent).await?;
+                    self.chain.submit_shared(&self.signer, call, rent).await?;
                 }
             }
         }
         let content = catalogue::registered(&self.chain, entry.id).await?;
         bar.print_line(&format!("{name} is paid for until {}", terms.calendar.day(content.ends)));
         Ok(content)
+    }
+
+    /// Checks that an existing registration serves for a file, and says that it stays.
+    fn accept(
+        &self,
+        file: &Path,
+        entry: &Entry<'_>,
+        content: &Content<AccountId>,
+        bar: &mut Bar,
+    ) -> Result<(), Error> {
+        let name = file.display();
+        check(content, self.signer.account(), entry.bytes)
+            .map_err(|reason| Error::Argument(format!("{name} {reason}")))?;
+
+        let title = String::from_utf8_lossy(&content.title);
+        let copies = content.copies;
+        bar.warn(format!(
+            "{name} is registered already, as {title:?} and for {copies} copies, which stays so"
+        ));
+        Ok(())
     }
 
     /// Pays for a new registration. Returns false if another command was faster.

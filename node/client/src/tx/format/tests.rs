@@ -3,7 +3,7 @@
 use frame_metadata::{RuntimeMetadata, v14::RuntimeMetadataV14};
 use nsn_runtime::{Runtime, TxExtension, UncheckedExtrinsic};
 use scale_info::TypeDef;
-use sp_keyring::Sr25519Keyring::{self, Alice};
+use sp_keyring::Sr25519Keyring::{self, Alice, Bob};
 use sp_runtime::{
     generic::{Preamble, SignedPayload},
     traits::Verify as _,
@@ -46,16 +46,47 @@ pub(crate) fn signed(
     remark: &str,
     nonce: Nonce,
 ) -> Result<Transaction, CallError> {
-    let terms = Terms {
+    let call = format.call(&frame_system::Call::remark { remark: remark.into() }.into())?;
+    format.sign(&Signer::new(account.pair()), &call, &terms(nonce))
+}
+
+fn terms(nonce: Nonce) -> Terms {
+    Terms {
         genesis: Hash::repeat_byte(1),
         spec_version: 3,
         transaction_version: 4,
         nonce,
-        era: Era::mortal(crate::tx::LIFETIME, (100 - crate::tx::CHECKPOINT_DEPTH).into()),
+        era: Era::mortal(crate::tx::LIFETIME.into(), (100 - crate::tx::CHECKPOINT_DEPTH).into()),
         era_block: Hash::repeat_byte(2),
-    };
-    let call = format.call(&frame_system::Call::remark { remark: remark.into() }.into())?;
-    format.sign(&Signer::new(account.pair()), &call, &terms)
+    }
+}
+
+#[test]
+fn signature_is_verified_only_for_its_account_nonce_and_chain() {
+    let alice = Alice.to_account_id();
+    for (format, remark) in [(own(), "long".repeat(100)), (changed(move_pallets), "short".into())] {
+        let transaction = signed(&format, Alice, &remark, 7).unwrap();
+        assert!(format.verify(&transaction, &alice, &terms(7)).is_some());
+
+        let other_chain = Terms { genesis: Hash::zero(), ..terms(7) };
+        let draft = format.draft(&alice, &transaction.call, &terms(7)).unwrap();
+        assert!(format.verify(&transaction, &alice, &terms(8)).is_none());
+        assert!(format.verify(&transaction, &alice, &other_chain).is_none());
+        assert!(format.verify(&transaction, &Bob.to_account_id(), &terms(7)).is_none());
+        assert!(format.verify(&draft, &alice, &terms(7)).is_none());
+    }
+}
+
+#[test]
+fn signed_bytes_give_a_nonce_only_at_the_true_end_of_the_call() {
+    let format = own();
+    // The last byte of this call and the first of the era form an era too.
+    let call = signed(&format, Alice, "\x08", 7).unwrap().call;
+    let bytes = [call, format.explicit(&terms(7)).unwrap()].concat();
+
+    let nonces =
+        (0..bytes.len()).filter_map(|end| nonce_without_metadata(&bytes[..end], &bytes[end..]));
+    assert_eq!(Vec::from_iter(nonces), [7]);
 }
 
 #[test]
