@@ -35,6 +35,7 @@ mod progress;
 mod relay;
 mod rpc;
 pub mod secret;
+mod site;
 mod slots;
 mod storage;
 mod submission;
@@ -208,7 +209,11 @@ impl Error {
     pub const fn status(&self) -> u8 {
         match self {
             Self::Unreachable { .. } => exit::NO_NODE,
-            Self::Call(tx::CallError::Open { .. } | tx::CallError::ConnectionLost) => exit::OPEN,
+            Self::Call(
+                tx::CallError::Open { .. }
+                | tx::CallError::ConnectionLost
+                | tx::CallError::Unproven,
+            ) => exit::OPEN,
             Self::Usage(_) => exit::USAGE,
             Self::Escaped { status, .. } => *status,
             _ => exit::FAILED,

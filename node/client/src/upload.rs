@@ -74,7 +74,7 @@ async fn invite(Invite { name, room, days, node }: &Invite) -> Result<(), Error>
 
     if is_loopback(&invited.link) && !node.json {
         print_remark(
-            "note: this link works only on the node's machine, since the node announces no HTTPS address",
+            "note: this link works only on the node's machine, since the node announces no HTTPS address of its own; a certificate with a wildcard needs host in [http]",
         );
     }
     node.print(json!(invited), escape(&invited.link))

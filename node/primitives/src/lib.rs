@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod inbox;
+pub mod site;
 mod size;
 
 use sp_core::crypto::Ss58Codec as _;

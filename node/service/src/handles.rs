@@ -13,7 +13,6 @@ use crate::{
     catalogue::Catalogue,
     chain::{Client, settled, storage},
     directory::Directory,
-    https_addr,
     publish::Publisher,
     region,
     supervisor::ServiceSlot,
@@ -48,6 +47,8 @@ pub(crate) struct Handles {
     pub(crate) uploads: Option<Arc<nsn_upload::Uploads>>,
     /// Where the HTTP front listens; without addresses while it is off.
     pub(crate) http: watch::Receiver<nsn_http::Status>,
+    /// The settings of the HTTP front.
+    pub(crate) http_config: Arc<nsn_http::Config>,
     /// The traffic of the shard service in this month, and its limits.
     pub(crate) traffic: watch::Receiver<nsn_relay::traffic::Status>,
     /// The network as this node sees it.
@@ -66,12 +67,5 @@ impl Handles {
     pub(crate) fn account_of(&self, key: &OverlayKey) -> Option<nsn_primitives::AccountId> {
         let at = settled(&self.client).hash;
         storage::binding(&self.client, at, key).map(|binding| binding.account)
-    }
-
-    /// The first address of its HTTPS front that this node announces.
-    pub(crate) async fn own_url(&self) -> Option<String> {
-        let overlay = self.overlay.current()?;
-        let record = overlay.peers.service_record(self.identity.peer_id()).await.ok()?;
-        record.https_addrs.iter().find_map(https_addr::url)
     }
 }

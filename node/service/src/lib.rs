@@ -70,6 +70,7 @@ mod reload;
 mod retired;
 pub mod rpc;
 mod runtime;
+mod sites;
 mod start;
 mod substreams;
 mod supervisor;

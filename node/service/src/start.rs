@@ -227,6 +227,7 @@ pub(crate) fn start(
         publisher,
         uploads,
         http: http_status.subscribe(),
+        http_config: Arc::new(settings.http.clone()),
         traffic: traffic.subscribe(),
         overview: overview.subscribe(),
         announcements,

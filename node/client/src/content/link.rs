@@ -3,6 +3,7 @@
 mod address;
 
 use clap::{Args, Subcommand};
+use nsn_primitives::site::LinkKind;
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
     AccountId,
@@ -12,10 +13,9 @@ use serde_json::json;
 
 pub(crate) use self::address::{Film, FilmAddress};
 use crate::{
-    Error, catalogue,
-    content::site_of,
-    parse_account, print_remark,
+    Error, catalogue, parse_account, print_remark,
     rpc::ClientArgs,
+    site,
     submission::{OwnerArgs, SignArgs, Submission},
     text::escape,
     tx::Chain,
@@ -120,7 +120,10 @@ impl Set {
         let submission =
             submission(chain, &self.name, change.apply(known.as_ref()), known.as_ref());
 
-        let site = site_of(chain.rpc(), &id.to_string()).await.unwrap_or_default();
+        // Its owner adds the key to the link of a private film.
+        let kind = if is_private { LinkKind::PrivateFilm } else { LinkKind::Public };
+        let site = site::of_film(chain.rpc(), &id.to_string(), kind, None).await;
+        let site = site.url.unwrap_or_default();
         let link = format!(
             "{site}/{}/{account}/{}",
             if is_private { "private" } else { "film" },

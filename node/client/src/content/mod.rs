@@ -37,10 +37,7 @@ pub(crate) use self::{
     interrupt::Interrupt,
     known::{GivenId, describe_known, registration},
     parts::PartsArgs,
-    publish::{
-        registration::{Entry, Registrar, parse_line, parse_title},
-        site_of,
-    },
+    publish::registration::{Entry, Registrar, parse_line, parse_title},
     source::addresses_of,
 };
 use super::{Error, print_line, print_remark, text::escape};

@@ -16,7 +16,6 @@ use std::{
 };
 
 use clap::Args;
-use jsonrpsee::rpc_params;
 use nsn_relay::content::{extension_of, media_type_of};
 use serde_json::Value;
 
@@ -29,12 +28,7 @@ use self::{
     upload::Uploader,
 };
 use super::{for_each, inbox::unreadable, interrupt::Interrupt, material::Material, print_result};
-use crate::{
-    Error, print_remark,
-    private::Key,
-    rpc::{ClientArgs, Rpc, answers::Shards, is_loopback},
-    text::escape,
-};
+use crate::{Error, print_remark, private::Key, rpc::ClientArgs, site::FilmSite, text::escape};
 
 /// The message of a command that ends before its first file.
 const NOTHING_DONE: &str = "nothing was published or paid";
@@ -228,7 +222,7 @@ impl Publish {
 
     async fn print(&self, published: Published, page: Option<String>) -> Result<(), Error> {
         let Published { id, mut report } = published;
-        let site = site_of(&self.node.rpc()?, &id).await;
+        let FilmSite { url: site, note } = self.sharing.site(&self.node.rpc()?, &id).await;
         let link = match page {
             // Also without a site, since it may have the only copy of a key.
             Some(page) => Some(site.unwrap_or_default() + &page),
@@ -237,7 +231,13 @@ impl Publish {
 
         if let Some(fields) = report.as_object_mut().filter(|_| self.node.json) {
             fields.insert("link".into(), link.into());
+            if let Some(Value::Array(warnings)) = fields.get_mut("warnings") {
+                warnings.extend(note.map(Value::from));
+            }
             return Ok(print_result(report)?);
+        }
+        if let Some(note) = note {
+            print_remark(note);
         }
         if let Some(link) = link {
             print_result(escape(&link))?;
@@ -312,20 +312,6 @@ impl Publish {
             is_quiet: self.node.json,
         }
     }
-}
-
-/// The address of the pages that show a content: at a relay with HTTPS, or else at the node on this machine.
-pub(crate) async fn site_of(rpc: &Rpc, id: &str) -> Option<String> {
-    if let Ok(Some(link)) = rpc.request::<Option<String>>("network_v1_link", rpc_params![id]).await
-    {
-        return Some(link.rsplit_once("/watch/")?.0.into());
-    }
-    let status: Shards = rpc.request("relay_v1_status", rpc_params![]).await.ok()?;
-    let mut addr = status.http?.http.filter(|_| is_loopback(rpc.url()))?;
-    if addr.ip().is_unspecified() {
-        addr.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
-    }
-    Some(format!("http://{addr}"))
 }
 
 /// Checks that a file can be published, as far as that is known without the node.

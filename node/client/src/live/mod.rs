@@ -25,9 +25,7 @@ use std::{
 };
 
 use clap::Args;
-use jsonrpsee::rpc_params;
 use nsn_relay::client::Address;
-use serde_json::Value;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -46,7 +44,8 @@ use crate::{
     content::{Registrar, addresses_of, parse_title},
     print_remark,
     rpc::ClientArgs,
-    text::size,
+    site,
+    text::{escape, size},
 };
 
 /// Time for the node at --rpc to name its pages.
@@ -130,7 +129,7 @@ impl Command {
         uplink.check().await?;
 
         let site = timeout(SITE_TIMEOUT, self.site()).await.ok().flatten();
-        let site = site.unwrap_or_else(|| "https://RELAY".into());
+        let site = escape(site.as_deref().unwrap_or("https://RELAY"));
         let server = format!("rtmp://{}/live", reachable(listen));
         let mut greeting =
             format!("waiting for the encoder at {server} (OBS: Settings, Stream, Custom)\n");
@@ -223,14 +222,7 @@ impl Command {
 
     /// The address of the pages of the node at --rpc.
     async fn site(&self) -> Option<String> {
-        let status: Value =
-            self.node.rpc().ok()?.request("relay_v1_status", rpc_params![]).await.ok()?;
-        let addr: SocketAddr = status.get("http")?.get("http")?.as_str()?.parse().ok()?;
-        Some(if addr.ip().is_unspecified() {
-            format!("http://127.0.0.1:{}", addr.port())
-        } else {
-            format!("http://{addr}")
-        })
+        site::of_channel(&self.node.rpc().ok()?).await
     }
 }
 

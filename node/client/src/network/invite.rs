@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use codec::Encode as _;
 use jsonrpsee::rpc_params;
+use nsn_primitives::site::{LinkKind, Sites};
 use nsn_runtime::{Balance, RuntimeCall};
 use serde_json::json;
 
@@ -83,7 +84,7 @@ impl Invite {
                 ));
                 let dest = token.signer().account().clone().into();
                 let call = pallet_balances::Call::transfer_keep_alive { dest, value: self.units };
-                chain.submit(&inviter, RuntimeCall::Balances(call), self.units).await?;
+                chain.submit_shared(&inviter, RuntimeCall::Balances(call), self.units).await?;
             }
             InvitationState::Open => {
                 self.remark(format!("the invitation {name:?} is paid already"))
@@ -114,8 +115,10 @@ async fn make_token(chain: &Chain, inviter: &Signer, name: &str) -> Result<Token
     let hash = node_key::parse_hex(&piece.hash)
         .map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
 
-    let mut urls = [Some(rpc.url()), piece.url.as_deref()].into_iter().flatten();
-    let host = urls.find_map(|url| url.strip_prefix("https://")).ok_or_else(|| {
+    let asked =
+        rpc.url().starts_with("https://").then(|| rpc.url().trim_end_matches('/').to_owned());
+    let site = Sites { asked, own: piece.url, ..Sites::default() }.choose(LinkKind::Invitation);
+    let host = site.as_deref().and_then(|url| url.strip_prefix("https://")).ok_or_else(|| {
         Error::Argument("the node has no HTTPS address at which another machine could join: `nsn-node doctor` says why".into())
     })?;
     let seed = inviter.derive_secret(&("nsn/invitation/1", chain.genesis(), name).encode());

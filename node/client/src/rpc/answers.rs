@@ -242,6 +242,7 @@ pub(crate) struct Shards {
 pub(crate) struct Http {
     pub(crate) http: Option<std::net::SocketAddr>,
     pub(crate) https: Option<std::net::SocketAddr>,
+    pub(crate) names: Vec<String>,
     pub(crate) public_url: Option<String>,
 }
 

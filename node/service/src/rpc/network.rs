@@ -39,7 +39,7 @@ documented! {
         async fn relays(&self, limit: Option<u32>) -> RpcResult<Vec<Relay>>;
 
         /// The address of a content's watch page at this node, a partner, or else another relay. Null
-        /// if none of them has HTTPS.
+        /// if none of them has HTTPS. For a private film, it names no other relay.
         #[method(name = "network_v1_link")]
         async fn link(&self, content_id: String) -> RpcResult<Option<String>>;
 
@@ -62,7 +62,6 @@ type Lazy<T> = LazyLock<T, Box<dyn FnOnce() -> T + Send>>;
 #[derive(Clone)]
 pub struct Network {
     services: Handles,
-    shared_url: Option<String>,
     /// Built at its first use, since it takes megabytes. `None` unless the node takes new members.
     specification: Option<Arc<Lazy<Result<Specification, String>>>>,
 }
@@ -74,27 +73,11 @@ impl Network {
             let chain = chain.cloned_box();
             Arc::new(Lazy::new(Box::new(move || Specification::of(&*chain))))
         });
-        Self {
-            services,
-            shared_url: http.shared_url.as_ref().map(ToString::to_string),
-            specification,
-        }
+        Self { services, specification }
     }
 
     fn overview(&self) -> Arc<Overview> {
         Arc::clone(&self.services.overview.borrow())
-    }
-
-    /// The address of the film page that a link to a content should name.
-    async fn site(&self, id: ContentId) -> Option<String> {
-        let service = self.services.relay.current();
-        let is_home =
-            service.as_ref().is_some_and(|it| it.is_published(id) || it.status().relay.is_some());
-        let is_stored = service.is_some_and(|it| it.content_info(id).is_some());
-        let own = self.shared_url.clone().or(self.services.own_url().await);
-
-        let relay = self.overview().relays().iter().find_map(|node| node.urls.first().cloned());
-        if is_home { own.or(relay) } else { relay.or(own.filter(|_| is_stored)) }
     }
 }
 
@@ -146,7 +129,7 @@ impl NetworkApiServer for Network {
 
     async fn link(&self, content_id: String) -> RpcResult<Option<String>> {
         let id: ContentId = content_id.parse().map_err(bad_argument)?;
-        Ok(self.site(id).await.map(|site| format!("{site}/watch/{id}")))
+        Ok(self.services.film_site(id).await.map(|site| format!("{site}/watch/{id}")))
     }
 
     async fn specification(&self, offset: u32) -> RpcResult<SpecificationPiece> {

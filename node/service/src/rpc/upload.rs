@@ -1,6 +1,6 @@
 //! `upload_v1_*`: invitations to upload films to this super-node.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::sync::Arc;
 
 use jsonrpsee::{Extensions, core::RpcResult, proc_macros::rpc, types::ErrorObjectOwned};
 use nsn_primitives::api::UploadToken;
@@ -51,7 +51,9 @@ impl UploadApiServer for UploadRpc {
         check_if_safe(ext)?;
         self.0.uploads.as_ref().filter(|it| it.config().is_enabled()).ok_or_else(turned_off)?;
         super::origin(&self.0)?;
-        let site = site(&self.0)
+        let site = self
+            .0
+            .upload_site()
             .await
             .ok_or_else(|| failed("the HTTP front is not running yet: try again soon"))?;
 
@@ -99,20 +101,6 @@ async fn run<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 's
         Error::Invalid(_) | Error::NotFound(_) => bad_argument(error),
         _ => failed(error),
     })
-}
-
-/// The address of this node's own pages: over HTTPS, or else on this machine.
-async fn site(services: &Handles) -> Option<String> {
-    let status = services.http.borrow().clone();
-    if let Some(url) = status.public_url.or(services.own_url().await) {
-        return Some(url);
-    }
-
-    let mut addr = status.http?;
-    if addr.ip().is_unspecified() {
-        addr.set_ip(Ipv4Addr::LOCALHOST.into());
-    }
-    Some(format!("http://{addr}"))
 }
 
 fn turned_off() -> ErrorObjectOwned {

@@ -3,6 +3,7 @@
 use std::{io, path::Path, sync::Arc};
 
 use clap::Args;
+use nsn_primitives::site::LinkKind;
 use nsn_relay::content::{PRIVATE_TYPE, media_type_of};
 use nsn_runtime::{AccountId, catalogue::MAX_TITLE};
 use tokio::{sync::watch, task::spawn_blocking};
@@ -14,6 +15,8 @@ use crate::{
     parse_account,
     private::{Key, Plaintext, Preface},
     progress::{Bar, refreshing},
+    rpc::Rpc,
+    site::{self, FilmSite, parse_site},
     submission::Submission,
 };
 
@@ -34,6 +37,10 @@ pub(super) struct SharingArgs {
     /// Text below the film, at most 1,000 bytes. Needs --link or --private.
     #[arg(long, value_name = "TEXT", requires = "described", value_parser = link::parse_description)]
     description: Option<String>,
+    /// Begin the printed link with this address of a relay. Its operator can read the key of a private film
+    /// [default: the node at --rpc, or for a public film any relay].
+    #[arg(long, value_name = "URL", value_parser = parse_site)]
+    site: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -63,6 +70,12 @@ impl SharingArgs {
 
     pub(super) fn is_private(&self) -> bool {
         self.private || self.key().is_some()
+    }
+
+    /// The site for the link of the content `id`.
+    pub(super) async fn site(&self, rpc: &Rpc, id: &str) -> FilmSite {
+        let kind = if self.is_private() { LinkKind::PrivateFilm } else { LinkKind::Public };
+        site::of_film(rpc, id, kind, self.site.clone()).await
     }
 
     fn key(&self) -> Option<Key> {
