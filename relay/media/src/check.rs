@@ -1,4 +1,6 @@
 //! Finds what keeps browsers from playing a file, or from starting it soon.
+//!
+//! The npm package makes the same check. Both follow the table in `scripts/media/cases.json`.
 
 use crate::{
     Error,

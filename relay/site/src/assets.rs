@@ -40,7 +40,13 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "private/encrypt.js",
     "private/playback.js",
     "private/worker.js",
+    "upload/boxes.js",
+    "upload/bytes.js",
+    "upload/check.js",
+    "upload/codecs.js",
+    "upload/exif.js",
     "upload/inspect.js",
+    "upload/location.js",
     "upload/request.js",
     "upload/tus.js",
 ];

@@ -1,11 +1,10 @@
-/** The format of private films, and the search for location tags. */
+/** The format of private films. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { test } from 'node:test';
 import { cipherOf, DATA, HEADER, newKey, PREFACE, RECORD } from '../src/private/cipher.js';
 import { collect, decrypt } from '../src/private/decrypt.js';
 import { encrypt, readPlaintext } from '../src/private/encrypt.js';
-import { inspect } from '../src/upload/inspect.js';
 
 const KEY = newKey();
 const TEXTS = { type: 'video/mp4', title: 'Фильм', description: 'a\nb' };
@@ -69,25 +68,4 @@ test('a changed film never reuses a nonce', async () => {
     text = 'two';
     await assert.rejects(first.slice(0, 100), /has changed/);
     assert.notDeepEqual(await bytesOf((await encrypted(file)).slice(0, 16)), salt);
-});
-
-test('locations are blanked, and codecs named', async () => {
-    const box = (type, ...parts) => {
-        const bytes = Buffer.concat([`....${type}`, ...parts].map((part) => Buffer.from(part, 'latin1')));
-        bytes.writeUInt32BE(bytes.length);
-        return bytes;
-    };
-    const track = ['stbl', 'minf', 'mdia', 'trak'].reduce((inner, type) => box(type, inner), box('stsd', '........', box('hvc1')));
-    const tags = [box('udta', box('©xyz', '+48.85')), box('meta', box('keys', 'com.apple.quicktime.location.ISO6709'), box('ilst', '+48.85'))];
-    const file = Buffer.concat([box('ftyp', 'qt  '), box('mdat', 'location'), box('moov', track, ...tags)]);
-
-    const { bytes, findings } = await inspect(new Blob([file]), true);
-    const blanked = await inSlices(bytes, 7);
-    assert.match(findings.join(), /HEVC.*is removed/);
-    assert.ok(blanked.length === file.length && blanked.includes('mdatlocation') && !blanked.includes('48.85'));
-    assert.match((await inspect(new Blob([file]), false)).findings[1], /every viewer/);
-
-    for (let at = 0; at < file.length; at++) {
-        for (const value of [0, 1, 255]) assert.equal((await inspect(new Blob([Buffer.from(file).fill(value, at, at + 1)]), true)).bytes.size, file.length);
-    }
 });

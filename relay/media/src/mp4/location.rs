@@ -2,6 +2,8 @@
 //!
 //! They are blanked in place, so all positions in the file stay valid. Tracks with a position for each
 //! moment, as action cameras write them, are not found.
+//!
+//! The npm package makes the same search. Both follow the table in `scripts/media/cases.json`.
 
 use crate::{
     Error,
@@ -13,8 +15,8 @@ use std::io::{self, Read, Seek, SeekFrom};
 /// Bytes that are searched at the beginning of a JPEG file, and at both ends of a Matroska file.
 const SEARCHED: u64 = 1024 * 1024;
 
-/// Maximum nesting of boxes below `moov`: `trak`, `udta`, `meta`, `ilst`.
-const MAX_DEPTH: u8 = 4;
+/// Maximum nesting of boxes below `moov`: `trak`, `mdia`, `minf`, `stbl`, `udta`, `meta`, `ilst`.
+const MAX_DEPTH: u8 = 7;
 
 /// The type of the `uuid` box with XMP (XMP specification, part 3).
 const XMP_UUID: [u8; 16] = 0xbe7a_cfcb_97a9_42e8_9c71_9994_91e3_afac_u128.to_be_bytes();
@@ -62,9 +64,10 @@ impl Patch {
 /// The file cannot be read.
 pub fn location_patches<F: Read + Seek>(file: &mut F) -> io::Result<Vec<Patch>> {
     let head = read_at(file, 0, SEARCHED)?;
+    let is_padded = matches!(head.as_slice(), [0, _, _, _, b'f', b'r', b'e', b'e', ..]);
     let mut patches = Vec::new();
 
-    if is_mp4(&head) {
+    if is_mp4(&head) || is_padded {
         // A damaged file is published too, with the tags that come before the damage.
         if let Err(Error::Io(error)) = search_mp4(file, &mut patches) {
             return Err(error);
@@ -130,8 +133,10 @@ impl Search<'_> {
             match &child.kind {
                 // The tags of Android and QuickTime, and of 3GPP.
                 b"\xa9xyz" | b"loci" => self.free(&child),
-                b"XMP_" => self.xmp(child.payload),
-                b"trak" | b"udta" | b"ilst" if depth < MAX_DEPTH => {
+                b"----" if free_form_name(&child).is_some_and(names_location) => self.free(&child),
+                b"XMP_" | b"xml " => self.xmp(child.payload),
+                b"uuid" => self.xmp(child.payload.strip_prefix(&XMP_UUID).unwrap_or_default()),
+                b"trak" | b"mdia" | b"minf" | b"stbl" | b"udta" | b"ilst" if depth < MAX_DEPTH => {
                     self.boxes(child.payload, depth + 1);
                 }
                 b"meta" if depth < MAX_DEPTH => self.meta(child.payload, depth + 1),
@@ -237,6 +242,11 @@ fn exif_type_len(kind: usize) -> usize {
         5 | 10 => 8,
         _ => 1,
     }
+}
+
+/// The name of a free-form tag of iTunes, without the version and flags before it.
+fn free_form_name<'a>(tag: &MemoryBox<'a>) -> Option<&'a [u8]> {
+    find(tag.payload, &[b"name"])?.get(4..)
 }
 
 /// Whether a tag is `location`, `LOCATION-eng`, `com.apple.quicktime.location.ISO6709` or the like.

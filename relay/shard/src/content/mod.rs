@@ -254,6 +254,14 @@ mod tests {
     }
 
     #[test]
+    fn npm_package_has_the_same_media_types() {
+        let source = include_str!("../../../web/src/publish/media-types.ts");
+        let entries = source.lines().filter_map(|line| line.trim().strip_prefix("['"));
+        let types = entries.map(|entry| entry.trim_end_matches("'],").split_once("', '").unwrap());
+        assert_eq!(types.collect::<Vec<_>>(), MEDIA_TYPES);
+    }
+
+    #[test]
     fn media_type_follows_the_extension() {
         assert_eq!(media_type_of("a/b.c/film.MP4"), "video/mp4");
         assert_eq!(media_type_of("noending"), "application/octet-stream");

@@ -16,6 +16,7 @@ Prints the link of the film, and then its id. After an interruption, the same co
   --link NAME|LINK   name the link, or move an earlier one to this film
   --private          encrypt the film; its link holds the key
   --keep-location    do not remove location tags
+  --all-media-types  give .avi, .flac and others the media type and id that nsn-node gives them
   --copies N         2 to 5 [3]
   --weeks N          1 to 104 [52]
   --yes              do not ask; implied without a terminal`;
@@ -32,6 +33,7 @@ const OPTIONS = {
     link: TEXT,
     private: FLAG,
     'keep-location': FLAG,
+    'all-media-types': FLAG,
     copies: { ...TEXT, default: '3' },
     weeks: { ...TEXT, default: '52' },
     yes: FLAG,
@@ -56,9 +58,16 @@ function onProgress({ stage, done = 0, total, reason }: Progress): void {
     shown = line;
 }
 
+const remarks = new Set<string>();
+
+function remarkOnce(line: string): void {
+    if (!remarks.has(line)) console.error(CLEAR_LINE + printable(line));
+    remarks.add(line);
+}
+
 async function confirm(asks: boolean, price: Price | undefined, findings: string[]): Promise<boolean> {
     const lines = price ? [...findings, `It costs ${price.text}.`] : findings;
-    for (const line of lines) console.error(CLEAR_LINE + printable(line));
+    lines.forEach(remarkOnce);
     if (!asks || lines.length === 0) return true;
 
     const terminal = createInterface({ input: stdin, output: stderr });
@@ -76,16 +85,18 @@ async function main(): Promise<number> {
         return values.help ? 0 : WRONG_USAGE;
     }
 
-    const { id, link } = await publish(await openFilm(path), invitation ? { token: invitation } : readAccount(keyFile), {
+    const { id, link, warnings = [] } = await publish(await openFilm(path), invitation ? { token: invitation } : readAccount(keyFile), {
         ...values,
         gateways: values.gateway,
         location: values['keep-location'] ? 'keep' : 'remove',
+        mediaTypes: values['all-media-types'] ? 'all' : 'basic',
         copies: Number(values.copies),
         weeks: Number(values.weeks),
         confirm: (price, findings) => confirm(stdin.isTTY && !values.yes, price, findings),
         onProgress,
         store,
     });
+    warnings.forEach(remarkOnce);
     stderr.write(CLEAR_LINE);
     console.log(`${printable(link)}\n${printable(id)}`);
     return 0;

@@ -7,6 +7,7 @@ import { newKey, PRIVATE_TYPE } from '../private/cipher.js';
 import { encrypt, readPlaintext } from '../private/encrypt.js';
 import { inspect, read } from '../upload/inspect.js';
 import type { Bytes } from '../upload/tus.js';
+import { mediaTypeOf } from './media-types.js';
 import type { FilmFile, Progress, PublishOptions, Store } from './types.js';
 
 /** Bytes of a shard, and of those that are read at once. */
@@ -17,19 +18,6 @@ const STEP = 4 * SHARD;
 const MAX_SIZE = 2 ** 36;
 const MAX_TITLE = 400;
 const MAX_DESCRIPTION = 1000;
-
-/** Systems differ in the types of files, which are part of the id. These are the ones of `nsn-node`. */
-const TYPES = new Map(
-    Object.entries({
-        mp4: 'video/mp4',
-        m4v: 'video/mp4',
-        webm: 'video/webm',
-        mkv: 'video/x-matroska',
-        mov: 'video/quicktime',
-        m4a: 'audio/mp4',
-        mp3: 'audio/mpeg',
-    }),
-);
 
 /** The options with their defaults. `report` throws once the signal is aborted. */
 export interface Job extends PublishOptions {
@@ -65,7 +53,7 @@ export async function prepare(file: FilmFile, job: Job): Promise<Film> {
     const title = job.title?.trim() ? job.title.trim() : undefined;
     const description = job.description?.replaceAll('\r\n', '\n').replaceAll('\t', ' ');
     const [, stem = '', extension = ''] = /^(.+?)(?:\.(\w+))?$/.exec(file.name?.replace(/\p{Cc}/gu, '') ?? 'Untitled') ?? [];
-    const type = TYPES.get(extension.toLowerCase()) ?? /^[\w./+-]{3,32}(?=;|$)/.exec(file.type ?? '')?.[0] ?? 'application/octet-stream';
+    const type = mediaTypeOf(extension.toLowerCase(), file.type ?? '', job.mediaTypes);
     const given = parseLink(job.link ?? '');
     const link = given.name.split('/').at(-1) ?? '';
 

@@ -52,7 +52,7 @@ export async function deliver(gateways: readonly string[], film: Film, job: Job)
     }
 }
 
-/** Uploads to the super-node of an invitation. */
+/** Uploads to the super-node of an invitation. The warnings are those that the node adds to the film's findings. */
 export async function publishInvited(invitation: string, gateways: readonly string[], film: Film, job: Job): Promise<Published> {
     const [, site = gateways[0], token = ''] = /^(?:(.*)\/upload#)?(.*)$/.exec(invitation.trim()) ?? [];
     check(site, 'a token needs the address of its node in gateways');
@@ -62,14 +62,18 @@ export async function publishInvited(invitation: string, gateways: readonly stri
     let url = job.store.getItem(name);
     if (!url || !(await exists(url))) {
         await requireConsent(job, undefined, film);
-        url = await create(`${site}/v1/uploads`, { authorization: `Bearer ${token}` }, film.bytes.size, metadata);
+        const location = job.location === 'keep' ? 'keep' : 'remove';
+        url = await create(`${site}/v1/uploads`, { authorization: `Bearer ${token}` }, film.bytes.size, { ...metadata, location });
         job.store.setItem(name, url);
     }
 
-    const { content_id: id, link } = await finish(url, film, job, Infinity);
+    const { content_id: id, link, message } = await finish(url, film, job, Infinity);
     job.store.setItem(name, '');
     if (id === null || link === null) throw new Error('the node names no link');
-    return { id, link: link + film.fragment };
+
+    // The node makes the same check, so its message repeats the findings.
+    const added = film.findings.reduce((rest, finding) => rest.replace(finding, ''), message).trim();
+    return { id, link: link + film.fragment, warnings: added ? [added] : [] };
 }
 
 async function exists(url: string): Promise<boolean> {

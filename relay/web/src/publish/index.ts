@@ -33,6 +33,11 @@ export async function publish(file: FilmFile, signer: Signer, options: PublishOp
     const gateways = (options.gateways ?? []).map((gateway) => new URL(gateway).href.replace(/\/+$/, ''));
 
     const film = await prepare(file, job);
-    if ('token' in signer) return publishInvited(signer.token, gateways, film, job);
-    return (await import('./wallet.js')).publishRegistered(signer, gateways, film, job);
+    const { warnings: added = [], ...published } =
+        'token' in signer
+            ? await publishInvited(signer.token, gateways, film, job)
+            : await (await import('./wallet.js')).publishRegistered(signer, gateways, film, job);
+
+    const warnings = [...film.findings, ...added];
+    return warnings.length > 0 ? { ...published, warnings } : published;
 }

@@ -62,6 +62,11 @@ export interface PublishOptions {
     readonly private?: boolean | undefined;
     /** What becomes of location tags; default: `remove`. */
     readonly location?: 'keep' | 'remove' | undefined;
+    /**
+     * The extensions that decide the media type, which is part of the id. `basic`, the default, has mp4, m4v, webm, mkv, mov, m4a
+     * and mp3; `all` has those of `nsn-node`. Other files keep their own `type`.
+     */
+    readonly mediaTypes?: 'basic' | 'all' | undefined;
     /** 2 to 5; default: 3. */
     readonly copies?: number | undefined;
     /** 1 to 104; default: 52. */
@@ -78,4 +83,6 @@ export interface Published {
     readonly id: string;
     /** The address to share. That of a private film has its key. */
     readonly link: string;
+    /** Sentences for the publisher, if there are any: the findings that `confirm` gets, and what the node of an invitation adds. */
+    readonly warnings?: readonly string[];
 }

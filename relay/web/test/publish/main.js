@@ -16,6 +16,7 @@ import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { publish } from '../../dist/publish.js';
 import { answer } from '../../examples/server.js';
+import { CASES, fileOf, withoutLocation } from '../media-cases.js';
 import { until } from '../pages/remote.js';
 import { run } from '../uploads/clients.js';
 import { person } from '../uploads/page.js';
@@ -169,6 +170,40 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         assert.equal((await gateway.call('content_v1_link', [second.id])).title, '');
         await validator.command('link', 'remove', 'lecture', ...key);
         assert.equal(await validator.call('content_v1_link', [name]), null);
+    });
+
+    test('an invitation removes the location, and each warning is returned once', async () => {
+        const token = (await validator.command('upload', 'invite', 'warnings')).trim();
+        const row = CASES.find(({ name }) => name === 'location in Matroska');
+        const bytes = fileOf(row);
+        const file = new File([bytes], 'phone.mkv');
+        const uploads = [];
+        const store = { getItem: () => null, setItem: (name, url) => uploads.push(url) };
+
+        const removed = await publish(file, { token }, { store });
+        assert.ok(withoutLocation(bytes, row).equals(await download(`${validator.url}/v1/content/${removed.id}`)));
+        assert.match(removed.warnings.join('\n'), /^.*Matroska.*\n.*is removed\.$/);
+        const { headers } = await fetch(uploads[0], { method: 'HEAD', headers: { 'tus-resumable': '1.0.0' } });
+        assert.ok(headers.get('upload-metadata').includes(`location ${Buffer.from('remove').toString('base64')}`));
+
+        await validator.command('content', 'publish', await save(file.name, bytes));
+        const kept = await publish(file, { token }, { location: 'keep' });
+        assert.match(kept.warnings.join('\n'), /^.*Matroska.*\n.*every viewer.*\nThis node had the film already[^.]*\.$/);
+    });
+
+    test('further media types change an id only on request', async () => {
+        const invitation = (await validator.command('upload', 'invite', 'types')).trim();
+        const file = await save('song.FLAC', randomBytes(5000));
+        const args = [join(import.meta.dirname, '../../dist/cli.js'), 'publish', file, '--invitation', invitation];
+        const command = (...more) => promisify(execFile)(process.execPath, [...args, ...more], { env: { HOME: folder } });
+        const idOf = async (...more) => JSON.parse(await validator.command('content', 'publish', file, '--json', ...more)).content_id;
+
+        assert.ok((await command()).stdout.includes(await idOf('--media-type', 'application/octet-stream')));
+
+        const id = await idOf();
+        const { stdout, stderr } = await command('--all-media-types');
+        assert.ok(stdout.includes(id));
+        assert.match(stderr, /had the film already/);
     });
 
     test('the packed command publishes with a key or an invitation', async () => {
