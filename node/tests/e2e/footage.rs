@@ -147,3 +147,27 @@ async fn conversion_mends_channel_layout_and_aspect_ratio() {
     let bitstream = probe(studio.folder().join("bitstream.h264").to_str().unwrap()).await;
     assert!(bitstream.contains("display_aspect_ratio=4:3"), "{bitstream}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn conversion_keeps_the_number_of_pictures_of_a_recording_without_a_frame_rate() {
+    if !has_clients() {
+        return;
+    }
+    let studio = Studio::new().await;
+    // Like a browser's recording, it has irregular times in milliseconds, and states neither rate nor length.
+    studio.make(
+        "-f lavfi -i testsrc2=s=160x90:r=10:d=3,settb=1/1000,setpts='PTS+mod(N*N*7,61)' \
+         -fps_mode passthrough -enc_time_base 1/1000 -c:v libvpx -live 1 browser.webm",
+    );
+
+    let published = studio.publish("browser.webm", &["--convert"]).await.unwrap();
+    let url = studio.url(&published).await;
+    let packets = studio.make(&format!("-i {url} -c copy -f framecrc -"));
+    assert_eq!(packets.lines().filter(|line| !line.starts_with('#')).count(), 30);
+    assert_eq!(published["warnings"], json!([]));
+
+    // A kept result with too many pictures is made again.
+    studio.make("-i browser.webm -r 100 -preset ultrafast browser.webm.converted/film.mp4");
+    let again = studio.publish("browser.webm", &["--convert"]).await.unwrap();
+    assert_eq!(again["content_id"], published["content_id"]);
+}

@@ -1,27 +1,25 @@
 //! What the ffmpeg of this machine makes for a publication: a picture, files that all browsers play, smaller
 //! qualities, and subtitles from those within a file.
 
+mod encoding;
 mod ffprobe;
 mod verify;
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    process::Stdio,
     time::Duration,
 };
 
-use tokio::{
-    io::{AsyncBufReadExt as _, BufReader},
-    time::timeout,
-};
+use tokio::time::timeout;
 
 use self::{
-    ffprobe::{Format, Media, as_file, command},
+    encoding::{Encoding, Output, X264_PARAMS, not_started},
+    ffprobe::{Media, command},
     verify::{Defect, Tracks},
 };
 use super::film::refused;
-use crate::{Error, print_remark, progress::Bar, text::escape};
+use crate::{Error, print_remark, text::escape};
 
 /// The qualities that are made: pixels of the shorter side, and the highest rate in kbit/s.
 const QUALITIES: [(u32, u32); 3] = [(1080, 6000), (720, 3000), (360, 800)];
@@ -113,7 +111,7 @@ fn plan(source: &Media, with_qualities: bool) -> Plan {
         let encoded = |size: &str| {
             format!(
                 "{map} -vf {filters}scale={size},format=yuv420p -c:v libx264 -preset fast -crf 22 \
-                 -force_key_frames {keys} -x264-params scenecut=0:keyint=infinite"
+                 -force_key_frames {keys} {X264_PARAMS}"
             )
         };
         main = if is_copied {
@@ -195,13 +193,7 @@ pub(super) async fn convert(
     with_qualities: bool,
     is_quiet: bool,
 ) -> Result<Converted, Error> {
-    let failed = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => {
-            Error::Argument("--convert needs ffmpeg and ffprobe: install the package ffmpeg".into())
-        }
-        _ => refused(file, error),
-    };
-    let source = Media::read(file).await.map_err(failed)?;
+    let source = Media::read(file).await.map_err(|error| not_started(file, error))?;
     let Plan { films, subtitles, advice } = plan(&source, with_qualities);
     let folder = file.with_added_extension("converted");
     let log = folder.join("ffmpeg.log");
@@ -222,59 +214,26 @@ pub(super) async fn convert(
     let recipe =
         format!("{} bytes, {:?}\n{films:?}\n{subtitles:?}\n", metadata.len(), metadata.modified()?);
     let texts = converted.subtitles.iter().map(|(_, path)| path);
-    let all: Vec<_> =
-        [&converted.main].into_iter().chain(&converted.qualities).chain(texts).collect();
-    if fs::read_to_string(&done).is_ok_and(|known| known == recipe)
-        && all.iter().all(|path| path.exists())
-    {
+    let paths = [&converted.main].into_iter().chain(&converted.qualities).chain(texts);
+    let outputs = films.iter().chain(&subtitles).zip(paths);
+    let outputs = outputs.map(|((_, options), path)| Output { options, path }).collect();
+    let encoding = Encoding { file, source: &source, outputs, log: &log, is_quiet };
+
+    let is_done = fs::read_to_string(&done).is_ok_and(|known| known == recipe);
+    if is_done && encoding.has_usable_outputs().await? {
         return converted.verified(file, &source, &log).await;
     }
+
     let unwritable = |source| Error::File { path: folder.display().to_string(), source };
     fs::create_dir_all(&folder).and_then(|()| fs::write(&done, "")).map_err(unwritable)?;
-    let mut ffmpeg = command("ffmpeg", &["-y", "-progress", "pipe:1"], file);
-    for ((_, options), path) in films.iter().chain(&subtitles).zip(all) {
-        ffmpeg.args(options.split_whitespace()).args(["-map_chapters", "-1"]).arg(as_file(path));
-    }
     if !is_quiet {
         let names: Vec<_> = films.iter().map(|(name, _)| name.as_str()).collect();
         print_remark(escape(&format!("making {} in {}", names.join(", "), folder.display())));
     }
-    ffmpeg.stdout(Stdio::piped()).stderr(fs::File::create(&log).map_err(unwritable)?);
-    let mut running = ffmpeg.spawn().map_err(failed)?;
-    let mut bar = Bar::new("converting", is_quiet);
-    let progress = running.stdout.take().map(BufReader::new).ok_or(io::Error::other("no pipe"))?;
-    show_progress(progress, &source.format, metadata.len(), &mut bar).await;
-    bar.finish();
-    if !running.wait().await?.success() {
-        let text = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
-        let first = text.lines().next().unwrap_or("no reason given");
-        return Err(refused(
-            file,
-            format!("ffmpeg cannot convert it: {first} (more in {})", log.display()),
-        ));
-    }
+    Box::pin(encoding.run()).await?;
+
     fs::write(&done, recipe).map_err(unwritable)?;
     converted.verified(file, &source, &log).await
-}
-
-/// Shows how much of a file of `len` bytes is converted, until ffmpeg ends.
-async fn show_progress(
-    progress: BufReader<tokio::process::ChildStdout>,
-    format: &Format,
-    len: u64,
-    bar: &mut Bar,
-) {
-    let duration = format.duration.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok());
-    let mut lines = progress.lines();
-    while let Ok(Some(line)) = lines.next_line().await {
-        let micros = line.strip_prefix("out_time_us=").and_then(|it| it.parse::<u64>().ok());
-        let done = micros
-            .zip(duration)
-            .and_then(|(at, all)| (u128::from(at) * u128::from(len)).checked_div(all.as_micros()));
-        if let Some(done) = done {
-            bar.set("converting", done.try_into().unwrap_or(len).min(len), len);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -13,6 +13,10 @@ const AAC_LAYOUTS: [&str; 7] = ["mono", "stereo", "3.0", "4.0", "5.0", "5.1", "7
 /// Maximum length of an AudioSpecificConfig without that element, in bytes.
 const MAX_AAC_CONFIG: u32 = 7;
 
+/// The highest frame rate that is taken for a real one. For a browser's recording, ffmpeg reports the 1,000
+/// ticks of its clock.
+const MAX_PLAUSIBLE_RATE: f64 = 120.0;
+
 /// The streams and the container of a file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -23,6 +27,8 @@ pub(super) struct Media {
     /// The sample aspect ratio in the bitstream of H.264 video. Firefox shows this one, Chromium that of
     /// the container.
     coded_aspect: Option<String>,
+    /// The number of pictures of video that states no plausible frame rate. Other video is not counted.
+    pub(super) irregular_pictures: Option<u64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -53,7 +59,11 @@ pub(super) struct Stream {
     start_time: String,
     duration: String,
     nb_frames: String,
+    nb_read_packets: String,
     time_base: String,
+    /// The rate that fits the times of all pictures, and their average rate.
+    r_frame_rate: String,
+    avg_frame_rate: String,
     /// These have more fields, of which the names differ between containers.
     disposition: serde_json::Value,
     tags: serde_json::Value,
@@ -69,6 +79,9 @@ impl Media {
 
         if let Some(video) = media.video().filter(|video| video.codec_name == "h264") {
             media.coded_aspect = coded_aspect(file, video.index).await?;
+        }
+        if let Some(video) = media.video().filter(|video| !video.has_plausible_rate()) {
+            media.irregular_pictures = count_pictures(file, video.index).await?;
         }
         Ok(media)
     }
@@ -165,6 +178,16 @@ impl Stream {
         ["smpte2084", "arib-std-b67"].contains(&self.color_transfer.as_str())
     }
 
+    fn has_plausible_rate(&self) -> bool {
+        let is_plausible = |rate: &str| ratio(rate).is_some_and(|rate| rate <= MAX_PLAUSIBLE_RATE);
+        is_plausible(&self.r_frame_rate) && is_plausible(&self.avg_frame_rate)
+    }
+
+    /// The number of pictures, if the container states it, as MP4 does.
+    pub(super) fn pictures(&self) -> Option<u64> {
+        self.nb_frames.parse().ok()
+    }
+
     /// In degrees.
     fn rotation(&self) -> i64 {
         self.side_data_list.iter().find_map(|data| data.get("rotation")?.as_i64()).unwrap_or(0)
@@ -219,6 +242,16 @@ async fn coded_aspect(file: &Path, index: u32) -> io::Result<Option<String>> {
     let media: Media = serde_json::from_slice(&probed.stdout).unwrap_or_default();
     let video = media.video().filter(|video| video.width > 0);
     Ok(video.map(|video| video.sample_aspect_ratio.clone()))
+}
+
+/// The number of pictures of a stream. This reads the whole file, but does not decode it.
+async fn count_pictures(file: &Path, index: u32) -> io::Result<Option<u64>> {
+    let index = index.to_string();
+    let options = ["-of", "json", "-show_streams", "-count_packets", "-select_streams", &index];
+    let probed = command("ffprobe", &options, file).output().await?;
+
+    let media: Media = serde_json::from_slice(&probed.stdout).unwrap_or_default();
+    Ok(media.video().and_then(|video| video.nb_read_packets.parse().ok()))
 }
 
 /// ffmpeg or ffprobe with a file to read. It opens no address that the file may name.

@@ -28,6 +28,8 @@ pub(super) enum Defect {
     Audio,
     #[error("has another aspect ratio")]
     Aspect,
+    #[error("has many more pictures than its source")]
+    Multiplied,
     #[error("has only {made:.1} of {stated:.1} s")]
     Short { made: f64, stated: f64 },
 }
@@ -52,6 +54,10 @@ pub(super) fn check(source: &Media, result: &Media, tracks: Tracks) -> Result<()
         }
     }
 
+    if is_multiplied(source, result) {
+        return Err(Defect::Multiplied);
+    }
+
     for (original, track) in source.tracks().zip(result.tracks()) {
         check_length(source.seconds_of(original), result.seconds_of(track))?;
     }
@@ -60,6 +66,18 @@ pub(super) fn check(source: &Media, result: &Media, tracks: Tracks) -> Result<()
         check_length(source.seconds(), result.seconds())?;
     }
     Ok(())
+}
+
+/// The most pictures that a result may have: half as many again as the source, which allows for filled gaps.
+/// `None` if the source states a plausible frame rate, since that limits them.
+pub(super) fn max_pictures(source: &Media) -> Option<u64> {
+    source.irregular_pictures.map(|count| count + count / 2)
+}
+
+/// Whether ffmpeg has repeated pictures to reach a frame rate that the source does not have.
+pub(super) fn is_multiplied(source: &Media, result: &Media) -> bool {
+    let made = result.video().and_then(Stream::pictures);
+    made.zip(max_pictures(source)).is_some_and(|(made, max)| made > max)
 }
 
 /// Whether a shorter result proves that a part of this file is missing. Without lengths of its tracks,
@@ -87,11 +105,12 @@ mod tests {
     fn film() -> Value {
         json!({
             "coded_aspect": "1:1",
+            "irregular_pictures": 200,
             "streams": [
                 {
                     "codec_type": "video", "codec_name": "h264", "pix_fmt": "yuv420p", "profile": "High",
                     "color_transfer": "bt709", "width": 160, "height": 90, "sample_aspect_ratio": "1:1",
-                    "duration": "8",
+                    "duration": "8", "nb_frames": "200",
                 },
                 { "codec_type": "audio", "codec_name": "aac", "extradata_size": 5, "duration": "8" },
             ],
@@ -109,6 +128,8 @@ mod tests {
             ("/streams/0/profile", json!("High 4:4:4 Predictive"), Some(Defect::Video)),
             ("/streams/0/color_transfer", json!("arib-std-b67"), Some(Defect::Video)),
             ("/streams/0/width", json!(120), Some(Defect::Aspect)),
+            ("/streams/0/nb_frames", json!("240"), None),
+            ("/streams/0/nb_frames", json!("8000"), Some(Defect::Multiplied)),
             ("/coded_aspect", json!("3:4"), Some(Defect::Aspect)),
         ] {
             let mut result = film();

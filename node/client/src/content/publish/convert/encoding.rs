@@ -1,0 +1,168 @@
+//! Runs the ffmpeg that writes the files of a conversion.
+//!
+//! ffmpeg 5.1 gives an MP4 file a constant frame rate. If the source states none, it may repeat each picture
+//! for each tick of the source's clock. The option against that changes the bytes of other films, and thus
+//! their ids, so it is used only after ffmpeg was seen to multiply the pictures.
+
+use std::{fs, io, path::Path, process::Stdio, time::Duration};
+
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::{ChildStdout, Command},
+};
+
+use super::{
+    ffprobe::{Media, as_file, command},
+    verify,
+};
+use crate::{Error, content::publish::film::refused, progress::Bar};
+
+/// An option of each output whose video is encoded: keyframes are only where they are forced.
+pub(super) const X264_PARAMS: &str = "-x264-params scenecut=0:keyint=infinite";
+
+/// What follows [`X264_PARAMS`] for [`Timing::Original`]. x264 derives the H.264 level from `fps`, and would
+/// otherwise demand a decoder for 1,000 pictures a second.
+const ORIGINAL_TIMES: &str = ":fps=60 -fps_mode vfr";
+
+/// When the pictures of a result are shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Timing {
+    /// As ffmpeg decides.
+    Automatic,
+    /// At their times in the source.
+    Original,
+}
+
+/// How a run of ffmpeg has ended.
+#[derive(PartialEq, Eq)]
+enum End {
+    Complete,
+    TooManyRepeats,
+}
+
+/// A file that ffmpeg writes.
+pub(super) struct Output<'a> {
+    pub(super) options: &'a str,
+    pub(super) path: &'a Path,
+}
+
+/// The work of ffmpeg for one file.
+pub(super) struct Encoding<'a> {
+    pub(super) file: &'a Path,
+    pub(super) source: &'a Media,
+    pub(super) outputs: Vec<Output<'a>>,
+    /// Receives the complaints of ffmpeg.
+    pub(super) log: &'a Path,
+    pub(super) is_quiet: bool,
+}
+
+impl Encoding<'_> {
+    /// Writes all outputs.
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let end = self.attempt(Timing::Automatic).await?;
+        if end == End::TooManyRepeats || self.is_multiplied().await? {
+            self.attempt(Timing::Original).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether all outputs of an earlier run are there. Those of version 0.2.0 may have too many pictures.
+    pub(super) async fn has_usable_outputs(&self) -> io::Result<bool> {
+        Ok(self.outputs.iter().all(|output| output.path.exists()) && !self.is_multiplied().await?)
+    }
+
+    async fn is_multiplied(&self) -> io::Result<bool> {
+        if verify::max_pictures(self.source).is_none() {
+            return Ok(false);
+        }
+        for film in self.encoded_films() {
+            if verify::is_multiplied(self.source, &Media::read(film).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn encoded_films(&self) -> Vec<&Path> {
+        let encoded = self.outputs.iter().filter(|output| output.options.contains(X264_PARAMS));
+        encoded.map(|output| output.path).collect()
+    }
+
+    fn command(&self, timing: Timing) -> Command {
+        let addition = if timing == Timing::Original { ORIGINAL_TIMES } else { "" };
+        let mut ffmpeg = command("ffmpeg", &["-y", "-progress", "pipe:1"], self.file);
+        for Output { options, path } in &self.outputs {
+            let options = options.replace(X264_PARAMS, &[X264_PARAMS, addition].concat());
+            ffmpeg
+                .args(options.split_whitespace())
+                .args(["-map_chapters", "-1"])
+                .arg(as_file(path));
+        }
+        ffmpeg
+    }
+
+    async fn attempt(&self, timing: Timing) -> Result<End, Error> {
+        let log_name = self.log.display().to_string();
+        let log = fs::File::create(self.log)
+            .map_err(|source| Error::File { path: log_name.clone(), source })?;
+        let running = self.command(timing).stdout(Stdio::piped()).stderr(log).spawn();
+        let mut running = running.map_err(|error| not_started(self.file, error))?;
+
+        let progress = running.stdout.take().ok_or(io::Error::other("no pipe"))?;
+        let mut bar = Bar::new("converting", self.is_quiet);
+        let end = self.follow(progress, timing, &mut bar).await?;
+        bar.finish();
+
+        if end == End::TooManyRepeats {
+            running.kill().await?;
+        } else if !running.wait().await?.success() {
+            let text = String::from_utf8_lossy(&fs::read(self.log)?).into_owned();
+            let first = text.lines().next().unwrap_or("no reason given");
+            let reason = format!("ffmpeg cannot convert it: {first} (more in {log_name})");
+            return Err(refused(self.file, reason));
+        }
+        Ok(end)
+    }
+
+    /// Shows how much of the file is converted, until ffmpeg ends or is certain to make too many pictures.
+    async fn follow(
+        &self,
+        progress: ChildStdout,
+        timing: Timing,
+        bar: &mut Bar,
+    ) -> io::Result<End> {
+        let len = self.file.metadata()?.len();
+        let seconds = self.source.format.duration.parse().unwrap_or(0.0);
+        let duration = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+        // ffmpeg counts the repeats of all outputs together.
+        let max_repeats = verify::max_pictures(self.source)
+            .filter(|_| timing == Timing::Automatic)
+            .map_or(u64::MAX, |max| max * self.encoded_films().len() as u64);
+
+        let mut lines = BufReader::new(progress).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            let value = |name: &str| line.strip_prefix(name)?.parse::<u64>().ok();
+            if value("dup_frames=").is_some_and(|repeats| repeats > max_repeats) {
+                return Ok(End::TooManyRepeats);
+            }
+
+            let done = value("out_time_us=").and_then(|at| {
+                (u128::from(at) * u128::from(len)).checked_div(duration.as_micros())
+            });
+            if let Some(done) = done {
+                bar.set("converting", done.try_into().unwrap_or(len).min(len), len);
+            }
+        }
+        Ok(End::Complete)
+    }
+}
+
+/// The error for an ffmpeg or ffprobe that could not be started for `file`.
+pub(super) fn not_started(file: &Path, error: io::Error) -> Error {
+    match error.kind() {
+        io::ErrorKind::NotFound => {
+            Error::Argument("--convert needs ffmpeg and ffprobe: install the package ffmpeg".into())
+        }
+        _ => refused(file, error),
+    }
+}
