@@ -66,6 +66,9 @@ pub struct Publish {
     /// those within the file. They are kept in the folder FILE.converted, and used when you run it again.
     #[arg(long)]
     convert: bool,
+    /// Do not print the URL of the film's page before its id.
+    #[arg(long, conflicts_with_all = ["private", "link", "json"])]
+    no_url: bool,
     #[command(flatten)]
     film: FilmArgs,
     #[command(flatten)]
@@ -239,7 +242,7 @@ impl Publish {
         if let Some(note) = note {
             print_remark(note);
         }
-        if let Some(link) = link {
+        if let Some(link) = link.filter(|_| !self.no_url) {
             print_result(escape(&link))?;
         }
         // Scripts read the id from the last line.
