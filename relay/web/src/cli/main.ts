@@ -15,6 +15,7 @@ Prints the link of the film, and then its id. After an interruption, the same co
   --title TEXT, --description TEXT
   --link NAME|LINK   name the link, or move an earlier one to this film
   --private          encrypt the film; its link holds the key
+  --site URL         begin the link with this site, which can read that key
   --keep-location    do not remove location tags
   --all-media-types  give .avi, .flac and others the media type and id that nsn-node gives them
   --copies N         2 to 5 [3]
@@ -32,6 +33,7 @@ const OPTIONS = {
     description: TEXT,
     link: TEXT,
     private: FLAG,
+    site: TEXT,
     'keep-location': FLAG,
     'all-media-types': FLAG,
     copies: { ...TEXT, default: '3' },

@@ -2,6 +2,7 @@
 
 import { prepare, type Job } from './film.js';
 import { publishInvited } from './gateway.js';
+import { placeLink, siteOf } from './site.js';
 import type { FilmFile, Published, PublishOptions, Signer, Store } from './types.js';
 
 export type * from './types.js';
@@ -30,7 +31,9 @@ export async function publish(file: FilmFile, signer: Signer, options: PublishOp
             options.onProgress?.(progress);
         },
     };
-    const gateways = (options.gateways ?? []).map((gateway) => new URL(gateway).href.replace(/\/+$/, ''));
+    const gateways = (options.gateways ?? []).map(siteOf);
+    const given = options.site === undefined ? undefined : siteOf(options.site);
+    const invited = 'token' in signer ? /^(.*)\/upload#/.exec(signer.token.trim())?.[1] : undefined;
 
     const film = await prepare(file, job);
     const { warnings: added = [], ...published } =
@@ -38,6 +41,7 @@ export async function publish(file: FilmFile, signer: Signer, options: PublishOp
             ? await publishInvited(signer.token, gateways, film, job)
             : await (await import('./wallet.js')).publishRegistered(signer, gateways, film, job);
 
+    const link = placeLink(published.link, { given, invited, gateways });
     const warnings = [...film.findings, ...added];
-    return warnings.length > 0 ? { ...published, warnings } : published;
+    return warnings.length > 0 ? { ...published, link, warnings } : { ...published, link };
 }

@@ -60,6 +60,8 @@ export interface PublishOptions {
     readonly link?: string | undefined;
     /** Encrypts film and texts. Implied by a `link` with a key. */
     readonly private?: boolean | undefined;
+    /** The site with which the link begins, and which can read the key of a private film; default: the node that takes the film. */
+    readonly site?: string | undefined;
     /** What becomes of location tags; default: `remove`. */
     readonly location?: 'keep' | 'remove' | undefined;
     /**
