@@ -198,9 +198,10 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         const command = (...more) => promisify(execFile)(process.execPath, [...args, ...more], { env: { HOME: folder } });
         const idOf = async (...more) => JSON.parse(await validator.command('content', 'publish', file, '--json', ...more)).content_id;
 
+        // First, since a node keeps the type of bytes that it has already.
+        const id = await idOf();
         assert.ok((await command()).stdout.includes(await idOf('--media-type', 'application/octet-stream')));
 
-        const id = await idOf();
         const { stdout, stderr } = await command('--all-media-types');
         assert.ok(stdout.includes(id));
         assert.match(stderr, /had the film already/);
