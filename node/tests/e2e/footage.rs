@@ -166,6 +166,12 @@ async fn conversion_keeps_the_number_of_pictures_of_a_recording_without_a_frame_
     assert_eq!(packets.lines().filter(|line| !line.starts_with('#')).count(), 30);
     assert_eq!(published["warnings"], json!([]));
 
+    // A screen that stands still at the end does not make the film look incomplete.
+    studio.make(
+        "-i browser.webm -vf setpts='PTS+max(0,N-26)*2000' -fps_mode passthrough -c:v libvpx still.webm",
+    );
+    assert_eq!(studio.publish("still.webm", &["--convert"]).await.unwrap()["warnings"], json!([]));
+
     // A kept result with too many pictures is made again.
     studio.make("-i browser.webm -r 100 -preset ultrafast browser.webm.converted/film.mp4");
     let again = studio.publish("browser.webm", &["--convert"]).await.unwrap();

@@ -6,7 +6,7 @@ mod ffprobe;
 mod verify;
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
     time::Duration,
 };

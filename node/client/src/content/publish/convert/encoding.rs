@@ -1,8 +1,9 @@
 //! Runs the ffmpeg that writes the files of a conversion.
 //!
 //! ffmpeg 5.1 gives an MP4 file a constant frame rate. If the source states none, it may repeat each picture
-//! for each tick of the source's clock. The option against that changes the bytes of other films, and thus
-//! their ids, so it is used only after ffmpeg was seen to multiply the pictures.
+//! for each tick of the source's clock. Newer versions keep the times, but may state too short a length. The
+//! options against both change the bytes of other films, and thus their ids, so they are used only after
+//! such a defect was seen.
 
 use std::{fs, io, path::Path, process::Stdio, time::Duration};
 
@@ -21,8 +22,9 @@ use crate::{Error, content::publish::film::refused, progress::Bar};
 pub(super) const X264_PARAMS: &str = "-x264-params scenecut=0:keyint=infinite";
 
 /// What follows [`X264_PARAMS`] for [`Timing::Original`]. x264 derives the H.264 level from `fps`, and would
-/// otherwise demand a decoder for 1,000 pictures a second.
-const ORIGINAL_TIMES: &str = ":fps=60 -fps_mode vfr";
+/// otherwise demand a decoder for 1,000 pictures a second. With B-frames, ffmpeg states too short a length for
+/// video that ends with long pauses, as the recording of a still screen does.
+const ORIGINAL_TIMES: &str = ":fps=60:bframes=0 -fps_mode vfr";
 
 /// When the pictures of a result are shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +62,7 @@ impl Encoding<'_> {
     /// Writes all outputs.
     pub(super) async fn run(&self) -> Result<(), Error> {
         let end = self.attempt(Timing::Automatic).await?;
-        if end == End::TooManyRepeats || self.is_multiplied().await? {
+        if end == End::TooManyRepeats || self.is_mistimed().await? {
             self.attempt(Timing::Original).await?;
         }
         Ok(())
@@ -68,15 +70,12 @@ impl Encoding<'_> {
 
     /// Whether all outputs of an earlier run are there. Those of version 0.2.0 may have too many pictures.
     pub(super) async fn has_usable_outputs(&self) -> io::Result<bool> {
-        Ok(self.outputs.iter().all(|output| output.path.exists()) && !self.is_multiplied().await?)
+        Ok(self.outputs.iter().all(|output| output.path.exists()) && !self.is_mistimed().await?)
     }
 
-    async fn is_multiplied(&self) -> io::Result<bool> {
-        if verify::max_pictures(self.source).is_none() {
-            return Ok(false);
-        }
+    async fn is_mistimed(&self) -> io::Result<bool> {
         for film in self.encoded_films() {
-            if verify::is_multiplied(self.source, &Media::read(film).await?) {
+            if verify::is_mistimed(self.source, &Media::read(film).await?) {
                 return Ok(true);
             }
         }

@@ -74,8 +74,21 @@ pub(super) fn max_pictures(source: &Media) -> Option<u64> {
     source.irregular_pictures.map(|count| count + count / 2)
 }
 
+/// Whether a result has a defect that comes from how ffmpeg has timed its pictures.
+pub(super) fn is_mistimed(source: &Media, result: &Media) -> bool {
+    is_multiplied(source, result) || is_understated(source, result)
+}
+
+/// Whether a result has all pictures, and would yet be refused as too short.
+fn is_understated(source: &Media, result: &Media) -> bool {
+    let Some((original, video)) = source.video().zip(result.video()) else { return false };
+    let pictures = source.irregular_pictures.or(original.pictures());
+    let is_short = check_length(source.seconds_of(original), result.seconds_of(video)).is_err();
+    is_short && has_exact_length(source) && pictures.is_some() && video.pictures() == pictures
+}
+
 /// Whether ffmpeg has repeated pictures to reach a frame rate that the source does not have.
-pub(super) fn is_multiplied(source: &Media, result: &Media) -> bool {
+fn is_multiplied(source: &Media, result: &Media) -> bool {
     let made = result.video().and_then(Stream::pictures);
     made.zip(max_pictures(source)).is_some_and(|(made, max)| made > max)
 }
@@ -115,6 +128,20 @@ mod tests {
                 { "codec_type": "audio", "codec_name": "aac", "extradata_size": 5, "duration": "8" },
             ],
         })
+    }
+
+    #[test]
+    fn short_result_is_mistimed_only_if_it_has_all_pictures() {
+        let mut source = film();
+        source["format"] = json!({ "format_name": "matroska,webm" });
+        let source = serde_json::from_value(source).unwrap();
+
+        for (pictures, expected) in [("200", true), ("100", false)] {
+            let mut result = film();
+            result["streams"][0]["duration"] = json!("4");
+            result["streams"][0]["nb_frames"] = json!(pictures);
+            assert_eq!(is_mistimed(&source, &serde_json::from_value(result).unwrap()), expected);
+        }
     }
 
     #[test]
