@@ -9,12 +9,10 @@ use nsn_runtime::{AccountId, Hash, Runtime, opaque::Block};
 use sc_client_api::StorageProvider as _;
 use sp_core::storage::StorageKey;
 
+use crate::executor::Executor;
+
 /// The full client of an NSN chain.
-pub type Client = sc_service::TFullClient<
-    Block,
-    nsn_runtime::RuntimeApi,
-    sc_executor::WasmExecutor<sp_io::SubstrateHostFunctions>,
->;
+pub type Client = sc_service::TFullClient<Block, nsn_runtime::RuntimeApi, Executor>;
 /// The chain's database.
 pub type Backend = sc_service::TFullBackend<Block>;
 /// The fork choice rule: the longest chain.

@@ -9,7 +9,9 @@ use nsn_service::config::{self, EffectiveSettings, Settings};
 use sc_cli::SubstrateCli;
 use sc_service::Configuration;
 
-use crate::{chain_spec, cli::Cli, error::application, journal, service, shell::quoted};
+use crate::{
+    chain_spec, cli::Cli, error::application, journal, library_logs, service, shell::quoted,
+};
 
 /// Log levels unless `--log` is given. At level `info`, libp2p logs a key without explanation for each search
 /// of the node; the SDK describes the machine and the transaction pool, and each step of building a block.
@@ -87,6 +89,10 @@ fn prepare(cli: &mut Cli) -> sc_cli::Result<Option<PathBuf>> {
     if levels.is_empty() {
         levels.push(LOG_LEVELS.into());
     }
+    let variable = std::env::var("RUST_LOG").unwrap_or_default();
+    let given = format!("{variable},{}", levels.join(","));
+    levels.extend(library_logs::directives(&given));
+
     let secret = match &cli.run.network_params.node_key_params.node_key {
         Some(key) => node_key::parse_hex(key).map_err(|error| {
             sc_cli::Error::Application(format!("--node-key is not a network key: {error}").into())
@@ -162,7 +168,7 @@ mod tests {
         for (args, levels) in [(&["--dev"][..], LOG_LEVELS), (&["--dev", "-ldebug"], "debug")] {
             let mut cli = parse(args);
             prepare(&mut cli).unwrap();
-            assert_eq!(cli.run.shared_params.log, [levels]);
+            assert_eq!(cli.run.shared_params.log[0], levels);
         }
     }
 

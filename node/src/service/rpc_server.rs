@@ -9,6 +9,7 @@ pub(super) mod bind;
 mod origins;
 mod rates;
 mod refusals;
+mod sharing;
 
 use std::{
     io,
@@ -18,6 +19,7 @@ use std::{
 
 use access::Access;
 use forwarded_header_value::ForwardedHeaderValue;
+use futures::FutureExt as _;
 use http::HeaderMap;
 use hyper::body::Incoming;
 use jsonrpsee::{
@@ -27,14 +29,16 @@ use jsonrpsee::{
         serve_with_graceful_shutdown, stop_channel, ws,
     },
 };
+use nsn_base::fair_pool::Permit;
 use prometheus_endpoint::Registry;
 use rates::RateLimits;
 use refusals::Refusals;
 use sc_rpc_server::{
-    Metrics, NodeHealthProxyLayer, RandomStringIdProvider, RpcEndpoint, RpcMetrics, Server,
-    SubscriptionIdProvider,
+    Metrics, MiddlewareLayer, NodeHealthProxyLayer, RandomStringIdProvider, RpcEndpoint,
+    RpcMetrics, Server, SubscriptionIdProvider,
 };
 use sc_service::{config::RpcConfiguration, error::Error};
+use sharing::Pools;
 use tokio::runtime::{Handle, Runtime};
 use tower::Service;
 use tower_http::cors::CorsLayer;
@@ -158,7 +162,8 @@ async fn accept(
     let builder = RpcServer::builder()
         .max_request_body_size(endpoint.max_payload_in_mb.saturating_mul(MEGABYTE))
         .max_response_body_size(endpoint.max_payload_out_mb.saturating_mul(MEGABYTE))
-        .max_connections(endpoint.max_connections)
+        // `Pools` has the actual limit. A preempted session counts here until it has ended.
+        .max_connections(endpoint.max_connections.saturating_mul(2))
         .max_subscriptions_per_connection(endpoint.max_subscriptions_per_connection)
         .set_message_buffer_capacity(endpoint.max_buffer_capacity_per_connection)
         .set_batch_request_config(endpoint.batch_config)
@@ -171,6 +176,7 @@ async fn accept(
     };
     let builder = builder.to_service_builder();
     let limits = RateLimits::new();
+    let pools = Pools::new(endpoint.max_connections);
 
     loop {
         let (socket, remote) = tokio::select! {
@@ -186,6 +192,9 @@ async fn accept(
             },
             () = shared.stop.clone().shutdown() => break,
         };
+        // This fails only if no file descriptor is free, which the next `accept` notices too.
+        let Ok((admitted, permit)) = pools.admit(&socket, remote.ip()) else { continue };
+
         let (endpoint, access, builder) = (endpoint.clone(), access.clone(), builder.clone());
         let (connection, stop, limits) = (shared.clone(), shared.stop.clone(), limits.clone());
         let service = tower::service_fn(move |mut request: http::Request<Incoming>| {
@@ -208,26 +217,42 @@ async fn accept(
                 .rpc_logger(connection.log_limit)
                 .option_layer(layer.clone())
                 .option_layer(connection.refusals.layer(request.headers()));
+
+            let session = admitted.begin_session(request.headers());
+            let builder = match session {
+                Some(_) => builder.clone(),
+                // jsonrpsee then answers 429.
+                None => builder.clone().max_connections(0),
+            };
             let mut service = builder
-                .clone()
                 .set_rpc_middleware(rpc)
                 .build(connection.methods.clone(), connection.stop.clone());
             let runtime = connection.runtime.clone();
             async move {
-                if is_websocket && let Some(layer) = layer {
+                if is_websocket {
                     let closed = service.on_session_closed();
-                    runtime.spawn(async move {
-                        let opened = Instant::now();
-                        layer.ws_connect();
-                        closed.await;
-                        layer.ws_disconnect(opened);
-                    });
+                    runtime.spawn(watch_websocket(closed, session, layer));
                 }
                 service.call(request).await
             }
         });
-        shared.runtime.spawn(serve_with_graceful_shutdown(socket, service, stop.shutdown()));
+        let serving = serve_with_graceful_shutdown(socket, service, stop.shutdown());
+        shared.runtime.spawn(serving.map(move |_| drop(permit)));
     }
+}
+
+/// Keeps the permit of a WebSocket, and counts it in the metrics, until it is `closed`.
+async fn watch_websocket(
+    closed: impl Future<Output = ()>,
+    _session: Option<Permit>,
+    layer: Option<MiddlewareLayer>,
+) {
+    let Some(layer) = layer else { return closed.await };
+
+    let opened = Instant::now();
+    layer.ws_connect();
+    closed.await;
+    layer.ws_disconnect(opened);
 }
 
 /// Whether the client's address is exempt from the rate limit (`--rpc-rate-limit-whitelisted-ips`).

@@ -14,9 +14,11 @@ use rustix::process::geteuid;
 use sc_executor::{DEFAULT_HEAP_ALLOC_STRATEGY, HeapAllocStrategy, WasmExecutor};
 use sc_service::config::ExecutorConfiguration;
 
-/// Creates the same executor as `sc_service::new_wasm_executor`, but with a disk cache. `base_path`
+use crate::executor::Executor;
+
+/// Creates an executor as `sc_service::new_wasm_executor` does, but with a disk cache. `base_path`
 /// is the node's base path.
-pub(super) fn executor(config: &ExecutorConfiguration, base_path: &Path) -> WasmExecutor {
+pub(super) fn executor(config: &ExecutorConfiguration, base_path: &Path) -> Executor {
     let strategy = config.default_heap_pages.map_or(DEFAULT_HEAP_ALLOC_STRATEGY, |pages| {
         HeapAllocStrategy::Static { extra_pages: u32::try_from(pages).unwrap_or(u32::MAX) }
     });
@@ -26,10 +28,10 @@ pub(super) fn executor(config: &ExecutorConfiguration, base_path: &Path) -> Wasm
         .with_offchain_heap_alloc_strategy(strategy)
         .with_max_runtime_instances(config.max_runtime_instances)
         .with_runtime_cache_size(config.runtime_cache_size);
-    match folder_from_env(Some(base_path)) {
+    Executor(match folder_from_env(Some(base_path)) {
         Some(folder) => builder.with_cache_path(folder).build(),
         None => builder.build(),
-    }
+    })
 }
 
 /// An executor for building a genesis state, which shares the user's cache with its nodes.

@@ -10,6 +10,7 @@ pub mod coturn;
 pub mod dial_error;
 pub mod error;
 pub mod error_chain;
+pub mod fair_pool;
 pub mod host;
 pub mod human_duration;
 pub mod identity;

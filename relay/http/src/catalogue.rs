@@ -1,12 +1,13 @@
 //! What the HTTP front asks the rest of the node.
 
-use futures::future::BoxFuture;
-use nsn_base::sync::lock;
+use futures::future::{BoxFuture, abortable};
+use nsn_base::{fair_pool::FairPool, sync::lock};
 use nsn_relay::{ContentId, store::PublishedContent};
 use nsn_site::{Link, LinkName};
 use serde::Serialize;
 use std::{
     cmp::Reverse,
+    net::IpAddr,
     path::PathBuf,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -189,7 +190,7 @@ pub(crate) struct CachedCatalogue {
     /// The newest registrations. Locked while they are read, so that concurrent requests read once.
     newest: tokio::sync::Mutex<Option<(Instant, Arc<[ListedRegistration]>)>>,
     readers: Semaphore,
-    searches: Semaphore,
+    searches: FairPool,
 }
 
 impl CachedCatalogue {
@@ -199,7 +200,7 @@ impl CachedCatalogue {
             contents: Mutex::default(),
             newest: tokio::sync::Mutex::default(),
             readers: Semaphore::new(MAX_READERS),
-            searches: Semaphore::new(MAX_SEARCHES),
+            searches: FairPool::new(MAX_SEARCHES),
         }
     }
 
@@ -247,10 +248,15 @@ impl CachedCatalogue {
         Ok(contents)
     }
 
-    /// Like [`Catalogue::relays`], but refuses if too many searches are running.
-    pub(crate) async fn relays(&self, region: Option<String>) -> Result<Vec<ListedRelay>, String> {
-        let _permit = self.searches.try_acquire().map_err(|_| BUSY)?;
-        self.catalogue.relays(region).await
+    /// Like [`Catalogue::relays`], but refuses if too many searches are running and `client` has its share.
+    pub(crate) async fn relays(
+        &self,
+        client: IpAddr,
+        region: Option<String>,
+    ) -> Result<Vec<ListedRelay>, String> {
+        let (search, handle) = abortable(self.catalogue.relays(region));
+        let _permit = self.searches.try_acquire(client, move || handle.abort()).ok_or(BUSY)?;
+        search.await.map_err(|_| BUSY)?
     }
 }
 
@@ -369,14 +375,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn searches_for_relays_are_limited() {
+    async fn searches_for_relays_are_limited_and_shared() {
+        let [first, second] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
         let catalogue = CachedCatalogue::new(Fixed::new(Vec::new(), Vec::new()));
         let mut running: Vec<_> =
-            (0..MAX_SEARCHES).map(|_| Box::pin(catalogue.relays(None))).collect();
+            (0..MAX_SEARCHES).map(|_| Box::pin(catalogue.relays(first, None))).collect();
         for search in &mut running {
             assert!(futures::poll!(search).is_pending());
         }
-        assert!(catalogue.relays(None).await.unwrap_err().contains("busy"));
+        assert!(catalogue.relays(first, None).await.unwrap_err().contains("busy"));
+
+        assert!(futures::poll!(Box::pin(catalogue.relays(second, None))).is_pending());
+        assert!(running.remove(0).await.unwrap_err().contains("busy"));
     }
 
     #[test]

@@ -126,7 +126,9 @@ impl Front {
                     Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
                 }
             }
-            Route::Relays { region, with_others } => Ok(self.relays(region, with_others).await),
+            Route::Relays { region, with_others } => {
+                Ok(self.relays(client.addr, region, with_others).await)
+            }
             Route::Live(address, path) => {
                 Box::pin(live::answer(client, request, &address, path, entry)).await
             }

@@ -18,13 +18,17 @@ use crate::{
     },
     tls,
 };
+use futures::future::{AbortHandle, Abortable};
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use nsn_base::arrivals::Service;
+use nsn_base::{
+    arrivals::Service,
+    fair_pool::{FairPool, Permit},
+};
 use rustls::{ServerConfig, server::Acceptor};
 use std::{
     error::Error,
@@ -38,7 +42,6 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::{interval, timeout},
 };
@@ -78,7 +81,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[cfg(target_os = "linux")]
 const MAX_UNSENT: u32 = 128 * 1024;
 
-/// Maximum connections that are in the TLS handshake or being refused.
+/// Maximum connections that are in the TLS handshake or being refused. No limit of their address applies
+/// yet, so a further one preempts the oldest of the address that has the most.
 const MAX_PENDING: usize = 1024;
 
 /// What the connections of one listener share.
@@ -101,7 +105,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
     abort: CancellationToken,
 ) {
-    let pending = Arc::new(Semaphore::new(MAX_PENDING));
+    let pending = FairPool::new(MAX_PENDING);
     let refused_handshakes = HandshakeBudget::new();
     let server = Arc::new(Server { tls, front, refused_handshakes, idle_timeout, stop });
     let Server { tls, front, stop, .. } = &*server;
@@ -126,21 +130,20 @@ pub(crate) async fn serve(
         if let (Some(_), Some(gateway)) = (&tls, &*front.gateway.borrow()) {
             gateway.arrivals().record(Service::Https, addr.ip(), Instant::now());
         }
-        let Ok(handshake) = Arc::clone(&pending).try_acquire_owned() else {
+
+        let (connection, registration) = AbortHandle::new_pair();
+        let front = Arc::clone(front);
+        let handshake = pending.acquire(addr.ip(), move || {
             front.metrics.count_refused("handshakes");
-            continue;
-        };
-        connections.spawn(serve_connection(stream, addr.ip(), handshake, Arc::clone(&server)));
+            connection.abort();
+        });
+        let serving = serve_connection(stream, addr.ip(), handshake, Arc::clone(&server));
+        connections.spawn(Abortable::new(serving, registration));
     }
     connections.shutdown().await;
 }
 
-async fn serve_connection(
-    stream: TcpStream,
-    addr: IpAddr,
-    handshake: OwnedSemaphorePermit,
-    server: Arc<Server>,
-) {
+async fn serve_connection(stream: TcpStream, addr: IpAddr, handshake: Permit, server: Arc<Server>) {
     // Headers and first bytes must not wait for more.
     let _ = stream.set_nodelay(true);
     // Otherwise the system holds up to 4 MB for each client that reads slowly, and accepts nothing

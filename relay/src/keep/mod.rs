@@ -241,7 +241,8 @@ impl StorageNode {
             return Err(Refusal::Denied);
         }
         let content = shared.catalogue.content(id).await.map_err(|error| {
-            tracing::warn!(target: "nsn::shards", content = %id, %error, "cannot check an offer");
+            // Any client can cause this while the chain syncs.
+            tracing::debug!(target: "nsn::shards", content = %id, %error, "cannot check an offer");
             Refusal::Offers
         })?;
         let content = content.filter(RegisteredContent::is_active).ok_or(Refusal::NotRegistered)?;

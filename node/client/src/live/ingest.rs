@@ -1,15 +1,20 @@
 //! Accepts encoders, and passes on the frames of one at a time. Each connection has a thread.
 
 use std::{
-    collections::VecDeque,
     io::{self, ErrorKind},
-    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Mutex, MutexGuard},
     thread,
     time::{Duration, Instant},
 };
 
-use nsn_base::sync::lock;
+use nsn_base::{
+    address::SourcePrefix,
+    fair_pool::{FairPool, Permit},
+    rate_limiter::RateLimiter,
+    sync::lock,
+    token_bucket::TokenRate,
+};
 use nsn_live::recorder::TAKEOVER_SILENCE;
 use nsn_media::{frame::Frame, rtmp};
 use nsn_relay::{BlobId, live::STREAM_TIMEOUT};
@@ -20,15 +25,19 @@ use crate::{print_remark, text::escape};
 /// Timeout of each read until an encoder publishes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of connections that do not publish yet. A further one replaces the oldest, so that idle
-/// connections lock no encoder out.
+/// Maximum number of connections that do not publish yet. A further one preempts the oldest of the address
+/// that has the most, so that idle connections lock no encoder out.
 const MAX_WAITING: usize = 16;
 
 /// Interval at which a second encoder looks whether the first is silent, and the pause after a failed accept.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Minimum time between two lines about refused connections, which any stranger can cause.
-const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Lines per minute about refused connections, which any stranger can cause: for one address, and in total.
+const REFUSAL_LINES_PER_SOURCE: u32 = 3;
+const REFUSAL_LINES: u32 = 10;
+
+/// Maximum number of addresses whose lines are counted, of about 100 bytes each.
+const MAX_SOURCES: usize = 64;
 
 /// Frames that wait for the recorder.
 const QUEUE: usize = 64;
@@ -49,11 +58,11 @@ struct Reading {
 
 struct Ingest {
     stream_key: Option<String>,
-    waiting: Mutex<VecDeque<Arc<TcpStream>>>,
+    waiting: FairPool,
     /// Locked by the connection that publishes.
     inputs: Mutex<mpsc::Sender<Input>>,
     reading: Mutex<Option<Reading>>,
-    refused_at: Mutex<Option<Instant>>,
+    refusal_lines: Mutex<RateLimiter<SourcePrefix>>,
 }
 
 /// Listens until the process ends. Returns the address with the actual port.
@@ -66,15 +75,23 @@ pub(super) fn listen(
     let (sender, inputs) = mpsc::channel(QUEUE);
     let ingest = Arc::new(Ingest {
         stream_key,
-        waiting: Mutex::default(),
+        waiting: FairPool::new(MAX_WAITING),
         inputs: Mutex::new(sender),
         reading: Mutex::default(),
-        refused_at: Mutex::default(),
+        refusal_lines: Mutex::new(RateLimiter::new(
+            Some(TokenRate::per_minute(REFUSAL_LINES_PER_SOURCE)),
+            Some(TokenRate::per_minute(REFUSAL_LINES)),
+            MAX_SOURCES,
+        )),
     });
 
     thread::Builder::new().spawn(move || {
-        for socket in listener.incoming() {
-            if socket.and_then(|socket| ingest.start(Arc::new(socket))).is_err() {
+        loop {
+            let accepted = listener.accept();
+            if accepted
+                .and_then(|(socket, from)| ingest.start(Arc::new(socket), from.ip()))
+                .is_err()
+            {
                 thread::sleep(POLL_INTERVAL);
             }
         }
@@ -83,25 +100,20 @@ pub(super) fn listen(
 }
 
 impl Ingest {
-    fn start(self: &Arc<Self>, socket: Arc<TcpStream>) -> io::Result<()> {
-        let mut waiting = lock(&self.waiting);
-        if waiting.len() == MAX_WAITING
-            && let Some(oldest) = waiting.pop_front()
-        {
-            let _ = oldest.shutdown(Shutdown::Both);
-        }
-        waiting.push_back(Arc::clone(&socket));
+    fn start(self: &Arc<Self>, socket: Arc<TcpStream>, from: IpAddr) -> io::Result<()> {
+        let preempted = Arc::clone(&socket);
+        let waiting = self.waiting.acquire(from, move || drop(preempted.shutdown(Shutdown::Both)));
 
         let ingest = Arc::clone(self);
-        thread::Builder::new().spawn(move || ingest.serve(&socket)).map(drop)
+        thread::Builder::new().spawn(move || ingest.serve(&socket, from, waiting)).map(drop)
     }
 
-    fn serve(&self, socket: &Arc<TcpStream>) {
+    fn serve(&self, socket: &Arc<TcpStream>, from: IpAddr, waiting: Permit) {
         let admitted = self.admit(socket);
-        lock(&self.waiting).retain(|other| !Arc::ptr_eq(other, socket));
+        drop(waiting);
         let Publisher { mut connection, inputs } = match admitted {
             Ok(publisher) => publisher,
-            Err(error) => return self.report_refusal(&error),
+            Err(error) => return self.report_refusal(from, &error),
         };
 
         let _ = inputs.blocking_send(Input::Opened(Arc::clone(socket)));
@@ -156,10 +168,8 @@ impl Ingest {
         None
     }
 
-    fn report_refusal(&self, error: &rtmp::Error) {
-        let mut refused_at = lock(&self.refused_at);
-        if refused_at.is_none_or(|time| time.elapsed() >= REFUSAL_INTERVAL) {
-            *refused_at = Some(Instant::now());
+    fn report_refusal(&self, from: IpAddr, error: &rtmp::Error) {
+        if lock(&self.refusal_lines).take(SourcePrefix::from_ip(from), Instant::now()) {
             report(error);
         }
     }
@@ -182,4 +192,37 @@ fn report(error: &rtmp::Error) {
         error => escape(&error.to_string()),
     };
     print_remark(format_args!("connection of an encoder ended: {reason}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpSocket,
+    };
+
+    /// The first byte of a handshake, and the length of each side's first message.
+    const RTMP_VERSION: u8 = 3;
+    const GREETING_LEN: usize = 1537;
+
+    #[tokio::test]
+    async fn connections_of_a_stranger_do_not_preempt_an_encoder() {
+        let (addr, _inputs) = listen(([127, 0, 0, 1], 0).into(), None).unwrap();
+        let connect = async |host: u8| {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+            socket.connect(addr).await.unwrap()
+        };
+
+        let mut encoder = connect(1).await;
+        let mut idle = Vec::new();
+        for _ in 0..2 * MAX_WAITING {
+            idle.push(connect(2).await);
+        }
+        assert!(idle[0].read_u8().await.is_err());
+
+        encoder.write_all(&[RTMP_VERSION; GREETING_LEN]).await.unwrap();
+        assert_eq!(encoder.read_u8().await.unwrap(), RTMP_VERSION);
+    }
 }

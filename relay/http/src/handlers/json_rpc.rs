@@ -10,8 +10,9 @@ use nsn_base::{
     address::SourcePrefix, rate_limiter::RateLimiter, sync::lock, token_bucket::TokenRate,
 };
 use std::{
+    collections::HashMap,
     net::IpAddr,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::{Duration, Instant},
 };
 use tokio::{
@@ -23,6 +24,9 @@ use tokio::{
 const MAX_REQUEST: usize = 32 << 10;
 const MAX_RESPONSE: usize = 2 << 20;
 const MAX_UNREAD: usize = 32 << 20;
+
+/// Maximum bytes of the responses that one address has not read yet.
+const MAX_UNREAD_PER_SOURCE: usize = MAX_UNREAD / 4;
 
 /// Tokens per second for one address and for all. A call takes one, and one more for each
 /// [`BYTES_PER_TOKEN`] of its response.
@@ -50,14 +54,48 @@ pub trait PublicRpc: Send + Sync + 'static {
 pub(crate) struct Endpoint {
     methods: Arc<dyn PublicRpc>,
     tokens: Mutex<RateLimiter<SourcePrefix>>,
-    /// One permit for each byte.
-    unread: Arc<Semaphore>,
+    unread: UnreadBudget,
+}
+
+/// The memory for responses that clients have not read yet. Each semaphore has one permit for each byte.
+struct UnreadBudget {
+    total: Arc<Semaphore>,
+    /// The quotas of the sources that have such a response.
+    quotas: Mutex<HashMap<SourcePrefix, Weak<Semaphore>>>,
+}
+
+impl UnreadBudget {
+    fn new() -> Self {
+        Self { total: Arc::new(Semaphore::new(MAX_UNREAD)), quotas: Mutex::default() }
+    }
+
+    /// `None` if the response exceeds the budget, or the quota of its client.
+    fn reserve(&self, client: IpAddr, json: String) -> Option<ResponseBuffer> {
+        let len = u32::try_from(json.len()).ok()?;
+        Some(ResponseBuffer {
+            json,
+            _of_source: self.quota(client).try_acquire_many_owned(len).ok()?,
+            _of_total: Arc::clone(&self.total).try_acquire_many_owned(len).ok()?,
+        })
+    }
+
+    fn quota(&self, client: IpAddr) -> Arc<Semaphore> {
+        let mut quotas = lock(&self.quotas);
+        quotas.retain(|_, quota| quota.strong_count() > 0);
+
+        let entry = quotas.entry(SourcePrefix::from_ip(client)).or_default();
+        let quota =
+            entry.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(MAX_UNREAD_PER_SOURCE)));
+        *entry = Arc::downgrade(&quota);
+        quota
+    }
 }
 
 /// A response that counts as unread until it is dropped.
 struct ResponseBuffer {
     json: String,
-    _permit: OwnedSemaphorePermit,
+    _of_source: OwnedSemaphorePermit,
+    _of_total: OwnedSemaphorePermit,
 }
 
 impl AsRef<[u8]> for ResponseBuffer {
@@ -70,7 +108,7 @@ impl Endpoint {
     pub(crate) fn new(methods: Arc<dyn PublicRpc>) -> Self {
         let rate = |tokens| Some(TokenRate::per_second(tokens, tokens * BURST_SECONDS));
         let tokens = RateLimiter::new(rate(TOKENS_PER_SOURCE), rate(TOKENS), MAX_SOURCES);
-        Self { methods, tokens: Mutex::new(tokens), unread: Arc::new(Semaphore::new(MAX_UNREAD)) }
+        Self { methods, tokens: Mutex::new(tokens), unread: UnreadBudget::new() }
     }
 
     pub(crate) async fn answer(&self, client: IpAddr, body: Incoming) -> Response<ResponseBody> {
@@ -93,10 +131,8 @@ impl Endpoint {
             return text(StatusCode::PAYLOAD_TOO_LARGE, "a response has at most 2 MiB");
         }
 
-        let len = u32::try_from(json.len()).unwrap_or(u32::MAX);
-        match Arc::clone(&self.unread).try_acquire_many_owned(len) {
-            Ok(permit) if has_tokens => {
-                let buffer = ResponseBuffer { json, _permit: permit };
+        match self.unread.reserve(client, json) {
+            Some(buffer) if has_tokens => {
                 document("application/json", "no-store", Bytes::from_owner(buffer))
             }
             _ => too_many(),
@@ -114,4 +150,25 @@ fn too_many() -> Response<ResponseBody> {
     let mut response = text(StatusCode::TOO_MANY_REQUESTS, "too many calls; try again soon");
     response.headers_mut().insert(RETRY_AFTER, 1.into());
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_address_leaves_memory_for_the_responses_of_others() {
+        let budget = UnreadBudget::new();
+        let fill = |host: u8| -> Vec<ResponseBuffer> {
+            let client = IpAddr::from([192, 0, 2, host]);
+            std::iter::from_fn(|| budget.reserve(client, " ".repeat(MAX_RESPONSE))).collect()
+        };
+
+        let unread = [1, 2, 3, 4, 5].map(fill);
+        assert_eq!(unread.each_ref().map(Vec::len), [4, 4, 4, 4, 0]);
+
+        drop(unread);
+        assert_eq!(fill(1).len(), 4);
+        assert_eq!(lock(&budget.quotas).len(), 1);
+    }
 }

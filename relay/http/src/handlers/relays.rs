@@ -7,7 +7,7 @@ use crate::{
 };
 use http::{Response, StatusCode};
 use serde::Serialize;
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// Maximum number of relays from the overview.
@@ -27,10 +27,11 @@ impl Front {
     /// The relays of a region, or of this node's own. `with_others` appends those of all regions.
     pub(crate) async fn relays(
         &self,
+        client: IpAddr,
         region: Option<String>,
         with_others: bool,
     ) -> Response<ResponseBody> {
-        let search = self.catalogue.relays(region.clone());
+        let search = self.catalogue.relays(client, region.clone());
         if !with_others {
             return match search.await {
                 Ok(relays) => json(&relays),

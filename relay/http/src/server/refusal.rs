@@ -112,7 +112,8 @@ async fn respond(
         (&Method::OPTIONS, _) => preflight(),
         // A refused client needs this list to go elsewhere.
         (&Method::GET, Ok(Route::Relays { region, with_others })) => {
-            let listed = timeout(TIMEOUT / 2, front.relays(region, with_others)).await;
+            let viewer = front.proxies.viewer(addr, request.headers()).unwrap_or(addr);
+            let listed = timeout(TIMEOUT / 2, front.relays(viewer, region, with_others)).await;
             listed.unwrap_or_else(|_| explain(reason, front))
         }
         // A page takes scripts from its own host only, and needs them to change the relay.

@@ -202,7 +202,7 @@ async fn connections_without_a_request_are_closed() {
 }
 
 #[tokio::test]
-async fn handshakes_beyond_the_limit_are_refused() {
+async fn handshake_beyond_the_limit_preempts_another() {
     // Each connection has two descriptors here.
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
