@@ -4,7 +4,7 @@
 #   scripts/lines.sh [CASE ...] [--runs N] [--parallel N] [--quick] [--check] [--keep FOLDER]
 #
 #   CASE           a name or its beginning, such as film.100ms; --list prints the names [default: all]
-#   --runs N       runs of each case, each with new nodes; a result is their median [default: 3; dip 5; link, founding 1]
+#   --runs N       runs of each case, each with new nodes; a result is their median [default: 3; dip 5; scenarios 1]
 #   --parallel N   runs at a time; each takes up to one core [default: 1]
 #   --quick        one run (film.jitter 3), and one minute of the live stream instead of ten
 #   --check        fail if a target is missed

@@ -8,7 +8,7 @@
 #   scripts/setup.sh --zombienet
 #                               also install zombienet, for scripts/zombienet.sh
 #   scripts/setup.sh --natlab   also install the programs of the NAT lab, for scripts/natlab.sh, and of
-#                               other tests: Caddy as an ACME server, strace, faketime and locales for faults.
+#                               other tests: Caddy and Pebble as ACME servers, strace, faketime and locales for faults.
 #                               The servers are not started on this machine, neither now nor at boot
 #   scripts/setup.sh --web      also install Node.js, Chromium, ffmpeg, mpv, VLC, h2load, nginx and Caddy, for
 #                               scripts/web.sh, scripts/clients.sh and tests with players and proxies
@@ -541,7 +541,7 @@ natlab_packages() {
     local pair PATH="$PATH:/usr/sbin:/sbin"
     for pair in ip:iproute2 tc:iproute2 nft:nftables conntrack:conntrack turnserver:coturn \
         turnutils_uclient:coturn miniupnpd:miniupnpd upnpc:miniupnpc python3:python3 caddy:caddy \
-        strace:strace faketime:faketime locale-gen:locales; do
+        pebble:pebble strace:strace faketime:faketime locale-gen:locales; do
         have "${pair%%:*}" || echo "${pair#*:}"
     done | sort -u | tr '\n' ' '
 }

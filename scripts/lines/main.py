@@ -16,6 +16,7 @@ from pathlib import Path
 
 import certificates
 import fetching
+import first_node
 import founding
 import one_link
 import sending
@@ -69,6 +70,10 @@ SCENARIOS: dict[str, Callable[[Lab], list[Result]]] = {
     "link.crowd.line": partial(one_link.crowd, False),
     "link.shared_name": one_link.shared_name,
     "founding": founding.founding,
+    "first_node.alone": first_node.alone,
+    "first_node.firewall": first_node.firewall,
+    "first_node.staging": first_node.staging,
+    "first_node.port": first_node.port,
 }
 CASES |= SCENARIOS
 

@@ -45,7 +45,7 @@ impl Found {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let enrolment = self.machine.enrolment(read_signer(&self.machine.key_file)?, None);
         let installation = self.machine.installation().await?;
-        self.machine.settings.check(self.local)?;
+        self.machine.check(&installation, self.local).await?;
 
         let account = enrolment.signer.account();
         match installation.specification()? {

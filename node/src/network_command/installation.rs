@@ -83,6 +83,11 @@ impl Installation {
         read(&self.file("chain.json"))
     }
 
+    /// The text of one of its files; empty if that does not exist.
+    pub(super) fn text(&self, name: &str) -> Result<String, Error> {
+        Ok(read(&self.file(name))?.unwrap_or_default())
+    }
+
     pub(super) fn write_specification(&self, text: &str) -> Result<(), Error> {
         write(&self.file("chain.json"), text, 0o644)
     }
@@ -168,7 +173,7 @@ impl Installation {
         let deadline = Instant::now() + TIMEOUT;
         while running_peer().await.is_none() {
             if process.as_mut().is_some_and(|it| !matches!(it.try_wait(), Ok(None))) {
-                let log = read(&self.file("node.log"))?.unwrap_or_default();
+                let log = self.text("node.log")?;
                 let reason = log.lines().last().unwrap_or_default();
                 return Err(Error::Argument(format!("the node has ended at its start: {reason}")));
             }

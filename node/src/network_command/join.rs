@@ -59,7 +59,7 @@ impl Join {
             }
         };
         let chain = ChainIdentity::of(&specification)?;
-        self.machine.settings.check(chain.is_local())?;
+        self.machine.check(&installation, chain.is_local()).await?;
 
         match present {
             Some(present) if ChainIdentity::of(&present)? == chain => {}

@@ -1,16 +1,23 @@
 //! The options and steps that `network found` and `network join` have in common.
 
-use std::path::PathBuf;
+use std::{
+    net::{SocketAddr, TcpListener},
+    path::PathBuf,
+};
 
 use clap::Args;
 use nsn_client::{
     Error,
-    network::{Enrolment, Roles, Token, running_peer},
+    network::{Enrolment, Roles, Token, has_problem, running_peer},
     tx::Signer,
 };
 use sc_service::ChainSpec as _;
 
 use super::{installation::Installation, settings::SettingsArgs};
+
+/// Kinds of a node's problems: it cannot listen for HTTPS, or gets no certificate.
+const PORT_PROBLEM: &str = "https_port";
+const CERTIFICATE_PROBLEM: &str = "certificate";
 
 /// How this machine takes part.
 #[derive(Debug, Args)]
@@ -53,7 +60,37 @@ impl Machine {
         }
     }
 
-    /// Writes the settings, starts the node unless it runs with them, and enrols it.
+    /// Finds mistakes before anything is written or paid. `is_local`: whether the chain uses private addresses.
+    pub(super) async fn check(
+        &self,
+        installation: &Installation,
+        is_local: bool,
+    ) -> Result<(), Error> {
+        self.settings.check(is_local)?;
+        self.check_https_port(installation).await
+    }
+
+    /// Fails if the node could not listen for HTTPS. It has this command's rights, or those of the package.
+    async fn check_https_port(&self, installation: &Installation) -> Result<(), Error> {
+        let present = installation.text("nsn.toml")?;
+        let planned = self.settings.apply(&present, self.roles, "")?;
+        let Some(addr) = https_addr(&planned) else { return Ok(()) };
+
+        let is_overridden = installation.text("options")?.contains("--https-listen-addr");
+        let is_held_by_node = https_addr(&present) == Some(addr)
+            && running_peer().await.is_some()
+            && !has_problem(PORT_PROBLEM).await;
+        if is_overridden || is_held_by_node {
+            return Ok(());
+        }
+
+        TcpListener::bind(addr).map(drop).map_err(|error| {
+            let cure = nsn_http::https_port_cure(&error);
+            Error::Argument(format!("cannot listen for HTTPS on TCP {addr}: {error}; {cure}"))
+        })
+    }
+
+    /// Writes the settings, starts the node unless it runs well with them, and enrols it.
     pub(super) async fn start(
         &self,
         installation: &Installation,
@@ -64,10 +101,18 @@ impl Machine {
         let edit = |text: &str| self.settings.apply(text, self.roles, &name);
         let has_new_settings = installation.edit_settings(edit)?;
 
-        if has_new_settings || has_new_options || running_peer().await.is_none() {
+        // A running node waits up to an hour before it orders again, and cannot gain the right to a port.
+        let lacks_https = has_problem(CERTIFICATE_PROBLEM).await || has_problem(PORT_PROBLEM).await;
+        if has_new_settings || has_new_options || lacks_https || running_peer().await.is_none() {
             installation.restart().await?;
             enrolment.remark(&installation.describe());
         }
         enrolment.run().await
     }
+}
+
+/// The address for HTTPS in the text of a settings file.
+fn https_addr(settings: &str) -> Option<SocketAddr> {
+    let settings: toml::Table = settings.parse().ok()?;
+    settings.get("http")?.get("https_listen_addr")?.as_str()?.parse().ok()
 }

@@ -15,7 +15,7 @@ use crate::{
     partners::{Checker, probe::Prober, shared_url},
     server::{
         self,
-        listener::{Listener, SharedPort, bind},
+        listener::{Listener, SharedPort, bind, https_port_cure},
     },
     tls::{self, CertificateFiles, Certificates, acme},
 };
@@ -146,7 +146,15 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
         } else {
             let (config, certificates) = (config.acme.clone(), Arc::clone(&certificates));
             let client = acme::Client { config, dir: data_dir, certificates };
-            tasks.spawn(client.run(public_ip, problems.clone()));
+            let renewing = Box::pin(client.run(public_ip, problems.clone()));
+            let mut status = status.subscribe();
+            tasks.spawn(async move {
+                // Without the port each validation would fail, and ACME servers limit failures.
+                let is_listening = status.wait_for(|status| status.https.is_some()).await.is_ok();
+                if is_listening {
+                    renewing.await;
+                }
+            });
         }
         let (status, expiry) = (status.clone(), metrics.certificate_expiry.clone());
         let watching = Arc::clone(&certificates);
@@ -291,7 +299,7 @@ async fn until_bound(
             Err(error) => problems.report(
                 PORT_PROBLEM,
                 format!("cannot listen for HTTPS on TCP {addr}: {error}"),
-                "free the port, or choose another address with --https-listen-addr",
+                https_port_cure(&error),
             ),
         }
         sleep(tls::CHECK_INTERVAL).await;

@@ -45,4 +45,5 @@ pub use network::Network;
 pub use nsn_site::{Link, LinkName};
 pub use partners::{MAX_PARTNERS, Partners};
 pub use public_url::PublicUrl;
+pub use server::listener::https_port_cure;
 pub use tls::acme;

@@ -14,7 +14,7 @@ use crate::{
     Error,
     api::SpecificationPiece,
     doctor, peer, print_as, print_remark,
-    rpc::{ClientArgs, DEFAULT_URL},
+    rpc::{ClientArgs, DEFAULT_URL, answers::Problem},
     storage::{self, Target},
     submission::Submission,
     text::{escape, units, units_left},
@@ -62,6 +62,14 @@ pub struct Enrolment {
 pub async fn running_peer() -> Option<String> {
     let rpc = ClientArgs::of(DEFAULT_URL).rpc().ok()?;
     rpc.request("system_localPeerId", rpc_params![]).await.ok()
+}
+
+/// Whether a node runs on this machine with the default port, and reports a problem of this kind.
+pub async fn has_problem(kind: &str) -> bool {
+    let Ok(rpc) = ClientArgs::of(DEFAULT_URL).rpc() else { return false };
+    let problems: Vec<Problem> =
+        rpc.request("node_v1_problems", rpc_params![]).await.unwrap_or_default();
+    problems.iter().any(|problem| problem.kind == kind)
 }
 
 impl Enrolment {
@@ -120,7 +128,13 @@ impl Enrolment {
         let json =
             json!({ "chain": chain.name(), "peer_id": peer_id, "account": account, "url": url });
         self.remark(&format!("this node is a member of {}; its film page is", chain.name()));
-        Ok(print_as(self.json, json, escape(&url))?)
+        print_as(self.json, json, escape(&url))?;
+
+        if self.token.is_none() {
+            let rpc = url.trim_end_matches('/');
+            self.remark(&format!("invite the next machine with `nsn-node network invite NAME --key-file FILE --rpc {rpc}`"));
+        }
+        Ok(())
     }
 
     /// Returns whether the invitation was still open.

@@ -8,7 +8,7 @@ mod status;
 mod token;
 
 pub use self::{
-    enrolment::{Enrolment, Roles, running_peer},
+    enrolment::{Enrolment, Roles, has_problem, running_peer},
     invite::Invite,
     secrets::{read_signer, read_token_and_signer},
     status::Status,

@@ -1,7 +1,7 @@
 //! The ports of the front.
 
 use nsn_relay::gateway::Gateway;
-use std::{future::pending, io, net::SocketAddr};
+use std::{env, future::pending, io, net::SocketAddr};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
@@ -21,6 +21,23 @@ pub(crate) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.bind(&addr.into())?;
     socket.listen(1024)?;
     TcpListener::from_std(socket.into())
+}
+
+/// What the operator can do if the port for HTTPS cannot be bound.
+pub fn https_port_cure(error: &io::Error) -> String {
+    const ELSEWHERE: &str =
+        "choose another address with --https-listen-addr or http.https_listen_addr";
+
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            let program = env::current_exe().unwrap_or_else(|_| "nsn-node".into());
+            format!(
+                "a port below 1024 needs root or the capability CAP_NET_BIND_SERVICE: grant it with `sudo setcap cap_net_bind_service=+ep {program:?}` or with AmbientCapabilities in a systemd unit, and start the program again"
+            )
+        }
+        io::ErrorKind::AddrInUse => format!("free the port, or {ELSEWHERE}"),
+        _ => ELSEWHERE.to_owned(),
+    }
 }
 
 /// A port that accepts connections.

@@ -11,9 +11,9 @@ use crate::tls::{
 };
 use instant_acme::{
     Account, AccountCredentials, AuthorizationState, AuthorizationStatus, ChallengeType,
-    Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
+    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use nsn_base::Problems;
+use nsn_base::{Problems, error_chain::causes};
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
 use rustls::{
     crypto::aws_lc_rs,
@@ -48,6 +48,16 @@ const AUTO: &str = "auto";
 
 /// Maximum time for an order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How the server is asked for the progress of an order. The default of instant-acme asks for the last time
+/// after 8 s, before a server gives up on a closed firewall. This ends in time to ask for the reason.
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.25).timeout(Duration::from_secs(240));
+
+/// File with the name of the account's file that the certificate was ordered with.
+const ISSUER_FILE: &str = "issuer";
+
+/// Beginning of the names of accounts' files.
+const ACCOUNT_PREFIX: &str = "account-";
 
 /// Longest sleep until the certificate is checked again, since the clock may jump.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
@@ -129,12 +139,14 @@ impl Config {
 #[derive(Debug, thiserror::Error)]
 enum AcmeError {
     #[error("the ACME server refused: {0}")]
-    Server(#[from] instant_acme::Error),
+    Server(instant_acme::Error),
+    #[error("cannot reach the ACME server: {0}")]
+    Unreachable(String),
     #[error("{0} offers no validation over TLS-ALPN-01")]
     Challenge(String),
     #[error("the ACME server could not validate {name}: {reason}")]
     Validation { name: String, reason: String },
-    #[error("the ACME server did not finish within {ORDER_TIMEOUT:?}")]
+    #[error("the ACME server did not finish the order in time")]
     Timeout,
     #[error("cannot create a key or request: {0}")]
     Request(#[from] rcgen::Error),
@@ -142,6 +154,33 @@ enum AcmeError {
     Certificate(#[from] CertificateError),
     #[error("cannot write {}: {source}", .path.display())]
     File { path: PathBuf, source: io::Error },
+}
+
+impl From<instant_acme::Error> for AcmeError {
+    fn from(error: instant_acme::Error) -> Self {
+        match error {
+            instant_acme::Error::Timeout(_) => Self::Timeout,
+            // From the HTTP client, whose outermost error says only "client error".
+            instant_acme::Error::Other(error) => Self::Unreachable(
+                causes(&*error).last().map(ToString::to_string).unwrap_or_default(),
+            ),
+            error => Self::Server(error),
+        }
+    }
+}
+
+impl AcmeError {
+    fn cure(&self) -> &'static str {
+        match self {
+            Self::Unreachable(_) => {
+                "check http.acme.directory and http.acme.server_ca, and that this machine has CA certificates and may connect to other hosts"
+            }
+            Self::File { .. } => "free some space, or let the node's user write there",
+            _ => {
+                "check that port 443 of each name leads to --https-listen-addr of this node, and that firewalls allow it"
+            }
+        }
+    }
 }
 
 /// Requests and renews the certificate.
@@ -188,7 +227,9 @@ impl Client {
         let mut renew_at = match self.load() {
             Some(issued) => {
                 problems.clear(PROBLEM);
-                self.present(issued)
+                // That of another server stays until it is replaced, since clients may accept it.
+                let renew_at = self.present(issued);
+                if self.has_other_issuer() { UNIX_EPOCH } else { renew_at }
             }
             None => UNIX_EPOCH,
         };
@@ -211,7 +252,7 @@ impl Client {
                     problems.report(
                         PROBLEM,
                         format!("no certificate for {}: {error}", self.config.names.join(", ")),
-                        "check that port 443 of each name leads to --https-listen-addr of this node",
+                        error.cure(),
                     );
                     sleep(retry).await;
                     retry = retry.saturating_mul(2).min(MAX_RETRY);
@@ -235,6 +276,29 @@ impl Client {
         }
         let (certificate, key) = (self.dir.join("certificate.pem"), self.dir.join("key.pem"));
         CertificateFiles { certificate, key }.load().ok()
+    }
+
+    /// Whether the stored certificate is from another ACME server than that of the settings.
+    fn has_other_issuer(&self) -> bool {
+        let account = account_file(&self.config.directory);
+        let issuer_file = self.dir.join(ISSUER_FILE);
+        if let Ok(issuer) = fs::read_to_string(&issuer_file) {
+            return issuer != account;
+        }
+
+        // Versions up to 0.2.0 stored no issuer, but made an account before their first order at a server.
+        if self.dir.join(&account).exists() {
+            return false;
+        }
+        let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let mut names = files.filter_map(|file| file.file_name().into_string().ok());
+        let Some(issuer) = names.find(|name| name.starts_with(ACCOUNT_PREFIX)) else {
+            return false;
+        };
+
+        // The next order makes an account even if it fails. It also reports a folder that cannot be written.
+        let _ = write_secret(&issuer_file, issuer.as_bytes());
+        true
     }
 
     async fn account(&self) -> Result<Account, AcmeError> {
@@ -290,29 +354,41 @@ impl Client {
             self.certificates.set_challenge(server_name(&name), challenge_key(&name, &digest)?);
             challenge.set_ready().await?;
         }
-        if order.poll_ready(&RetryPolicy::default()).await? != OrderStatus::Ready {
-            let mut authorizations = order.authorizations();
-            while let Some(authorization) = authorizations.next().await {
-                let mut authorization = authorization?;
-                let state = authorization.refresh().await?;
-                if state.status != AuthorizationStatus::Valid {
-                    return Err(validation_error(state));
-                }
-            }
-        }
+        wait_validated(&mut order).await?;
+
         let key = KeyPair::generate()?;
         let mut request = CertificateParams::new(self.config.names.clone())?;
         request.distinguished_name = DistinguishedName::new();
         order.finalize_csr(request.serialize_request(&key)?.der()).await?;
-        let chain = order.poll_certificate(&RetryPolicy::default()).await?;
+        let chain = order.poll_certificate(&POLLING).await?;
         let der: Result<_, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
         let der = der.map_err(|error| CertificateError::Encoding(error.to_string()))?;
         let issued = Certificate::new(der, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;
         write_secret(&self.dir.join("key.pem"), key.serialize_pem().as_bytes())?;
         write_secret(&self.dir.join("certificate.pem"), chain.as_bytes())?;
         write_secret(&self.dir.join("names"), self.config.names.join("\n").as_bytes())?;
+        write_secret(&self.dir.join(ISSUER_FILE), account_file(&self.config.directory).as_bytes())?;
         Ok(issued)
     }
+}
+
+/// Waits until the server has validated all names. The reason of a failure is with the name, not the order.
+async fn wait_validated(order: &mut Order) -> Result<(), AcmeError> {
+    let error = match order.poll_ready(&POLLING).await {
+        Ok(OrderStatus::Ready) => return Ok(()),
+        Ok(_) => instant_acme::Error::Str("the reason why the order is invalid"),
+        Err(error) => error,
+    };
+
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        let state = authorization.refresh().await?;
+        if state.challenges.iter().any(|challenge| challenge.error.is_some()) {
+            return Err(validation_error(state));
+        }
+    }
+    Err(error.into())
 }
 
 /// Why the ACME server does not accept a name.
@@ -325,7 +401,7 @@ fn validation_error(state: &AuthorizationState) -> AcmeError {
 /// File name of the account at an ACME server: its address, with `_` for what a name may not have.
 fn account_file(directory: &str) -> String {
     let letters = directory.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' });
-    format!("account-{}.json", letters.take(200).collect::<String>())
+    format!("{ACCOUNT_PREFIX}{}.json", letters.take(200).collect::<String>())
 }
 
 /// The name in the TLS handshake by which an ACME server asks for `name`: for an IP address, that of
@@ -419,6 +495,26 @@ mod tests {
         let day = Duration::from_secs(86_400);
         assert_eq!(renewal_time(UNIX_EPOCH, UNIX_EPOCH + 90 * day), UNIX_EPOCH + 60 * day);
         assert_eq!(renewal_time(UNIX_EPOCH, UNIX_EPOCH + 6 * day), UNIX_EPOCH + 3 * day);
+    }
+
+    #[test]
+    fn accounts_tell_the_issuer_if_none_is_stored() {
+        let dir = tempfile::tempdir().unwrap();
+        let add_account = |server| fs::write(dir.path().join(account_file(server)), "").unwrap();
+        let needs_order = |server: &str| {
+            let config = Config { directory: server.to_owned(), ..Config::default() };
+            Client { config, dir: dir.path().to_owned(), certificates: Arc::default() }
+                .has_other_issuer()
+        };
+        assert!(!needs_order("staging"));
+
+        add_account("staging");
+        assert!(!needs_order("staging"));
+        assert!(needs_order("production"));
+
+        add_account("production");
+        assert!(needs_order("production"), "its first order has failed");
+        assert!(!needs_order("staging"));
     }
 
     #[test]

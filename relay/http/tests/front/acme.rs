@@ -87,3 +87,28 @@ async fn certificate_for_an_ip_address_is_ordered() {
     let url = format!("https://{ADDRESS}/health").parse().unwrap();
     assert_eq!(tls::client(&acme.ca, true).get(url).await.unwrap().status(), 200);
 }
+
+#[tokio::test]
+async fn first_order_waits_for_the_port_and_names_an_unreachable_server() {
+    let other_program = TcpListener::bind((Ipv4Addr::LOCALHOST, free_port())).unwrap();
+    let mut config = nsn_http::Config {
+        https_listen_addr: other_program.local_addr().ok(),
+        ..nsn_http::Config::default()
+    };
+    config.acme.names = vec![ADDRESS.to_string()];
+    config.acme.directory = format!("https://127.0.0.1:{}/", free_port());
+    let node = Node::with(nsn_relay::Config::default(), config).await;
+    assert_eq!(node.problem().await.kind, "https_port");
+
+    drop(other_program);
+    let has_ordered = async || node.problems.list().iter().any(|it| it.kind == "certificate");
+    assert!(eventually(20, has_ordered).await);
+    assert!(node.updates.borrow().https.is_some(), "it has ordered without listening");
+
+    let problem = node.problem().await;
+    assert!(
+        problem.message.contains("cannot reach the ACME server: Connection refused"),
+        "{problem:?}"
+    );
+    assert!(problem.cure.contains("http.acme.directory"), "{problem:?}");
+}

@@ -54,9 +54,10 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
         findings.push(unavailable("reachability", &answers.nat));
     }
     findings.extend(shards::findings(&answers.shards, &node, overlay.is_some()));
-    network::add(&mut findings, answers);
+    findings.extend(answers.network.received().and_then(network::reputation));
     let problems = answers.problems.received();
     problems::add(&mut findings, problems.map(Vec::as_slice).unwrap_or_default(), is_relay);
+    network::excuse_first_node(&mut findings, answers);
     findings
 }
 

@@ -11,22 +11,33 @@ use crate::doctor::{
 /// Number of changes of scores that the text names.
 const MAX_CHANGES: usize = 3;
 
-/// Adds the reputation. On the first node of a chain, it replaces the findings about missing peers.
-pub(super) fn add(findings: &mut Vec<Finding>, answers: &Answers) {
-    let Some(network) = answers.network.received() else { return };
-    findings.extend(reputation(network));
+/// On the first node of a chain, replaces the problems that only another node can solve. It has no peer to
+/// dial and none that could confirm an address, so it is alone, not offline.
+pub(super) fn excuse_first_node(findings: &mut [Finding], answers: &Answers) {
+    if !answers.network.received().is_some_and(|network| is_first_node(answers, network)) {
+        return;
+    }
 
-    if is_first_node(answers, network) {
-        for finding in findings.iter_mut().filter(|it| it.verdict == Verdict::Problem) {
-            let says = match &*finding.check {
-                "chain" => "This node is the only validator, and no other node has joined yet.",
-                "peers" => "This node has no overlay peers, since no other node has joined yet.",
-                _ => continue,
-            };
-            finding.verdict = Verdict::Note;
-            finding.says = says.into();
-            finding.advice = Some("add one with `nsn-node network invite`".into());
-        }
+    for finding in findings.iter_mut().filter(|it| it.verdict == Verdict::Problem) {
+        let is_reported_by_node = finding.facts.get("problem").is_some();
+        let says = match &*finding.check {
+            "chain" if !is_reported_by_node => {
+                "This node is the only validator, and no other node has joined yet."
+            }
+            "peers" => "This node has no overlay peers, since no other node has joined yet.",
+            "reachability" => {
+                "This node is alone: its reachability is unknown, since no other node has joined yet."
+            }
+            // The operator can also name the address, so the advice stays.
+            "addresses" | "no_shard_address" => {
+                finding.verdict = Verdict::Warning;
+                continue;
+            }
+            _ => continue,
+        };
+        finding.verdict = Verdict::Note;
+        finding.says = says.into();
+        finding.advice = Some("add one with `nsn-node network invite`".into());
     }
 }
 
@@ -40,7 +51,8 @@ fn is_first_node(answers: &Answers, network: &Overview) -> bool {
         && !answers.has_problem("duplicate_key")
 }
 
-fn reputation(network: &Overview) -> Option<Finding> {
+/// `None` if the node is bound to no account.
+pub(super) fn reputation(network: &Overview) -> Option<Finding> {
     let address = network.own_account.as_ref()?;
     let account @ Account { seeder, validator, changes, .. } = network.accounts.get(address)?;
 

@@ -307,7 +307,21 @@ fn first_node_needs_no_peers() {
     expect(&node, "chain", Verdict::Note, "no other node has joined yet");
     expect(&node, "peers", Verdict::Note, "no other node has joined yet");
 
+    node["nat"]["addresses"] = json!([]);
+    node["overlay"]["shard_addrs"] = json!([]);
+    for state in ["cone", "offline"] {
+        node["nat"]["state"] = state.into();
+        expect(&node, "reachability", Verdict::Note, "is alone");
+        expect(&node, "no_shard_address", Verdict::Warning, "advertises no address");
+    }
+
+    let mut halted = node.clone();
+    halted["problems"] =
+        json!([{ "kind": "no_block_production", "message": "no blocks", "cure": "" }]);
+    expect(&halted, "chain", Verdict::Problem, "No blocks");
+
     node["network"]["nodes"] = json!([nsn_overview::Node::default()]);
+    expect(&node, "reachability", Verdict::Problem, "offline");
     expect(&node, "chain", Verdict::Problem, "no peer");
 }
 
