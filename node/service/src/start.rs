@@ -433,6 +433,8 @@ mod tests {
         let released = [
             include_str!("../../tests/released/2c9b1cb/interface.txt"),
             include_str!("../../tests/released/6e46441/interface.txt"),
+            include_str!("../../tests/released/b303d338/interface.txt"),
+            include_str!("../../tests/released/622e5927/interface.txt"),
         ];
         let lines = released.iter().flat_map(|interfaces| interfaces.lines());
         let names = lines.filter_map(|line| line.strip_prefix("metric ")?.split(' ').next());
@@ -440,8 +442,9 @@ mod tests {
         let is_free = |name: &str| {
             register(Counter::<U64>::new(name, "released").unwrap(), &registry).is_ok()
         };
-        // Those on the chain's validators are always exported.
-        let names = names.filter(|name| name.starts_with("nsn_") && !name.contains("validator"));
+        // The chain node registers those on validators and disks, and always exports them.
+        let is_of_chain = |name: &str| name.contains("validator") || name.starts_with("nsn_disk_");
+        let names = names.filter(|name| name.starts_with("nsn_") && !is_of_chain(name));
         let missing: Vec<&str> = names.filter(|name| is_free(name)).collect();
         assert!(missing.is_empty(), "released metrics were removed:\n{}", missing.join("\n"));
     }

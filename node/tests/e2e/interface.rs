@@ -10,7 +10,8 @@
 //! ```
 //!
 //! This adds lines to the file, which is created if needed. A node lists neither the parameters of
-//! its methods nor metrics without a value, so add new ones by hand before.
+//! its methods nor metrics without a value, so add new ones by hand before. Afterwards, delete the
+//! lines that depend on the machine or on timing, such as its addresses or the history of scores.
 
 mod behaviour;
 mod http;
@@ -85,7 +86,7 @@ async fn released_interfaces_are_kept() {
     unpack(VERSIONS.last().unwrap(), dir.path());
     let unreachable = format!("/ip4/127.0.0.1/tcp/{}/p2p/{BANNED}", free_port());
     // A deny list that cannot be read is a problem for the operator.
-    let settings = format!("shards.deny_list = {:?}", dir.path());
+    let settings = format!("shards.deny_list = {:?}\nhttp.upload.room = '1GiB'", dir.path());
     let args = ["--alice", "--validator", "--super-node", "--region=eu", "--rpc-methods=unsafe"];
     let origin = Setup::of_chain("dev", &dir.path().join("v"), &args);
     let origin = origin.with(&["--overlay-bootnodes", &unreachable]);
@@ -117,6 +118,25 @@ async fn released_interfaces_are_kept() {
     fs::write(output, lines.map(|line| format!("{line}\n")).collect::<String>()).unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn options_give_the_plain_output_of_the_first_versions() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack("b303d338", dir.path());
+    let node =
+        Node::start(&Setup::of_chain("dev", &dir.path().join("v"), &["--alice", "--super-node"]));
+    node.wait_finalized(1).await;
+
+    let film = node.publish_film("film.bin", 1_000).await;
+    let publish = ["content", "publish", film.file.to_str().unwrap(), "--no-url"];
+    let printed = stdout(node.run(&publish).await);
+    assert_eq!(printed.lines().skip(1).collect::<Vec<_>>(), [&film.id]);
+
+    // This account has deposits for films and a channel.
+    let account = Sr25519Keyring::Dave.to_account_id().to_string();
+    let printed = stdout(node.run(&["account", "balance", &account, "--no-deposits"]).await);
+    assert!(printed.lines().count() == 1 && printed.ends_with(" UNIT\n"), "{printed}");
+}
+
 /// Settings that have no value by default, or an empty list. The second file has those that exclude
 /// some of the first.
 const OPTIONAL_SETTINGS: [&str; 2] = [
@@ -124,6 +144,7 @@ const OPTIONAL_SETTINGS: [&str; 2] = [
 region = "eu"
 overlay.public_addrs = ["/ip4/192.0.2.1/tcp/9000"]
 overlay.dht = { max_group_in_lookup = 2, max_group_in_bucket = 2, max_group_in_table = 9 }
+overlay.gossip.mesh_per_group = 2
 overlay.peers.dials_per_ip = 1
 overlay.bootstrap.bootnodes = ["/ip4/192.0.2.1/tcp/9000/p2p/12D3KooWK99VoVxNE7XzyBwXEzW7xhK7Gpv85r9F3V3fyKSUKPH5"]
 overlay.nat.stun.servers = ["stun.example:3478"]
@@ -134,9 +155,19 @@ shards.deny_list = "denied.txt"
 shards.server.access_log = { file = "access.log", lines = "requests" }
 http.listen_addr = "127.0.0.1:9080"
 http.https_listen_addr = "127.0.0.1:443"
-http.acme = { names = ["films.example"], email = "me@films.example", profile = "shortlived" }
+http.acme = { names = ["films.example"], email = "me@films.example", profile = "shortlived", server_ca = "ca.pem" }
 "#,
-    r#"http = { certificate = "chain.pem", key = "key.pem" }"#,
+    r#"
+relay = true
+[http]
+https_listen_addr = "127.0.0.1:443"
+certificate = "chain.pem"
+key = "key.pem"
+partners = ["5GrwvaEF5zXb26Fz9rcQpDWS57CtERHpNehXCPcNoHGKutQY"]
+public_url = "https://one.films.example"
+shared_url = "https://films.example"
+upload = { room = "1GiB", accounts = ["*"] }
+"#,
 ];
 
 /// A peer that the relay of the released data has banned. It is not running, so a node that has it
@@ -145,11 +176,12 @@ const BANNED: &str = "12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2kj6vnc6iDEp";
 
 /// Lines of `released` that `found` lacks. Metrics of the video network are exported only after
 /// their first use, so a unit test of the services checks the rest of them, except for those on
-/// validators.
+/// validators and disks.
 fn missing<'a>(released: &'a Lines, found: &'a Lines) -> Vec<&'a str> {
     let missing = released.difference(found).map(String::as_str);
+    let is_of_chain = |line: &str| line.contains("validator") || line.contains(" nsn_disk_");
     missing
-        .filter(|line| match line.starts_with("metric nsn_") && !line.contains("validator") {
+        .filter(|line| match line.starts_with("metric nsn_") && !is_of_chain(line) {
             true => has_value(found, line),
             false => !(line.ends_with(" null") && has_value(found, line)),
         })
@@ -303,6 +335,8 @@ async fn exercise(origin: &Node, relay: &Node, dir: &Path, lines: &mut Lines) ->
         (origin, "content_v1_cancelPublish", rpc_params!["film.mp4"]),
         (origin, "content_v1_setPicture", rpc_params![other, "ffd8"]),
         (origin, "content_v1_remove", rpc_params![other]),
+        (origin, "upload_v1_invite", rpc_params!["anna", 1_000, 1]),
+        (origin, "upload_v1_revoke", rpc_params!["anna"]),
         (origin, "p2p_v1_bindProof", rpc_params![account, 0]),
         (relay, "relay_v1_deny", rpc_params!["11".repeat(32), "test"]),
         (relay, "relay_v1_pin", rpc_params![&id]),
@@ -330,14 +364,19 @@ async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
     let is_known = |registered: &Value| registered[0].is_object();
     let registered = node.query_until("content_v1_registered", is_known).await;
     let registered = &registered[0]["content_id"];
+    let publisher = Sr25519Keyring::Dave.to_account_id();
     for (method, params) in [
         ("content_v1_announced", rpc_params![]),
         ("content_v1_findProviders", rpc_params![content]),
         ("content_v1_inbox", rpc_params![]),
+        ("content_v1_link", rpc_params![format!("{publisher}/talk")]),
         ("content_v1_list", rpc_params![]),
         ("content_v1_registered", rpc_params![]),
         ("content_v1_registration", rpc_params![registered]),
         ("content_v1_storageNodes", rpc_params![registered]),
+        ("live_v1_channel", rpc_params![&publisher]),
+        ("network_v1_relays", rpc_params![8]),
+        ("network_v1_status", rpc_params![]),
         ("node_v1_problems", rpc_params![]),
         ("p2p_v1_bans", rpc_params![]),
         ("p2p_v1_breakers", rpc_params![]),
@@ -353,6 +392,7 @@ async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
         ("relay_v1_served", rpc_params![]),
         ("relay_v1_status", rpc_params![]),
         ("storage_v1_status", rpc_params![]),
+        ("upload_v1_list", rpc_params![]),
     ] {
         if let Ok(answer) = node.try_call(method, params).await {
             fields("answer", method, &answer, lines);

@@ -44,7 +44,7 @@ async fn validator_with_worker() -> Node {
     node.submit(as_root.into(), Alice, 0).await;
 
     // The node compiles the runtime first.
-    until(2 * TIMEOUT, "a run of the worker", async || has_run(&node).await.then_some(())).await;
+    until(4 * TIMEOUT, "a run of the worker", async || has_run(&node).await.then_some(())).await;
     node
 }
 

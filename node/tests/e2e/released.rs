@@ -1,5 +1,8 @@
 //! Data and settings of released versions, opened by the program under test.
 
+mod founded;
+mod sharing;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -11,6 +14,7 @@ use jsonrpsee::rpc_params;
 use serde_json::Value;
 
 use crate::{
+    backup::check_names_all_files,
     harness::{
         NODE, Node, Setup, TIMEOUT, curl, ffmpeg, files, get, has_clients, outcome, stop_all, until,
     },
@@ -18,7 +22,7 @@ use crate::{
 };
 
 /// Released versions, oldest first. Each has a folder in `tests/released`; see the README there.
-pub(crate) const VERSIONS: [&str; 3] = ["2c9b1cb", "6e46441", "b303d338"];
+pub(crate) const VERSIONS: [&str; 4] = ["2c9b1cb", "6e46441", "b303d338", "622e5927"];
 
 /// A file that was recorded for a released version.
 pub(crate) fn recorded(version: &str, file: &str) -> PathBuf {
@@ -31,6 +35,12 @@ pub(crate) fn unpack(version: &str, dir: &Path) {
     let archive = recorded(version, "data.tar.xz");
     let status = Command::new("tar").arg("xJf").arg(archive).arg("-C").arg(dir).status().unwrap();
     assert!(status.success(), "tar: {status}");
+}
+
+/// The `spec_version` of a released version's runtime.
+pub(crate) fn spec_version(version: &str) -> u32 {
+    let line = fs::read_to_string(recorded(version, "runtime")).unwrap();
+    line.split(' ').next().unwrap().parse().unwrap()
 }
 
 fn read_json(path: &Path) -> Value {
@@ -90,7 +100,9 @@ async fn open(version: &str) {
         }
     }
 
-    let origin = Node::start(&Setup::of_chain("dev", &dir.path().join("v"), &options("v")));
+    let origin = Setup::of_chain("dev", &dir.path().join("v"), &options("v"));
+    sharing::refresh_uploads(&origin.base);
+    let origin = Node::start(&origin.with_settings(facts["settings"].as_str().unwrap_or_default()));
     let origin_addr = origin.shard_addr().await;
     let contents = origin.query("content_v1_list").await;
     check_list(&contents, &facts["contents"]);
@@ -137,6 +149,9 @@ async fn open(version: &str) {
         check_film_files(&origin, &facts).await;
         check_sender(&origin, &facts, &dir.path().join("s")).await;
     }
+    if facts["sharing"].is_object() && has_clients() {
+        sharing::check(&origin, &facts["sharing"], dir.path()).await;
+    }
     // The chain continues.
     let height = origin.height().await;
     origin.wait_height(height + 2).await;
@@ -149,6 +164,9 @@ async fn open(version: &str) {
     let rejected = |file: &String| file.ends_with(".bad") || file.contains("/quarantine/");
     let rejected: Vec<String> = files(dir.path()).into_iter().filter(rejected).collect();
     assert!(rejected.is_empty(), "{rejected:?}");
+    for base in ["v", "r"] {
+        check_names_all_files(&dir.path().join(base));
+    }
 }
 
 /// Checks that films, playlists, posters and subtitles have the recorded bytes.

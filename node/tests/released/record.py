@@ -5,9 +5,10 @@
 
 Runs PROGRAM, the `nsn-node` of that commit, as two nodes on loopback, and writes settings.toml, facts.json and
 data.tar.xz into the folder COMMIT beside this script. Takes up to eight minutes, since a validator audits the
-other node first. Needs ffmpeg.
+other node first. Needs ffmpeg, curl and openssl, and root for the network namespace of founding.py.
 """
 
+import atexit
 import hashlib
 import json
 import os
@@ -34,10 +35,16 @@ FILMS = {
     "film.mp4": f"-f lavfi -i testsrc2=size=320x180:rate=25 -t 4 {CLIP}",
     "small.mp4": f"-f lavfi -i testsrc2=size=160x90:rate=25 -t 4 {CLIP}",
     "talk.mp4": f"-f lavfi -i smptebars=size=160x90:rate=25 -t 4 {CLIP}",
+    "linked.mp4": f"-f lavfi -i rgbtestsrc=size=160x90:rate=25 -t 1 {CLIP}",
+    "uploaded.mp4": f"-f lavfi -i yuvtestsrc=size=160x90:rate=25 -t 1 {CLIP}",
     "tone.wav": "-f lavfi -i sine=frequency=441:sample_rate=44100 -t 13",
     "denied.wav": "-f lavfi -i sine=frequency=441:sample_rate=44100 -t 1",
 }
 SUBTITLES = "1\n00:00:00,000 --> 00:00:02,000\nThese are colour bars.\n"
+# Settings of the node `v`.
+SETTINGS = 'http.upload.room = "1GiB"'
+# An upload of which the node gets only the first part.
+UNFINISHED = {"sent": "sent to the released program, ", "rest": "and to a later one"}
 
 
 class Node:
@@ -53,6 +60,7 @@ class Node:
         command = [program, "--chain=dev", f"--base-path={folder}/{name}", *ROLES[name].split(), *listen.split()]
         with open(self.log, "w", encoding="utf-8") as log:
             self.process = subprocess.Popen(command + options, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        atexit.register(self.process.kill)
         self.shards = self.until("relay_v1_status", [], lambda status: status["listen_addrs"])["listen_addrs"][0]
 
     def call(self, method, *params):
@@ -123,6 +131,60 @@ def hashes(node, contents):
     return found
 
 
+def curl(*args):
+    return subprocess.run(["curl", "-fsS", *args], check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def begin_upload(site, token):
+    """Sends the first part of `UNFINISHED` by tus, and returns the path of the upload."""
+    tus = ["--oauth2-bearer", token, "-Htus-resumable: 1.0.0"]
+    length = sum(map(len, UNFINISHED.values()))
+    created = curl(*tus, "-i", "-XPOST", f"-Hupload-length: {length}", f"{site}/v1/uploads")
+    path = "/v1/" + re.search(r"^location: (\S+)", created, re.M)[1]
+
+    kind = "-Hcontent-type: application/offset+octet-stream"
+    curl(*tus, "-XPATCH", "-Hupload-offset: 0", kind, "--data-raw", UNFINISHED["sent"], site + path)
+    return path
+
+
+def share(node, folder):
+    """Makes links, private films, invitations and uploads, and returns their facts."""
+    site = "http://" + node.call("relay_v1_status")["http"]["http"]
+    publish = ["content", "publish", f"{folder}/linked.mp4", "--title=Grüße", "--description=Two\nlines", "--json"]
+    paid = ["--copies=2", "--key-file", f"{folder}/Dave"]
+    ways = (["--link=talk", *paid], ["--private", *paid], ["--private"])
+    urls = [json.loads(node.run(*publish, *options))["link"] for options in ways]
+
+    tokens = {}
+    for name, film in (("lectures", "uploaded.mp4"), ("revoked", "small.mp4")):
+        tokens[name] = node.run("upload", "invite", name, "--days=36500").strip().split("#")[1]
+        target = f"{site}/v1/uploads/{film}?title=Uploaded&description=By+curl"
+        urls.append(curl("--oauth2-bearer", tokens[name], "-T", f"{folder}/{film}", target).split()[-2])
+    node.run("upload", "revoke", "revoked")
+
+    films = {}
+    for number, url in enumerate(urls):
+        node.run("content", "get", url, "-o", f"{folder}/shared{number}")
+        with open(f"{folder}/shared{number}", "rb") as file:
+            films[url.removeprefix(site)] = hashlib.blake2b(file.read(), digest_size=32).hexdigest()
+    names = [link[1] for path in films if (link := re.match(r"/\w+/([^/]+/[^#]+)", path))]
+    return {
+        "films": films,
+        "links": {name: node.call("content_v1_link", name) for name in names},
+        "token": tokens["lectures"],
+        "revoked_token": tokens["revoked"],
+        "unfinished": UNFINISHED | {"path": begin_upload(site, tokens["lectures"])},
+        "invitations": node.call("upload_v1_list"),
+    }
+
+
+def found(program, folder):
+    """Founds a network in the folder `f`, and returns its facts."""
+    os.mkdir(f"{folder}/f")
+    command = ["unshare", "--net", f"{os.path.dirname(os.path.abspath(__file__))}/founding.py", program]
+    return json.loads(subprocess.run(command, cwd=f"{folder}/f", check=True, stdout=subprocess.PIPE).stdout)
+
+
 def record(program, commit, folder):
     """Fills the base paths `v` and `r` and the sender's folder `s` in `folder`, and returns what their nodes answer."""
     for name, options in FILMS.items():
@@ -136,7 +198,9 @@ def record(program, commit, folder):
         f"{folder}/{name}" for name in ("film.mp4", "small.mp4", "talk.mp4", "talk.srt", "tone.wav", "denied.wav")
     )
 
-    origin = Node(program, folder, "v", [])
+    with open(f"{folder}/v.toml", "w", encoding="utf-8") as file:
+        file.write(SETTINGS)
+    origin = Node(program, folder, "v", [f"--nsn-config={folder}/v.toml"])
     relay = Node(program, folder, "r", addresses(origin))
     relay.until("p2p_v1_status", [], lambda status: status["connected_peers"] > 0)
     height = origin.call("system_syncState")["currentBlock"]
@@ -150,6 +214,7 @@ def record(program, commit, folder):
     origin.run("content", "publish", denied, "--register", f"{folder}/Eve", *copies)
     tone = json.loads(origin.run("content", "publish", tone, "--json"))["content_id"]
     stream(origin, folder, film, signal.SIGTERM)
+    sharing = share(origin, folder)
     for node in (origin, relay):
         node.until("storage_v1_status", [], lambda status: status["whole"] == status["contents"] > 0)
 
@@ -178,6 +243,8 @@ def record(program, commit, folder):
     facts = {
         "commit": commit,
         "options": {name: options.split() for name, options in ROLES.items()},
+        "settings": SETTINGS,
+        "sharing": sharing,
         "finalized": finalized | {"hash": relay.call("chain_getBlockHash", finalized["number"])},
         "contents": contents,
         "served": hashes(origin, contents + registered),
@@ -204,12 +271,13 @@ def main():
     with open(f"{to}/settings.toml", "w", encoding="utf-8") as file:
         file.write(re.sub(r"\n\n(?!\[)", "\n", settings).lstrip())
     folder = tempfile.mkdtemp(prefix="nsn-released-")
-    facts = record(program, commit, folder)
+    founded = found(program, folder)
+    facts = record(program, commit, folder) | {"founded": founded}
     with open(f"{to}/facts.json", "w", encoding="utf-8") as file:
         json.dump(facts, file, indent=1)
         file.write("\n")
     archive = ["tar", "-C", folder, "--sort=name", "--owner=0", "--group=0", "-cf", f"{to}/data.tar.xz"]
-    subprocess.run([*archive, "-I", "xz -9e", "v", "r", "s"], check=True)
+    subprocess.run([*archive, "-I", "xz -9e", "v", "r", "s", "f"], check=True)
     print(f"recorded in {to}; the logs are in {folder}")
 
 

@@ -306,6 +306,7 @@ mod tests {
             ("2c9b1cb", 1_798_000_000_000, 6),
             ("6e46441", 1_798_161_000_000, 20),
             ("b303d338", 1_798_512_800_000, 20),
+            ("622e5927", 1_798_782_400_000, 28),
         ] {
             let (dir, file) = (tempfile::tempdir().unwrap(), "r/overlay/directory.redb");
             let archive = format!(

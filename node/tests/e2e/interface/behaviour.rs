@@ -1,4 +1,4 @@
-//! What scripts observe: exit statuses, `--json` output, HTTP statuses and error codes of JSON-RPC.
+//! What scripts observe: exit statuses, plain and `--json` output, HTTP statuses and error codes of JSON-RPC.
 //!
 //! Each line has a command or request with its result. Words in capitals stand for values of the released data.
 
@@ -44,6 +44,27 @@ const COMMANDS: &[&str] = &[
     "relay status --json --rpc-url ORIGIN",
     "storage status --json --rpc-url ORIGIN",
     "validator remove ACCOUNT --key-file STRANGER --rpc-url ORIGIN",
+    "account balance ACCOUNT --rpc-url ORIGIN",
+    "account send ACCOUNT 1 --key-file STRANGER --rpc-url ORIGIN",
+    "account send ACCOUNT 1 --print-call --rpc-url ORIGIN",
+    "channel show ACCOUNT --rpc-url ORIGIN",
+    "content get FILM -o DIR/plain.mp4 --rpc-url ORIGIN",
+    "content get SITE/film/ACCOUNT/talk -o DIR/linked.mp4 --json --rpc-url ORIGIN",
+    "content list --rpc-url ORIGIN",
+    "content list --all --rpc-url ORIGIN",
+    "content publish DIR/sample.mp4 --rpc-url ORIGIN",
+    "content publish DIR/sample.mp4 --private --rpc-url ORIGIN",
+    "key generate --file DIR/new.key",
+    "key inspect STRANGER",
+    "link list ACCOUNT --rpc-url ORIGIN",
+    "link list ACCOUNT --json --rpc-url ORIGIN",
+    "link remove talk --key-file STRANGER --rpc-url ORIGIN",
+    "upload invite guests --rpc-url ORIGIN",
+    "upload invite guests --json --rpc-url ORIGIN",
+    "upload invite guests --rpc-url RELAY",
+    "upload list --rpc-url ORIGIN",
+    "upload list --json --rpc-url ORIGIN",
+    "upload revoke guests --remove --rpc-url ORIGIN",
 ];
 
 /// Addresses for curl, with its options.
@@ -69,6 +90,17 @@ const REQUESTS: &[&str] = &[
     "SITE/channel/ACCOUNT",
     "SITE/channel/ACCOUNT.json",
     "SITE/channel/ACCOUNT.rss",
+    "SITE/film/ACCOUNT/talk",
+    "SITE/film/ACCOUNT/nope",
+    "SITE/embed/ACCOUNT/talk",
+    "SITE/v1/link/ACCOUNT/talk",
+    "SITE/v1/link/ACCOUNT/talk.mp4",
+    "SITE/network",
+    "SITE/upload",
+    "SITE/v1/uploads",
+    "SITE/v1/uploads -X OPTIONS",
+    "SITE/v1/uploads --oauth2-bearer nope",
+    "CACHE/v1/uploads",
     "CACHE/v1/content/DENIED",
     "CACHE/watch/DENIED",
 ];
@@ -164,6 +196,13 @@ async fn add_command(command: &str, values: &Values, lines: &mut Lines) {
     eprintln!("{command}: {}", String::from_utf8_lossy(&out.stderr));
     lines.insert(format!("exit {command}: {}", out.status.code().unwrap()));
     if !words.contains(&"--json") {
+        let printed = String::from_utf8(out.stdout).unwrap().replace(&values.fill("DIR"), "DIR");
+        let mut shapes: Vec<_> = printed.lines().map(shape).collect();
+        // The order of a list depends on ids and times.
+        if words.contains(&"list") {
+            shapes.sort();
+        }
+        lines.insert(format!("stdout {command}: {shapes:?}"));
         return;
     }
 
@@ -177,4 +216,21 @@ async fn add_command(command: &str, values: &Values, lines: &mut Lines) {
         let ids: Value = printed.iter().map(|value| value["content_id"].clone()).collect();
         lines.insert(format!("ids {command}: {ids}"));
     }
+}
+
+/// A line of plain output without what differs between runs: each number, id, address and secret
+/// becomes `_`, and the padding of columns one space.
+fn shape(line: &str) -> String {
+    /// No word is this long, but a secret may have no digit.
+    const SECRET_LEN: usize = 20;
+
+    let is_in_value = |character: &char| character.is_alphanumeric() || "._-".contains(*character);
+    let words: Vec<_> = line.split_whitespace().collect();
+    let characters: Vec<_> = words.join(" ").chars().collect();
+
+    let mask = |run: &[char]| {
+        let is_variable = run.len() >= SECRET_LEN || run.iter().any(char::is_ascii_digit);
+        if is_variable { "_".to_owned() } else { run.iter().collect() }
+    };
+    characters.chunk_by(|a, b| is_in_value(a) == is_in_value(b)).map(mask).collect()
 }

@@ -19,9 +19,13 @@ pub(super) fn collect(lines: &mut Lines) {
         for entry in package["exports"].as_object().unwrap().keys() {
             lines.insert(format!("package {name} {entry}"));
             let source = if entry == "." { "index" } else { entry.trim_start_matches("./") };
-            let source = folder.join("src").join(source).with_extension("ts");
-            let source = fs::read_to_string(source).unwrap_or_default();
+            let module = folder.join("src").join(source);
+            let read = |file| fs::read_to_string(file).unwrap_or_default();
+            let source = read(module.with_extension("ts")) + &read(module.join("index.ts"));
             let mut names = exports(&source);
+            if source.contains("export type * from './types.js'") {
+                names.extend(exports(&read(module.join("types.ts"))));
+            }
             if source.contains("export type * from './generated/methods.js'") {
                 let generated = json("openrpc.json");
                 let schemas = generated["components"]["schemas"].as_object().unwrap().keys();
@@ -43,6 +47,7 @@ fn exports(source: &str) -> Vec<String> {
         } else if !statement.starts_with("type *") {
             // `const NAME`, `type NAME`, `interface NAME` and the like.
             let is_part = |character: char| character.is_alphanumeric() || character == '_';
+            let statement = statement.trim_start_matches("async ");
             let mut words = statement.split(|character| !is_part(character));
             names.extend(words.nth(1).map(str::to_owned));
         }

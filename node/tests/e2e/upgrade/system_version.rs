@@ -16,7 +16,7 @@ use sp_keyring::Sr25519Keyring::{self, Alice, Charlie, Dave, Eve, Ferdie};
 use super::{CODE, code_hash, is_new, start_favoured, upgrade};
 use crate::{
     harness::{NODE, Node, Setup, decoded},
-    released::{VERSIONS, unpack},
+    released::{VERSIONS, spec_version, unpack},
     tx,
     versions::programs,
 };
@@ -170,6 +170,10 @@ async fn version_3_becomes_1_and_migrates_afterwards() {
 #[ignore = "takes four minutes and released programs; scripts/test.sh --long runs it"]
 async fn released_programs_follow_the_upgrade_of_their_chains() {
     for (version, program) in VERSIONS.into_iter().zip(programs()) {
+        // The last release has today's runtime until that first changes.
+        if spec_version(version) == VERSION.spec_version {
+            continue;
+        }
         eprintln!("upgrading the chain of {version}");
         let dir = tempfile::tempdir().unwrap();
         let network = Network::start(dir.path(), version, &program).await;

@@ -185,6 +185,15 @@ mod tests {
         check(Request::Live { channel: [7; 32] }, "0021 07 ID");
     }
 
+    /// As version 622e5927 writes it.
+    #[test]
+    fn released_request_for_the_film_of_a_stream() {
+        let content = ContentId(BlobId([7; 32]));
+        let film = |title| Request::Film { channel: [7; 32], stream: 5, content, title };
+        check(film(None), "004a 08 ID 0500000000000000 ID 00");
+        check(film(Some("A".into())), "004c 08 ID 0500000000000000 ID 01 04 41");
+    }
+
     /// Requests of all kinds.
     fn request() -> impl Strategy<Value = Request> {
         let id = || any::<[u8; 32]>().prop_map(BlobId);
