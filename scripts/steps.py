@@ -151,7 +151,7 @@ STEPS = [
     Step(
         "npm packages",
         "scripts/typescript.sh",
-        "relay/web node/js scripts/typescript.sh",
+        "relay/web node/js scripts/typescript.sh scripts/media",
         program=False,
         fast=True,
     ),
