@@ -234,7 +234,7 @@ def record(program, commit, folder):
     # The first audit raises the relay's score.
     peers = {"super_node": origin.call("p2p_v1_status")["peer_id"], "relay": relay.call("p2p_v1_status")["peer_id"]}
     is_audited = lambda known: known["finalized"]["peer"]["scores"]["seeder"] > 500  # noqa: E731
-    finalized = relay.until("p2p_v1_reputation", [peers["relay"]], is_audited)["finalized"]
+    relay.until("p2p_v1_reputation", [peers["relay"]], is_audited)
     # Last, since a super-node ends a stream whose sender stays away.
     stream(origin, folder, talk, signal.SIGKILL)
     contents = origin.call("content_v1_list")
@@ -245,7 +245,6 @@ def record(program, commit, folder):
         "options": {name: options.split() for name, options in ROLES.items()},
         "settings": SETTINGS,
         "sharing": sharing,
-        "finalized": finalized | {"hash": relay.call("chain_getBlockHash", finalized["number"])},
         "contents": contents,
         "served": hashes(origin, contents + registered),
         "channel": channel,
@@ -257,8 +256,13 @@ def record(program, commit, folder):
         "relay": relay.call("relay_v1_status"),
         "peer_id": peers,
     }
-    relay.stop()
     origin.stop()
+
+    # Only now, since each further block may change scores.
+    time.sleep(2)
+    finalized = relay.call("p2p_v1_reputation", peers["relay"])["finalized"]
+    facts["finalized"] = finalized | {"hash": relay.call("chain_getBlockHash", finalized["number"])}
+    relay.stop()
     return facts
 
 
