@@ -32,9 +32,9 @@ pub struct Config {
     pub certificate: Option<PathBuf>,
     /// PEM file with the private key of the certificate. Default: none.
     pub key: Option<PathBuf>,
-    /// Domain name or IP address of this node, for a certificate that has a wildcard or also names other
-    /// machines. The node announces only this name, and its links begin with it. Ignored if the certificate
-    /// is not valid for it. Default: none; the names in the certificate.
+    /// Domain name or IP address of this node, for a certificate that has a wildcard or also names
+    /// other machines. The node announces only this name, and its links begin with it. Ignored if
+    /// the certificate is not valid for it. Default: none; the names in the certificate.
     pub host: Option<String>,
     /// Certificates from an ACME server, such as Let's Encrypt.
     pub acme: crate::tls::acme::Config,
