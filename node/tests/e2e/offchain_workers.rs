@@ -74,6 +74,18 @@ fn nice_values(node: &Node, name: &str) -> Vec<i32> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn validator_calls_the_workers_of_each_block() {
+    let node = Node::start(&Setup::validator(&["--no-overlay", "-loffchain-worker=debug"]));
+
+    // More than their queue holds, so its places must become free again.
+    let has_run_often =
+        async || (node.log_text().matches("Running offchain workers at").count() > 6).then_some(());
+    until(TIMEOUT, "seven runs of the workers", has_run_often).await;
+    assert!(!node.log_text().contains("Error running offchain workers"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "compiles a second runtime; scripts/test.sh --long runs it"]
 async fn worker_of_a_new_runtime_runs_with_http_only_where_enabled() {
     let validator = validator_with_worker().await;
 

@@ -49,6 +49,7 @@ async fn streams(origin: &Node, relay: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes a minute; scripts/test.sh --long runs it"]
 async fn methods_read_the_finalised_block_on_request() {
     let founder = Founder::new().await;
     let profile = Some(Profile { name: "News".into(), picture: None, live_key: None });
