@@ -78,6 +78,8 @@ pub(super) struct BlobDir {
     /// Whether damaged files are deleted once the quarantine is full. Only the cache does so, since
     /// it can fetch its blobs again: the origin's copy may be the only one.
     pub(super) deletes_damaged: AtomicBool,
+    /// How often a damaged file was taken out of the folder.
+    quarantines: AtomicU64,
     /// Counter for unique names under `tmp`. Other processes are kept out by the lock.
     next: AtomicU64,
     page_cache: PageCacheReader,
@@ -92,6 +94,7 @@ impl BlobDir {
             reserve: config.reserve,
             touch_after: config.touch_after,
             deletes_damaged: AtomicBool::new(false),
+            quarantines: AtomicU64::new(0),
             next: AtomicU64::new(0),
             page_cache: PageCacheReader::default(),
             faults: Mutex::new(None),
@@ -282,6 +285,7 @@ impl BlobDir {
         disk: super::DiskExecutor,
         place: &'static str,
     ) -> Result<OpenBlob, ReadError> {
+        let quarantines = self.quarantines();
         let file = self.open_file(id, len)?;
         let outboard = match self.read_outboard(id, len) {
             Some(outboard) => outboard,
@@ -296,7 +300,7 @@ impl BlobDir {
                 outboard
             }
         };
-        Ok(OpenBlob::new(file, outboard, self, disk, place))
+        Ok(OpenBlob::new(file, outboard, self, disk, place, quarantines))
     }
 
     fn read_outboard(&self, id: BlobId, len: u32) -> Option<Outboard> {

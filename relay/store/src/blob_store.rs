@@ -291,6 +291,7 @@ impl BlobStore {
             folder,
             self.disk.clone(),
             self.place,
+            self.folder.quarantines(),
         )))
     }
 

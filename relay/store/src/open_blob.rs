@@ -52,6 +52,8 @@ pub struct OpenBlob {
     verified: Mutex<VerifiedGroups>,
     /// Modification time when the file was opened.
     modified: Option<SystemTime>,
+    /// [`BlobDir::quarantines`] before the file was opened.
+    quarantines: u64,
 }
 
 impl fmt::Debug for OpenBlob {
@@ -69,12 +71,24 @@ impl OpenBlob {
         folder: Arc<BlobDir>,
         disk: DiskExecutor,
         place: &'static str,
+        quarantines: u64,
     ) -> Self {
         let is_cached = AtomicBool::new(page_cache::has_beginning(&file));
         let damaged = AtomicBool::new(false);
         let verified = Mutex::new(VerifiedGroups::new(outboard.total(), Instant::now()));
         let modified = file.metadata().and_then(|metadata| metadata.modified()).ok();
-        Self { file, outboard, folder, disk, place, damaged, is_cached, verified, modified }
+        Self {
+            file,
+            outboard,
+            folder,
+            disk,
+            place,
+            damaged,
+            is_cached,
+            verified,
+            modified,
+            quarantines,
+        }
     }
 
     /// The blob's id.
@@ -98,7 +112,10 @@ impl OpenBlob {
         let is_unchanged = |metadata: fs::Metadata| {
             metadata.nlink() > 0 && metadata.modified().ok() == self.modified
         };
-        !self.damaged.load(Ordering::Relaxed) && self.file.metadata().is_ok_and(is_unchanged)
+        // Another reader may have opened the same file, and found it damaged.
+        let may_be_damaged =
+            self.damaged.load(Ordering::Relaxed) || self.folder.quarantines() != self.quarantines;
+        !may_be_damaged && self.file.metadata().is_ok_and(is_unchanged)
     }
 
     /// Reads the groups `first..end`, at most [`MAX_GROUPS_PER_READ`] of them, or the first 8 if these

@@ -227,6 +227,25 @@ async fn rewritten_file_is_not_quarantined() {
 }
 
 #[tokio::test]
+async fn file_that_another_reader_has_quarantined_is_not_reused() {
+    let world = World::with(Config { open_files: 1, ..Config::default() }).await;
+    let (id, _, len) = world.put(100_000, 4).await;
+    let (other, _, _) = world.put(100_000, 5).await;
+    // The first opening saves the outboard, so that later ones do not read the whole file.
+    world.files.open_blob(id, len).await.unwrap();
+    fs::write(world.blob_path(id), vec![0; 100_000]).unwrap();
+
+    // Each reader gets a descriptor of its own, as when both open the blob at the same time.
+    let first = world.files.open_blob(id, len).await.unwrap();
+    world.files.open_blob(other, len).await.unwrap();
+    let second = world.files.open_blob(id, len).await.unwrap();
+    assert!(!Arc::ptr_eq(&first, &second));
+
+    assert!(matches!(first.groups(0, 7).await, Err(ReadError::Corrupt(_))));
+    assert!(matches!(world.files.open_blob(id, len).await, Err(ReadError::Missing)));
+}
+
+#[tokio::test]
 async fn open_blob_survives_deletion() {
     let world = World::new().await;
     let (id, bytes, len) = world.put(100_000, 5).await;

@@ -22,6 +22,12 @@ pub(crate) struct RestoreReport {
 }
 
 impl BlobDir {
+    /// How often a damaged file was taken out of the folder. A file that was opened at a lower
+    /// count may be in the quarantine, which its descriptor does not show.
+    pub(crate) fn quarantines(&self) -> u64 {
+        self.quarantines.load(Ordering::Acquire)
+    }
+
     /// Moves a damaged file to the quarantine. The cache deletes it instead if the quarantine is
     /// full. If the blob was written again since `file` was opened, the new file stays.
     pub(crate) fn quarantine(&self, id: BlobId, file: &fs::File, damage: Damage) -> ReadError {
@@ -30,6 +36,7 @@ impl BlobDir {
             Ok(action) => action,
             Err(error) => return ReadError::Io(error),
         };
+        self.quarantines.fetch_add(1, Ordering::Release);
         tracing::warn!(
             target: "nsn::shards", blob = %id, %damage, action,
             "blob file is corrupt"
