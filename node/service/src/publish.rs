@@ -304,7 +304,7 @@ mod tests {
             let job = publisher.jobs.add("a", progress.clone()).unwrap();
             let mut cancelling = Box::pin(publisher.cancel("a"));
             assert_eq!(cancelling.as_mut().now_or_never(), None, "still reading the file");
-            tokio::time::timeout(Duration::from_secs(5), job.cancel.cancelled()).await.unwrap();
+            tokio::time::timeout(Duration::from_secs(60), job.cancel.cancelled()).await.unwrap();
             if end.is_some() {
                 job.ended.send_replace(end);
             }

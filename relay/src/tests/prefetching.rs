@@ -433,7 +433,8 @@ async fn unread_prefetch_counts_as_wasted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn purged_unread_prefetch_is_wasted_at_once() {
     let mut settings = config();
-    settings.warm.judge_every = Duration::from_millis(50);
+    // A blob whose write takes longer than this would count as wasted too.
+    settings.warm.judge_every = Duration::from_secs(2);
     let (_origin, relay, manifest) = world(&noise(60_000, 7120), settings).await;
     relay.relay.handle_announcement(announced(&manifest));
     let id = shards(&manifest)[0];

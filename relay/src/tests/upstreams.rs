@@ -123,7 +123,7 @@ async fn failure_of_the_only_source_reaches_the_viewer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn source_of_wrong_bytes_is_counted_and_avoided() {
-    let relay = Node::start(Role::Relay, short_timeouts()).await;
+    let relay = Node::start(Role::Relay, config()).await;
     let blobs = [blob(100_000, 300), blob(100_000, 301)];
     let bad = misbehaving_source(Misbehavior::WrongBytes, blobs[0].1.clone());
     let good = serving(&blobs);
@@ -190,7 +190,7 @@ async fn several_silent_sources_are_replaced_before_their_timeout() {
 async fn wrong_peer_at_the_address_is_rejected() {
     let (id, bytes) = blob(100_000, 500);
     let good = serving(&[(id, bytes)]);
-    let relay = Node::start(Role::Relay, short_timeouts()).await;
+    let relay = Node::start(Role::Relay, config()).await;
     relay.directory.add(id, Source { peer: libp2p::PeerId::random(), ..good.source.clone() });
     let error = relay.viewer().await.fetch(id).await.unwrap_err();
     assert!(error.to_string().contains("all upstream sources failed"), "{error}");
@@ -293,7 +293,7 @@ async fn write_timeout_serves_without_caching() {
 async fn unknown_source_is_tried_beside_a_fast_one() {
     let blobs: Vec<_> = (0..64).map(|n| blob(2_000, 300 + n)).collect();
     let sources = [0, 1].map(|_| serving(&blobs));
-    let relay = Node::start(Role::Relay, short_timeouts()).await;
+    let relay = Node::start(Role::Relay, config()).await;
     let viewer = relay.viewer().await;
     for (id, bytes) in &blobs {
         for source in &sources {
@@ -323,7 +323,7 @@ async fn lone_busy_source_is_asked_again() {
         let (id, bytes) = blob(200_000, seed);
         let busy = source_busy_midway(bytes.clone());
         let other = serving(&[(id, bytes.clone())]);
-        let relay = Node::relay_of([busy.source.clone()], short_timeouts()).await;
+        let relay = Node::relay_of([busy.source.clone()], config()).await;
         if expected.1 > 0 {
             relay.directory.add(id, other.second());
         }

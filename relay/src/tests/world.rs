@@ -525,12 +525,17 @@ pub(crate) async fn raw_with_windows(
 }
 
 /// Waits until a condition holds, for example a counter that is updated after its effect is
-/// visible.
-pub(super) async fn until(mut holds: impl FnMut() -> bool) {
-    let wait = async {
-        while !holds() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+/// visible. A failure names the caller's line.
+#[track_caller]
+pub(super) fn until(mut holds: impl FnMut() -> bool) -> impl Future<Output = ()> {
+    let caller = std::panic::Location::caller();
+    async move {
+        let wait = async {
+            while !holds() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let waited = tokio::time::timeout(Duration::from_secs(60), wait).await;
+        assert!(waited.is_ok(), "the condition at {caller} never held");
+    }
 }

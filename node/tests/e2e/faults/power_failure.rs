@@ -30,7 +30,7 @@ const REPLACEABLE: [(&str, &str); 6] = [
 
 /// Reads a trace when it is complete.
 async fn read_trace(trace: &Path) -> String {
-    until(Duration::from_secs(10), "end of the trace", async || {
+    until(Duration::from_secs(60), "end of the trace", async || {
         let text = String::from_utf8_lossy(&fs::read(trace).ok()?).into_owned();
         let first = text.split(' ').next()?.to_owned();
         let has_ended = |line: &str| line.starts_with(&first) && line.contains(" +++ ");

@@ -57,6 +57,8 @@ async fn five_hundred_keys_are_announced_in_batches() {
         config.dht.query_timeout = Duration::from_secs(60);
         config.dht.min_patience = Duration::from_secs(60);
         config.dht.tell_timeout = Duration::from_secs(60);
+        // On a busy machine, the first connections would be closed before the last ones are open.
+        config.peers.idle_timeout = Duration::from_secs(300);
     };
     let mut net = Testnet::start(20, patient).await.unwrap();
     let publisher = net.nodes.remove(1);

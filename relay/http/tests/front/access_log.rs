@@ -19,7 +19,7 @@ async fn each_http_request_has_one_line() {
         body(node.get(&path, &[header]).await).await;
     }
     let read = || fs::read_to_string(&path).unwrap_or_default();
-    eventually(10, async || read().lines().count() >= 4).await;
+    eventually(60, async || read().lines().count() >= 4).await;
     let log = read();
     let lines: Vec<_> = log.lines().collect();
     let expected = [

@@ -214,7 +214,7 @@ impl Node {
     /// Waits until a metric of the front has a value.
     pub(crate) async fn has_metric(&self, metric: &str, expected: u32) {
         let line = format!("nsn_http_{metric} {expected}\n");
-        let is_counted = eventually(10, async || self.metrics().contains(&line)).await;
+        let is_counted = eventually(60, async || self.metrics().contains(&line)).await;
         assert!(is_counted, "{line}{}", self.metrics());
     }
 

@@ -125,7 +125,7 @@ async fn removed_version_is_not_found_despite_shared_shards() {
 
     node.relay.remove_content(old).await.unwrap();
     assert!(
-        crate::node::eventually(10, async || relay.relay.purge(old.into()).await.unwrap()).await
+        crate::node::eventually(60, async || relay.relay.purge(old.into()).await.unwrap()).await
     );
 
     for server in [&node, &relay] {

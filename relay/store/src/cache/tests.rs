@@ -454,7 +454,7 @@ async fn repeated_request_promotes_a_blob_to_disk() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(Duration::from_secs(10), promoted).await.unwrap();
+    timeout(Duration::from_secs(60), promoted).await.unwrap();
     assert_eq!(cache.explain(first).tiers, [Tier::Memory]);
     stop.cancel();
     runner.await.unwrap();

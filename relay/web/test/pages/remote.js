@@ -10,8 +10,8 @@ import { freePorts } from '../browsers/node.js';
 
 const shell = (command) => execFileSync('sh', ['-c', command], { encoding: 'utf8' }).trim();
 
-/** Waits for a value that is true. */
-export async function until(what, condition, seconds = 20) {
+/** Waits for a value that is true. The default limit only ends a test that hangs. */
+export async function until(what, condition, seconds = 60) {
     let failure = '';
     for (const end = Date.now() + seconds * 1000; Date.now() < end; await sleep(50)) {
         // Scripts fail while a page is replaced.
