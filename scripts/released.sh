@@ -31,12 +31,12 @@ build() {
     chmod +x "$to/rustc"
     # Today's profiles and patches, since dependencies would be compiled again for others.
     cp .cargo/config.toml "$to/source/.cargo/"
-    sed -n 's/"line-tables-only"/false/; /^\[patch/,$p' Cargo.toml >>"$to/source/.cargo/config.toml"
+    sed -n '/^\[patch/,$p' Cargo.toml >>"$to/source/.cargo/config.toml"
     cp -r scripts/wasm-opt "$to/source/scripts/"
     mkdir -p "$to/source/features/src"
     features_manifest >"$to/source/features/Cargo.toml"
     : >"$to/source/features/src/lib.rs"
-    sed -i.old 's/^members = \[/&"features", /' "$to/source/Cargo.toml"
+    sed -i.old 's/^members = \[/&"features", /; s/"line-tables-only"/false/' "$to/source/Cargo.toml"
     # Today's runtime, which would be compiled again too.
     [ ! -e "$wasm" ] || cp -p "$wasm" "$to/"
     (
