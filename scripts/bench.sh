@@ -107,7 +107,7 @@ compare_runs() {
             END { exit worse }'
 }
 
-scripts/setup.sh
+scripts/setup.sh --build
 nsn_env
 # The overlay benchmarks open up to two sockets per peer.
 ulimit -n "$(ulimit -Hn)"

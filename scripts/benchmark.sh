@@ -42,7 +42,7 @@ for pallet in "${pallets[@]}"; do
         die "no benchmarks for $pallet" "Available: $(tr '\n' ' ' <<<"$known")"
 done
 
-scripts/setup.sh
+scripts/setup.sh --build
 nsn_env
 
 if [ $check = compile ]; then

@@ -11,6 +11,10 @@ NSN_CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/nsn-node"
 # State of setup.sh.
 NSN_SETUP="$NSN_CACHE/setup"
 
+# Programs that setup.sh has installed in place of the system's, such as a newer Node.js.
+NSN_BIN="$NSN_CACHE/bin"
+[[ :$PATH: == *":$NSN_BIN:"* ]] || PATH="$NSN_BIN:$PATH"
+
 # Name of Debian's Rust as a rustup toolchain.
 NSN_DEBIAN_TOOLCHAIN=nsn-debian
 
@@ -43,11 +47,12 @@ nsn_env() {
     export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$NSN_CACHE/target}"
     # The wasm of node/example takes minutes, and only `scripts/zombienet.sh example` runs it.
     export SKIP_EXAMPLE_RUNTIME_WASM_BUILD=1
-    # Programs installed by rustup and `cargo install`; a new shell may not have this in PATH yet.
+    # Programs installed by rustup and `cargo install`; a new shell may not have this in PATH yet. It comes
+    # first, since the distribution may have an older cargo.
     local bin="${CARGO_HOME:-$HOME/.cargo}/bin"
     case ":$PATH:" in
         *":$bin:"*) ;;
-        *) export PATH="$PATH:$bin" ;;
+        *) export PATH="$bin:$PATH" ;;
     esac
     [ -z "${RUSTUP_TOOLCHAIN:-}" ] && have rustup || return 0
     local chosen toolchains="${RUSTUP_HOME:-$HOME/.rustup}/toolchains"
@@ -98,7 +103,7 @@ zombienet_dir() {
 npm_packages() {
     # Waits for another step that installs them.
     flock . sh -ec 'cmp -s package-lock.json node_modules/.installed && exit
-        npm ci --ignore-scripts --no-audit --no-fund --loglevel=error >&2
+        npm ci --prefer-offline --ignore-scripts --no-audit --no-fund --loglevel=error >&2
         cp package-lock.json node_modules/.installed'
 }
 
@@ -112,4 +117,25 @@ enter_copy() {
         xargs -0 cp --parents -t "$copy"
     ln -s "$PWD/$1/node_modules" "$copy/$1/"
     cd "$copy/$1" || return
+}
+
+# Runs the tests with the names $2... of the JavaScript file $1. It also fails if one of them does not exist.
+node_tests() {
+    local file=$1
+    shift
+    local name output
+    local status=0
+    output=$(NO_COLOR=1 node --test --test-reporter=spec "${@/#/--test-name-pattern=^}" "$file") || status=$?
+    grep -v 'test name does not match' <<<"$output"
+    for name in "$@"; do
+        [[ $output == *"✔ $name"* ]] || die "this test of $file has not passed: $name"
+    done
+    return $status
+}
+
+# Moves temporary files to where Ubuntu's Chromium can read them. It is a snap, and so has a /tmp of its own.
+share_files_with_chromium() {
+    [ -e /snap/bin/chromium ] || return 0
+    export TMPDIR="$HOME/snap/chromium/common/tmp"
+    mkdir -p "$TMPDIR"
 }

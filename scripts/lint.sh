@@ -32,9 +32,7 @@ while IFS= read -r -d '' file; do
     esac
 done < <(git diff -z --name-only --find-renames --diff-filter=A "$baseline" && git ls-files -z --others --exclude-standard)
 
-scripts/setup.sh --lint
-(cd node/js && npm_packages)
-(cd docs/examples/libp2p && npm_packages)
+scripts/setup.sh --lint --npm
 PATH="$NSN_CACHE/lint/bin:$PWD/node/js/node_modules/.bin:$PATH"
 
 status=0

@@ -47,7 +47,7 @@ done
 have dh || die "debhelper is missing" "scripts/setup.sh --package installs it."
 nsn_env
 if [ -z "$program" ]; then
-    scripts/setup.sh
+    scripts/setup.sh --build
     step "building nsn-node for production (cold: about an hour on 2 cores)"
     cargo build --locked --profile production -p nsn-node
     git diff --quiet HEAD || is_changed=yes

@@ -14,11 +14,11 @@ case "${1:-}" in
     *) die "unknown argument $1" "Usage: scripts/run.sh [--once]" ;;
 esac
 
-scripts/setup.sh
-nsn_env
 # NSN_NODE selects an existing binary instead of building one.
 node=${NSN_NODE:-}
 if [ -z "$node" ]; then
+    scripts/setup.sh --build
+    nsn_env
     step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
     cargo build --locked -p nsn-node
     node="$CARGO_TARGET_DIR/debug/nsn-node"

@@ -78,7 +78,7 @@ esac
 path=${2:-${1:-}}
 [ "$path" != --rehearse ] || path=
 [ -z "$path" ] || path=$(cd "$OLDPWD" && realpath "$path")
-scripts/setup.sh
+scripts/setup.sh --build
 nsn_env
 
 if [ "${1:-}" = --rehearse ]; then

@@ -9,7 +9,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # NSN_NODE selects an existing binary instead of building one.
 node=${NSN_NODE:-}
 if [ -z "$node" ]; then
-    scripts/setup.sh
+    scripts/setup.sh --build
     nsn_env
     step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
     cargo build --locked -p nsn-node

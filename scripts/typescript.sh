@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 
-scripts/setup.sh --web
+scripts/setup.sh --npm --tests
 for package in relay/web node/js; do
     step "checking $package"
     (

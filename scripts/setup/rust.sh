@@ -1,0 +1,236 @@
+# shellcheck shell=bash
+# Installs Rust with the wasm target: by rustup, or from Debian's packages if rustup cannot fetch a compiler.
+
+target=wasm32v1-none
+# Version that rustup installs if the current compiler is too old.
+rust_version=1.96.0
+# Debian's Rust packages, and the linker for wasm.
+debian_rust=(rustc-web cargo-web rust-web-src rust-web-llvm rust-web-clippy rustfmt-web lld-22)
+# Timeout of a rustup command in seconds.
+rustup_limit=600
+
+# Runs a rustup command with a timeout, since it would wait forever on a network that drops packets.
+limited() {
+    if have timeout; then
+        RUST_BACKTRACE=0 timeout $rustup_limit "$@"
+    else
+        RUST_BACKTRACE=0 "$@"
+    fi
+}
+
+# The minimum Rust version of the workspace.
+oldest_rust() {
+    sed -n 's/^rust-version = "\([0-9.]*\)".*/\1/p' Cargo.toml
+}
+
+# Whether the current compiler is new enough.
+rust_is_new() {
+    local version
+    have cargo && have rustc || return 1
+    version=$(rustc --version 2>/dev/null | awk '{ print $2 }') || return 1
+    [ -n "$version" ] && at_least "${version%%-*}" "$(oldest_rust)"
+}
+
+wasm_libs_dir() {
+    rustc --print target-libdir --target $target 2>/dev/null
+}
+
+# Identifies the compiler and its wasm libraries, to detect changes.
+rust_identity() {
+    rustc -vV
+    local dir
+    dir=$(wasm_libs_dir)
+    echo "$dir"
+    ls -ln "$dir" 2>/dev/null || true
+}
+
+# Whether a program with `core` and `alloc` links for wasm with link-time optimisation, as the
+# runtime needs. It fails if the libraries are those of another compiler or lack bitcode.
+wasm_links() {
+    local dir result=0
+    dir=$(mktemp -d)
+    cat >"$dir/probe.rs" <<'EOT'
+#![no_std]
+extern crate alloc;
+use core::alloc::{GlobalAlloc, Layout};
+struct Nothing;
+unsafe impl GlobalAlloc for Nothing {
+    unsafe fn alloc(&self, _: Layout) -> *mut u8 {
+        core::ptr::null_mut()
+    }
+    unsafe fn dealloc(&self, _: *mut u8, _: Layout) {}
+}
+#[global_allocator]
+static ALLOCATOR: Nothing = Nothing;
+#[panic_handler]
+fn panic(_: &core::panic::PanicInfo) -> ! {
+    loop {}
+}
+#[no_mangle]
+pub extern "C" fn probe(length: usize) -> usize {
+    alloc::vec![1u8; length].iter().map(|byte| usize::from(*byte)).sum()
+}
+EOT
+    rustc --edition 2021 --crate-type cdylib --target $target -C lto=fat -C panic=abort -O \
+        -o "$dir/probe.wasm" "$dir/probe.rs" >"$dir/log" 2>&1 || result=1
+    rm -rf "$dir"
+    return $result
+}
+
+# Whether the current compiler can build the runtime. The result is cached until the compiler or its
+# libraries change.
+rust_is_ready() {
+    rust_is_new || return 1
+    local now
+    now=$(rust_identity)
+    [ "$now" = "$(cat "$NSN_SETUP/rust" 2>/dev/null)" ] || {
+        wasm_links || return 1
+        remember_rust "$now"
+    }
+}
+
+# Records $1 as a working compiler state. Removes the runtime's build of an earlier compiler, since
+# its cache only compares file names.
+remember_rust() {
+    ! is_checking || return 0
+    mkdir -p "$NSN_SETUP"
+    if [ -e "$NSN_SETUP/rust" ] && [ -n "$(ls -d "$CARGO_TARGET_DIR"/*/wbuild 2>/dev/null)" ]; then
+        say "the compiler has changed: removing the runtime's build, which will be repeated"
+        rm -rf "$CARGO_TARGET_DIR"/*/wbuild
+    fi
+    printf '%s\n' "$1" >"$NSN_SETUP/rust"
+}
+
+# Selects a rustup toolchain for all scripts.
+choose_toolchain() {
+    mkdir -p "$NSN_SETUP"
+    echo "$1" >"$NSN_SETUP/toolchain"
+    export RUSTUP_TOOLCHAIN=$1
+    say "all scripts now use the toolchain $1; to use it in other builds:"
+    say "  export RUSTUP_TOOLCHAIN=$1"
+}
+
+# Installs rustup from the distribution, or else from its makers into the user's home folder.
+install_rustup() {
+    # The distribution's rustup would remove the distribution's compiler.
+    if ! have rustc && is_root_at_hand && apt_offers rustup; then
+        apt_install rustup
+        return
+    fi
+
+    local site="${RUSTUP_UPDATE_ROOT:-https://static.rust-lang.org/rustup}"
+    local installer="$NSN_SETUP/rustup-init"
+    step "installing rustup into ${CARGO_HOME:-$HOME/.cargo}, without changing your shell's profile (20 MB)"
+    attempt "downloading rustup" download "$site/dist/$(uname -m)-unknown-linux-gnu/rustup-init" "$installer" || return 1
+    chmod +x "$installer"
+    attempt "rustup-init" "$installer" -y --no-modify-path --default-toolchain none || return 1
+    rm "$installer"
+    hash -r
+}
+
+# Installs with rustup: a new compiler unless the current one will do, and the wasm target. A mirror may
+# lack the target. Its libraries are then built from their sources, since Debian's compiler is much slower.
+rust_by_rustup() {
+    have rustup || install_rustup || return 1
+    # rustup cannot add anything to a linked toolchain.
+    if rust_is_new && [ "${RUSTUP_TOOLCHAIN:-}" != "$NSN_DEBIAN_TOOLCHAIN" ]; then
+        attempt "rustup component add" limited rustup component add rust-src clippy rustfmt || return 1
+    else
+        step "installing Rust $rust_version with rustup (250 MB, a few minutes)"
+        attempt "rustup toolchain install" limited rustup toolchain install $rust_version \
+            --profile minimal --component clippy,rustfmt,rust-src --no-self-update || return 1
+        choose_toolchain $rust_version
+    fi
+    step "installing the target $target with rustup (30 MB, seconds to a minute)"
+    attempt "rustup target add" limited rustup target add $target || install_wasm_libs
+}
+
+# Installs Debian's packages, and builds the libraries of the wasm target from their sources.
+rust_by_debian() {
+    apt_offers rustc-web || return 1
+    if [ ! -x /usr/bin/cargo ] || ! at_least "$(/usr/bin/rustc --version | awk '{ print $2 }')" \
+        "$(oldest_rust)" || [ ! -d /usr/lib/rustlib/src/rust/library ] || ! have ld.lld-22; then
+        apt_install "${debian_rust[@]}"
+    fi
+    if have rustup; then
+        rustup toolchain link "$NSN_DEBIAN_TOOLCHAIN" /usr >/dev/null 2>&1 ||
+            die "rustup could not link /usr as a toolchain" "Try: rustup toolchain link $NSN_DEBIAN_TOOLCHAIN /usr"
+        choose_toolchain "$NSN_DEBIAN_TOOLCHAIN"
+    fi
+    hash -r
+    rust_is_ready || install_wasm_libs
+}
+
+# Builds core, alloc and compiler_builtins for the wasm target into the directory $1.
+build_wasm_libs() {
+    local to=$1 dir
+    dir=$(mktemp -d)
+    mkdir -p "$dir/src" "$to"
+    printf '#![no_std]\n' >"$dir/src/lib.rs"
+    printf '[package]\nname = "wasm-libs"\nversion = "0.0.0"\nedition = "2021"\n[workspace]\n' \
+        >"$dir/Cargo.toml"
+    # embed-bitcode: the runtime is linked with link-time optimisation.
+    # RUSTC_BOOTSTRAP: -Zbuild-std is an unstable option of cargo.
+    if ! (cd "$dir" && CARGO_TARGET_DIR="$dir/target" RUSTFLAGS="-Cembed-bitcode=yes" \
+        RUSTC_BOOTSTRAP=1 quietly "building the libraries of $target" \
+        cargo build --release -Zbuild-std=core,alloc --target $target); then
+        rm -rf "$dir"
+        return 1
+    fi
+    rm -f "$to"/lib{core,alloc,compiler_builtins}-*.rlib
+    cp "$dir/target/$target/release/deps"/lib{core,alloc,compiler_builtins}-*.rlib "$to/" || return 1
+    rm -rf "$dir"
+}
+
+# Builds the libraries of the wasm target and installs them for the current compiler.
+install_wasm_libs() {
+    local to built as_owner=env
+    to=$(wasm_libs_dir)
+    step "building the libraries of $target with $(rustc --version) (about 20 seconds)"
+    built=$(mktemp -d)
+    build_wasm_libs "$built" || die "the libraries of $target could not be built" \
+        "This needs the sources of the standard library: package rust-web-src, or rustup component rust-src."
+    # A toolchain of rustup belongs to the user, and must not get files of root.
+    if ! mkdir -p "$to" 2>/dev/null || [ ! -w "$to" ]; then
+        can_be_root "writing to $to" || die "only root can write to $to" "Run scripts/setup.sh as root."
+        as_owner=as_root
+    fi
+    $as_owner mkdir -p "$to"
+    $as_owner find "$to" -name '*.rlib' -delete
+    $as_owner cp "$built"/lib{core,alloc,compiler_builtins}-*.rlib "$to/"
+    $as_owner chmod a+r "$to"/*.rlib
+    rm -rf "$built"
+    wasm_links || die "the libraries of $target do not link" \
+        "Check that rust-lld is installed, from the packages rust-web-llvm and lld-22."
+    [ -e "$NSN_SETUP/rust" ] || { mkdir -p "$NSN_SETUP" && : >"$NSN_SETUP/rust"; }
+    remember_rust "$(rust_identity)"
+}
+
+rust() {
+    rust_is_ready && return 0
+    only_list "Rust $(oldest_rust) or later with the target $target" && return 0
+    { rust_by_rustup && rust_is_ready; } || rust_by_debian ||
+        die "could not install Rust $(oldest_rust) or later with the target $target" \
+            "$NSN_SETUP/attempts.log has the reasons. Install Rust as https://rustup.rs says, then run this again."
+}
+
+# Lets scripts/rustc.sh find Debian's lld, which the C compiler calls by a name without the version.
+lld() {
+    local to="$NSN_SETUP/lld/ld.lld"
+    ! is_checking && [ ! -e "$to" ] && have ld.lld-22 || return 0
+    mkdir -p "$NSN_SETUP/lld"
+    ln -sf "$(command -v ld.lld-22)" "$to"
+}
+
+# Installs the rustup component $1, or the Debian package $2.
+missing_component() {
+    only_list "$1" && return 0
+    step "installing $1 (seconds)"
+    if have rustup && [ "${RUSTUP_TOOLCHAIN:-}" != "$NSN_DEBIAN_TOOLCHAIN" ]; then
+        quietly "rustup component add" limited rustup component add "$1" ||
+            die "$1 could not be installed" "Try by hand: rustup component add $1"
+    else
+        apt_offers "$2" || die "no $1 found for this compiler" "Install it, then run this again."
+        apt_install "$2"
+    fi
+}

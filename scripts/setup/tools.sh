@@ -1,0 +1,111 @@
+# shellcheck shell=bash
+# Installs the tools of tests that do not come from the system's packages. None of them needs root.
+
+# Versions that compile with the minimum Rust version.
+nextest_version=0.9.143
+deny_version=0.20.2
+# The first version that can select tests by their group.
+oldest_nextest=0.9.133
+python_linters=(ruff==0.17.8 mypy==2.5.0)
+oldest_node=20.19
+# The version that is installed where the system has an older one, as Debian 12 and Ubuntu 24.04 do.
+node_version=20.20.2
+
+# Installs the crate $1 in version $2, which takes $3 minutes.
+cargo_install() {
+    only_list "$1" && return 0
+    step "compiling $1 $2 (about $3 minutes on 2 cores)"
+    CARGO_TARGET_DIR="$NSN_CACHE/tools" quietly "cargo install $1" \
+        cargo install --force --locked "$1" --version "$2" ||
+        die "$1 could not be installed" "Try by hand: cargo install --locked $1 --version $2"
+    rm -rf "$NSN_CACHE/tools"
+}
+
+# Installs what scripts/test.sh itself needs.
+runner() {
+    local version
+    version=$(cargo nextest --version 2>/dev/null | awk 'NR == 1 { print $2 }') || version=0
+    at_least "$version" $oldest_nextest || cargo_install cargo-nextest $nextest_version 6
+    cargo clippy --version >/dev/null 2>&1 || missing_component clippy rust-web-clippy
+    rustfmt_toolchain >/dev/null || missing_component rustfmt rustfmt-web
+}
+
+deny() {
+    cargo deny --version >/dev/null 2>&1 || cargo_install cargo-deny $deny_version 8
+}
+
+# Installs Node.js from its makers into the cache, unless the system's is new enough. NODEJS_ORG_MIRROR names a mirror.
+node_js() {
+    local version
+    version=$(node --version 2>/dev/null) || version=0
+    have npm && at_least "${version#v}" $oldest_node && return 0
+    only_list "Node.js $oldest_node or later, with npm" && return 0
+
+    local site="${NODEJS_ORG_MIRROR:-https://nodejs.org/dist}/v$node_version"
+    local to="$NSN_CACHE/node"
+    local archive file
+    archive="node-v$node_version-linux-$(uname -m | sed 's/x86_64/x64/; s/aarch64/arm64/').tar.gz"
+    step "installing Node.js $node_version into $to (50 MB)"
+    rm -rf "$to"
+    mkdir -p "$to" "$NSN_BIN"
+    for file in SHASUMS256.txt "$archive"; do
+        download "$site/$file" "$to/$file" ||
+            die "Node.js could not be downloaded" "Install Node.js $oldest_node or later with npm, then run this again."
+    done
+    (cd "$to" && sha256sum --check --ignore-missing --status SHASUMS256.txt) ||
+        die "the download of Node.js is damaged" "Run this again."
+
+    tar -xzf "$to/$archive" -C "$to" --strip-components 1 --no-same-owner
+    rm "$to/$archive"
+    ln -sf "$to"/bin/{node,npm,npx} "$NSN_BIN/"
+    hash -r
+}
+
+# Gives Fedora's and Ubuntu's `chromium-browser` the name that the tests use.
+link_chromium() {
+    if ! is_checking && ! have chromium; then
+        mkdir -p "$NSN_BIN"
+        ln -sf "$(command -v chromium-browser)" "$NSN_BIN/chromium"
+    fi
+}
+
+# Installs the dependencies of the npm packages and examples in the checkout.
+npm_dependencies() {
+    local folder
+    for folder in relay/web node/js docs/examples docs/examples/libp2p; do
+        cmp -s $folder/package-lock.json $folder/node_modules/.installed && continue
+        only_list "the npm packages of $folder" && continue
+        step "installing the npm packages of $folder (seconds)"
+        (cd $folder && npm_packages)
+    done
+}
+
+# Installs the linters for Python into an environment of their own.
+linters() {
+    local to="$NSN_CACHE/lint"
+    [ "$(cat "$to/installed" 2>/dev/null)" != "${python_linters[*]}" ] || return 0
+    only_list "linters: ${python_linters[*]}" && return 0
+
+    step "installing linters (half a minute)"
+    python3 -m venv --clear "$to"
+    quietly "pip install" "$to/bin/pip" install "${python_linters[@]}" ||
+        die "the linters could not be installed" "See the output above; pip needs access to its registry."
+    echo "${python_linters[*]}" >"$to/installed"
+}
+
+# Installs zombienet as in the lock file. Each version of the lock file has its own directory.
+zombienet() {
+    local to
+    to=$(zombienet_dir)
+    [ ! -e "$to/complete" ] || return 0
+    only_list zombienet && return 0
+
+    step "installing zombienet into $to (230 MB, about half a minute)"
+    rm -rf "$to"
+    mkdir -p "$to"
+    cp zombienet/package.json zombienet/package-lock.json zombienet/.npmrc "$to/"
+    # No package needs its install script, and one would start a compiler.
+    quietly "npm ci" npm --prefix "$to" ci --ignore-scripts ||
+        die "zombienet could not be installed" "See the output above; npm needs access to its registry."
+    : >"$to/complete"
+}
