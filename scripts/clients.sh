@@ -3,6 +3,7 @@
 # docs/examples at real nodes, also as their pages show them.
 #
 #   scripts/clients.sh          polkadot.js, polkadot-api, smoldot, js-libp2p and the examples (three minutes)
+#   scripts/clients.sh short    only docs/dapps.md, and the description of the methods (a minute)
 #   scripts/clients.sh --long   also subxt, and a chain of at least 100 blocks (cold: ten minutes)
 #
 # NSN_NODE selects an existing binary instead of building one.
@@ -12,11 +13,11 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 long=no
 case "${1:-}" in
-    "") ;;
+    "" | short) ;;
     --long) long=yes ;;
-    *) die "unknown argument $1" "Usage: scripts/clients.sh [--long]" ;;
+    *) die "unknown argument $1" "Usage: scripts/clients.sh [short | --long]" ;;
 esac
-scripts/setup.sh --web
+scripts/setup.sh --npm
 nsn_env
 if [ -z "${NSN_NODE:-}" ]; then
     step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
@@ -31,10 +32,15 @@ if [ $long = yes ]; then
 fi
 
 cd node/js
-npm_packages
 npm run --silent build
-(cd ../../docs/examples && npm_packages)
-(cd ../../docs/examples/libp2p && npm_packages)
+if [ "${1:-}" = short ]; then
+    node_tests test/main.js \
+        'example bind.js binds a relay' \
+        'methods answer as described' \
+        'misspelt parameters are refused by name'
+    exec ../../scripts/documents.py dapps-guide
+fi
+
 # Both wait for blocks most of the time.
 ../../scripts/documents.py dapps &
 pages=$!

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the examples of the README and of docs/ against real nodes, and compares what they print with the pages.
 
-  NSN_NODE=PATH scripts/documents.py [STORY ...]     by default all stories but `dapps`, which scripts/clients.sh runs
+  NSN_NODE=PATH scripts/documents.py [STORY ...]     by default all stories but those of dApps, which scripts/clients.sh runs
 
 The language of a code block says how it is tested:
 
@@ -81,6 +81,7 @@ STORIES = {
     "chain": ["own-chain", "accounts", "validator"],
     "rescue": ["own-chain", BROKEN, "rescue", RESCUED],
     "dapps": ["dapps", "examples/README"],
+    "dapps-guide": ["dapps"],
 }
 # Pages that are generated, or whose commands scripts/package/test.sh and scripts/monitoring/test.sh run.
 OTHERS = ("settings", "install", "backup", "containers", "monitoring")
@@ -255,7 +256,7 @@ def main():
         print("SKIPPED: the examples need a network namespace, which this user may not create")
         return 1 if faults or os.environ.get("NSN_REQUIRE_NATLAB") else 0
     with ThreadPoolExecutor() as pool:
-        passed = list(pool.map(story_passes, sys.argv[1:] or [name for name in STORIES if name != "dapps"]))
+        passed = list(pool.map(story_passes, sys.argv[1:] or [name for name in STORIES if not name.startswith("dapps")]))
     return 0 if all(passed) and not faults else 1
 
 

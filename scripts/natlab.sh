@@ -15,8 +15,10 @@
 #                       wait until they are connected over TURN
 #     --json            print JSON instead of a table
 #     --must arrive     fail if a transfer takes more than 20 s
-#     --must best       also fail, with status 3, if a cell misses its target time, or is relayed
-#                       although its NATs allow a better connection
+#     --must path       fail if a cell is relayed although its NATs allow a better connection, or has
+#                       not ended after two minutes
+#     --must best       fail as for `arrive`, and with status 3 if a cell misses its target time or its
+#                       best path
 #     --parallel N      run N cells of a row concurrently
 #     --keep            keep the logs
 #
@@ -185,9 +187,8 @@ command=${1:-}
 case "$command" in
     selftest | matrix | times | doctor | uplink | home | share)
         # Installs missing programs, and checks again.
-        can_run || [ "$(id -u)" != 0 ] || { scripts/setup.sh --natlab && can_run; } || true
+        can_run || [ "$(id -u)" != 0 ] || { scripts/setup.sh --nat && can_run; } || true
         [ -z "$reason" ] || skip_or_fail
-        scripts/setup.sh --natlab
         ;;
     up)
         scripts/setup.sh --natlab
@@ -207,6 +208,7 @@ esac
 case "$command" in
     selftest)
         [ $# -eq 0 ] || die "selftest takes no arguments, got $1"
+        scripts/setup.sh --natlab
         step "creating a lab with two sites of each kind of NAT (seconds)"
         before=$(machine)
         sites=()
@@ -220,6 +222,12 @@ case "$command" in
         # Checks the arguments before building anything, and prints the sites.
         needed=$(python3 "scripts/natlab/$command.py" --check "$@")
         read -ra sites <<<"$needed"
+        # Of the matrix, only the router of ds_lite maps ports.
+        if [[ $command == matrix && $needed != *ds_lite* ]]; then
+            scripts/setup.sh --nat
+        else
+            scripts/setup.sh --natlab
+        fi
         nsn_env
         if [ -z "${NSN_NODE:-}" ]; then
             step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"

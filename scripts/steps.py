@@ -1,18 +1,20 @@
 #!/usr/bin/env python3
 """Runs the steps of `scripts/test.sh`, which sets the environment and describes the options.
+`levels.py` lists the steps.
 
 A step whose inputs are the same as when it last passed is not repeated. The inputs are files of the
 checkout, the program nsn-node or its sources, and variables such as NSN_FUZZ_CASES. For the Rust tests this is decided
 for each test program. What passed is remembered in the folder `passed` of the build cache.
 
 At the end, the durations of the slowest tests, of each test program and of all steps are printed, and the
-tests that failed or were flaky. All tests are in `target/nextest/*/junit.xml` of the checkout.
+tests that failed, were flaky or were skipped. All tests are in `target/nextest/*/junit.xml` of the checkout.
 """
 
 import argparse
 import hashlib
 import json
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -22,10 +24,12 @@ import time
 import xml.etree.ElementTree as ET
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from itertools import accumulate
 from pathlib import Path
+
+from levels import CHAIN, CHANGED, DATA, DEFAULT, FULL, LONG, SOURCES
 
 TARGET = Path(os.environ["CARGO_TARGET_DIR"])
 NODE = Path(os.environ["NSN_NODE"])
@@ -51,178 +55,13 @@ SLOW = 5
 QUICK_SECONDS = 35
 # Exit status of nextest if it has run all tests, and some have failed.
 TESTS_FAILED = 100
+# Profiles of nextest whose tests need not run if those of another one have passed.
+INCLUDED_IN = {"changed": "default", "nodes": "e2e"}
 # Kinds of NATs, which are rows of the lab's matrix.
 NATS = ("open", "full_cone", "port_restricted", "symmetric", "double", "udp_blocked", "ipv6", "dual_stack", "ds_lite")
+# The line with which a step or a Rust test says that it lacks a program or a right.
+SKIPPED = re.compile(r"^SKIPPED[^:\n]*: (.*)", re.M)
 
-# Sources of nsn-node, and two parts of them that some steps do not test.
-SOURCES = "Cargo.toml Cargo.lock .cargo node :!node/tests :!node/js :!node/example p2p relay pallets runtime"
-CHAIN = "pallets runtime"
-OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/testnet"
-
-# Files that Rust tests read while they run, by package. Those of `include_str!` are in the program.
-DATA = {
-    "nsn-client": ["scripts/media"],
-    "nsn-http": ["scripts/media"],
-    "nsn-kad": ["node/tests/released"],
-    "nsn-service": ["docs/settings.md", "docs/settings-expert.md", "docs/json-rpc.md", "node/js"],
-    "nsn-relay": ["relay/corpus"],
-    "nsn-e2e": ["node/js", "node/tests/released", "relay/web/package.json", "relay/web/src"],
-}
-
-
-@dataclass
-class Step:
-    """A command. It runs if one of `inputs` has changed, or the program unless `program` is false."""
-
-    name: str
-    command: str
-    inputs: str = ""
-    program: bool = True
-    # Sources of the program that it does not test. A change of these alone does not make it run.
-    untested: str = ""
-    # Whether `--fast` runs it.
-    fast: bool = False
-    # Whether it needs root.
-    root: bool = False
-    # Whether it may compile, which only one step does at a time.
-    builds: bool = False
-    # Whether it measures speed or must keep real time, so that nothing runs beside it.
-    alone: bool = False
-    # Whether it begins beside the Rust tests, which leave a third of the CPU time unused.
-    early: bool = False
-
-
-# Slow Rust tests that are steps of their own, since they depend on far fewer files than their programs do.
-FUZZING = "(package(nsn-relay) & test(/^tests::fuzz::/))"
-SIMULATION = "(package(nsn-testnet) & test(/^(sim|simulated)::/))"
-
-# The steps of each run after the Rust tests. The longest ones come first, so that all end at about the same time.
-STEPS = [
-    Step(
-        "upgrade of released chains",
-        "scripts/runtime.sh --rehearse",
-        "runtime pallets Cargo.lock node/tests/released scripts/runtime.sh scripts/rehearse.py",
-        program=False,
-        builds=True,
-        early=True,
-    ),
-    Step(
-        "NAT lab",
-        "scripts/natlab.sh matrix --must best {nat} && scripts/natlab.sh matrix --must arrive --no-stun {nat}.{nat} &&"
-        " scripts/natlab.sh matrix --must arrive --turn symmetric.symmetric &&"
-        " scripts/natlab.sh times --must arrive --brief --kinds full_cone && scripts/natlab.sh doctor",
-        "scripts/natlab scripts/natlab.sh",
-        untested=CHAIN,
-    ),
-    # Its node has no peers, and its films are not registered.
-    Step("browsers", "scripts/web.sh", "relay/web scripts/web.sh scripts/media docs/https.md", untested=f"{CHAIN} {OVERLAY}", fast=True),
-    Step(
-        "package",
-        "scripts/package/test.sh $NSN_NODE",
-        "scripts/package scripts/release.sh scripts/monitoring docs/install.md docs/live.md docs/backup.md docs/containers.md",
-        root=True,
-    ),
-    Step("alerts and dashboards", "scripts/monitoring/test.sh", "scripts/monitoring docs/monitoring.md"),
-    Step(
-        "clients of dApps",
-        "scripts/clients.sh",
-        "node/js docs/examples docs/dapps.md scripts/clients.sh scripts/documents.py",
-        fast=True,
-    ),
-    Step("publishing from dApps", "scripts/web.sh publish", "relay/web scripts/web.sh scripts/media node/js/test/network.js"),
-    Step("live streams", "scripts/live.sh", "relay/web scripts/live.sh scripts/media", alone=True),
-    Step("shows", "scripts/live.sh shows", "relay/web scripts/live.sh docs/live.md"),
-    Step("nodes at home", "scripts/natlab.sh home", "scripts/natlab scripts/natlab.sh", untested=CHAIN),
-    Step("uplink", "scripts/natlab.sh uplink", "scripts/natlab scripts/natlab.sh", untested=CHAIN),
-    Step(
-        "lines",
-        "NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line scripts/lines.sh short --quick --check",
-        "scripts/lines scripts/lines.sh",
-        untested=CHAIN,
-        alone=True,
-    ),
-    Step(
-        "redirects",
-        "NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line scripts/lines.sh link.rules --check",
-        "scripts/lines scripts/lines.sh",
-    ),
-    Step("documents", "scripts/documents.py", "README.md docs scripts/documents.py scripts/run.sh scripts/media", fast=True),
-    Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media"),
-    Step(
-        "npm packages",
-        "scripts/typescript.sh",
-        "relay/web node/js scripts/typescript.sh scripts/media",
-        program=False,
-        fast=True,
-    ),
-    Step(
-        "fuzzing",
-        f"{{ignored}} -E '{FUZZING}'",
-        "relay/live relay/media relay/shard relay/corpus relay/src/tests/fuzz.rs p2p/base Cargo.lock",
-        program=False,
-        fast=True,
-    ),
-    Step(
-        "simulation of the directory",
-        f"{{ignored}} -E '{SIMULATION}'",
-        "p2p/kad p2p/base p2p/testnet/src p2p/testnet/tests/overlay/simulated.rs Cargo.lock",
-        program=False,
-        fast=True,
-        alone=True,
-    ),
-    Step("examples in Rust comments", "nice -n 19 cargo test --workspace --doc --locked", "node/service", program=False, builds=True),
-    Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", program=False),
-    Step("alert rules", "scripts/monitoring/test.sh --rules", "scripts/monitoring", program=False),
-    Step("self-test of the NAT lab", "scripts/natlab.sh selftest", "scripts/natlab scripts/natlab.sh", program=False),
-]
-
-# End-to-end tests that are parts of their own in the release test.
-VERSIONS, PLAYERS, LOSSES = "test(/^versions::|released_programs_follow/)", "test(/^players::/)", "test(film_outlives_half_of)"
-UPGRADE, RENT = "test(/^storage::upgrade::/)", "test(twelve_nodes_are_paid)"
-LONG_CHAINS = "test(/^long_chain::/)"
-
-# The release test: these steps instead of those above with the same name, and more.
-LONG = [
-    Step("build of released programs", "nice -n 19 scripts/released.sh", builds=True, early=True),
-    Step("runtime for a release", "scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True, early=True),
-    Step("benchmarks of the pallets", "nice -n 19 scripts/benchmark.sh --compile", builds=True, early=True),
-    Step(
-        "Rust documentation",
-        "RUSTDOCFLAGS=-Drustdoc::broken_intra_doc_links nice -n 19 cargo doc --workspace --no-deps --lib --locked",
-        builds=True,
-        early=True,
-    ),
-    Step("licences and sources", "nice -n 19 scripts/deny.sh --offline", builds=True, early=True),
-    Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
-    Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
-    Step("nodes at home", "scripts/natlab.sh home --long"),
-    Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),
-    Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
-    Step("example chain", "scripts/zombienet.sh example", builds=True),
-    Step("reputation of relays", "scripts/zombienet.sh reputation"),
-    Step("earlier versions", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{VERSIONS}' -j 1"),
-    Step("publishing from dApps", "NSN_RELEASED=$(scripts/released.sh) scripts/web.sh publish"),
-    Step("clients of dApps", "scripts/clients.sh --long", builds=True),
-    Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),
-    Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
-    Step("package on Debian 13", "scripts/package/test.sh $NSN_NODE --debian-13", root=True),
-    Step("browsers", "scripts/web.sh --long", alone=True),
-    Step("live streams", "NSN_RELEASED=$(scripts/released.sh) scripts/live.sh --long", alone=True),
-    Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay {delay}", alone=True),
-    Step("shared uplink", "scripts/natlab.sh share", alone=True),
-    Step(
-        "lines",
-        "NSN_RELEASED=$(scripts/released.sh) NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line scripts/lines.sh --check {lines}",
-        alone=True,
-    ),
-    Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
-    Step("long chains", f"{{ignored}} -E '{LONG_CHAINS}' -j 1", alone=True),
-    Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
-    Step("upgrade of storage nodes", f"NSN_RELEASED=$(scripts/released.sh) {{ignored}} -E '{UPGRADE}'", alone=True),
-    Step("rent of storage nodes", f"NSN_WINDOWS={{windows}} {{ignored}} -E '{RENT}'", alone=True),
-    Step("benchmarks", "scripts/bench.sh --check", alone=True),
-    Step("soak test", "NSN_LOAD=$CARGO_TARGET_DIR/debug/nsn-load scripts/soak.sh --hours {hours}", alone=True),
-]
 BUILDING = threading.Lock()
 
 
@@ -271,6 +110,8 @@ class Test:
     seconds: float
     # "FLAKY" if only a second attempt passed, "FAILED", or empty.
     fault: str
+    # Why it has tested nothing, or empty.
+    skipped: str
 
 
 def cpu_ticks():
@@ -301,11 +142,15 @@ class Report:
         self.lines = []
         self.tests = []
         self.failed = []
+        self.watch = Stopwatch()
 
     def add(self, name, seconds, passed, note=""):
         self.lines.append((name, seconds, ("passed" if passed else "FAILED") + note))
         if not passed:
             self.failed.append(name)
+
+    def skip(self, name, seconds, reason):
+        self.lines.append((name, seconds, f"SKIPPED: {reason}"))
 
     def text(self):
         slow = sorted((test for test in self.tests if test.seconds >= SLOW), key=lambda test: -test.seconds)
@@ -317,8 +162,9 @@ class Report:
             lines.append(f"  {sum(seconds):4.0f} s  {program}: {len(seconds)} tests")
         lines += ["", "Steps:"]
         lines += [f"  {seconds // 60:3}:{seconds % 60:02}  {name}: {result}" for name, seconds, result in self.lines]
-        total = int(time.time()) - STARTED
-        lines.append(f"  {total // 60:3}:{total % 60:02}  in all")
+        totals = {f"the steps after the build{self.watch.load()}": self.watch.seconds(), "in all": int(time.time()) - STARTED}
+        lines += [f"  {seconds // 60:3}:{seconds % 60:02}  {name}" for name, seconds in totals.items()]
+        lines += [f"SKIPPED: {test.program} {test.name}: {test.skipped}" for test in self.tests if test.skipped]
         lines += [f"{test.fault}: {test.program} {test.name}" for test in self.tests if test.fault]
         return "\n".join(lines)
 
@@ -342,10 +188,22 @@ def kill_leftovers(mark):
     return names
 
 
+def skip_reason(output):
+    found = SKIPPED.search(output)
+    return found[1] if found else ""
+
+
+def lacks_root(step):
+    return step.root and os.geteuid() != 0
+
+
 def run_step(step, report, again):
     """Runs a step, and prints its output when it has ended."""
-    if step.root and os.geteuid() != 0:
-        report.add(step.name, 0, not os.environ.get("NSN_REQUIRE_NATLAB"), ", not run: needs root")
+    if lacks_root(step):
+        if os.environ.get("NSN_REQUIRE_NATLAB"):
+            report.add(step.name, 0, False, ", not run: needs root")
+        else:
+            report.skip(step.name, 0, "it needs root")
         return
     files = tree_hash([*step.inputs.split(), "scripts/lib.sh", "scripts/ports.py"])
     inputs = Inputs(step.command, files, step.program and program_hash(step.untested))
@@ -363,7 +221,13 @@ def run_step(step, report, again):
     if left := kill_leftovers(mark):
         say(f"{step.name}: killed processes that it left running: {', '.join(left)}")
     passed = done.returncode == 0
-    text = "".join(f"    {line}" for line in log.read_text(errors="replace").splitlines(True))
+    printed = log.read_text(errors="replace")
+    if passed and (reason := skip_reason(printed)):
+        say(f"{step.name} was skipped: {reason}")
+        report.skip(step.name, watch.seconds(), reason)
+        return
+
+    text = "".join(f"    {line}" for line in printed.splitlines(True))
     say(f"{step.name} {'has passed' if passed else 'has FAILED'}; its output:\n{text}")
     if passed:
         inputs.pass_now()
@@ -404,7 +268,8 @@ def read_junit(file):
             tags = {child.tag for child in test}
             is_flaky, has_failed = tags & {"flakyFailure", "flakyError"}, tags & {"failure", "error"}
             fault = "FLAKY" if is_flaky else "FAILED" if has_failed else ""
-            yield Test(suite.get("name"), test.get("name"), float(test.get("time")), fault)
+            skipped = skip_reason(test.findtext("system-err", ""))
+            yield Test(suite.get("name"), test.get("name"), float(test.get("time")), fault, skipped)
 
 
 def read_durations():
@@ -426,41 +291,43 @@ def slowest_tests(programs):
     return [name for end, (_, name) in zip(ends, tests) if end > QUICK_SECONDS * os.cpu_count()]
 
 
-def run_tests(name, profile, programs, report, again, is_long):
-    """Runs the Rust tests of a profile, in those of the programs that have changed."""
+def run_tests(suite, programs, report, again):
+    """Runs the Rust tests of a suite, in those of its programs that have changed."""
     watch = Stopwatch()
-    # The profile "changed" leaves tests out, so its success must not count for the others.
+    name = suite.name
+    profile = suite.profile
+    programs = {id: parts for id, parts in programs.items() if id.startswith("nsn-e2e") == suite.has_nodes}
+    profiles = {profile, INCLUDED_IN.get(profile, profile)}
     changed = {
-        program: Inputs(profile, *parts)
+        program: Inputs(profile, suite.tests, *parts)
         for program, parts in programs.items()
-        if again or not any(Inputs(each, *parts).have_passed() for each in (profile, "default"))
+        if again or not any(Inputs(each, suite.tests, *parts).have_passed() for each in profiles)
     }
     note = f", {len(programs) - len(changed)} of {len(programs)} programs before, unchanged"
     if not changed:
         report.add(name, 0, True, note)
         return
-    say(f"running the tests of {', '.join(sorted(changed))}")
+    say(f"{name}: running the tests of {', '.join(sorted(changed))}")
     junit = Path("target/nextest", profile, "junit.xml")
     junit.unlink(missing_ok=True)
     selected = " | ".join(f"binary_id(={program})" for program in changed)
-    selected = f"({selected}) - {FUZZING} - {SIMULATION}"
+    selected = f"({selected}) & ({suite.tests})"
     command = [*shlex.split(NEXTEST), "--no-tests=pass", f"--profile={profile}"]
-    if is_long and profile == "e2e":
-        selected = f"({selected}) - {VERSIONS} - {PLAYERS} - {LOSSES} - {UPGRADE} - {RENT} - {LONG_CHAINS}"
     if profile == "changed" and (slowest := slowest_tests(changed)):
         selected = f"({selected}) - test(/^({'|'.join(slowest)})$/)"
     command += ["-E", selected]
-    command += ["--run-ignored=all"] if is_long else []
+    command += ["--run-ignored=all"] if suite.has_ignored else []
     # Networks of several nodes take two threads each. Two more let short tests run beside them.
-    command += [f"--test-threads={TESTS_PER_CORE * os.cpu_count() + 2 * (profile == 'e2e')}"]
+    command += [f"--test-threads={TESTS_PER_CORE * os.cpu_count() + 2 * suite.has_nodes}"]
     status = subprocess.run(command, stdin=subprocess.DEVNULL).returncode
     report.add(name, watch.seconds(), status == 0, watch.load() + (note if len(changed) < len(programs) else ""))
     tests = list(read_junit(junit))
     report.tests += tests
     record_durations(tests)
     failed = {test.program for test in tests if test.fault}
-    if not is_long and (status == 0 or status == TESTS_FAILED and failed):
-        for program in changed.keys() - failed:
+    skipped = {test.program for test in tests if test.skipped}
+    if status == 0 or status == TESTS_FAILED and failed:
+        for program in changed.keys() - failed - skipped:
             changed[program].pass_now()
 
 
@@ -474,48 +341,98 @@ def lengths(hours):
     return {"hours": hours, "delay": round(900 * share), "windows": max(72, round(288 * share)), "lines": lines}
 
 
-def main():
+def parse_arguments():
     parser = argparse.ArgumentParser(prog="scripts/test.sh")
+    level = parser.add_mutually_exclusive_group()
+    level.add_argument("--changed", action="store_true")
+    level.add_argument("--full", action="store_true")
+    level.add_argument("--long", type=float, metavar="HOURS", nargs="?", const=1)
     parser.add_argument("--fast", action="store_true")
-    parser.add_argument("--changed", action="store_true")
-    parser.add_argument("--long", type=float, metavar="HOURS", nargs="?", const=1)
     parser.add_argument("--only", action="append", metavar="STEP")
-    args = parser.parse_args()
-    is_long = args.long is not None
-    again = is_long or bool(args.only)
-    os.chdir(Path(__file__).resolve().parent.parent)
+    return parser.parse_args()
 
-    steps = [step for step in STEPS if not args.changed and (step.fast or not args.fast)]
-    if is_long:
-        steps = LONG + [step for step in STEPS if step.name not in {step.name for step in LONG}]
-    profiles = {"Rust tests": "changed"} if args.changed else {"Rust tests": "default", "end-to-end tests": "e2e"}
-    names = [*profiles, *(step.name for step in steps)]
-    for name in args.only or []:
-        if name not in names:
-            sys.exit(f"error: there is no step {name!r}\nThe steps: {', '.join(map(repr, names))}")
-    wanted = args.only or names
 
-    report = Report()
-    report.add("setup, checks and build", int(time.time()) - STARTED, True)
-    programs = test_programs()
-    steps = [step for step in steps if step.name in wanted]
-    # Each change for which the NAT lab runs gets one row of its matrix.
-    nat = NATS[int(program_hash(CHAIN), 16) % len(NATS)]
-    for step in steps:
-        step.command = step.command.format(nat=nat, ignored=f"{NEXTEST} --run-ignored=all", **lengths(args.long or 0))
+def choose(args):
+    """The part of a level that the arguments select."""
+    level = LONG if args.long is not None else FULL if args.full else CHANGED if args.changed else DEFAULT
+    if not args.only:
+        return replace(level, steps=[step for step in level.steps if step.fast or not args.fast])
+
+    # A step of the full level can be named without `--full`.
+    if level is DEFAULT and not set(args.only) <= set(level.names()):
+        suites = [suite for suite in DEFAULT.suites if suite not in FULL.suites] + FULL.suites
+        steps = [step for step in DEFAULT.steps if step not in FULL.steps] + FULL.steps
+        level = replace(FULL, suites=suites, steps=steps)
+    for name in args.only:
+        if name not in level.names():
+            sys.exit(f"error: there is no step {name!r}\nThe steps: {', '.join(map(repr, level.names()))}")
+
+    suites = [suite for suite in level.suites if suite.name in args.only]
+    steps = [step for step in level.steps if step.name in args.only]
+    return replace(level, suites=suites, steps=steps)
+
+
+def run_or_exit(*command, **options):
+    if status := subprocess.run(command, **options).returncode:
+        sys.exit(status)
+
+
+def prepare(level, is_quick):
+    """Installs and compiles what the steps need, so that neither happens beside running tests."""
+    parts = [level, *level.suites, *(step for step in level.steps if not lacks_root(step))]
+    run_or_exit("scripts/setup.sh", *{option for part in parts for option in part.needs.split()})
+    if not is_quick:
+        run_or_exit("scripts/check.sh")
+
+    say("building node and tests (on 2 cores: 30 minutes for the node the first time, then 10 for the tests)")
+    run_or_exit("cargo", "build", "--workspace", "--locked", "--timings", level.targets)
+    if not is_quick:
+        # Compiles the runtime into the user's cache. Otherwise the first nodes would all do that at the same time.
+        run_or_exit(NODE, "export-chain-spec", "--chain=dev", "--raw", stdout=subprocess.DEVNULL)
+
+
+def run_level(level, programs, report, again):
+    """Runs the Rust tests, then several steps at a time, then all that needs the machine to itself."""
     with ThreadPoolExecutor(1) as background:
-        early = [background.submit(run_step, step, report, again) for step in steps if step.early]
-        for name, profile in profiles.items():
-            some = {id: parts for id, parts in programs.items() if id.startswith("nsn-e2e") == (profile == "e2e")}
-            if name in wanted:
-                run_tests(name, profile, some, report, again, is_long)
+        early = [background.submit(run_step, step, report, again) for step in level.steps if step.early]
+        for suite in level.suites:
+            if not suite.alone:
+                run_tests(suite, programs, report, again)
         with ThreadPoolExecutor(PARALLEL) as pool:
-            later = [pool.submit(run_step, step, report, again) for step in steps if not step.alone and not step.early]
+            later = [pool.submit(run_step, step, report, again) for step in level.steps if not step.alone and not step.early]
     for result in early + later:
         result.result()
-    for step in steps:
+
+    for suite in level.suites:
+        if suite.alone:
+            run_tests(suite, programs, report, again)
+    for step in level.steps:
         if step.alone:
             run_step(step, report, again)
+
+
+def main():
+    args = parse_arguments()
+    level = choose(args)
+    is_long = args.long is not None
+    if is_long:
+        if os.geteuid() != 0:
+            sys.exit("error: the release test needs root\nIt runs the NAT lab and installs the package.")
+        # No test may be skipped.
+        os.environ.update(NSN_REQUIRE_NATLAB="1", NSN_REQUIRE_WEB="1")
+
+    os.chdir(Path(__file__).resolve().parent.parent)
+    prepare(level, args.changed)
+    report = Report()
+    report.add("setup, checks and build", int(time.time()) - STARTED, True)
+
+    programs = test_programs()
+    # Each change for which the NAT lab runs gets one row of its matrix.
+    nat = NATS[int(program_hash(CHAIN), 16) % len(NATS)]
+    for step in level.steps:
+        step.command = step.command.format(nat=nat, ignored=f"{NEXTEST} --run-ignored=all", **lengths(args.long or 0))
+    run_level(level, programs, report, again=is_long or bool(args.only))
+
     print(report.text(), file=sys.stderr)
     if report.failed:
         mode = [f"--long {args.long:g}"] if is_long else ["--changed"] if args.changed else []

@@ -40,8 +40,9 @@ TARGET_DIRECT = 6
 NOT_BEST = 3
 # Target time without STUN servers. The nodes know a circuit relay, the bootnode.
 TARGET_NO_STUN = 8
-# Timeout of a cell in seconds.
+# Timeout of a cell in seconds, and with `--must path`, where it only ends a cell that hangs.
 LIMIT = 20
+PATH_LIMIT = 120
 # Timeout for the start of a node in seconds. A debug build first compiles the runtime.
 START_LIMIT = 60
 # Timeout in seconds for joining the overlay, and for a new provider record in the directory.
@@ -198,7 +199,8 @@ def stop(nodes):
 class World:
     """Shared by all cells: the binary, the chain, the settings and the bootnode."""
 
-    def __init__(self, lab, binary, folder, turn, stun=(BOOT, BOOT_SECOND), preset="dev"):
+    def __init__(self, lab, binary, folder, turn, stun=(BOOT, BOOT_SECOND), preset="dev", limit=LIMIT):
+        self.limit = limit
         self.lab, self.binary, self.folder, self.turn = lab, binary, folder, turn
         self.stun, self.preset = stun, preset
         self.numbers = iter(range(1_000_000))
@@ -298,7 +300,7 @@ class World:
         while True:
             client = relay.client("content", "get", content, "--from", source, "-o", target)
             while client.poll() is None:
-                if time.monotonic() - start > LIMIT:
+                if time.monotonic() - start > self.limit:
                     client.kill()
                     client.communicate()
                     reasons = [complaint, relay.last_log_match("no service record", "dialling failed")]
@@ -326,7 +328,7 @@ class World:
             detail["arrived_s"] = round(seconds, 2)
             detail["first_method"] = reached = method(relay, provider)
             # A relayed connection may be replaced by a better one.
-            while reached not in best and time.monotonic() - start < LIMIT:
+            while reached not in best and time.monotonic() - start < self.limit:
                 time.sleep(POLL)
                 reached = method(relay, provider)
             if reached in best and reached != detail["first_method"]:
@@ -336,7 +338,7 @@ class World:
                 reached = method(relay, provider)
             outcome = {"arrived": True, "best": reached in best, "method": reached}
         except Failed as failure:
-            seconds, outcome = LIMIT, missed(failure)
+            seconds, outcome = self.limit, missed(failure)
         return seconds, {**detail, **outcome, "states": [state(provider), state(relay)]}
 
     def row(self, a, kinds, parallel, report):
@@ -351,7 +353,7 @@ class World:
             try:
                 content, digest, announced = self.publish(provider)
             except Failed as failure:
-                report(a, b, LIMIT, missed(failure))
+                report(a, b, self.limit, missed(failure))
                 return
             relay = start(f"b_{b}", "--relay", *self.bootnodes())
             best = BEST[best_possible(a, b)]
@@ -367,7 +369,7 @@ class World:
                     done.result()
         except Failed as failure:
             for b in kinds:
-                report(a, b, LIMIT, missed(failure))
+                report(a, b, self.limit, missed(failure))
         finally:
             stop(nodes)
 
@@ -427,7 +429,7 @@ def parse(arguments):
     parser.add_argument("--turn", action="store_true")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--keep", action="store_true")
-    parser.add_argument("--must", choices=("arrive", "best"))
+    parser.add_argument("--must", choices=("arrive", "path", "best"))
     parser.add_argument("--parallel", type=int, default=1)
     options = parser.parse_args(arguments)
     chosen = []
@@ -512,7 +514,8 @@ def main():
 
     if options.no_stun:
         lab.do("kill-stun")
-    with world_of(lab, options.keep, turn=options.turn) as world:
+    limit = PATH_LIMIT if options.must == "path" else LIMIT
+    with world_of(lab, options.keep, turn=options.turn, limit=limit) as world:
         for a in dict.fromkeys(a for a, _ in options.cells):
             world.row(a, [b for row, b in options.cells if row == a], options.parallel, report)
     failed = sum(not detail["arrived"] for _, detail in results.values())
@@ -529,7 +532,7 @@ def main():
         idle.append("the TURN server")
     for what in idle:
         say(f"invalid test, this had no effect on any cell: {what}")
-    if idle or (options.must and failed):
+    if idle or (options.must and failed) or (options.must == "path" and worse):
         sys.exit(1)
     sys.exit(NOT_BEST if options.must == "best" and (worse or late) else 0)
 

@@ -1,0 +1,51 @@
+/** One stream from ffmpeg through a super-node and a relay to Chromium, and its film: `scripts/live.sh short`. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { until } from '../pages/remote.js';
+import { ALICE, run, startNode, startSender, stopAll } from './network.js';
+import { openElement } from './players.js';
+
+/** Pictures that a player must decode to count as playing. */
+const PICTURES = 50;
+
+/** Runs in the page: what its player does. */
+function look() {
+    const element = document.querySelector('nsn-video');
+    const video = element?.video ?? document.querySelector('video');
+    const pictures = video.getVideoPlaybackQuality().totalVideoFrames;
+    return { pictures, source: video.currentSrc, verified: element?.verified };
+}
+
+test('a stream plays at a relay, and becomes a film', async (context) => {
+    let hasFailed = true;
+    context.after(() => stopAll(hasFailed));
+
+    const origin = await startNode('origin', '--super-node', { settings: `shards.live.accept = ["${ALICE}"]` });
+    const relay = await startNode('relay', '--relay', { join: origin });
+    const sender = await startSender('sender', origin, '--account', 'account.key', '--to', origin.address);
+    const [, src] = /src="(.*)"/.exec(await origin.command('channel', 'show', ALICE));
+    sender.encode();
+
+    const browser = await openElement('chromium', src, [relay.url]);
+    context.after(() => browser.close());
+    const site = browser.page.url();
+    const plays = (what, source = '') =>
+        until(what, async () => {
+            const seen = await browser.run(look);
+            return seen.pictures >= PICTURES && seen.source.includes(source) && seen;
+        });
+    assert.equal((await plays('the stream in the element')).verified, true);
+
+    await browser.goto(`${relay.url}/channel/${ALICE}`);
+    await plays('the stream in the page');
+    const playlist = `${relay.url}/v1/live/${ALICE}.m3u8`;
+    assert.equal((await run('ffmpeg', ...`-v error -xerror -i ${playlist} -t 2 -f null -`.split(' '))).stderr, '');
+
+    await browser.goto(site);
+    await plays('the stream in the element again');
+    sender.kill('SIGINT');
+    assert.deepEqual(await sender.ended, [0, null]);
+    const [film] = /^[0-9a-f]{64}$/m.exec(await sender.log());
+    assert.equal((await plays('the film in the element', film)).verified, true);
+    hasFailed = false;
+});

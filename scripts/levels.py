@@ -1,0 +1,295 @@
+"""The steps of the three levels of `scripts/test.sh`: DEFAULT, FULL and LONG. `steps.py` runs them.
+
+A step of the default level judges by states and counts, compiles no Rust, and takes about a minute.
+"""
+
+from dataclasses import dataclass
+
+
+@dataclass
+class Step:
+    """A command. It runs if one of `inputs` has changed, or the program unless `program` is false."""
+
+    name: str
+    # Names in braces are replaced by `steps.py`.
+    command: str
+    inputs: str = ""
+    # Options of setup.sh that install what it needs.
+    needs: str = ""
+    program: bool = True
+    # Sources of the program that it does not test. A change of these alone does not make it run.
+    untested: str = ""
+    # Whether `--fast` runs it.
+    fast: bool = False
+    # Whether it needs root.
+    root: bool = False
+    # Whether it may compile, which only one step does at a time.
+    builds: bool = False
+    # Whether it measures speed or must keep real time, so that nothing runs beside it.
+    alone: bool = False
+    # Whether it begins beside the Rust tests.
+    early: bool = False
+
+
+@dataclass
+class Suite:
+    """A step that consists of Rust tests. It runs those test programs that have changed."""
+
+    name: str
+    # A profile of `.config/nextest.toml`.
+    profile: str
+    # A filterset of nextest, which applies together with the profile's.
+    tests: str
+    # Options of setup.sh that install what it needs.
+    needs: str = "--tests"
+    # Whether it runs the program of the end-to-end tests instead of all others.
+    has_nodes: bool = False
+    # Whether it includes the tests marked `#[ignore]`.
+    has_ignored: bool = False
+    # Whether it measures speed, so that nothing runs beside it.
+    alone: bool = False
+
+
+@dataclass
+class Level:
+    """What a run builds and tests. The longest steps come first, so that all end at about the same time."""
+
+    suites: list[Suite]
+    steps: list[Step]
+    # Options of `cargo build` that select what the steps run.
+    targets: str
+    # Options of setup.sh for all of its steps.
+    needs: str = ""
+
+    def names(self) -> list[str]:
+        return [suite.name for suite in self.suites] + [step.name for step in self.steps]
+
+
+# Sources of nsn-node, and two parts of them that some steps do not test.
+SOURCES = "Cargo.toml Cargo.lock .cargo node :!node/tests :!node/js :!node/example p2p relay pallets runtime"
+CHAIN = "pallets runtime"
+OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/testnet"
+
+# Inputs that several steps share.
+NAT_LAB = "scripts/natlab scripts/natlab.sh"
+LINES = "scripts/lines scripts/lines.sh"
+WEB = "relay/web scripts/web.sh scripts/media"
+LIVE = "relay/web scripts/live.sh scripts/media"
+DAPPS = "node/js docs/examples docs/dapps.md scripts/clients.sh scripts/documents.py"
+
+# Files that Rust tests read while they run, by package. Those of `include_str!` are in the program.
+DATA = {
+    "nsn-client": ["scripts/media"],
+    "nsn-http": ["scripts/media"],
+    "nsn-kad": ["node/tests/released"],
+    "nsn-service": ["docs/settings.md", "docs/settings-expert.md", "docs/json-rpc.md", "node/js"],
+    "nsn-relay": ["relay/corpus"],
+    "nsn-e2e": ["node/js", "node/tests/released", "relay/web/package.json", "relay/web/src"],
+}
+
+# Slow Rust tests that are steps of their own, since they depend on far fewer files than their programs do.
+FUZZING = "(package(nsn-relay) & test(/^tests::fuzz::/))"
+SIMULATION = "(package(nsn-testnet) & test(/^(sim|simulated)::/))"
+# All other Rust tests, without those that assert a speed.
+UNTIMED = f"not (group(timed) | {FUZZING} | {SIMULATION})"
+
+# End-to-end tests that are steps of their own in the release test.
+VERSIONS = "test(/^versions::|released_programs_follow/)"
+PLAYERS = "test(/^players::/)"
+LOSSES = "test(film_outlives_half_of)"
+UPGRADE = "test(/^storage::upgrade::/)"
+RENT = "test(twelve_nodes_are_paid)"
+LONG_CHAINS = "test(/^long_chain::/)"
+
+# Beginnings of commands that need further programs.
+WITH_LINE = "NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line"
+WITH_RELEASED = "NSN_RELEASED=$(scripts/released.sh)"
+
+RUST_TESTS = Suite("Rust tests", "default", UNTIMED)
+TIMED_TESTS = Suite("timed Rust tests", "timed", "group(timed)", alone=True)
+
+# Steps that all levels have.
+COMMON = [
+    Step(
+        "npm packages",
+        "scripts/typescript.sh",
+        "relay/web node/js scripts/typescript.sh scripts/media",
+        "--npm --tests",
+        program=False,
+        fast=True,
+    ),
+    Step(
+        "documents",
+        "scripts/documents.py",
+        "README.md docs scripts/documents.py scripts/run.sh scripts/media",
+        "--tests",
+        fast=True,
+    ),
+    Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media", "--zombienet"),
+    Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", "--lint --npm", program=False),
+]
+LIVE_STREAM = Step("a live stream", "scripts/live.sh short", LIVE, "--chromium --npm")
+
+CHANGED = Level([Suite("Rust tests", "changed", UNTIMED, needs="")], [], "--tests")
+
+DEFAULT = Level(
+    [RUST_TESTS, Suite("real nodes", "nodes", "all()", has_nodes=True)],
+    [
+        Step("a dApp", "scripts/clients.sh short", DAPPS, "--npm", fast=True),
+        Step("a browser", "scripts/web.sh short", WEB, "--chromium --npm", untested=f"{CHAIN} {OVERLAY}", fast=True),
+        LIVE_STREAM,
+        *COMMON,
+        Step(
+            "a NAT",
+            "scripts/natlab.sh matrix --must path port_restricted.port_restricted port_restricted.symmetric",
+            NAT_LAB,
+            "--nat",
+            untested=CHAIN,
+            root=True,
+        ),
+    ],
+    "--tests",
+)
+
+# The steps of the default level that are missing here are parts of these.
+FULL = Level(
+    [RUST_TESTS, Suite("end-to-end tests", "e2e", "all()", "--tests --natlab --web", has_nodes=True), TIMED_TESTS],
+    [
+        Step(
+            "upgrade of released chains",
+            "scripts/runtime.sh --rehearse",
+            "runtime pallets Cargo.lock node/tests/released scripts/runtime.sh scripts/rehearse.py",
+            "--tests",
+            program=False,
+            builds=True,
+            early=True,
+        ),
+        Step(
+            "NAT lab",
+            "scripts/natlab.sh matrix --must best {nat} &&"
+            " scripts/natlab.sh matrix --must arrive --no-stun {nat}.{nat} &&"
+            " scripts/natlab.sh matrix --must arrive --turn symmetric.symmetric &&"
+            " scripts/natlab.sh times --must arrive --brief --kinds full_cone && scripts/natlab.sh doctor",
+            NAT_LAB,
+            "--natlab",
+            untested=CHAIN,
+            root=True,
+        ),
+        # Its node has no peers, and its films are not registered.
+        Step("browsers", "scripts/web.sh", f"{WEB} docs/https.md", "--web", untested=f"{CHAIN} {OVERLAY}", fast=True),
+        Step(
+            "package",
+            "scripts/package/test.sh $NSN_NODE",
+            "scripts/package scripts/release.sh scripts/monitoring"
+            " docs/install.md docs/live.md docs/backup.md docs/containers.md",
+            "--package --natlab --web --monitoring",
+            root=True,
+        ),
+        Step(
+            "alerts and dashboards",
+            "scripts/monitoring/test.sh",
+            "scripts/monitoring docs/monitoring.md",
+            "--monitoring",
+        ),
+        Step("clients of dApps", "scripts/clients.sh", DAPPS, "--npm", fast=True),
+        Step("publishing from dApps", "scripts/web.sh publish", f"{WEB} node/js/test/network.js", "--web"),
+        Step("live streams", "scripts/live.sh", LIVE, "--web", alone=True),
+        Step("shows", "scripts/live.sh shows", f"{LIVE} docs/live.md", "--web"),
+        Step("nodes at home", "scripts/natlab.sh home", NAT_LAB, "--natlab", untested=CHAIN, root=True),
+        Step("uplink", "scripts/natlab.sh uplink", NAT_LAB, "--natlab", untested=CHAIN, root=True),
+        Step(
+            "lines",
+            f"{WITH_LINE} scripts/lines.sh short --quick --check",
+            LINES,
+            "--natlab --web",
+            untested=CHAIN,
+            root=True,
+            alone=True,
+        ),
+        Step("redirects", f"{WITH_LINE} scripts/lines.sh link.rules --check", LINES, "--natlab --web", root=True),
+        LIVE_STREAM,
+        *COMMON,
+        Step(
+            "fuzzing",
+            f"{{ignored}} -E '{FUZZING}'",
+            "relay/live relay/media relay/shard relay/corpus relay/src/tests/fuzz.rs p2p/base Cargo.lock",
+            program=False,
+            fast=True,
+        ),
+        Step(
+            "simulation of the directory",
+            f"{{ignored}} -E '{SIMULATION}'",
+            "p2p/kad p2p/base p2p/testnet/src p2p/testnet/tests/overlay/simulated.rs Cargo.lock",
+            program=False,
+            fast=True,
+            alone=True,
+        ),
+        Step(
+            "examples in Rust comments",
+            "nice -n 19 cargo test --workspace --doc --locked",
+            "node/service",
+            program=False,
+            builds=True,
+        ),
+        Step("alert rules", "scripts/monitoring/test.sh --rules", "scripts/monitoring", "--monitoring", program=False),
+        Step("self-test of the NAT lab", "scripts/natlab.sh selftest", NAT_LAB, "--natlab", program=False, root=True),
+    ],
+    "--all-targets",
+)
+
+# Steps that the release test has beside those of FULL, or instead of one with the same name.
+RELEASE = [
+    Step("build of released programs", "nice -n 19 scripts/released.sh", builds=True, early=True),
+    Step("runtime for a release", "scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True, early=True),
+    Step("benchmarks of the pallets", "nice -n 19 scripts/benchmark.sh --compile", builds=True, early=True),
+    Step(
+        "Rust documentation",
+        "RUSTDOCFLAGS=-Drustdoc::broken_intra_doc_links nice -n 19 cargo doc --workspace --no-deps --lib --locked",
+        builds=True,
+        early=True,
+    ),
+    Step("licences and sources", "nice -n 19 scripts/deny.sh --offline", builds=True, early=True),
+    Step("advisories", "nice -n 19 scripts/deny.sh --advisories", builds=True, early=True),
+    Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
+    Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
+    Step("nodes at home", "scripts/natlab.sh home --long"),
+    Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),
+    Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
+    Step("example chain", "scripts/zombienet.sh example", builds=True),
+    Step("reputation of relays", "scripts/zombienet.sh reputation"),
+    Step("earlier versions", f"{WITH_RELEASED} {{ignored}} -E '{VERSIONS}' -j 1"),
+    Step("publishing from dApps", f"{WITH_RELEASED} scripts/web.sh publish"),
+    Step("clients of dApps", "scripts/clients.sh --long", builds=True),
+    Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),
+    Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
+    Step("package on Debian 13", "scripts/package/test.sh $NSN_NODE --debian-13", root=True),
+    Step("browsers", "scripts/web.sh --long", needs="--browsers", alone=True),
+    Step("live streams", f"{WITH_RELEASED} scripts/live.sh --long", needs="--browsers", alone=True),
+    Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay {delay}", alone=True),
+    Step("shared uplink", "scripts/natlab.sh share", alone=True),
+    Step("lines", f"{WITH_RELEASED} {WITH_LINE} scripts/lines.sh --check {{lines}}", alone=True),
+    Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
+    Step("long chains", f"{{ignored}} -E '{LONG_CHAINS}' -j 1", alone=True),
+    Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
+    Step("upgrade of storage nodes", f"{WITH_RELEASED} {{ignored}} -E '{UPGRADE}'", alone=True),
+    Step("rent of storage nodes", f"NSN_WINDOWS={{windows}} {{ignored}} -E '{RENT}'", alone=True),
+    Step("benchmarks", "scripts/bench.sh --check", alone=True),
+    Step("soak test", "NSN_LOAD=$CARGO_TARGET_DIR/debug/nsn-load scripts/soak.sh --hours {hours}", alone=True),
+]
+
+LONG = Level(
+    [
+        Suite("Rust tests", "default", UNTIMED, has_ignored=True),
+        Suite(
+            "end-to-end tests",
+            "e2e",
+            f"not ({VERSIONS} | {PLAYERS} | {LOSSES} | {UPGRADE} | {RENT} | {LONG_CHAINS})",
+            has_nodes=True,
+            has_ignored=True,
+        ),
+        TIMED_TESTS,
+    ],
+    RELEASE + [step for step in FULL.steps if step.name not in {step.name for step in RELEASE}],
+    "--all-targets",
+    "--tests --natlab --web --npm --monitoring --package --zombienet",
+)
