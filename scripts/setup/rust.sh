@@ -41,7 +41,7 @@ rust_identity() {
     local dir
     dir=$(wasm_libs_dir)
     echo "$dir"
-    ls -ln "$dir" 2>/dev/null || true
+    stat -c '%n %s %Y' "$dir"/* 2>/dev/null || true
 }
 
 # Whether a program with `core` and `alloc` links for wasm with link-time optimisation, as the
