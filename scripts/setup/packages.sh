@@ -13,7 +13,7 @@ is_installed() {
         *\|*) is_installed "${1%%|*}" || is_installed "${1#*|}" ;;
         lib:*) pkg-config --exists "$name" 2>/dev/null ;;
         python:*) python3 -c "import $name" 2>/dev/null ;;
-        deb:*) [[ $(dpkg-query --status "$name" 2>/dev/null) == *"ok installed"* ]] ;;
+        deb:*) ! have dpkg-query || [[ $(dpkg-query --status "$name" 2>/dev/null) == *"ok installed"* ]] ;;
         *) have "$name" ;;
     esac
 }
@@ -111,11 +111,15 @@ system_packages() {
         return
     fi
 
-    local fedora arch
+    local debian fedora arch
+    debian=$(missing_packages debian "$@")
+    [ -n "$debian" ] || return 0
+
     fedora=$(missing_packages fedora "$@")
     arch=$(missing_packages arch "$@")
-    [ -n "$arch" ] || return 0
-    local advice="  Fedora: sudo dnf install $fedora"$'\n'"  Arch:   sudo pacman -S --needed $arch"
+    local advice="  Debian calls them: $debian"
+    [ -z "$fedora" ] || advice+=$'\n'"  Fedora: sudo dnf install $fedora"
+    [ -z "$arch" ] || advice+=$'\n'"  Arch:   sudo pacman -S --needed $arch"
     only_list "packages"$'\n'"$advice" ||
         die "packages are missing, and this system has no apt-get" \
             "Install them, then run your command again:"$'\n'"$advice"
