@@ -179,8 +179,7 @@ impl pallet_validators::Config for Runtime {
     type IsChangePending = IsChangePending;
     type KeptSessions = ConstU32<KEPT_SESSIONS>;
     type MaxValidators = ConstU32<MAX_VALIDATORS>;
-    // Four hours of ten-minute sessions. They cost 240 points, so a neutral account is not
-    // graylisted.
+    // Four hours of ten-minute sessions.
     type MissedSessions = ConstU32<24>;
     type Reputation = Reputation;
     // An hour.

@@ -1,7 +1,7 @@
 //! `chain.liars`: effects of a third of the reporters that collude.
 //!
 //! On a chain with real sessions, bindings, scores and audits, 100 validators report on 1,000 peers
-//! for 1,000 windows. A tenth of the peers hold none of the shards they announce. 33 validators
+//! for 1,000 windows. A tenth of the peers send wrong bytes. 33 validators
 //! follow one of the [`STRATEGIES`]. The others report their results; 2 of 100 do not report in a
 //! window, and 1 of 100 fetches from a good peer fails by chance. Every report is signed,
 //! authorised and dispatched, and the pallet makes every tally. Each change is also computed from
@@ -43,7 +43,7 @@ use serde_json::{Value, json};
 
 const VALIDATORS: u64 = 100;
 const LIARS: u64 = 33;
-/// One of this many peers holds no shards.
+/// One of this many peers sends wrong bytes.
 const BAD_EVERY: u32 = 10;
 /// Fetches from a subject in a window.
 const PROBES: u8 = 3;
@@ -89,7 +89,7 @@ const STRATEGIES: [Strategy; 8] = [
 impl Strategy {
     /// What `liar` reports of a peer with the actual result `truth`.
     fn reported_counts(self, liar: u64, peer: u32, truth: Counts) -> Option<Counts> {
-        let (passed, failed) = (counts(PROBES, 0), counts(0, PROBES));
+        let (passed, failed) = (counts(PROBES, 0), Counts::WRONG_BYTES);
         let bad = is_bad(peer);
         match self {
             Self::Slander => Some(if bad { truth } else { failed }),
@@ -165,8 +165,10 @@ impl Run {
 
     /// The result of an honest audit of `peer`.
     fn audit(&mut self, peer: u32) -> Counts {
-        let missed =
-            (0..PROBES).filter(|_| is_bad(peer) || self.rng.random_bool(CHANCE_MISS)).count() as u8;
+        if is_bad(peer) {
+            return Counts::WRONG_BYTES;
+        }
+        let missed = (0..PROBES).filter(|_| self.rng.random_bool(CHANCE_MISS)).count() as u8;
         counts(PROBES - missed, missed)
     }
 

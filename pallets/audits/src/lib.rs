@@ -95,7 +95,7 @@ pub mod pallet {
         traits::{EstimateNextSessionRotation, ValidatorSet},
     };
     use frame_system::pallet_prelude::*;
-    use pallet_reputation::{Bindings, Outcome, OverlayKey, ScoreWriter};
+    use pallet_reputation::{Absences, Bindings, Outcome, OverlayKey, ScoreWriter};
     use sp_core::H256;
 
     use super::{
@@ -118,7 +118,7 @@ pub mod pallet {
         type Bindings: Bindings<Self::AccountId>;
 
         /// Ledger that takes the score changes.
-        type Ledger: ScoreWriter<Self::AccountId>;
+        type Ledger: ScoreWriter<Self::AccountId> + Absences;
 
         /// Learns whether subjects have passed.
         type StorageNodes: StorageAudits;

@@ -66,8 +66,6 @@ parameter_types! {
     pub static IdleWeight: Weight = Weight::zero();
     /// What was recorded for storage nodes: the bindings, and whether they have passed.
     pub static Recorded: Vec<(u32, Verdict)> = Vec::new();
-    /// What the catalogue answers.
-    pub static MaxLoss: u16 = u16::MAX;
 }
 
 /// Plans sessions with [`Validators`].
@@ -136,9 +134,8 @@ impl pallet_reputation::Config for Test {
 pub struct Recorder;
 
 impl StorageAudits for Recorder {
-    fn record(index: u32, verdict: Verdict, _: u32) -> u16 {
+    fn record(index: u32, verdict: Verdict, _: u32) {
         Recorded::mutate(|recorded| recorded.push((index, verdict)));
-        MaxLoss::get()
     }
 
     fn weight() -> Weight {

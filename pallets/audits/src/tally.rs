@@ -15,7 +15,7 @@
 use alloc::vec::Vec;
 
 use pallet_audits_runtime_api::{Counts, DELIVERIES};
-use pallet_reputation::Outcome;
+use pallet_reputation::{Absences, Outcome, OverlayKey};
 
 /// Score change for a failed audit.
 pub const FAILED: i16 = Outcome::AuditFailed.delta();
@@ -64,7 +64,7 @@ pub fn committee_delta(mut steps: Vec<i16>, committee: u32) -> Option<i16> {
     (outcome != 0).then_some(outcome)
 }
 
-/// What a window says about a storage node.
+/// What a window says about a subject.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Verdict {
     /// It has served all contents that it was asked for.
@@ -93,6 +93,18 @@ pub fn judge(counts: &[Counts], committee: u32) -> Option<(i16, Verdict)> {
         if decide(vote) == Some(-1) { Verdict::WrongBytes } else { Verdict::Silent }
     };
     Some((step, verdict))
+}
+
+/// Records in the ledger `L` whether `key` has answered, and returns the part of `step` that applies.
+pub fn apply_absence<L: Absences>(key: OverlayKey, step: i16, verdict: Verdict) -> i16 {
+    match verdict {
+        Verdict::Silent => L::note_silence(key, step),
+        Verdict::WrongBytes => step,
+        Verdict::Delivered | Verdict::Incomplete => {
+            L::note_presence(key);
+            step
+        }
+    }
 }
 
 /// Whether a committee's result `step` is a passed or a failed audit.

@@ -1,6 +1,7 @@
 //! Tests of the pallet on a chain with real sessions, bindings and scores: windows, valid and
 //! invalid reports, tallies, and random sequences of events.
 
+mod absences;
 mod bad_input;
 mod fuzz;
 mod rounds;

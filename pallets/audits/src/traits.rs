@@ -6,11 +6,10 @@ use crate::tally::Verdict;
 
 /// Learns how audited keys have done, to pay storage nodes and to pause those that fail.
 pub trait StorageAudits {
-    /// Records the verdict on the binding `index`, which stands for `windows` windows. Returns how many
-    /// points of the seeder score it may cost at most.
+    /// Records the verdict on the binding `index`, which stands for `windows` windows.
     ///
     /// Called for every subject with an outcome, so it has no effect on one that is not a storage node.
-    fn record(index: u32, verdict: Verdict, windows: u32) -> u16;
+    fn record(index: u32, verdict: Verdict, windows: u32);
 
     /// Maximum weight of [`Self::record`].
     fn weight() -> Weight;

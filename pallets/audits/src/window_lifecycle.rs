@@ -11,7 +11,7 @@ use frame_support::{
     weights::Weight,
 };
 use frame_system::pallet_prelude::BlockNumberFor;
-use pallet_reputation::{Bindings, Cause, Component, ScoreWriter};
+use pallet_reputation::{Absences, Bindings, Cause, Component, ScoreWriter};
 use sp_runtime::traits::UniqueSaturatedInto;
 
 use crate::{
@@ -136,7 +136,8 @@ impl<T: Config> Pallet<T> {
     fn chunk_weight(tally: &Tally) -> Weight {
         let places = tally.subjects.chunk(tally.next_chunk).len();
         let places = u32::try_from(places).unwrap_or(u32::MAX);
-        let recording = T::StorageNodes::weight().saturating_mul(places.into());
+        let per_place = T::StorageNodes::weight().saturating_add(T::Ledger::weight());
+        let recording = per_place.saturating_mul(places.into());
         T::WeightInfo::tally_chunk(tally.reported.count(), places).saturating_add(recording)
     }
 
@@ -215,8 +216,8 @@ impl<T: Config> Pallet<T> {
                 continue;
             };
             tally.decided = tally.decided.saturating_add(1);
-            let max_loss = T::StorageNodes::record(index, verdict, tally.subjects.stride);
-            let step = step.max(0_i16.saturating_sub_unsigned(max_loss));
+            T::StorageNodes::record(index, verdict, tally.subjects.stride);
+            let step = tally::apply_absence::<T::Ledger>(key, step, verdict);
             if step == 0 {
                 continue;
             }

@@ -86,7 +86,7 @@ pub mod pallet {
         traits::fungible::{Inspect, Mutate},
     };
     use frame_system::pallet_prelude::*;
-    use pallet_reputation::{Bindings, OverlayKey, ScoreReader};
+    use pallet_reputation::{Bindings, OverlayKey};
     use sp_runtime::Percent;
 
     use super::{
@@ -113,8 +113,8 @@ pub mod pallet {
         /// Currency of rent and deposits.
         type Currency: Inspect<Self::AccountId, Balance = Balance> + Mutate<Self::AccountId>;
 
-        /// Bindings of overlay keys, and scores of accounts.
-        type Reputation: Bindings<Self::AccountId> + ScoreReader<Self::AccountId>;
+        /// Bindings of overlay keys.
+        type Reputation: Bindings<Self::AccountId>;
 
         /// Deposit for a content: the price of its entries in the state. At least the minimum
         /// balance of an account.

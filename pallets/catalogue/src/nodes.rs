@@ -4,7 +4,7 @@ use codec::Encode;
 use frame_support::{ensure, pallet_prelude::DispatchResult, traits::Get, weights::Weight};
 use pallet_audits::{StorageAudits, tally::Verdict};
 use pallet_catalogue_runtime_api::MAX_UNITS;
-use pallet_reputation::{Bindings, OnWithdraw, OverlayKey, ScoreReader};
+use pallet_reputation::{Bindings, OnWithdraw, OverlayKey};
 use sp_io::hashing::twox_64;
 
 use crate::{
@@ -187,7 +187,6 @@ impl<T: Config> Pallet<T> {
     /// happens after its next failure on another day. Returns the change of the list.
     fn fail(totals: &mut Totals, account: &T::AccountId, node: &mut Node) -> Option<Cause> {
         if node.until.is_some() {
-            node.failed = node.failed.max(1);
             return None;
         }
         node.failed = node.failed.saturating_add(1);
@@ -224,18 +223,11 @@ impl<T: Config> Pallet<T> {
 }
 
 impl<T: Config> StorageAudits for Pallet<T> {
-    fn record(index: u32, verdict: Verdict, windows: u32) -> u16 {
+    fn record(index: u32, verdict: Verdict, windows: u32) {
         let node = StorageNodes::<T>::get(node_key(index));
         let node = node.filter(|node| node.until.is_none() || node.deposit > 0);
         let (Some(mut node), Some((key, account))) = (node, T::Reputation::get(index)) else {
-            return u16::MAX;
-        };
-        // The lost rent is the penalty for silence. Other nodes refuse a graylisted one, so it could not
-        // fetch what it has missed.
-        let max_loss = match verdict {
-            Verdict::Silent if node.failed > 0 => 0,
-            Verdict::Silent => T::Reputation::seeder_margin(&account),
-            Verdict::Delivered | Verdict::Incomplete | Verdict::WrongBytes => u16::MAX,
+            return;
         };
         Self::begin_week_if_due();
         let mut totals = Ledger::<T>::get();
@@ -254,7 +246,6 @@ impl<T: Config> StorageAudits for Pallet<T> {
         }
         Ledger::<T>::put(totals);
         StorageNodes::<T>::insert(node_key(index), node);
-        max_loss
     }
 
     fn weight() -> Weight {

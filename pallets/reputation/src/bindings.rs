@@ -13,8 +13,8 @@ use sp_runtime::{
 };
 
 use crate::{
-    BindNonce, BindingOf, Bindings, Bound, Cause, Config, Error, Event, HoldReason, KeyHistory,
-    KeysOf, NextIndex, Numbered, OnWithdraw, OverlayKey, Pallet, Scores, bind_payload,
+    Absences, BindNonce, BindingOf, Bindings, Bound, Cause, Config, Error, Event, HoldReason,
+    KeyHistory, KeysOf, NextIndex, Numbered, OnWithdraw, OverlayKey, Pallet, Scores, bind_payload,
     types::{BalanceOf, Binding, Touched},
 };
 
@@ -92,6 +92,7 @@ impl<T: Config> Pallet<T> {
         }
 
         T::OnWithdraw::on_withdraw(binding.index, key, &account)?;
+        Self::note_presence(key);
         Bound::<T>::remove(key);
         Numbered::<T>::remove(binding.index);
         KeysOf::<T>::mutate_exists(&account, |keys| {

@@ -26,6 +26,7 @@
 //! | `traits` | interfaces for other pallets |
 //! | `bindings` | calls about bindings |
 //! | `scores` | changes of scores |
+//! | `absences` | what silence costs |
 //! | `change_log` | revisions and changes for nodes |
 //! | `pruning` | removal of neutral scores |
 //! | `offences` | penalties for proven offences |
@@ -50,6 +51,7 @@ mod try_state;
 pub mod types;
 pub mod weights;
 
+mod absences;
 #[cfg(feature = "runtime-benchmarks")]
 mod benchmarking;
 #[cfg(test)]
@@ -63,7 +65,7 @@ pub use pallet_reputation_runtime_api::{
     OverlayKey, PeerChange, PeerEarned, PeerScore, Scores, bind_payload,
 };
 pub use pruning::sweep_within;
-pub use traits::{Bindings, OnWithdraw, ScoreReader, ScoreWriter};
+pub use traits::{Absences, Bindings, OnWithdraw, ScoreReader, ScoreWriter};
 pub use weights::WeightInfo;
 
 // Needed by the code that the macros generate. Our own code is in the other modules, except for
@@ -185,6 +187,10 @@ pub mod pallet {
     /// Overlay key and account of each binding, by the index of the binding.
     #[pallet::storage]
     pub type Numbered<T: Config> = StorageMap<_, Twox64Concat, u32, (OverlayKey, T::AccountId)>;
+
+    /// Bound overlay keys whose absence has been charged. A passed audit or the withdrawal removes the entry.
+    #[pallet::storage]
+    pub type Absent<T: Config> = StorageMap<_, Blake2_128Concat, OverlayKey, ()>;
 
     /// Index of the next binding, which is the number of bindings ever made.
     #[pallet::storage]
@@ -402,7 +408,11 @@ pub mod pallet {
         /// unbind delay has not passed, the key is that of a storage node that still serves its
         /// contents, or the deposit cannot be released.
         #[pallet::call_index(3)]
-        #[pallet::weight(T::WeightInfo::withdraw().saturating_add(T::OnWithdraw::weight()))]
+        #[pallet::weight(
+            T::WeightInfo::withdraw()
+                .saturating_add(T::OnWithdraw::weight())
+                .saturating_add(<Pallet<T> as crate::Absences>::weight())
+        )]
         pub fn withdraw(origin: OriginFor<T>, key: OverlayKey) -> DispatchResult {
             let account = ensure_signed(origin)?;
             Self::remove_binding(account, key)

@@ -65,9 +65,10 @@ impl<T: Config> Pallet<T> {
 }
 
 impl<T: Config> ScoreReader<T::AccountId> for Pallet<T> {
-    fn seeder_margin(account: &T::AccountId) -> u16 {
-        let seeder = Self::account_scores(account).unwrap_or_default().seeder;
-        seeder.saturating_sub(pallet_reputation_runtime_api::GRAYLIST_BELOW)
+    fn limit_loss(account: &T::AccountId, component: Component, delta: i16) -> i16 {
+        let score = Self::account_scores(account).unwrap_or_default().get(component);
+        let margin = score.saturating_sub(pallet_reputation_runtime_api::GRAYLIST_BELOW);
+        delta.max(0_i16.saturating_sub_unsigned(margin))
     }
 }
 

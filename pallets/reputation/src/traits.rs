@@ -19,8 +19,22 @@ pub trait Bindings<AccountId> {
 
 /// Reads scores.
 pub trait ScoreReader<AccountId> {
-    /// Points that the seeder score of `account` can lose without falling into the graylist. One read.
-    fn seeder_margin(account: &AccountId) -> u16;
+    /// Limits the loss `delta`, so that it does not move `component` of `account` into the graylist. One read.
+    fn limit_loss(account: &AccountId, component: Component, delta: i16) -> i16;
+}
+
+/// Records which bound keys do not answer. An absence costs once, never graylists, and costs nothing after an
+/// unbind request.
+pub trait Absences {
+    /// Records that `key` was silent in an audit. Returns the part of the loss `delta` that applies to the seeder
+    /// score of its account.
+    fn note_silence(key: OverlayKey, delta: i16) -> i16;
+
+    /// Ends the absence of `key`, if there is one.
+    fn note_presence(key: OverlayKey);
+
+    /// Maximum weight of either call, without the read of the scores.
+    fn weight() -> Weight;
 }
 
 /// Learns that a binding ends.

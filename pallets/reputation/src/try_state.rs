@@ -9,8 +9,8 @@ use frame_support::{
 use sp_runtime::{DispatchError, traits::Saturating};
 
 use crate::{
-    Bound, Config, HoldReason, KeyHistory, KeysOf, Log, NextIndex, Numbered, Pallet, Revision,
-    Scores, ScoresOf, types::BalanceOf,
+    Absent, Bound, Config, HoldReason, KeyHistory, KeysOf, Log, NextIndex, Numbered, Pallet,
+    Revision, Scores, ScoresOf, types::BalanceOf,
 };
 
 impl<T: Config> Pallet<T> {
@@ -41,6 +41,10 @@ impl<T: Config> Pallet<T> {
             *deposit = deposit.saturating_add(binding.deposit);
         }
         ensure!(Numbered::<T>::iter_keys().count() == bindings, "index entry without a binding");
+        ensure!(
+            Absent::<T>::iter_keys().all(Bound::<T>::contains_key),
+            "absence without a binding"
+        );
 
         let mut listed = 0usize;
         for (account, keys) in KeysOf::<T>::iter() {

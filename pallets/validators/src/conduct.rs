@@ -1,6 +1,7 @@
 //! Conduct of the active validators, and its consequences at the end of each session.
 //!
-//! A validator without a block in a session loses reputation, and the others regain it. One that is
+//! A validator without a block in a session is absent, and the others regain reputation. As in audits, an
+//! absence costs once, never graylists, and costs nothing after a removal. A validator that is
 //! absent for [`Config::MissedSessions`] in a row, or has equivocated, is suspended: it leaves the
 //! list, and may return with [`Call::rejoin`](crate::Call::rejoin). At most one is suspended per
 //! session, and none if fewer than four would remain, or if finality needs its votes.
@@ -13,7 +14,7 @@ use alloc::vec::Vec;
 use codec::{Decode, DecodeWithMemTracking, Encode, MaxEncodedLen};
 use frame_support::{ensure, pallet_prelude::DispatchResult, traits::Get};
 use frame_system::pallet_prelude::BlockNumberFor;
-use pallet_reputation::{Cause, Outcome, ScoreWriter};
+use pallet_reputation::{Cause, Outcome, ScoreReader, ScoreWriter};
 use scale_info::TypeInfo;
 use sp_runtime::traits::UniqueSaturatedInto;
 use sp_staking::SessionIndex;
@@ -164,7 +165,6 @@ impl<T: Config> Pallet<T> {
         let mut faulty = Vec::new();
         for (account, mut conduct) in records {
             let missed = if now.saturating_sub(conduct.authored) >= patience {
-                T::Reputation::record_outcome(&account, Outcome::SessionMissed, Cause::Absence);
                 conduct.missed.saturating_add(1)
             } else {
                 T::Reputation::record_outcome(&account, Outcome::SessionServed, Cause::Duty);
@@ -177,6 +177,9 @@ impl<T: Config> Pallet<T> {
             if listed.binary_search(&account).is_err() {
                 continue;
             }
+            if missed == 1 {
+                Self::charge_absence(&account);
+            }
             absent += usize::from(missed > 0);
             if let Some(fault) = conduct.fault(session, limit) {
                 faulty.push((fault, missed, account));
@@ -185,6 +188,12 @@ impl<T: Config> Pallet<T> {
         if !faulty.is_empty() {
             Self::suspend_worst(faulty, absent);
         }
+    }
+
+    fn charge_absence(account: &T::AccountId) {
+        let (component, loss) = Outcome::SessionMissed.effect();
+        let loss = T::Reputation::limit_loss(account, component, loss);
+        T::Reputation::add(account, component, loss, Cause::Absence);
     }
 
     /// Suspends the worst of the `faulty` validators that the others can do without. `absent` is the

@@ -67,7 +67,7 @@ pub mod pallet {
 
     use frame_support::pallet_prelude::*;
     use frame_system::pallet_prelude::*;
-    use pallet_reputation::ScoreWriter;
+    use pallet_reputation::{ScoreReader, ScoreWriter};
 
     use super::{Conduct, Fault, INHERENT_IDENTIFIER, Suspension, WeightInfo};
 
@@ -110,7 +110,7 @@ pub mod pallet {
         type IsChangePending: Get<bool>;
 
         /// Reputation of the validators.
-        type Reputation: ScoreWriter<Self::AccountId>;
+        type Reputation: ScoreReader<Self::AccountId> + ScoreWriter<Self::AccountId>;
 
         /// Number of successive sessions without a block after which a validator is suspended; at
         /// least 1. An equivocation is remembered for as long.

@@ -6,7 +6,7 @@ use frame_support::{
     traits::{ConstBool, ConstU32, ConstU64, FindAuthor},
 };
 use frame_system::EnsureRoot;
-use pallet_reputation::{Cause, Component, Outcome, ScoreWriter};
+use pallet_reputation::{Cause, Component, Outcome, ScoreReader, ScoreWriter};
 use pallet_session::historical::{self, NoteHistoricalRoot};
 use sp_io::TestExternalities;
 use sp_runtime::{
@@ -108,8 +108,17 @@ impl historical::Config for Test {
 /// Collects the outcomes.
 pub struct Scores;
 
+impl ScoreReader<AccountId> for Scores {
+    fn limit_loss(_: &AccountId, _: Component, delta: i16) -> i16 {
+        delta
+    }
+}
+
 impl ScoreWriter<AccountId> for Scores {
-    fn add(_: &AccountId, _: Component, _: i16, _: Cause) {}
+    fn add(account: &AccountId, component: Component, delta: i16, cause: Cause) {
+        assert_eq!((component, delta), Outcome::SessionMissed.effect());
+        Self::record_outcome(account, Outcome::SessionMissed, cause);
+    }
 
     fn record_outcome(account: &AccountId, outcome: Outcome, _: Cause) {
         Outcomes::mutate(|outcomes| outcomes.push((*account, outcome)));

@@ -97,14 +97,26 @@ fn grandpa_gets_keys_rotated_during_a_delayed_change() {
 }
 
 #[test]
+fn absence_does_not_graylist_a_validator() {
+    use pallet_reputation::{Cause, Component, ScoreWriter};
+
+    let mut chain = five_validators();
+    chain.run(|| {
+        crate::Reputation::add(&account(Eve), Component::Validator, -297, Cause::Governance)
+    });
+    chain.offline = vec![account(Eve)];
+    blocks_to_suspension(&mut chain, Eve);
+    assert_eq!(score(&mut chain, Eve), 200);
+}
+
+#[test]
 fn absent_validator_leaves_and_returns_without_root() {
     let mut chain = five_validators();
     chain.offline = vec![account(Eve)];
     let suspension = blocks_to_suspension(&mut chain, Eve);
     assert_eq!(suspension.fault, Fault::Absence);
     assert!(!is_listed(&mut chain, Eve));
-    // Ten points for each of 24 sessions.
-    assert_eq!(score(&mut chain, Eve), 260);
+    assert_eq!(score(&mut chain, Eve), 490, "24 sessions are one absence");
     assert_eq!(score(&mut chain, Alice), NEUTRAL_SCORE);
 
     chain.offline.clear();
@@ -116,9 +128,8 @@ fn absent_validator_leaves_and_returns_without_root() {
     let session = chain.run(Session::current_index);
     chain.blocks_to_session(session + 2);
     assert_eq!(chain.run(|| Session::validators().len()), 5);
-    let before = score(&mut chain, Eve);
     chain.blocks_to_session(session + 12);
-    assert_eq!(score(&mut chain, Eve), before + 10);
+    assert_eq!(score(&mut chain, Eve), NEUTRAL_SCORE);
     chain.run(check_state);
 }
 

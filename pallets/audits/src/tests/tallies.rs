@@ -122,20 +122,6 @@ fn storage_nodes_learn_of_decided_subjects() {
 }
 
 #[test]
-fn storage_nodes_limit_their_losses() {
-    for (max_loss, expected) in [(20, 480), (0, 500)] {
-        chain(4, 2).execute_with(|| {
-            MaxLoss::set(max_loss);
-            one_window(0..4, |_, binding| {
-                Some(if binding == 0 { counts(3, 0) } else { counts(0, 2) })
-            });
-            MaxLoss::reset();
-            assert_eq!((seeder(0), seeder(1)), (513, expected));
-        });
-    }
-}
-
-#[test]
 fn quorum_is_two_thirds_of_the_committee() {
     for (validators, reporting, changes) in [
         (1, 1, true),
@@ -318,20 +304,5 @@ fn withdrawn_key_changes_no_score() {
         let events = events().into_iter();
         let audited = events.filter(|event| matches!(event, Event::SubjectAudited { .. }));
         assert_eq!(audited.count(), 1, "a withdrawn key has no event");
-    });
-}
-
-#[test]
-fn failing_peer_is_graylisted_after_seven_windows() {
-    chain(4, 1).execute_with(|| {
-        go_to(20);
-        let mut windows = 0;
-        while !Reputation::account_scores(&peer_account(0)).unwrap_or_default().graylisted() {
-            go_to_reports();
-            submit_all(0..4, |_| Some(counts(0, 3)));
-            go_to((now() / 10 + 1) * 10);
-            windows += 1;
-        }
-        assert_eq!((windows, seeder(0)), (7, 150));
     });
 }

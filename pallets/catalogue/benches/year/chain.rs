@@ -107,8 +107,8 @@ pub(crate) fn begin_hour(hour: u32) {
 /// Applies the reports on a node as `pallet-audits` does. They stand for `windows` windows.
 pub(crate) fn tally(node: u32, reports: &[Counts], windows: u32) {
     let Some((step, verdict)) = tally::judge(reports, AUDITORS) else { return };
-    let max_loss = Catalogue::record(node, verdict, windows);
-    let step = step.max(0_i16.saturating_sub_unsigned(max_loss));
+    Catalogue::record(node, verdict, windows);
+    let step = tally::apply_absence::<Reputation>(key(node), step, verdict);
     Reputation::add(&node.into(), Component::Seeder, step * windows as i16, Cause::Audit);
 }
 

@@ -1,7 +1,7 @@
 //! Calls about storage nodes, results of audits, and withdrawn bindings.
 
 use frame_support::{assert_noop, assert_ok, traits::Hooks};
-use pallet_audits::{StorageAudits, tally::Verdict::*};
+use pallet_audits::tally::Verdict::*;
 use pallet_catalogue_runtime_api::{MAX_UNITS, StorageNode};
 use pallet_reputation::{Component, ScoreWriter};
 use sp_runtime::{DispatchResult, TokenError};
@@ -176,22 +176,11 @@ fn account_can_end_a_pause_either_way() {
 }
 
 #[test]
-fn silence_costs_points_once_and_does_not_graylist() {
-    chain_with_nodes(2).execute_with(|| {
-        let verdicts = [Silent, Silent, Silent, Silent, WrongBytes, Delivered, Silent];
-        let losses = verdicts.map(|verdict| Catalogue::record(0, verdict, 1));
-        assert_eq!(losses, [300, 0, 0, 0, u16::MAX, u16::MAX, 300]);
-        assert_ok!(retire_node(1));
-        assert_eq!([Silent; 2].map(|verdict| Catalogue::record(1, verdict, 1)), [300, 0]);
-    });
-}
-
-#[test]
 fn graylisted_account_registers_and_delivers() {
     new_chain().execute_with(|| {
         Reputation::add(&0, Component::Seeder, -400, pallet_reputation::Cause::Audit);
         assert_ok!(register_node(0, 1));
-        assert_eq!(Catalogue::record(0, Silent, 1), 0);
+        fail(0, 1);
         audit(0, Delivered, 3);
         assert_eq!(Catalogue::earnings(key(0), 1).unwrap().delivered, 3);
     });
@@ -201,7 +190,6 @@ fn graylisted_account_registers_and_delivers() {
 fn other_keys_are_not_affected_by_audits() {
     chain_with_nodes(1).execute_with(|| {
         fail(1, 5);
-        assert_eq!(Catalogue::record(1, Silent, 1), u16::MAX);
         assert_eq!(StorageNodes::<Test>::iter().count(), 1);
         assert_ok!(register_node(1, 1));
         assert_eq!(node(1).until, None);

@@ -43,16 +43,26 @@ fn suspensions() -> Vec<(AccountId, Fault)> {
 }
 
 #[test]
-fn each_session_changes_reputation() {
+fn absence_costs_once_and_presence_earns() {
     with_validators(4, || {
         Offline::set(vec![3]);
         go_to_session(2);
         Offline::set(vec![]);
         go_to_session(3);
         let (served, missed) = (Outcome::SessionServed, Outcome::SessionMissed);
-        assert_eq!(outcomes_of(3), [missed, missed, served]);
+        assert_eq!(outcomes_of(3), [missed, served]);
         assert_eq!(outcomes_of(1), [served; 3]);
         assert_eq!(ConductOf::<Test>::get(3).unwrap().missed, 0);
+    });
+}
+
+#[test]
+fn removed_validator_may_be_switched_off() {
+    with_validators(4, || {
+        assert_ok!(Validators::remove(RuntimeOrigin::root(), 3));
+        Offline::set(vec![3]);
+        go_to_session(3);
+        assert_eq!(outcomes_of(3), []);
     });
 }
 
