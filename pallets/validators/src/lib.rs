@@ -164,6 +164,11 @@ pub mod pallet {
     #[pallet::storage]
     pub type Suspended<T: Config> = StorageMap<_, Blake2_128Concat, T::AccountId, Suspension>;
 
+    /// Accounts that may add themselves to the validators, once. An entry stays until then, or until root
+    /// removes the account.
+    #[pallet::storage]
+    pub type Approved<T: Config> = StorageMap<_, Blake2_128Concat, T::AccountId, ()>;
+
     /// Whether the author of this block has reported a finalised block. Removed at the end of the
     /// block.
     #[pallet::storage]
@@ -269,6 +274,8 @@ pub mod pallet {
         StillSuspended,
         /// This block has already reported a finalised block.
         AlreadyNoted,
+        /// Root has not approved the account as a validator.
+        NotApproved,
     }
 
     #[pallet::call]
@@ -280,19 +287,19 @@ pub mod pallet {
         /// If the origin is not allowed, the account has no session keys or is already a validator,
         /// or the maximum number of validators is reached.
         #[pallet::call_index(0)]
-        #[pallet::weight(<T as Config>::WeightInfo::add())]
+        #[pallet::weight(Pallet::<T>::with_approval(<T as Config>::WeightInfo::add()))]
         pub fn add(origin: OriginFor<T>, account: T::AccountId) -> DispatchResult {
             T::AdminOrigin::ensure_origin(origin)?;
             Self::add_to_list(account)
         }
 
         /// Removes `account` from the validators, effective from the session after next. If it is
-        /// suspended, it may no longer return.
+        /// suspended or only approved, it may no longer add itself.
         ///
         /// # Errors
         /// If the origin is not allowed, or the account is not a validator or the last one.
         #[pallet::call_index(1)]
-        #[pallet::weight(<T as Config>::WeightInfo::remove())]
+        #[pallet::weight(Pallet::<T>::with_approval(<T as Config>::WeightInfo::remove()))]
         pub fn remove(origin: OriginFor<T>, account: T::AccountId) -> DispatchResult {
             T::AdminOrigin::ensure_origin(origin)?;
             Self::remove_from_list(account)
@@ -320,10 +327,39 @@ pub mod pallet {
         /// If the account is not suspended, may not return yet or has no session keys, or the
         /// maximum number of validators is reached.
         #[pallet::call_index(3)]
-        #[pallet::weight(<T as Config>::WeightInfo::rejoin())]
+        #[pallet::weight(Pallet::<T>::with_approval(<T as Config>::WeightInfo::rejoin()))]
         pub fn rejoin(origin: OriginFor<T>) -> DispatchResult {
             let account = ensure_signed(origin)?;
             Self::end_suspension(account)
+        }
+
+        /// Permits `account` to add itself to the validators with `join`. Finality needs the votes
+        /// of a validator from its first session, and only its operator knows when its node is ready.
+        /// `remove` takes the approval back.
+        ///
+        /// # Errors
+        /// If the origin is not allowed, or the account is already a validator.
+        #[pallet::call_index(4)]
+        #[pallet::weight(<T as Config>::WeightInfo::add())]
+        pub fn approve(origin: OriginFor<T>, account: T::AccountId) -> DispatchResult {
+            T::AdminOrigin::ensure_origin(origin)?;
+            ensure!(!Listed::<T>::get().contains(&account), Error::<T>::AlreadyValidator);
+            Approved::<T>::insert(account, ());
+            Ok(())
+        }
+
+        /// Adds the calling account to the validators, effective from the session after next. It
+        /// must be approved, and have set its session keys.
+        ///
+        /// # Errors
+        /// If the account is not approved or has no session keys, or the maximum number of validators
+        /// is reached.
+        #[pallet::call_index(5)]
+        #[pallet::weight(Pallet::<T>::with_approval(<T as Config>::WeightInfo::add()))]
+        pub fn join(origin: OriginFor<T>) -> DispatchResult {
+            let account = ensure_signed(origin)?;
+            ensure!(Approved::<T>::contains_key(&account), Error::<T>::NotApproved);
+            Self::add_to_list(account)
         }
     }
 

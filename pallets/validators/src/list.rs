@@ -2,13 +2,20 @@
 
 use alloc::vec::Vec;
 
-use frame_support::{BoundedVec, ensure, pallet_prelude::DispatchResult};
+use frame_support::{
+    BoundedVec, ensure, pallet_prelude::DispatchResult, traits::Get, weights::Weight,
+};
 use frame_system::pallet_prelude::BlockNumberFor;
 use sp_runtime::DispatchError;
 
-use crate::{ConductOf, Config, Error, Event, Listed, Pallet, SessionLength, Suspended};
+use crate::{Approved, ConductOf, Config, Error, Event, Listed, Pallet, SessionLength, Suspended};
 
 impl<T: Config> Pallet<T> {
+    /// Adds the weight of reading and removing an approval.
+    pub(crate) fn with_approval(weight: Weight) -> Weight {
+        weight.saturating_add(T::DbWeight::get().reads_writes(1, 1))
+    }
+
     pub(crate) fn add_to_list(account: T::AccountId) -> DispatchResult {
         ensure!(pallet_session::NextKeys::<T>::contains_key(&account), Error::<T>::NoSessionKeys);
         let mut list = Listed::<T>::get();
@@ -18,12 +25,17 @@ impl<T: Config> Pallet<T> {
         list.try_insert(index, account.clone()).map_err(|_| Error::<T>::TooManyValidators)?;
         Listed::<T>::put(list);
         Suspended::<T>::remove(&account);
+        Approved::<T>::remove(&account);
         Self::deposit_event(Event::ValidatorAdded { account });
         Ok(())
     }
 
     pub(crate) fn remove_from_list(account: T::AccountId) -> DispatchResult {
+        let was_approved = Approved::<T>::take(&account).is_some();
         if Suspended::<T>::take(&account).is_none() {
+            if was_approved {
+                return Ok(());
+            }
             let mut list = Listed::<T>::get();
             let index = list.binary_search(&account).map_err(|_| Error::<T>::NotValidator)?;
             ensure!(list.len() > 1, Error::<T>::LastValidator);

@@ -1,5 +1,6 @@
 //! Tests together with the session pallet: validators per session, and key ownership proofs.
 
+mod approvals;
 mod conduct;
 mod random;
 
