@@ -1,7 +1,7 @@
 //! The network behaviours of the overlay's swarm.
 
 use crate::{
-    Config, Deps, PeerId, Protocols, RunError,
+    Config, Deps, PeerId, Protocols, RunError, block_addrs,
     connections::{self, ConnectionGate},
     dht, gossip, nat,
     peers::Codec,
@@ -29,6 +29,7 @@ pub(crate) struct Behaviour {
     gossip_control: PollOnWake<gossip::InstrumentedGossipsub>,
     gossip_bulk: PollOnWake<gossip::InstrumentedGossipsub>,
     pub(crate) services: PollOnWake<request_response::Behaviour<Codec>>,
+    pub(crate) block_addrs: PollOnWake<block_addrs::Behaviour>,
     pub(crate) shards: PollOnWake<shards::Behaviour>,
     mdns: Toggle<mdns::tokio::Behaviour>,
     pub(crate) nat: nat::Behaviour,
@@ -101,6 +102,7 @@ impl Behaviour {
                 request_response::Config::default()
                     .with_request_timeout(config.peers.service_timeout),
             )),
+            block_addrs: PollOnWake(block_addrs::behaviour(protocols)),
             shards: PollOnWake(shards::Behaviour::new(
                 local,
                 &config.shards,

@@ -47,6 +47,7 @@
 //! another chain is disconnected as soon as it identifies itself.
 
 mod behaviour;
+mod block_addrs;
 pub mod bootstrap;
 mod builder;
 mod config;
@@ -60,6 +61,7 @@ pub mod shards;
 pub mod testnet;
 mod transport;
 
+pub use block_addrs::BlockAddrs;
 pub use builder::build;
 pub use config::Config;
 pub use deps::Deps;

@@ -42,6 +42,11 @@ impl Protocols {
         self.name("services/1")
     }
 
+    /// Requests for a peer's addresses in the block network.
+    pub fn block_addrs(&self) -> StreamProtocol {
+        self.name("block-addrs/1")
+    }
+
     /// Streams to the shard service.
     pub fn shard(&self) -> StreamProtocol {
         self.name("shard/1")

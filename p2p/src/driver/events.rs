@@ -170,6 +170,9 @@ impl RunningOverlay {
                     self.dht.locate(peer, self.swarm.behaviour_mut().dht(), now);
                 }
             }
+            BehaviourEvent::BlockAddrs(event) => {
+                self.block_addrs.on_event(event, &mut self.swarm.behaviour_mut().block_addrs);
+            }
             BehaviourEvent::Shards(shards::Event::Locate(peer)) => {
                 self.dht.locate(peer, self.swarm.behaviour_mut().dht(), now);
             }

@@ -4,7 +4,7 @@
 
 use super::RunningOverlay;
 use crate::{
-    Closed, Metrics, Multiaddr, PeerId,
+    BlockAddrs, Closed, Metrics, Multiaddr, PeerId,
     connections::{Ban, BanError, BanTarget, UnbanError},
     peers::{
         BreakerView, Changes, ConnectError, KnownPeer, LocalServices, PeerView, ServiceError,
@@ -94,6 +94,25 @@ impl PeersHandle {
     /// Sets the services that this node offers. Later service records contain them.
     pub async fn set_services(&self, services: LocalServices) -> Result<(), StatusError> {
         self.ask(StatusError::Busy, |overlay, now| overlay.set_services(services, now)).await
+    }
+
+    /// Sets the addresses in the block network that this node names to its peers.
+    pub async fn set_block_addrs(&self, addrs: Vec<Multiaddr>) -> Result<(), StatusError> {
+        self.ask(StatusError::Busy, |overlay, _| overlay.block_addrs.own = addrs).await
+    }
+
+    /// Asks a connected peer for its addresses in the block network; `None` without an answer.
+    pub async fn block_addrs(&self, peer: PeerId) -> Option<BlockAddrs> {
+        let (answer, answered) = oneshot::channel();
+        let sent = self.send(StatusError::Busy, move |overlay, _| {
+            overlay.block_addrs.request(
+                &peer,
+                answer,
+                &mut overlay.swarm.behaviour_mut().block_addrs,
+            );
+        });
+        sent.ok()?;
+        answered.await.ok()
     }
 
     /// Connects to a peer at an address, preferably one that ends in `/p2p/<PeerId>`, so that no
