@@ -29,7 +29,7 @@ use crate::{
     server::{self, Server, gateway::Gateway},
     store::{DiskExecutor, FolderLock, Origin, films::Films, presence},
     transport,
-    upstream::{Connector, MemoryBudget, Siblings, Upstream},
+    upstream::{Connector, MemoryBudget, Siblings, Upstream, search::Search},
 };
 use futures::FutureExt;
 use libp2p::identity::Keypair;
@@ -248,12 +248,20 @@ impl Driver {
         Ok(Connector::new(pool, self.overlay.clone(), config, self.metrics.upstream.clone()))
     }
 
+    fn search(&self) -> Search {
+        Search {
+            local_peer: self.identity.public().to_peer_id(),
+            directory: Arc::clone(&self.directory),
+            directory_timeout: self.config.upstream.directory_timeout,
+            catalogue: self.catalogue.clone(),
+            metrics: self.metrics.upstream.clone(),
+        }
+    }
+
     fn upstream(&self) -> Result<Arc<Upstream>, RunError> {
         let upstream = Upstream::new(
-            self.identity.public().to_peer_id(),
-            Arc::clone(&self.directory),
+            self.search(),
             self.siblings.clone(),
-            self.catalogue.clone(),
             (self.connector()?, Arc::clone(&self.films)),
             self.config.upstream.clone(),
             self.metrics.upstream.clone(),
@@ -275,6 +283,7 @@ impl Driver {
         let mut tasks = JoinSet::new();
         let stop_server = CancellationToken::new();
         let stop_rest = CancellationToken::new();
+        let search = self.search();
         let config = self.config;
 
         let published = Arc::new(Notify::new());
@@ -352,8 +361,7 @@ impl Driver {
 
         let mut storage = None;
         if let (Some((node, runner)), Some(connector)) = (self.storage, connector) {
-            let directory = (Arc::clone(&self.directory), config.upstream.directory_timeout);
-            let running = runner.run(connector, directory, stop_rest.clone());
+            let running = runner.run(connector, search, stop_rest.clone());
             tasks.spawn(running.map(|()| Subsystem::Storage));
             storage = Some(node);
         }

@@ -8,6 +8,11 @@ use crate::AccountId;
 /// Number of unfinalised blocks that is normal. Usually there are two or three.
 pub const MAX_UNFINALIZED: u32 = 20;
 
+/// Whether a validator makes blocks: its last one, `authored`, is at most two rounds of `validators` before `best`.
+pub fn is_authoring(authored: u32, best: u32, validators: usize) -> bool {
+    best.saturating_sub(authored) as usize <= 2 * validators
+}
+
 /// Maximum length of a specification that a node passes on, in bytes.
 pub const MAX_SPECIFICATION: usize = 64 << 20;
 
@@ -192,6 +197,10 @@ pub struct SpecificationPiece {
     pub text: String,
     /// Address of the HTTPS front at which other machines get it; `None` if the node announces none.
     pub url: Option<String>,
+    /// In the first piece: advertised overlay addresses of this node, and of up to seven bound nodes that it is
+    /// connected to. A new node joins through them if the specification's boot nodes are gone.
+    #[serde(default)]
+    pub overlay_bootnodes: Vec<String>,
 }
 
 /// The secret of a new invitation to upload films. The node does not keep it.

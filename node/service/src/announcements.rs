@@ -3,6 +3,7 @@
 use std::{
     collections::{HashSet, VecDeque},
     sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 
 use libp2p::PeerId;
@@ -18,10 +19,19 @@ const MAX_ANNOUNCEMENTS: usize = 256;
 /// Number of own announcements that a slow receiver may lag behind.
 const OWN_QUEUE: usize = 64;
 
+/// Time after an announcement within which its provider record is in the directory.
+const RECENT: Duration = Duration::from_secs(60);
+
+/// An announcement, and when it arrived.
+struct Entry {
+    content: AnnouncedContent,
+    at: Instant,
+}
+
 /// The newest announcements. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Announcements {
-    newest: Arc<Mutex<VecDeque<AnnouncedContent>>>,
+    newest: Arc<Mutex<VecDeque<Entry>>>,
     own: broadcast::Sender<ContentId>,
 }
 
@@ -34,15 +44,26 @@ impl Default for Announcements {
 impl Announcements {
     /// All announcements, newest first.
     pub(crate) fn newest(&self) -> Vec<AnnouncedContent> {
-        lock(&self.newest).iter().rev().cloned().collect()
+        lock(&self.newest).iter().rev().map(|entry| entry.content.clone()).collect()
     }
 
     /// Authors of the announcements without duplicates, newest first.
     pub(crate) fn authors(&self) -> Vec<PeerId> {
         let mut seen = HashSet::new();
         let announcements = lock(&self.newest);
-        let authors = announcements.iter().rev().filter_map(|announced| announced.by.parse().ok());
+        let authors = announcements.iter().rev().filter_map(|entry| entry.content.by.parse().ok());
         authors.filter(|author| seen.insert(*author)).collect()
+    }
+
+    /// The peers that have announced `content` lately, the first one first.
+    pub(crate) fn recent_authors(&self, content: ContentId, now: Instant) -> Vec<PeerId> {
+        let id = content.to_string();
+        let is_wanted = |entry: &&Entry| entry.content.content_id == id && now < entry.at + RECENT;
+        lock(&self.newest)
+            .iter()
+            .filter(is_wanted)
+            .filter_map(|it| it.content.by.parse().ok())
+            .collect()
     }
 
     /// Stores an announcement by the peer `author`.
@@ -70,7 +91,8 @@ impl Announcements {
     /// Removes this node's announcement of a content that it has deleted.
     pub(crate) fn remove_own(&self, content: ContentId, own: PeerId) {
         let (content, own) = (content.to_string(), own.to_string());
-        lock(&self.newest).retain(|known| known.content_id != content || known.by != own);
+        lock(&self.newest)
+            .retain(|Entry { content: known, .. }| known.content_id != content || known.by != own);
     }
 
     /// The contents that this node announces from now on.
@@ -81,12 +103,13 @@ impl Announcements {
     fn add(&self, announcement: AnnouncedContent) {
         let mut announcements = lock(&self.newest);
         // A repeated announcement moves to the end.
-        announcements
-            .retain(|old| old.content_id != announcement.content_id || old.by != announcement.by);
+        announcements.retain(|Entry { content: old, .. }| {
+            old.content_id != announcement.content_id || old.by != announcement.by
+        });
         if announcements.len() == MAX_ANNOUNCEMENTS {
             announcements.pop_front();
         }
-        announcements.push_back(announcement);
+        announcements.push_back(Entry { content: announcement, at: Instant::now() });
     }
 }
 

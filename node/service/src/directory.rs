@@ -9,9 +9,17 @@ mod super_nodes;
 #[cfg(test)]
 mod tests;
 
-use std::{future::ready, net::SocketAddr, time::Duration};
+use std::{
+    future::ready,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
-use futures::{Stream, StreamExt, future::BoxFuture, stream};
+use futures::{
+    Stream, StreamExt,
+    future::{BoxFuture, Either, select},
+    stream,
+};
 use libp2p::{Multiaddr, PeerId};
 use nsn_base::address::quic_socket;
 use nsn_chain_view::ChainView;
@@ -140,6 +148,36 @@ impl Directory {
         Provider { peer, seeder_score, shard_addrs, load }
     }
 
+    /// Finds the first sources of a blob: its providers, and the peers that have just announced it. Gossip is
+    /// faster than a provider record, so a relay could not prefetch a new film by the directory alone.
+    async fn first_sources<const KEYS: usize>(
+        &self,
+        blob: BlobId,
+        keys: [Key; KEYS],
+    ) -> Result<Vec<Source>, DirectoryError> {
+        let mut authors = self.announcements.recent_authors(ContentId(blob), Instant::now());
+        authors.retain(|peer| !self.graylisted(peer));
+        authors.truncate(SOURCES);
+
+        let within = self.config.others_within;
+        let announcers = Box::pin(self.sources_among(authors));
+        let providers = Box::pin(self.find_sources(keys, SOURCES, within));
+        match select(announcers, providers).await {
+            Either::Left((sources, providers)) if sources.is_empty() => providers.await,
+            Either::Left((mut sources, providers)) => {
+                let listed =
+                    timeout(within, providers).await.ok().and_then(Result::ok).unwrap_or_default();
+                sources.retain(|source| listed.iter().all(|it| it.peer != source.peer));
+                Ok([listed, sources].concat())
+            }
+            Either::Right((Ok(listed), _)) if !listed.is_empty() => Ok(listed),
+            Either::Right((unlisted, announcers)) => {
+                let sources = announcers.await;
+                if sources.is_empty() { unlisted } else { Ok(sources) }
+            }
+        }
+    }
+
     /// Finds up to `limit` sources of a blob. After the first usable one it waits for others up to
     /// `others_timeout`.
     async fn find_sources<const KEYS: usize>(
@@ -176,9 +214,15 @@ impl Directory {
         let trusted = peers.filter_map(|peer| ready((!self.graylisted(&peer)).then_some(peer)));
         let providers = self.with_records(overlay, trusted);
         let usable = providers.filter_map(|provider| ready(source(provider)));
-        let sources = first_and_others(usable, others_timeout).await;
+        let mut sources = first_and_others(usable, others_timeout).await;
         if sources.is_empty() {
             lookup.check_not_found(|peer| !self.graylisted(peer))?;
+        } else if limit == ALL_SOURCES {
+            // The providers that answer may all have lost the blob, while a silent one has it.
+            let mut silent = lookup.providers;
+            silent
+                .retain(|peer| !self.graylisted(peer) && sources.iter().all(|it| it.peer != *peer));
+            sources.extend(silent.into_iter().map(Source::unresolved));
         }
         Ok(sources)
     }
@@ -202,11 +246,11 @@ impl nsn_relay::ViewerReputation for Directory {
 
 impl nsn_relay::Directory for Directory {
     fn sources(&self, blob: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {
-        Box::pin(self.find_sources(both_keys(blob), SOURCES, self.config.others_within))
+        Box::pin(self.first_sources(blob, both_keys(blob)))
     }
 
     fn holders(&self, id: ContentId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {
-        Box::pin(self.find_sources([content_key(id)], SOURCES, self.config.others_within))
+        Box::pin(self.first_sources(id.into(), [content_key(id)]))
     }
 
     /// Waits for the full record timeout, since this is called after the sources found earlier did

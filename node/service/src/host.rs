@@ -17,6 +17,7 @@ use sp_keystore::KeystorePtr;
 use tokio::signal::unix::Signal;
 
 use crate::{
+    block_peers,
     chain::{Adapter, ChainHandles, Client, HostClient},
     config::EffectiveSettings,
     first_peers::{AddressProtocol, bootnodes_of_spec},
@@ -34,7 +35,7 @@ pub struct Host<C, P> {
     pub pool: Arc<P>,
     /// Holds a validator's session key of the type `imon`, which signs these reports.
     pub keystore: KeystorePtr,
-    /// The block network, through which the overlay finds its first peers.
+    /// The block network. It and the overlay find peers through each other.
     pub network: Arc<dyn NetworkService>,
     /// The synchronisation of blocks.
     pub sync: Arc<SyncingService<Block>>,
@@ -42,7 +43,8 @@ pub struct Host<C, P> {
     pub block_time: Duration,
 }
 
-/// Adds the protocol of the services to the block network. Call it before `sc_service::build_network`.
+/// Adds the protocol of the services and the node's configured address to the block network. Call it before
+/// `sc_service::build_network`.
 ///
 /// # Errors
 /// If a setting is invalid on this chain.
@@ -52,8 +54,14 @@ pub fn prepare<N: NetworkBackend<Block, Hash>>(
     genesis: Hash,
     net_config: &mut FullNetworkConfiguration<Block, Hash, N>,
 ) -> Result<Prepared, Error> {
+    let settings = settings.for_node(config)?;
+    if !settings.settings.no_overlay {
+        let configured = &settings.settings.overlay.public_addrs;
+        block_peers::add_public_addrs(&mut net_config.network_config, configured);
+    }
+
     Ok(Prepared {
-        settings: settings.for_node(config)?,
+        settings,
         protocol: AddressProtocol::register(net_config, genesis),
         problems: None,
         is_temporary: false,

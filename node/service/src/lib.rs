@@ -45,9 +45,11 @@
 //! The chain never waits for the services. They run on a Tokio runtime of their own, each under a supervisor
 //! that restarts it after a panic or an error.
 
+mod address_schedule;
 mod announcements;
 mod announcer;
 mod audit;
+mod block_peers;
 mod catalogue;
 mod chain;
 pub mod config;

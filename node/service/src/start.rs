@@ -7,7 +7,7 @@
 //! relay        origin, cache and shard service (nsn_relay); owns files and viewers' connections
 //! http         serves the same contents to browsers (nsn_http)
 //! uploads      stores or passes on the films that were sent to the HTTP front (nsn_upload)
-//! wiring       service record, region, siblings, announcements, first peers, changed settings
+//! wiring       service record, region, siblings, announcements, peers for both networks, changed settings
 //! region       announces a relay in its region and finds the relays of a region
 //! network      the overview of all bound nodes, their reputation and missing copies
 //! audit        validators only: audits peers that serve shards and reports on them
@@ -36,7 +36,9 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     announcements::Announcements,
     announcer::{self, Announcer},
-    audit, catalogue,
+    audit,
+    block_peers::{BlockPeers, Exposure},
+    catalogue,
     chain::ChainHandles,
     config,
     directory::Directory,
@@ -210,7 +212,7 @@ pub(crate) fn start(
     });
     let http_status = watch::Sender::new(nsn_http::Status::default());
     let traffic = watch::Sender::new(nsn_relay::traffic::Status::default());
-    let overview = watch::Sender::new(Arc::default());
+    let overview = watch::Sender::new(Arc::new(nsn_overview::Overview::unknown()));
     let partners = nsn_http::Partners::default();
     let public_rpc = Arc::new(PublicRpc::new());
     let node = Handles {
@@ -248,6 +250,12 @@ pub(crate) fn start(
             policy: address_policy,
             min_peers: overlay_config.bootstrap.min_peers,
         },
+        block_peers: BlockPeers {
+            chain: chain.clone(),
+            overlay: node.overlay.clone(),
+            exposure: Exposure::of(&node_config.network),
+            policy: address_policy,
+        },
         live_settings: live_settings.clone(),
         gateway: watch::Sender::new(None),
         http_config: settings.http.clone(),
@@ -275,7 +283,8 @@ pub(crate) fn start(
     };
     let run_view = move |token| view_driver.clone().run(token).map(Ok);
     following.add(|stop| supervise_task("chain_view", policy.clone(), stop, run_view));
-    let run_follower = move |token| follower.clone().run(token).map(Ok);
+    let sync = Arc::clone(&chain.sync);
+    let run_follower = move |token| follower.clone().run(Arc::clone(&sync), token).map(Ok);
     following.add(|stop| supervise_task("catalogue", policy.clone(), stop, run_follower));
     if node.has_overlay {
         let (node, fault) = (node.clone(), fault_of("overlay"));

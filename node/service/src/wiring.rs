@@ -1,5 +1,5 @@
 //! Connects the overlay, the shard service and the chain: publishes the service record, tracks the
-//! region, updates sibling relays, exchanges content announcements, finds the overlay's first peers
+//! region, updates sibling relays, exchanges content announcements, finds peers for both networks
 //! and applies changed settings.
 //!
 //! Either service may be restarted at any time, so each task here starts over when a slot changes.
@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use self::region::RegionAnnouncer;
 use crate::{
     announcer::Announcer,
+    block_peers::BlockPeers,
     first_peers::FirstPeers,
     handles::Handles,
     http::https_addrs,
@@ -67,6 +68,7 @@ pub(crate) struct Wiring {
     pub(crate) announce_every: Duration,
     pub(crate) roles: Roles,
     pub(crate) first_peers: FirstPeers,
+    pub(crate) block_peers: BlockPeers,
     pub(crate) live_settings: watch::Receiver<LiveSettings>,
     /// Access to the running shard service, for this node's other services.
     pub(crate) gateway: watch::Sender<Option<Gateway>>,
@@ -100,6 +102,7 @@ impl Wiring {
             self.announcer.announce_waiting(),
             self.join_region(),
             self.first_peers.run(),
+            self.block_peers.run(),
             follow_gateway(&self.node.relay, &self.gateway),
             live_settings::apply(self.live_settings.clone(), &self.node.overlay),
         );

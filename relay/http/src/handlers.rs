@@ -73,8 +73,13 @@ impl Front {
             }
             failure_response(&failure)
         });
-        if response.status() == StatusCode::SERVICE_UNAVAILABLE
-            && let Some(redirect) = self.redirect(client.addr, &request, Urgency::Full).await
+        let urgency = match response.status() {
+            StatusCode::SERVICE_UNAVAILABLE => Some(Urgency::Full),
+            StatusCode::BAD_GATEWAY => Some(Urgency::NoSource),
+            _ => None,
+        };
+        if let Some(urgency) = urgency
+            && let Some(redirect) = self.redirect(client.addr, &request, urgency).await
         {
             response = redirect;
         }

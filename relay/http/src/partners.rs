@@ -15,7 +15,7 @@ use crate::{
     public_url::PublicUrl,
 };
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use nsn_base::{AddressPolicy, sync::lock};
+use nsn_base::{AddressPolicy, clock::unix_ms, sync::lock};
 use nsn_overview::{Node, Overview, State, Tally, alternate_regions};
 use nsn_relay::gateway::{BUSY_LOAD, Gateway};
 use prometheus_endpoint::{Gauge, U64};
@@ -44,6 +44,9 @@ const MIN_SCORE: u16 = 400;
 /// Age of a service record from which its addresses may belong to a stranger, in milliseconds.
 const MAX_RECORD_AGE_MS: u64 = 600_000;
 
+/// Time by which the overview may date an answer too late, in milliseconds.
+const ANSWER_LAG_MS: u64 = 5_000;
+
 /// Interval of the checks, and that while this node is busy and so fills its partners.
 const INTERVAL: Duration = Duration::from_secs(10);
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,6 +60,35 @@ struct Checks {
     tally: Tally,
     /// `None` if the last check has failed.
     serving: Option<Partner>,
+    /// Set while the fault may lie with this node: no other node has answered since the partner fell silent.
+    silence: Option<Silence>,
+}
+
+/// A partner that served until it stopped answering.
+struct Silence {
+    partner: Partner,
+    since_ms: u64,
+}
+
+/// The result of a check.
+enum Outcome {
+    Serving(Partner),
+    Refusing,
+    Silent,
+}
+
+impl Checks {
+    fn record(&mut self, outcome: Outcome, now_ms: u64) {
+        self.tally.add(matches!(outcome, Outcome::Serving(_)));
+        let began = self.serving.take().map(|partner| Silence { partner, since_ms: now_ms });
+        let silence = self.silence.take().or(began);
+
+        match outcome {
+            Outcome::Serving(partner) => self.serving = Some(partner),
+            Outcome::Refusing => {}
+            Outcome::Silent => self.silence = silence,
+        }
+    }
 }
 
 impl Partners {
@@ -67,15 +99,26 @@ impl Partners {
 
     /// Takes out all but the `candidates`. The counts of their checks stay while they are partners.
     fn exclude_others(&self, candidates: &[&Node], overview: &Overview) {
+        let others = overview.nodes.iter().filter(|node| !node.is_self);
+        let last_answer_ms = others.filter_map(|node| node.seen_ms).max().unwrap_or_default();
+
         lock(&self.0).retain(|id, checks| {
-            checks.serving.take_if(|_| candidates.iter().all(|node| node.peer_id != *id));
+            let is_excluded = candidates.iter().all(|node| node.peer_id != *id);
+            checks.serving.take_if(|_| is_excluded);
+            checks
+                .silence
+                .take_if(|it| is_excluded || last_answer_ms > it.since_ms + ANSWER_LAG_MS);
             overview.nodes.iter().any(|node| node.is_partner && node.peer_id == *id)
         });
     }
 
     /// The address of the partner for a request. The same `key` gets the same one while loads stay.
     pub(crate) fn choose(&self, key: impl Hash, urgency: Urgency) -> Option<PublicUrl> {
-        choice::choose(serving(&lock(&self.0)), key, urgency).map(|partner| partner.url.clone())
+        let all = lock(&self.0);
+        let may_be_cut_off = urgency == Urgency::NoSource && serving(&all).next().is_none();
+        let silent = all.values().filter_map(|checks| Some(&checks.silence.as_ref()?.partner));
+        let partners = serving(&all).chain(silent.filter(|_| may_be_cut_off));
+        choice::choose(partners, key, urgency).map(|partner| partner.url.clone())
     }
 
     /// The addresses that a page may use: of as many regions as possible, and in each the least loaded.
@@ -134,20 +177,19 @@ impl Checker {
     async fn check(&self, node: &Node, own: Option<&Node>) {
         let urls = node.urls.iter().take(MAX_URLS).filter_map(|url| url.clone().try_into().ok());
         let checks = urls.map(|url| async move {
-            let health = self.health(&url).await.filter(|health| health.is_serving)?;
-            Some(Partner {
+            let health = self.health(&url).await?;
+            Some(health.is_serving.then(|| Partner {
                 url,
                 region: node.region.clone(),
                 is_near: own.is_some_and(|own| own.region == node.region),
                 load: health.load.or(node.load).unwrap_or_default(),
-            })
+            }))
         });
-        let serving = join_all(checks).await.into_iter().flatten().next();
+        let answers: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
+        let failure = if answers.is_empty() { Outcome::Silent } else { Outcome::Refusing };
+        let outcome = answers.into_iter().flatten().next().map_or(failure, Outcome::Serving);
 
-        let mut all = lock(&self.partners.0);
-        let checks = all.entry(node.peer_id.clone()).or_default();
-        checks.tally.add(serving.is_some());
-        checks.serving = serving;
+        lock(&self.partners.0).entry(node.peer_id.clone()).or_default().record(outcome, unix_ms());
     }
 
     /// The first answer from an address that the policy allows.
@@ -189,6 +231,30 @@ fn candidates(overview: &Overview) -> Vec<&Node> {
 mod tests {
     use super::*;
     use nsn_overview::Account;
+
+    #[test]
+    fn silent_partner_gets_viewers_only_while_no_node_answers() {
+        let is_chosen = |last_check, seen_ms, urgency| {
+            let url = "https://films.example".to_owned().try_into().unwrap();
+            let mut checks = Checks::default();
+            checks
+                .record(Outcome::Serving(Partner { url, region: None, is_near: true, load: 0 }), 0);
+            checks.record(Outcome::Silent, 10_000);
+            checks.record(last_check, 20_000);
+            let partners = Partners::default();
+            lock(&partners.0).insert(String::new(), checks);
+
+            let node = Node { is_partner: true, seen_ms: Some(seen_ms), ..Node::default() };
+            let overview = Overview { nodes: vec![node.clone()], ..Overview::default() };
+            partners.exclude_others(&[&node], &overview);
+            partners.choose(0, urgency).is_some()
+        };
+
+        assert!(is_chosen(Outcome::Silent, 9_000, Urgency::NoSource));
+        assert!(!is_chosen(Outcome::Silent, 19_000, Urgency::NoSource));
+        assert!(!is_chosen(Outcome::Silent, 9_000, Urgency::Full));
+        assert!(!is_chosen(Outcome::Refusing, 9_000, Urgency::NoSource));
+    }
 
     #[test]
     fn reputation_only_excludes() {

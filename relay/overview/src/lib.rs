@@ -39,6 +39,24 @@ pub struct Overview {
     pub accounts: BTreeMap<String, Account>,
     /// Registered contents that lack copies.
     pub missing_copies: MissingCopies,
+    /// Set while this node sees no new finalised block. All other fields then follow the last state that it has.
+    #[serde(default)]
+    pub halt: Option<Halt>,
+    /// Number of the validators that make no blocks, or whose nodes do not answer.
+    #[serde(default)]
+    pub validators_down: usize,
+}
+
+/// A chain without a finalised block of the last minute, by the clock of the answering node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ChainHalt")]
+pub struct Halt {
+    /// Number of the last finalised block.
+    pub finalized: u32,
+    /// When that was made, in milliseconds since 1970; `None` if the node has only block 0.
+    pub since_ms: Option<u64>,
+    /// Whether new blocks are still made.
+    pub has_new_blocks: bool,
 }
 
 /// A node whose key is bound to an account.
@@ -71,6 +89,9 @@ pub struct Node {
     pub is_partner: bool,
     /// Checks of a partner's HTTPS front since the answering node has started.
     pub https_checks: Tally,
+    /// Whether it is down, and its account has asked to unbind it. It is listed until the deposit is withdrawn.
+    #[serde(default)]
+    pub is_removed: bool,
 }
 
 /// What a node does.
@@ -188,6 +209,9 @@ pub struct MissingCopies {
     pub count: u32,
     /// At most 20 of them, those with the fewest copies first.
     pub worst: Vec<Copies>,
+    /// Whether there may be more, since the node has not yet read the catalogue or asked each storage node.
+    #[serde(default)]
+    pub is_incomplete: bool,
 }
 
 /// The copies of a registered content.
@@ -205,6 +229,12 @@ pub struct Copies {
 }
 
 impl Overview {
+    /// The overview of a node that has not read its chain yet.
+    pub fn unknown() -> Self {
+        let missing_copies = MissingCopies { is_incomplete: true, ..MissingCopies::default() };
+        Self { missing_copies, ..Self::default() }
+    }
+
     /// A part of the nodes with their accounts, those of the validators, and the own one.
     pub fn page(&self, offset: usize, limit: usize) -> Self {
         let nodes: Vec<Node> = self.nodes.iter().skip(offset).take(limit).cloned().collect();
@@ -327,6 +357,24 @@ mod tests {
 
         let names: Vec<_> = overview.relays().iter().map(|node| &node.account).collect();
         assert_eq!(names, ["b", "c", "a"]);
+    }
+
+    #[test]
+    fn dead_validators_and_a_halt_leave_no_tolerance() {
+        let mut overview = Overview {
+            validators: vec![String::new(); 4],
+            made_ms: 660_000,
+            ..Overview::unknown()
+        };
+        assert!(overview.finality_text().contains("failure of 1"));
+        assert!(overview.missing_copies.to_string().contains("unknown"));
+
+        overview.validators_down = 1;
+        assert!(overview.finality_text().contains("no failure"));
+
+        overview.halt = Some(Halt { finalized: 7, since_ms: Some(0), has_new_blocks: false });
+        assert!(!overview.finality_text().contains("tolerates"));
+        assert!(overview.halt_text().unwrap().contains("7, is 11 min old"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The words that page, command and log have in common.
 
-use crate::{Cause, Change, Component, MissingCopies, Node, Overview, Role, State, Tally};
+use crate::{Cause, Change, Component, Halt, MissingCopies, Node, Overview, Role, State, Tally};
 use std::fmt::{self, Display};
 
 /// Number of characters by which people tell ids apart.
@@ -26,9 +26,29 @@ fn count(number: u32, noun: &str) -> String {
 }
 
 impl Overview {
-    /// How many validators may fail, as a sentence. More than two thirds have to vote.
+    /// What has stopped and since when, as sentences; `None` while blocks are finalised.
+    pub fn halt_text(&self) -> Option<String> {
+        let Halt { finalized, since_ms, has_new_blocks } = self.halt?;
+        let Some(since_ms) = since_ms else {
+            return Some("This node has no block of the chain yet.".into());
+        };
+
+        let cause = match has_new_blocks {
+            true => "Finality has halted",
+            false => "The chain has halted, or this node does not get its blocks",
+        };
+        Some(format!(
+            "{cause}: the last finalised block, {finalized}, is {} old. Repairs go on, and nothing is deleted.",
+            age(since_ms, self.made_ms)
+        ))
+    }
+
+    /// How many further validators may fail, as a sentence. More than two thirds have to vote.
     pub fn finality_text(&self) -> String {
-        match self.validators.len().saturating_sub(1) / 3 {
+        if self.halt.is_some() {
+            return "No blocks are being finalised.".into();
+        }
+        match (self.validators.len().saturating_sub(1) / 3).saturating_sub(self.validators_down) {
             0 => "Finality tolerates no failure of a validator.".into(),
             spare => format!("Finality tolerates the failure of {spare} of the validators."),
         }
@@ -58,6 +78,7 @@ impl Node {
     pub fn state_text(&self, now_ms: u64) -> String {
         let lacks_https = self.roles.contains(&Role::Relay) && self.urls.is_empty();
         match (self.state, self.seen_ms) {
+            _ if self.is_removed => "removed".into(),
             (State::Unknown, _) => "not asked yet".into(),
             (State::Up, _) if lacks_https => "up, no HTTPS".into(),
             (State::Up, _) => "up".into(),
@@ -87,6 +108,7 @@ impl Display for Tally {
 impl Display for MissingCopies {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.count {
+            0 if self.is_incomplete => out.write_str("Whether films lack copies is unknown"),
             0 => out.write_str("No film lacks copies"),
             1 => out.write_str("1 film lacks copies"),
             count => write!(out, "{count} films lack copies"),

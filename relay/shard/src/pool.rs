@@ -80,6 +80,18 @@ pub struct Source {
     pub load: Option<u8>,
 }
 
+impl Source {
+    /// A node whose service record is missing. Only the overlay can reach it.
+    pub fn unresolved(peer: PeerId) -> Self {
+        Self { peer, addrs: Vec::new(), seeder_score: None, load: None }
+    }
+
+    /// Whether more than its PeerId is known.
+    pub fn is_resolved(&self) -> bool {
+        *self != Self::unresolved(self.peer)
+    }
+}
+
 /// Why a connection could not be opened.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DialError {

@@ -56,13 +56,19 @@ struct Reputation<'a> {
 impl NetworkPage<'_> {
     fn tiles(&self) -> [Tile; 3] {
         let tile = |label, role: Role| {
-            let nodes = || self.overview.nodes.iter().filter(|node| node.roles.contains(&role));
+            let nodes = || {
+                self.overview
+                    .nodes
+                    .iter()
+                    .filter(|node| node.roles.contains(&role) && !node.is_removed)
+            };
             let up = nodes().filter(|node| node.state == State::Up).count();
             let down = nodes().filter(|node| node.state.is_down()).count();
             Tile { label, count: nodes().count(), up, down }
         };
-        let validators =
-            Tile { count: self.overview.validators.len(), ..tile("validator", Role::Validator) };
+        let mut validators = tile("validator", Role::Validator);
+        validators.count = self.overview.validators.len();
+        validators.down = validators.down.max(self.overview.validators_down);
         [validators, tile("storage node", Role::Storage), tile("relay", Role::Relay)]
     }
 

@@ -1,7 +1,10 @@
 //! Fetches one content: its manifest, and the shards that are missing here, each from a source that
 //! works. What arrived stays on the disk, so the next fetch continues there.
 
-use super::{Shared, peers::Peers};
+use super::{
+    Shared,
+    peers::{Holder, Peers},
+};
 use crate::{
     catalogue::RegisteredContent,
     content::{ContentId, Manifest, extension_of, manifest::ShardEntry, media_type_of},
@@ -9,7 +12,7 @@ use crate::{
     store::{OriginError, ReplicaFetch},
     sync::lock,
     transport::OFFERED_STREAMS,
-    upstream::Link,
+    upstream::{Link, search::Scope},
     wire::{Code, ExchangeError},
 };
 use bytes::Bytes;
@@ -76,8 +79,8 @@ struct Sources<'a> {
     shared: &'a Shared,
     peers: &'a Peers,
     id: ContentId,
-    /// Nodes that said that they have it, or a part of it.
-    holders: Vec<Link>,
+    /// The nodes that the search has found so far.
+    holders: Vec<Holder>,
     usage: Mutex<HashMap<SourceKey, Usage>>,
     /// Number of shards that were stored.
     stored: AtomicUsize,
@@ -121,7 +124,7 @@ impl Sources<'_> {
     /// slow source delays only what it delivers itself. Clients that offer the content come last,
     /// since their uplinks are probably slower than those of storage nodes.
     fn next(&self, lacking: &[SourceKey]) -> Option<(SourceKey, Link)> {
-        let holders = self.holders.iter().cloned().enumerate();
+        let holders = self.holders.iter().map(|holder| holder.link.clone()).enumerate();
         let holders = holders.map(|(at, link)| (SourceKey::Holder(at), link)).collect();
         let offers = self.shared.offers.connections(self.id).into_iter();
         let offers = offers.map(|it| (SourceKey::Offer(it.stable_id()), Link::Quic(it))).collect();
@@ -244,26 +247,46 @@ fn pause_after(error: &ExchangeError) -> Duration {
 }
 
 impl Shared {
-    /// Fetches a content from `holders`, or else from a client that offers it.
-    pub(super) async fn fetch(
-        &self,
-        peers: &Peers,
-        content: &RegisteredContent,
-        holders: Vec<Link>,
-    ) -> Fetched {
-        let sources = Sources {
+    /// Fetches a content from other nodes, or else from a client that offers it.
+    pub(super) async fn fetch(&self, peers: &Peers, content: &RegisteredContent) -> Fetched {
+        let mut sources = Sources {
             shared: self,
             peers,
             id: content.id,
-            holders,
+            holders: Vec::new(),
             usage: Mutex::default(),
             stored: AtomicUsize::new(0),
         };
-        let failure = self.fetch_from(&sources, content).await.err();
+        let failure = self.search_and_fetch(&mut sources, content).await.err();
         // A connection that was opened meanwhile is for the next fetch.
         self.offers.end(content.id, |connection| failure.is_none() || sources.has_used(connection));
         let has_grown = sources.stored.into_inner() > 0;
         Fetched { stored: self.stored(content.id), has_grown, failure }
+    }
+
+    /// Widens the search until the content is whole, no scope is left, or its turn is over.
+    async fn search_and_fetch(
+        &self,
+        sources: &mut Sources<'_>,
+        content: &RegisteredContent,
+    ) -> Result<(), FetchFailure> {
+        let began = Instant::now();
+        for scope in Scope::ALL {
+            let mut found = sources.peers.holders(content.id, scope).await;
+            found.retain(|new| sources.holders.iter().all(|known| known.peer != new.peer));
+            let is_offered = !self.offers.connections(content.id).is_empty();
+            // The first attempt needs no source, since all shards may be on the disk.
+            if found.is_empty() && !is_offered && scope != Scope::Line {
+                continue;
+            }
+
+            sources.holders.extend(found);
+            match self.fetch_from(sources, content).await {
+                Err(FetchFailure::NoSource) if began.elapsed() < TURN => {}
+                result => return result,
+            }
+        }
+        Err(FetchFailure::NoSource)
     }
 
     async fn fetch_from(

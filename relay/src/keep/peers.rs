@@ -1,13 +1,14 @@
 //! Requests to other nodes: who has a content, its blobs, and a proof that a node delivers it.
 
 use crate::{
-    catalogue::{Catalogue, CatalogueView, RegisteredContent},
+    catalogue::{Catalogue, CatalogueView},
     content::{BlobId, ContentId, Manifest, manifest::ShardEntry},
-    directory::{Directory, DirectoryError},
     pacing::DebtBucket,
-    placement::plan::{self, NEXT_IN_LINE},
     sync::lock,
-    upstream::{Connector, Link, Remnants, Source},
+    upstream::{
+        Connector, Link, Remnants, Source,
+        search::{Scope, Search},
+    },
     wire::{
         Code, ExchangeError, ExchangeTimeouts, GROUP_LEN, Request, get_blob, get_groups,
         send_request,
@@ -15,6 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures::future::join_all;
+use libp2p::PeerId;
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex},
@@ -43,23 +45,30 @@ const PREFIX_MEMORY: u64 = 16 * 1024 * 1024;
 /// The byte of a `Kept` response for a content that is stored whole.
 const WHOLE: u8 = u8::MAX;
 
+/// A node that may have a content.
+pub(super) struct Holder {
+    pub(super) peer: PeerId,
+    pub(super) link: Link,
+    /// Whether it has said that it has all of it.
+    pub(super) is_whole: bool,
+}
+
 /// Asks other nodes for contents.
 pub(super) struct Peers {
     connector: Connector,
     catalogue: Arc<dyn Catalogue>,
-    directory: Arc<dyn Directory>,
-    directory_timeout: Duration,
+    search: Search,
     bandwidth: Mutex<DebtBucket>,
     prefixes: Remnants<Vec<u8>>,
     /// Storage nodes that did not answer, with the time. At most one entry for each.
-    silent: Mutex<HashMap<u32, Instant>>,
+    silent: Mutex<HashMap<PeerId, Instant>>,
 }
 
 impl Peers {
     pub(super) fn new(
         connector: Connector,
         catalogue: Arc<dyn Catalogue>,
-        (directory, directory_timeout): (Arc<dyn Directory>, Duration),
+        search: Search,
         bytes_per_second: u64,
     ) -> Self {
         let burst = bytes_per_second / 4;
@@ -67,44 +76,35 @@ impl Peers {
         Self {
             connector,
             catalogue,
-            directory,
-            directory_timeout,
+            search,
             bandwidth: Mutex::new(bandwidth),
             prefixes: Remnants::new(PREFIX_MEMORY),
             silent: Mutex::default(),
         }
     }
 
-    /// The storage nodes that have a content, with whether they have it whole. Those next in line
-    /// are asked with the responsible ones, and further ones only if none of them has it.
-    pub(super) async fn holders(
-        &self,
-        view: &CatalogueView,
-        content: &RegisteredContent,
-    ) -> Vec<(Link, bool)> {
-        let local = view.local.map(|local| local.index);
-        let nodes = plan::holders(&view.listed, content.number, content.copies, local);
-        let first = (usize::from(content.copies) + NEXT_IN_LINE).min(nodes.len());
-        let (first, further) = nodes.split_at(first);
-        for nodes in [first, further] {
-            let answers = nodes.iter().map(|node| self.ask(view, *node, content.id));
-            let holders: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
-            if !holders.is_empty() {
-                return holders;
+    /// The reachable nodes of a scope that may have a content. Storage nodes are asked whether they have any
+    /// of it; relays cannot say that.
+    pub(super) async fn holders(&self, id: ContentId, scope: Scope) -> Vec<Holder> {
+        let sources = self.search.sources(id, scope).await.unwrap_or_default();
+        let answers = sources.iter().map(|source| async move {
+            if scope.is_on_chain() {
+                return self.ask(source.peer, id).await;
             }
-        }
-        Vec::new()
+            Some(Holder { peer: source.peer, link: self.connect(source).await?, is_whole: false })
+        });
+        join_all(answers).await.into_iter().flatten().collect()
     }
 
-    /// A link to a storage node that has a content, with whether it has it whole.
-    async fn ask(&self, view: &CatalogueView, node: u32, id: ContentId) -> Option<(Link, bool)> {
+    /// Asks a storage node for a content; `None` if it has nothing of it, or does not answer.
+    async fn ask(&self, peer: PeerId, id: ContentId) -> Option<Holder> {
         let is_silent = |at: &Instant| at.elapsed() < SILENT_FOR;
-        if lock(&self.silent).get(&node).is_some_and(is_silent) {
+        if lock(&self.silent).get(&peer).is_some_and(is_silent) {
             return None;
         }
-        let peer = *view.peers.get(&node)?;
         let answer = async {
-            let source = self.catalogue.sources(vec![peer]).await.into_iter().next()?;
+            let source =
+                self.catalogue.sources(vec![peer]).await.pop().unwrap_or(Source::unresolved(peer));
             let link = self.connect(&source).await?;
             match self.kept(&link, id).await {
                 Ok(kept) => Some((link, kept)),
@@ -115,39 +115,15 @@ impl Peers {
         };
         match timeout(ANSWER_TIMEOUT, answer).await.ok().flatten() {
             Some((link, kept)) => {
-                lock(&self.silent).remove(&node);
-                (kept > 0).then_some((link, kept == WHOLE))
+                lock(&self.silent).remove(&peer);
+                (kept > 0).then_some(Holder { peer, link, is_whole: kept == WHOLE })
             }
             None => {
                 tracing::debug!(target: "nsn::shards", %peer, "storage node does not answer");
-                lock(&self.silent).insert(node, Instant::now());
+                lock(&self.silent).insert(peer, Instant::now());
                 None
             }
         }
-    }
-
-    /// Links to the nodes that the directory lists for a content, such as the super-node on which
-    /// it was published. Without any, links to the relays that have cached it, which announce it as a blob.
-    pub(super) async fn providers(&self, id: ContentId) -> Vec<Link> {
-        let holders = self.connect_all(self.directory.holders(id)).await;
-        if holders.is_empty() {
-            self.connect_all(self.directory.sources(id.into())).await
-        } else {
-            holders
-        }
-    }
-
-    async fn connect_all(
-        &self,
-        lookup: impl Future<Output = Result<Vec<Source>, DirectoryError>>,
-    ) -> Vec<Link> {
-        let sources = timeout(self.directory_timeout, lookup).await;
-        let sources = sources.ok().and_then(Result::ok).unwrap_or_default();
-        join_all(sources.iter().map(|source| self.connect(source)))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
     }
 
     async fn connect(&self, source: &Source) -> Option<Link> {
@@ -255,9 +231,10 @@ impl Peers {
         manifest: Option<&Manifest>,
     ) -> usize {
         let checks = nodes.iter().map(|node| async {
-            match (self.ask(view, *node, id).await, manifest) {
-                (Some((link, true)), Some(manifest)) => self.delivers(&link, manifest).await,
-                (answer, _) => answer.is_some_and(|(_, is_whole)| is_whole),
+            let Some(peer) = view.peers.get(node) else { return false };
+            match (self.ask(*peer, id).await.filter(|holder| holder.is_whole), manifest) {
+                (Some(holder), Some(manifest)) => self.delivers(&holder.link, manifest).await,
+                (holder, _) => holder.is_some(),
             }
         });
         join_all(checks).await.into_iter().filter(|has| *has).count()

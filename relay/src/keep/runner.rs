@@ -10,14 +10,13 @@ use super::{
 use crate::{
     catalogue::{CatalogueView, MAX_NUMBERS, RegisteredContent},
     content::ContentId,
-    directory::Directory,
     placement::{
         Placement,
         plan::{Registration, Task},
     },
     store::Replica,
     sync::lock,
-    upstream::Connector,
+    upstream::{Connector, search::Search},
 };
 use nsn_base::clock::sleep_until;
 use std::{
@@ -85,17 +84,16 @@ impl Runner {
         }
     }
 
-    /// Runs until `stop`. Fetches in progress continue at the next start. `directory` comes with
-    /// the maximum time of a lookup.
+    /// Runs until `stop`. Fetches in progress continue at the next start.
     pub(crate) async fn run(
         mut self,
         connector: Connector,
-        directory: (Arc<dyn Directory>, Duration),
+        search: Search,
         stop: CancellationToken,
     ) {
         let catalogue = Arc::clone(&self.shared.catalogue);
         let rate = self.shared.config.bytes_per_second;
-        let peers = Arc::new(Peers::new(connector, catalogue, directory, rate));
+        let peers = Arc::new(Peers::new(connector, catalogue, search, rate));
         tokio::select! {
             () = stop.cancelled() => {}
             () = self.work(&peers) => {}
@@ -161,7 +159,9 @@ impl Runner {
         }
         self.followed = Arc::clone(&view);
         if self.check_replicas(view.next_number).await {
-            lock(&self.shared.state).knows_others = self.has_caught_up;
+            // The old state of a halted or unreachable chain may lack contents that this node has.
+            let is_current = self.has_caught_up && self.shared.catalogue.is_final();
+            lock(&self.shared.state).knows_others |= is_current;
         }
         loop {
             let unread = lock(&self.shared.state).plan.unread(MAX_NUMBERS);
@@ -291,8 +291,8 @@ impl Runner {
             room = room.min(state.plan.stored_bytes().saturating_sub(lacking));
         }
         state.plan.trim(room, self.clock.now());
-        // Otherwise a further attempt has failed meanwhile.
-        if state.full_at.is_some_and(|at| at.elapsed() > 2 * timing().retry_max) {
+        // While room is lacking, a further attempt fails within this time.
+        if state.full_at.is_some_and(|at| missing == 0 || at.elapsed() > 2 * timing().retry_max) {
             state.full_at = None;
             self.shared.problems.clear(PROBLEM);
         }
@@ -307,7 +307,7 @@ impl Runner {
             self.checks.spawn(async move {
                 match task {
                     Task::Locate(number) => {
-                        Checked::Located(number, shared.locate(&peers, &view, number).await)
+                        Checked::Located(number, shared.locate(&peers, number).await)
                     }
                     Task::Count(number) => {
                         Checked::Counted(number, shared.count(&peers, &view, number).await)

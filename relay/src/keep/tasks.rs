@@ -11,6 +11,7 @@ use crate::{
     placement::plan::{self, Registration, Stored},
     store::inc_and_should_log,
     sync::lock,
+    upstream::search::Scope,
 };
 use std::time::{Duration, Instant};
 
@@ -93,14 +94,13 @@ impl Shared {
     }
 
     /// Counts the other storage nodes that have a content.
-    pub(super) async fn locate(&self, peers: &Peers, view: &CatalogueView, number: u32) -> usize {
-        match self.registered(number).await {
-            Some(content) => {
-                let holders = peers.holders(view, &content).await;
-                holders.iter().filter(|(_, is_whole)| *is_whole).count()
-            }
-            None => 0,
+    pub(super) async fn locate(&self, peers: &Peers, number: u32) -> usize {
+        let Some(content) = self.registered(number).await else { return 0 };
+        let mut holders = peers.holders(content.id, Scope::Line).await;
+        if holders.is_empty() {
+            holders = peers.holders(content.id, Scope::FurtherNodes).await;
         }
+        holders.iter().filter(|holder| holder.is_whole).count()
     }
 
     /// Counts the nodes before this one in line that have a content.
@@ -123,13 +123,7 @@ impl Shared {
         };
         let id = content.id;
         lock(&self.state).fetching.insert(id);
-        let holders = peers.holders(view, &content).await;
-        let has_whole = holders.iter().any(|(_, is_whole)| *is_whole);
-        let mut sources: Vec<_> = holders.into_iter().map(|(link, _)| link).collect();
-        if !has_whole && self.offers.connections(id).is_empty() {
-            sources.extend(peers.providers(id).await);
-        }
-        let fetched = self.fetch(peers, &content, sources).await;
+        let fetched = self.fetch(peers, &content).await;
         lock(&self.state).fetching.remove(&id);
         let fetches = &self.metrics.storage_fetches_total;
         let Some(failure) = &fetched.failure else {

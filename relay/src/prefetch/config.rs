@@ -49,9 +49,7 @@ pub struct Config {
     /// Bytes prefetched from the beginning of an announced content; the rest follows when viewers
     /// read it. Default: 32 MiB.
     pub content_bytes: u64,
-    /// Time between the announcement of a content and its prefetch; at most 1 min. The announcement
-    /// arrives before the provider record is in the directory, and an earlier lookup would cache
-    /// "not found" for viewers too. Default: 5 s.
+    /// Time between the announcement of a content and its prefetch; at most 1 min. Default: 0 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub announced_delay: Duration,
@@ -98,7 +96,7 @@ impl Default for Config {
             account_bytes: 256 * 1024 * 1024,
             accounts: 1000,
             content_bytes: 32 * 1024 * 1024,
-            announced_delay: Duration::from_secs(5),
+            announced_delay: Duration::ZERO,
             queue: 256,
             patience: Duration::from_secs(600),
             contents: 10_000,

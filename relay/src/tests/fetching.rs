@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 mod unlisted;
 
-fn refused(error: &ViewError) -> Option<Code> {
+pub(super) fn refused(error: &ViewError) -> Option<Code> {
     match error {
         ViewError::Exchange(ExchangeError::Refused { code, .. }) => Some(*code),
         _ => None,

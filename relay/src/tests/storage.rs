@@ -2,7 +2,8 @@
 
 use super::{
     chain::Chain,
-    world::{Node, Options, Role, config, noise, until},
+    fetching::refused,
+    world::{Node, Options, Role, config, noise, until, without_retries},
 };
 use crate::{
     Config, ContentId, ContentState,
@@ -120,6 +121,39 @@ async fn film_outlives_publisher_and_storage_nodes() {
     assert!(download(&chain, id).await == bytes);
     let status = by_peer(&nodes, chain.nodes_of(number, 1)[0]).relay.storage_status().unwrap();
     assert_eq!((status.contents, status.whole, status.bytes), (1, 1, bytes.len() as u64));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn film_is_absent_only_if_each_holder_says_so() {
+    let (chain, _nodes) = network(1).await;
+    let (film, _) = film(90).await;
+    let number = chain.publish(film.id(), film.len(), 2);
+    let answer = async || {
+        let relay = Node::start_on_chain(&chain, Role::Relay, config()).await;
+        let viewer = Viewer::connect(relay.address(), None, without_retries()).await.unwrap();
+        refused(&viewer.manifest(film.id()).await.unwrap_err())
+    };
+    assert_eq!(answer().await, Some(Code::NotFound));
+
+    // A storage node that is off has no service record.
+    chain.join(PeerId::random(), 1);
+    assert_eq!(answer().await, Some(Code::UpstreamFailed));
+
+    chain.set_state(number, ContentState::Retired);
+    assert_eq!(answer().await, Some(Code::NotFound));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_provider_does_not_hide_the_last_copy() {
+    let (chain, nodes) = network(1).await;
+    let empty = Node::start(Role::Origin, config()).await;
+    let last = Node::start(Role::Origin, config()).await;
+    let manifest = last.publish(&noise(1000, 91)).await;
+    nodes[0].directory.add_everywhere(empty.source());
+    nodes[0].directory.add_last(last.source());
+
+    let number = chain.publish(manifest.id(), manifest.total_len(), 2);
+    wait_for_copies(&chain, &nodes, number, manifest.id()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -58,7 +58,6 @@ pub(crate) fn config() -> Config {
     // Without prefetching only a test's own requests reach a source.
     config.warm.ahead = 0;
     // The directory of these tests lists a content at once.
-    config.warm.announced_delay = Duration::ZERO;
     config
 }
 

@@ -3,26 +3,25 @@
 //! A fetch starts with the first candidates available. The super-nodes are known at once, and siblings
 //! answer within a round trip. The holders follow, so that a super-node is not asked for shards that a
 //! relay nearby has. The blob's own keys are looked up only if its film is unknown, or no holder
-//! delivers.
+//! delivers. Then the fetch also widens to all scopes of the [search](super::search).
 
 use super::{
-    Metrics, Source, Upstream,
-    holders::{guess, storage_nodes},
+    Source, Upstream,
+    holders::{guess, resolved},
     rank::Candidate,
+    search::{LookupFailure, Scope},
 };
 use crate::{
     client::Address,
     content::{BlobId, ContentId},
-    directory::DirectoryError,
     wire::{ExchangeTimeouts, Request, send_request},
 };
 use futures::{
     FutureExt, StreamExt,
-    future::BoxFuture,
     stream::{self, BoxStream, FuturesUnordered},
 };
 use libp2p::PeerId;
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 use tokio::{sync::oneshot, time::timeout};
 
 /// Length of the response to a `Has` request for one blob.
@@ -39,8 +38,13 @@ pub(super) fn by_peer(addresses: &[Address]) -> Vec<Source> {
     by_peer.into_values().collect()
 }
 
-/// Possible sources; if a lookup failed, the providers that cannot be reached.
-pub(super) type LookupResult = Result<Vec<Candidate>, Vec<PeerId>>;
+/// Possible sources.
+pub(super) type LookupResult = Result<Vec<Candidate>, LookupFailure>;
+
+/// Sources that the directory lists for a blob.
+pub(super) fn confirmed(sources: Vec<Source>) -> Vec<Candidate> {
+    sources.into_iter().map(|source| Candidate { source, confirmed: true }).collect()
+}
 
 impl Upstream {
     /// Possible sources of a blob, as they become known.
@@ -73,22 +77,43 @@ impl Upstream {
             if let Ok(Ok(true)) = timeout(self.config.sibling_timeout, answered).await {
                 return stream::empty().boxed();
             }
-            let (nodes, _) = storage_nodes(self.catalogue.clone(), ContentId(id)).await;
-            if nodes.as_ref().is_ok_and(Vec::is_empty)
+            let nodes =
+                resolved(self.search.sources(ContentId(id), Scope::Line).await.unwrap_or_default());
+            if nodes.is_empty()
                 && let Some(film) = self.holders.cached_film_of(id).await
             {
                 return self.holders_of(film);
             }
-            stream::iter([nodes]).boxed()
+            stream::iter([Ok(nodes)]).boxed()
         };
         stream::select(directory.into_stream(), others.flatten_stream()).boxed()
     }
 
-    /// The last resort for a blob of a known film: all providers of the film, and the blob's own.
-    pub(super) fn last_candidates(&self, id: BlobId) -> BoxStream<'_, LookupResult> {
-        let lookups = self.holders.cached_film_of(id).map(move |film| {
-            let keys = film.into_iter().flat_map(|film| [(film.into(), true), (id, false)]);
-            keys.map(|(id, all)| self.ask_directory(id, all)).collect::<FuturesUnordered<_>>()
+    /// All sources of a blob and of its film, for a fetch whose candidates have not delivered. A blob of no known
+    /// film may be a manifest. The directory is not asked for it again unless the fetch `had_sources`.
+    pub(super) fn widest_candidates(
+        &self,
+        id: BlobId,
+        had_sources: bool,
+    ) -> BoxStream<'_, LookupResult> {
+        let lookups = self.holders.cached_film_of(id).map(move |known| {
+            let film = known.unwrap_or(ContentId(id));
+            let on_chain = |scope| async move {
+                Ok(self.search.sources(film, scope).await?.into_iter().map(guess).collect())
+            };
+
+            let lookups = FuturesUnordered::new();
+            lookups.push(on_chain(Scope::Line).boxed());
+            lookups.push(on_chain(Scope::FurtherNodes).boxed());
+            if known.is_some() || had_sources {
+                lookups.push(
+                    self.search.sources(film, Scope::Caches).map(|it| it.map(confirmed)).boxed(),
+                );
+            }
+            if film != ContentId(id) {
+                lookups.push(self.ask_directory(id, true).boxed());
+            }
+            lookups
         });
         lookups.flatten_stream().boxed()
     }
@@ -104,7 +129,7 @@ impl Upstream {
             match next {
                 Ok(found) if !found.is_empty() => return Ok(found),
                 Ok(_) => {}
-                Err(unreachable) => result = Err(unreachable),
+                Err(failure) => result = Err(failure),
             }
         }
         result
@@ -113,7 +138,7 @@ impl Upstream {
     /// The relays of the same region, without this node.
     pub(super) fn siblings(&self) -> Vec<Source> {
         let mut siblings = self.siblings.sources();
-        siblings.retain(|sibling| sibling.peer != self.local_peer);
+        siblings.retain(|sibling| sibling.peer != self.search.local_peer);
         siblings.truncate(self.config.siblings);
         siblings
     }
@@ -134,28 +159,13 @@ impl Upstream {
 
     /// Providers from the directory: as many as usually suffice, or `all`.
     pub(super) async fn ask_directory(&self, id: BlobId, all: bool) -> LookupResult {
-        let sources = if all { self.directory.all_sources(id) } else { self.directory.sources(id) };
-        ask_directory(sources, self.config.directory_timeout, &self.metrics).await
+        let sources = if all {
+            self.search.directory.all_sources(id)
+        } else {
+            self.search.directory.sources(id)
+        };
+        self.search.await_lookup(sources).await.map(confirmed)
     }
-}
-
-/// Awaits a lookup in the directory, and counts its failure.
-pub(super) async fn ask_directory(
-    lookup: BoxFuture<'_, Result<Vec<Source>, DirectoryError>>,
-    within: Duration,
-    metrics: &Metrics,
-) -> LookupResult {
-    let (reason, unreachable) = match timeout(within, lookup).await {
-        Ok(Ok(sources)) => {
-            let confirmed = |source| Candidate { source, confirmed: true };
-            return Ok(sources.into_iter().map(confirmed).collect());
-        }
-        Ok(Err(error)) => (error.to_string(), error.unreachable),
-        Err(_) => (format!("no answer within {within:?}"), Vec::new()),
-    };
-    tracing::debug!(target: "nsn::shards", %reason, "provider lookup failed");
-    metrics.directory_failures_total.with_label_values(&["sources"]).inc();
-    Err(unreachable)
 }
 
 #[cfg(test)]

@@ -18,8 +18,8 @@ pub trait Catalogue: Send + Sync + 'static {
     /// Hash of the chain's first block, which tells it from all others.
     fn chain(&self) -> [u8; 32];
 
-    /// Whether the answers come from a finalised block. While finality lags far behind, they come from a
-    /// later one that a reorg may revert, so nothing may be deleted because of them.
+    /// Whether the answers come from a block that was finalised lately. Otherwise they are outdated, or come
+    /// from a block that a reorg may revert, so nothing may be deleted because of them.
     fn is_final(&self) -> bool {
         true
     }

@@ -51,8 +51,8 @@ pub trait Directory: Send + Sync + 'static {
         self.sources(content.into())
     }
 
-    /// Like [`Self::sources`], but returns every provider. For use when those from `sources` no
-    /// longer hold the blob.
+    /// Like [`Self::sources`], but returns every provider, also [unresolved](Source::unresolved) ones. For use
+    /// when those from `sources` no longer hold the blob.
     fn all_sources(&self, blob: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {
         self.sources(blob)
     }

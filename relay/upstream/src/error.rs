@@ -3,7 +3,7 @@
 /// Why a fetch failed. Each has a response code for the waiting viewers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
-    /// The directory lists no source, or no source has the blob.
+    /// The blob is absent: each lookup has succeeded, and each source has said that it lacks the blob.
     #[error("no source has it")]
     NotFound,
     /// Every source with the blob was busy.

@@ -43,7 +43,7 @@ impl Upstream {
     pub async fn explain(&self, id: BlobId) -> Vec<SourceView> {
         let found: Vec<_> = self.candidates(id).collect().await;
         let mut candidates: Vec<_> = found.into_iter().flatten().flatten().collect();
-        candidates.retain(|candidate| candidate.source.peer != self.local_peer);
+        candidates.retain(|candidate| candidate.source.peer != self.search.local_peer);
         let ranked = lock(&self.stats).rank(id, candidates.clone(), Instant::now());
         let mut views: Vec<_> = ranked
             .iter()

@@ -194,10 +194,10 @@ impl<'a> BlobFetch<'a> {
             let next_lookup = self.next_lookup_at();
             let will_look_up = next_lookup.is_some() || repeated_lookup.is_some();
             if self.running.is_empty() && !self.has_pending_lookups && !will_look_up {
-                if self.sources.needs_full_lookup() {
-                    repeated_lookup = Some(upstream.ask_directory(self.partial.id(), true).boxed());
-                } else if self.sources.needs_content_lookup() {
-                    lookups = upstream.last_candidates(self.partial.id());
+                if !self.sources.is_widened() {
+                    self.sources.widen();
+                    lookups =
+                        upstream.widest_candidates(self.partial.id(), !self.sources.none_asked());
                     self.has_pending_lookups = true;
                 } else if !self.ask_denying() {
                     return Err(self.combined_error());
@@ -217,14 +217,15 @@ impl<'a> BlobFetch<'a> {
                 },
                 Some(result) = OptionFuture::from(repeated_lookup.as_mut()) => {
                     repeated_lookup = None;
-                    self.lookup_failed = false;
+                    // It replaces the first lookups, but not those of the widened search.
+                    self.lookup_failed &= self.sources.is_widened();
                     self.on_found(result);
                 }
                 () = next_lookup => {
                     self.sources.unreachable.lookup_started(Instant::now());
                     // Replaces the previous lookup, which may still wait for an unreachable node.
                     // The queries it started continue in the directory.
-                    let all = self.sources.is_full_lookup();
+                    let all = self.sources.is_widened();
                     let lookup = upstream.ask_directory_again(self.partial.id(), all);
                     repeated_lookup = Some(lookup.boxed());
                 }
@@ -493,8 +494,10 @@ impl<'a> BlobFetch<'a> {
     /// Combines the failures into one error.
     fn combined_error(&self) -> FetchError {
         match combine_failures(&self.failures) {
-            // A provider that could not be looked up may have the blob.
-            FetchError::NotFound if self.lookup_failed => FetchError::Failed,
+            // A provider that could not be looked up, or was not asked, may have the blob.
+            FetchError::NotFound if self.lookup_failed || self.sources.has_unasked() => {
+                FetchError::Failed
+            }
             error => error,
         }
     }

@@ -229,7 +229,7 @@ impl Upstream {
             self.connector.record_failure(peer, path, now);
         }
         // The source may have moved: the next fetch should get its new address.
-        self.directory.report_unreachable(peer);
+        self.search.directory.report_unreachable(peer);
         let now = Instant::now();
         self.metrics.health_check_failures_total.inc();
         lock(&self.stats).record_failure(peer, SourceFault::Failed, now);

@@ -6,11 +6,11 @@
 
 use super::{
     Source, Upstream,
-    candidates::{LookupResult, ask_directory},
+    candidates::{LookupResult, confirmed},
     rank::Candidate,
+    search::Scope,
 };
 use crate::{
-    catalogue::Catalogue,
     content::{BlobId, ContentId, Manifest},
     sync::lock,
 };
@@ -20,7 +20,6 @@ use futures::{
     stream::{self, BoxStream},
 };
 use lru::LruCache;
-use nsn_placement::plan::NEXT_IN_LINE;
 use nsn_store::{Blob, films::Films};
 use std::{
     num::NonZeroUsize,
@@ -174,7 +173,15 @@ impl Upstream {
     pub(super) fn holders_of(&self, film: ContentId) -> BoxStream<'_, LookupResult> {
         let siblings = self.siblings();
         let (known, on_chain) = self.holders.update(film, |holders| {
-            let new = || storage_nodes(self.catalogue.clone(), film);
+            let new = || {
+                let search = self.search.clone();
+                async move {
+                    let nodes = search.sources(film, Scope::Line).await;
+                    let is_complete =
+                        nodes.as_ref().is_ok_and(|it| it.iter().all(Source::is_resolved));
+                    (nodes.map(resolved), is_complete)
+                }
+            };
             let on_chain = holders.on_chain.current(Instant::now(), new);
             // Siblings hold parts, and were asked for this one.
             let is_other = |source: &&Source| siblings.iter().all(|it| it.peer != source.peer);
@@ -188,10 +195,9 @@ impl Upstream {
             {
                 return Ok(nodes);
             }
-            let (directory, within) = (Arc::clone(&self.directory), self.config.directory_timeout);
-            let metrics = self.metrics.clone();
+            let search = self.search.clone();
             let new = move || async move {
-                let found = ask_directory(directory.holders(film), within, &metrics).await;
+                let found = search.sources(film, Scope::Providers).await.map(confirmed);
                 let is_complete = found.as_ref().is_ok_and(|found| !found.is_empty());
                 (found, is_complete)
             };
@@ -206,24 +212,9 @@ pub(super) fn guess(source: Source) -> Candidate {
     Candidate { source, confirmed: false }
 }
 
-/// The nodes that keep a registered content, and those next in line, which may have it while it
-/// moves. Also returns whether all of them have an address.
-pub(super) async fn storage_nodes(
-    catalogue: Option<Arc<dyn Catalogue>>,
-    id: ContentId,
-) -> (LookupResult, bool) {
-    let Some(catalogue) = catalogue else { return (Ok(Vec::new()), true) };
-    let Ok(Some(content)) = catalogue.content(id).await else { return (Ok(Vec::new()), false) };
-    let view = Arc::clone(&catalogue.watch().borrow());
-    let limit = usize::from(content.copies) + NEXT_IN_LINE;
-    let mut nodes = view.placement.nodes_of(content.number, limit);
-    let stopped = view.listed.nodes_of(content.number, limit);
-    nodes.extend(stopped.into_iter().filter(|node| !view.placement.contains(*node)));
-    let peers: Vec<_> = nodes.iter().filter_map(|node| view.peers.get(node).copied()).collect();
-    let wanted = peers.len();
-    let found: Vec<_> = catalogue.sources(peers).await.into_iter().map(guess).collect();
-    let is_complete = found.len() >= wanted;
-    (Ok(found), is_complete)
+/// The sources that have a service record. The others are probably off, so a viewer does not wait for them first.
+pub(super) fn resolved(sources: Vec<Source>) -> Vec<Candidate> {
+    sources.into_iter().filter(Source::is_resolved).map(guess).collect()
 }
 
 #[cfg(test)]

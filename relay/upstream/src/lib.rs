@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!  candidates   configured super-nodes, sibling relays, and the [`holders`] of the blob's film: the
-//!      │        storage nodes that the chain names, or providers from the directory
+//!      │        storage nodes that the chain names, or providers from the directory; if none
+//!      │        delivers, all that the [`search`] finds
 //!      │
 //!  rank         by measured latency, reputation and load; open breakers exclude sources
 //!      │
@@ -50,6 +51,7 @@ pub mod region;
 mod remnants;
 mod rtt;
 mod running;
+pub mod search;
 mod siblings;
 mod sources;
 mod throughput;
@@ -77,16 +79,14 @@ pub use throughput::SourceRate;
 
 use attempt::AttemptError;
 use breaker::SourceFault;
-use catalogue::Catalogue;
 use client::Address;
-use directory::Directory;
 use health::Schedule;
 use hedge::HedgeBudget;
 use holders::Holders;
-use libp2p::PeerId;
 use nsn_shard::{client, content, overlay, wire};
 use rank::SourceStats;
 use schemars::JsonSchema;
+use search::Search;
 use serde::{Deserialize, Serialize};
 use std::{
     sync::{Arc, Mutex},
@@ -144,7 +144,7 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub stall_timeout: Duration,
-    /// Maximum sources asked for one blob; three times as many if several providers no longer hold
+    /// Maximum sources asked for one blob; three times as many if none of the first ones delivers
     /// it. Default: 8.
     pub max_sources: usize,
     /// Maximum sources asked for one blob at a time, not counting silent ones. Default: 3.
@@ -205,8 +205,7 @@ impl Default for Config {
 
 /// Fetches blobs from other nodes.
 pub struct Upstream {
-    local_peer: PeerId,
-    directory: Arc<dyn Directory>,
+    search: Search,
     /// Configured super-nodes, at most 64.
     super_nodes: Vec<Source>,
     /// Relays of the same region.
@@ -218,8 +217,6 @@ pub struct Upstream {
     /// Wakes [`Self::watch_health`] for a check that must not wait.
     schedule_changed: Notify,
     holders: Holders,
-    /// `None` without a chain.
-    catalogue: Option<Arc<dyn Catalogue>>,
     memory: MemoryBudget,
     remnants: Remnants<partial::ReceivedGroups>,
     config: Config,
@@ -227,12 +224,10 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    /// Makes no connection yet. `catalogue` is `None` without a chain.
+    /// Makes no connection yet.
     pub fn new(
-        local_peer: PeerId,
-        directory: Arc<dyn Directory>,
+        search: Search,
         siblings: Siblings,
-        catalogue: Option<Arc<dyn Catalogue>>,
         (connector, films): (Connector, Arc<nsn_store::films::Films>),
         config: Config,
         metrics: Metrics,
@@ -240,8 +235,7 @@ impl Upstream {
         let super_nodes = candidates::by_peer(&config.super_nodes);
         let schedule = Schedule::new(config.health.clone(), &super_nodes, Instant::now());
         Self {
-            local_peer,
-            directory,
+            search,
             super_nodes,
             siblings,
             connector,
@@ -250,7 +244,6 @@ impl Upstream {
             schedule: Mutex::new(schedule),
             schedule_changed: Notify::new(),
             holders: Holders::new(films),
-            catalogue,
             memory: MemoryBudget::new(config.memory),
             remnants: Remnants::new(config.memory / REMNANTS_DIVISOR),
             config,

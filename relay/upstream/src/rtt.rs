@@ -10,7 +10,7 @@ impl Upstream {
     /// lookup fails.
     pub(crate) async fn super_nodes(&self, max: usize) -> Vec<SuperNode> {
         let configured = self.super_nodes.iter().map(|source| source.peer).collect();
-        let lookup = self.directory.super_nodes(configured, max);
+        let lookup = self.search.directory.super_nodes(configured, max);
         let mut nodes = match timeout(self.config.directory_timeout, lookup).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
@@ -19,7 +19,7 @@ impl Upstream {
             }
             Err(_) => return Vec::new(),
         };
-        let mut seen = HashSet::from([self.local_peer]);
+        let mut seen = HashSet::from([self.search.local_peer]);
         nodes.retain(|node| seen.insert(node.source.peer));
         let configured = |peer| self.super_nodes.iter().find(|source| source.peer == peer);
         nodes.sort_by_key(|node| configured(node.source.peer).is_none());

@@ -12,11 +12,6 @@ use crate::{content::BlobId, sync::lock};
 use libp2p::PeerId;
 use std::{collections::HashSet, time::Instant};
 
-/// Number of providers without the blob after which the directory is asked for all providers. It
-/// returns the newest records first, and relays, which may evict a blob, announce it after its
-/// origin does.
-const MISSES_BEFORE_FULL_LOOKUP: usize = 4;
-
 /// The sources of one blob.
 pub(super) struct SourceQueue<'a> {
     upstream: &'a Upstream,
@@ -32,12 +27,8 @@ pub(super) struct SourceQueue<'a> {
     redialled: HashSet<PeerId>,
     /// Sources that delivered before and do not answer now.
     pub(super) unreachable: UnreachableSources,
-    /// Number of providers that no longer have the blob.
-    misses: usize,
-    /// Whether all providers were looked up.
-    all_looked_up: bool,
-    /// Whether the providers of the blob's content were looked up.
-    content_looked_up: bool,
+    /// Whether the search has widened to all sources.
+    is_widened: bool,
     /// The first provider that denied having the blob.
     denying: Option<Candidate>,
 }
@@ -52,9 +43,7 @@ impl<'a> SourceQueue<'a> {
             asked: HashSet::new(),
             redialled: HashSet::new(),
             unreachable: UnreachableSources::new(upstream.config.search),
-            misses: 0,
-            all_looked_up: false,
-            content_looked_up: false,
+            is_widened: false,
             denying: None,
         }
     }
@@ -62,7 +51,7 @@ impl<'a> SourceQueue<'a> {
     /// Adds a possible source. It is not ranked before [`Self::rank`].
     pub(super) fn add(&mut self, candidate: Candidate) {
         let (peer, confirmed) = (candidate.source.peer, candidate.confirmed);
-        if peer != self.upstream.local_peer && !self.was_asked(&peer) {
+        if peer != self.upstream.search.local_peer && !self.was_asked(&peer) {
             // The entry from the settings and the one from the directory are both kept; the better
             // one ranks first.
             self.candidates
@@ -79,7 +68,7 @@ impl<'a> SourceQueue<'a> {
 
     /// The next source to ask; `None` if none is left or the limit is reached.
     pub(super) fn best(&self) -> Option<&Ranked> {
-        let factor = if self.all_looked_up { 3 } else { 1 };
+        let factor = if self.is_widened { 3 } else { 1 };
         let max = self.upstream.config.max_sources.saturating_mul(factor);
         self.waiting.first().filter(|_| self.asked.len() < max)
     }
@@ -142,7 +131,6 @@ impl<'a> SourceQueue<'a> {
     ) {
         let peer = candidate.source.peer;
         if candidate.confirmed && classify_failure(error).0 == "not_found" {
-            self.misses += 1;
             self.denying.get_or_insert_with(|| candidate.clone());
         }
         if error.is_silence() {
@@ -160,22 +148,19 @@ impl<'a> SourceQueue<'a> {
     /// delivered recently and is `confirmed`: known to have the blob.
     pub(super) fn add_unreachable(&mut self, peer: PeerId, confirmed: bool, now: Instant) {
         if lock(&self.upstream.stats).delivered_lately(&peer, now) {
-            self.upstream.directory.report_unreachable(peer);
+            self.upstream.search.directory.report_unreachable(peer);
             self.unreachable.add(peer, confirmed, now);
         }
     }
 
-    /// Whether to look up all providers because several no longer have the blob. True once.
-    pub(super) fn needs_full_lookup(&mut self) -> bool {
-        let is_needed = !self.all_looked_up && self.misses >= MISSES_BEFORE_FULL_LOOKUP;
-        self.all_looked_up |= is_needed;
-        is_needed
+    /// Raises the limit of sources, because the first ones have not delivered.
+    pub(super) fn widen(&mut self) {
+        self.is_widened = true;
     }
 
-    /// Whether to look up the providers of the blob and its film because no other source is left. True
-    /// once.
-    pub(super) fn needs_content_lookup(&mut self) -> bool {
-        !std::mem::replace(&mut self.content_looked_up, true)
+    /// Whether a source was left out, because of the limit or its earlier faults.
+    pub(super) fn has_unasked(&self) -> bool {
+        !self.candidates.is_empty()
     }
 
     /// Removes and returns a provider that denied having the blob, to be asked again on a new
@@ -186,8 +171,7 @@ impl<'a> SourceQueue<'a> {
         self.may_redial(candidate.source.peer).then_some(candidate)
     }
 
-    /// Whether all providers were looked up.
-    pub(super) fn is_full_lookup(&self) -> bool {
-        self.all_looked_up
+    pub(super) fn is_widened(&self) -> bool {
+        self.is_widened
     }
 }

@@ -156,6 +156,16 @@ impl AuditCache {
         }
     }
 
+    /// Forgets an announcement that its author has refused to serve, until it is repeated. A super-node that has
+    /// removed a film or lost its disk could otherwise never pass an audit again.
+    pub(super) fn forget_announcement(&mut self, author: &OverlayKey, content: ContentId) {
+        for announcer in
+            [self.bound.peek_mut(author), self.unbound.peek_mut(author)].into_iter().flatten()
+        {
+            announcer.0.retain(|known| *known != content);
+        }
+    }
+
     /// The data to save for a restart: contents announced by bound peers, and addresses of
     /// subjects. Least recently used first.
     pub(super) fn to_records(&self) -> Vec<persistence::PeerRecord> {
@@ -373,6 +383,22 @@ mod tests {
         }
         assert_eq!(cache.unbound.len(), UNBOUND.get());
         assert_eq!(contents_of(&cache, &key(1)), [content(1)]);
+    }
+
+    #[test]
+    fn refused_announcement_is_forgotten_until_repeated() {
+        let mut cache = AuditCache::new(0);
+        for n in [1, 2] {
+            cache.record_announcement(key(1), content(n), true);
+        }
+        cache.forget_announcement(&key(1), content(1));
+        assert_eq!(
+            cache.claims(&key(1)),
+            [Claim { blob: Blob::Content(content(2)), basis: Basis::Announced }]
+        );
+
+        cache.record_announcement(key(1), content(1), true);
+        assert_eq!(cache.claims(&key(1)).len(), 2);
     }
 
     #[test]

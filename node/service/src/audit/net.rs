@@ -108,6 +108,9 @@ impl AuditNetwork for ProbeNetwork {
         }
         let is_refusal =
             matches!(result, ProbeResult::NotFound | ProbeResult::Missed(ProbeFailure::Refused));
+        if is_refusal && let Blob::Content(content) = probe.claim.blob {
+            lock(&self.cache).forget_announcement(&key, content);
+        }
         if is_refusal && probe.claim.basis == Basis::Assigned {
             let others = self.is_served_by_others(&probe);
             if !timeout(OTHERS_TIMEOUT, others).await.unwrap_or(false) {

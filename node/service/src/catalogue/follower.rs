@@ -1,9 +1,13 @@
 //! Follows the settled block, and reads the list of storage nodes whenever it has changed.
 //!
 //! While the node catches up with the chain, the last known list stays. By an old one, a storage node
-//! would fetch what others keep now.
+//! would fetch what others keep now. But if no peer has newer blocks, as on a halted chain, the last state is
+//! the best that there is, and repairs go on by it.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
 
 use futures::StreamExt as _;
 use nsn_base::Problems;
@@ -15,7 +19,8 @@ use nsn_primitives::{
 };
 use nsn_relay::CatalogueView;
 use sp_api::ApiError;
-use tokio::sync::watch;
+use sp_consensus::SyncOracle;
+use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{MAX_NODES, Metrics, StorageNodes, read_at};
@@ -23,6 +28,13 @@ use crate::chain::{Chain, Client, settled, time::has_caught_up};
 
 /// Maximum number of notifications merged into one update. They carry no data.
 const WAKEUPS: usize = 1_024;
+
+/// Time without a peer that is ahead after which an old state is used. A node that has just started finds its
+/// peers within it.
+const SYNC_WAIT: Duration = Duration::from_secs(15);
+
+/// Interval at which that is checked while no block arrives.
+const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Kind of the problem that is reported.
 const PROBLEM: &str = "storage_node_dropped";
@@ -40,10 +52,16 @@ pub(crate) struct Follower {
 
 impl Follower {
     /// Runs until `shutdown`, or until the client is gone.
-    pub(crate) async fn run(self: Arc<Self>, shutdown: CancellationToken) {
+    pub(crate) async fn run(self: Arc<Self>, sync: impl SyncOracle, shutdown: CancellationToken) {
         // Subscribed before the first update, so that no change in between is missed.
         let mut wakeups = self.client.chain.wakeups().ready_chunks(WAKEUPS);
+        let mut behind_at = Instant::now();
         loop {
+            if sync.is_major_syncing() || self.client.headers().info().best_number == 0 {
+                behind_at = Instant::now();
+            }
+            self.client.is_in_sync.store(behind_at.elapsed() >= SYNC_WAIT, Ordering::Relaxed);
+
             let worker = self.clone();
             if let Err(error) = tokio::task::spawn_blocking(move || worker.refresh()).await {
                 tracing::error!(target: "nsn::services", %error, "update of the storage nodes panicked");
@@ -51,6 +69,7 @@ impl Follower {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 next = wakeups.next() => if next.is_none() { return },
+                () = sleep(INTERVAL) => {}
             }
         }
     }

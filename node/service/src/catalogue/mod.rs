@@ -41,7 +41,7 @@ use tokio::sync::watch;
 use crate::{
     chain::{
         Chain, Client, settled,
-        time::{Calendar, has_caught_up},
+        time::{Calendar, halt, has_recent_block},
     },
     directory::{Directory, Provider, lookup_error},
 };
@@ -232,7 +232,7 @@ impl Catalogue {
 
     /// Fails if the state is too old to say that something is not registered.
     fn check_recent(&self) -> Result<(), ReadError> {
-        has_caught_up(&self.client).then_some(()).ok_or(ReadError::Outdated)
+        has_recent_block(&self.client).then_some(()).ok_or(ReadError::Outdated)
     }
 
     /// The storage nodes of a content in the order of responsibility, with their addresses:
@@ -319,6 +319,7 @@ impl nsn_relay::Catalogue for Catalogue {
 
     fn is_final(&self) -> bool {
         unfinalized_at_depth(self.client.headers(), MAX_FINALITY_LAG).is_none()
+            && halt(&self.client, nsn_base::clock::unix_ms()).is_none()
     }
 
     fn watch(&self) -> watch::Receiver<Arc<CatalogueView>> {

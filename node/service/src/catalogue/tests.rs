@@ -91,6 +91,26 @@ async fn catalogue_follows_the_finalised_chain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn halted_chain_permits_repairs_but_no_deletion() {
+    let chain = MockChain::new();
+    let (catalogue, follower) = catalogue(&chain, &Problems::default());
+    chain.author(|block| {
+        block.time_ms -= 1_000 * BLOCK_MS;
+        block.nodes.push(own_node());
+    });
+    chain.finalize(1);
+
+    follower.client.is_in_sync.store(true, std::sync::atomic::Ordering::Relaxed);
+    follower.refresh();
+    assert!(catalogue.watch().borrow().local.is_some());
+    assert!(!catalogue.is_final());
+
+    chain.author(|_| ());
+    chain.finalize(2);
+    assert!(catalogue.is_final());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_chain_has_no_contents_before_finality() {
     let chain = MockChain::new();
     let (catalogue, _) = catalogue(&chain, &Problems::default());

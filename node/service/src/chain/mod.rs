@@ -8,7 +8,7 @@ pub(crate) mod storage;
 pub(crate) mod time;
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -127,13 +127,15 @@ pub(crate) struct Client {
     pub(crate) chain: Arc<dyn Chain>,
     /// The usual time between two blocks.
     pub(crate) block_time: Duration,
+    /// Whether no peer has had newer blocks for a while. The catalogue's follower sets it.
+    pub(crate) is_in_sync: AtomicBool,
     /// The last metadata that was read, with the `spec_version` of its runtime.
     metadata: Mutex<Option<(u32, Arc<Metadata>)>>,
 }
 
 impl Client {
     pub(crate) fn new(chain: Arc<dyn Chain>, block_time: Duration) -> Self {
-        Self { chain, block_time, metadata: Mutex::default() }
+        Self { chain, block_time, is_in_sync: AtomicBool::new(false), metadata: Mutex::default() }
     }
 
     pub(crate) fn headers(&self) -> &dyn HeaderBackend<Block> {

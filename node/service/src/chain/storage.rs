@@ -9,7 +9,7 @@ use sp_io::hashing::{blake2_128, twox_128};
 
 use super::Client;
 
-/// The first fields of `pallet_reputation::Binding`. The types of the others depend on the runtime.
+/// The first fields of `pallet_reputation::Binding`.
 #[derive(Decode)]
 pub(crate) struct Binding {
     pub(crate) account: AccountId,
@@ -18,6 +18,18 @@ pub(crate) struct Binding {
 
 pub(crate) fn binding(client: &Client, at: Hash, key: &OverlayKey) -> Option<Binding> {
     read(client, at, &reputation_key("Bound", key))
+}
+
+/// Whether the account of a bound key has asked to unbind it.
+pub(crate) fn is_unbinding(client: &Client, at: Hash, key: &OverlayKey) -> bool {
+    let whole: Option<(Binding, u128, Option<u32>)> =
+        read(client, at, &reputation_key("Bound", key));
+    matches!(whole, Some((_, _deposit, Some(_leaves))))
+}
+
+/// The last block of an active validator, on chains with the pallet `Validators`.
+pub(crate) fn last_authored(client: &Client, at: Hash, account: &AccountId) -> Option<u32> {
+    read(client, at, &map_key("Validators", "ConductOf", account.as_ref()))
 }
 
 /// At most `limit` bound keys, in the order of their hashes.
@@ -56,9 +68,13 @@ pub(super) fn value_key(pallet: &str, item: &str) -> Vec<u8> {
     [twox_128(pallet.as_bytes()), twox_128(item.as_bytes())].concat()
 }
 
-/// The key of an entry in a map of `Reputation` with the hasher `Blake2_128Concat`.
 fn reputation_key(map: &str, entry: &[u8]) -> Vec<u8> {
-    [value_key("Reputation", map).as_slice(), &blake2_128(entry), entry].concat()
+    map_key("Reputation", map, entry)
+}
+
+/// The key of an entry in a map with the hasher `Blake2_128Concat`.
+fn map_key(pallet: &str, map: &str, entry: &[u8]) -> Vec<u8> {
+    [value_key(pallet, map).as_slice(), &blake2_128(entry), entry].concat()
 }
 
 fn read<T: Decode>(client: &Client, at: Hash, key: &[u8]) -> Option<T> {

@@ -1,20 +1,51 @@
 //! When blocks were authored, in milliseconds since 1970.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use nsn_base::clock::unix_ms;
+use nsn_overview::Halt;
+use nsn_primitives::api::MAX_UNFINALIZED;
 use sp_runtime::ConsensusEngineId;
 
 use super::{Client, settled, storage};
 
-/// Age of the best block from which the node is catching up with the chain.
+/// Age of the best block from which its state is outdated.
 const MAX_AGE: Duration = Duration::from_mins(10);
 
 /// Identifier of AURA in the digest of a block, where its slot is.
 pub(super) const AURA: ConsensusEngineId = *b"aura";
 
-/// Whether the best block is at most [`MAX_AGE`] old. Block 0 has no time, so it never is.
+/// Least age of the finalised block from which the chain has halted, whatever its block time.
+const MIN_HALT: Duration = Duration::from_mins(1);
+
+/// Whether the node has all blocks that it can get: its best one is recent, or no peer has a newer one.
 pub(crate) fn has_caught_up(client: &Client) -> bool {
+    has_recent_block(client) || client.is_in_sync.load(Ordering::Relaxed)
+}
+
+/// The halt of the chain at `now_ms`; `None` if a block was finalised lately. A node cannot tell a halt from
+/// being cut off, or from a fast clock.
+pub(crate) fn halt(client: &Client, now_ms: u64) -> Option<Halt> {
+    let info = client.headers().info();
+    let finalized = info.finalized_number;
+    let Some(best_ms) = storage::timestamp(client, info.best_hash) else {
+        return Some(Halt { finalized, since_ms: None, has_new_blocks: false });
+    };
+
+    // Block 0 has no time, and after a long halt the finalised state is pruned.
+    let since_ms = storage::timestamp(client, info.finalized_hash).unwrap_or_else(|| {
+        let lag = client.block_time.saturating_mul(info.best_number.saturating_sub(finalized));
+        best_ms.saturating_sub(u64::try_from(lag.as_millis()).unwrap_or(u64::MAX))
+    });
+    let limit = MIN_HALT.max(client.block_time.saturating_mul(MAX_UNFINALIZED));
+    let age = |then_ms| Duration::from_millis(now_ms.saturating_sub(then_ms));
+
+    let has_new_blocks = age(best_ms) <= limit / 2;
+    (age(since_ms) > limit).then_some(Halt { finalized, since_ms: Some(since_ms), has_new_blocks })
+}
+
+/// Whether the best block is at most [`MAX_AGE`] old. Block 0 has no time, so it never is.
+pub(crate) fn has_recent_block(client: &Client) -> bool {
     let authored = storage::timestamp(client, client.headers().info().best_hash);
     authored.is_some_and(|ms| Duration::from_millis(unix_ms().saturating_sub(ms)) <= MAX_AGE)
 }
@@ -80,6 +111,24 @@ mod tests {
         let client = chain.client();
         let calendar = Calendar::new(&client);
         [1, 2, 3].map(|number| (calendar.time(number) - START) / BLOCK_MS)
+    }
+
+    #[test]
+    fn old_finalised_block_is_a_halt() {
+        let chain = MockChain::new();
+        let client = chain.client();
+        assert_eq!(halt(&client, START).unwrap().since_ms, None);
+        chain.author(|block| block.time_ms = START);
+        assert_eq!(halt(&client, START), None, "the first block is not finalised yet");
+
+        chain.finalize(1);
+        let later = START + 100 * BLOCK_MS;
+        let halted = Halt { finalized: 1, since_ms: Some(START), has_new_blocks: false };
+        assert_eq!(halt(&client, later), Some(halted));
+        chain.author(|block| block.time_ms = later);
+        assert_eq!(halt(&client, later), Some(Halt { has_new_blocks: true, ..halted }));
+        chain.finalize(2);
+        assert_eq!(halt(&client, later), None);
     }
 
     #[test]

@@ -9,7 +9,6 @@
 //! protocol waits for the other one.
 
 mod addresses;
-mod schedule;
 
 use std::time::{Duration, Instant};
 
@@ -22,10 +21,9 @@ use sc_network::{
     config::{FullNetworkConfiguration, IncomingRequest, MultiaddrWithPeerId, OutgoingResponse},
 };
 
-use crate::{chain::ChainHandles, supervisor::ServiceSlot};
+use crate::{address_schedule::Schedule, chain::ChainHandles, supervisor::ServiceSlot};
 pub(crate) use addresses::bootnodes_of_spec;
 use addresses::{decode_answer, dialable_addrs, encode_answer, own_addrs};
-use schedule::Schedule;
 
 /// Interval at which the number of overlay peers is checked.
 const CHECK_EVERY: Duration = Duration::from_secs(3);
@@ -173,11 +171,11 @@ impl FirstPeers {
 
 /// The PeerId of a chain peer in the overlay. Both networks use the same key, but different
 /// versions of libp2p.
-fn overlay_id(peer: &sc_network::PeerId) -> Option<PeerId> {
+pub(crate) fn overlay_id(peer: &sc_network::PeerId) -> Option<PeerId> {
     PeerId::from_bytes(&peer.to_bytes()).ok()
 }
 
 /// An address of the block network in the overlay's type.
-fn overlay_addr(addr: &sc_network::Multiaddr) -> Option<Multiaddr> {
+pub(crate) fn overlay_addr(addr: &sc_network::Multiaddr) -> Option<Multiaddr> {
     Multiaddr::try_from(addr.to_vec()).ok()
 }

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, HashMap};
 
 use nsn_base::clock::unix_ms;
 use nsn_chain_view::BlockRef;
-use nsn_overview::{Account, Node, Overview, Role, State};
-use nsn_primitives::{AccountId, catalogue::StorageNode};
+use nsn_overview::{Account, MissingCopies, Node, Overview, Role, State};
+use nsn_primitives::{AccountId, api::is_authoring, catalogue::StorageNode};
 use pallet_reputation_runtime_api::Scores;
 
 use super::{
     Knowledge, Service,
     roster::{Member, Relation},
 };
-use crate::chain::storage;
+use crate::chain::{storage, time::halt};
 
 impl Service {
     /// Blocks the thread.
@@ -21,8 +21,13 @@ impl Service {
         let made_ms = unix_ms();
         let storage = self.node.catalogue.nodes().list;
         let storage: HashMap<_, _> = storage.iter().map(|node| (node.key, node)).collect();
-        let node = |it: &Member| self.describe(it, storage.get(&it.key).copied(), known, made_ms);
+        let node =
+            |it: &Member| self.describe(it, storage.get(&it.key).copied(), known, block, made_ms);
         let nodes: Vec<Node> = roster.members.iter().map(node).collect();
+
+        let is_unasked =
+            |it: &Node| it.state == State::Unknown && it.roles.contains(&Role::Storage);
+        let is_incomplete = !known.copies.is_current || nodes.iter().any(is_unasked);
 
         let validators = roster.version.validators.iter();
         Overview {
@@ -32,10 +37,34 @@ impl Service {
             bound: roster.version.bound,
             own_account: nodes.iter().find(|node| node.is_self).map(|node| node.account.clone()),
             validators: validators.filter_map(|it| roster.addresses.get(it).cloned()).collect(),
+            validators_down: self.count_validators_down(known, &nodes),
             nodes,
             accounts: self.accounts(known, block),
-            missing_copies: known.copies.missing.clone(),
+            missing_copies: MissingCopies { is_incomplete, ..known.copies.missing.clone() },
+            halt: halt(&self.chain.client, made_ms),
         }
+    }
+
+    /// Counts the validators that make no blocks. On a chain that does not record that, it counts those whose
+    /// nodes are all unreachable. `nodes` are in the order of the roster.
+    fn count_validators_down(&self, known: &Knowledge, nodes: &[Node]) -> usize {
+        let client = &self.chain.client;
+        let info = client.headers().info();
+        let validators = &known.roster.version.validators;
+
+        let is_down = |account: &&AccountId| {
+            if let Some(authored) = storage::last_authored(client, info.best_hash, account) {
+                return !is_authoring(authored, info.best_number, validators.len());
+            }
+            let members = known.roster.members.iter().zip(nodes);
+            let mut own = members
+                .filter(|(it, node)| {
+                    it.account == **account && node.roles.contains(&Role::Validator)
+                })
+                .peekable();
+            own.peek().is_some() && own.all(|(it, _)| known.survey.state(it) == State::Unreachable)
+        };
+        validators.iter().filter(is_down).count()
     }
 
     fn describe(
@@ -43,6 +72,7 @@ impl Service {
         member: &Member,
         storage: Option<&StorageNode<AccountId>>,
         known: &Knowledge,
+        block: BlockRef,
         now_ms: u64,
     ) -> Node {
         let observed = known.survey.get(member);
@@ -79,6 +109,8 @@ impl Service {
             is_self: member.relation == Relation::Own,
             is_partner: member.relation == Relation::Trusted && services.is_relay,
             https_checks: self.partners.checks(&member.peer_id),
+            is_removed: answered.is_down()
+                && storage::is_unbinding(&self.chain.client, block.hash, &member.key),
         }
     }
 

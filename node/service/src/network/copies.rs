@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nsn_chain_view::BlockRef;
 use nsn_overview::{Copies, MissingCopies};
 use nsn_p2p::OverlayKey;
 use nsn_primitives::{
@@ -26,6 +27,8 @@ const PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct CopyScan {
     /// The result of the last complete scan.
     pub(super) missing: MissingCopies,
+    /// Whether that scan saw the storage nodes as they are now.
+    pub(super) is_current: bool,
     /// The result of the running scan so far, and the number of its next content.
     found: MissingCopies,
     next: u32,
@@ -43,6 +46,9 @@ impl CopyScan {
         now: Instant,
     ) {
         let nodes = catalogue.nodes();
+        if nodes.block == BlockRef::NONE {
+            return;
+        }
         let active = || nodes.list.iter().filter(|node| node.until.is_none());
         let is_working = |node: &&StorageNode<AccountId>| !down.contains(&node.key);
 
@@ -51,13 +57,14 @@ impl CopyScan {
         let is_whole =
             accounts.len() >= usize::from(*COPIES.end()) && active().all(|it| is_working(&it));
         if is_whole || nodes.summary.next_number == 0 {
-            *self = Self::default();
+            *self = Self { is_current: true, ..Self::default() };
             return;
         }
 
         let working: BTreeSet<u32> = active().filter(is_working).map(|node| node.index).collect();
+        self.is_current &= working == self.working;
         if self.next == 0 {
-            if working == self.working && self.ended_at.is_some_and(|at| now - at < PAUSE) {
+            if self.is_current && self.ended_at.is_some_and(|at| now - at < PAUSE) {
                 return;
             }
             self.working.clone_from(&working);
@@ -74,6 +81,7 @@ impl CopyScan {
         self.next = end;
         if end == nodes.summary.next_number {
             self.missing = std::mem::take(&mut self.found);
+            self.is_current = working == self.working;
             self.next = 0;
             self.ended_at = Some(now);
         }

@@ -11,7 +11,7 @@ use pallet_reputation_runtime_api as chain;
 use serde::{Deserialize, Serialize};
 
 use super::roster::Roster;
-use crate::chain::{Client, time::has_caught_up};
+use crate::chain::{Client, time::has_recent_block};
 
 /// Maximum number of blocks whose events are read at once. Older ones have no state by default.
 const MAX_BLOCKS: u32 = 256;
@@ -42,7 +42,7 @@ impl History {
         roster: &Roster,
         now_ms: u64,
     ) {
-        if last.number == self.block || !has_caught_up(client) {
+        if last.number == self.block || !has_recent_block(client) {
             return;
         }
 

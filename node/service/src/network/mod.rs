@@ -47,6 +47,9 @@ const TICK: Duration = Duration::from_secs(2);
 /// Interval at which the file is written. The chain keeps its events for longer, so a crash loses none.
 const SAVE_INTERVAL: Duration = Duration::from_mins(10);
 
+/// Interval after a new node has appeared, for each node in the file: 6 kB a second.
+const SAVE_PAUSE_PER_NODE: Duration = Duration::from_millis(500);
+
 /// Timeout for a service record, including the time to find and dial its node.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -97,8 +100,14 @@ impl Service {
         let mut saved_at = Instant::now();
         loop {
             let is_last = stop.is_cancelled();
-            let is_saving = is_last || saved_at.elapsed() >= SAVE_INTERVAL;
+            let interval = match known.survey.has_new_urls {
+                true => SAVE_INTERVAL
+                    .min(SAVE_PAUSE_PER_NODE.mul_f64(known.roster.members.len() as f64)),
+                false => SAVE_INTERVAL,
+            };
+            let is_saving = is_last || saved_at.elapsed() >= interval;
             if is_saving {
+                known.survey.has_new_urls = false;
                 saved_at = Instant::now();
             }
             let service = Arc::clone(&self);

@@ -32,7 +32,7 @@ impl Metrics {
 
 pub(super) fn report(overview: &Overview, problems: &Problems, metrics: &Metrics) {
     let missing = &overview.missing_copies;
-    metrics.nodes_down.set(overview.nodes.iter().filter(|it| it.state.is_down()).count() as u64);
+    metrics.nodes_down.set(overview.nodes.iter().filter(|it| it.state.is_down() && !it.is_removed).count() as u64);
     metrics.lacking_copies.set(missing.count.into());
 
     match missing.worst.first() {

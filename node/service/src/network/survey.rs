@@ -35,11 +35,15 @@ pub(super) struct Survey {
     nodes: BTreeMap<String, Observation>,
     #[serde(skip)]
     stranger_budget: TokenBucket,
+    /// Whether a node has named its first HTTPS address since the last save.
+    #[serde(skip)]
+    pub(super) has_new_urls: bool,
     #[serde(skip)]
     partner_budget: TokenBucket,
 }
 
-/// What is known of a node. Roles and region outlast a restart, so that a dead node keeps its place.
+/// What is known of a node. Roles, region and HTTPS addresses outlast a restart, so that the operator can tell
+/// which machine a dead node was.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Observation {
@@ -65,7 +69,6 @@ pub(super) struct Services {
     received_ms: u64,
     #[serde(skip)]
     pub(super) load: Option<u8>,
-    #[serde(skip)]
     pub(super) urls: Vec<String>,
     #[serde(skip)]
     pub(super) shard_addrs: Vec<String>,
@@ -142,7 +145,10 @@ impl Survey {
         let Some(node) = self.nodes.get_mut(&peer.to_string()) else { return };
         match answer {
             Ok(record) => {
-                node.services = Some(Services::new(peer, record, now_ms));
+                let services = Services::new(peer, record, now_ms);
+                self.has_new_urls |= node.services.as_ref().is_none_or(|old| old.urls.is_empty())
+                    && !services.urls.is_empty();
+                node.services = Some(services);
                 node.state = State::Up;
             }
             Err(ServiceError::NotOffered) => {

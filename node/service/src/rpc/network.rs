@@ -1,9 +1,13 @@
 //! `network_v1_*`: all nodes of the network, as this one sees them. No call asks another node.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    collections::HashSet,
+    sync::{Arc, LazyLock},
+};
 
 use jsonrpsee::{core::RpcResult, proc_macros::rpc};
-use nsn_overview::Overview;
+use nsn_base::address::{is_circuit, strip_peer_id};
+use nsn_overview::{Overview, State};
 use nsn_primitives::api::{MAX_SPECIFICATION, Relay, SpecificationPiece};
 use nsn_relay::ContentId;
 use sc_service::ChainSpec;
@@ -21,6 +25,10 @@ const MAX_RELAYS: usize = 32;
 
 /// Maximum bytes of a piece of the specification: 4 s at 0.5 Mbit/s.
 const PIECE_LEN: usize = 256 << 10;
+
+/// Maximum number of nodes that are named to a joining one, and of the addresses of each.
+const MAX_BOOTNODES: usize = 8;
+const MAX_BOOTNODE_ADDRS: usize = 2;
 
 documented! {
     /// The `network_v1_*` methods.
@@ -76,6 +84,31 @@ impl Network {
         Self { services, specification }
     }
 
+    /// Advertised addresses of this node and its bound peers; `None` while the overlay is down or busy.
+    async fn overlay_bootnodes(&self) -> Option<Vec<String>> {
+        let overlay = self.services.overlay.current()?;
+        let own = overlay.peers.status().await.ok()?;
+        let mut peers = overlay.peers.connected_peers().await.ok()?;
+        // A validator that serves no video has announced no address to the public.
+        let overview = self.overview();
+        let public =
+            overview.nodes.iter().filter(|it| it.state == State::Up && !it.shard_addrs.is_empty());
+        let public: HashSet<_> = public.map(|node| &node.peer_id).collect();
+        peers.retain(|peer| public.contains(&peer.peer_id));
+
+        let named = |addrs: &[String], peer: &str| -> Vec<String> {
+            let direct =
+                addrs.iter().filter_map(|addr| addr.parse().ok()).filter(|it| !is_circuit(it));
+            direct
+                .take(MAX_BOOTNODE_ADDRS)
+                .map(|it| format!("{}/p2p/{peer}", strip_peer_id(&it)))
+                .collect()
+        };
+        let others =
+            peers.iter().take(MAX_BOOTNODES - 1).flat_map(|it| named(&it.addresses, &it.peer_id));
+        Some(named(&own.external_addrs, &own.peer_id).into_iter().chain(others).collect())
+    }
+
     fn overview(&self) -> Arc<Overview> {
         Arc::clone(&self.services.overview.borrow())
     }
@@ -94,10 +127,15 @@ impl Specification {
         Ok(Self { hash: hex::encode(blake2_256(json.as_bytes())), json })
     }
 
-    fn piece(&self, offset: usize, url: Option<String>) -> Option<SpecificationPiece> {
+    fn piece(
+        &self,
+        offset: usize,
+        url: Option<String>,
+        overlay_bootnodes: Vec<String>,
+    ) -> Option<SpecificationPiece> {
         let rest = self.json.get(offset..)?;
         let text = rest.get(..rest.floor_char_boundary(PIECE_LEN))?.to_owned();
-        Some(SpecificationPiece { hash: self.hash.clone(), text, url })
+        Some(SpecificationPiece { hash: self.hash.clone(), text, url, overlay_bootnodes })
     }
 }
 
@@ -137,11 +175,15 @@ impl NetworkApiServer for Network {
             failed("it passes its specification on only with json_rpc = true in [http] of its settings")
         })?;
         let url = self.services.own_url().await;
+        let bootnodes = match offset {
+            0 => self.overlay_bootnodes().await.unwrap_or_default(),
+            _ => Vec::new(),
+        };
 
         let read = move || {
             let whole = specification.as_ref().as_ref().map_err(failed)?;
             whole
-                .piece(offset as usize, url)
+                .piece(offset as usize, url, bootnodes)
                 .ok_or_else(|| bad_argument("no piece begins at this offset"))
         };
         self.services.threads.spawn_blocking(read).await.map_err(failed)?

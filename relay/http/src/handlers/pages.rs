@@ -217,7 +217,7 @@ impl Pages {
         film: &FilmRef,
         status: StatusCode,
     ) -> Answer {
-        if matches!(status, StatusCode::NOT_FOUND | StatusCode::BAD_GATEWAY)
+        if status == StatusCode::NOT_FOUND
             && let Ok(id) = links::resolve(&self.cards.library, film).await
             && let Some(entry) = self.cards.library.entry(id).await
             && entry.number.is_some()

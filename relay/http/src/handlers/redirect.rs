@@ -1,4 +1,4 @@
-//! Sends viewers to a partner while this node is busy, full or drained.
+//! Sends viewers to a partner while this node is busy, full or drained, or reaches no source.
 
 use crate::{
     client::Client,

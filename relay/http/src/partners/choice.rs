@@ -21,6 +21,8 @@ pub(crate) enum Urgency {
     Busy,
     /// It wants no new viewers, so any relay that takes them will do.
     Full,
+    /// It reaches no source. If it is cut off, a partner that it cannot check will do too.
+    NoSource,
 }
 
 /// Chooses among the partners that are not busy, in this node's region if there are any. Within such a
@@ -33,7 +35,7 @@ pub(super) fn choose<'a>(
 ) -> Option<&'a Partner> {
     let limit = match urgency {
         Urgency::Busy => BUSY_LOAD,
-        Urgency::Full => FULL_LOAD,
+        Urgency::Full | Urgency::NoSource => FULL_LOAD,
     };
     let group = |partner: &Partner| (partner.load >= BUSY_LOAD, !partner.is_near);
     let draw = |Partner { url, load, .. }: &Partner| {

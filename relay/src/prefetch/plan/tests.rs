@@ -67,7 +67,7 @@ fn announced(film: &Manifest, account: u8, score: u16) -> AnnouncedContent {
 }
 
 fn config() -> Config {
-    Config { ahead: 4, bytes_per_second: 0, announced_delay: Duration::ZERO, ..Config::default() }
+    Config { ahead: 4, bytes_per_second: 0, ..Config::default() }
 }
 
 fn whole(len: u32, manifest: Option<Manifest>) -> FetchOutcome {

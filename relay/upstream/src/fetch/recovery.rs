@@ -10,6 +10,7 @@ use crate::{
     error::FetchError,
     rank::Candidate,
     running::{AttemptReason, RunningAttempt, Task},
+    search::LookupFailure,
     sync::lock,
     wire::{Code, ExchangeError, PathKind},
 };
@@ -250,7 +251,7 @@ impl<'a> BlobFetch<'a> {
     pub(super) fn on_found(&mut self, result: LookupResult) {
         match result {
             Ok(candidates) => self.add(candidates),
-            Err(unreachable) => {
+            Err(LookupFailure { unreachable }) => {
                 self.lookup_failed = true;
                 let now = Instant::now();
                 unreachable

@@ -1,4 +1,4 @@
-//! When to ask which chain peer for its overlay addresses.
+//! When to ask which peer of one network for its addresses in the other.
 
 use std::{
     collections::HashMap,
@@ -10,26 +10,26 @@ use sc_network::PeerId;
 /// Maximum number of peers that are asked at a time.
 const PARALLEL: usize = 8;
 
-/// Wait before a peer whose overlay had no address yet is asked again.
+/// Wait before a peer that had no address yet is asked again.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Wait before any other peer is asked again. Its addresses may have changed.
 const REPEAT: Duration = Duration::from_secs(300);
 
-/// When each connected chain peer may be asked again. Peers are forgotten when they disconnect.
+/// When each connected peer may be asked again. Peers are forgotten when they disconnect.
 #[derive(Default)]
-pub(super) struct Schedule(HashMap<PeerId, Instant>);
+pub(crate) struct Schedule(HashMap<PeerId, Instant>);
 
 impl Schedule {
     /// Returns the peers to ask now, out of those `connected`.
-    pub(super) fn due(&mut self, connected: &[PeerId], now: Instant) -> Vec<PeerId> {
+    pub(crate) fn due(&mut self, connected: &[PeerId], now: Instant) -> Vec<PeerId> {
         self.0.retain(|peer, _| connected.contains(peer));
         let is_due = |peer: &&PeerId| self.0.get(peer).is_none_or(|next| *next <= now);
         connected.iter().filter(is_due).take(PARALLEL).copied().collect()
     }
 
     /// Records an answer of `peer`: whether it was empty, or `None` if there was none.
-    pub(super) fn answered(&mut self, peer: PeerId, was_empty: Option<bool>, now: Instant) {
+    pub(crate) fn answered(&mut self, peer: PeerId, was_empty: Option<bool>, now: Instant) {
         let wait = if was_empty == Some(true) { RETRY } else { REPEAT };
         self.0.insert(peer, now + wait);
     }
