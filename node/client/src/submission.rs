@@ -134,16 +134,31 @@ pub(super) async fn as_root(
     fields: Vec<(&'static str, Value)>,
 ) -> Result<(), Error> {
     if let Some(signer) = &session.signer {
-        let root = pallet_sudo::Key::<Runtime>::hashed_key();
-        let root: Option<AccountId> = session.chain.read(&root).await?;
-        if root.as_ref() != Some(signer.account()) {
-            let root = root.map_or_else(|| "nobody".to_owned(), |root| root.to_ss58check());
-            return Err(Error::Argument(format!(
-                "only root can do this, which is {root} on this chain; the key file is that of {}",
-                signer.account().to_ss58check()
-            )));
-        }
+        check_root(&session.chain, signer).await?;
     }
-    let call = RuntimeCall::Sudo(pallet_sudo::Call::sudo { call: Box::new(call) });
-    session.submit(Submission { call, amount: 0, done, fields }).await
+    session.submit(Submission { call: sudo(call), amount: 0, done, fields }).await
+}
+
+/// The call by which root makes `call`.
+pub(super) fn sudo(call: RuntimeCall) -> RuntimeCall {
+    RuntimeCall::Sudo(pallet_sudo::Call::sudo { call: Box::new(call) })
+}
+
+/// The account of root, if the chain has one.
+pub(super) async fn root(chain: &Chain) -> Result<Option<AccountId>, Error> {
+    chain.read(&pallet_sudo::Key::<Runtime>::hashed_key()).await
+}
+
+/// Fails unless `signer` is root.
+pub(super) async fn check_root(chain: &Chain, signer: &Signer) -> Result<(), Error> {
+    let root = root(chain).await?;
+    if root.as_ref() == Some(signer.account()) {
+        return Ok(());
+    }
+
+    let root = root.map_or_else(|| "nobody".to_owned(), |root| root.to_ss58check());
+    Err(Error::Argument(format!(
+        "only root can do this, which is {root} on this chain; the key file is that of {}",
+        signer.account().to_ss58check()
+    )))
 }

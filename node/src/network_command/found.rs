@@ -7,7 +7,10 @@ use nsn_runtime::{AccountId, Balance};
 use nsn_service::config::STUN_PROPERTY;
 use sc_service::ChainSpec as _;
 
-use super::{installation::Installation, machine::Machine};
+use super::{
+    installation::{Installation, VALIDATOR_OPTION},
+    machine::Machine,
+};
 use crate::chain_command::{Charter, create_keys, parse_id};
 
 /// Default port of the block network.
@@ -59,7 +62,7 @@ impl Found {
             }
         }
 
-        let has_changed = installation.add_option("--validator")?;
+        let has_changed = installation.add_option(VALIDATOR_OPTION)?;
         self.machine.start(&installation, &enrolment, has_changed).await
     }
 

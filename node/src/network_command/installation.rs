@@ -24,6 +24,9 @@ use crate::{
 /// Name of the package's service and of its user.
 const SERVICE: &str = "nsn-node";
 
+/// The option of a node that makes blocks.
+pub(super) const VALIDATOR_OPTION: &str = "--validator";
+
 /// Time for a node to start or stop, and the interval at which that is checked.
 const TIMEOUT: Duration = Duration::from_mins(10);
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -146,6 +149,10 @@ impl Installation {
             return Err(Error::Argument(error.to_string()));
         }
         Ok(new != old)
+    }
+
+    pub(super) fn has_option(&self, option: &str) -> Result<bool, Error> {
+        Ok(with_option(&self.text("options")?, option).is_none())
     }
 
     /// Adds an option of the command line, and returns whether it is new.

@@ -1,11 +1,14 @@
 //! `nsn-node network join`.
 
 use clap::Args;
-use nsn_client::{Error, network::read_token_and_signer};
+use nsn_client::{
+    Error,
+    network::{has_block_peer, read_token_and_signer},
+};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::machine::Machine;
+use super::{installation::VALIDATOR_OPTION, machine::Machine, settings::add_bootnodes};
 use crate::chain_command::parse_id;
 
 /// `network join`.
@@ -13,6 +16,11 @@ use crate::chain_command::parse_id;
 pub struct Join {
     /// What `network invite` has printed, or a file with it; - is standard input, which may have the key too.
     token: String,
+
+    /// Make blocks and vote on finality, once the node is synced and healthy. Root has to name the account in
+    /// `network invite --validator`.
+    #[arg(long, group = "Roles")]
+    validator: bool,
 
     #[command(flatten)]
     machine: Machine,
@@ -48,6 +56,7 @@ impl Join {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let (token, signer) = read_token_and_signer(&self.token, &self.machine.key_file)?;
         let mut enrolment = self.machine.enrolment(signer, Some(token.clone()));
+        enrolment.takes_seat = self.validator;
         let installation = self.machine.installation().await?;
 
         let present = installation.specification()?;
@@ -62,13 +71,29 @@ impl Join {
         self.machine.check(&installation, chain.is_local()).await?;
 
         match present {
-            Some(present) if ChainIdentity::of(&present)? == chain => {}
+            Some(present) if ChainIdentity::of(&present)? == chain => {
+                if self.validator && !installation.has_option(VALIDATOR_OPTION)? {
+                    enrolment.check_seat().await?;
+                }
+            }
             Some(_) => return Err(installation.other_chain("another first block")),
             None => {
                 enrolment.prepare().await?;
                 installation.write_specification(&specification)?;
             }
         }
-        self.machine.start(&installation, &enrolment, false).await
+
+        let mut needs_restart = false;
+        if self.validator {
+            // The SDK creates no network key for a validator.
+            installation.peer_id()?;
+            needs_restart |= installation.add_option(VALIDATOR_OPTION)?;
+        }
+        if !has_block_peer().await {
+            let living = token.fetch_bootnodes().await;
+            needs_restart |= installation
+                .edit_settings(|text| add_bootnodes(text, &living, chain.is_local()))?;
+        }
+        self.machine.start(&installation, &enrolment, needs_restart).await
     }
 }

@@ -44,7 +44,14 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn enrolment(&self, signer: Signer, token: Option<Token>) -> Enrolment {
-        Enrolment { signer, roles: self.roles, token, funded_at: 0, json: self.json }
+        Enrolment {
+            signer,
+            roles: self.roles,
+            takes_seat: false,
+            token,
+            funded_at: 0,
+            json: self.json,
+        }
     }
 
     /// Where the node is set up. Fails if another node runs here, which the calls would reach instead.
@@ -95,19 +102,19 @@ impl Machine {
         &self,
         installation: &Installation,
         enrolment: &Enrolment,
-        has_new_options: bool,
+        needs_restart: bool,
     ) -> Result<(), Error> {
-        let name = installation.chain()?.name().to_owned();
-        let edit = |text: &str| self.settings.apply(text, self.roles, &name);
+        let chain = installation.chain()?;
+        let edit = |text: &str| self.settings.apply(text, self.roles, chain.name());
         let has_new_settings = installation.edit_settings(edit)?;
 
         // A running node waits up to an hour before it orders again, and cannot gain the right to a port.
         let lacks_https = has_problem(CERTIFICATE_PROBLEM).await || has_problem(PORT_PROBLEM).await;
-        if has_new_settings || has_new_options || lacks_https || running_peer().await.is_none() {
+        if has_new_settings || needs_restart || lacks_https || running_peer().await.is_none() {
             installation.restart().await?;
             enrolment.remark(&installation.describe());
         }
-        enrolment.run().await
+        enrolment.run(&installation.data().join("chains").join(chain.id())).await
     }
 }
 

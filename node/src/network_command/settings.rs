@@ -9,10 +9,18 @@ use std::{
 
 use clap::Args;
 use libp2p::{Multiaddr, multiaddr::Protocol};
-use nsn_base::{AddressPolicy, region::Region};
+use nsn_base::{
+    AddressPolicy,
+    address::{ip_of, peer_of},
+    region::Region,
+};
 use nsn_client::{Error, network::Roles, parse_account};
 use nsn_runtime::AccountId;
 use toml_edit::{Array, DocumentMut, Item, Table, Value};
+
+/// The setting with the overlay's boot nodes, and the number up to which `join` adds to them.
+const BOOTNODES: &str = "overlay.bootstrap.bootnodes";
+const MAX_BOOTNODES: usize = 48;
 
 /// Options that become settings.
 #[derive(Debug, Args)]
@@ -102,15 +110,7 @@ impl SettingsArgs {
 
     /// The text of a settings file with these settings. `name` is that of the network.
     pub(super) fn apply(&self, text: &str, roles: Roles, name: &str) -> Result<String, Error> {
-        // Comments at the end of a file would move below a new table, so the tables are added as text.
-        let mut text = text.to_owned();
-        for table in ["overlay", "http"] {
-            if text.parse::<DocumentMut>().is_ok_and(|file| !file.contains_key(table)) {
-                text += &format!("\n[{table}]\n");
-            }
-        }
-        let parsed = text.parse().map_err(|error| Error::Argument(format!("nsn.toml: {error}")))?;
-        let mut file = SettingsFile(parsed);
+        let mut file = SettingsFile::parse(text)?;
         file.set("relay", roles.relay);
         // Never turned off: the chain would still expect its films.
         if roles.room.is_some() {
@@ -123,6 +123,10 @@ impl SettingsArgs {
             let ip = self.host.multiaddr();
             let addrs = [format!("{ip}/udp/9000/quic-v1"), format!("{ip}/tcp/9000")];
             file.set("overlay.public_addrs", Array::from_iter(addrs));
+        }
+
+        if !roles.serves_video() {
+            return Ok(file.0.to_string());
         }
 
         file.set_default("http.name", name);
@@ -163,12 +167,46 @@ impl SettingsArgs {
     }
 }
 
+/// The text of a settings file with further boot nodes of the overlay. Another machine has named them, and the node
+/// trusts its settings, so only IP addresses that the chain permits are taken.
+pub(super) fn add_bootnodes(text: &str, named: &[String], is_local: bool) -> Result<String, Error> {
+    let policy = if is_local { AddressPolicy::Any } else { AddressPolicy::Global };
+    let is_usable =
+        |addr: &Multiaddr| policy.allows(addr) && ip_of(addr).is_some() && peer_of(addr).is_some();
+    let mut file = SettingsFile::parse(text)?;
+    let mut listed = file.get(BOOTNODES).and_then(Item::as_array).cloned().unwrap_or_default();
+
+    for addr in named.iter().filter(|addr| addr.parse().is_ok_and(|addr| is_usable(&addr))) {
+        if listed.len() < MAX_BOOTNODES && listed.iter().all(|known| known.as_str() != Some(addr)) {
+            listed.push_formatted(Value::from(addr).decorated("\n    ", ""));
+            file.set(BOOTNODES, listed.clone());
+        }
+    }
+    Ok(file.0.to_string())
+}
+
 /// A settings file. Paths are keys joined by dots.
 struct SettingsFile(DocumentMut);
 
 impl SettingsFile {
+    fn parse(text: &str) -> Result<Self, Error> {
+        // Comments at the end of a file would move below a new table, so the tables are added as text.
+        let mut text = text.to_owned();
+        for table in ["overlay", "http"] {
+            if text.parse::<DocumentMut>().is_ok_and(|file| !file.contains_key(table)) {
+                text += &format!("\n[{table}]\n");
+            }
+        }
+        let parsed = text.parse().map_err(|error| Error::Argument(format!("nsn.toml: {error}")))?;
+        Ok(Self(parsed))
+    }
+
+    fn get(&self, path: &str) -> Option<&Item> {
+        path.split('.').try_fold(self.0.as_item(), |item, key| item.get(key))
+    }
+
     fn has(&self, path: &str) -> bool {
-        path.split('.').try_fold(self.0.as_item(), |item, key| item.get(key)).is_some()
+        self.get(path).is_some()
     }
 
     fn set_default(&mut self, path: &str, value: impl Into<Value>) {
@@ -258,6 +296,21 @@ mod tests {
         let own = "[http]\npartners = ['5F'] # a friend\npublic_url = 'https://films.example'\n";
         let edited = apply(own);
         assert!(edited.contains(own) && !edited.contains("acme"), "{edited}");
+    }
+
+    #[test]
+    fn public_bootnodes_are_added_once() {
+        let at = |host| format!("{host}/tcp/9000/p2p/{}", libp2p::PeerId::random());
+        let named = ["/ip4/11.2.0.1", "/ip4/10.0.0.1", "/dns/inside.example", "nonsense"].map(at);
+        let own = format!("overlay.bootstrap.bootnodes = ['{}']", at("/dns/own.example"));
+
+        for (text, expected) in [("", 1), (PACKAGED, 1), (&own, 2)] {
+            let once = apply(&add_bootnodes(text, &named, false).unwrap());
+            assert_eq!(add_bootnodes(&once, &named, false).unwrap(), once);
+            let settings: Settings =
+                toml::from_str(&once.replace("#file", "file").replace("#bytes", "bytes")).unwrap();
+            assert_eq!(settings.overlay.bootstrap.bootnodes.len(), expected, "{once}");
+        }
     }
 
     #[test]

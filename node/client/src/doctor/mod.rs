@@ -53,7 +53,7 @@ pub(crate) struct Concerns {
 }
 
 /// Diagnoses a running node for another command.
-pub(crate) async fn concerns(rpc: &Rpc) -> Result<Concerns, Error> {
+pub(crate) async fn concerns(rpc: &Rpc, ignored_checks: &[&str]) -> Result<Concerns, Error> {
     let (_, mut answers) = query::query_node(rpc, rpc.url().to_owned()).await?;
     // The setup has just written chain and bootnodes, so refused peers are strangers, such as the nodes of a
     // network that ran at this address before. They must not make a first node look cut off.
@@ -61,7 +61,8 @@ pub(crate) async fn concerns(rpc: &Rpc) -> Result<Concerns, Error> {
         overlay.refused.clear();
     }
 
-    let findings = checks::check_node(&answers);
+    let mut findings = checks::check_node(&answers);
+    findings.retain(|finding| !ignored_checks.contains(&&*finding.check));
     let line = |Finding { verdict, says, advice, .. }: &Finding| {
         let advice = advice.as_deref().map(sentence).unwrap_or_default();
         match verdict {

@@ -1,7 +1,10 @@
-//! Makes the node of this machine a member: takes the invitation's UNIT, binds its key and registers its room.
-//! Each step looks at the chain first, so all can be repeated.
+//! Makes the node of this machine a member: takes the invitation's UNIT, binds its key, registers its room, and takes
+//! a validator's seat. Each step looks at the chain first, so all can be repeated.
 
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use clap::Args;
 use jsonrpsee::rpc_params;
@@ -9,7 +12,10 @@ use nsn_runtime::{Balance, BlockNumber};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::token::{InvitationState, Token};
+use super::{
+    seat,
+    token::{InvitationState, Token},
+};
 use crate::{
     Error,
     api::SpecificationPiece,
@@ -27,10 +33,13 @@ const SETTLING_TIME: Duration = Duration::from_secs(120);
 /// Interval at which the node is asked meanwhile.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Checks of `doctor` that fail on a validator until it has its seat.
+const SEAT_CHECKS: &[&str] = &["session_keys_missing", "validator_removed"];
+
 /// More than the fees of all calls.
 const FEES: Balance = nsn_runtime::UNIT / 100;
 
-/// What a node does for the network. It needs at least one of the two.
+/// What a node does for the network. It needs at least one of the two, unless it joins as a validator.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = true)]
 pub struct Roles {
@@ -43,12 +52,21 @@ pub struct Roles {
     pub room: Option<u32>,
 }
 
+impl Roles {
+    /// Whether the node serves video, and so needs HTTPS.
+    pub fn serves_video(self) -> bool {
+        self.relay || self.room.is_some()
+    }
+}
+
 /// The steps on the chain for the node of this machine.
 pub struct Enrolment {
     /// The account that the node is bound to.
     pub signer: Signer,
     /// What the node does.
     pub roles: Roles,
+    /// Whether the node takes a validator's seat. The founder has one from the first block.
+    pub takes_seat: bool,
     /// The invitation; `None` for the founder.
     pub token: Option<Token>,
     /// A block at which the account has its UNIT; 0 until [`Self::prepare`] knows one. A new node's blocks
@@ -62,6 +80,13 @@ pub struct Enrolment {
 pub async fn running_peer() -> Option<String> {
     let rpc = ClientArgs::of(DEFAULT_URL).rpc().ok()?;
     rpc.request("system_localPeerId", rpc_params![]).await.ok()
+}
+
+/// Whether a node runs on this machine with the default port, and has a peer in the block network.
+pub async fn has_block_peer() -> bool {
+    let Ok(rpc) = ClientArgs::of(DEFAULT_URL).rpc() else { return false };
+    let health: Value = rpc.request("system_health", rpc_params![]).await.unwrap_or_default();
+    health.get("peers").is_some_and(|peers| *peers != 0)
 }
 
 /// Whether a node runs on this machine with the default port, and reports a problem of this kind.
@@ -83,15 +108,20 @@ impl Enrolment {
     /// Takes the UNIT through the inviting node, before anything on this machine is changed.
     ///
     /// # Errors
-    /// If the account cannot pay the deposits afterwards.
+    /// If the account cannot pay the deposits afterwards, or may not take the seat.
     pub async fn prepare(&mut self) -> Result<(), Error> {
         let Some(token) = &self.token else { return Ok(()) };
         let chain = Chain::connect(&token.url()).await?;
+        if self.takes_seat {
+            seat::check(&chain, self.signer.account()).await?;
+        }
         let was_open = self.redeem(&chain).await?;
 
         let deposits = chain.deposits();
         let room = deposits.unit.saturating_mul(self.roles.room.unwrap_or(0).into());
-        let needed = deposits.binding.saturating_add(room).saturating_add(FEES);
+        let keys = if self.takes_seat { deposits.session_keys } else { 0 };
+        let needed =
+            deposits.binding.saturating_add(room).saturating_add(keys).saturating_add(FEES);
         let free = chain.account_info(self.signer.account()).await?.data.free;
         if free >= needed {
             self.funded_at = chain.rpc().best_header().await?.number;
@@ -106,11 +136,23 @@ impl Enrolment {
         )))
     }
 
-    /// Enrols the running node, and prints the address of its film page.
+    /// Checks that a member may take a seat, before its node is restarted as a validator.
+    ///
+    /// # Errors
+    /// If it may not, or neither its node nor the inviting one answers.
+    pub async fn check_seat(&self) -> Result<(), Error> {
+        let url = match &self.token {
+            Some(token) if !has_block_peer().await => token.url(),
+            _ => DEFAULT_URL.to_owned(),
+        };
+        seat::check(&Chain::connect(&url).await?, self.signer.account()).await
+    }
+
+    /// Enrols the running node, and prints the address of its film page. `keys` is the folder of the node's keys.
     ///
     /// # Errors
     /// If a call fails, or `doctor` finds a problem in the end.
-    pub async fn run(&self) -> Result<(), Error> {
+    pub async fn run(&self, keys: &Path) -> Result<(), Error> {
         let chain = connect(self.funded_at).await?;
         self.redeem(&chain).await?;
 
@@ -125,12 +167,27 @@ impl Enrolment {
         }
 
         let url = Box::pin(self.settle(&chain)).await?;
+        // Last, since finality may need this node from then on.
+        if self.takes_seat
+            && let Some(claim) = Box::pin(seat::claim(&chain, account)).await?
+        {
+            self.submit(&chain, claim).await?;
+        }
+
         let json =
             json!({ "chain": chain.name(), "peer_id": peer_id, "account": account, "url": url });
+        let Some(url) = url else {
+            self.remark(&format!("this node is a member of {}; its PeerId is", chain.name()));
+            return Ok(print_as(self.json, json, escape(&peer_id))?);
+        };
         self.remark(&format!("this node is a member of {}; its film page is", chain.name()));
         print_as(self.json, json, escape(&url))?;
 
         if self.token.is_none() {
+            self.remark(&format!(
+                "back up {0}/keystore and {0}/network now, and your key files. Until there are four validators, the chain can end for good with this machine; while it is alone, also save {0}/paritydb. See docs/backup.md",
+                keys.display()
+            ));
             let rpc = url.trim_end_matches('/');
             self.remark(&format!("invite the next machine with `nsn-node network invite NAME --key-file FILE --rpc {rpc}`"));
         }
@@ -172,23 +229,31 @@ impl Enrolment {
         Ok(())
     }
 
-    /// Waits until the node has HTTPS and no problem. Returns the address of its film page.
-    async fn settle(&self, chain: &Chain) -> Result<String, Error> {
-        self.remark("waiting for the certificate, and for the checks of `nsn-node doctor`");
+    /// Waits until the node has no problem. If it serves video, also waits for HTTPS, and returns the address of
+    /// its film page.
+    async fn settle(&self, chain: &Chain) -> Result<Option<String>, Error> {
+        let needs_url = self.roles.serves_video();
+        let certificate = if needs_url { "for the certificate, and " } else { "" };
+        self.remark(&format!("waiting {certificate}for the checks of `nsn-node doctor`"));
+
         let rpc = chain.rpc();
+        let ignored = if self.takes_seat { SEAT_CHECKS } else { &[] };
         let deadline = Instant::now() + SETTLING_TIME;
         loop {
-            let SpecificationPiece { url, .. } =
-                rpc.call("network_v1_specification", rpc_params![0]).await?;
-            let concerns = doctor::concerns(rpc).await?;
-            let url = url.filter(|_| !concerns.has_problem);
-            if url.is_none() && Instant::now() < deadline {
+            let piece: Option<SpecificationPiece> = match needs_url {
+                true => Some(rpc.call("network_v1_specification", rpc_params![0]).await?),
+                false => None,
+            };
+            let url = piece.and_then(|piece| piece.url);
+            let concerns = doctor::concerns(rpc, ignored).await?;
+            let is_settled = !concerns.has_problem && url.is_some() == needs_url;
+            if !is_settled && Instant::now() < deadline {
                 sleep(INTERVAL).await;
                 continue;
             }
 
             concerns.lines.iter().for_each(|line| self.remark(line));
-            return url.map(|url| format!("{url}/")).ok_or_else(|| {
+            return is_settled.then(|| url.map(|url| format!("{url}/"))).ok_or_else(|| {
                 Error::Argument("the node is set up and runs, but has a problem or no certificate yet: do what `nsn-node doctor` says, and repeat this command".into())
             });
         }

@@ -6,7 +6,7 @@ use clap::Args;
 use codec::Encode as _;
 use jsonrpsee::rpc_params;
 use nsn_primitives::site::{LinkKind, Sites};
-use nsn_runtime::{Balance, RuntimeCall};
+use nsn_runtime::{AccountId, Balance, RuntimeCall};
 use serde_json::json;
 
 use super::{
@@ -17,10 +17,12 @@ use crate::{
     Error,
     amount::parse_units,
     api::SpecificationPiece,
-    node_key, print_remark,
+    node_key, parse_account, print_remark,
     rpc::ClientArgs,
+    submission::{check_root, sudo},
     text::{escape, exact_units},
     tx::{Chain, Signer},
+    validator::seats,
 };
 
 /// Least amount of an invitation, which has to pay the fee of its own use.
@@ -33,9 +35,13 @@ pub struct Invite {
     /// new one].
     name: Option<String>,
 
-    /// UNIT that the invited account gets. A node needs 11, and one more for each 64 GiB of room.
+    /// UNIT that the invited account gets. A node needs 11, a validator 12, and one more for each 64 GiB of room.
     #[arg(long, value_name = "AMOUNT", default_value = "30", value_parser = parse_units)]
     units: Balance,
+
+    /// Permit this account to become a validator by `network join --validator`. Needs the key of root.
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_account, conflicts_with = "take_back")]
+    validator: Option<AccountId>,
 
     /// Get the UNIT of an unused invitation back.
     #[arg(long, requires = "name", conflicts_with = "units")]
@@ -76,6 +82,10 @@ impl Invite {
                 .print(json!({ "name": name }), format!("the invitation {name:?} is taken back"));
         }
 
+        if let Some(account) = &self.validator {
+            self.approve(&chain, &inviter, account).await?;
+        }
+
         match state {
             InvitationState::Unpaid => {
                 let units = exact_units(self.units);
@@ -98,6 +108,29 @@ impl Invite {
         let token = token.to_string();
         let json = json!({ "name": name, "token": token, "used": state == InvitationState::Used });
         self.node.print(json, escape(&token))
+    }
+
+    /// The approval is on the chain and names the account, so a stolen token gets no seat.
+    async fn approve(
+        &self,
+        chain: &Chain,
+        root: &Signer,
+        account: &AccountId,
+    ) -> Result<(), Error> {
+        if seats::listed(chain).await?.contains(account) {
+            self.remark(format!("{account} is a validator already"));
+            return Ok(());
+        }
+
+        if !seats::is_approved(chain, account).await? {
+            check_root(chain, root).await?;
+            let call = pallet_validators::Call::approve { account: account.clone() };
+            chain.submit(root, sudo(RuntimeCall::Validators(call)), 0).await?;
+        }
+        self.remark(format!(
+            "{account} may become a validator by `nsn-node network join --validator`"
+        ));
+        Ok(())
     }
 
     fn remark(&self, line: String) {

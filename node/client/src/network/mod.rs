@@ -3,13 +3,17 @@
 
 mod enrolment;
 mod invite;
+mod remove;
+mod seat;
 mod secrets;
 mod status;
 mod token;
 
+pub(crate) use self::status::read_overview;
 pub use self::{
-    enrolment::{Enrolment, Roles, has_problem, running_peer},
+    enrolment::{Enrolment, Roles, has_block_peer, has_problem, running_peer},
     invite::Invite,
+    remove::Remove,
     secrets::{read_signer, read_token_and_signer},
     status::Status,
     token::Token,

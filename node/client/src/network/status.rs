@@ -6,7 +6,7 @@ use nsn_overview::{Account, Copies, Node, Overview, age, short};
 use serde_json::json;
 
 use crate::{
-    Error,
+    Error, print_remark,
     rpc::{ClientArgs, Rpc},
     text::{count, escape},
 };
@@ -32,14 +32,21 @@ impl Status {
     /// Prints the overview.
     ///
     /// # Errors
-    /// If the node does not answer, or a film lacks copies.
+    /// If the node does not answer, a film lacks copies, or that is unknown on a halted chain.
     pub async fn run(&self) -> Result<(), Error> {
-        let overview = read(&self.node.rpc()?).await?;
+        let overview = read_overview(&self.node.rpc()?).await?;
+        if let Some(halt) = overview.halt_text() {
+            print_remark(format_args!("{halt} `nsn-node doctor` on a validator says why."));
+        }
+
         let lines = [table(&overview), changes(&overview, self.history), summary(&overview)];
         let lines: Vec<_> = lines.iter().flatten().map(|line| escape(line)).collect();
         self.node.print(json!(overview), lines.join("\n"))?;
 
         match &overview.missing_copies {
+            missing if missing.count == 0 && missing.is_incomplete && overview.halt.is_some() => {
+                Err(Error::Argument(format!("{missing}: ask again in a minute")))
+            }
             missing if missing.count == 0 => Ok(()),
             missing => Err(Error::Argument(format!(
                 "{missing}: start the storage nodes that are down, or add one of another account"
@@ -49,7 +56,7 @@ impl Status {
 }
 
 /// Reads all pages of the overview.
-async fn read(rpc: &Rpc) -> Result<Overview, Error> {
+pub(crate) async fn read_overview(rpc: &Rpc) -> Result<Overview, Error> {
     let mut overview: Overview = rpc.call_recent("network_v1_status", rpc_params![]).await?;
     while overview.nodes.len() < overview.bound.min(MAX_NODES) {
         let page: Overview =

@@ -84,6 +84,15 @@ impl Token {
         })
     }
 
+    /// Overlay addresses of nodes that are up now, by the word of the inviting node. Empty if that does not answer,
+    /// or is older than version 0.3.0.
+    pub async fn fetch_bootnodes(&self) -> Vec<String> {
+        let Ok(rpc) = ClientArgs::of(&self.url()).rpc() else { return Vec::new() };
+        let piece =
+            rpc.request::<SpecificationPiece>("network_v1_specification", rpc_params![0]).await;
+        piece.map(|piece| piece.overlay_bootnodes).unwrap_or_default()
+    }
+
     /// The invitation's account.
     pub(super) fn signer(&self) -> Signer {
         Signer::new(sr25519::Pair::from_seed(&self.seed))

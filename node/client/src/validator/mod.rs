@@ -1,5 +1,7 @@
 //! `nsn-node validator`: session keys, and the list of validators.
 
+pub(crate) mod seats;
+
 use clap::{Args, Subcommand};
 use codec::{Decode as _, Encode as _};
 use jsonrpsee::rpc_params;
@@ -8,12 +10,14 @@ use serde::Deserialize;
 use serde_json::json;
 use sp_core::{Bytes, crypto::Ss58Codec as _};
 
+use self::seats::Seats;
 use super::{
     Error,
     api::MAX_UNFINALIZED,
+    network::read_overview,
     parse_account,
-    submission::{OwnerArgs, SignArgs, Submission, as_root},
-    tx::CallError,
+    submission::{OwnerArgs, Session, SignArgs, Submission, as_root},
+    tx::{CallError, Chain},
 };
 
 /// Blocks between `noteStalled` and the change of the voters. Nothing has to be waited for, since
@@ -86,14 +90,18 @@ impl Command {
                 let address = account.to_ss58check();
                 let done = format!("{address} validates from the session after next");
                 let fields = vec![("account", json!(address))];
-                as_root(&sign.connect().await?, RuntimeCall::Validators(call), done, fields).await
+                let session = sign.connect().await?;
+                warn(&session, |seats| seats.risk_of_adding(account)).await;
+                as_root(&session, RuntimeCall::Validators(call), done, fields).await
             }
             Self::Remove(Change { account, sign }) => {
                 let call = pallet_validators::Call::remove { account: account.clone() };
                 let address = account.to_ss58check();
                 let done = format!("{address} validates until the session after next");
                 let fields = vec![("account", json!(address))];
-                as_root(&sign.connect().await?, RuntimeCall::Validators(call), done, fields).await
+                let session = sign.connect().await?;
+                warn(&session, |seats| seats.risk_of_removing(account)).await;
+                as_root(&session, RuntimeCall::Validators(call), done, fields).await
             }
             Self::Rejoin(Rejoin { sign }) => {
                 let call = RuntimeCall::Validators(pallet_validators::Call::rejoin {});
@@ -118,7 +126,25 @@ impl Command {
     }
 }
 
+/// Warns of a change that may stop finality. Root may know better, so the command goes on.
+async fn warn(session: &Session, risk: impl FnOnce(&Seats) -> Option<String>) {
+    let overview = read_overview(session.chain.rpc()).await.unwrap_or_default();
+    if let Some(risk) = Seats::read(&session.chain, &overview).await.ok().as_ref().and_then(risk) {
+        session.remark(&format!("warning: {risk}"));
+    }
+}
+
 async fn set_keys(owner: &OwnerArgs) -> Result<(), Error> {
+    let (session, account) = owner.connect().await?;
+    // Before the node creates keys, which nothing deletes.
+    if session.signer.is_some() {
+        session.chain.check_growth(None).await?;
+    }
+    session.submit(new_keys(&session.chain, account).await?).await
+}
+
+/// Creates session keys on the node behind `chain`, and returns the call that registers them.
+pub(crate) async fn new_keys(chain: &Chain, account: AccountId) -> Result<Submission, Error> {
     /// Answer of `author_rotateKeysWithOwner`.
     #[derive(Deserialize)]
     struct Generated {
@@ -126,17 +152,11 @@ async fn set_keys(owner: &OwnerArgs) -> Result<(), Error> {
         proof: Bytes,
     }
 
-    let (session, account) = owner.connect().await?;
-    let chain = &session.chain;
     let registered = pallet_session::NextKeys::<Runtime>::hashed_key_for(&account);
     let deposit = match chain.read::<SessionKeys>(&registered).await? {
         Some(_) => 0,
         None => chain.deposits().session_keys,
     };
-    // Before the node creates keys, which nothing deletes.
-    if session.signer.is_some() {
-        chain.check_growth(None).await?;
-    }
     chain.check_balance(&account, deposit, 0).await?;
     let roles: Vec<String> = chain.rpc().call("system_nodeRoles", rpc_params![]).await?;
     if !roles.iter().any(|role| role == "Authority") {
@@ -151,15 +171,14 @@ async fn set_keys(owner: &OwnerArgs) -> Result<(), Error> {
         .map_err(|_| CallError::Unreadable("the session keys"))?;
     let address = account.to_ss58check();
     let proof = generated.proof.0;
-    let submission = Submission {
+    Ok(Submission {
         call: RuntimeCall::Session(pallet_session::Call::set_keys { keys, proof }),
         amount: deposit,
         done: format!(
             "the new session keys of {address} are used from the session after next; until then the node needs the old ones"
         ),
         fields: vec![("account", json!(address)), ("keys", json!(generated.keys))],
-    };
-    session.submit(submission).await
+    })
 }
 
 /// Judges `number` by the `finalized` and the `best` block of a node. GRANDPA stores it as the end of

@@ -1,0 +1,251 @@
+//! `nsn-node network remove`: takes a living or lost machine out of the network.
+//!
+//! It ends the validator's seat, retires the storage node, and unbinds the key. Each step looks at the chain
+//! first, so the command can be repeated, and once the binding's delay is over it returns the deposits.
+
+mod machine;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use libp2p::PeerId;
+use nsn_overview::{Node, Overview};
+use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
+use serde_json::json;
+
+use super::{read_overview, read_signer, seat::change_delay};
+use crate::{
+    Error, catalogue, print_remark,
+    rpc::ClientArgs,
+    storage::{Target, binding_of, duration, target},
+    submission::{root, sudo},
+    text::{count, escape},
+    tx::{Chain, Signer},
+    validator::seats::{self, Seats},
+};
+
+/// Number of copies that a film gets by default.
+const USUAL_COPIES: usize = 3;
+
+/// `network remove`.
+#[derive(Debug, Args)]
+pub struct Remove {
+    /// The machine as `network status` shows it: its host or its short id. A PeerId works too.
+    machine: String,
+
+    /// File with the key of the machine's account. For a validator, repeat the option with the key of root.
+    #[arg(long, value_name = "FILE", required = true)]
+    key_file: Vec<PathBuf>,
+
+    #[command(flatten)]
+    node: ClientArgs,
+}
+
+/// What the chain still holds of a bound node. Times are in blocks from now.
+struct Membership {
+    account: AccountId,
+    /// Whether it is a storage node that has not retired.
+    is_storing: bool,
+    /// Time for which it still serves its films.
+    serves_for: BlockNumber,
+    /// Time until the binding can be withdrawn; `None` before the unbind request.
+    bound_for: Option<BlockNumber>,
+}
+
+impl Remove {
+    /// Takes the steps that are due, and prints what remains.
+    ///
+    /// # Errors
+    /// If the machine is unknown, a key is missing, or finality would stop. Nothing is signed then.
+    pub async fn run(&self) -> Result<(), Error> {
+        let signers =
+            self.key_file.iter().map(|file| read_signer(file)).collect::<Result<Vec<_>, _>>()?;
+        let chain = Chain::connect(&self.node.rpc_url).await?;
+        chain.check_growth(None).await?;
+        let overview = read_overview(chain.rpc()).await?;
+        if let Some(halt) = overview.halt_text() {
+            return Err(Error::Argument(format!(
+                "{halt} No machine is removed until it moves again: see docs/validator.md#finality-stands-still"
+            )));
+        }
+
+        let node =
+            machine::find(&overview, &self.machine).map_err(|text| Error::Argument(escape(&text)));
+        let peer: PeerId = match &node {
+            Ok(node) => node
+                .peer_id
+                .parse()
+                .map_err(|_| Error::Argument("the node's answer has a wrong PeerId".into()))?,
+            Err(_) => match self.machine.parse() {
+                Ok(peer) => peer,
+                Err(_) => return node.map(drop),
+            },
+        };
+        let Target { key, .. } = target(chain.rpc(), Some(peer)).await?;
+        let Some(membership) = Membership::read(&chain, key).await? else {
+            return self.print_end(peer);
+        };
+        let node = node?;
+
+        let account = &membership.account;
+        let owner = signer_of(&signers, account, &format!("{peer} is bound to"))?;
+        let validates_for = self.end_seat(&chain, &overview, node, account, &signers).await?;
+        let calls = membership.due_calls(key);
+        if !calls.is_empty() {
+            chain
+                .submit(owner, RuntimeCall::Utility(pallet_utility::Call::batch_all { calls }), 0)
+                .await?;
+        }
+
+        let Some(remaining) = Membership::read(&chain, key).await? else {
+            return self.print_end(peer);
+        };
+        if remaining.serves_for > 0 {
+            self.warn_of_copies(&chain).await?;
+        }
+        let needed_for = match machine::is_lost(&overview, node) {
+            true => 0,
+            false => validates_for.max(remaining.serves_for),
+        };
+        self.print_progress(
+            &chain,
+            peer,
+            needed_for,
+            remaining.bound_for.unwrap_or(0).max(remaining.serves_for),
+        )
+    }
+
+    /// Ends the seat if this machine holds it. Returns the blocks for which finality may still need the machine.
+    async fn end_seat(
+        &self,
+        chain: &Chain,
+        overview: &Overview,
+        node: &Node,
+        account: &AccountId,
+        signers: &[Signer],
+    ) -> Result<BlockNumber, Error> {
+        let seats = Seats::read(chain, overview).await?;
+        let has_seat =
+            seats.listed.contains(account) || seats::is_suspended(chain, account).await?;
+        // The overview follows finality, and the old validators have to finalise the change.
+        let is_serving =
+            seats.serving.contains(account) || overview.validators.contains(&node.account);
+        let holds_seat = machine::holds_seat(overview, node, seats.working.contains(account));
+        if holds_seat == Ok(false) || !(has_seat || is_serving) {
+            return Ok(0);
+        }
+
+        if has_seat {
+            holds_seat.map_err(|text| Error::Argument(escape(&text)))?;
+            if let Some(risk) = seats.risk_of_removing(account) {
+                return Err(Error::Argument(format!(
+                    "this validator cannot leave, since {risk}: first add another one, or remove those that are lost"
+                )));
+            }
+
+            let root = root(chain)
+                .await?
+                .ok_or_else(|| Error::Argument("the chain has no root".into()))?;
+            let root = signer_of(signers, &root, "only root can remove a validator, which is")?;
+            let call = pallet_validators::Call::remove { account: account.clone() };
+            chain.submit(root, sudo(RuntimeCall::Validators(call)), 0).await?;
+            self.remark(&format!("{account} validates until the session after next"));
+        }
+        change_delay(chain).await
+    }
+
+    async fn warn_of_copies(&self, chain: &Chain) -> Result<(), Error> {
+        if let Some(accounts) = catalogue::accounts(chain).await?.filter(|it| *it < USUAL_COPIES) {
+            self.remark(&format!(
+                "warning: storage nodes of {} remain, and each account keeps one copy of a film; add a machine with --room",
+                count(accounts as u64, "account")
+            ));
+        }
+        Ok(())
+    }
+
+    fn print_progress(
+        &self,
+        chain: &Chain,
+        peer: PeerId,
+        needed_for: BlockNumber,
+        bound_for: BlockNumber,
+    ) -> Result<(), Error> {
+        let time = |blocks| duration(blocks, chain.slot_ms());
+        let state = match needed_for {
+            0 => "is removed, and its machine can be switched off".to_owned(),
+            _ => format!(
+                "is leaving. Keep it running while others take over, for up to {}; repeat this command to see when it can be switched off",
+                time(needed_for)
+            ),
+        };
+        let text = format!(
+            "{peer} {state}.\nIn {}, `nsn-node network remove {peer}` returns its deposits and its rent.",
+            time(bound_for)
+        );
+        self.node.print(
+            json!({ "peer_id": peer.to_string(), "bound": true, "needed": needed_for > 0 }),
+            text,
+        )
+    }
+
+    fn print_end(&self, peer: PeerId) -> Result<(), Error> {
+        let text = format!("{peer} is bound to no account, and the chain holds no deposit for it.");
+        self.node
+            .print(json!({ "peer_id": peer.to_string(), "bound": false, "needed": false }), text)
+    }
+
+    fn remark(&self, line: &str) {
+        if !self.node.json {
+            print_remark(line);
+        }
+    }
+}
+
+impl Membership {
+    /// `None` if the key is not bound.
+    async fn read(chain: &Chain, key: [u8; 32]) -> Result<Option<Self>, Error> {
+        let Some(binding) = binding_of(chain, &key).await? else { return Ok(None) };
+        let entry =
+            pallet_catalogue::StorageNodes::<Runtime>::hashed_key_for(binding.index.to_be_bytes());
+        let storage: Option<pallet_catalogue::Node> = chain.read(&entry).await?;
+        let grace = catalogue::summary(chain).await?.grace;
+        let best = chain.rpc().best_header().await?.number;
+
+        let serves_until =
+            storage.as_ref().map(|it| it.until.unwrap_or(best).saturating_add(grace));
+        Ok(Some(Self {
+            account: binding.account,
+            is_storing: storage.is_some_and(|it| it.until.is_none() || it.is_paused()),
+            serves_for: serves_until.unwrap_or(0).saturating_sub(best),
+            bound_for: binding.leaves.map(|leaves| leaves.saturating_sub(best)),
+        }))
+    }
+
+    /// The calls that the account can make now. A withdrawal also pays the rent and the deposit for the room.
+    fn due_calls(&self, key: [u8; 32]) -> Vec<RuntimeCall> {
+        let retirement = self.is_storing.then_some(pallet_catalogue::Call::retire_node { key });
+        let unbinding = match self.bound_for {
+            None => Some(pallet_reputation::Call::unbind_peer { key }),
+            Some(0) if self.serves_for == 0 => Some(pallet_reputation::Call::withdraw { key }),
+            Some(_) => None,
+        };
+        retirement
+            .map(RuntimeCall::Catalogue)
+            .into_iter()
+            .chain(unbinding.map(RuntimeCall::Reputation))
+            .collect()
+    }
+}
+
+/// The signer of `account`. The error begins with `reason`, which says why it is needed.
+fn signer_of<'a>(
+    signers: &'a [Signer],
+    account: &AccountId,
+    reason: &str,
+) -> Result<&'a Signer, Error> {
+    let signer = signers.iter().find(|signer| signer.account() == account);
+    signer.ok_or_else(|| {
+        Error::Argument(format!("{reason} {account}: add --key-file with the key of that account"))
+    })
+}

@@ -1,0 +1,127 @@
+//! The seats of the validators, and whether finality survives a change of them.
+
+use std::collections::BTreeSet;
+
+use nsn_overview::{Overview, State};
+use nsn_runtime::{AccountId, Runtime, SessionKeys};
+use pallet_validators::{Approved, Conduct, ConductOf, Listed, Suspended, Suspension};
+
+use crate::{Error, api::is_authoring, tx::Chain};
+
+/// Version of the first runtime in which root can approve a validator.
+const APPROVAL_VERSION: u32 = 7;
+
+/// The validators at the best block.
+#[derive(Debug, Default)]
+pub(crate) struct Seats {
+    /// Those from the session after next.
+    pub(crate) listed: BTreeSet<AccountId>,
+    /// Those of this session and the next one.
+    pub(crate) serving: BTreeSet<AccountId>,
+    /// The active ones that make blocks, and other accounts with a node that is up.
+    pub(crate) working: BTreeSet<AccountId>,
+}
+
+impl Seats {
+    /// `overview` says which accounts have a node that is up.
+    pub(crate) async fn read(chain: &Chain, overview: &Overview) -> Result<Self, Error> {
+        let active: Vec<AccountId> = chain
+            .read(&pallet_session::Validators::<Runtime>::hashed_key())
+            .await?
+            .unwrap_or_default();
+        let queued: Vec<(AccountId, SessionKeys)> = chain
+            .read(&pallet_session::QueuedKeys::<Runtime>::hashed_key())
+            .await?
+            .unwrap_or_default();
+        let best = chain.rpc().best_header().await?.number;
+
+        let up = overview.nodes.iter().filter(|node| node.state == State::Up);
+        let mut working: BTreeSet<AccountId> =
+            up.filter_map(|node| node.account.parse().ok()).collect();
+        for account in &active {
+            let conduct: Option<Conduct> =
+                chain.read(&ConductOf::<Runtime>::hashed_key_for(account)).await?;
+            if conduct.is_none_or(|it| is_authoring(it.authored, best, active.len())) {
+                working.insert(account.clone());
+            } else {
+                working.remove(account);
+            }
+        }
+
+        let serving =
+            active.into_iter().chain(queued.into_iter().map(|(account, _)| account)).collect();
+        Ok(Self { listed: listed(chain).await?, serving, working })
+    }
+
+    /// Why finality would stop with `account` as a further validator; `None` if it would not.
+    pub(crate) fn risk_of_adding(&self, account: &AccountId) -> Option<String> {
+        self.risk(self.listed.iter().chain([account]).collect())
+    }
+
+    /// Why finality would stop without `account`; `None` if it would not.
+    pub(crate) fn risk_of_removing(&self, account: &AccountId) -> Option<String> {
+        self.risk(self.listed.iter().filter(|other| *other != account).collect())
+    }
+
+    fn risk(&self, validators: BTreeSet<&AccountId>) -> Option<String> {
+        let total = validators.len();
+        let working = validators.iter().filter(|account| self.working.contains(account)).count();
+        match total {
+            0 => Some("no validator would remain".into()),
+            _ if 3 * working > 2 * total => None,
+            _ => Some(format!(
+                "finality needs more than two thirds of the validators, and only {working} of the future {total} are known to work"
+            )),
+        }
+    }
+}
+
+/// The validators from the session after next.
+pub(crate) async fn listed(chain: &Chain) -> Result<BTreeSet<AccountId>, Error> {
+    Ok(chain.read(&Listed::<Runtime>::hashed_key()).await?.unwrap_or_default())
+}
+
+/// Whether the chain has suspended `account`, which may then return by itself.
+pub(crate) async fn is_suspended(chain: &Chain, account: &AccountId) -> Result<bool, Error> {
+    Ok(chain.read::<Suspension>(&Suspended::<Runtime>::hashed_key_for(account)).await?.is_some())
+}
+
+/// Whether root permits `account` to add itself. Fails on a runtime without approvals.
+pub(crate) async fn is_approved(chain: &Chain, account: &AccountId) -> Result<bool, Error> {
+    if chain.predates(APPROVAL_VERSION) {
+        return Err(Error::Argument(format!(
+            "the runtime of the chain {:?} is too old for --validator: its root replaces it with `nsn-node chain upgrade`",
+            chain.name()
+        )));
+    }
+    Ok(chain.read::<()>(&Approved::<Runtime>::hashed_key_for(account)).await?.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn account(n: u8) -> AccountId {
+        [n; 32].into()
+    }
+
+    fn seats(listed: u8, working: u8) -> Seats {
+        let first = |count| (0..count).map(account).collect();
+        Seats { listed: first(listed), serving: first(listed), working: first(working) }
+    }
+
+    #[test]
+    fn dead_validator_leaves_before_a_living_one() {
+        assert_eq!(seats(4, 4).risk_of_removing(&account(0)), None);
+        assert_eq!(seats(4, 3).risk_of_removing(&account(3)), None);
+        assert!(seats(4, 3).risk_of_removing(&account(0)).unwrap().contains("2 of the future 3"));
+        assert!(seats(1, 1).risk_of_removing(&account(0)).is_some());
+    }
+
+    #[test]
+    fn validator_without_a_node_is_a_risk_below_four() {
+        assert!(seats(2, 2).risk_of_adding(&account(2)).is_some());
+        assert_eq!(seats(2, 3).risk_of_adding(&account(2)), None);
+        assert_eq!(seats(3, 3).risk_of_adding(&account(3)), None);
+    }
+}
