@@ -3,12 +3,15 @@
 #
 #   scripts/lines.sh [CASE ...] [--runs N] [--parallel N] [--quick] [--check] [--keep FOLDER]
 #
-#   CASE           a name or its beginning, such as film.100ms; --list prints the names [default: all]
+#   CASE           a name or its beginning, such as film.100ms; --list prints the names [default: all but faults]
 #   --runs N       runs of each case, each with new nodes; a result is their median [default: 3; dip 5; scenarios 1]
 #   --parallel N   runs at a time; each takes up to one core [default: 1]
 #   --quick        one run (film.jitter 3), and one minute of the live stream instead of ten
 #   --check        fail if a target is missed
 #   --keep FOLDER  copy the logs, metrics and screenshots there
+#
+# The cases `faults` are the fault test, docs/design/faults.md. `faults.new` runs ten new seeds, `faults.seed.N` one,
+# and `faults.plan.SCHEDULE` the given faults.
 #
 # NSN_NODE and NSN_LINE select the programs nsn-node and nsn-line instead of building them. The case `released` needs the
 # folder that scripts/released.sh prints in NSN_RELEASED. Needs root and Linux; elsewhere it is skipped, or fails if
@@ -34,11 +37,17 @@ if [ ! -c /dev/net/tun ] || ! "${isolated[@]}" true 2>/dev/null; then
     exit 0
 fi
 
-scripts/setup.sh --natlab --web >&2
+# The fault test needs no line and no player, and its short case no false clock.
+lines=$(grep -v '^faults' <<<"$cases" || true)
+if [ "$cases" = faults.short ]; then
+    scripts/setup.sh --nat >&2
+else
+    scripts/setup.sh --natlab ${lines:+--web} >&2
+fi
 [[ $cases != *founding* ]] || scripts/setup.sh --monitoring >&2
 [[ ! ${cases/link.rules/} =~ link|founding ]] || (cd relay/web && npm_packages) >&2
 nsn_env
-if [ -z "${NSN_NODE:-}" ] || [ -z "${NSN_LINE:-}" ]; then
+if [[ -z ${NSN_NODE:-} || ($lines && -z ${NSN_LINE:-}) ]]; then
     step "building the programs (cold: about 30 minutes on 2 cores, warm: seconds)"
     cargo build --workspace --all-targets --locked
 fi

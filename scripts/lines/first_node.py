@@ -10,7 +10,7 @@ import ssl
 import subprocess
 
 from certificates import https_settings
-from founding import kill_node, node_process
+from laptop import kill_node, node_process
 from network import Lab, require, until
 from programs import curl
 from results import Result

@@ -1,22 +1,14 @@
 """Runs the commands of docs/network.md on four hosts and a laptop, with Caddy as the ACME server."""
 
 import json
-import os
 import re
-import shutil
-import signal
 import time
-from contextlib import suppress
 
 from certificates import trust
+from laptop import Laptop, commands_of, node_process
 from network import Host, Lab, Line, require, until
 from programs import REPOSITORY, Browser, curl
 from results import Result
-
-# Stands in for ssh: runs a command in the network and the folder of a host.
-SSH = """#!/bin/sh
-cd "$(dirname "$0")/../${1#*@}" && shift && exec nsenter --net=namespace sh -c "$*"
-"""
 
 
 def start_acme(host: Host) -> str:
@@ -35,44 +27,6 @@ def start_acme(host: Host) -> str:
     until("the ACME server", lambda: curl(host, directory, "-k").status == 200)
     trust(host.folder / "pki/authorities/local/root.crt")
     return directory
-
-
-def node_process(host: Host) -> int:
-    return int((host.folder / "nsn/node.pid").read_text())
-
-
-def kill_node(host: Host) -> None:
-    with suppress(OSError):
-        os.kill(node_process(host), signal.SIGKILL)
-        shutil.copy(host.folder / "nsn/node.log", host.folder)
-
-
-class Laptop:
-    """A shell that reaches the servers by `ssh`. The manual's 203.0.113.N is the lab's host N."""
-
-    def __init__(self, lab: Lab, servers: list[Host]) -> None:
-        self.host = lab.host(Line(20, 40, 0.1))
-        self.programs = lab.folder / "bin"
-        self.programs.mkdir()
-        (self.programs / "nsn-node").symlink_to(os.environ["NSN_NODE"])
-        (self.programs / "ssh").write_text(SSH)
-        (self.programs / "ssh").chmod(0o755)
-        shutil.copy(REPOSITORY / "scripts/media/sample.mp4", self.host.folder / "film.mp4")
-
-        directory = start_acme(lab.host())
-        for server in servers:
-            (lab.folder / server.address).symlink_to(server.folder)
-            (server.folder / "namespace").symlink_to(f"/proc/{os.getpid()}/fd/{server.namespace}")
-            (server.folder / "nsn").mkdir()
-            (server.folder / "nsn/nsn.toml").write_text(f"[http.acme]\ndirectory = '{directory}'\n")
-            lab.cleanup.callback(kill_node, server)
-
-    def run(self, script: str) -> str:
-        """Runs commands up to the first that fails, and returns all that they print. Variables last."""
-        script = re.sub(r"203\.0\.113\.(\d)", r"11.\1.0.1", script)
-        setup = f"PATH={self.programs}:$PATH; touch variables; . ./variables; trap 'export -p >variables' EXIT"
-        logged = f"({setup}; set -a; {script}) 2>&1 | tee -a shell.log /dev/stderr"
-        return self.host.run("bash", "-e", "-o", "pipefail", "-c", logged, seconds=900)
 
 
 def start_prometheus(host: Host) -> None:
@@ -96,9 +50,11 @@ def check_invitations(laptop: Laptop) -> None:
 
 def founding(lab: Lab) -> list[Result]:
     servers = [lab.host(Line(100, rtt_ms)) for rtt_ms in (10, 10, 10, 100)]
-    laptop = Laptop(lab, servers)
-    page = (REPOSITORY / "docs/network.md").read_text()
-    keys, commands, status = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)[:3]
+    laptop = Laptop(lab, lab.host(Line(20, 40, 0.1)))
+    directory = start_acme(lab.host())
+    for server in servers:
+        laptop.add_server(server, f"[http.acme]\ndirectory = '{directory}'\n")
+    keys, commands, status = commands_of("network.md")[:3]
 
     laptop.run(keys)
     began = time.monotonic()

@@ -21,6 +21,7 @@ import founding
 import one_link
 import sending
 import uploads
+from faults import cases as faults
 from fetching import LOSSY
 from network import Failed, Lab, Line
 from results import Result, Summary
@@ -75,7 +76,7 @@ SCENARIOS: dict[str, Callable[[Lab], list[Result]]] = {
     "first_node.staging": first_node.staging,
     "first_node.port": first_node.port,
 }
-CASES |= SCENARIOS
+CASES |= SCENARIOS | faults.NAMED
 
 
 def default_runs(case: str, is_quick: bool) -> int:
@@ -83,7 +84,7 @@ def default_runs(case: str, is_quick: bool) -> int:
     # About one run in ten is slow, which docs/design/lines.md names as a limit.
     if case == "film.jitter":
         return 3
-    if is_quick or case in SCENARIOS:
+    if is_quick or case in SCENARIOS or case.startswith("faults"):
         return 1
     return 5 if case == "dip" else 3
 
@@ -114,10 +115,15 @@ def parse() -> argparse.Namespace:
 
     selected = []
     for name in options.cases:
+        generated = faults.generate(name)
         matching = [case for case in CASES if case.startswith(name) or name.startswith(f"{case}.")]
-        selected += matching or parser.error(f"no case begins with {name}; --list prints them")
-    everything = [case for case in CASES if "NSN_RELEASED" in os.environ or not case.startswith("released")]
-    options.cases = list(dict.fromkeys(selected or everything))
+        selected += list(generated) or matching or parser.error(f"no case begins with {name}; --list prints them")
+        CASES.update(generated)
+
+    # The fault test measures no line, and takes an hour.
+    everything = [case for case in CASES if options.list or case not in faults.NAMED]
+    has_released = "NSN_RELEASED" in os.environ or any("released" in name for name in options.cases)
+    options.cases = [case for case in dict.fromkeys(selected or everything) if has_released or "released" not in case]
     return options
 
 
@@ -138,7 +144,7 @@ def main() -> int:
         for case, runs in started.items():
             try:
                 figures = zip(*(it.result() for it in runs), strict=True)
-            except (Failed, OSError, subprocess.TimeoutExpired) as error:
+            except (AssertionError, Failed, OSError, subprocess.TimeoutExpired) as error:
                 print(f"FAILED: {case}: {error}", file=sys.stderr)
                 has_failed = True
                 continue

@@ -23,6 +23,12 @@ CLONE_NEWNET = 0x40000000
 TUNSETIFF = 0x400454CA
 IFF_TUN_NO_PI = 0x1001
 
+# Rules of nftables that translate between a host's two addresses without state, as a cloud provider does.
+ONE_TO_ONE_NAT = """table ip {port} {{
+    chain outbound {{ type filter hook prerouting priority raw; iif {port} ip saddr set {public}; }}
+    chain inbound {{ type filter hook postrouting priority raw; oif {port} ip daddr set {private}; }}
+}}"""
+
 libc = ctypes.CDLL(None, use_errno=True)
 T = TypeVar("T")
 
@@ -31,7 +37,7 @@ class Failed(Exception):
     """A case could not be measured."""
 
 
-def until(what: str, attempt: Callable[[], T], seconds: float = 90) -> T:
+def until(what: str, attempt: Callable[[], T], seconds: float = 90, pause: float = 0.2) -> T:
     """Repeats an attempt until its result is true."""
     deadline = time.monotonic() + seconds
     reason = ""
@@ -41,7 +47,7 @@ def until(what: str, attempt: Callable[[], T], seconds: float = 90) -> T:
                 return result
         except (OSError, Failed) as error:
             reason = f": {error}"
-        time.sleep(0.2)
+        time.sleep(pause)
     raise Failed(f"timed out waiting for {what}{reason}")
 
 
@@ -208,4 +214,19 @@ class Lab:
             side.ip(f"link set {device} addrgenmode none")
             side.ip(f"link set {device} txqueuelen 10000 up")
         host.ip(f"route add 11.0.0.0/8 via {host.gateway} congctl {tcp}")
+        return host
+
+    def cloud_host(self) -> Host:
+        """Adds a host behind a 1:1 NAT. Its interface has only a private address, which no other host reaches."""
+        host = self.host()
+        port = f"port{self.count}"
+        private = f"10.{self.count}.0.1"
+        gateway = f"10.{self.count}.0.254"
+
+        host.ip("address flush dev eth0")
+        host.ip(f"address add {private}/24 dev eth0")
+        host.ip(f"route replace 11.0.0.0/8 via {gateway}")
+        self.router.ip(f"address add {gateway}/24 dev {port}")
+        self.router.ip(f"route add {host.address} via {private}")
+        self.router.run("nft", ONE_TO_ONE_NAT.format(port=port, public=host.address, private=private))
         return host

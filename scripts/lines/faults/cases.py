@@ -1,0 +1,41 @@
+"""The cases of the fault test, by their names in scripts/lines.sh."""
+
+import random
+import re
+from collections.abc import Callable
+from functools import partial
+
+from network import Lab
+from results import Result
+
+from faults import membership, schedule, sources
+
+Case = Callable[[Lab], list[Result]]
+
+# Number of seeds that `faults.new` draws.
+NEW_SEEDS = 10
+
+NAMED: dict[str, Case] = {
+    "faults.absence": membership.absence,
+    "faults.founder": membership.founder,
+    "faults.released": membership.released,
+    "faults.seats": membership.seats,
+    "faults.addresses": membership.addresses,
+    "faults.short": membership.short,
+    "faults.halted": sources.halted,
+    "faults.silent_holder": sources.silent_holder,
+    "faults.last_copy": sources.last_copy,
+    "faults.cut_off": sources.cut_off,
+    "faults.prefetch": sources.prefetch,
+}
+
+
+def generate(name: str) -> dict[str, Case]:
+    """The cases `faults.new`, `faults.seed.N` and `faults.plan.SCHEDULE`; none for another name."""
+    if name == "faults.new":
+        return {f"faults.seed.{it}": partial(schedule.run_seed, it) for it in random.sample(range(10**6), NEW_SEEDS)}
+    if seed := re.fullmatch(r"faults\.seed\.(\d+)", name):
+        return {name: partial(schedule.run_seed, int(seed[1]))}
+    if plan := re.fullmatch(r"faults\.plan\.(.+)", name):
+        return {name: partial(schedule.run, plan[1])}
+    return {}

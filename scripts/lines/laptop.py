@@ -1,0 +1,61 @@
+"""An operator's laptop, which runs the commands of the manual."""
+
+import os
+import re
+import shutil
+import signal
+from contextlib import suppress
+
+from network import Host, Lab
+from programs import REPOSITORY
+
+# Stands in for ssh: runs a command in the network and the folder of a host, after its file `profile`.
+SSH = """#!/bin/sh
+cd "$(dirname "$0")/../${1#*@}" && shift && . ./profile && exec nsenter --net=namespace sh -c "$*"
+"""
+
+
+def commands_of(page: str) -> list[str]:
+    """The blocks of shell commands on a page of the manual."""
+    return re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
+
+
+def node_process(host: Host) -> int:
+    return int((host.folder / "nsn/node.pid").read_text())
+
+
+def kill_node(host: Host) -> None:
+    with suppress(OSError):
+        os.kill(node_process(host), signal.SIGKILL)
+    with suppress(OSError):
+        shutil.copy(host.folder / "nsn/node.log", host.folder)
+
+
+class Laptop:
+    """A shell that reaches the servers by `ssh`. The manual's 203.0.113.N is the lab's host N."""
+
+    def __init__(self, lab: Lab, host: Host) -> None:
+        self.lab = lab
+        self.host = host
+        self.programs = lab.folder / "bin"
+        self.programs.mkdir()
+        (self.programs / "nsn-node").symlink_to(os.environ["NSN_NODE"])
+        (self.programs / "ssh").write_text(SSH)
+        (self.programs / "ssh").chmod(0o755)
+        shutil.copy(REPOSITORY / "scripts/media/sample.mp4", self.host.folder / "film.mp4")
+
+    def add_server(self, server: Host, settings: str) -> None:
+        """Makes a host reachable by `ssh`. `settings` say how its node gets a certificate in the lab."""
+        (self.lab.folder / server.address).symlink_to(server.folder)
+        (server.folder / "namespace").symlink_to(f"/proc/{os.getpid()}/fd/{server.namespace}")
+        (server.folder / "profile").touch()
+        (server.folder / "nsn").mkdir()
+        (server.folder / "nsn/nsn.toml").write_text(settings)
+        self.lab.cleanup.callback(kill_node, server)
+
+    def run(self, script: str) -> str:
+        """Runs commands up to the first that fails, and returns all that they print. Variables last."""
+        script = re.sub(r"203\.0\.113\.(\d)", r"11.\1.0.1", script)
+        setup = f"PATH={self.programs}:$PATH; touch variables; . ./variables; trap 'export -p >variables' EXIT"
+        logged = f"({setup}; set -a; {script}) 2>&1 | tee -a shell.log /dev/stderr"
+        return self.host.run("bash", "-e", "-o", "pipefail", "-c", logged, seconds=900)
