@@ -1,6 +1,9 @@
 //! Consensus: AURA authors blocks, and GRANDPA finalises them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures::{FutureExt as _, future::OptionFuture};
 use pallet_validators::FinalityProvider;
@@ -27,8 +30,12 @@ pub(super) const GOSSIP_DURATION: Duration = Duration::from_millis(333);
 /// Part of a slot for building the block. The rest is for its propagation.
 const PROPOSAL_SHARE: f32 = 2.0 / 3.0;
 
-/// Interval at which a validator looks for the end of its warp sync.
+/// Interval at which a validator looks for the end of its warp sync, and at its clock.
 const STATE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Longest step back of the clock that a validator sits out. Peers may have accepted its blocks of these slots, and
+/// it must not sign a second one.
+const MAX_CLOCK_STEP: Duration = Duration::from_secs(30);
 
 /// Dependencies of [`spawn`].
 pub(super) struct Params<'a> {
@@ -77,38 +84,46 @@ pub(super) fn spawn(
             config.prometheus_registry(),
             telemetry.clone(),
         );
-        let finality = client.clone();
-        let aura = sc_consensus_aura::start_aura::<AuraPair, _, _, _, _, _, _, _, _, _, _>(
-            StartAuraParams {
-                slot_duration,
-                client: client.clone(),
-                select_chain: params.select_chain,
-                block_import: params.block_import,
-                proposer_factory,
-                create_inherent_data_providers: move |_, ()| {
-                    // By it the chain sees whether finality moves. Older runtimes ignore it.
-                    let finalized = FinalityProvider::new(finality.info().finalized_number);
-                    async move {
-                        let (slot, timestamp) = inherents(slot_duration);
-                        Ok((slot, timestamp, finalized))
-                    }
+        let client = client.clone();
+        let keystore = keystore.clone();
+        let sync = sync.clone();
+        let telemetry = telemetry.clone();
+        let force_authoring = config.force_authoring;
+        let start_aura = move || {
+            let finality = client.clone();
+            sc_consensus_aura::start_aura::<AuraPair, _, _, _, _, _, _, _, _, _, _>(
+                StartAuraParams {
+                    slot_duration,
+                    client: client.clone(),
+                    select_chain: params.select_chain.clone(),
+                    block_import: params.block_import.clone(),
+                    proposer_factory: proposer_factory.clone(),
+                    create_inherent_data_providers: move |_, ()| {
+                        // By it the chain sees whether finality moves. Older runtimes ignore it.
+                        let finalized = FinalityProvider::new(finality.info().finalized_number);
+                        async move {
+                            let (slot, timestamp) = inherents(slot_duration);
+                            Ok((slot, timestamp, finalized))
+                        }
+                    },
+                    force_authoring,
+                    backoff_authoring_blocks: None::<()>,
+                    keystore: keystore.clone(),
+                    sync_oracle: sync.clone(),
+                    justification_sync_link: sync.clone(),
+                    block_proposal_slot_portion: SlotProportion::new(PROPOSAL_SHARE),
+                    max_block_proposal_slot_portion: None,
+                    telemetry: telemetry.clone(),
+                    compatibility_mode: Default::default(),
                 },
-                force_authoring: config.force_authoring,
-                backoff_authoring_blocks: None::<()>,
-                keystore: keystore.clone(),
-                sync_oracle: sync.clone(),
-                justification_sync_link: sync.clone(),
-                block_proposal_slot_portion: SlotProportion::new(PROPOSAL_SHARE),
-                max_block_proposal_slot_portion: None,
-                telemetry: telemetry.clone(),
-                compatibility_mode: Default::default(),
-            },
-        )?;
+            )
+        };
+
         let opened = gate.opened();
         task_manager.spawn_essential_handle().spawn_blocking(
             "aura",
             Some("block-authoring"),
-            halt.add(opened.then(|()| aura)),
+            halt.add(opened.then(|()| author(start_aura))),
         );
     }
 
@@ -146,6 +161,33 @@ pub(super) fn spawn(
         );
     }
     Ok(halt)
+}
+
+/// Runs the worker that makes blocks, and starts it anew after the clock was set back. It takes no slot before its
+/// last one, so a validator whose clock was an hour fast would miss its blocks for an hour after the correction.
+async fn author<F: Future<Output = ()>>(start: impl Fn() -> Result<F, sp_consensus::Error>) {
+    loop {
+        let worker = match start() {
+            Ok(worker) => worker,
+            Err(error) => {
+                return tracing::error!(target: "nsn::services", %error, "cannot start making blocks");
+            }
+        };
+        tokio::select! {
+            () = worker => return,
+            () = until_clock_is_set_back() => {}
+        }
+    }
+}
+
+async fn until_clock_is_set_back() {
+    loop {
+        let before = SystemTime::now();
+        tokio::time::sleep(STATE_INTERVAL).await;
+        if before.elapsed().is_err_and(|back| back.duration() > MAX_CLOCK_STEP) {
+            return;
+        }
+    }
 }
 
 /// Waits until a warp sync has stored its state, and GRANDPA has noted that. The voter starts over then, and

@@ -27,6 +27,7 @@ mod spawner;
 mod syncing;
 mod tasks;
 mod upkeep;
+mod voter_streams;
 pub(crate) mod wasm;
 
 use std::sync::Arc;
@@ -209,6 +210,12 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
         options: &options,
     };
     tasks::spawn(&mut config, &chain, params)?;
+
+    if is_validator && !config.disable_grandpa {
+        let reopening =
+            voter_streams::reopen_while_stalled(chain.clone(), network.grandpa_protocol.clone());
+        spawner.spawn("voter-streams", None, reopening);
+    }
 
     let params = consensus::Params {
         select_chain,

@@ -100,9 +100,10 @@ impl<W> RecordLookups<W> {
         RecordLookup::Start
     }
 
-    /// Sequence number of the newest known record of a key.
+    /// Sequence number of the newest known record of a key, but at most its time of issue. A node that restarts
+    /// counts from the time again, so it would be refused for as long as its clock was once ahead.
     pub(crate) fn seen(&self, key: &OverlayKey) -> Option<u64> {
-        self.peek(key).map(|record| record.sequence)
+        self.peek(key).map(|record| record.sequence.min(record.validity.issued_ms))
     }
 
     /// The newest known record of a key, valid or not.
@@ -220,6 +221,14 @@ mod tests {
             certificate_hashes: vec![],
             load: 0,
         }
+    }
+
+    #[test]
+    fn sequence_of_a_fast_clock_does_not_outlast_it() {
+        let mut lookups = lookups();
+        let corrected = ServiceRecord { sequence: NOW + 3_600_000, ..record(1) };
+        lookups.on_record(&peer(1), corrected, Instant::now());
+        assert_eq!(lookups.seen(&key(1)), Some(NOW));
     }
 
     #[test]

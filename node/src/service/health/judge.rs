@@ -234,7 +234,7 @@ fn no_block(state: &State, input: &Input, now: Instant) -> Option<Problem> {
     } else {
         (
             ", and this node has no peer",
-            "name a running node of the chain by --bootnodes; if one is named, check the firewall for TCP 30333 (or --port)",
+            "name a running node of the chain by --overlay-bootnodes or --bootnodes; if one is named, check the firewall for TCP 30333 (or --port)",
         )
     };
     let seconds = state.patience().as_secs();
