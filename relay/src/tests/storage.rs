@@ -144,6 +144,25 @@ async fn film_is_absent_only_if_each_holder_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lost_provider_does_not_hide_the_storage_nodes() {
+    let (chain, nodes) = network(1).await;
+    let (film, _) = film(92).await;
+    publish(&chain, &nodes, &film).await;
+
+    // The relay would look for a source that has delivered before until the fetch has timed out.
+    let mut config = config();
+    config.upstream.search = 2 * config.upstream.deadline;
+    let relay = Node::start_on_chain(&chain, Role::Relay, config).await;
+    let lost = Node::start(Role::Origin, self::config()).await;
+    relay.directory.add_everywhere(lost.source());
+    let viewer = Viewer::connect(relay.address(), None, without_retries()).await.unwrap();
+    viewer.manifest(lost.publish(b"earlier").await.id()).await.unwrap();
+    lost.kill().await;
+
+    assert_eq!(viewer.manifest(film.id()).await.unwrap().0.id(), film.id());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stale_provider_does_not_hide_the_last_copy() {
     let (chain, nodes) = network(1).await;
     let empty = Node::start(Role::Origin, config()).await;

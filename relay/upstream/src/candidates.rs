@@ -90,11 +90,11 @@ impl Upstream {
     }
 
     /// All sources of a blob and of its film, for a fetch whose candidates have not delivered. A blob of no known
-    /// film may be a manifest. The directory is not asked for it again unless the fetch `had_sources`.
+    /// film may be a manifest. The directory is not asked for it again unless it `may_have_providers`.
     pub(super) fn widest_candidates(
         &self,
         id: BlobId,
-        had_sources: bool,
+        may_have_providers: bool,
     ) -> BoxStream<'_, LookupResult> {
         let lookups = self.holders.cached_film_of(id).map(move |known| {
             let film = known.unwrap_or(ContentId(id));
@@ -105,7 +105,7 @@ impl Upstream {
             let lookups = FuturesUnordered::new();
             lookups.push(on_chain(Scope::Line).boxed());
             lookups.push(on_chain(Scope::FurtherNodes).boxed());
-            if known.is_some() || had_sources {
+            if known.is_some() || may_have_providers {
                 lookups.push(
                     self.search.sources(film, Scope::Caches).map(|it| it.map(confirmed)).boxed(),
                 );

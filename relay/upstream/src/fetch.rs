@@ -34,6 +34,7 @@ use crate::{
 use futures::{
     FutureExt, StreamExt,
     future::{BoxFuture, OptionFuture},
+    stream,
 };
 use libp2p::PeerId;
 use nsn_base::clock::sleep_until;
@@ -51,6 +52,10 @@ const PARTS: u32 = 8;
 
 /// Maximum wait for the end of the stream after the last group.
 const END_WITHIN: Duration = Duration::from_millis(100);
+
+/// Time after which a fetch without a connected source widens its search. Dials to a lost machine, and lookups
+/// that wait for one, would take most of the deadline.
+const WIDEN_AFTER: Duration = Duration::from_secs(2);
 
 /// A running fetch.
 struct BlobFetch<'a> {
@@ -185,24 +190,34 @@ impl<'a> BlobFetch<'a> {
     /// Runs until the blob is complete or no source is left.
     async fn run(mut self) -> FetchResult {
         let upstream = self.upstream;
+        let started = Instant::now();
         let mut lookups = upstream.candidates(self.partial.id());
         let mut repeated_lookup: Option<BoxFuture<'_, LookupResult>> = None;
         loop {
             let now = Instant::now();
             let review = self.promote_prefetches(now);
             let wake = self.start_due_attempts(now).into_iter().chain(review).min();
-            let next_lookup = self.next_lookup_at();
-            let will_look_up = next_lookup.is_some() || repeated_lookup.is_some();
-            if self.running.is_empty() && !self.has_pending_lookups && !will_look_up {
-                if !self.sources.is_widened() {
-                    self.sources.widen();
-                    lookups =
-                        upstream.widest_candidates(self.partial.id(), !self.sources.none_asked());
-                    self.has_pending_lookups = true;
-                } else if !self.ask_denying() {
-                    return Err(self.combined_error());
-                }
+            let widening = self.widening_at(started);
+            if widening.is_some_and(|at| at <= now) {
+                let may_have_providers = self.has_pending_lookups || !self.sources.none_asked();
+                let wider = upstream.widest_candidates(self.partial.id(), may_have_providers);
+                lookups = if self.has_pending_lookups {
+                    stream::select(lookups, wider).boxed()
+                } else {
+                    wider
+                };
+                self.has_pending_lookups = true;
+                self.sources.widen();
             }
+
+            let next_lookup = self.next_lookup_at();
+            let will_look_up =
+                self.has_pending_lookups || next_lookup.is_some() || repeated_lookup.is_some();
+            if self.running.is_empty() && !will_look_up && !self.ask_denying() {
+                return Err(self.combined_error());
+            }
+
+            let wake = wake.into_iter().chain(widening).min();
             let [wake, next_lookup] = [wake, next_lookup].map(sleep_until);
             tokio::select! {
                 biased;
@@ -233,6 +248,14 @@ impl<'a> BlobFetch<'a> {
                 () = wake => {}
             }
         }
+    }
+
+    /// When to widen the search of a fetch that `started` then; `None` if that is done, or a source is connected.
+    fn widening_at(&self, started: Instant) -> Option<Instant> {
+        let is_connected = self.running.iter().any(|running| running.path.is_some());
+        let is_exhausted = self.running.is_empty() && !self.has_pending_lookups;
+        let at = if is_exhausted { started } else { started + WIDEN_AFTER };
+        (!self.sources.is_widened() && !is_connected).then_some(at)
     }
 
     /// Starts the attempts that are due, and returns when the next one may be.
