@@ -79,6 +79,9 @@ pub struct Node {
     pub load: Option<u8>,
     /// Announced addresses of its HTTPS front.
     pub urls: Vec<String>,
+    /// The last such address that it has announced, however long ago. It tells which machine a lost node was.
+    #[serde(default)]
+    pub last_url: Option<String>,
     /// Announced addresses of its shard service, each with `/p2p/`.
     pub shard_addrs: Vec<String>,
     /// Its audits of the last 30 days, as far as the answering node has seen them.

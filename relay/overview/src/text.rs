@@ -62,6 +62,11 @@ impl Node {
         ['…'].into_iter().chain(self.peer_id.chars().skip(skipped)).collect()
     }
 
+    /// The address by which people know it: the announced one, or the last one while it is not up.
+    pub fn shown_url(&self) -> Option<&String> {
+        self.urls.first().or(self.last_url.as_ref().filter(|_| self.state != State::Up))
+    }
+
     /// Its roles, such as `validator, storage`.
     pub fn roles_text(&self) -> String {
         let name = |role: &Role| match role {

@@ -140,7 +140,6 @@ fn regions<'a>(nodes: &[&'a Node]) -> impl Iterator<Item = Region<'a>> {
 
 /// The host of a node, or its id. It is no link, since any bound node chooses its own address.
 fn node_name(node: &Node) -> String {
-    node.urls
-        .first()
+    node.shown_url()
         .map_or_else(|| node.short_id(), |url| url.trim_start_matches("https://").into())
 }

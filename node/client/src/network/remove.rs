@@ -20,7 +20,7 @@ use crate::{
     storage::{Target, binding_of, duration, target},
     submission::{root, sudo},
     text::{count, escape},
-    tx::{Chain, Signer},
+    tx::{CallError, Chain, Signer},
     validator::seats::{self, Seats},
 };
 
@@ -69,23 +69,19 @@ impl Remove {
             )));
         }
 
-        let node =
-            machine::find(&overview, &self.machine).map_err(|text| Error::Argument(escape(&text)));
-        let peer: PeerId = match &node {
-            Ok(node) => node
-                .peer_id
-                .parse()
-                .map_err(|_| Error::Argument("the node's answer has a wrong PeerId".into()))?,
-            Err(_) => match self.machine.parse() {
-                Ok(peer) => peer,
-                Err(_) => return node.map(drop),
-            },
+        // A node that is no longer listed is known only by its PeerId.
+        let find = || {
+            machine::find(&overview, &self.machine).map_err(|text| Error::Argument(escape(&text)))
+        };
+        let peer: PeerId = match self.machine.parse() {
+            Ok(peer) => peer,
+            Err(_) => find()?.peer_id.parse().map_err(|_| CallError::Unreadable("the PeerId"))?,
         };
         let Target { key, .. } = target(chain.rpc(), Some(peer)).await?;
         let Some(membership) = Membership::read(&chain, key).await? else {
             return self.print_end(peer);
         };
-        let node = node?;
+        let node = find()?;
 
         let account = &membership.account;
         let owner = signer_of(&signers, account, &format!("{peer} is bound to"))?;
@@ -103,6 +99,13 @@ impl Remove {
         if remaining.serves_for > 0 {
             self.warn_of_copies(&chain).await?;
         }
+        if overview.missing_copies.count > 0 {
+            self.remark(&format!(
+                "warning: {}; keep this machine's disk until `nsn-node network status` names none",
+                overview.missing_copies
+            ));
+        }
+
         let needed_for = match machine::is_lost(&overview, node) {
             true => 0,
             false => validates_for.max(remaining.serves_for),
@@ -131,6 +134,11 @@ impl Remove {
         let is_serving =
             seats.serving.contains(account) || overview.validators.contains(&node.account);
         let holds_seat = machine::holds_seat(overview, node, seats.working.contains(account));
+        if has_seat && holds_seat == Ok(false) {
+            self.remark(&format!(
+                "{account} keeps its seat, since another of its machines appears to validate"
+            ));
+        }
         if holds_seat == Ok(false) || !(has_seat || is_serving) {
             return Ok(0);
         }

@@ -2,10 +2,10 @@
 
 use codec::Encode as _;
 use jsonrpsee::rpc_params;
-use nsn_overview::Overview;
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall, SessionKeys};
 use sp_core::Bytes;
 
+use super::{read_overview, running_peer};
 use crate::{
     Error,
     rpc::{ClientArgs, DEFAULT_URL},
@@ -21,14 +21,19 @@ use crate::{
 /// Fails unless this machine may validate for `account`: root has approved it, or it has a seat that no other
 /// machine uses. `chain` may be behind another node.
 pub(super) async fn check(chain: &Chain, account: &AccountId) -> Result<(), Error> {
-    let seats = Seats::read(chain, &Overview::default()).await?;
+    let own_id = running_peer().await;
+    let mut others = read_overview(chain.rpc()).await.unwrap_or_default();
+    others.nodes.retain(|node| Some(&node.peer_id) != own_id.as_ref());
+
+    let seats = Seats::read(chain, &others).await?;
     if !seats.listed.contains(account) && !seats::is_approved(chain, account).await? {
         return Err(Error::Argument(format!(
             "root has not approved this account as a validator: ask for `nsn-node network invite NAME --validator {account}`"
         )));
     }
 
-    if seats.working.contains(account) && !has_keys(chain, account).await? {
+    let has_seat = seats.listed.contains(account) || seats.serving.contains(account);
+    if has_seat && seats.working.contains(account) && !has_keys(chain, account).await? {
         return Err(Error::Argument(format!(
             "another machine validates for {account}, and an account has one seat: use another account, or leave out --validator"
         )));

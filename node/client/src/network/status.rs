@@ -43,8 +43,10 @@ impl Status {
         let lines: Vec<_> = lines.iter().flatten().map(|line| escape(line)).collect();
         self.node.print(json!(overview), lines.join("\n"))?;
 
+        // A chain before its first block has no films.
+        let has_halted = overview.halt.is_some_and(|halt| halt.since_ms.is_some());
         match &overview.missing_copies {
-            missing if missing.count == 0 && missing.is_incomplete && overview.halt.is_some() => {
+            missing if missing.count == 0 && missing.is_incomplete && has_halted => {
                 Err(Error::Argument(format!("{missing}: ask again in a minute")))
             }
             missing if missing.count == 0 => Ok(()),
@@ -83,7 +85,7 @@ fn table(overview: &Overview) -> Vec<String> {
             node.audits.to_string(),
             overview.seeder_score(node).to_string(),
             or_dash(node.is_partner.then(|| node.https_checks.to_string())),
-            or_dash(node.urls.first().cloned()),
+            or_dash(node.shown_url().cloned()),
         ]
     };
     let of_validator = |account: &String| {

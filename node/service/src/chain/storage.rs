@@ -57,7 +57,7 @@ pub(crate) fn validators(client: &Client, at: Hash) -> Option<Vec<AccountId>> {
 
 /// The time of a block in milliseconds since 1970. Block 0 has none.
 pub(super) fn timestamp(client: &Client, at: Hash) -> Option<u64> {
-    read(client, at, &value_key("Timestamp", "Now"))
+    read(client, at, &value_key("Timestamp", "Now")).filter(|ms| *ms > 0)
 }
 
 pub(super) fn events_key() -> Vec<u8> {

@@ -104,6 +104,7 @@ impl Service {
             seen_ms: observed.and_then(|it| it.seen_ms),
             load: services.load.filter(|_| answered == State::Up),
             urls: services.urls,
+            last_url: observed.and_then(|it| it.last_url.clone()),
             shard_addrs: services.shard_addrs,
             audits: audits.map(|log| log.tally(now_ms)).unwrap_or_default(),
             is_self: member.relation == Relation::Own,

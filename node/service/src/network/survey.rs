@@ -42,7 +42,7 @@ pub(super) struct Survey {
     partner_budget: TokenBucket,
 }
 
-/// What is known of a node. Roles, region and HTTPS addresses outlast a restart, so that the operator can tell
+/// What is known of a node. Roles, region and the last HTTPS address outlast a restart, so that the operator can tell
 /// which machine a dead node was.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -51,6 +51,8 @@ pub(super) struct Observation {
     /// Whether the block network has shown that it runs without `--validator`.
     pub(super) is_full_node: bool,
     pub(super) seen_ms: Option<u64>,
+    /// It outlasts records without an address, which a node signs while it starts.
+    pub(super) last_url: Option<String>,
     #[serde(skip)]
     state: State,
     #[serde(skip)]
@@ -69,6 +71,7 @@ pub(super) struct Services {
     received_ms: u64,
     #[serde(skip)]
     pub(super) load: Option<u8>,
+    #[serde(skip)]
     pub(super) urls: Vec<String>,
     #[serde(skip)]
     pub(super) shard_addrs: Vec<String>,
@@ -146,8 +149,9 @@ impl Survey {
         match answer {
             Ok(record) => {
                 let services = Services::new(peer, record, now_ms);
-                self.has_new_urls |= node.services.as_ref().is_none_or(|old| old.urls.is_empty())
-                    && !services.urls.is_empty();
+                if let Some(url) = services.urls.first() {
+                    self.has_new_urls |= node.last_url.replace(url.clone()).is_none();
+                }
                 node.services = Some(services);
                 node.state = State::Up;
             }

@@ -14,7 +14,12 @@ pub(super) fn find<'a>(overview: &'a Overview, name: &str) -> Result<&'a Node, S
     let id = name.trim_start_matches(['…', '.']);
     let is_named = |node: &&Node| {
         (id.len() >= MIN_ID_LEN && node.peer_id.ends_with(id))
-            || node.urls.iter().any(|url| host(url).eq_ignore_ascii_case(host(name)))
+            || node
+                .urls
+                .iter()
+                .chain(&node.last_url)
+                .any(|url| host(url).eq_ignore_ascii_case(host(name)))
+            || node.shard_addrs.iter().any(|addr| addr.split('/').nth(2) == Some(host(name)))
     };
 
     let found: Vec<_> = overview.nodes.iter().filter(is_named).collect();
