@@ -73,6 +73,7 @@ OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/
 # Inputs that several steps share.
 NAT_LAB = "scripts/natlab scripts/natlab.sh"
 LINES = "scripts/lines scripts/lines.sh"
+FAULTS = f"{LINES} docs/network.md docs/machines.md"
 WEB = "relay/web scripts/web.sh scripts/media"
 LIVE = "relay/web scripts/live.sh scripts/media"
 DAPPS = "node/js docs/examples docs/dapps.md scripts/clients.sh scripts/documents.py"
@@ -129,12 +130,14 @@ COMMON = [
     Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", "--lint --npm", program=False),
 ]
 LIVE_STREAM = Step("a live stream", "scripts/live.sh short", LIVE, "--chromium --npm")
+LOST_FOUNDER = Step("a lost founder", "scripts/lines.sh faults.short", FAULTS, "--nat", root=True)
 
 CHANGED = Level([Suite("Rust tests", "changed", UNTIMED, needs="")], [], "--tests")
 
 DEFAULT = Level(
     [RUST_TESTS, Suite("real nodes", "nodes", "all()", has_nodes=True)],
     [
+        LOST_FOUNDER,
         Step("a dApp", "scripts/clients.sh short", DAPPS, "--npm", fast=True),
         Step("a browser", "scripts/web.sh short", WEB, "--chromium --npm", untested=f"{CHAIN} {OVERLAY}", fast=True),
         LIVE_STREAM,
@@ -207,6 +210,7 @@ FULL = Level(
             alone=True,
         ),
         Step("redirects", f"{WITH_LINE} scripts/lines.sh link.rules --check", LINES, "--natlab --web", root=True),
+        LOST_FOUNDER,
         LIVE_STREAM,
         *COMMON,
         Step(
@@ -268,6 +272,7 @@ RELEASE = [
     Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay {delay}", alone=True),
     Step("shared uplink", "scripts/natlab.sh share", alone=True),
     Step("lines", f"{WITH_RELEASED} {WITH_LINE} scripts/lines.sh --check {{lines}}", alone=True),
+    Step("faults", f"{WITH_RELEASED} scripts/lines.sh faults faults.new --check --parallel 3", alone=True),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("long chains", f"{{ignored}} -E '{LONG_CHAINS}' -j 1", alone=True),
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),

@@ -5,7 +5,7 @@
 #   scripts/zombienet.sh main-job       a viewer fetches a video from a super-node through a relay
 #   scripts/zombienet.sh reputation     audits reach the relays of films that storage nodes keep
 #   scripts/zombienet.sh relays         relays of a group find a super-node and serve its video
-#   scripts/zombienet.sh audits         a super-node that withholds shards loses reputation by audits
+#   scripts/zombienet.sh audits         a super-node that sends wrong bytes loses reputation by audits
 #   scripts/zombienet.sh example        the chain of node/example, which is built first (five minutes more)
 #   scripts/zombienet.sh FILE.zndsl     any other test; zombienet/README.md describes the variables
 #   scripts/zombienet.sh --keep ...     keep the nodes' data and logs after a success

@@ -10,8 +10,9 @@ from network import Host, Lab
 from programs import REPOSITORY
 
 # Stands in for ssh: runs a command in the network and the folder of a host, after its file `profile`.
+# In a session of its own, its node gets a fair share of the processors, even for its threads of low priority.
 SSH = """#!/bin/sh
-cd "$(dirname "$0")/../${1#*@}" && shift && . ./profile && exec nsenter --net=namespace sh -c "$*"
+cd "$(dirname "$0")/../${1#*@}" && shift && . ./profile && exec setsid --wait nsenter --net=namespace sh -c "$*"
 """
 
 

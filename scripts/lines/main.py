@@ -26,6 +26,9 @@ from fetching import LOSSY
 from network import Failed, Lab, Line
 from results import Result, Summary
 
+# What ends a case, but not the others.
+FAILURES = (AssertionError, Failed, OSError, subprocess.TimeoutExpired)
+
 TABLE = [Line(50, rtt, loss) for rtt in (20, 100, 250) for loss in (0, 0.1, 1, 2)]
 SHARED = [Line(20, 40, queue_ms=50), Line(20, 100, queue_ms=100), Line(20, 100, queue_ms=10)]
 
@@ -100,7 +103,11 @@ def run(case: str, number: int, options: argparse.Namespace) -> list[Result]:
         folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         if options.keep:
             cleanup.callback(keep_logs, folder, options.keep / f"{case}-{number}")
-        return CASES[case](Lab(folder, cleanup, options.quick))
+        try:
+            return CASES[case](Lab(folder, cleanup, options.quick))
+        except FAILURES as error:
+            print(f"FAILED: {case}: {error}", file=sys.stderr, flush=True)
+            raise
 
 
 def parse() -> argparse.Namespace:
@@ -144,8 +151,7 @@ def main() -> int:
         for case, runs in started.items():
             try:
                 figures = zip(*(it.result() for it in runs), strict=True)
-            except (AssertionError, Failed, OSError, subprocess.TimeoutExpired) as error:
-                print(f"FAILED: {case}: {error}", file=sys.stderr)
+            except FAILURES:
                 has_failed = True
                 continue
 

@@ -135,7 +135,7 @@ class Host:
         with self.entered():
             ended = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, timeout=seconds)
         if ended.returncode and not may_fail:
-            raise Failed(f"{' '.join(command)}: {ended.stderr[-1000:]}")
+            raise Failed(f"{' '.join(command)[-200:]}: {ended.stderr[-1000:]}")
         return ended.stdout
 
     def ip(self, arguments: str) -> None:

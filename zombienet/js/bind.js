@@ -1,6 +1,6 @@
 // Binds overlay keys to accounts, with proofs made by `nsn-node peer bind-proof`.
 //
-// Arguments: pairs of node and development account ("alice:Alice,withholder:Ferdie").
+// Arguments: pairs of node and development account ("alice:Alice,forger:Ferdie").
 
 const { createHash } = require("node:crypto");
 const { writeFile } = require("node:fs/promises");

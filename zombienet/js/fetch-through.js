@@ -1,10 +1,9 @@
 // Fetches the content of publish-on.js through the relay that the script runs for, and compares the
 // bytes.
 //
-// With "asks" ("one,asks,withholder"), the relay must send a request to the given node, which
-// refuses it. With "avoids", it must not send it any request, although the directory lists the
-// node. This uses the relay's metric of "not found" responses, since only that node withholds the
-// shards that it provides.
+// With "asks" ("one,asks,forger"), the relay must send a request to the given node, which
+// sends wrong bytes. With "avoids", it must not send it any request, although the directory lists the
+// node. This uses the relay's metric of wrong hashes, since only that node causes any.
 
 const { readFile, rm } = require("node:fs/promises");
 const { metric, nsnNode, publishedFile, rpc, until } = require("./common.js");
@@ -28,10 +27,10 @@ async function run(name, networkInfo, [label, what, node]) {
     return status.listen_addrs[0];
   });
 
-  const refusals = () =>
-    metric(networkInfo, name, "nsn_relay_upstream_failures_total", 'reason="not_found"');
+  const failures = () =>
+    metric(networkInfo, name, "nsn_relay_upstream_failures_total", 'reason="wrong_hash"');
   const fetches = () => metric(networkInfo, name, "nsn_relay_upstream_fetches_total");
-  const before = { refusals: await refusals(), fetches: await fetches() };
+  const before = { failures: await failures(), fetches: await fetches() };
   const output = `${networkInfo.tmpDir}/fetched-${label}.mp4`;
   await rm(output, { force: true });
   await nsnNode("content", "get", content_id, "--from", from, "-o", output, "--json");
@@ -39,13 +38,13 @@ async function run(name, networkInfo, [label, what, node]) {
   if (!original.equals(fetched)) throw new Error(`${output} differs from the published file`);
 
   if ((await fetches()) === before.fetches) throw new Error(`${name} fetched nothing from other nodes`);
-  const refused = (await refusals()) - before.refusals;
+  const failed = (await failures()) - before.failures;
   const score = known.find((provider) => provider.peer_id === peer).seeder_score;
-  if (what === "asks" && refused === 0) {
+  if (what === "asks" && failed === 0) {
     throw new Error(`${name} sent no request to ${node} (seeder score ${score}), so the test is invalid`);
   }
-  if (what === "avoids" && refused !== 0) {
-    throw new Error(`${name} sent ${refused} requests to ${node}, which has a seeder score of ${score}`);
+  if (what === "avoids" && failed !== 0) {
+    throw new Error(`${name} sent ${failed} requests to ${node}, which has a seeder score of ${score}`);
   }
 }
 

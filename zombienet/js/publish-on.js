@@ -1,7 +1,7 @@
 // Publishes the same file on several nodes, and stores the content id for fetch-through.js.
 //
 // Arguments: a label, which is appended to the sample video, and the nodes
-// ("one,alice,withholder"). The same bytes have the same content id, so all of these nodes provide
+// ("one,alice,forger"). The same bytes have the same content id, so all of these nodes provide
 // it.
 
 const { appendFile, copyFile, writeFile } = require("node:fs/promises");

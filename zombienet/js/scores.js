@@ -1,6 +1,6 @@
 // Waits until seeder scores meet the given conditions in the finalised state of every node.
 //
-// Arguments: conditions ("withholder<=400,alice>=510") on nodes whose overlay keys are bound, and
+// Arguments: conditions ("forger<=400,alice>=510") on nodes whose overlay keys are bound, and
 // nodes to skip because they are paused ("not-on:charlie").
 
 const { rpc, until } = require("./common.js");

@@ -27,6 +27,9 @@ NAMED: dict[str, Case] = {
     "faults.last_copy": sources.last_copy,
     "faults.cut_off": sources.cut_off,
     "faults.prefetch": sources.prefetch,
+    # Schedules that seeds have found.
+    "faults.empty_voter": partial(schedule.run, "destroy:1+wipe:3"),
+    "faults.corrected_clock": partial(schedule.run, "fast_clock:3,kill:3"),
 }
 
 

@@ -10,7 +10,7 @@ from certificates import https_settings
 from laptop import Laptop, commands_of
 from network import Lab, require, until
 
-from faults.machine import Machine, set_clock
+from faults.machine import DAY, Machine, set_clock
 
 # Four servers of the manual, and those that join later.
 HOSTS = 7
@@ -24,9 +24,10 @@ GRAYLIST_BELOW = 200
 
 
 class Club:
-    """`session` is the length of a session and of an audit window, in blocks of one second."""
+    """The terms are in blocks of one second. `session` is also the length of an audit window."""
 
-    def __init__(self, lab: Lab, session: int = 16, grace: int = 600) -> None:
+    def __init__(self, lab: Lab, session: int = 16, grace: int = 600, day: int = DAY) -> None:
+        self.day = day
         self.lab = lab
         self.terms = {
             "audits": {"windowLength": session},
@@ -37,7 +38,8 @@ class Club:
         self.laptop = Laptop(lab, lab.host())
         (self.laptop.host.folder / "profile").touch()
         for host in hosts:
-            self.laptop.add_server(host, re.sub(r"'(\w+\.pem)'", rf"'{host.folder}/\1'", https_settings(host)))
+            https = re.sub(r"'(\w+\.pem)'", rf"'{host.folder}/\1'", https_settings(host))
+            self.laptop.add_server(host, https + "overlay.peers.book.save_every = '5s'\nsurvey_every = '10s'\n")
 
         self.spares = [Machine(host) for host in hosts]
         self.members: list[Machine] = []
@@ -109,6 +111,11 @@ class Club:
         file.write_text(json.dumps(chain))
         founder.run("nsn-node export-chain-spec --chain club.json --raw --output nsn/chain.json")
 
+        # The length of a day follows from the block time, so only the raw state can shorten it.
+        raw = founder.host.folder / "nsn/chain.json"
+        usual, short = (f'"0x{blocks.to_bytes(4, "little").hex()}"' for blocks in (DAY, self.day))
+        raw.write_text(raw.read_text().replace(usual, short))
+
     def join(self, account: str, roles: str, inviter: Machine) -> Machine:
         """Adds the next spare machine. The account is created unless it exists."""
         machine = self.spares[0]
@@ -171,8 +178,16 @@ class Club:
         self.wait(f"{len(names)} validators", lambda: all(map(is_complete, self.members)))
 
     def wait_for_health(self) -> None:
-        """Waits until `doctor` finds no problem on any member, and checks that no account is graylisted."""
+        """Waits until `doctor` finds no problem and each member reaches all others, and checks the scores."""
         self.wait("a clean doctor", lambda: [it.run("nsn-node doctor >doctor.log") for it in self.members])
+        peers = {it.peer_id() for it in self.members}
+
+        def sees_all(machine: Machine) -> bool:
+            states = [it["state"] for it in machine.rpc("network_v1_status")["nodes"] if it["peer_id"] in peers]
+            require(states == ["up"] * len(peers), f"{machine} sees {states}")
+            return True
+
+        self.wait("all members to be up", lambda: all(map(sees_all, self.members)))
         self.check_scores(self.members[0])
 
     def check_scores(self, witness: Machine) -> None:

@@ -3,6 +3,7 @@
 import random
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -16,6 +17,9 @@ from faults.machine import Machine
 
 # Length of a film. It is one shard, and so one file on a disk.
 FILM_BYTES = 40_000
+
+# Seconds from which a read is written to the history.
+SLOW_READ = 3
 
 
 @dataclass(frozen=True)
@@ -75,12 +79,14 @@ class Films:
         """Reads a film with curl, and checks what always holds. Returns the status; 0 without a whole answer."""
         was_kept = self.holders(film)
         command = ["curl", "-sL", "--connect-timeout", "5", "-m60", "-w%{stderr}%{http_code}"]
+        began = time.monotonic()
         with self.club.laptop.host.entered():
             ended = subprocess.run([*command, f"{relay.url}/v1/content/{film}"], capture_output=True)
         status = 0 if ended.returncode else int(ended.stderr)
         self.reads += 1
-        if status != HTTPStatus.OK:
-            self.club.log(f"{relay} answers {status} for {film} on {was_kept}; curl ends with {ended.returncode}")
+        took = time.monotonic() - began
+        if status != HTTPStatus.OK or took > SLOW_READ:
+            self.club.log(f"{relay} answers {status} after {took:.0f} s for {film} on {was_kept}")
 
         # Not `require`, since a wait would take its failure for a reason to try again.
         if status == HTTPStatus.NOT_FOUND and set(was_kept) & set(self.holders(film)):

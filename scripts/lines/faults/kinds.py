@@ -7,10 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from faults.club import Club
-from faults.machine import Machine, set_clock
-
-HOUR = 3600
-DAY = 24 * HOUR
+from faults.machine import DAY, HOUR, Machine, set_clock
 
 
 @contextmanager

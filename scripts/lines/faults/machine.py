@@ -12,6 +12,9 @@ from typing import Any
 from laptop import node_process
 from network import Failed, Host, until
 
+HOUR = 3600
+DAY = 24 * HOUR
+
 # Size of the disk for films. It is a tmpfs, which takes only the memory that is used.
 DISK_SIZE = "80G"
 

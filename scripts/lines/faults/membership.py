@@ -11,10 +11,9 @@ from network import Lab, require
 from results import Result
 from sending import released_program
 
-from faults.club import FINALITY_TIME, Club
+from faults.club import FINALITY_TIME, REPAIR_TIME, Club
 from faults.films import Films
-from faults.kinds import DAY
-from faults.machine import Machine
+from faults.machine import DAY, Machine
 
 # Sessions for which a machine is off. At 10 points for each, 31 would graylist a validator.
 ABSENT_SESSIONS = 34
@@ -98,7 +97,7 @@ def founder(lab: Lab) -> list[Result]:
 
 def seats(lab: Lab) -> list[Result]:
     """Only root gives seats, a member can get one later, and a validator needs no other role."""
-    club = Club(lab, session=10)
+    club = Club(lab, session=10, grace=10, day=6)
     join_two, join_three, _ = club.found_first()
     one = club.members[0]
     leave = "nsn-node network remove 203.0.113.1 --key-file one.key --key-file root.key --rpc $rpc"
@@ -123,6 +122,16 @@ def seats(lab: Lab) -> list[Result]:
     require(club.remove(plain)["needed"], "finality still needs the machine")
     club.wait("the end of the seat", lambda: not club.remove(plain)["needed"])
     club.destroy(plain)
+
+    def balance() -> float:
+        return float(club.run("nsn-node account balance --key-file two.key --rpc $rpc").split()[0])
+
+    two = club.members[1]
+    before = balance()
+    club.wait("the end of the week", lambda: not club.remove(two)["bound"])
+    require(not club.remove(two)["bound"], "the command cannot be repeated")
+    require(round(balance() - before) == 11, "the deposits for the key and the room are not returned")
+    club.destroy(two)
     return [Result("finality", club.wait_for_finality(), "s", at_most=FINALITY_TIME)]
 
 
@@ -206,6 +215,7 @@ def released(lab: Lab) -> list[Result]:
     code = chain["genesis"]["raw"]["top"]["0x" + b":code".hex()]
     (one.host.folder / "new.wasm").write_bytes(bytes.fromhex(code[2:]))
     one.run(f"nsn-node chain upgrade new.wasm --key-file {club.laptop.host.folder}/root.key")
+    club.wait_for_finality(seconds=REPAIR_TIME)
 
     club.run_together([join_two, join_four])
     two.roles += " --validator"

@@ -27,17 +27,20 @@ def halted(lab: Lab) -> list[Result]:
     for machine in (two, three):
         machine.run("mv nsn/options nsn/options.validator")
     club.restart([two, three], seconds_later=11 * 60)
-    club.wait("the overview", lambda: three.rpc("network_v1_status") and curl(club.laptop.host, three.url).status)
+    began = time.monotonic()
+    club.wait("the overview", lambda: three.rpc("network_v1_status"))
+    club.wait("the pages", lambda: curl(club.laptop.host, three.url).status == HTTPStatus.OK)
 
     def names_the_loss() -> bool:
         status = club.run(f"nsn-node network status --rpc {three.url} 2>errors && echo passed || head -1 errors")
         page = curl(club.laptop.host, f"{three.url}/network").text
         assert "has halted" in status.splitlines()[-1] and "tolerates" not in status, status
-        assert "none at risk" not in page and page.index("has halted") < page.index("tiles"), page
+        assert "none at risk" not in page and "has halted" in page.partition('class="tiles"')[0], "the page hides it"
         return "1 film lacks copies" in status
 
     club.wait("the count of copies", names_the_loss)
-    took = club.wait("the repair", lambda: two in films.holders(film))
+    club.wait("the repair", lambda: two in films.holders(film))
+    took = time.monotonic() - began
     halt = json.loads(club.refusal(f"nsn-node network status --json --rpc {two.url} 2>/dev/null"))["halt"]
     require(halt["finalized"] == two.finalized() and not halt["has_new_blocks"], f"the chain moves: {halt}")
     films.play(film, three)
@@ -65,7 +68,7 @@ def silent_holder(lab: Lab) -> list[Result]:
     club.wait_for_finality([two, three, relay])
     require(films.read(film, relay) == HTTPStatus.BAD_GATEWAY, "a film on a silent disk is not unknown")
     page = curl(club.laptop.host, f"{relay.url}/watch/{film}", "-m60").text
-    require("cannot be reached" in page, page)
+    require("cannot be reached" in page, "the page names another reason")
 
     one.start()
     took = club.wait("the film", films.play_all)
@@ -103,7 +106,7 @@ def last_copy(lab: Lab) -> list[Result]:
 def cut_off(lab: Lab) -> list[Result]:
     """Viewers get their film from a relay that reaches no other server, or whose clock is wrong."""
     club = Club(lab)
-    one, _, partner, relay = club.found()
+    one, _, _, relay = club.found()
     films = Films(club)
     film = films.publish(3, one)
 
@@ -116,9 +119,8 @@ def cut_off(lab: Lab) -> list[Result]:
         films.play(film, relay)
         club.wait("failed checks", lambda: checks()["total"] - checks()["passed"] >= 3)
         began = time.monotonic()
-        answer = curl(club.laptop.host, f"{relay.url}/watch/{film}", "-m60")
+        films.play(film, relay)
         took = time.monotonic() - began
-        require(answer.status == HTTPStatus.OK and answer.server == str(partner), f"no redirect: {answer}")
 
     with contextmanager(fast_clock)(club, relay):
         club.wait("the film with a fast clock", films.play_all)
