@@ -21,7 +21,9 @@ def start_acme(host: Host) -> str:
     }
     config = {"admin": {"disabled": True}, "storage": {"module": "file_system", "root": str(host.folder)}, "apps": apps}
     (host.folder / "caddy.json").write_text(json.dumps(config))
-    host.start("caddy", "env", f"XDG_CONFIG_HOME={host.folder}", "caddy", "run", "--config", "caddy.json")
+    # Caddy locks the database of its ACME server, which is in the user's folder by default.
+    folders = [f"{name}={host.folder}" for name in ("XDG_CONFIG_HOME", "XDG_DATA_HOME")]
+    host.start("caddy", "env", *folders, "caddy", "run", "--config", "caddy.json")
 
     directory = f"https://{host.address}/acme/local/directory"
     until("the ACME server", lambda: curl(host, directory, "-k").status == 200)
