@@ -16,10 +16,12 @@ async function run(name, networkInfo, [label, what, node]) {
     nodes.map(async (node) => (await rpc(networkInfo, node, "p2p_v1_status")).peer_id),
   );
   const peer = peers[nodes.indexOf(node)];
+  // A relay leaves graylisted providers out of its answer.
+  const listed = peers.filter((id) => what === "asks" || id !== peer);
   const known = await until(`${name} finds ${nodes} in the directory`, 60, async () => {
     const found = await rpc(networkInfo, name, "content_v1_findProviders", [content_id]);
     const usable = found.filter((provider) => provider.shard_addrs.length > 0);
-    const all = peers.every((peer) => usable.some((provider) => provider.peer_id === peer));
+    const all = listed.every((id) => usable.some((provider) => provider.peer_id === id));
     return all ? usable : undefined;
   });
   const from = await until(`${name} serves shards`, 30, async () => {
@@ -39,7 +41,7 @@ async function run(name, networkInfo, [label, what, node]) {
 
   if ((await fetches()) === before.fetches) throw new Error(`${name} fetched nothing from other nodes`);
   const failed = (await failures()) - before.failures;
-  const score = known.find((provider) => provider.peer_id === peer).seeder_score;
+  const score = known.find((provider) => provider.peer_id === peer)?.seeder_score;
   if (what === "asks" && failed === 0) {
     throw new Error(`${name} sent no request to ${node} (seeder score ${score}), so the test is invalid`);
   }
