@@ -89,7 +89,8 @@ const STRATEGIES: [Strategy; 8] = [
 impl Strategy {
     /// What `liar` reports of a peer with the actual result `truth`.
     fn reported_counts(self, liar: u64, peer: u32, truth: Counts) -> Option<Counts> {
-        let (passed, failed) = (counts(PROBES, 0), Counts::WRONG_BYTES);
+        let passed = counts(PROBES, 0);
+        let failed = Counts::WRONG_BYTES;
         let bad = is_bad(peer);
         match self {
             Self::Slander => Some(if bad { truth } else { failed }),
