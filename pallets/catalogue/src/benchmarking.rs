@@ -2,9 +2,10 @@
 
 use alloc::{vec, vec::Vec};
 
+use codec::{Decode, Encode};
 use frame_benchmarking::v2::*;
 use frame_support::traits::{
-    EnsureOrigin, Get,
+    EnsureOrigin, Get, UnfilteredDispatchable,
     fungible::{Inspect, Mutate},
 };
 use frame_system::RawOrigin;
@@ -17,8 +18,8 @@ use pallet_reputation::{Bindings, OnWithdraw, OverlayKey};
 use sp_io::hashing::blake2_256;
 
 use crate::{
-    Call, Config, Contents, Earned, Income, Ledger, LinkLog, NumberOf, Pallet, RentPerUnit,
-    Settings, Sizes, StorageNodes,
+    Call, Config, Contents, Earned, Income, LateEvents, Ledger, LinkLog, NumberOf, Pallet,
+    RentPerUnit, Settings, Sizes, Spared, StorageNodes,
     contents::content_key,
     nodes::{FAILED_WINDOWS, node_key},
     retention::MAX_SWEPT,
@@ -113,6 +114,17 @@ fn link_to(n: u32, title_len: u32) -> Option<LinkTarget> {
     Some(LinkTarget { content: id(n), title: text(title_len), description })
 }
 
+/// Decodes and dispatches a call, and emits its event as the end of the block does.
+fn dispatch_and_emit<T: Config>(
+    mut call: &[u8],
+    origin: T::RuntimeOrigin,
+) -> Result<(), BenchmarkError> {
+    let call = Call::<T>::decode(&mut call).map_err(|_| "cannot decode the call")?;
+    call.dispatch_bypass_filter(origin)?;
+    Pallet::<T>::emit_late_events();
+    Ok(())
+}
+
 #[benchmarks]
 mod benchmarks {
     use super::*;
@@ -133,25 +145,29 @@ mod benchmarks {
         Ok(())
     }
 
+    /// The content has ended, so its number and the room are checked.
     #[benchmark]
     fn renew() -> Result<(), BenchmarkError> {
         let who = rich::<T>(whitelisted_caller());
         prepare::<T>();
         let number = published::<T>(&who, 1, 1)?;
+        go_to_week::<T>(3);
 
         #[extrinsic_call]
-        _(RawOrigin::Signed(who), number, MAX_WEEKS - 1);
+        _(RawOrigin::Signed(who), number, MAX_WEEKS);
 
         let content = Contents::<T>::get(content_key(number));
         assert!(content.is_some_and(|content| Pallet::<T>::weeks_ahead(&content) == MAX_WEEKS));
         Ok(())
     }
 
+    /// The content has ended, so its number is read. That costs more than freeing the room of an active one.
     #[benchmark]
     fn retire() -> Result<(), BenchmarkError> {
         let who = rich::<T>(whitelisted_caller());
         prepare::<T>();
         let number = published::<T>(&who, 1, 1)?;
+        go_to_week::<T>(3);
 
         #[extrinsic_call]
         _(RawOrigin::Signed(who), number);
@@ -230,14 +246,19 @@ mod benchmarks {
 
     /// The channel is new, so its deposit is charged.
     #[benchmark]
-    fn set_channel() {
+    fn set_channel() -> Result<(), BenchmarkError> {
         let who = rich::<T>(whitelisted_caller());
         prepare::<T>();
+        let call = Call::<T>::set_channel { profile: longest_profile() }.encode();
+        LateEvents::<T>::kill();
 
-        #[extrinsic_call]
-        _(RawOrigin::Signed(who.clone()), longest_profile());
+        #[block]
+        {
+            dispatch_and_emit::<T>(&call, RawOrigin::Signed(who.clone()).into())?;
+        }
 
         assert!(Pallet::<T>::channel(&who).is_some());
+        Ok(())
     }
 
     #[benchmark]
@@ -246,9 +267,13 @@ mod benchmarks {
             T::AdminOrigin::try_successful_origin().map_err(|_| BenchmarkError::Weightless)?;
         let who = rich::<T>(whitelisted_caller());
         Pallet::<T>::change_channel(&who, longest_profile())?;
+        let call = Call::<T>::bar_channel { account: who.clone(), barred: true }.encode();
+        LateEvents::<T>::kill();
 
-        #[extrinsic_call]
-        _(origin as T::RuntimeOrigin, who.clone(), true);
+        #[block]
+        {
+            dispatch_and_emit::<T>(&call, origin)?;
+        }
 
         assert!(Pallet::<T>::channel(&who).is_some_and(|channel| channel.barred));
         Ok(())
@@ -266,11 +291,78 @@ mod benchmarks {
             Pallet::<T>::change_link(&who, name.clone(), link_to(content, MAX_LINK_TITLE / 2))?;
         }
         LinkLog::<T>::mutate(|log| log.numbers.bounded_resize(usize::MAX, 0));
+        let call =
+            Call::<T>::set_link { name: name.clone(), target: link_to(1, MAX_LINK_TITLE) }.encode();
+        LateEvents::<T>::kill();
 
-        #[extrinsic_call]
-        _(RawOrigin::Signed(who.clone()), name.clone(), link_to(1, MAX_LINK_TITLE));
+        #[block]
+        {
+            dispatch_and_emit::<T>(&call, RawOrigin::Signed(who.clone()).into())?;
+        }
 
         assert!(Pallet::<T>::link(&who, name).is_some_and(|link| link.previous == Some(id(3))));
+        Ok(())
+    }
+
+    #[benchmark]
+    fn spare() -> Result<(), BenchmarkError> {
+        let origin =
+            T::AdminOrigin::try_successful_origin().map_err(|_| BenchmarkError::Weightless)?;
+        let call = Call::<T>::spare { id: id(1), spared: true }.encode();
+        LateEvents::<T>::kill();
+
+        #[block]
+        {
+            dispatch_and_emit::<T>(&call, origin)?;
+        }
+
+        assert!(Spared::<T>::contains_key(id(1)));
+        Ok(())
+    }
+
+    /// The content is not registered. Otherwise the call is `take_down`.
+    #[benchmark]
+    fn bar() -> Result<(), BenchmarkError> {
+        let origin =
+            T::AdminOrigin::try_successful_origin().map_err(|_| BenchmarkError::Weightless)?;
+        prepare::<T>();
+
+        #[extrinsic_call]
+        _(origin as T::RuntimeOrigin, id(1));
+
+        assert!(Pallet::<T>::content(id(1)).is_some_and(|it| it.state == State::TakenDown));
+        Ok(())
+    }
+
+    /// The content is active, so its room becomes free.
+    #[benchmark]
+    fn release() -> Result<(), BenchmarkError> {
+        let origin =
+            T::AdminOrigin::try_successful_origin().map_err(|_| BenchmarkError::Weightless)?;
+        prepare::<T>();
+        published::<T>(&rich::<T>(whitelisted_caller()), 1, 1)?;
+
+        #[extrinsic_call]
+        _(origin as T::RuntimeOrigin, id(1));
+
+        assert!(Pallet::<T>::content(id(1)).is_some_and(|it| it.state == State::Retired));
+        Ok(())
+    }
+
+    #[benchmark]
+    fn raise_copies() -> Result<(), BenchmarkError> {
+        let who = rich::<T>(whitelisted_caller());
+        prepare::<T>();
+        let number = published::<T>(&who, 1, MAX_WEEKS)?;
+        let call = Call::<T>::raise_copies { number, copies: 5 }.encode();
+        LateEvents::<T>::kill();
+
+        #[block]
+        {
+            dispatch_and_emit::<T>(&call, RawOrigin::Signed(who.clone()).into())?;
+        }
+
+        assert!(Pallet::<T>::content(id(1)).is_some_and(|it| it.copies == 5));
         Ok(())
     }
 

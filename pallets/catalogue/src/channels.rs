@@ -3,7 +3,7 @@
 use frame_support::{ensure, pallet_prelude::DispatchResult, traits::Get};
 use pallet_catalogue_runtime_api::{Channel, Profile};
 
-use crate::{ChannelRecord, Channels, Config, Error, Ledger, Pallet, contents::is_line};
+use crate::{ChannelRecord, Channels, Config, Error, Event, Ledger, Pallet, contents::is_line};
 
 impl<T: Config> Pallet<T> {
     /// See `ChannelApi::channel`. One read.
@@ -17,6 +17,16 @@ impl<T: Config> Pallet<T> {
         account: &T::AccountId,
         profile: Option<Profile>,
     ) -> DispatchResult {
+        Self::store_channel(account, profile.clone())?;
+        Self::deposit_late(|extrinsic| Event::ChannelChanged {
+            extrinsic,
+            account: account.clone(),
+            profile,
+        });
+        Ok(())
+    }
+
+    fn store_channel(account: &T::AccountId, profile: Option<Profile>) -> DispatchResult {
         let known = Channels::<T>::get(account);
         ensure!(!known.as_ref().is_some_and(|it| it.barred), Error::<T>::ChannelBarred);
         let Some(Profile { name, picture, live_key }) = profile else {
@@ -42,6 +52,11 @@ impl<T: Config> Pallet<T> {
     pub(crate) fn set_barred(account: &T::AccountId, barred: bool) -> DispatchResult {
         let channel = Channels::<T>::get(account).ok_or(Error::<T>::NoChannel)?;
         Channels::<T>::insert(account, ChannelRecord { barred, ..channel });
+        Self::deposit_late(|extrinsic| Event::ChannelBarChanged {
+            extrinsic,
+            account: account.clone(),
+            barred,
+        });
         Ok(())
     }
 }

@@ -143,13 +143,38 @@ impl<T: Config> Pallet<T> {
         Ok(())
     }
 
-    /// Takes down a content, see [`Call::take_down`](crate::Call::take_down).
-    pub(crate) fn take_down_content(id: ContentId) -> DispatchResult {
-        let number = NumberOf::<T>::get(id).ok_or(Error::<T>::Unknown)?;
-        let content = Contents::<T>::get(content_key(number)).ok_or(Error::<T>::Unknown)?;
-        ensure!(content.state != State::TakenDown, Error::<T>::Barred);
-        Self::close_content(number, content, State::TakenDown);
-        Self::deposit_event(Event::ContentTakenDown { number, id });
+    /// Pays for more copies, see [`Call::raise_copies`](crate::Call::raise_copies).
+    pub(crate) fn add_copies(publisher: &T::AccountId, number: u32, copies: u8) -> DispatchResult {
+        let mut content = Contents::<T>::get(content_key(number)).ok_or(Error::<T>::Unknown)?;
+        ensure!(content.state_in(Self::week()) == State::Active, Error::<T>::NotActive);
+        ensure!(content.publisher == *publisher, Error::<T>::NotPublisher);
+        ensure!(COPIES.contains(&copies), Error::<T>::BadCopies);
+        ensure!(copies > content.copies, Error::<T>::EnoughCopies);
+
+        let added = copies.saturating_sub(content.copies);
+        let stored = content.bytes.saturating_mul(added.into());
+        let mut totals = Ledger::<T>::get();
+        totals.add_bytes(stored, 0);
+        ensure!(Sizes::<T>::get().has_room_for(totals.bytes, copies), Error::<T>::NoRoom);
+
+        let terms = Settings::<T>::get();
+        let weeks = Self::weeks_ahead(&content);
+        let weekly = rent(terms.price, content.bytes, added, 1);
+        let started = started_week(weekly, Self::now(), terms.week);
+        let paid = weekly.saturating_mul(weeks.into()).saturating_add(started);
+        totals.schedule_lease(0, weeks, weekly, stored);
+        totals.carry = totals.carry.saturating_add(started);
+        Self::charge(&mut totals, publisher, paid)?;
+        Ledger::<T>::put(totals);
+
+        content.copies = copies;
+        Contents::<T>::insert(content_key(number), content);
+        Self::deposit_late(|extrinsic| Event::CopiesRaised {
+            extrinsic,
+            number,
+            copies,
+            rent: paid,
+        });
         Ok(())
     }
 
@@ -160,7 +185,11 @@ impl<T: Config> Pallet<T> {
     }
 
     /// Ends a content now. Its rent still goes to the storage nodes, but its room becomes free.
-    fn close_content(number: u32, mut content: Registration<T::AccountId>, state: State) {
+    pub(crate) fn close_content(
+        number: u32,
+        mut content: Registration<T::AccountId>,
+        state: State,
+    ) {
         let week = Self::week();
         if content.state_in(week) == State::Active {
             let ahead = Self::weeks_ahead(&content);

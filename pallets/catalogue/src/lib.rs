@@ -2,7 +2,8 @@
 //!
 //! - **Contents.** Any account may register a content and pay rent for a number of copies and weeks
 //!   ([`Call::publish`]). Any account may pay for more weeks as long as the content is active
-//!   ([`Call::renew`]). The publisher can retire it, and `Config::AdminOrigin` can take it down.
+//!   ([`Call::renew`]). The publisher can retire it, or pay for more copies.
+//! - **Takedowns.** `Config::AdminOrigin` can bar a content, spare another one with the same bytes, and undo both.
 //! - **Storage nodes.** An account registers one of its bound overlay keys with a capacity
 //!   ([`Call::register_node`]). The chain does not decide or store what a node keeps: every node
 //!   computes it from the number of the content and from seed and capacity of the storage nodes.
@@ -25,6 +26,8 @@
 //! | `totals` | bytes, rent and units over all contents and storage nodes |
 //! | `room` | the room that copies can use |
 //! | `contents` | calls about contents |
+//! | `takedowns` | calls that bar, spare and release contents |
+//! | `late_events` | events at the end of the block |
 //! | `channels`, `links` | calls about channels and links |
 //! | `nodes` | calls about storage nodes, results of audits, and withdrawn bindings |
 //! | `payments` | rent and deposits |
@@ -42,6 +45,7 @@ extern crate alloc;
 mod benchmarking;
 mod channels;
 mod contents;
+mod late_events;
 mod links;
 pub mod migrations;
 mod nodes;
@@ -49,6 +53,7 @@ mod payments;
 mod queries;
 mod retention;
 mod room;
+mod takedowns;
 mod totals;
 mod try_state;
 mod types;
@@ -191,11 +196,11 @@ pub mod pallet {
     #[pallet::storage]
     pub type Sweeping<T: Config> = StorageValue<_, Sweep>;
 
-    /// Channels. Their changes have no events, since released commands cannot decode new ones.
+    /// Channels by account.
     #[pallet::storage]
     pub type Channels<T: Config> = StorageMap<_, Blake2_128Concat, T::AccountId, ChannelRecord>;
 
-    /// Links by account and name. As with channels, their changes have no events.
+    /// Links by account and name.
     #[pallet::storage]
     pub type Links<T: Config> =
         StorageDoubleMap<_, Blake2_128Concat, T::AccountId, Blake2_128Concat, LinkName, LinkRecord>;
@@ -207,6 +212,16 @@ pub mod pallet {
     /// The latest changes of links.
     #[pallet::storage]
     pub type LinkLog<T: Config> = StorageValue<_, ChangeLog, ValueQuery>;
+
+    /// Contents that are served although they share shards with one that was taken down.
+    #[pallet::storage]
+    pub type Spared<T: Config> = StorageMap<_, Blake2_128Concat, ContentId, ()>;
+
+    /// Events that the end of this block emits. As many as fit into a block; empty between blocks.
+    #[pallet::storage]
+    #[pallet::unbounded]
+    #[pallet::whitelist_storage]
+    pub type LateEvents<T: Config> = StorageValue<_, Vec<Event<T>>, ValueQuery>;
 
     /// Times of a chain, fixed at genesis.
     #[pallet::genesis_config]
@@ -250,7 +265,7 @@ pub mod pallet {
         }
     }
 
-    /// Events of this pallet.
+    /// Events of this pallet. Those with the field `extrinsic` come at the end of the block.
     #[pallet::event]
     #[pallet::generate_deposit(pub(crate) fn deposit_event)]
     pub enum Event<T: Config> {
@@ -287,7 +302,7 @@ pub mod pallet {
             /// Rent that was paid.
             rent: Balance,
         },
-        /// A publisher has withdrawn a content. Storage nodes delete it.
+        /// A publisher has withdrawn a content, or governance has released it. Storage nodes delete it.
         ContentRetired {
             /// Number of the registration.
             number: u32,
@@ -327,6 +342,57 @@ pub mod pallet {
         PriceSet {
             /// Price of a GiB, copy and week.
             price: Balance,
+        },
+        /// A link was created, changed or deleted.
+        LinkChanged {
+            /// Index of the extrinsic in this block.
+            extrinsic: Option<u32>,
+            /// The account of the link.
+            account: T::AccountId,
+            /// Its name.
+            name: Vec<u8>,
+            /// Number of the registration that it leads to, or led to before it was deleted.
+            number: u32,
+            /// Its content and texts; `None` if it was deleted.
+            target: Option<LinkTarget>,
+        },
+        /// A channel was created, changed or deleted.
+        ChannelChanged {
+            /// Index of the extrinsic in this block.
+            extrinsic: Option<u32>,
+            /// The account of the channel.
+            account: T::AccountId,
+            /// Its name, picture and key; `None` if it was deleted.
+            profile: Option<Profile>,
+        },
+        /// A channel was barred, or allowed again.
+        ChannelBarChanged {
+            /// Index of the extrinsic in this block.
+            extrinsic: Option<u32>,
+            /// The account of the channel.
+            account: T::AccountId,
+            /// Whether it is barred now.
+            barred: bool,
+        },
+        /// A content was spared from the takedowns of others, or is no longer.
+        ContentSpared {
+            /// Index of the extrinsic in this block.
+            extrinsic: Option<u32>,
+            /// The content id.
+            id: ContentId,
+            /// Whether it is spared now.
+            spared: bool,
+        },
+        /// A publisher has paid for more copies.
+        CopiesRaised {
+            /// Index of the extrinsic in this block.
+            extrinsic: Option<u32>,
+            /// Number of the registration.
+            number: u32,
+            /// New number of copies.
+            copies: u8,
+            /// Rent that was paid.
+            rent: Balance,
         },
     }
 
@@ -385,6 +451,8 @@ pub mod pallet {
         NoLink,
         /// Another link leads to this content. Delete or move that one first.
         AlreadyLinked,
+        /// The content has at least as many copies already.
+        EnoughCopies,
     }
 
     #[pallet::call]
@@ -440,7 +508,7 @@ pub mod pallet {
             Self::retire_content(publisher, number)
         }
 
-        /// Takes down a content for good: storage nodes and relays delete it, and it cannot be
+        /// Takes down a content until it is released: storage nodes and relays delete it, and it cannot be
         /// registered again. Neither rent nor deposit is refunded.
         ///
         /// # Errors
@@ -549,15 +617,69 @@ pub mod pallet {
             let account = ensure_signed(origin)?;
             Self::change_link(&account, name, target)
         }
+
+        /// Lets nodes serve a content although it shares shards with one that was taken down, or ends that. It
+        /// need not be registered. A takedown of the content itself still holds.
+        ///
+        /// # Errors
+        /// If the origin is not allowed.
+        #[pallet::call_index(11)]
+        #[pallet::weight(T::WeightInfo::spare())]
+        pub fn spare(origin: OriginFor<T>, id: ContentId, spared: bool) -> DispatchResult {
+            T::AdminOrigin::ensure_origin(origin)?;
+            Self::set_spared(id, spared);
+            Ok(())
+        }
+
+        /// Takes down a content that need not be registered. If it is not, it gets a registration of one byte
+        /// without a title, a deposit or a publisher.
+        ///
+        /// # Errors
+        /// If the origin is not allowed, or the content was taken down already.
+        #[pallet::call_index(12)]
+        #[pallet::weight(T::WeightInfo::bar().max(T::WeightInfo::take_down()))]
+        pub fn bar(origin: OriginFor<T>, id: ContentId) -> DispatchResult {
+            T::AdminOrigin::ensure_origin(origin)?;
+            Self::bar_content(id)
+        }
+
+        /// Retires a content in place of its publisher. That lifts a takedown, or frees the room of a content
+        /// that was never delivered. The deposit is returned, the rent is not, and it can be registered again.
+        ///
+        /// # Errors
+        /// If the origin is not allowed, or the content is unknown or was retired already.
+        #[pallet::call_index(13)]
+        #[pallet::weight(T::WeightInfo::release())]
+        pub fn release(origin: OriginFor<T>, id: ContentId) -> DispatchResult {
+            T::AdminOrigin::ensure_origin(origin)?;
+            Self::release_content(id)
+        }
+
+        /// Raises the number of copies of a content to `copies`. Charges the rent of the further ones until its
+        /// end, at the present price. The existing copies stay where they are.
+        ///
+        /// # Errors
+        /// If the content is not active or has another publisher, `copies` is out of range or no more than
+        /// before, the storage nodes have no room, or the account cannot pay.
+        #[pallet::call_index(14)]
+        #[pallet::weight(T::WeightInfo::raise_copies())]
+        pub fn raise_copies(origin: OriginFor<T>, number: u32, copies: u8) -> DispatchResult {
+            let publisher = ensure_signed(origin)?;
+            Self::add_copies(&publisher, number, copies)
+        }
     }
 
     #[pallet::hooks]
     impl<T: Config> Hooks<BlockNumberFor<T>> for Pallet<T> {
         fn on_initialize(_: BlockNumberFor<T>) -> Weight {
             // For this and all calls of the block, whose weights leave out these values: settings,
-            // ledger, sizes and new storage nodes.
-            let shared = T::DbWeight::get().reads_writes(4, 3);
+            // ledger, sizes, new storage nodes and late events.
+            let shared = T::DbWeight::get().reads_writes(5, 4);
             shared.saturating_add(Self::begin_week_if_due()).saturating_add(Self::draw_seeds())
+        }
+
+        fn on_finalize(_: BlockNumberFor<T>) {
+            Self::emit_late_events();
         }
 
         fn on_runtime_upgrade() -> Weight {

@@ -8,8 +8,8 @@ use pallet_catalogue_runtime_api::{
 };
 
 use crate::{
-    Balance, ChangeLog, Config, Contents, Error, Ledger, LinkLog, LinkName, LinkOf, LinkRecord,
-    Links, NumberOf, Pallet,
+    Balance, ChangeLog, Config, Contents, Error, Event, Ledger, LinkLog, LinkName, LinkOf,
+    LinkRecord, Links, NumberOf, Pallet,
     contents::{content_key, is_line},
 };
 
@@ -78,18 +78,18 @@ impl<T: Config> Pallet<T> {
 
         let Some(target) = target else {
             let known = known.ok_or(Error::<T>::NoLink)?;
-            Links::<T>::remove(account, name);
+            Links::<T>::remove(account, &name);
             LinkOf::<T>::remove(known.number);
-            Self::log_change(known.number);
+            Self::log_change(account, name, known.number, None);
             return Self::change_deposit(account, known.deposit, 0);
         };
 
         let number = Self::linkable_number(account, &name, target.content)?;
-        let record = Self::link_record(target, number, known.as_ref())?;
+        let record = Self::link_record(target.clone(), number, known.as_ref())?;
         Self::change_deposit(account, known.map_or(0, |it| it.deposit), record.deposit)?;
         Links::<T>::insert(account, &name, record);
-        LinkOf::<T>::insert(number, name);
-        Self::log_change(number);
+        LinkOf::<T>::insert(number, &name);
+        Self::log_change(account, name, number, Some(target));
         Ok(())
     }
 
@@ -141,7 +141,18 @@ impl<T: Config> Pallet<T> {
         })
     }
 
-    fn log_change(number: u32) {
+    /// Reports a change by an event, and in the log that nodes of release 622e5927 read.
+    fn log_change(account: &T::AccountId, name: LinkName, number: u32, target: Option<LinkTarget>) {
+        let account = account.clone();
+        let name = name.into_inner();
+        Self::deposit_late(|extrinsic| Event::LinkChanged {
+            extrinsic,
+            account,
+            name,
+            number,
+            target,
+        });
+
         LinkLog::<T>::mutate(|log| {
             log.revision = log.revision.wrapping_add(1);
             if log.numbers.is_full() {

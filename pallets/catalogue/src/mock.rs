@@ -146,6 +146,7 @@ pub(crate) fn next_block_idle(remaining: Weight) {
     let number = System::block_number();
     let used = Catalogue::on_idle(number, remaining);
     assert!(used.all_lte(remaining), "{used:?} of {remaining:?}");
+    Catalogue::on_finalize(number);
     System::set_block_number(number + 1);
     Catalogue::on_initialize(number + 1);
 }

@@ -15,6 +15,9 @@ const MICROSECOND: u64 = 1_000_000;
 const READ_PROOF: u64 = 4 * 1024;
 
 /// Weights of the calls and hooks, and of the functions that other pallets call.
+///
+/// The newest calls default to the weight of an older one that does at least as much, so that the weights that a
+/// runtime has generated before them still compile.
 pub trait WeightInfo {
     /// Weight of `publish`.
     fn publish() -> Weight;
@@ -38,6 +41,22 @@ pub trait WeightInfo {
     fn bar_channel() -> Weight;
     /// Weight of `set_link`.
     fn set_link() -> Weight;
+    /// Weight of `spare`.
+    fn spare() -> Weight {
+        Self::take_down()
+    }
+    /// Weight of `bar`.
+    fn bar() -> Weight {
+        Self::publish()
+    }
+    /// Weight of `release`.
+    fn release() -> Weight {
+        Self::take_down()
+    }
+    /// Weight of `raise_copies`.
+    fn raise_copies() -> Weight {
+        Self::publish()
+    }
     /// Weight of recording the result of an audit, which ends a pause and is paid.
     fn record() -> Weight;
     /// Weight of drawing the seed of a new storage node.

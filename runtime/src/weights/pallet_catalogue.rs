@@ -17,29 +17,33 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::Contents` (`max_values`: None, `max_size`: Some(201), added: 2676, mode: `MaxEncodedLen`)
     fn publish() -> Weight {
         // Measured proof size: 231 bytes.
-        // Minimum execution time: 131_084_000 picoseconds.
-        Weight::from_parts(138_237_000, 3_666)
+        // Minimum execution time: 130_887_000 picoseconds.
+        Weight::from_parts(136_286_000, 3_666)
             .saturating_add(T::DbWeight::get().reads(2))
             .saturating_add(T::DbWeight::get().writes(2))
     }
 
     // Storage: `Catalogue::Contents` (r:1 w:1)
     // Proof: `Catalogue::Contents` (`max_values`: None, `max_size`: Some(201), added: 2676, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::NumberOf` (r:1 w:0)
+    // Proof: `Catalogue::NumberOf` (`max_values`: None, `max_size`: Some(52), added: 2527, mode: `MaxEncodedLen`)
     fn renew() -> Weight {
-        // Measured proof size: 190 bytes.
-        // Minimum execution time: 118_272_000 picoseconds.
-        Weight::from_parts(136_754_000, 3_666)
-            .saturating_add(T::DbWeight::get().reads(1))
+        // Measured proof size: 231 bytes.
+        // Minimum execution time: 134_289_000 picoseconds.
+        Weight::from_parts(138_529_000, 3_666)
+            .saturating_add(T::DbWeight::get().reads(2))
             .saturating_add(T::DbWeight::get().writes(1))
     }
 
     // Storage: `Catalogue::Contents` (r:1 w:1)
     // Proof: `Catalogue::Contents` (`max_values`: None, `max_size`: Some(201), added: 2676, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::NumberOf` (r:1 w:0)
+    // Proof: `Catalogue::NumberOf` (`max_values`: None, `max_size`: Some(52), added: 2527, mode: `MaxEncodedLen`)
     fn retire() -> Weight {
-        // Measured proof size: 190 bytes.
-        // Minimum execution time: 60_267_000 picoseconds.
-        Weight::from_parts(63_895_000, 3_666)
-            .saturating_add(T::DbWeight::get().reads(1))
+        // Measured proof size: 231 bytes.
+        // Minimum execution time: 62_051_000 picoseconds.
+        Weight::from_parts(64_837_000, 3_666)
+            .saturating_add(T::DbWeight::get().reads(2))
             .saturating_add(T::DbWeight::get().writes(1))
     }
 
@@ -49,16 +53,16 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::Contents` (`max_values`: None, `max_size`: Some(201), added: 2676, mode: `MaxEncodedLen`)
     fn take_down() -> Weight {
         // Measured proof size: 231 bytes.
-        // Minimum execution time: 66_548_000 picoseconds.
-        Weight::from_parts(73_803_000, 3_666)
+        // Minimum execution time: 65_897_000 picoseconds.
+        Weight::from_parts(68_313_000, 3_666)
             .saturating_add(T::DbWeight::get().reads(2))
             .saturating_add(T::DbWeight::get().writes(1))
     }
 
     fn set_price() -> Weight {
         // Measured proof size: 0 bytes.
-        // Minimum execution time: 23_499_000 picoseconds.
-        Weight::from_parts(26_857_000, 0)
+        // Minimum execution time: 23_207_000 picoseconds.
+        Weight::from_parts(25_475_000, 0)
     }
 
     // Storage: `Reputation::Bound` (r:1 w:0)
@@ -73,8 +77,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::RentPerUnit` (`max_values`: None, `max_size`: Some(28), added: 2503, mode: `MaxEncodedLen`)
     fn register_node() -> Weight {
         // Measured proof size: 386 bytes.
-        // Minimum execution time: 224_355_000 picoseconds.
-        Weight::from_parts(235_873_000, 3_570)
+        // Minimum execution time: 223_160_000 picoseconds.
+        Weight::from_parts(230_120_000, 3_570)
             .saturating_add(T::DbWeight::get().reads(5))
             .saturating_add(T::DbWeight::get().writes(3))
     }
@@ -87,8 +91,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::RoomOf` (`max_values`: None, `max_size`: Some(52), added: 2527, mode: `MaxEncodedLen`)
     fn retire_node() -> Weight {
         // Measured proof size: 323 bytes.
-        // Minimum execution time: 79_274_000 picoseconds.
-        Weight::from_parts(83_079_000, 3_570)
+        // Minimum execution time: 81_934_000 picoseconds.
+        Weight::from_parts(86_065_000, 3_570)
             .saturating_add(T::DbWeight::get().reads(3))
             .saturating_add(T::DbWeight::get().writes(2))
     }
@@ -103,8 +107,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::RentPerUnit` (`max_values`: None, `max_size`: Some(28), added: 2503, mode: `MaxEncodedLen`)
     fn claim_rent() -> Weight {
         // Measured proof size: 351 bytes.
-        // Minimum execution time: 145_481_000 picoseconds.
-        Weight::from_parts(153_620_000, 3_570)
+        // Minimum execution time: 144_995_000 picoseconds.
+        Weight::from_parts(150_348_000, 3_570)
             .saturating_add(T::DbWeight::get().reads(4))
             .saturating_add(T::DbWeight::get().writes(2))
     }
@@ -113,8 +117,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::Channels` (`max_values`: None, `max_size`: Some(197), added: 2672, mode: `MaxEncodedLen`)
     fn set_channel() -> Weight {
         // Measured proof size: 0 bytes.
-        // Minimum execution time: 95_097_000 picoseconds.
-        Weight::from_parts(99_879_000, 3_662)
+        // Minimum execution time: 110_599_000 picoseconds.
+        Weight::from_parts(114_986_000, 3_662)
             .saturating_add(T::DbWeight::get().reads(1))
             .saturating_add(T::DbWeight::get().writes(1))
     }
@@ -123,8 +127,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::Channels` (`max_values`: None, `max_size`: Some(197), added: 2672, mode: `MaxEncodedLen`)
     fn bar_channel() -> Weight {
         // Measured proof size: 189 bytes.
-        // Minimum execution time: 31_293_000 picoseconds.
-        Weight::from_parts(50_222_000, 3_662)
+        // Minimum execution time: 46_798_000 picoseconds.
+        Weight::from_parts(49_977_000, 3_662)
             .saturating_add(T::DbWeight::get().reads(1))
             .saturating_add(T::DbWeight::get().writes(1))
     }
@@ -141,10 +145,52 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::LinkLog` (`max_values`: Some(1), `max_size`: Some(1030), added: 1525, mode: `MaxEncodedLen`)
     fn set_link() -> Weight {
         // Measured proof size: 4_200 bytes.
-        // Minimum execution time: 201_399_000 picoseconds.
-        Weight::from_parts(207_653_000, 9_120)
+        // Minimum execution time: 221_378_000 picoseconds.
+        Weight::from_parts(228_181_000, 9_120)
             .saturating_add(T::DbWeight::get().reads(6))
             .saturating_add(T::DbWeight::get().writes(3))
+    }
+
+    // Storage: `Catalogue::Spared` (r:0 w:1)
+    // Proof: `Catalogue::Spared` (`max_values`: None, `max_size`: Some(48), added: 2523, mode: `MaxEncodedLen`)
+    fn spare() -> Weight {
+        // Measured proof size: 0 bytes.
+        // Minimum execution time: 32_636_000 picoseconds.
+        Weight::from_parts(34_699_000, 0).saturating_add(T::DbWeight::get().writes(1))
+    }
+
+    // Storage: `Catalogue::NumberOf` (r:1 w:1)
+    // Proof: `Catalogue::NumberOf` (`max_values`: None, `max_size`: Some(52), added: 2527, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::Contents` (r:0 w:1)
+    // Proof: `Catalogue::Contents` (`max_values`: None, `max_size`: Some(201), added: 2676, mode: `MaxEncodedLen`)
+    fn bar() -> Weight {
+        // Measured proof size: 0 bytes.
+        // Minimum execution time: 50_268_000 picoseconds.
+        Weight::from_parts(53_065_000, 3_517)
+            .saturating_add(T::DbWeight::get().reads(1))
+            .saturating_add(T::DbWeight::get().writes(2))
+    }
+
+    // Storage: `Catalogue::NumberOf` (r:1 w:0)
+    // Proof: `Catalogue::NumberOf` (`max_values`: None, `max_size`: Some(52), added: 2527, mode: `MaxEncodedLen`)
+    // Storage: `Catalogue::Contents` (r:1 w:1)
+    // Proof: `Catalogue::Contents` (`max_values`: None, `max_size`: Some(201), added: 2676, mode: `MaxEncodedLen`)
+    fn release() -> Weight {
+        // Measured proof size: 231 bytes.
+        // Minimum execution time: 64_999_000 picoseconds.
+        Weight::from_parts(68_312_000, 3_666)
+            .saturating_add(T::DbWeight::get().reads(2))
+            .saturating_add(T::DbWeight::get().writes(1))
+    }
+
+    // Storage: `Catalogue::Contents` (r:1 w:1)
+    // Proof: `Catalogue::Contents` (`max_values`: None, `max_size`: Some(201), added: 2676, mode: `MaxEncodedLen`)
+    fn raise_copies() -> Weight {
+        // Measured proof size: 190 bytes.
+        // Minimum execution time: 125_639_000 picoseconds.
+        Weight::from_parts(129_382_000, 3_666)
+            .saturating_add(T::DbWeight::get().reads(1))
+            .saturating_add(T::DbWeight::get().writes(1))
     }
 
     // Storage: `Catalogue::StorageNodes` (r:1 w:1)
@@ -159,8 +205,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::Earned` (`max_values`: None, `max_size`: Some(60), added: 2535, mode: `MaxEncodedLen`)
     fn record() -> Weight {
         // Measured proof size: 361 bytes.
-        // Minimum execution time: 105_510_000 picoseconds.
-        Weight::from_parts(109_299_000, 5_996)
+        // Minimum execution time: 105_412_000 picoseconds.
+        Weight::from_parts(108_979_000, 5_996)
             .saturating_add(T::DbWeight::get().reads(6))
             .saturating_add(T::DbWeight::get().writes(3))
     }
@@ -171,8 +217,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::StorageNodes` (`max_values`: None, `max_size`: Some(47), added: 2522, mode: `MaxEncodedLen`)
     fn draw_seed() -> Weight {
         // Measured proof size: 22 bytes.
-        // Minimum execution time: 27_340_000 picoseconds.
-        Weight::from_parts(29_187_000, 3_512)
+        // Minimum execution time: 27_955_000 picoseconds.
+        Weight::from_parts(29_263_000, 3_512)
             .saturating_add(T::DbWeight::get().reads(2))
             .saturating_add(T::DbWeight::get().writes(1))
     }
@@ -185,8 +231,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::RentPerUnit` (`max_values`: None, `max_size`: Some(28), added: 2503, mode: `MaxEncodedLen`)
     fn on_withdraw() -> Weight {
         // Measured proof size: 90 bytes.
-        // Minimum execution time: 123_023_000 picoseconds.
-        Weight::from_parts(132_347_000, 3_525)
+        // Minimum execution time: 126_675_000 picoseconds.
+        Weight::from_parts(130_673_000, 3_525)
             .saturating_add(T::DbWeight::get().reads(3))
             .saturating_add(T::DbWeight::get().writes(2))
     }
@@ -195,8 +241,8 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // Proof: `Catalogue::RentPerUnit` (`max_values`: None, `max_size`: Some(28), added: 2503, mode: `MaxEncodedLen`)
     fn begin_week() -> Weight {
         // Measured proof size: 0 bytes.
-        // Minimum execution time: 16_251_000 picoseconds.
-        Weight::from_parts(17_822_000, 0).saturating_add(T::DbWeight::get().writes(1))
+        // Minimum execution time: 16_123_000 picoseconds.
+        Weight::from_parts(17_434_000, 0).saturating_add(T::DbWeight::get().writes(1))
     }
 
     // Storage: `Catalogue::Sweeping` (r:1 w:1)
@@ -212,10 +258,10 @@ impl<T: frame_system::Config> pallet_catalogue::WeightInfo for Weights<T> {
     // `n` ranges from 1 to 128.
     fn on_idle(n: u32) -> Weight {
         // Measured proof size: 60 bytes, 344 for each of `n`.
-        // Minimum execution time: 129_632_000 picoseconds.
-        Weight::from_parts(130_742_000, 3_666)
-            // Standard error: 272_718.
-            .saturating_add(Weight::from_parts(86_160_341, 0).saturating_mul(n.into()))
+        // Minimum execution time: 129_030_000 picoseconds.
+        Weight::from_parts(129_934_000, 3_666)
+            // Standard error: 1_049_622.
+            .saturating_add(Weight::from_parts(96_369_031, 0).saturating_mul(n.into()))
             .saturating_add(T::DbWeight::get().reads(2))
             .saturating_add(T::DbWeight::get().reads(3_u64.saturating_mul(n.into())))
             .saturating_add(T::DbWeight::get().writes(1))

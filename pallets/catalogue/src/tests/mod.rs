@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `contents` | calls about contents, and all their errors |
+//! | `copies`, `takedowns` | more copies; barred, spared and released contents |
 //! | `channels`, `links` | calls about channels and links |
 //! | `nodes` | calls about storage nodes, audits and withdrawn bindings |
 //! | `rent` | who pays and who earns how much |
@@ -13,6 +14,7 @@
 
 mod channels;
 mod contents;
+mod copies;
 mod links;
 mod migration;
 mod nodes;
@@ -20,6 +22,7 @@ mod pages;
 mod random;
 mod rent;
 mod retention;
+mod takedowns;
 
 use frame_support::assert_ok;
 

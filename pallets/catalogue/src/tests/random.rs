@@ -79,10 +79,13 @@ fn call() -> impl Strategy<Value = Call<Test>> {
     // The last key is not bound.
     let any_key = || (0..=OPERATORS.end).prop_map(key);
     prop_oneof![
-        4 => publish,
+        6 => publish,
         2 => (number(), weeks()).prop_map(|(number, weeks)| Call::renew { number, weeks }),
         1 => number().prop_map(|number| Call::retire { number }),
         1 => (0u8..5).prop_map(|n| Call::take_down { id: id(n) }),
+        1 => (0u8..5).prop_map(|n| Call::bar { id: id(n) }),
+        1 => (0u8..5).prop_map(|n| Call::release { id: id(n) }),
+        2 => (0u32..4, 1u8..7).prop_map(|(number, copies)| Call::raise_copies { number, copies }),
         1 => near(vec![0, 1, 1_000], vec![u128::MAX]).prop_map(|price| Call::set_price { price }),
         3 => (any_key(), near(vec![1, 2, 30], vec![0, u32::MAX]))
             .prop_map(|(key, units)| Call::register_node { key, units }),
@@ -94,7 +97,10 @@ fn call() -> impl Strategy<Value = Call<Test>> {
 /// The account that may make the `call`.
 fn caller_of(call: &Call<Test>) -> Caller {
     match call {
-        Call::take_down { .. } | Call::set_price { .. } => Caller::Root,
+        Call::take_down { .. }
+        | Call::bar { .. }
+        | Call::release { .. }
+        | Call::set_price { .. } => Caller::Root,
         Call::register_node { key, .. } | Call::retire_node { key } | Call::claim_rent { key } => {
             Caller::Signed(AccountId::from(key[0]) - 1)
         }
@@ -220,7 +226,7 @@ fn random_actions_cover_all_errors_and_events() {
 
     let mut runner = TestRunner::deterministic();
     let (mut errors, mut events) = (BTreeSet::new(), BTreeSet::new());
-    for _ in 0..100 {
+    for _ in 0..150 {
         let actions = actions().new_tree(&mut runner).unwrap().current();
         new_chain().execute_with(|| {
             for action in actions {
@@ -261,6 +267,6 @@ fn random_actions_cover_all_errors_and_events() {
     ];
     let expected: BTreeSet<_> = expected.into();
     assert!(errors.is_superset(&expected), "{:?}", expected.difference(&errors));
-    // Six names, and the storage nodes' with four causes.
-    assert_eq!(events.len(), 10, "{events:?}");
+    // Seven names, and the storage nodes' with four causes.
+    assert_eq!(events.len(), 11, "{events:?}");
 }
