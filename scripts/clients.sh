@@ -2,7 +2,7 @@
 # Builds the package @nsn/types (node/js), and tests client libraries and the programs of
 # docs/examples at real nodes, also as their pages show them.
 #
-#   scripts/clients.sh          polkadot.js, polkadot-api, smoldot, js-libp2p and the examples (three minutes)
+#   scripts/clients.sh          polkadot.js, polkadot-api, smoldot, js-libp2p, Subsquid and the examples (three minutes)
 #   scripts/clients.sh short    only docs/dapps.md, and the description of the methods (a minute)
 #   scripts/clients.sh --long   also subxt, and a chain of at least 100 blocks (cold: ten minutes)
 #
@@ -41,8 +41,14 @@ if [ "${1:-}" = short ]; then
     exec ../../scripts/documents.py dapps-guide
 fi
 
-# Both wait for blocks most of the time.
+# All three wait for blocks most of the time.
 ../../scripts/documents.py dapps &
 pages=$!
-npm test --silent || { wait; exit 1; }
-wait $pages
+node --test --test-reporter=spec test/indexer.js &
+indexer=$!
+
+status=0
+npm test --silent || status=1
+wait $pages || status=1
+wait $indexer || status=1
+exit $status

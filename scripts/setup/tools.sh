@@ -72,7 +72,7 @@ link_chromium() {
 # Installs the dependencies of the npm packages and examples in the checkout.
 npm_dependencies() {
     local folder
-    for folder in relay/web node/js docs/examples docs/examples/libp2p; do
+    for folder in relay/web node/js docs/examples docs/examples/libp2p docs/examples/indexer; do
         cmp -s $folder/package-lock.json $folder/node_modules/.installed && continue
         only_list "the npm packages of $folder" && continue
         step "installing the npm packages of $folder (seconds)"
