@@ -5,8 +5,14 @@
 
 use crate::{Placement, cost, mix, plan::NEXT_IN_LINE, uniform};
 
-/// Maximum number of contents that are drawn. The later ones replace refusals that do not count.
-pub const MAX_DRAWN: usize = 16;
+/// Number of contents from which the first draw reads no further page. Auditors of all releases must agree on it.
+const ENOUGH: usize = 16;
+
+/// Contents that each further draw looks at.
+const FURTHER_PAGE: usize = 480;
+
+/// Maximum number of further draws in a window.
+pub const FURTHER_DRAWS: usize = 16;
 
 /// Contents whose registrations are read at a time.
 const PAGE: usize = 64;
@@ -39,14 +45,48 @@ pub struct Active<Id> {
 pub fn draw<Id, E>(
     placement: &Placement,
     index: u32,
+    window: (u64, u32),
+    read: impl FnMut(Vec<u32>) -> Result<Vec<Active<Id>>, E>,
+) -> Result<Vec<Id>, E> {
+    draw_from(placement, index, window, Pages { skipped: 0, len: PAGE, count: MAX_PAGES }, read)
+}
+
+/// Like [`draw`], if too few of its contents were ever delivered. `round` is below [`FURTHER_DRAWS`]. The first
+/// rounds repeat the contents of [`draw`].
+///
+/// # Errors
+/// Those of `read`.
+pub fn draw_further<Id, E>(
+    placement: &Placement,
+    index: u32,
+    window: (u64, u32),
+    round: usize,
+    read: impl FnMut(Vec<u32>) -> Result<Vec<Active<Id>>, E>,
+) -> Result<Vec<Id>, E> {
+    let pages = Pages { skipped: round.saturating_mul(FURTHER_PAGE), len: FURTHER_PAGE, count: 1 };
+    draw_from(placement, index, window, pages, read)
+}
+
+/// The part of a node's shuffled contents that a draw looks at.
+struct Pages {
+    skipped: usize,
+    len: usize,
+    count: usize,
+}
+
+fn draw_from<Id, E>(
+    placement: &Placement,
+    index: u32,
     (seed, count): (u64, u32),
+    pages: Pages,
     mut read: impl FnMut(Vec<u32>) -> Result<Vec<Active<Id>>, E>,
 ) -> Result<Vec<Id>, E> {
     let seed = mix(seed ^ mix(index.into()));
-    let mut assigned = placement.assigned(index, shuffled(count, seed).take(MAX_SEARCHED));
+    let mut assigned =
+        placement.assigned(index, shuffled(count, seed).take(MAX_SEARCHED)).skip(pages.skipped);
     let mut found = Vec::new();
-    for _ in 0..MAX_PAGES {
-        let page: Vec<_> = assigned.by_ref().take(PAGE).collect();
+    for _ in 0..pages.count {
+        let page: Vec<_> = assigned.by_ref().take(pages.len).collect();
         if page.is_empty() {
             break;
         }
@@ -59,12 +99,12 @@ pub fn draw<Id, E>(
                 found.push((order, content.id));
             }
         }
-        if found.len() >= MAX_DRAWN {
+        if found.len() >= ENOUGH {
             break;
         }
     }
     found.sort_by(|(a, _), (b, _)| a.total_cmp(b));
-    Ok(found.into_iter().take(MAX_DRAWN).map(|(_, id)| id).collect())
+    Ok(found.into_iter().map(|(_, id)| id).collect())
 }
 
 /// All numbers below `count`, in steps of a random length. With successive ones, a node that keeps a range of
@@ -120,7 +160,7 @@ mod tests {
         let is_active = |number: u32| number.is_multiple_of(10);
         let windows = (0..200).map(|seed| drawn(seed, |number| is_active(number).then_some(1)));
         let asked: BTreeSet<u32> =
-            windows.inspect(|it| assert_eq!(it.len(), MAX_DRAWN)).flatten().collect();
+            windows.inspect(|it| assert!(it.len() >= ENOUGH)).flatten().collect();
         let kept =
             (0..COUNT).filter(|it| is_active(*it) && placement().nodes_of(*it, 3).contains(&1));
         assert_eq!(asked, kept.collect());

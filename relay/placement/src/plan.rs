@@ -365,6 +365,18 @@ impl Plan {
         listed.take(limit).collect()
     }
 
+    /// Whether the plan follows a content: it is assigned to this node, or stored here.
+    pub fn contains(&self, content: u32) -> bool {
+        self.contents.contains_key(&content)
+    }
+
+    /// Whether this is what the plan knows of a content.
+    pub fn agrees(&self, content: u32, registration: Registration, stored: Stored) -> bool {
+        self.contents
+            .get(&content)
+            .is_some_and(|it| it.registration == Some(registration) && it.stored == stored)
+    }
+
     /// Sets what the chain says about a content.
     pub fn register(&mut self, content: u32, registration: Registration, now: Duration) {
         let known = self.contents.get(&content).map(|entry| entry.registration);

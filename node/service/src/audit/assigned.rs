@@ -11,7 +11,7 @@ use nsn_primitives::{
 };
 use nsn_relay::{
     BlobId, ContentId,
-    placement::audit::{Active, draw},
+    placement::audit::{Active, draw, draw_further},
 };
 use pallet_audits_runtime_api::Subject;
 
@@ -19,6 +19,14 @@ use crate::catalogue::{Snapshot, placement};
 
 /// The contents of each storage node by its binding, in the order in which it is asked for them.
 pub(super) type Assigned = HashMap<u32, Vec<ContentId>>;
+
+/// A drawn content.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate {
+    pub(super) number: u32,
+    pub(super) copies: u8,
+    pub(super) id: ContentId,
+}
 
 /// Selects contents for those of `subjects` that are active or paused storage nodes. A paused one is asked
 /// for what it would keep, if possible of the contents from before its pause: released nodes fetch none
@@ -33,17 +41,7 @@ pub(super) fn select<E>(
 ) -> Result<Assigned, E> {
     let active = || at.list.iter().filter(|node| node.until.is_none());
     let (common, seed) = (placement(active()), at.hash.to_low_u64_le());
-    let read = |numbers, before: u32| {
-        let contents = read(numbers)?.into_iter();
-        let active = contents.filter(|it| it.state == State::Active && it.registered < before);
-        let describe = |Content { number, bytes, copies, id, .. }| Active {
-            number,
-            bytes,
-            copies,
-            id: ContentId(BlobId(id)),
-        };
-        Ok(active.map(describe).collect())
-    };
+    let read = |numbers, before| Ok(active_before(read(numbers)?, before));
     let mut assigned = Assigned::new();
     for subject in subjects {
         let position = at.list.binary_search_by_key(&subject.binding, |node| node.index);
@@ -57,9 +55,49 @@ pub(super) fn select<E>(
         if drawn.is_empty() && node.dropped {
             drawn = draw(u32::MAX)?;
         }
-        assigned.insert(node.index, drawn);
+        assigned.insert(node.index, drawn.into_iter().map(|it| it.id).collect());
     }
     Ok(assigned)
+}
+
+/// The contents of the storage node `index` that follow if earlier ones were never delivered. Round 0 has those of
+/// [`select`], and later rounds may repeat some.
+///
+/// # Errors
+/// Those of `read`.
+pub(super) fn select_round<E>(
+    at: &Snapshot,
+    index: u32,
+    round: usize,
+    read: impl Fn(Vec<u32>) -> Result<Vec<Content<AccountId>>, E>,
+) -> Result<Vec<Candidate>, E> {
+    let placement =
+        placement(at.list.iter().filter(|node| node.until.is_none() || node.index == index));
+    let window = (at.hash.to_low_u64_le(), at.next_number);
+    let paused_at = at.list.iter().find(|node| node.index == index).and_then(|node| node.until);
+
+    let mut drawn = Vec::new();
+    for before in paused_at.into_iter().chain([u32::MAX]) {
+        let read = |numbers| Ok(active_before(read(numbers)?, before));
+        drawn.extend(match round.checked_sub(1) {
+            None => draw(&placement, index, window, read)?,
+            Some(round) => draw_further(&placement, index, window, round, read)?,
+        });
+    }
+    Ok(drawn)
+}
+
+/// The active ones of those contents that were registered before a block.
+fn active_before(contents: Vec<Content<AccountId>>, block: u32) -> Vec<Active<Candidate>> {
+    let describe = |Content { number, bytes, copies, id, .. }| {
+        let id = Candidate { number, copies, id: ContentId(BlobId(id)) };
+        Active { number, bytes, copies, id }
+    };
+    contents
+        .into_iter()
+        .filter(|it| it.state == State::Active && it.registered < block)
+        .map(describe)
+        .collect()
 }
 
 #[cfg(test)]

@@ -66,8 +66,8 @@ pub(super) trait AuditChain: Send + Sync + 'static {
 
 /// Access to the network, for the auditor.
 pub(super) trait AuditNetwork: Clone + Send + 'static {
-    /// Sets the timeout of further probes.
-    fn set_deadline(&mut self, deadline: Duration);
+    /// Begins the window with this first block, and sets the timeout of its probes.
+    fn open_window(&mut self, begins: u32, deadline: Duration);
 
     /// Finds the providers of a blob in the directory; `None` if the lookup failed.
     fn lookup(&self, blob: Blob) -> impl Future<Output = Option<Vec<OverlayKey>>> + Send;
@@ -81,13 +81,15 @@ pub(super) trait AuditNetwork: Clone + Send + 'static {
 }
 
 /// The result of a probe.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ProbeReport {
     pub(super) result: ProbeResult,
     /// Whether the subject is a super-node, by its service record.
     pub(super) super_node: bool,
     /// Time from the first packet to the last byte.
     pub(super) took: Duration,
+    /// After [`ProbeResult::Unavailable`], the next contents that were delivered to any node.
+    pub(super) upcoming: Option<Vec<ContentId>>,
 }
 
 /// A task that has finished.
@@ -203,7 +205,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
                 }
                 open.plan.looked_up(blob, found.unwrap_or_default());
             }
-            Event::Probed(probe, ProbeReport { result, super_node, took }) => {
+            Event::Probed(probe, ProbeReport { result, super_node, took, upcoming }) => {
                 self.metrics.probed(result, took);
                 tracing::debug!(
                     target: "nsn::audit",
@@ -212,6 +214,9 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
                     "probe finished"
                 );
                 open.plan.probed(&probe.subject, result, super_node, open.began.elapsed());
+                if let Some(upcoming) = upcoming {
+                    open.plan.skip_to(&probe.subject, upcoming);
+                }
 
                 if let Blob::Registered(content) = probe.claim.blob
                     && matches!(result, ProbeResult::Served | ProbeResult::Missed(_))
@@ -288,7 +293,7 @@ impl<C: AuditChain, N: AuditNetwork> Driver<C, N> {
         let mut rng = rand::rng();
         let window = Window::new(duty, head.number, &mut rng);
         let deadline = self.config.deadline.min(window.max_deadline(self.slot));
-        self.net.set_deadline(deadline);
+        self.net.open_window(window.duty().begins, deadline);
         let span = window.span(head.number, self.slot, deadline);
         let audited = window.duty().subjects.iter().filter(|subject| {
             subject.key != self.own_key

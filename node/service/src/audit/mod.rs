@@ -27,6 +27,7 @@
 //! | `driver` | carries out plan and window from block to block |
 //! | `net` | directory lookups, service records, probes |
 //! | `chain` | duties and session keys |
+//! | `shortlist` | skips contents that were never delivered |
 //! | `reporter` | signs and submits reports |
 //!
 //! A probe uses a fresh key and requests a random 16 KiB chunk group of a random shard. So a
@@ -44,6 +45,7 @@ mod persistence;
 mod plan;
 mod registered;
 mod reporter;
+mod shortlist;
 mod window;
 
 use std::{
@@ -107,6 +109,8 @@ impl Service {
             cache: cache.clone(),
             policy,
             prober: prober.clone(),
+            window_begins: 0,
+            shortlists: Arc::default(),
         };
         let driver = driver::Driver {
             config,

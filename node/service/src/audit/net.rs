@@ -1,6 +1,9 @@
 //! Network access of the auditor: directory lookups, service records and probes.
 
+mod claims;
+
 use std::{
+    collections::HashMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
@@ -33,6 +36,7 @@ use super::{
     cache::{AuditCache, KnownManifest, MAX_ADDRS, ShardEndpoint, target},
     driver::{AuditNetwork, ProbeReport},
     plan::{Basis, Blob, Probe, ProbeResult},
+    shortlist::Shortlist,
 };
 use crate::handles::Handles;
 
@@ -53,10 +57,16 @@ pub(super) struct ProbeNetwork {
     pub(super) cache: Arc<Mutex<AuditCache>>,
     pub(super) policy: AddressPolicy,
     pub(super) prober: Prober,
+    /// First block of the open window.
+    pub(super) window_begins: u32,
+    /// Those of this window, by the index of the storage node.
+    pub(super) shortlists: Arc<Mutex<HashMap<u32, Shortlist>>>,
 }
 
 impl AuditNetwork for ProbeNetwork {
-    fn set_deadline(&mut self, deadline: Duration) {
+    fn open_window(&mut self, begins: u32, deadline: Duration) {
+        self.window_begins = begins;
+        self.shortlists = Arc::default();
         self.config.deadline = deadline;
     }
 
@@ -83,7 +93,12 @@ impl AuditNetwork for ProbeNetwork {
     }
 
     async fn probe(&self, probe: Probe) -> ProbeReport {
-        let not_sent = |result| ProbeReport { result, super_node: false, took: Duration::ZERO };
+        let not_sent = |result| ProbeReport {
+            result,
+            super_node: false,
+            took: Duration::ZERO,
+            upcoming: None,
+        };
         let key = probe.subject.key;
         let Some(id) = peer_id_of(&key) else { return not_sent(ProbeResult::NoAddress) };
         let ShardEndpoint { addrs, super_node, .. } = match self.endpoint(key).await {
@@ -111,13 +126,20 @@ impl AuditNetwork for ProbeNetwork {
         if is_refusal && let Blob::Content(content) = probe.claim.blob {
             lock(&self.cache).forget_announcement(&key, content);
         }
-        if is_refusal && probe.claim.basis == Basis::Assigned {
-            let others = self.is_served_by_others(&probe);
+
+        let mut upcoming = None;
+        if is_refusal
+            && probe.claim.basis == Basis::Assigned
+            && let Blob::Content(content) = probe.claim.blob
+        {
+            let mut delivering = Vec::new();
+            let others = self.is_served_by_others(&probe, content, &mut delivering);
             if !timeout(OTHERS_TIMEOUT, others).await.unwrap_or(false) {
                 result = ProbeResult::Unavailable;
+                upcoming = self.upcoming(probe.subject.binding, content, &delivering).await;
             }
         }
-        ProbeReport { result, super_node, took }
+        ProbeReport { result, super_node, took, upcoming }
     }
 
     async fn is_online(&self, subject: OverlayKey) -> bool {
@@ -231,9 +253,14 @@ impl ProbeNetwork {
         has_withdrawn
     }
 
-    /// Whether enough other storage nodes serve what the subject has refused, so that the refusal counts.
-    async fn is_served_by_others(&self, probe: &Probe) -> bool {
-        let Blob::Content(content) = probe.claim.blob else { return false };
+    /// Whether enough other storage nodes serve what the subject has refused, so that the refusal counts. Adds
+    /// those that do to `delivering`.
+    async fn is_served_by_others(
+        &self,
+        probe: &Probe,
+        content: ContentId,
+        delivering: &mut Vec<u32>,
+    ) -> bool {
         let registered = match self.node.catalogue.registration(content).await {
             // The subject may have deleted a content that has ended meanwhile.
             Ok(Some(registered)) if registered.state == State::Active => registered,
@@ -242,10 +269,19 @@ impl ProbeNetwork {
         let (nodes, subject) = (self.node.catalogue.nodes(), probe.subject.binding);
         let (others, needed) =
             witnesses(&nodes.view.placement, subject, registered.number, registered.copies);
-        let others = others.into_iter().filter_map(|index| Some(nodes.get(index)?.key));
-        let answers: FuturesUnordered<_> =
-            others.map(|key| self.serves(key, content, registered.bytes, probe)).collect();
-        answers.filter(|serves| std::future::ready(*serves)).take(needed).count().await == needed
+        let bytes = registered.bytes;
+        let ask = |index| {
+            let key = nodes.get(index).map(|node| node.key);
+            async move { self.serves(key?, content, bytes, probe).await.then_some(index) }
+        };
+
+        let mut answers: FuturesUnordered<_> = others.into_iter().map(ask).collect();
+        while delivering.len() < needed
+            && let Some(answer) = answers.next().await
+        {
+            delivering.extend(answer);
+        }
+        delivering.len() >= needed
     }
 
     /// Whether the node with `key` serves what `probe` asks for, of a content of `bytes` bytes.

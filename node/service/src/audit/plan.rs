@@ -426,6 +426,17 @@ impl Plan {
         self.schedule(index, now);
     }
 
+    /// Replaces the contents that a storage node was not asked for yet.
+    pub(super) fn skip_to(&mut self, subject: &Subject, upcoming: Vec<ContentId>) {
+        let progress =
+            self.by_key.get(&subject.key).and_then(|index| self.subjects.get_mut(*index));
+        if let Some(Progress { assigned: Some(contents), spent, .. }) = progress {
+            // Those that it was asked for have gone to the end, to be repeated if there are no others.
+            let asked = contents.split_off(contents.len().saturating_sub((*spent).into()));
+            *contents = upcoming.into_iter().chain(asked).collect();
+        }
+    }
+
     /// Whether this node is known to be online in this window.
     pub(super) fn is_online(&self) -> bool {
         self.is_online

@@ -22,7 +22,9 @@ use crate::{
     content::{BlobId, ContentId, Manifest, ManifestError},
     pool::{self, DialError, PoolConfig},
     transport::{self, Windows},
-    wire::{Code, ExchangeError, ExchangeTimeouts, GROUP_LEN, GroupSpan, get_groups, group_count},
+    wire::{
+        Code, ExchangeError, ExchangeTimeouts, GROUP_LEN, GroupSpan, get_groups, group_count, kept,
+    },
 };
 use bytes::Bytes;
 use libp2p::{PeerId, identity::Keypair};
@@ -332,6 +334,23 @@ impl Prober {
         within: Duration,
     ) -> Result<Manifest, ProbeFetchError> {
         Ok(Manifest::decode(&self.blob(peer, id.into(), max_len, within).await?)?)
+    }
+
+    /// Asks `peer` how much of each content it stores, over one connection. The answer is a claim.
+    ///
+    /// # Errors
+    /// See [`ProbeFetchError`].
+    pub async fn kept(
+        &self,
+        peer: &Peer,
+        contents: &[ContentId],
+        within: Duration,
+    ) -> Result<Vec<u8>, ProbeFetchError> {
+        let timeouts = ExchangeTimeouts { header: within, stall: within };
+        let ask = |connection: Connection| async move {
+            Ok(kept(&connection, contents, timeouts).await?)
+        };
+        self.retry_until_deadline(peer, GROUP_WINDOWS, within, ask).await
     }
 
     /// Closes all connections and waits at most half a second until the close is delivered.

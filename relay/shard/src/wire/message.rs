@@ -100,6 +100,20 @@ pub enum Request {
         /// Title of its show.
         title: Option<String>,
     },
+    /// Asks which of these registrations the service has ever known to have a whole copy, which tells a loss
+    /// from a content that never came. The body has one byte per number: 1 if so, else 0. At most [`MAX_HAS`].
+    #[codec(index = 9)]
+    WasWhole {
+        /// Numbers of the registrations on the chain.
+        numbers: Vec<u32>,
+    },
+    /// Requests the manifest of a content that root has taken down, in order to refuse its shards too. The body
+    /// is the manifest.
+    #[codec(index = 10)]
+    Barred {
+        /// Id of the content.
+        content: ContentId,
+    },
 }
 
 /// Priority of a request among those of one viewer. An overloaded service refuses lower priorities

@@ -86,7 +86,7 @@ impl AuditChain for SimulatedChain {
 struct SimulatedNetwork(mpsc::UnboundedSender<Probe>);
 
 impl AuditNetwork for SimulatedNetwork {
-    fn set_deadline(&mut self, _: Duration) {}
+    fn open_window(&mut self, _: u32, _: Duration) {}
 
     async fn lookup(&self, _: Blob) -> Option<Vec<OverlayKey>> {
         None
@@ -103,7 +103,7 @@ impl AuditNetwork for SimulatedNetwork {
             2 => ProbeResult::NotFound,
             _ => std::future::pending().await,
         };
-        ProbeReport { result, super_node: true, took: Duration::from_millis(20) }
+        ProbeReport { result, super_node: true, took: Duration::from_millis(20), upcoming: None }
     }
 }
 
