@@ -210,7 +210,14 @@ impl Driver {
         let to_parents = self.cache.as_ref().map(|_| self.connector()).transpose()?;
         let phase = self.phase.clone();
         let misbehaviour = self.misbehaviour;
-        let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector, to_parents);
+
+        // Nothing is announced or served before the deny list is in effect.
+        let own_list = self.config.own_deny_list.clone();
+        let files =
+            deny::open_files(own_list, self.config.deny_list.clone(), &self.deny, &self.problems);
+        self.deny.load_index().await;
+
+        let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector, to_parents, files);
         tracing::info!(target: "nsn::shards", addr = %listen_addr, "shard service is listening");
         match misbehaviour {
             Some(crate::Misbehaviour::Withhold) => tracing::warn!(
@@ -279,6 +286,7 @@ impl Driver {
         upstream: Arc<Upstream>,
         connector: Option<Connector>,
         to_parents: Option<Connector>,
+        files: Vec<deny::ListFile>,
     ) -> RunningSubsystems {
         let mut tasks = JoinSet::new();
         let stop_server = CancellationToken::new();
@@ -312,9 +320,6 @@ impl Driver {
             metrics: self.metrics.clone(),
             problems: self.problems.clone(),
         };
-        // Nothing is announced or served before the deny list is in effect.
-        let files =
-            deny::open_files(config.own_deny_list, config.deny_list, &self.deny, &self.problems);
         let runner = announcer.run(stop_rest.clone(), self.drain.clone());
         tasks.spawn(runner.map(|()| Subsystem::Announcer));
 
@@ -401,6 +406,7 @@ impl Driver {
                 list: self.deny.clone(),
                 origin: self.origin.clone(),
                 relay: cache_and_fills.clone(),
+                overlay: self.overlay.clone(),
                 problems: self.problems.clone(),
             };
             let running = runner.run(stop_rest.clone());

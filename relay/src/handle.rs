@@ -399,6 +399,11 @@ impl Relay {
         self.shared.origin.as_ref().is_some_and(|origin| origin.is_published(id))
     }
 
+    /// The numbers of the registrations that are stored here.
+    pub fn replica_numbers(&self) -> Vec<u32> {
+        self.shared.origin.iter().flat_map(|origin| origin.replicas()).map(|it| it.number).collect()
+    }
+
     /// The contents that were published here, ordered by id; empty without an origin.
     pub fn contents(&self) -> Vec<PublishedContent> {
         self.contents_after(None, usize::MAX)

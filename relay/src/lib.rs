@@ -96,7 +96,8 @@ mod tests;
 pub mod traffic;
 
 pub use catalogue::{
-    Catalogue, CatalogueError, CatalogueView, Channel, ContentState, LocalNode, RegisteredContent,
+    Catalogue, CatalogueError, CatalogueIndex, CatalogueView, Channel, ContentState, LocalNode,
+    RegisteredContent, Takedowns,
 };
 pub use config::Config;
 pub use content::{BlobId, ContentId, Manifest, Progress, ProviderRecord, ShardId, Stage};
@@ -210,7 +211,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
     });
     let (fills, fill_runner) = fill::build(&config.fill);
     let own_list = config.own_deny_list.as_ref().or(config.deny_list.as_ref());
-    let deny = deny::DenyList::new(own_list.cloned(), catalogue.clone());
+    let deny = deny::DenyList::new(own_list.cloned(), catalogue.clone(), cache.is_some());
     let storage = origin.clone().zip(catalogue.clone()).map(|(origin, catalogue)| {
         let deps = keep::Deps {
             origin,

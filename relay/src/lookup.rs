@@ -4,6 +4,8 @@
 //! Readers of a blob in memory or in a fill share one reservation, since they read the same bytes;
 //! a reader of a file reserves what it reads of it. When memory is scarce, per-client quotas apply.
 
+mod screening;
+
 use crate::{
     body::Body,
     cache::{Cache, Hit},
@@ -178,6 +180,16 @@ impl Lookup {
         if self.deny.contains(request.id) {
             return Err(Refusal::Denied);
         }
+
+        let found = self.locate(request, fill).await?;
+        // Other nodes request without a fill. They need the manifest to tell their viewers why it is refused.
+        if fill && self.deny.may_bar() {
+            Box::pin(self.screen_blob(request.id, &found.body)).await?;
+        }
+        Ok(found)
+    }
+
+    async fn locate(&self, request: LookupRequest<'_>, fill: bool) -> Result<LookupHit, Refusal> {
         if let Some(part) = self.live.blob(request.id) {
             let (id, len) = (request.id, part.len());
             let memory = self.reservations.get_or_reserve(&self.memory, id, len);
@@ -272,7 +284,7 @@ impl Lookup {
     /// How much of a content is stored permanently: see [`Origin::stored_share`].
     pub(crate) fn stored_share(&self, id: ContentId) -> u8 {
         let origin = self.origin.as_ref().filter(|_| !self.deny.contains(id.into()));
-        origin.map_or(0, |origin| origin.stored_share(id))
+        origin.filter(|origin| origin.is_present()).map_or(0, |origin| origin.stored_share(id))
     }
 
     /// Lets the origin find out whether a blob whose read has failed is lost. While other blobs are

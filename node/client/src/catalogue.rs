@@ -1,15 +1,19 @@
 //! What the commands read about contents on the chain.
 
+mod films;
+
 use std::collections::BTreeSet;
 
 use jsonrpsee::rpc_params;
 use nsn_base::clock::unix_ms;
+use nsn_overview::{Overview, WARNING_WEEKS};
 use nsn_relay::ContentId;
 use nsn_runtime::{
     AccountId, Balance, BlockNumber, Header, RuntimeCall,
-    catalogue::{Content, MAX_PAGE, StorageNode, Summary, rent, started_week},
+    catalogue::{Content, MAX_PAGE, State, StorageNode, Summary, rent, started_week},
 };
 
+pub(super) use self::films::{Film, Films};
 use super::{
     Error,
     rpc::Rpc,
@@ -24,6 +28,17 @@ pub(super) const FIRST_VERSION: u32 = 4;
 /// Version of the first runtime that charges for the started week.
 const STARTED_WEEK_VERSION: u32 = 5;
 
+/// Number of weeks after its end for which the chain lists a content.
+pub(super) const KEPT_WEEKS: u32 = 4;
+
+/// Version of the first runtime with the calls `spare`, `bar`, `release` and `raise_copies`.
+const NEWER_CALLS_VERSION: u32 = 7;
+
+/// Fails on a runtime without those calls. `purpose` completes "too old to".
+pub(super) fn require_newer_calls(chain: &Chain, purpose: &str) -> Result<(), Error> {
+    require_version(chain, NEWER_CALLS_VERSION, purpose)
+}
+
 /// Number of accounts with an active storage node, each of which keeps at most one copy of a content. `None`
 /// if the chain has too many nodes to count them with one request.
 pub(super) async fn accounts(chain: &Chain) -> Result<Option<usize>, Error> {
@@ -32,6 +47,12 @@ pub(super) async fn accounts(chain: &Chain) -> Result<Option<usize>, Error> {
     let active: BTreeSet<_> =
         nodes.iter().filter(|it| it.until.is_none()).map(|it| &it.account).collect();
     Ok((nodes.len() < MAX_PAGE as usize).then_some(active.len()))
+}
+
+/// What to do about the rent that ends first.
+pub(crate) fn renewal_advice(overview: &Overview) -> String {
+    let publisher = overview.ending_rent.first.first().map_or("ADDRESS", |film| &film.publisher);
+    format!("run `nsn-node content renew --all --publisher {publisher} --key-file FILE`")
 }
 
 /// Prices and lengths of time at the best block.
@@ -58,11 +79,15 @@ pub(super) async fn registered(chain: &Chain, id: ContentId) -> Result<Content<A
 }
 
 fn check_runtime(chain: &Chain) -> Result<(), Error> {
-    if !chain.predates(FIRST_VERSION) {
+    require_version(chain, FIRST_VERSION, "register contents")
+}
+
+fn require_version(chain: &Chain, version: u32, purpose: &str) -> Result<(), Error> {
+    if !chain.predates(version) {
         return Ok(());
     }
     Err(Error::Argument(format!(
-        "the runtime of the chain {:?} is too old to register contents: its root replaces it with `nsn-node chain upgrade`",
+        "the runtime of the chain {:?} is too old to {purpose}: its root replaces it with `nsn-node chain upgrade`",
         chain.name()
     )))
 }
@@ -102,6 +127,12 @@ impl Terms {
     /// The first whole week that a new registration pays for.
     pub(super) fn next_week(&self) -> u32 {
         self.week_of(self.calendar.block) + 1
+    }
+
+    /// Whether the rent of an active content ends within [`WARNING_WEEKS`].
+    fn ends_soon(&self, content: &Content<AccountId>) -> bool {
+        content.state == State::Active
+            && self.week_of(content.ends) < self.next_week() + WARNING_WEEKS
     }
 
     /// The first week that a renewal adds.

@@ -1,7 +1,7 @@
 //! `nsn-node storage`: registers a super-node as a storage node, which keeps contents for others.
 
 mod other_chains;
-mod status;
+pub(crate) mod status;
 
 use std::time::Duration;
 

@@ -94,6 +94,24 @@ impl Session {
 
     /// Signs and submits the call, or prints it for a wallet.
     pub(super) async fn submit(&self, submission: Submission) -> Result<(), Error> {
+        self.send(submission, false).await
+    }
+
+    /// Like [`Self::submit`], for a payment that simultaneous commands want only once between them.
+    pub(super) async fn submit_shared(&self, submission: Submission) -> Result<(), Error> {
+        self.send(submission, true).await
+    }
+
+    /// Prints the result of a command that has needed no call.
+    pub(super) fn report(
+        &self,
+        text: &str,
+        fields: Vec<(&'static str, Value)>,
+    ) -> Result<(), Error> {
+        Ok(if self.json { print_line(Value::from_iter(fields)) } else { print_line(text) }?)
+    }
+
+    async fn send(&self, submission: Submission, is_shared: bool) -> Result<(), Error> {
         let Submission { call, amount, done, mut fields } = submission;
         let Some(signer) = &self.signer else {
             let call = format!("0x{}", hex::encode(self.chain.encode(&call).await?));
@@ -107,7 +125,10 @@ impl Session {
                 "signing for the chain {:?}, and waiting until the call is finalised, which usually takes 10 seconds; it may take effect even if you stop this command",
                 self.chain.name()
             ));
-        let included = self.chain.submit(signer, call, amount).await?;
+        let included = match is_shared {
+            true => self.chain.submit_shared(signer, call, amount).await?,
+            false => self.chain.submit(signer, call, amount).await?,
+        };
         let Included { block, number, is_finalized } = included;
         if !is_finalized {
             print_remark(format_args!(

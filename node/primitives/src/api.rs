@@ -3,7 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::AccountId;
+use crate::{
+    AccountId, Hash,
+    catalogue::{Content, State},
+};
 
 /// Number of unfinalised blocks that is normal. Usually there are two or three.
 pub const MAX_UNFINALIZED: u32 = 20;
@@ -135,6 +138,53 @@ pub struct RegisteredContent {
     pub ends: u32,
     /// Whether storage nodes keep it.
     pub state: RegistrationState,
+}
+
+impl From<Content<AccountId>> for RegisteredContent {
+    fn from(content: Content<AccountId>) -> Self {
+        Self {
+            number: content.number,
+            content_id: format!("{:x}", Hash::from(content.id)),
+            title: String::from_utf8_lossy(&content.title).into(),
+            media_type: String::from_utf8_lossy(&content.media_type).into(),
+            total_len: content.bytes,
+            copies: content.copies,
+            publisher: content.publisher,
+            registered: content.registered,
+            ends: content.ends,
+            state: match content.state {
+                State::Active => RegistrationState::Active,
+                State::Ended => RegistrationState::Ended,
+                State::Retired => RegistrationState::Retired,
+                State::TakenDown => RegistrationState::TakenDown,
+            },
+        }
+    }
+}
+
+/// A page of the contents that an account has registered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PublisherPage {
+    /// The contents, those that end first at the beginning.
+    pub contents: Vec<CountedContent>,
+    /// The value of `after` for the next page; null on the last one.
+    pub next: Option<String>,
+    /// Number of the first registration that is too new to be listed.
+    pub next_number: u32,
+    /// Whether older ones may be missing or outdated too, since the node is still reading the catalogue.
+    pub is_incomplete: bool,
+}
+
+/// A registered content with its copies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CountedContent {
+    /// The registration.
+    #[serde(flatten)]
+    pub registration: RegisteredContent,
+    /// Number of the working storage nodes that say that they have all of it.
+    pub available: u8,
+    /// What follows from that. The copies of a content that is not active are unknown.
+    pub copy_state: nsn_overview::CopyState,
 }
 
 /// State of a registered content.

@@ -6,8 +6,8 @@ use futures::future::BoxFuture;
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use nsn_base::Problems;
 use nsn_http::{
-    Catalogue, Link, LinkChanges, LinkName, ListedContent, ListedRegistration, ListedRelay,
-    PublicUrl, Registrations, Status, Version,
+    Catalogue, Link, LinkName, ListedContent, ListedRegistration, ListedRelay, PublicUrl, Query,
+    Registrations, Status, Version,
 };
 use nsn_primitives::{
     AccountId,
@@ -99,10 +99,6 @@ impl Catalogue for NodeCatalogue {
         Some(self.publisher.picture(id)).filter(|file| file.exists())
     }
 
-    fn is_relay(&self) -> bool {
-        self.is_relay
-    }
-
     fn registrations(
         &self,
         which: Registrations,
@@ -114,7 +110,7 @@ impl Catalogue for NodeCatalogue {
                         self.chain.newest(before, limit).await?
                     }
                     Registrations::Numbers(numbers) => self.chain.numbered(numbers).await?,
-                    Registrations::Id(id) => Vec::from_iter(self.chain.registration(id).await?),
+                    Registrations::Ids(ids) => self.chain.latest(ids).await?,
                 };
                 tokio::try_join!(
                     self.chain.with_times(contents.clone()),
@@ -153,8 +149,11 @@ impl Catalogue for NodeCatalogue {
         })
     }
 
-    fn link_changes(&self) -> BoxFuture<'_, Option<LinkChanges>> {
-        Box::pin(self.chain.link_changes())
+    fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>> {
+        let stored =
+            || self.relay.current().map(|relay| relay.replica_numbers()).unwrap_or_default();
+        let among = (!self.is_relay).then(stored);
+        Box::pin(async { self.chain.index.search(query, among).await.unwrap_or_default() })
     }
 
     fn relays(&self, region: Option<String>) -> BoxFuture<'_, Result<Vec<ListedRelay>, String>> {

@@ -22,6 +22,8 @@ const METHODS: &[&str] = &[
     "chain_getFinalizedHead",
     "chain_getHeader",
     "content_v1_announced",
+    "content_v1_byLength",
+    "content_v1_byPublisher",
     "content_v1_link",
     "content_v1_list",
     "content_v1_registered",

@@ -3,6 +3,7 @@
 //! ```text
 //! chain view   snapshot of reputation at the best and the finalised block (nsn_chain_view)
 //! catalogue    registered contents and the storage nodes that keep them, at the finalised block
+//! index        finds registrations by title, publisher and end, and keeps the takedowns
 //! overlay      libp2p network (nsn_p2p); owns the swarm
 //! relay        origin, cache and shard service (nsn_relay); owns files and viewers' connections
 //! http         serves the same contents to browsers (nsn_http)
@@ -180,6 +181,7 @@ pub(crate) fn start(
     );
     let (catalogue, follower) = catalogue::build(
         client.clone(),
+        base_path.join("catalogue.redb"),
         identity.key(),
         directory.clone(),
         metrics.catalogue,
@@ -277,7 +279,9 @@ pub(crate) fn start(
 
     let (view_driver, follower) = (Arc::new(view_driver), Arc::new(follower));
     let (first_driver, first_follower) = (view_driver.clone(), follower.clone());
+    let index = node.catalogue.index.clone();
     let first_reads = move || {
+        index.open_saved();
         first_driver.advance();
         first_follower.refresh();
     };
@@ -286,6 +290,10 @@ pub(crate) fn start(
     let sync = Arc::clone(&chain.sync);
     let run_follower = move |token| follower.clone().run(Arc::clone(&sync), token).map(Ok);
     following.add(|stop| supervise_task("catalogue", policy.clone(), stop, run_follower));
+    let handles = node.clone();
+    let run_index =
+        move |token| handles.catalogue.index.clone().run(handles.problems.clone(), token);
+    following.add(|stop| supervise_task("index", policy.clone(), stop, run_index));
     if node.has_overlay {
         let (node, fault) = (node.clone(), fault_of("overlay"));
         networking.add(|stop| {

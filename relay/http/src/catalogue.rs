@@ -92,21 +92,30 @@ pub enum Version {
     Replaced,
 }
 
-/// The latest changes of the chain's links.
-#[derive(Clone, Debug, Default)]
-pub struct LinkChanges {
-    /// Number of all changes so far. It wraps around.
-    pub revision: u32,
-    /// The registration that each one concerned, oldest first.
-    pub numbers: Vec<u32>,
+/// Which listed registrations are wanted from the node's index, newest first.
+///
+/// Without words and a publisher it is the front page, which leaves out what no storage node has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Query {
+    /// Words that all have to occur in a title, each [folded](crate::fold).
+    pub words: Vec<String>,
+    /// Only those of the account with this address.
+    pub publisher: Option<String>,
+    /// Where the list begins.
+    pub start: Start,
+    /// Maximum number.
+    pub limit: usize,
 }
 
-impl LinkChanges {
-    /// Those after a revision; `None` if some of them are not known any more.
-    pub(crate) fn since(&self, revision: u32) -> Option<&[u32]> {
-        let count = self.revision.wrapping_sub(revision) as usize;
-        self.numbers.get(self.numbers.len().checked_sub(count)?..)
-    }
+/// The beginning of a list of registrations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// The newest one.
+    Newest,
+    /// The one that follows the registration with this number.
+    After(u32),
+    /// The newest one at this time, in milliseconds since 1970.
+    At(u64),
 }
 
 /// Which registrations are read from the chain.
@@ -121,8 +130,8 @@ pub enum Registrations {
     },
     /// Those with these numbers, at most 1,000.
     Numbers(Vec<u32>),
-    /// The latest one of a content.
-    Id(ContentId),
+    /// The latest one of each of these contents.
+    Ids(Vec<ContentId>),
 }
 
 /// A relay of a region.
@@ -154,9 +163,6 @@ pub trait Catalogue: Send + Sync + 'static {
         self.content(id).is_some()
     }
 
-    /// Whether this node also serves what it has not stored.
-    fn is_relay(&self) -> bool;
-
     /// Reads registrations from the chain. The error is a message for the client.
     fn registrations(
         &self,
@@ -173,10 +179,8 @@ pub trait Catalogue: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
-    /// `None` if the chain cannot be read.
-    fn link_changes(&self) -> BoxFuture<'_, Option<LinkChanges>> {
-        Box::pin(async { None })
-    }
+    /// The numbers of the matching registrations that this node serves; none if its index cannot be read.
+    fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>>;
 
     /// The best relays of a region, at most 20; of this node's region if none is named. The error
     /// is a message for the client.
@@ -314,8 +318,19 @@ pub(crate) mod fixed {
             self.contents().into_iter().find(|it| it.content_id == id.to_string())
         }
 
-        fn is_relay(&self) -> bool {
-            true
+        /// Like an index that lags behind, it also finds what has ended.
+        fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>> {
+            let has_begun = |it: &&ListedRegistration| match query.start {
+                Start::Newest => true,
+                Start::After(number) => it.number < number,
+                Start::At(ms) => it.registered_ms <= ms,
+            };
+            let chain = self.chain.lock().unwrap();
+            let found = chain.iter().rev().filter(has_begun).filter(|it| {
+                !it.title.is_empty()
+                    && query.words.iter().all(|word| crate::fold(&it.title).contains(word))
+            });
+            Box::pin(futures::future::ready(found.take(query.limit).map(|it| it.number).collect()))
         }
 
         /// Never answers for older pages.
@@ -334,8 +349,8 @@ pub(crate) mod fixed {
                 Registrations::Numbers(numbers) => {
                     numbers.iter().map(|it| &chain[*it as usize]).collect()
                 }
-                Registrations::Id(id) => {
-                    chain.iter().filter(|it| it.content_id == id.to_string()).collect()
+                Registrations::Ids(ids) => {
+                    chain.iter().filter(|it| ids.contains(&id(it.number))).collect()
                 }
             };
             Box::pin(futures::future::ready(Ok(found.into_iter().cloned().collect())))
@@ -387,14 +402,5 @@ mod tests {
 
         assert!(futures::poll!(Box::pin(catalogue.relays(second, None))).is_pending());
         assert!(running.remove(0).await.unwrap_err().contains("busy"));
-    }
-
-    #[test]
-    fn missed_changes_are_noticed() {
-        let changes = LinkChanges { revision: 1, numbers: vec![7, 8] };
-
-        assert_eq!(changes.since(1), Some(&[][..]));
-        assert_eq!(changes.since(u32::MAX), Some(&[7, 8][..]));
-        assert_eq!([u32::MAX - 1, 2].map(|revision| changes.since(revision)), [None, None]);
     }
 }

@@ -24,13 +24,16 @@ pub(crate) struct Reading {
 impl Reading {
     /// A content from the index, or else from its manifest.
     pub(crate) async fn film(&self, id: ContentId) -> Result<Arc<Film>, ReadError> {
+        let film = match self.client.films().get_unless_removed(id) {
+            Some(film) => film,
+            None => self.read_manifest(id).await?,
+        };
+        self.client.screen(&film).await.map_err(ReadError::Refused)?;
+        Ok(film)
+    }
+
+    async fn read_manifest(&self, id: ContentId) -> Result<Arc<Film>, ReadError> {
         let Self { client, priority, fill } = self;
-        // For a denied content, the request below is refused.
-        if let Some(film) = client.films().get_unless_removed(id)
-            && !client.is_denied(id.into())
-        {
-            return Ok(film);
-        }
         let (encoding, priority, fill) = (Encoding::Raw, *priority, *fill);
         let request = GatewayRequest { id: id.into(), range: None, encoding, priority, fill };
         let mut body =

@@ -35,7 +35,7 @@ use std::{
     time::Duration,
 };
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 
 /// Kind of [`Problems`] while the address for HTTPS cannot be used.
 const PORT_PROBLEM: &str = "https_port";
@@ -197,7 +197,6 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
 
     let has_shared_name = config.shared_url.is_some();
     let pages = Pages::new(&config, Arc::clone(&catalogue), network.clone());
-    let _reading = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&pages.cards.library).prepare()));
     let front = Arc::new(Front {
         pages,
         gateway: gateway.clone(),

@@ -34,12 +34,13 @@ mod server;
 mod tls;
 
 pub use catalogue::{
-    Catalogue, LinkChanges, ListedContent, ListedRegistration, ListedRelay, Registrations, Version,
+    Catalogue, ListedContent, ListedRegistration, ListedRelay, Query, Registrations, Start, Version,
 };
 pub use client::forwarded::TrustedProxies;
 pub use config::{Config, DEFAULT_LISTEN};
 pub use driver::{Deps, RunError, Status, run};
 pub use handlers::json_rpc::PublicRpc;
+pub use library::fold;
 pub use metrics::Metrics;
 pub use network::Network;
 pub use nsn_site::{Link, LinkName};

@@ -1,9 +1,10 @@
 //! What the pages list and search: the contents that are registered on the chain or published here.
 //!
-//! The newest [`MAX_REGISTRATIONS`] are read once and kept for the search, and again when their link changes. The state
-//! of a registration and its link are read for each page that shows it.
+//! The node's index finds the registrations. The state of each one and its link are read for each page that shows it.
 
-use crate::catalogue::{Catalogue, ListedContent, ListedRegistration, Registrations, Version};
+use crate::catalogue::{
+    Catalogue, ListedContent, ListedRegistration, Query, Registrations, Start, Version,
+};
 use nsn_relay::{
     ContentId,
     content::{PRIVATE_TYPE, media_type_of},
@@ -11,7 +12,7 @@ use nsn_relay::{
 use nsn_site::{Link, LinkName};
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -21,16 +22,13 @@ use tokio::{
 };
 use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
-/// Maximum number of registrations in memory, of about 420 bytes each, and 1 kB more with the longest title.
-const MAX_REGISTRATIONS: u32 = 100_000;
-
-/// Maximum number of registrations that are read at once.
-const MAX_READ: u32 = 1_000;
-
 /// Maximum concurrent readers of the chain for pages.
 const MAX_READERS: usize = 4;
 
-/// Maximum number of reads for a page, each of which may find only contents that have ended.
+/// Maximum concurrent searches for words. Each may read all titles, so other pages must not wait for them.
+const MAX_SEARCHES: usize = 1;
+
+/// Maximum number of reads for a page. An index that lags behind may find only contents that have ended.
 const MAX_READS: usize = 20;
 
 /// Maximum number of words in a search. Further ones are ignored.
@@ -66,6 +64,12 @@ impl Entry {
         !self.title.is_empty()
             && self.version != Version::Replaced
             && !self.media_type.starts_with(PRIVATE_TYPE)
+    }
+
+    fn matches(&self, query: &Query) -> bool {
+        self.is_listed()
+            && (query.publisher.is_none() || self.publisher == query.publisher)
+            && query.words.iter().all(|word| self.folded.contains(word))
     }
 
     /// With the title of its link, if it has one.
@@ -146,7 +150,7 @@ fn channel_of(media_type: &str) -> Option<&str> {
 }
 
 /// A text in small letters without accents, however these are encoded.
-fn fold(text: &str) -> String {
+pub fn fold(text: &str) -> String {
     text.nfkd().filter(|c| !is_combining_mark(*c)).flat_map(char::to_lowercase).collect()
 }
 
@@ -155,7 +159,7 @@ fn fold(text: &str) -> String {
 pub(crate) struct Selection {
     /// Words that all have to occur in a title; or an id.
     pub(crate) search: String,
-    /// The last entry that the page before has looked at.
+    /// The last entry of the page before.
     pub(crate) after: Option<ContentId>,
     /// Begins with the first registration that has a lower number.
     pub(crate) before: Option<u32>,
@@ -164,18 +168,13 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    fn apply<'a>(&'a self, all: &'a [Arc<Entry>]) -> impl Iterator<Item = &'a Arc<Entry>> {
-        let words: Vec<_> = self.search.split_whitespace().take(MAX_WORDS).map(fold).collect();
-        let id = self.search.trim().parse().ok();
-        let after = self.after.and_then(|id| all.iter().position(|entry| entry.id == id));
-        let is_newer = |it: &&Arc<Entry>| {
-            self.before.is_some_and(|before| it.number.is_none_or(|it| it >= before))
-        };
-        let rest = all.iter().skip(after.map_or(0, |at| at + 1)).skip_while(is_newer);
-        let rest = rest.filter(|it| self.publisher.is_none() || it.publisher == self.publisher);
-        rest.filter(move |it| {
-            Some(it.id) == id || words.iter().all(|word| it.folded.contains(word))
-        })
+    fn query(&self, limit: usize) -> Query {
+        Query {
+            words: self.search.split_whitespace().take(MAX_WORDS).map(fold).collect(),
+            publisher: self.publisher.clone(),
+            start: self.before.map_or(Start::Newest, Start::After),
+            limit,
+        }
     }
 }
 
@@ -191,49 +190,50 @@ pub(crate) struct Listing {
 pub(crate) struct Library {
     catalogue: Arc<dyn Catalogue>,
     /// Locked while it is renewed, so that concurrent requests do that once.
-    index: Mutex<Index>,
+    own: Mutex<Option<(Instant, Arc<OwnEntries>)>>,
     readers: Semaphore,
+    searches: Semaphore,
 }
 
+/// What was published here. It stays listed when its registration ends.
 #[derive(Default)]
-struct Index {
-    registered: BTreeMap<u32, Arc<Entry>>,
-    /// Number of the first registration that was not read yet.
-    next: u32,
-    /// Revision of the links up to which the titles are current.
-    revision: u32,
-    all: Option<(Instant, Arc<All>)>,
+struct OwnEntries {
+    newest_first: Vec<Arc<Entry>>,
+    by_id: HashMap<ContentId, Arc<Entry>>,
 }
 
-/// What this node serves at one time.
-#[derive(Default)]
-struct All {
-    /// Each content once, newest first, without the parts of older films.
-    entries: Vec<Arc<Entry>>,
-    /// What was published here, and stays when its registration ends.
-    own: HashMap<ContentId, Arc<Entry>>,
-}
+impl OwnEntries {
+    fn read(catalogue: &dyn Catalogue) -> Self {
+        let entries =
+            catalogue.contents().into_iter().filter_map(|it| Entry::of_content(it, catalogue));
+        let mut newest_first: Vec<_> = entries.map(Arc::new).collect();
+        newest_first.sort_by_key(|entry| Reverse(entry.listed_ms));
 
-impl All {
-    /// One of the entries as it is now, with its registration if that is available.
-    fn current(&self, entry: &Entry, registered: Option<&ListedRegistration>) -> Option<Entry> {
-        match (self.own.get(&entry.id), registered) {
-            (Some(_), Some(_)) => Some(entry.clone()),
-            (Some(own), None) => Some(Entry::clone(own)),
-            (None, registered) => Entry::of_registration(registered?.clone()),
-        }
+        let by_id = newest_first.iter().map(|entry| (entry.id, Arc::clone(entry))).collect();
+        Self { newest_first, by_id }
+    }
+
+    /// A registration as it is listed beside these; `None` if it is not, or one of these stands for it.
+    fn beside(&self, registered: Entry, query: &Query) -> Option<Entry> {
+        let entry = match self.by_id.get(&registered.id) {
+            Some(own) if own.matches(query) => return None,
+            Some(own) => own.with_registration(&registered),
+            None => registered,
+        };
+        entry.matches(query).then_some(entry)
     }
 }
 
 impl Library {
     pub(crate) fn new(catalogue: Arc<dyn Catalogue>) -> Arc<Self> {
-        Arc::new(Self { catalogue, index: Mutex::default(), readers: Semaphore::new(MAX_READERS) })
+        let readers = Semaphore::new(MAX_READERS);
+        let searches = Semaphore::new(MAX_SEARCHES);
+        Arc::new(Self { catalogue, own: Mutex::default(), readers, searches })
     }
 
     /// A content as it was published here, or else by its registration, or else as this node keeps it.
     pub(crate) async fn entry(&self, id: ContentId) -> Option<Entry> {
-        let registered = self.read(Registrations::Id(id)).await.pop();
-        let registered = registered.filter(|it| it.is_available).and_then(Entry::of_registration);
+        let registered = self.available(Registrations::Ids(vec![id])).await.pop();
         let stored =
             self.catalogue.content(id).and_then(|it| Entry::of_content(it, &*self.catalogue));
 
@@ -247,102 +247,113 @@ impl Library {
         }
     }
 
-    /// At most `limit` entries. What is newer than `max_age` may be missing.
+    /// At most `limit` entries. What was published here within `max_age` may be missing.
     pub(crate) async fn list(
         self: &Arc<Self>,
         selection: &Selection,
         limit: usize,
         max_age: Duration,
     ) -> Listing {
+        if let Ok(id) = selection.search.trim().parse() {
+            return Listing {
+                entries: Vec::from_iter(self.entry(id).await.filter(Entry::is_listed)),
+                next: None,
+            };
+        }
         // A task of its own, so that the work is not lost with a request that ends.
-        let Ok(all) = tokio::spawn(Arc::clone(self).all(max_age)).await else {
-            return Listing::default();
-        };
-        let (mut rest, mut listing) =
-            (selection.apply(&all.entries).peekable(), Listing::default());
+        let own = tokio::spawn(Arc::clone(self).own_entries(max_age)).await.unwrap_or_default();
+
+        // One entry more shows whether there is another page.
+        let mut query = selection.query(limit + 1);
+        let mut entries = self.begin(selection, &own, &mut query).await;
+        self.add_registered(&mut entries, &own, query).await;
+        entries.sort_by_key(|entry| Reverse(entry.listed_ms));
+
+        let has_more = entries.len() > limit;
+        entries.truncate(limit);
+        self.add_publishers(&mut entries).await;
+        Listing { next: entries.last().filter(|_| has_more).map(|entry| entry.id), entries }
+    }
+
+    /// Moves the start of `query` behind the page before, and returns the own entries from there on.
+    async fn begin(
+        &self,
+        selection: &Selection,
+        own: &OwnEntries,
+        query: &mut Query,
+    ) -> Vec<Entry> {
+        let mut rest: Vec<&Entry> =
+            own.newest_first.iter().map(Arc::as_ref).filter(|it| it.matches(query)).collect();
+        let last_own =
+            rest.iter().copied().enumerate().find(|(_, it)| Some(it.id) == selection.after);
+
+        if let Some((position, last)) = last_own {
+            query.start = Start::At(last.listed_ms);
+            rest.drain(..=position);
+        } else {
+            let last = match selection.after {
+                Some(id) => Registrations::Ids(vec![id]),
+                None => Registrations::Numbers(Vec::from_iter(selection.before)),
+            };
+            if let Some(last) = self.read(last).await.pop() {
+                query.start = Start::After(last.number);
+                rest.retain(|entry| entry.listed_ms < last.registered_ms);
+            }
+        }
+        rest.into_iter().take(query.limit).cloned().collect()
+    }
+
+    /// Adds registrations until no further one could be among the newest `query.limit` entries.
+    async fn add_registered(&self, entries: &mut Vec<Entry>, own: &OwnEntries, mut query: Query) {
         for _ in 0..MAX_READS {
-            let some: Vec<_> = rest.by_ref().take(limit).collect();
-            let numbers = some.iter().filter_map(|entry| entry.number).collect();
-            let current = self.read(Registrations::Numbers(numbers)).await;
-            for entry in some {
-                if listing.entries.len() == limit {
-                    return listing;
-                }
-                let registered =
-                    current.iter().find(|it| Some(it.number) == entry.number && it.is_available);
-                listing.entries.extend(all.current(entry, registered).filter(Entry::is_listed));
-                listing.next = Some(entry.id);
-            }
-            if rest.peek().is_none() {
-                listing.next = None;
-                break;
-            }
-            if listing.entries.len() == limit {
-                break;
+            let pool = if query.words.is_empty() { &self.readers } else { &self.searches };
+            let permit = pool.acquire().await;
+            let numbers = self.catalogue.search(query.clone()).await;
+            drop(permit);
+
+            let last = numbers.last().copied().filter(|_| numbers.len() == query.limit);
+            let found = self.available(Registrations::Numbers(numbers)).await;
+            let reached_ms = found.last().map_or(u64::MAX, |entry| entry.listed_ms);
+            entries.extend(found.into_iter().filter_map(|entry| own.beside(entry, &query)));
+
+            let is_full =
+                entries.iter().filter(|it| it.listed_ms >= reached_ms).count() >= query.limit;
+            match last {
+                Some(number) if !is_full => query.start = Start::After(number),
+                _ => return,
             }
         }
-        listing
     }
 
-    /// Reads the registrations, so that the first visitor does not wait for all of them.
-    pub(crate) async fn prepare(self: Arc<Self>) {
-        self.read_new(&mut *self.index.lock().await).await;
-    }
-
-    /// Reads the new registrations and what was published here, unless that was done within `max_age`.
-    async fn all(self: Arc<Self>, max_age: Duration) -> Arc<All> {
-        let mut index = self.index.lock().await;
-        if let Some((_, all)) =
-            index.all.as_ref().filter(|(made_at, _)| made_at.elapsed() < max_age)
-        {
-            return Arc::clone(all);
-        }
-        self.read_new(&mut index).await;
-        let (registered, catalogue) =
-            (index.registered.values().cloned().collect(), Arc::clone(&self.catalogue));
-        let all = spawn_blocking(move || merge(registered, &*catalogue)).await.unwrap_or_default();
-        index.all = Some((Instant::now(), Arc::clone(&all)));
-        all
-    }
-
-    async fn read_new(&self, index: &mut Index) {
-        self.read_changed(index).await;
-
-        let newest = self.read(Registrations::Newest { before: None, limit: 1 }).await;
-        let end = newest.first().map_or(index.next, |newest| newest.number.saturating_add(1));
-        let first = end.saturating_sub(MAX_REGISTRATIONS);
-        index.registered = index.registered.split_off(&first);
-        index.next = index.next.max(first);
-        while index.next < end {
-            let until = end.min(index.next.saturating_add(MAX_READ));
-            if self.read_into(index, (index.next..until).collect()).await.is_err() {
-                break;
+    /// Gives the own entries the publishers and times of their registrations.
+    async fn add_publishers(&self, entries: &mut [Entry]) {
+        let ids = entries.iter().filter(|it| it.number.is_none()).map(|it| it.id).collect();
+        for registered in self.available(Registrations::Ids(ids)).await {
+            if let Some(own) = entries.iter_mut().find(|it| it.id == registered.id) {
+                *own = own.with_registration(&registered);
             }
-            index.next = until;
         }
     }
 
-    /// Reads the registrations again whose links have changed, or marks all as unread.
-    async fn read_changed(&self, index: &mut Index) {
-        let Some(changes) = self.catalogue.link_changes().await else { return };
-        match changes.since(index.revision) {
-            Some([]) => {}
-            Some(numbers) if self.read_into(index, numbers.into()).await.is_ok() => {}
-            Some(_) => return,
-            None => index.next = 0,
+    /// Reads what was published here, unless that was done within `max_age`.
+    async fn own_entries(self: Arc<Self>, max_age: Duration) -> Arc<OwnEntries> {
+        let mut cached = self.own.lock().await;
+        if let Some((_, own)) = cached.as_ref().filter(|(made_at, _)| made_at.elapsed() < max_age) {
+            return Arc::clone(own);
         }
-        index.revision = changes.revision;
+
+        let catalogue = Arc::clone(&self.catalogue);
+        let own = Arc::new(
+            spawn_blocking(move || OwnEntries::read(&*catalogue)).await.unwrap_or_default(),
+        );
+        *cached = Some((Instant::now(), Arc::clone(&own)));
+        own
     }
 
-    async fn read_into(&self, index: &mut Index, numbers: Vec<u32>) -> Result<(), String> {
-        for registration in self.catalogue.registrations(Registrations::Numbers(numbers)).await? {
-            let number = registration.number;
-            // Only the title is searched, and descriptions would take up to 100 MB.
-            let entry = Entry::of_registration(registration)
-                .map(|it| Entry { version: Version::Unlinked, ..it });
-            index.registered.extend(entry.map(|entry| (number, entry.into())));
-        }
-        Ok(())
+    /// Those of some registrations that this node serves.
+    async fn available(&self, which: Registrations) -> Vec<Entry> {
+        let found = self.read(which).await.into_iter();
+        found.filter(|it| it.is_available).filter_map(Entry::of_registration).collect()
     }
 
     /// Reads a link. The error is a message for the client.
@@ -353,36 +364,12 @@ impl Library {
 
     /// Registrations; none without the chain, so that the pages still have the contents of this node.
     async fn read(&self, which: Registrations) -> Vec<ListedRegistration> {
-        if matches!(&which, Registrations::Numbers(numbers) if numbers.is_empty()) {
+        if which == Registrations::Numbers(Vec::new()) || which == Registrations::Ids(Vec::new()) {
             return Vec::new();
         }
         let _permit = self.readers.acquire().await;
         self.catalogue.registrations(which).await.unwrap_or_default()
     }
-}
-
-/// Those of the registrations, oldest first, that this node serves, and what it has published.
-fn merge(registered: Vec<Arc<Entry>>, catalogue: &dyn Catalogue) -> Arc<All> {
-    let is_served =
-        |entry: &Arc<Entry>| catalogue.is_relay() || catalogue.content(entry.id).is_some();
-    let own: Vec<_> = catalogue
-        .contents()
-        .into_iter()
-        .filter_map(|it| Entry::of_content(it, catalogue))
-        .map(Arc::new)
-        .collect();
-    let own_by_id: HashMap<_, _> = own.iter().map(|entry| (entry.id, Arc::clone(entry))).collect();
-    let as_published = |registered: Arc<Entry>| match own_by_id.get(&registered.id) {
-        Some(own) => Arc::new(own.with_registration(&registered)),
-        None => registered,
-    };
-
-    let mut seen = HashSet::new();
-    let all = registered.into_iter().rev().filter(is_served).map(as_published).chain(own);
-    let mut entries: Vec<_> =
-        all.filter(|entry| seen.insert(entry.id) && entry.is_listed()).collect();
-    entries.sort_by_key(|entry| Reverse(entry.listed_ms));
-    Arc::new(All { entries, own: own_by_id })
 }
 
 #[cfg(test)]
@@ -428,8 +415,7 @@ mod tests {
 
     #[tokio::test]
     async fn search_covers_all_and_follows_the_chain() {
-        let mut chain: Vec<_> =
-            (0..10_000).map(|number| registered(number, "another film")).collect();
+        let mut chain: Vec<_> = (0..100).map(|number| registered(number, "another film")).collect();
         chain[3] = registered(3, "Mu\u{308}ller at the LAKE");
         let catalogue = Fixed::new(chain, Vec::new());
         let library = Library::new(catalogue.clone());
@@ -445,7 +431,7 @@ mod tests {
         assert_eq!((found("lake river").await, found("film").await), (0, 9));
         catalogue.chain.lock().unwrap()[3].is_available = false;
         assert_eq!(found("lake").await, 0);
-        catalogue.chain.lock().unwrap().push(registered(10_000, "Lakeside"));
+        catalogue.chain.lock().unwrap().push(registered(100, "Lakeside"));
         assert_eq!(found("lake").await, 1);
     }
 }

@@ -4,9 +4,11 @@
 //! `/network`, `network_v1_status` and `nsn-node network status` show it, and the HTTP front finds its
 //! partners in it. Times are in milliseconds since 1970.
 
+mod films;
 mod history;
 mod text;
 
+pub use films::{Copies, CopyState, EndingFilm, EndingRent, MissingCopies, WARNING_WEEKS};
 pub use history::{AuditLog, Course};
 pub use text::{age, short};
 
@@ -45,6 +47,9 @@ pub struct Overview {
     /// Number of the validators that make no blocks, or whose nodes do not answer.
     #[serde(default)]
     pub validators_down: usize,
+    /// Registered contents whose rent ends within eight weeks.
+    #[serde(default)]
+    pub ending_rent: EndingRent,
 }
 
 /// A chain without a finalised block of the last minute, by the clock of the answering node.
@@ -205,32 +210,6 @@ pub enum Cause {
     Duty,
 }
 
-/// Registered contents that lack copies.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct MissingCopies {
-    /// Their number.
-    pub count: u32,
-    /// At most 20 of them, those with the fewest copies first.
-    pub worst: Vec<Copies>,
-    /// Whether there may be more, since the node has not yet read the catalogue or asked each storage node.
-    #[serde(default)]
-    pub is_incomplete: bool,
-}
-
-/// The copies of a registered content.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ContentCopies")]
-pub struct Copies {
-    /// The ContentId, 64 hexadecimal digits.
-    pub content_id: String,
-    /// Title that its publisher gave it, in any words.
-    pub title: String,
-    /// Number of the storage nodes that have to keep it, without those that are down.
-    pub available: u8,
-    /// Number of copies that are paid for.
-    pub paid: u8,
-}
-
 impl Overview {
     /// The overview of a node that has not read its chain yet.
     pub fn unknown() -> Self {
@@ -253,6 +232,7 @@ impl Overview {
             validators: self.validators.clone(),
             accounts: addresses.into_iter().filter_map(account).collect(),
             missing_copies: self.missing_copies.clone(),
+            ending_rent: self.ending_rent.clone(),
             nodes,
             ..*self
         }
@@ -321,18 +301,6 @@ impl Tally {
     }
 }
 
-impl MissingCopies {
-    const MAX_LISTED: usize = 20;
-
-    /// Counts a content, and lists it if it is among the worst.
-    pub fn add(&mut self, content: Copies) {
-        self.count = self.count.saturating_add(1);
-        let place = self.worst.partition_point(|other| other.available <= content.available);
-        self.worst.insert(place, content);
-        self.worst.truncate(Self::MAX_LISTED);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -388,19 +356,5 @@ mod tests {
         let page = overview.page(2, 5);
         assert_eq!(page.nodes, overview.nodes[2..]);
         assert_eq!(Vec::from_iter(page.accounts.keys()), ["a", "c"]);
-    }
-
-    #[test]
-    fn content_with_fewest_copies_is_listed() {
-        let mut missing = MissingCopies::default();
-        for available in [2; 50].into_iter().chain([0]) {
-            missing.add(Copies {
-                content_id: String::new(),
-                title: String::new(),
-                available,
-                paid: 3,
-            });
-        }
-        assert_eq!((missing.count, missing.worst.len(), missing.worst[0].available), (51, 20, 0));
     }
 }

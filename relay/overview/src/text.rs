@@ -1,10 +1,16 @@
 //! The words that page, command and log have in common.
 
-use crate::{Cause, Change, Component, Halt, MissingCopies, Node, Overview, Role, State, Tally};
+use crate::{
+    Cause, Change, Component, Halt, MissingCopies, Node, Overview, Role, State, Tally,
+    WARNING_WEEKS,
+};
 use std::fmt::{self, Display};
 
 /// Number of characters by which people tell ids apart.
 const SHORT_LEN: usize = 6;
+
+/// Age from which that of the count of copies is stated, in milliseconds.
+const OLD_COUNT_MS: u64 = 90_000;
 
 /// The time from `then_ms` to `now_ms`, such as `20 min`.
 pub fn age(then_ms: u64, now_ms: u64) -> String {
@@ -40,6 +46,42 @@ impl Overview {
         Some(format!(
             "{cause}: the last finalised block, {finalized}, is {} old. Repairs go on, and nothing is deleted.",
             age(since_ms, self.made_ms)
+        ))
+    }
+
+    /// The films that are neither complete nor merely short of copies, and the age of the count, as sentences.
+    /// `None` if there is nothing to say.
+    pub fn copies_text(&self) -> Option<String> {
+        let MissingCopies { lost, arriving, undelivered, unknown, counted_ms, .. } =
+            self.missing_copies;
+        let states = [
+            (lost, "Lost"),
+            (arriving, "Arriving"),
+            (undelivered, "Never delivered"),
+            (unknown, "Not counted yet"),
+        ];
+        let present = states.into_iter().filter(|(films, _)| *films > 0);
+        let mut sentences: Vec<_> =
+            present.map(|(films, state)| format!("{state}: {}.", count(films, "film"))).collect();
+
+        if let Some(counted_ms) =
+            counted_ms.filter(|it| self.made_ms.saturating_sub(*it) > OLD_COUNT_MS)
+        {
+            sentences.push(format!(
+                "Losses of the last {} may be unknown.",
+                age(counted_ms, self.made_ms)
+            ));
+        }
+        (!sentences.is_empty()).then(|| sentences.join(" "))
+    }
+
+    /// The rent that ends soon, as a sentence; `None` if none does.
+    pub fn rent_text(&self) -> Option<String> {
+        let first = self.ending_rent.first.first()?;
+        Some(format!(
+            "The rent of {} ends within {WARNING_WEEKS} weeks; the next end is in {}.",
+            count(self.ending_rent.count, "film"),
+            age(self.made_ms, first.ends_ms)
         ))
     }
 

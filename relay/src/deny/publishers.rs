@@ -1,45 +1,31 @@
-//! Finds the contents that denied accounts have registered on the chain.
+//! Finds the contents that denied accounts have registered, in the node's index of the catalogue.
 
-use super::{DenyList, runner::CHECK_INTERVAL};
-use crate::catalogue::{Catalogue, MAX_NUMBERS};
+use super::{DenyList, file::Account};
+use crate::{
+    catalogue::{CatalogueError, CatalogueIndex},
+    content::ContentId,
+};
 use nsn_base::Problems;
-use std::collections::BTreeSet;
-use tokio::{sync::Notify, time::sleep};
+use std::{collections::BTreeSet, future::pending, time::Duration};
+use tokio::{sync::broadcast::error::RecvError, time::timeout};
 
-/// Kind of [`Problems`] while the chain cannot be read.
+/// Kind of [`Problems`] while the index cannot be read.
 const PROBLEM: &str = "denied_accounts";
 
-/// Looks through all registrations while an account is denied, the oldest first, and then through
-/// new ones. Notifies `found` of contents to deny. Never returns.
-pub(super) async fn follow(
-    list: &DenyList,
-    catalogue: &dyn Catalogue,
-    problems: &Problems,
-    found: &Notify,
-) {
-    let view = catalogue.watch();
-    let page = u32::try_from(MAX_NUMBERS).unwrap_or(u32::MAX);
-    let (mut accounts, mut next) = (BTreeSet::new(), 0);
-    loop {
-        let listed = list.accounts();
-        if !listed.is_subset(&accounts) {
-            next = 0;
-        }
-        accounts = listed;
-        if accounts.is_empty() {
-            problems.clear(PROBLEM);
-        }
-        let end = if accounts.is_empty() { 0 } else { view.borrow().next_number };
-        if next < end {
-            let page_end = end.min(next.saturating_add(page));
-            match catalogue.contents((next..page_end).collect()).await {
-                Ok(contents) => {
-                    next = page_end;
+/// Interval at which the deny list is checked for new accounts.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+impl DenyList {
+    /// Denies the contents of each newly denied account, and those that it registers later. Never returns.
+    pub(super) async fn follow_publishers(&self, index: &dyn CatalogueIndex, problems: &Problems) {
+        let mut changes = index.changes();
+        let mut searched = BTreeSet::new();
+        loop {
+            let accounts = self.rules().accounts().clone();
+            match self.deny_published(index, &accounts - &searched).await {
+                Ok(()) => {
+                    searched = accounts;
                     problems.clear(PROBLEM);
-                    if list.register(&contents) {
-                        found.notify_one();
-                    }
-                    continue;
                 }
                 Err(error) => problems.report(
                     PROBLEM,
@@ -49,7 +35,34 @@ pub(super) async fn follow(
                     "deny the contents by their ids until this is corrected",
                 ),
             }
+
+            match timeout(INTERVAL, changes.recv()).await {
+                Ok(Ok(changed)) => {
+                    self.deny_registered(changed.iter().map(|it| (it.id, it.publisher)))
+                }
+                Ok(Err(RecvError::Lagged(_))) => searched.clear(),
+                Ok(Err(RecvError::Closed)) => pending().await,
+                Err(_) => {}
+            }
         }
-        sleep(CHECK_INTERVAL).await;
+    }
+
+    pub(super) async fn deny_published(
+        &self,
+        index: &dyn CatalogueIndex,
+        accounts: BTreeSet<Account>,
+    ) -> Result<(), CatalogueError> {
+        for account in accounts {
+            let contents = index.published_by(account).await?;
+            self.deny_registered(contents.into_iter().map(|id| (id, account)));
+        }
+        Ok(())
+    }
+
+    /// Denies those contents whose publisher is denied.
+    pub(super) fn deny_registered(&self, contents: impl IntoIterator<Item = (ContentId, Account)>) {
+        if self.rules_mut().add_registered(contents) {
+            self.0.changed.notify_one();
+        }
     }
 }

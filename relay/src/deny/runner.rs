@@ -3,12 +3,12 @@
 use super::{
     DenyList, DenyStatus,
     file::{Entries, ListFile},
-    publishers,
 };
 use crate::{
     cache::Cache,
-    content::{ContentId, MAX_BLOB_LEN, Manifest},
+    content::{BlobId, ContentId, MAX_BLOB_LEN, Manifest},
     fill::{Fills, PrefetchResult},
+    overlay::Overlay,
     store::Origin,
 };
 use futures::{StreamExt, stream};
@@ -26,8 +26,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Interval at which the files are checked for changes, and the chain for new contents.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+/// Interval at which the files are checked for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 /// Longest pause until manifests that were not found are searched again. It begins with
 /// [`CHECK_INTERVAL`] and doubles, since a node that has just started finds nothing yet.
@@ -51,6 +51,7 @@ pub(crate) struct DenyRunner {
     pub(crate) origin: Option<Arc<Origin>>,
     /// The relay's cache and fills.
     pub(crate) relay: Option<(Arc<Cache>, Fills)>,
+    pub(crate) overlay: Option<Arc<dyn Overlay>>,
     pub(crate) problems: Problems,
 }
 
@@ -98,7 +99,7 @@ fn apply(files: &[ListFile], list: &DenyList) {
         entries.contents.extend(&file.entries.contents);
         entries.accounts.extend(&file.entries.accounts);
     }
-    list.replace(entries);
+    list.rules_mut().set_entries(entries);
     let DenyStatus { contents, accounts, .. } = list.status();
     tracing::info!(target: "nsn::shards", contents, accounts, "deny list read");
 }
@@ -139,7 +140,8 @@ impl DenyRunner {
         let following = async {
             match &self.list.0.catalogue {
                 Some(chain) => {
-                    publishers::follow(&self.list, &**chain, &self.problems, changed).await;
+                    let publishers = self.list.follow_publishers(chain.index(), &self.problems);
+                    tokio::join!(publishers, self.list.follow_takedowns(&**chain));
                 }
                 None => pending().await,
             }
@@ -149,25 +151,14 @@ impl DenyRunner {
             () = resolving => {}
             () = searching => {}
             () = following => {}
-            () = self.follow_takedowns() => {}
             () = stop.cancelled() => {}
         }
     }
 
-    /// On a relay, denies what root takes down. Never returns.
-    async fn follow_takedowns(&self) {
-        if let (Some(chain), Some(_)) = (&self.list.0.catalogue, &self.relay) {
-            let mut takedowns = chain.takedowns();
-            while let Some(contents) = takedowns.next().await {
-                self.list.take_down(contents);
-            }
-        }
-        pending().await
-    }
-
     /// Denies the shards of contents whose manifests are stored here.
     async fn resolve_stored(&self) {
-        for id in self.list.unresolved() {
+        let unresolved = self.list.rules().unresolved();
+        for id in unresolved {
             if let Some(manifest) = self.stored_manifest(id).await {
                 self.deny_shards(id, &manifest).await;
             }
@@ -178,7 +169,7 @@ impl DenyRunner {
     async fn search_missing(&self) {
         let mut searched = HashSet::new();
         loop {
-            let mut next = self.list.unresolved();
+            let mut next = self.list.rules().unresolved();
             next.retain(|id| !searched.contains(id));
             next.truncate(BATCH);
             if next.is_empty() {
@@ -192,13 +183,16 @@ impl DenyRunner {
     async fn search(&self, id: ContentId) {
         match self.manifest(id).await {
             Some(manifest) => self.deny_shards(id, &manifest).await,
-            None => self.list.count_failed_search(id),
+            None => self.list.rules_mut().count_failed_search(id),
         }
     }
 
     async fn deny_shards(&self, id: ContentId, manifest: &Manifest) {
-        for shard in self.list.resolve(id, manifest) {
+        self.list.resolve(id, manifest).await;
+        for entry in manifest.shards() {
+            let shard = BlobId::from(entry.id);
             if let Some((cache, _)) = &self.relay
+                && self.list.contains(shard)
                 && let Err(error) = cache.purge(shard).await
             {
                 tracing::warn!(
@@ -215,6 +209,9 @@ impl DenyRunner {
         {
             return Some(manifest);
         }
+        if let Some(manifest) = self.list.barred_manifest(id).await {
+            return Some(manifest);
+        }
         let (cache, _) = self.relay.as_ref()?;
         cache.manifest(id.into(), MAX_BLOB_LEN).await.flatten()
     }
@@ -222,6 +219,11 @@ impl DenyRunner {
     /// The manifest of a content: from this node's stores, or from another node.
     async fn manifest(&self, id: ContentId) -> Option<Manifest> {
         if let Some(manifest) = self.stored_manifest(id).await {
+            return Some(manifest);
+        }
+        if let Some(overlay) = &self.overlay
+            && let Some(manifest) = self.list.fetch_barred(overlay, id).await
+        {
             return Some(manifest);
         }
         let (_, fills) = self.relay.as_ref()?;

@@ -34,6 +34,7 @@ use crate::{
     upstream::MemoryBudget,
     wire::{ExchangeTimeouts, get_blob},
 };
+use bytes::Bytes;
 use fetch::FetchFailure;
 use nsn_base::Problems;
 use offers::Offers;
@@ -45,13 +46,16 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
 /// The unit in which storage nodes offer room: 64 GiB.
 const UNIT_BYTES: u64 = 64 << 30;
 
 /// Maximum number of contents of other chains in a status.
 const MAX_OTHERS: usize = 1000;
+
+/// Maximum concurrent requests of each kind that read the index of the catalogue.
+const MAX_INDEX_READS: usize = 4;
 
 /// Memory for shards that are being fetched, in bytes.
 const MEMORY: u64 = 64 * 1024 * 1024;
@@ -157,6 +161,8 @@ struct Shared {
     accepted: mpsc::Sender<RegisteredContent>,
     state: Mutex<State>,
     memory: MemoryBudget,
+    history_reads: Semaphore,
+    manifest_reads: Semaphore,
     config: Config,
 }
 
@@ -192,6 +198,8 @@ pub(crate) fn build(config: &Config, deps: Deps) -> (StorageNode, Runner) {
         accepted,
         state: Mutex::new(state),
         memory: MemoryBudget::new(MEMORY),
+        history_reads: Semaphore::new(MAX_INDEX_READS),
+        manifest_reads: Semaphore::new(MAX_INDEX_READS),
         config: config.clone(),
     });
     (StorageNode(Arc::clone(&shared)), Runner::new(shared, queue))
@@ -275,6 +283,18 @@ impl StorageNode {
             Ok::<_, Refusal>(guard)
         });
         accepted.await.map_err(|_| Refusal::Internal)?
+    }
+
+    /// The answer to [`WasWhole`](crate::wire::Request::WasWhole).
+    pub(crate) async fn was_whole(&self, numbers: Vec<u32>) -> Result<Bytes, Refusal> {
+        let _permit = self.0.history_reads.acquire().await;
+        let answers = self.0.catalogue.index().was_whole(numbers).await;
+        Ok(answers.map_err(|_| Refusal::Internal)?.into_iter().map(u8::from).collect())
+    }
+
+    /// Permits keeping the manifest of a barred content in memory while it is sent.
+    pub(crate) fn reserve_manifest(&self) -> Result<SemaphorePermit<'_>, Refusal> {
+        self.0.manifest_reads.try_acquire().map_err(|_| Refusal::Requests)
     }
 
     /// What this node keeps; `None` if it is no storage node and keeps nothing of the time when it

@@ -9,10 +9,7 @@ use crate::{
         Connector, Link, Remnants, Source,
         search::{Scope, Search},
     },
-    wire::{
-        Code, ExchangeError, ExchangeTimeouts, GROUP_LEN, Request, get_blob, get_groups,
-        send_request,
-    },
+    wire::{Code, ExchangeError, ExchangeTimeouts, GROUP_LEN, WHOLE, get_blob, get_groups, kept},
 };
 use bytes::Bytes;
 use futures::future::join_all;
@@ -41,9 +38,6 @@ const MIN_RATE: u32 = 4 * 1024;
 
 /// Memory for the verified beginnings of shards whose request has failed, in bytes.
 const PREFIX_MEMORY: u64 = 16 * 1024 * 1024;
-
-/// The byte of a `Kept` response for a content that is stored whole.
-const WHOLE: u8 = u8::MAX;
 
 /// A node that may have a content.
 pub(super) struct Holder {
@@ -131,10 +125,8 @@ impl Peers {
     }
 
     async fn kept(&self, link: &Link, id: ContentId) -> Result<u8, ExchangeError> {
-        let request = Request::Kept { contents: vec![id] };
-        let response = send_request(link, &request, TIMEOUTS);
-        let body = self.connector.exchange(link, response).await?.body(1, TIMEOUTS.stall, |_| {});
-        Ok(body.await?.first().copied().unwrap_or_default())
+        let shares = self.connector.exchange(link, kept(link, &[id], TIMEOUTS)).await?;
+        Ok(shares.first().copied().unwrap_or_default())
     }
 
     /// Fetches and verifies a blob, when the rate limit permits it.

@@ -12,11 +12,12 @@ use crate::{
     content::ContentId,
     placement::{
         Placement,
-        plan::{Registration, Task},
+        plan::{Registration, Stored, Task},
     },
     store::Replica,
     sync::lock,
     upstream::{Connector, search::Search},
+    wire::WHOLE,
 };
 use nsn_base::clock::sleep_until;
 use std::{
@@ -36,9 +37,7 @@ use tokio_util::sync::CancellationToken;
 /// Maximum number of questions to other nodes and deletions at a time.
 const MAX_CHECKS: usize = 16;
 
-/// Interval at which the next [`MAX_NUMBERS`] contents are looked up on the chain again. So a
-/// content that was retired or taken down is refused within seconds, or minutes on a node with
-/// many.
+/// Interval at which the next [`MAX_NUMBERS`] contents are compared with the disk and the deny list.
 const REFRESH: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 10_000 });
 
 /// Contents whose assignment is computed in one step, of about 0.1 s.
@@ -59,7 +58,7 @@ pub(crate) struct Runner {
     fetches: JoinSet<(u32, Fetched)>,
     /// Fetches of offered contents, at most `keep.offers`.
     offered: JoinSet<(u32, Fetched)>,
-    /// The last content that was looked up on the chain again.
+    /// The last content that was compared with the disk.
     refreshed: Option<u32>,
     /// Before this time a new list of storage nodes is not followed.
     next_list: Instant,
@@ -108,6 +107,7 @@ impl Runner {
     async fn work(&mut self, peers: &Arc<Peers>) {
         let replicas = self.shared.origin.replicas().into_iter();
         self.unchecked = replicas.map(|it| ((it.number, it.id), it)).collect();
+        let mut changes = self.shared.catalogue.index().changes();
         let mut refresh = interval(REFRESH);
         refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -127,6 +127,8 @@ impl Runner {
                     self.record_fetch(number, &fetched);
                 }
                 Some(content) = self.accepted.recv() => self.fetch_offered(&content, peers),
+                // `refresh` finds the changes that this misses.
+                Ok(changed) = changes.recv() => self.follow_changes(&changed).await,
                 _ = refresh.tick() => self.refresh().await,
                 () = sleep_until(due) => {}
                 () = sleep_until(list) => {}
@@ -266,14 +268,48 @@ impl Runner {
         true
     }
 
-    /// Looks up the next contents again, releases copies whose room is needed, and updates the metrics.
-    async fn refresh(&mut self) {
+    /// Reads those of the changed registrations again that concern this node.
+    async fn follow_changes(&self, changed: &[RegisteredContent]) {
+        // A content that is registered again has its replica under the old number.
+        let replicas = changed.iter().filter_map(|it| self.shared.origin.replica_number(it.id));
+        let mut numbers: BTreeSet<u32> =
+            changed.iter().map(|it| it.number).chain(replicas).collect();
+        numbers.retain(|number| {
+            *number < self.followed.next_number && lock(&self.shared.state).plan.contains(*number)
+        });
+
+        for page in Vec::from_iter(numbers).chunks(MAX_NUMBERS) {
+            self.read(page.to_vec()).await;
+        }
+    }
+
+    /// Compares the next contents of the plan with the index, the disk and the deny list. The chain decides about
+    /// those that differ.
+    async fn compare_next(&mut self) {
         let mut numbers = lock(&self.shared.state).plan.known_after(self.refreshed, MAX_NUMBERS);
         self.refreshed = numbers.last().copied().filter(|_| numbers.len() == MAX_NUMBERS);
-        numbers.retain(|number| *number < self.followed.next_number);
+
+        let rows = self.shared.catalogue.index().rows(numbers.clone()).await.unwrap_or_default();
+        let is_unchanged = |row: &&RegisteredContent| {
+            let registration = self.shared.registration(row);
+            let stored = self.shared.stored(row.id);
+            // The plan does not know whether an ended replica has been put to rest.
+            (row.is_active() || stored == Stored::Nothing)
+                && lock(&self.shared.state).plan.agrees(row.number, registration, stored)
+        };
+        let unchanged: BTreeSet<u32> =
+            rows.iter().filter(is_unchanged).map(|row| row.number).collect();
+
+        numbers.retain(|number| *number < self.followed.next_number && !unchanged.contains(number));
         if !numbers.is_empty() {
             self.read(numbers).await;
         }
+    }
+
+    /// Looks at the next contents, releases copies whose room is needed, and updates the metrics.
+    async fn refresh(&mut self) {
+        self.compare_next().await;
+
         let summary = lock(&self.shared.state).plan.summary();
         let metrics = &self.shared.metrics;
         let missing = summary.contents.saturating_sub(summary.whole);
@@ -330,11 +366,18 @@ impl Runner {
     }
 
     fn fetch_offered(&mut self, content: &RegisteredContent, peers: &Arc<Peers>) {
+        // It may have been renewed a moment ago.
+        self.shared.origin.wake_replica(content.id);
         let registration = self.shared.registration(content);
         let (number, now) = (content.number, self.clock.now());
-        if lock(&self.shared.state).plan.offer(number, registration, now) {
+        let is_listed_whole = self.shared.origin.holds_content(content.id);
+        // The plan leaves damage to the repairer, which asks only other nodes. They may all have lost the same shard.
+        let is_damaged = is_listed_whole && self.shared.origin.stored_share(content.id) < WHOLE;
+        let needs_repair = is_damaged && !lock(&self.shared.state).fetching.contains(&content.id);
+
+        if lock(&self.shared.state).plan.offer(number, registration, now) || needs_repair {
             self.offered.spawn(self.fetch(number, peers));
-        } else if self.shared.origin.holds_content(content.id) {
+        } else if is_listed_whole && !is_damaged {
             self.shared.offers.end(content.id, |_| true);
         }
     }

@@ -128,6 +128,7 @@ impl Shared {
         let fetches = &self.metrics.storage_fetches_total;
         let Some(failure) = &fetched.failure else {
             fetches.with_label_values(&["whole"]).inc();
+            self.catalogue.index().save_whole(number).await;
             return fetched;
         };
         // Otherwise it continues in its next turn.
@@ -199,6 +200,12 @@ impl Shared {
         let Ok(content) = self.catalogue.content(id).await else {
             return Checked::Deleted(number, false);
         };
+        // Nodes that come later need the manifest to know which shards are barred.
+        if content.as_ref().is_some_and(|it| it.state == ContentState::TakenDown)
+            && let Some(manifest) = self.origin.manifest(id).await
+        {
+            self.catalogue.index().save_manifest(manifest).await;
+        }
         match content.filter(RegisteredContent::is_active) {
             Some(RegisteredContent { number: new, .. }) if new != number => {
                 match self.origin.renumber_replica(id, new).await {

@@ -190,9 +190,14 @@ impl Gateway {
         self.0.load.is_traffic_scarce.store(is_scarce, Ordering::Relaxed);
     }
 
-    /// Whether the operator denies a manifest or shard.
+    /// Whether a manifest or shard is known to be denied or barred.
     pub fn is_denied(&self, id: BlobId) -> bool {
-        self.0.lookup.deny.contains(id)
+        self.0.lookup.is_denied(id)
+    }
+
+    /// What this service answers to [`Kept`](crate::wire::Request::Kept).
+    pub fn kept(&self, id: crate::ContentId) -> u8 {
+        self.0.lookup.stored_share(id)
     }
 
     /// Whether the blob is stored here, according to the index.
@@ -361,9 +366,18 @@ impl GatewayClient {
         Refused::new(&self.0.shared, refusal)
     }
 
-    /// Whether the operator denies a manifest or shard.
+    /// Whether a manifest or shard is known to be denied or barred.
     pub fn is_denied(&self, id: BlobId) -> bool {
-        self.0.shared.lookup.deny.contains(id)
+        self.0.shared.lookup.is_denied(id)
+    }
+
+    /// Checks a content before its shards are read.
+    ///
+    /// # Errors
+    /// If it is denied, is barred, or has the shards of a barred one.
+    pub async fn screen(&self, film: &crate::store::films::Film) -> Result<(), Refused> {
+        let screened = self.0.shared.lookup.screen(film.id, &film.manifest).await;
+        screened.map_err(|refusal| self.refuse(refusal))
     }
 
     /// The index of contents.

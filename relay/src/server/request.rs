@@ -174,6 +174,20 @@ impl RequestHandler {
                 let body: Bytes = contents.iter().map(share).collect();
                 Ok(self.send_small(body).await)
             }
+            wire::Request::WasWhole { numbers } => {
+                if numbers.len() > MAX_HAS {
+                    return Err(Refusal::TooManyIds);
+                }
+                let storage = self.shared.storage.clone().ok_or(Refusal::NotAssigned)?;
+                let body = storage.was_whole(numbers).await?;
+                Ok(self.send_small(body).await)
+            }
+            wire::Request::Barred { content } => {
+                let storage = self.shared.storage.clone().ok_or(Refusal::NotAssigned)?;
+                let _permit = storage.reserve_manifest()?;
+                let manifest = self.shared.lookup.deny.barred_manifest(content).await;
+                Ok(self.send_small(manifest.ok_or(Refusal::NotFound)?.encode().into()).await)
+            }
             wire::Request::Offer { content } => self.accept(content).await,
             wire::Request::Follow { channel, after, viewers } => {
                 self.follow(channel, after, viewers).await

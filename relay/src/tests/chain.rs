@@ -1,8 +1,8 @@
 //! A chain with a catalogue, of which all nodes see every change at once.
 
 use crate::{
-    Catalogue, CatalogueError, CatalogueView, ContentId, ContentState, LocalNode,
-    RegisteredContent, Source,
+    Catalogue, CatalogueError, CatalogueIndex, CatalogueView, ContentId, ContentState, LocalNode,
+    Manifest, RegisteredContent, Source, Takedowns,
     placement::{Node, Placement},
     sync::lock,
 };
@@ -13,7 +13,7 @@ use std::{
     net::SocketAddr,
     sync::{Arc, Mutex},
 };
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 
 /// The registration of a film.
 pub(crate) fn registered(id: ContentId) -> RegisteredContent {
@@ -40,6 +40,7 @@ struct State {
     lacks_finality: bool,
     /// Number of lookups by content id.
     lookups: usize,
+    subscribers: Vec<broadcast::Sender<Arc<[RegisteredContent]>>>,
     views: Vec<(PeerId, watch::Sender<Arc<CatalogueView>>)>,
 }
 
@@ -50,6 +51,12 @@ struct SeenBy {
 }
 
 impl State {
+    fn report(&self, number: u32) {
+        for subscriber in &self.subscribers {
+            let _ = subscriber.send([self.contents[number as usize].clone()].into());
+        }
+    }
+
     fn changed(&self) {
         let placement = |is_stopped_too| {
             let nodes = self.nodes.iter().filter(|(_, _, is_active)| *is_active || is_stopped_too);
@@ -112,6 +119,7 @@ impl Chain {
         let number = u32::try_from(state.contents.len()).unwrap();
         state.contents.push(RegisteredContent { number, bytes, copies, ..registered(id) });
         state.changed();
+        state.report(number);
         number
     }
 
@@ -134,6 +142,7 @@ impl Chain {
 
     pub(super) fn set_state(&self, number: u32, state: ContentState) {
         lock(&self.0).contents[number as usize].state = state;
+        lock(&self.0).report(number);
     }
 
     /// PeerIds of the storage nodes of a content, in their order.
@@ -187,6 +196,14 @@ impl Catalogue for SeenBy {
         Box::pin(ready(Ok(found.cloned().collect())))
     }
 
+    fn is_taken_down(&self, _: ContentId) -> BoxFuture<'_, bool> {
+        Box::pin(ready(false))
+    }
+
+    fn index(&self) -> &dyn CatalogueIndex {
+        self
+    }
+
     fn sources(&self, peers: Vec<PeerId>) -> BoxFuture<'_, Vec<Source>> {
         let state = lock(&self.chain.0);
         let source = |peer: PeerId| {
@@ -198,5 +215,57 @@ impl Catalogue for SeenBy {
 
     fn parse_account(&self, address: &str) -> Option<[u8; 32]> {
         (address == PUBLISHER).then_some([1; 32])
+    }
+}
+
+/// An index that is always current, and saves nothing. Tests with real nodes cover takedowns.
+impl CatalogueIndex for SeenBy {
+    fn takedowns(&self) -> watch::Receiver<Arc<Takedowns>> {
+        watch::channel(Arc::default()).1
+    }
+
+    fn changes(&self) -> broadcast::Receiver<Arc<[RegisteredContent]>> {
+        let (sender, receiver) = broadcast::channel(16);
+        lock(&self.chain.0).subscribers.push(sender);
+        receiver
+    }
+
+    fn rows(
+        &self,
+        numbers: Vec<u32>,
+    ) -> BoxFuture<'_, Result<Vec<RegisteredContent>, CatalogueError>> {
+        self.contents(numbers)
+    }
+
+    fn published_by(
+        &self,
+        account: [u8; 32],
+    ) -> BoxFuture<'_, Result<Vec<ContentId>, CatalogueError>> {
+        Box::pin(async move {
+            let all = (0..self.view.borrow().next_number).collect();
+            Ok(self
+                .contents(all)
+                .await?
+                .iter()
+                .filter(|it| it.publisher == account)
+                .map(|it| it.id)
+                .collect())
+        })
+    }
+
+    fn manifest(&self, _: ContentId) -> BoxFuture<'_, Option<Manifest>> {
+        Box::pin(ready(None))
+    }
+
+    fn save_manifest(&self, _: Manifest) -> BoxFuture<'_, ()> {
+        Box::pin(ready(()))
+    }
+
+    fn save_whole(&self, _: u32) -> BoxFuture<'_, ()> {
+        Box::pin(ready(()))
+    }
+
+    fn was_whole(&self, numbers: Vec<u32>) -> BoxFuture<'_, Result<Vec<bool>, CatalogueError>> {
+        Box::pin(ready(Ok(vec![false; numbers.len()])))
     }
 }

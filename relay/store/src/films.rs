@@ -40,7 +40,7 @@ const MAX_SCANNED: usize = 100_000;
 const CACHE_READS: usize = 4;
 
 /// Length of which shards usually are a multiple, and manifests hardly ever.
-const ROUND_LEN: u32 = 4096;
+pub const ROUND_LEN: u32 = 4096;
 
 /// A content in the index.
 #[derive(Debug)]

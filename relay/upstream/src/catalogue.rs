@@ -1,10 +1,11 @@
 //! Interface to the chain's catalogue: the contents that should be kept, and the storage nodes.
 
+mod index;
+
+pub use index::{CatalogueIndex, Takedowns};
+
 use crate::{Source, content::ContentId};
-use futures::{
-    future::BoxFuture,
-    stream::{self, BoxStream},
-};
+use futures::future::BoxFuture;
 use libp2p::PeerId;
 use nsn_placement::Placement;
 use std::{collections::BTreeMap, sync::Arc};
@@ -43,11 +44,11 @@ pub trait Catalogue: Send + Sync + 'static {
         numbers: Vec<u32>,
     ) -> BoxFuture<'_, Result<Vec<RegisteredContent>, CatalogueError>>;
 
-    /// The contents that root has taken down, in batches: first the earlier ones, then new ones as
-    /// they are finalised. A takedown is final.
-    fn takedowns(&self) -> BoxStream<'static, Vec<ContentId>> {
-        Box::pin(stream::empty())
-    }
+    /// Whether a block that cannot be reverted has a takedown of this content; false if that cannot be read.
+    fn is_taken_down(&self, id: ContentId) -> BoxFuture<'_, bool>;
+
+    /// The node's index of the catalogue.
+    fn index(&self) -> &dyn CatalogueIndex;
 
     /// The channel of an account; `None` if it has none, as on a chain without channels.
     fn channel(

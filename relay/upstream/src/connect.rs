@@ -67,6 +67,18 @@ pub struct ConnectedLink {
 }
 
 impl Link {
+    /// A link that opens a stream of the overlay for each request, and waits for it at most `within`.
+    pub fn over(overlay: Arc<dyn Overlay>, peer: PeerId, within: Duration) -> Self {
+        let link = OverlayLink {
+            overlay,
+            peer,
+            within,
+            activity: Activity::Unknown,
+            first: Mutex::default(),
+        };
+        Self::Overlay(Arc::new(link))
+    }
+
     /// Smoothed round-trip time; zero over the overlay, which does not report it.
     pub(super) fn rtt(&self) -> Duration {
         match self {

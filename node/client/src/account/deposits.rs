@@ -2,21 +2,22 @@
 //!
 //! The catalogue takes its deposits out of the account, so wallets do not show them as reserved.
 
-use nsn_runtime::{
-    AccountId, Balance, Runtime,
-    catalogue::{Content, MAX_PAGE, State},
-};
+use nsn_runtime::{AccountId, Balance, Runtime, catalogue::State};
 use pallet_catalogue::{ChannelRecord, Channels, Node, StorageNodes};
 use pallet_reputation::KeysOf;
 use serde_json::{Value, json};
 
 use crate::{
-    Error, catalogue::FIRST_VERSION, content::link, storage::binding_of, text::exact_units,
+    Error,
+    catalogue::{FIRST_VERSION, Films, Terms},
+    content::link,
+    storage::binding_of,
+    text::exact_units,
     tx::Chain,
 };
 
-/// Maximum number of pages of registrations that are read, newest first. The chain has no list by publisher.
-const MAX_PAGES: u32 = 20;
+/// Maximum number of registrations that are searched at a node without an index, newest first.
+const MAX_SEARCHED: u32 = 20_000;
 
 /// What an account has deposited and will get back, at the best block.
 #[derive(Debug, Default)]
@@ -56,23 +57,15 @@ impl Deposits {
     }
 
     async fn add_contents(&mut self, chain: &Chain, account: &AccountId) -> Result<(), Error> {
-        let deposit = chain.deposits().content;
-        let mut before = None::<u32>;
+        let films = Films::read_within(chain, account, MAX_SEARCHED).await?;
+        // A takedown forfeits the deposit.
+        let returned = films.all.iter().filter(|film| film.content.state != State::TakenDown);
+        self.contents = chain.deposits().content.saturating_mul(returned.count() as Balance);
+        self.is_partial = films.is_partial;
 
-        for _ in 0..MAX_PAGES {
-            let page: Vec<Content<AccountId>> =
-                chain.call_runtime("CatalogueApi_newest", &(before, MAX_PAGE)).await?;
-            let own = page.iter().filter(|content| content.publisher == *account);
-            // A takedown forfeits the deposit.
-            let returned = own.filter(|content| content.state != State::TakenDown);
-            self.contents += returned.map(|_| deposit).sum::<Balance>();
-
-            before = page.last().map(|content| content.number);
-            if before.is_none_or(|number| number == 0) {
-                return Ok(());
-            }
+        if !films.all.is_empty() {
+            films.warn_of_ends(&Terms::read(chain).await?);
         }
-        self.is_partial = true;
         Ok(())
     }
 
@@ -104,9 +97,8 @@ impl Deposits {
             .collect();
 
         if self.is_partial {
-            let count = MAX_PAGES * MAX_PAGE;
             lines.push(format!(
-                "only the chain's newest {count} registrations were searched for deposits"
+                "only the chain's newest {MAX_SEARCHED} registrations were searched for deposits"
             ));
         }
         lines

@@ -1,31 +1,27 @@
-//! `nsn-node content retire`, `take-down` and `renew`: end or prolong the time of a registered content.
+//! `nsn-node content retire` and `raise-copies`, and what all commands that change a registration share.
 
 use clap::{Args, value_parser};
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
     AccountId, RuntimeCall,
-    catalogue::{Content, MAX_PAGE, MAX_WEEKS, State},
+    catalogue::{COPIES, Content, State},
 };
 use serde_json::{Value, json};
 use sp_core::crypto::Ss58Codec as _;
 
 use super::{
     known::GivenId,
-    nodes::has_copy,
     parts::{PartsArgs, is_playlist},
 };
 use crate::{
     Error,
-    catalogue::{self, Terms},
-    submission::{Session, SignArgs, Submission, as_root},
+    catalogue::{self, Films, KEPT_WEEKS, Terms},
+    submission::{Session, SignArgs, Submission},
     text::{count, escape, units},
 };
 
 /// Version of the first runtime that renews and retires a content after its end.
-const LATE_RENEWAL: u32 = 5;
-
-/// Number of weeks after its end for which the chain lists a content.
-const KEPT_WEEKS: u32 = 4;
+pub(super) const LATE_RENEWAL: u32 = 5;
 
 /// `content retire`.
 #[derive(Debug, Args)]
@@ -38,43 +34,18 @@ pub struct Retire {
     sign: SignArgs,
 }
 
-/// `content renew`.
+/// `content raise-copies`.
 #[derive(Debug, Args)]
-pub struct Renew {
-    /// Content id with all digits, as printed by `content publish` and `content list --all`.
+pub struct RaiseCopies {
+    /// Content id with all digits, as printed by `content publish` and `content list --publisher`.
     content_id: GivenId,
-    /// Number of weeks to add. A content can be paid for 104 weeks ahead. After its end, the weeks since
-    /// then are paid too.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(MAX_WEEKS)))]
-    weeks: u32,
+    /// Number of copies from now on, at most 5.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(i64::from(*COPIES.start())..=i64::from(*COPIES.end())))]
+    copies: u8,
     #[command(flatten)]
     parts: PartsArgs,
     #[command(flatten)]
     sign: SignArgs,
-}
-
-/// `content take-down`.
-#[derive(Debug, Args)]
-pub struct TakeDown {
-    /// Content id with all digits, as printed by `content list --all`.
-    content_id: GivenId,
-    #[command(flatten)]
-    sign: SignArgs,
-}
-
-impl TakeDown {
-    pub(super) async fn run(&self) -> Result<(), Error> {
-        let session = self.sign.connect().await?;
-        let id = self.content_id.whole(session.chain.rpc()).await?;
-        let content = catalogue::registered(&session.chain, id).await?;
-
-        let call = RuntimeCall::Catalogue(pallet_catalogue::Call::take_down { id: content.id });
-        let done = format!(
-            "{} is taken down: relays refuse it, and storage nodes delete it",
-            name(&content)
-        );
-        as_root(&session, call, done, fields(&content)).await
-    }
 }
 
 impl Retire {
@@ -83,15 +54,7 @@ impl Retire {
         let rpc = session.chain.rpc();
         let id = self.content_id.whole(rpc).await?;
         let content = renewable(&session, id).await?;
-        if let Some(signer) = &session.signer
-            && *signer.account() != content.publisher
-        {
-            return Err(Error::Argument(format!(
-                "only its publisher can retire the content, which is {}; the key file is that of {}",
-                content.publisher.to_ss58check(),
-                signer.account().to_ss58check()
-            )));
-        }
+        require_publisher(&session, &content, "retire the content")?;
         let mut ids = self.parts.find_some(rpc, id).await;
         if ids.len() > 1 {
             let others = playlists_of(&session, &content.publisher).await?;
@@ -119,66 +82,95 @@ impl Retire {
     }
 }
 
-impl Renew {
+impl RaiseCopies {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let session = self.sign.connect().await?;
-        let rpc = session.chain.rpc();
-        let id = self.content_id.whole(rpc).await?;
+        let chain = &session.chain;
+        catalogue::require_newer_calls(chain, "raise copies")?;
+        let id = self.content_id.whole(chain.rpc()).await?;
         let content = renewable(&session, id).await?;
-        let terms = Terms::read(&session.chain).await?;
-        // All parts of a film get one end.
-        let until = terms.first_unpaid(&content) + self.weeks;
-        let (mut calls, mut amount) = (Vec::new(), 0_u128);
-        for id in self.parts.find(rpc, id).await? {
+        require_publisher(&session, &content, "raise the copies")?;
+        let name = name(&content);
+        if content.state == State::Ended {
+            return Err(Error::Argument(format!("the time of {name} has ended: renew it first")));
+        }
+
+        let terms = Terms::read(chain).await?;
+        let copies = self.copies;
+        let mut calls = Vec::new();
+        let mut amount = 0_u128;
+        for id in self.parts.find(chain.rpc(), id).await? {
             let part = renewable(&session, id).await?;
-            if part.state == State::Ended && !has_copy(rpc, id).await? {
-                return Err(Error::Argument(format!(
-                    "the time of {id} has ended, and no storage node that answers has a whole copy; nothing \
-                     was paid. Publish the file again"
-                )));
-            }
-            if let Some((call, rent)) = terms.renewal(&part, until) {
-                calls.push(call);
-                amount = amount.saturating_add(rent);
+            if part.copies < copies && part.publisher == content.publisher {
+                let weeks = terms.first_unpaid(&part) - terms.next_week();
+                amount = amount.saturating_add(terms.rent(part.bytes, copies - part.copies, weeks));
+                calls.push(
+                    pallet_catalogue::Call::raise_copies { number: part.number, copies }.into(),
+                );
             }
         }
-        let (name, day, price) = (name(&content), terms.day(until), units(amount));
-        session.remark(&format!("renewing {name} until {day} costs {price} UNIT"));
-        let done = format!(
-            "{} {} added to {name} for {price} UNIT: it is paid for until {day}",
-            count(self.weeks.into(), "week"),
-            if self.weeks == 1 { "was" } else { "were" },
-        );
+
         let mut fields = fields(&content);
-        fields.push(("ends", json!(until.saturating_mul(terms.summary.week))));
+        fields.push(("copies", json!(copies.max(content.copies))));
+        if calls.is_empty() {
+            return session.report(
+                &format!("{name} has {} copies already; nothing was paid", content.copies),
+                fields,
+            );
+        }
+        if let Some(accounts) =
+            catalogue::accounts(chain).await?.filter(|it| *it < usize::from(copies))
+        {
+            return Err(Error::Argument(format!(
+                "the chain has storage nodes of {} only, and each keeps one copy; nothing was paid",
+                count(accounts as u64, "account")
+            )));
+        }
+
+        let done = format!(
+            "{name} gets {copies} copies for {} UNIT; storage nodes fetch the new ones",
+            units(amount)
+        );
         session.submit(Submission { call: batch(calls), amount, done, fields }).await
     }
 }
 
+/// Fails if the key file is that of another account. `action` completes "only its publisher can".
+fn require_publisher(
+    session: &Session,
+    content: &Content<AccountId>,
+    action: &str,
+) -> Result<(), Error> {
+    match &session.signer {
+        Some(signer) if *signer.account() != content.publisher => Err(Error::Argument(format!(
+            "only its publisher can {action}, which is {}; the key file is that of {}",
+            content.publisher.to_ss58check(),
+            signer.account().to_ss58check()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// One call that makes all of these, or none.
-fn batch(calls: Vec<RuntimeCall>) -> RuntimeCall {
+pub(super) fn batch(calls: Vec<RuntimeCall>) -> RuntimeCall {
     match <[RuntimeCall; 1]>::try_from(calls) {
         Ok([call]) => call,
         Err(calls) => RuntimeCall::Utility(pallet_utility::Call::batch_all { calls }),
     }
 }
 
-/// The active playlists of an account. Reads all contents of the chain.
+/// The active playlists of an account.
 async fn playlists_of(session: &Session, account: &AccountId) -> Result<Vec<ContentId>, Error> {
-    let (mut found, mut before) = (Vec::new(), None);
-    loop {
-        let page: Vec<Content<AccountId>> =
-            session.chain.call_runtime("CatalogueApi_newest", &(before, MAX_PAGE)).await?;
-        let Some(last) = page.last() else { return Ok(found) };
-        before = Some(last.number);
-        let own = page.iter().filter(|it| it.publisher == *account && it.state == State::Active);
-        let playlists = own.filter(|it| is_playlist(&String::from_utf8_lossy(&it.media_type)));
-        found.extend(playlists.map(|it| ContentId(BlobId(it.id))));
-    }
+    let contents =
+        Films::read(&session.chain, account).await?.all.into_iter().map(|film| film.content);
+    let playlists = contents.filter(|it| {
+        it.state == State::Active && is_playlist(&String::from_utf8_lossy(&it.media_type))
+    });
+    Ok(playlists.map(|it| ContentId(BlobId(it.id))).collect())
 }
 
 /// The title of a content, or its id if it is part of another one.
-fn name(content: &Content<AccountId>) -> String {
+pub(super) fn name(content: &Content<AccountId>) -> String {
     match &*content.title {
         [] => format!("the content {}", hex::encode(content.id)),
         title => escape(&String::from_utf8_lossy(title)),
@@ -186,13 +178,16 @@ fn name(content: &Content<AccountId>) -> String {
 }
 
 /// What the JSON output states about a content.
-fn fields(content: &Content<AccountId>) -> Vec<(&'static str, Value)> {
+pub(super) fn fields(content: &Content<AccountId>) -> Vec<(&'static str, Value)> {
     let title = String::from_utf8_lossy(&content.title);
     vec![("content_id", json!(hex::encode(content.id))), ("title", json!(title))]
 }
 
 /// The registration of a content that can be renewed and retired.
-async fn renewable(session: &Session, id: ContentId) -> Result<Content<AccountId>, Error> {
+pub(super) async fn renewable(
+    session: &Session,
+    id: ContentId,
+) -> Result<Content<AccountId>, Error> {
     let content = catalogue::registered(&session.chain, id).await?;
     let reason = match content.state {
         State::Active => return Ok(content),

@@ -204,6 +204,13 @@ pub(crate) async fn read(
     chain.call_runtime("LinkApi_link", &(account, name)).await
 }
 
+/// Whether the latest registration of a content knows its link. One that was made after the link does not.
+pub(crate) async fn is_linked(chain: &Chain, id: ContentId) -> Result<bool, Error> {
+    let numbers = vec![catalogue::registered(chain, id).await?.number];
+    let links: Vec<Option<Link>> = chain.call_runtime("LinkApi_links_of", &numbers).await?;
+    Ok(links.iter().any(Option::is_some))
+}
+
 /// All links of an account at the best block.
 pub(crate) async fn all_of(chain: &Chain, account: &AccountId) -> Result<Vec<Link>, Error> {
     let mut links: Vec<Link> = Vec::new();

@@ -4,14 +4,17 @@ use std::cmp::Reverse;
 
 use clap::Args;
 use jsonrpsee::rpc_params;
+use nsn_overview::CopyState;
+use nsn_runtime::AccountId;
 
 use crate::{
     Error,
-    api::{RegisteredContent, RegistrationState, StoredContent},
-    catalogue::Calendar,
-    print_line,
+    api::{CountedContent, RegisteredContent, RegistrationState, StoredContent},
+    catalogue::{Calendar, Film, Films, Terms},
+    parse_account, print_line,
     rpc::{ClientArgs, Rpc},
     text::{count, day, escape, size},
+    tx::Chain,
 };
 
 /// Entries of a list requested at a time.
@@ -23,12 +26,18 @@ pub struct List {
     /// List the contents that are registered on the chain, with the end of the paid time.
     #[arg(long)]
     all: bool,
+    /// List the contents that this account has registered, with their copies, those that end first at the top.
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_account, conflicts_with = "all")]
+    publisher: Option<AccountId>,
     #[command(flatten)]
     node: ClientArgs,
 }
 
 impl List {
     pub(super) async fn run(&self) -> Result<(), Error> {
+        if let Some(account) = &self.publisher {
+            return self.run_publisher(account).await;
+        }
         let rpc = self.node.rpc()?;
         if self.all {
             return self.run_all(&rpc).await;
@@ -45,6 +54,27 @@ impl List {
                 print_line(line)?;
             }
         }
+        Ok(())
+    }
+
+    async fn run_publisher(&self, account: &AccountId) -> Result<(), Error> {
+        let chain = Chain::connect(&self.node.rpc_url).await?;
+        let terms = Terms::read(&chain).await?;
+        let films = Films::read(&chain, account).await?;
+        if films.all.is_empty() && !self.node.json {
+            print_line("the account has registered no content")?;
+        }
+
+        for Film { content, available, copy_state } in &films.all {
+            let film = CountedContent {
+                registration: content.clone().into(),
+                available: *available,
+                copy_state: *copy_state,
+            };
+            let line = describe(&film.registration, &terms.calendar) + &describe_copies(&film);
+            self.node.print(serde_json::json!(film), line)?;
+        }
+        films.warn_of_ends(&terms);
         Ok(())
     }
 
@@ -103,6 +133,20 @@ fn describe(content: &RegisteredContent, calendar: &Calendar) -> String {
         escape(&content.media_type),
         escape(&content.title),
     )
+}
+
+/// The end of the line of an active content.
+fn describe_copies(film: &CountedContent) -> String {
+    match film.copy_state {
+        _ if film.registration.state != RegistrationState::Active => String::new(),
+        CopyState::Complete | CopyState::Lacking => {
+            format!("  ({} of {} copies)", film.available, film.registration.copies)
+        }
+        CopyState::Lost => "  (lost: publish the file again)".into(),
+        CopyState::Undelivered => "  (never delivered: publish the file again)".into(),
+        CopyState::Arriving => "  (arriving)".into(),
+        CopyState::Unknown => "  (copies unknown)".into(),
+    }
 }
 
 /// One line for each content, the newest first: id, size, day of publication, media type and name.
@@ -180,7 +224,7 @@ mod tests {
         };
         module.register_method("content_v1_registered", registered).unwrap();
         let node = FakeNode::start(module).await;
-        List { all: true, node: node.args() }.run().await.unwrap();
+        List { all: true, publisher: None, node: node.args() }.run().await.unwrap();
         assert_eq!(pages.load(Ordering::Relaxed), 3, "the last one is empty");
         let calendar = Calendar::read(&node.rpc()).await.unwrap();
         let line = describe(&content(0), &calendar);

@@ -15,9 +15,11 @@ mod parts;
 mod publication;
 mod publish;
 mod remove;
+mod renew;
 mod show;
 mod source;
 mod stream;
+mod takedown;
 
 use std::io;
 
@@ -26,12 +28,14 @@ use nsn_relay::{Stage, client::DownloadError};
 
 use self::{
     get::Get,
-    lifetime::{Renew, Retire, TakeDown},
+    lifetime::{RaiseCopies, Retire},
     list::List,
     nodes::Nodes,
     publish::Publish,
     remove::Remove,
+    renew::Renew,
     show::Show,
+    takedown::{Release, Spare, TakeDown},
 };
 pub(crate) use self::{
     interrupt::Interrupt,
@@ -68,10 +72,17 @@ pub enum Command {
     /// Take back a registered content, as its publisher: storage nodes refuse it at once, and delete it
     /// a day later. Other nodes may have copies.
     Retire(Retire),
-    /// Bar a registered content for good, as root: relays refuse it, and storage nodes delete it.
+    /// Bar a content, as root: relays refuse it and all others with its bytes, and storage nodes delete it.
     TakeDown(TakeDown),
-    /// Pay for more weeks of a registered content, until four weeks after its end. Any account can.
+    /// Let a content play although another one with the same bytes was taken down, as root.
+    Spare(Spare),
+    /// Lift a takedown, or retire a content in place of its publisher, as root. It can then be published again.
+    Release(Release),
+    /// Pay for more weeks of a registered content, or of all of an account, until four weeks after the end. Any
+    /// account can.
     Renew(Renew),
+    /// Pay for more copies of a registered content, as its publisher.
+    RaiseCopies(RaiseCopies),
 }
 
 impl Command {
@@ -85,6 +96,9 @@ impl Command {
             Self::Nodes(command) => command.run().await,
             Self::Retire(command) => command.run().await,
             Self::TakeDown(command) => command.run().await,
+            Self::Spare(command) => command.run().await,
+            Self::Release(command) => command.run().await,
+            Self::RaiseCopies(command) => command.run().await,
             Self::Renew(command) => command.run().await,
         };
         // The reader has got what it wanted, as with `| head`.

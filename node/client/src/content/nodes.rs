@@ -1,7 +1,7 @@
 //! `nsn-node content nodes`: the storage nodes of a registered content.
 
 use clap::Args;
-use futures::future::join_all;
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use jsonrpsee::rpc_params;
 use nsn_relay::{
     ContentId,
@@ -83,10 +83,21 @@ pub(super) async fn storage_nodes(
     rpc.call_recent("content_v1_storageNodes", rpc_params![id.to_string(), ended]).await
 }
 
-/// Whether a storage node has the whole of a content, which may have ended.
-pub(super) async fn has_copy(rpc: &Rpc, id: ContentId) -> Result<bool, Error> {
+/// Whether a storage node has the whole of a content, which may have ended. `None` if only one that does not
+/// answer may have it.
+pub(super) async fn has_copy(rpc: &Rpc, id: ContentId) -> Result<Option<bool>, Error> {
     let nodes = storage_nodes(rpc, id, true).await?;
-    Ok(join_all(nodes.iter().map(|node| Box::pin(kept(node, id)))).await.contains(&Ok(u8::MAX)))
+    let mut answers: FuturesUnordered<_> =
+        nodes.iter().map(|node| Box::pin(kept(node, id))).collect();
+
+    let mut has_all_answers = !nodes.is_empty();
+    while let Some(answer) = answers.next().await {
+        if answer == Ok(u8::MAX) {
+            return Ok(Some(true));
+        }
+        has_all_answers &= answer.is_ok();
+    }
+    Ok(has_all_answers.then_some(false))
 }
 
 /// Asks a storage node how much of a content it has, from 0 to 255. The error is for the user.

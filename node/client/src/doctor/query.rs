@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jsonrpsee::{core::ClientError, rpc_params};
 use nsn_base::clock::unix_ms;
+use nsn_runtime::catalogue::Earnings;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -16,7 +17,7 @@ use crate::{
         answers::{Breaker, Health, Nat, Overlay, Problem, Shards},
         is_unsafe,
     },
-    slots,
+    slots, storage,
 };
 
 /// Timeout of a request. A working node answers within milliseconds.
@@ -71,6 +72,8 @@ pub(super) struct Answers {
     pub(super) network: RpcAnswer<nsn_overview::Overview>,
     /// `system_nodeRoles`.
     pub(super) roles: RpcAnswer<Vec<String>>,
+    /// What the chain has paid a registered storage node that has contents.
+    pub(super) earnings: Option<Earnings>,
 }
 
 impl Answers {
@@ -120,9 +123,16 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         problems,
         network,
         roles,
+        earnings: earnings(rpc).await,
     };
     let peer_id = answers.overlay.received().and_then(|overlay| overlay.peer_id.clone());
     Ok((NodeInfo { url, answered: true, name: Some(name), version, chain, peer_id }, answers))
+}
+
+async fn earnings(rpc: &Rpc) -> Option<Earnings> {
+    let status: Value = rpc.request("storage_v1_status", rpc_params![]).await.ok()?;
+    status.get("contents")?.as_u64().filter(|contents| *contents > 0)?;
+    storage::status::earnings(rpc, &storage::target(rpc, None).await.ok()?.key).await
 }
 
 async fn text(rpc: &Rpc, method: &str) -> Option<String> {

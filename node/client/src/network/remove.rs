@@ -99,7 +99,7 @@ impl Remove {
         if remaining.serves_for > 0 {
             self.warn_of_copies(&chain).await?;
         }
-        if overview.missing_copies.count > 0 {
+        if overview.missing_copies.count > 0 || overview.missing_copies.is_incomplete {
             self.remark(&format!(
                 "warning: {}; keep this machine's disk until `nsn-node network status` names none",
                 overview.missing_copies

@@ -6,7 +6,9 @@ use nsn_overview::{Account, Copies, Node, Overview, age, short};
 use serde_json::json;
 
 use crate::{
-    Error, print_remark,
+    Error,
+    catalogue::renewal_advice,
+    print_remark,
     rpc::{ClientArgs, Rpc},
     text::{count, escape},
 };
@@ -43,6 +45,16 @@ impl Status {
         let lines: Vec<_> = lines.iter().flatten().map(|line| escape(line)).collect();
         self.node.print(json!(overview), lines.join("\n"))?;
 
+        if let Some(text) = overview.copies_text() {
+            print_remark(text);
+        }
+        if let Some(text) = overview.rent_text() {
+            print_remark(format_args!(
+                "warning: {text} To keep them, {}.",
+                escape(&renewal_advice(&overview))
+            ));
+        }
+
         // A chain before its first block has no films.
         let has_halted = overview.halt.is_some_and(|halt| halt.since_ms.is_some());
         match &overview.missing_copies {
@@ -51,7 +63,7 @@ impl Status {
             }
             missing if missing.count == 0 => Ok(()),
             missing => Err(Error::Argument(format!(
-                "{missing}: start the storage nodes that are down, or add one of another account"
+                "{missing}: start the storage nodes that are down, or add one of another account; `nsn-node content nodes ID` shows which ones lack a film, and a lost film needs its file again"
             ))),
         }
     }
@@ -134,7 +146,7 @@ fn changes(overview: &Overview, lists_all: bool) -> Vec<String> {
 }
 
 fn summary(overview: &Overview) -> Vec<String> {
-    let film = |Copies { content_id, title, available, paid }: &Copies| {
+    let film = |Copies { content_id, title, available, paid, .. }: &Copies| {
         format!("{available} of {paid} copies: {content_id} {title}")
     };
     let mut lines: Vec<_> = overview.missing_copies.worst.iter().map(film).collect();

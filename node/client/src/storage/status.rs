@@ -35,7 +35,7 @@ struct Stored {
 }
 
 /// The earnings of the storage node with `key`; `None` if it is none, or the runtime does not name them.
-pub(super) async fn earnings(rpc: &Rpc, key: &[u8; 32]) -> Option<Earnings> {
+pub(crate) async fn earnings(rpc: &Rpc, key: &[u8; 32]) -> Option<Earnings> {
     let params = rpc_params!["StorageApi_earnings", Bytes(key.encode())];
     let answer: Bytes = rpc.request("state_call", params).await.ok()?;
     Option::decode(&mut answer.0.as_slice()).ok()?
@@ -106,7 +106,13 @@ fn describe(stored: &Stored, earnings: Option<Earnings>, problems: &[Value]) -> 
     let is_full =
         problems.iter().any(|problem| problem.get("kind").is_some_and(|it| it == "storage_full"));
     if stored.undelivered > 0 && !is_full {
-        add("", format!("{} of these not delivered by the publisher yet", stored.undelivered));
+        add(
+            "",
+            format!(
+                "{} of these not delivered by the publisher yet, or lost on all nodes",
+                stored.undelivered
+            ),
+        );
     }
     if stored.for_others > 0 {
         add(

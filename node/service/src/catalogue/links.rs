@@ -1,6 +1,6 @@
 //! Links as pages and JSON-RPC show them: those of the chain, and those of this node's invitations.
 
-use nsn_http::{Link, LinkChanges, LinkName, Version};
+use nsn_http::{Link, LinkName, Version};
 use nsn_primitives::{
     AccountId,
     catalogue::{self, Content},
@@ -59,11 +59,6 @@ impl Catalogue {
             Ok(contents.iter().map(version).collect())
         };
         Ok(self.read(read).await?.unwrap_or_default())
-    }
-
-    pub(crate) async fn link_changes(&self) -> Option<LinkChanges> {
-        let changes = self.read(|api, at| api.link_changes(at)).await.ok()??;
-        Some(LinkChanges { revision: changes.revision, numbers: changes.numbers })
     }
 }
 

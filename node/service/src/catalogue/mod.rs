@@ -8,22 +8,23 @@
 //!
 //! The storage nodes are in memory: at most [`MAX_NODES`], which take some 300 bytes each. From them
 //! each node computes which ones keep a content ([`nsn_relay::placement`]). There may be ten million
-//! contents, so these are read from the chain's state on demand.
+//! contents, so these are read from the chain's state on demand. The [`index`] finds them by anything but their
+//! number or id.
 //!
 //! A chain whose runtime has no catalogue yet is one without contents and storage nodes.
 
 mod follower;
 mod gateway;
+pub(crate) mod index;
 mod links;
 mod metrics;
 mod nodes;
-mod takedowns;
 #[cfg(test)]
 mod tests;
 
-use std::{ops::Range, sync::Arc};
+use std::{ops::Range, path::PathBuf, sync::Arc};
 
-use futures::{future::BoxFuture, stream::BoxStream};
+use futures::future::BoxFuture;
 use libp2p::PeerId;
 use nsn_chain_view::{BlockRef, MAX_FINALITY_LAG, finalized, readable_block, unfinalized_at_depth};
 use nsn_p2p::{OverlayKey, identity::peer_id_of};
@@ -32,15 +33,15 @@ use nsn_primitives::{
     catalogue::{Content, MAX_PAGE, State, StorageNode},
 };
 use nsn_relay::{
-    BlobId, CatalogueError, CatalogueView, Channel, ContentId, ContentState, DirectoryError,
-    RegisteredContent, Source, placement::plan::NEXT_IN_LINE,
+    BlobId, CatalogueError, CatalogueIndex, CatalogueView, Channel, ContentId, ContentState,
+    DirectoryError, RegisteredContent, Source, placement::plan::NEXT_IN_LINE,
 };
 use sp_api::ApiError;
 use tokio::sync::watch;
 
 use crate::{
     chain::{
-        Chain, Client, settled,
+        Chain, Client, irreversible, settled,
         time::{Calendar, halt, has_recent_block},
     },
     directory::{Directory, Provider, lookup_error},
@@ -90,6 +91,7 @@ pub(crate) struct Snapshot {
 /// Reads the catalogue. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Catalogue {
+    pub(crate) index: index::Index,
     client: Arc<Client>,
     nodes: watch::Receiver<StorageNodes>,
     views: watch::Receiver<Arc<CatalogueView>>,
@@ -102,6 +104,7 @@ pub(crate) struct Catalogue {
 /// `own_key` is this node's overlay key, and `directory` knows the addresses of storage nodes.
 pub(crate) fn build(
     client: Arc<Client>,
+    index_file: PathBuf,
     own_key: OverlayKey,
     directory: Directory,
     metrics: Metrics,
@@ -110,6 +113,7 @@ pub(crate) fn build(
     let (nodes, views) =
         (watch::Sender::new(StorageNodes::default()), watch::Sender::new(Arc::default()));
     let catalogue = Catalogue {
+        index: index::Index::new(index_file, client.clone()),
         client: client.clone(),
         nodes: nodes.subscribe(),
         views: views.subscribe(),
@@ -189,6 +193,19 @@ impl Catalogue {
         numbers: Vec<u32>,
     ) -> Result<Vec<Content<AccountId>>, ReadError> {
         Ok(self.read(move |api, at| api.contents(at, numbers)).await?.unwrap_or_default())
+    }
+
+    /// The latest registrations of those of these contents that have one.
+    pub(crate) async fn latest(
+        &self,
+        ids: Vec<ContentId>,
+    ) -> Result<Vec<Content<AccountId>>, ReadError> {
+        let read = move |api: &dyn Chain, at| {
+            ids.iter()
+                .filter_map(|id| api.content(at, id.0.0).transpose())
+                .collect::<Result<Vec<_>, _>>()
+        };
+        Ok(self.read(read).await?.unwrap_or_default())
     }
 
     /// Registrations, each with the time from its block to its end in milliseconds since 1970. The times of
@@ -347,8 +364,15 @@ impl nsn_relay::Catalogue for Catalogue {
         })
     }
 
-    fn takedowns(&self) -> BoxStream<'static, Vec<ContentId>> {
-        takedowns::follow(self.client.clone())
+    fn is_taken_down(&self, id: ContentId) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let found = Self { block: irreversible, ..self.clone() }.registration(id).await;
+            matches!(found, Ok(Some(Content { state: State::TakenDown, .. })))
+        })
+    }
+
+    fn index(&self) -> &dyn CatalogueIndex {
+        &self.index
     }
 
     fn channel(&self, key: [u8; 32]) -> BoxFuture<'_, Result<Option<Channel>, CatalogueError>> {

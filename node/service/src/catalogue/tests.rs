@@ -1,6 +1,5 @@
 //! The catalogue on a chain in memory.
 
-use futures::StreamExt as _;
 use nsn_base::Problems;
 use nsn_relay::Catalogue as _;
 use prometheus_endpoint::Registry;
@@ -20,7 +19,7 @@ fn catalogue(chain: &Arc<MockChain>, problems: &Problems) -> (Catalogue, Followe
     let view = view_of([0; 32], Default::default(), Default::default());
     let directory = Directory::with_defaults(ServiceSlot::empty(), view);
     let metrics = Metrics::register(&Registry::new()).unwrap();
-    build(chain.client(), own_node().key, directory, metrics, problems.clone())
+    build(chain.client(), PathBuf::new(), own_node().key, directory, metrics, problems.clone())
 }
 
 fn own_node() -> StorageNode<AccountId> {
@@ -36,7 +35,7 @@ fn own_node() -> StorageNode<AccountId> {
     }
 }
 
-fn film(state: State) -> Content<AccountId> {
+pub(super) fn film(state: State) -> Content<AccountId> {
     Content {
         number: 0,
         id: CONTENT.0.0,
@@ -132,18 +131,4 @@ async fn operator_learns_that_the_node_is_paused() {
     assert_eq!(kinds(Some(9), true), ["storage_node_dropped"]);
     assert!(kinds(None, false).is_empty(), "registered again");
     assert!(kinds(Some(20), false).is_empty(), "retired by its operator");
-}
-
-#[tokio::test]
-async fn deep_takedown_counts_once_final_state_is_gone() {
-    let chain = MockChain::new();
-    chain.author(|block| block.contents.push(film(State::TakenDown)));
-    for _ in 0..takedowns::CANONICALIZATION_DELAY {
-        chain.author(|_| ());
-    }
-    let (catalogue, _) = catalogue(&chain, &Problems::default());
-    assert_eq!(catalogue.takedowns().next().await.unwrap(), [], "it is not final");
-
-    chain.prune_below(1);
-    assert_eq!(catalogue.takedowns().next().await.unwrap(), [CONTENT]);
 }

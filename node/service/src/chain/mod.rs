@@ -14,7 +14,7 @@ use std::{
 
 use futures::{future::BoxFuture, stream::BoxStream};
 use nsn_base::{Problems, sync::lock};
-use nsn_chain_view::{BlockRef, readable_block};
+use nsn_chain_view::{BlockRef, finalized, readable_block, unfinalized_at_depth};
 use nsn_metadata::{Event, Metadata};
 use nsn_primitives::{
     AccountId, Block, Hash,
@@ -29,6 +29,9 @@ use sp_runtime::OpaqueExtrinsic;
 
 pub(crate) use adapter::Adapter;
 pub use adapter::{HostApi, HostClient};
+
+/// Depth from which the SDK's database cannot revert a block, finalised or not.
+pub(crate) const CANONICALIZATION_DELAY: u32 = 4_096;
 
 /// The parts of a running chain. Cheap to clone.
 #[derive(Clone)]
@@ -183,4 +186,11 @@ impl Client {
 /// The block that services read; see [`nsn_chain_view::settled`].
 pub(crate) fn settled(client: &Client) -> BlockRef {
     nsn_chain_view::settled(client.headers())
+}
+
+/// The finalised block. If its state is pruned, the newest block that this node cannot revert stands in.
+pub(crate) fn irreversible(client: &Client) -> BlockRef {
+    let finalized = finalized(client.headers());
+    let canonical = unfinalized_at_depth(client.headers(), CANONICALIZATION_DELAY);
+    canonical.filter(|_| client.chain.is_pruned(finalized.hash)).unwrap_or(finalized)
 }

@@ -5,7 +5,7 @@ use codec::Decode;
 use nsn_p2p::OverlayKey;
 use nsn_primitives::{AccountId, Hash};
 use pallet_reputation_runtime_api::Earned;
-use sp_io::hashing::{blake2_128, twox_128};
+use sp_io::hashing::{blake2_128, twox_64, twox_128};
 
 use super::Client;
 
@@ -53,6 +53,22 @@ pub(crate) fn next_binding_index(client: &Client, at: Hash) -> Option<u32> {
 
 pub(crate) fn validators(client: &Client, at: Hash) -> Option<Vec<AccountId>> {
     read(client, at, &value_key("Session", "Validators"))
+}
+
+/// Name of the link that leads to a registration, or has last done so. The link may have been deleted.
+pub(crate) fn link_name(client: &Client, at: Hash, number: u32) -> Option<Vec<u8>> {
+    let number = number.to_le_bytes();
+    read(
+        client,
+        at,
+        &[value_key("Catalogue", "LinkOf").as_slice(), &twox_64(&number), &number].concat(),
+    )
+}
+
+/// The ids of the contents that root has spared.
+pub(crate) fn spared(client: &Client, at: Hash) -> Option<Vec<[u8; 32]>> {
+    let keys = client.chain.storage_keys(at, &value_key("Catalogue", "Spared"), usize::MAX)?;
+    Some(keys.iter().filter_map(|key| key.last_chunk().copied()).collect())
 }
 
 /// The time of a block in milliseconds since 1970. Block 0 has none.

@@ -76,6 +76,20 @@ impl<'a> Calendar<'a> {
         }
     }
 
+    /// The first block after a time.
+    pub(crate) fn block_after(&self, time_ms: u64) -> u32 {
+        let mut blocks = 0..self.client.headers().info().best_number.saturating_add(1);
+        while !blocks.is_empty() {
+            let middle = blocks.start.midpoint(blocks.end);
+            blocks = if self.time(middle) <= time_ms {
+                middle + 1..blocks.end
+            } else {
+                blocks.start..middle
+            };
+        }
+        blocks.start
+    }
+
     pub(crate) fn time(&self, number: u32) -> u64 {
         let authored = self.slot_ms.and_then(|ms| slot(self.client, number)?.checked_mul(ms));
         authored

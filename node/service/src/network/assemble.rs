@@ -16,7 +16,12 @@ use crate::chain::{storage, time::halt};
 
 impl Service {
     /// Blocks the thread.
-    pub(super) fn assemble(&self, known: &Knowledge, block: BlockRef) -> Overview {
+    pub(super) fn assemble(
+        &self,
+        known: &Knowledge,
+        block: BlockRef,
+        missing_copies: MissingCopies,
+    ) -> Overview {
         let roster = &known.roster;
         let made_ms = unix_ms();
         let storage = self.node.catalogue.nodes().list;
@@ -24,10 +29,6 @@ impl Service {
         let node =
             |it: &Member| self.describe(it, storage.get(&it.key).copied(), known, block, made_ms);
         let nodes: Vec<Node> = roster.members.iter().map(node).collect();
-
-        let is_unasked =
-            |it: &Node| it.state == State::Unknown && it.roles.contains(&Role::Storage);
-        let is_incomplete = !known.copies.is_current || nodes.iter().any(is_unasked);
 
         let validators = roster.version.validators.iter();
         Overview {
@@ -40,7 +41,8 @@ impl Service {
             validators_down: self.count_validators_down(known, &nodes),
             nodes,
             accounts: self.accounts(known, block),
-            missing_copies: MissingCopies { is_incomplete, ..known.copies.missing.clone() },
+            missing_copies,
+            ending_rent: self.ending_rent(block).unwrap_or_default(),
             halt: halt(&self.chain.client, made_ms),
         }
     }

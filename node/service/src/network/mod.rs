@@ -2,16 +2,18 @@
 //!
 //! ```text
 //! chain ──── roster   bound nodes, partners ──┐
-//!      ├──── history  audits, scores ─────────┼──> assemble ──> Overview ──> page, JSON-RPC, partners
-//!      └──── copies   films at risk ──────────┤                     └──────> report: problems, metrics
+//!      └──── history  audits, scores ─────────┼──> assemble ──> Overview ──> page, JSON-RPC, partners
+//! index ──── films    copies, ending rent ────┤                     └──────> report: problems, metrics
 //! overlay ── survey   service records ────────┘
 //! ```
 //!
 //! One task owns all of this, and works at its own pace. Readers get its last result, so they cause no
-//! request to another node and no read of the chain.
+//! request to another node and no read of the chain. Beside it, the [`census`] counts the copies.
 
 mod assemble;
+mod census;
 mod copies;
+mod films;
 mod history;
 mod report;
 mod roster;
@@ -38,7 +40,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::report::Metrics;
-use self::{copies::CopyScan, history::History, roster::Roster, survey::Survey};
+use self::{census::Census, history::History, roster::Roster, survey::Survey};
 use crate::{chain::ChainHandles, handles::Handles, supervisor::BoxError};
 
 /// Interval at which the overview is made.
@@ -78,8 +80,6 @@ struct Knowledge {
     survey: Survey,
     #[serde(skip)]
     roster: Roster,
-    #[serde(skip)]
-    copies: CopyScan,
 }
 
 /// The result of a request for a service record.
@@ -91,6 +91,18 @@ struct Answer {
 impl Service {
     /// Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
+        let census = Arc::new(Census::new(self.node.clone()));
+        tokio::select! {
+            end = self.keep_overview(&census, stop) => end,
+            () = census.run() => Ok(()),
+        }
+    }
+
+    async fn keep_overview(
+        self: Arc<Self>,
+        census: &Arc<Census>,
+        stop: CancellationToken,
+    ) -> Result<(), BoxError> {
         let mut known: Knowledge = json_file::load(self.file.clone()).await;
         if known.genesis != self.node.genesis {
             known = Knowledge { genesis: self.node.genesis, ..Knowledge::default() };
@@ -111,9 +123,10 @@ impl Service {
                 saved_at = Instant::now();
             }
             let service = Arc::clone(&self);
+            let census = Arc::clone(census);
             known = spawn_blocking(move || {
                 if !is_last {
-                    service.update(&mut known);
+                    service.update(&mut known, &census);
                 }
                 if is_saving {
                     service.save(&known);
@@ -153,9 +166,9 @@ impl Service {
     }
 
     /// Reads the chain, and publishes a new overview. Blocks the thread.
-    fn update(&self, known: &mut Knowledge) {
+    fn update(&self, known: &mut Knowledge, census: &Census) {
         let block = crate::chain::settled(&self.chain.client);
-        let Knowledge { roster, history, survey, copies, .. } = known;
+        let Knowledge { roster, history, survey, .. } = known;
         if roster.refresh(&self.node, block.hash, self.partner_accounts.as_deref()) {
             let ids: BTreeSet<&str> = roster.members.iter().map(|it| &*it.peer_id).collect();
             survey.retain(&ids);
@@ -163,10 +176,9 @@ impl Service {
         }
         history.advance(&self.chain.client, block, roster, unix_ms());
 
-        let down = roster.members.iter().filter(|member| survey.state(member).is_down());
-        copies.advance(&self.node.catalogue, down.map(|it| it.key).collect(), Instant::now());
+        self.update_situation(known, census);
 
-        let overview = self.assemble(known, block);
+        let overview = self.assemble(known, block, self.missing_copies(census));
         report::report(&overview, &self.node.problems, &self.metrics);
         self.overview.send_replace(Arc::new(overview));
     }

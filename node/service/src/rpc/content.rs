@@ -14,11 +14,11 @@ use nsn_p2p::identity::key_of;
 use nsn_primitives::{
     AccountId,
     api::{
-        AnnouncedContent, FilmLink, PublishResult, RegisteredContent, RemovedContent, StorageNode,
-        StoredContent, code,
+        AnnouncedContent, FilmLink, PublishResult, PublisherPage, RegisteredContent,
+        RemovedContent, StorageNode, StoredContent, code,
     },
     catalogue::State,
-    inbox,
+    inbox, parse_account,
 };
 use nsn_relay::{ContentId, Progress, content::publish::PublishError};
 use sc_rpc_api::check_if_safe;
@@ -26,7 +26,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use self::registrations::{registered_content, storage_node};
+use self::registrations::{publisher_page, storage_node};
 use super::{bad_argument, failed, openrpc::documented, page_limit, service_down};
 use crate::{handles::Handles, publish};
 
@@ -134,6 +134,22 @@ documented! {
             limit: Option<u32>,
             finalized: Option<bool>,
         ) -> RpcResult<Vec<RegisteredContent>>;
+
+        /// Lists the contents that `account` has registered, in the order of their ends, with the copies
+        /// that this node has counted. `after` is `next` of the previous page; `limit` is the page size:
+        /// 100 by default, at most 1,000.
+        #[method(name = "content_v1_byPublisher")]
+        async fn by_publisher(
+            &self,
+            account: String,
+            after: Option<String>,
+            limit: Option<u32>,
+        ) -> RpcResult<PublisherPage>;
+
+        /// The oldest 100 active registrations of `total_len` bytes. They may be the same file under
+        /// different ids, which one takedown would block together.
+        #[method(name = "content_v1_byLength")]
+        async fn by_length(&self, total_len: u64) -> RpcResult<Vec<RegisteredContent>>;
 
         /// The registration of the content `content_id` on the chain; null if it is not registered,
         /// or an error if the node cannot know, as with `content_v1_registered`.
@@ -341,7 +357,32 @@ impl ContentApiServer for Content {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let catalogue = self.services.catalogue.with_finality(finalized == Some(true));
         let newest = catalogue.newest(before, limit).await.map_err(failed)?;
-        Ok(newest.into_iter().map(registered_content).collect())
+        Ok(newest.into_iter().map(Into::into).collect())
+    }
+
+    async fn by_publisher(
+        &self,
+        account: String,
+        after: Option<String>,
+        limit: Option<u32>,
+    ) -> RpcResult<PublisherPage> {
+        let account = parse_account(&account).map_err(bad_argument)?;
+        let after = after.map(|text| text.parse()).transpose();
+        let after = after.map_err(|_| bad_argument("`after` must be `next` of an earlier page"))?;
+        let limit = page_limit(limit, DEFAULT_PAGE, MAX_PAGE).map_err(bad_argument)?;
+        publisher_page(&self.services.catalogue.index, account, after, limit).await
+    }
+
+    async fn by_length(&self, total_len: u64) -> RpcResult<Vec<RegisteredContent>> {
+        let index = &self.services.catalogue.index;
+        if !index.catch_up().await.is_complete {
+            return Err(failed("this node is still reading the catalogue: try again later"));
+        }
+        let rows = index
+            .read(move |view| view.by_length(total_len, DEFAULT_PAGE))
+            .await
+            .map_err(failed)?;
+        Ok(rows.into_iter().map(|row| row.content.into()).collect())
     }
 
     async fn registration(
@@ -352,7 +393,7 @@ impl ContentApiServer for Content {
         let id = content_id.parse::<ContentId>().map_err(bad_argument)?;
         let catalogue = self.services.catalogue.with_finality(finalized == Some(true));
         let registration = catalogue.registration(id).await.map_err(failed)?;
-        Ok(registration.map(registered_content))
+        Ok(registration.map(Into::into))
     }
 
     async fn link(&self, link: String) -> RpcResult<Option<FilmLink>> {

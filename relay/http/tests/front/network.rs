@@ -77,9 +77,15 @@ async fn thousand_nodes_are_shown_without_asking_them() {
 async fn texts_of_others_stay_text() {
     let node = Node::start().await;
     let mut overview = simulated(1, "https://<b>");
-    let film =
-        Copies { content_id: "0".repeat(64), title: "<b>Film".into(), available: 1, paid: 2 };
-    overview.missing_copies.add(film);
+    let film = Copies {
+        content_id: "0".repeat(64),
+        title: "<b>Film".into(),
+        available: 1,
+        paid: 2,
+        ..Copies::default()
+    };
+    overview.missing_copies.count = 1;
+    overview.missing_copies.worst.push(film);
     node.overview.send_replace(Arc::new(overview));
 
     let page = node.text("/network").await;

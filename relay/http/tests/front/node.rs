@@ -15,7 +15,8 @@ use hyper_util::{
 use libp2p::identity::Keypair;
 use nsn_base::{Problem, Problems};
 use nsn_http::{
-    Catalogue, ListedContent, ListedRegistration, ListedRelay, Metrics, Registrations, Status,
+    Catalogue, ListedContent, ListedRegistration, ListedRelay, Metrics, Query, Registrations,
+    Start, Status,
 };
 use nsn_relay::{
     ContentId, Deps, FixedDirectory, NoReputation, Progress, Relay, Source,
@@ -41,8 +42,11 @@ impl Catalogue for Published {
         self.0.content_info(id).map(ListedContent::from)
     }
 
-    fn is_relay(&self) -> bool {
-        true
+    fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>> {
+        let end = if let Start::After(number) = query.start { number.min(2) } else { 2 };
+        let matches =
+            |number: &u32| query.words.iter().all(|word| format!("film {number}").contains(word));
+        Box::pin(std::future::ready((0..end).rev().filter(matches).collect()))
     }
 
     /// Two contents, which are not on this node. The second was registered a minute ago.
@@ -67,9 +71,10 @@ impl Catalogue for Published {
                 Vec::from_iter(before.unwrap_or(2).checked_sub(1))
             }
             Registrations::Numbers(numbers) => numbers,
-            Registrations::Id(id) => {
-                Vec::from_iter(id.to_string().parse().ok().filter(|it| *it < 2))
-            }
+            Registrations::Ids(ids) => ids
+                .iter()
+                .filter_map(|id| id.to_string().parse().ok().filter(|it| *it < 2))
+                .collect(),
         };
         future::ready(Ok(numbers.into_iter().map(listed).collect())).boxed()
     }

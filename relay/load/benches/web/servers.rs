@@ -136,8 +136,8 @@ impl Catalogue for NoCatalogue {
         None
     }
 
-    fn is_relay(&self) -> bool {
-        true
+    fn search(&self, _: nsn_http::Query) -> BoxFuture<'_, Vec<u32>> {
+        Box::pin(future::ready(Vec::new()))
     }
 
     fn registrations(

@@ -48,7 +48,14 @@ impl Origin {
             state.contents.keys().take(SAMPLE).map(|id| folder.join(id.to_string())).collect()
         };
         let is_gone = move || !sample.is_empty() && !sample.iter().any(|file| file.exists());
-        spawn_blocking(is_gone).await.unwrap_or(false)
+        let has_vanished = spawn_blocking(is_gone).await.unwrap_or(false);
+        lock(&self.state).has_vanished = has_vanished;
+        has_vanished
+    }
+
+    /// Whether [`Self::has_vanished`] has found the contents when it last looked.
+    pub fn is_present(&self) -> bool {
+        !lock(&self.state).has_vanished
     }
 
     /// Waits until a blob was lost or restored since the last call.

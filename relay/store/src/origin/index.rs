@@ -107,6 +107,8 @@ pub(super) struct Index {
     stored: usize,
     awaited: usize,
     bytes: u64,
+    /// Whether the disk was gone at the last look.
+    pub(super) has_vanished: bool,
     /// 50 MB for 100,000 contents.
     pub(super) contents: BTreeMap<ContentId, Content>,
     /// Resting replicas: since when they rest, and the blobs that they use.

@@ -211,6 +211,9 @@ impl Registrar {
         bar.warn(format!(
             "{name} is registered already, as {title:?} and for {copies} copies, which stays so"
         ));
+        if self.copies > copies {
+            bar.print_line(&format!("`nsn-node content raise-copies {}` pays for more", entry.id));
+        }
         Ok(())
     }
 

@@ -160,14 +160,16 @@ impl SharingArgs {
     ) -> Result<Option<String>, Error> {
         let given = self.link.as_ref().map(|link| link.name.as_str());
         let name = given.or(item.key.and(id.get(..NAME_DIGITS)));
-        let (Some(name), Some(registrar)) =
-            (name, registrar.filter(|it| link::has_links(&it.chain)))
-        else {
+        let Some(registrar) = registrar.filter(|it| link::has_links(&it.chain)) else {
             return Ok(item.key.map(|key| format!("/private/{id}#k={}", key.encode())));
         };
 
         let id =
             id.parse().map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
+        let Some(name) = name else {
+            return restore_link(registrar, id, item.is_quiet).await.map(|()| None);
+        };
+
         let first_title = &stem(item.file);
         let change = match item.key {
             Some(_) => Change { id, title: Some(""), description: Some(""), first_title: "" },
@@ -211,13 +213,36 @@ async fn set_link(
     let known = link::read(chain, signer.account(), name).await?;
     let target = change.apply(known.as_ref());
 
-    if known.as_ref().is_none_or(|known| known.target != target) {
+    if known.as_ref().is_none_or(|known| known.target != target)
+        || !link::is_linked(chain, change.id).await?
+    {
         bar.wait("waiting until the link is final");
         let Submission { call, amount, .. } = link::submission(chain, name, target, known.as_ref());
         chain.submit(signer, call, amount).await?;
     }
     bar.finish();
     Ok(())
+}
+
+/// Sets the link again that led to an earlier registration of a film, so that lists keep showing its title.
+async fn restore_link(
+    registrar: &Registrar,
+    id: nsn_relay::ContentId,
+    is_quiet: bool,
+) -> Result<(), Error> {
+    let links = link::all_of(&registrar.chain, registrar.signer.account()).await?;
+    let Some(known) = links.iter().find(|link| link.target.content == id.0.0) else {
+        return Ok(());
+    };
+
+    let change = Change { id, title: None, description: None, first_title: "" };
+    set_link(
+        registrar,
+        &String::from_utf8_lossy(&known.name),
+        &change,
+        Bar::new("linking", is_quiet),
+    )
+    .await
 }
 
 /// The name of a file as a title.

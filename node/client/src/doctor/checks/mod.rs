@@ -2,6 +2,7 @@
 
 mod chain;
 mod families;
+mod films;
 pub(super) mod local;
 mod network;
 mod overlay;
@@ -55,6 +56,7 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
     }
     findings.extend(shards::findings(&answers.shards, &node, overlay.is_some()));
     findings.extend(answers.network.received().and_then(network::reputation));
+    findings.extend(films::findings(answers));
     let problems = answers.problems.received();
     problems::add(&mut findings, problems.map(Vec::as_slice).unwrap_or_default(), is_relay);
     network::excuse_first_node(&mut findings, answers);

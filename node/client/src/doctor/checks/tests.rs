@@ -91,6 +91,7 @@ fn parse_answers(from: &Value) -> Answers {
         problems: one(from, "problems"),
         network: one(from, "network"),
         roles: one(from, "roles"),
+        earnings: None,
     }
 }
 

@@ -1,32 +1,43 @@
 //! Contents registered on the chain and their storage nodes, in JSON.
 
+use jsonrpsee::core::RpcResult;
 use nsn_primitives::{
     AccountId,
-    api::{RegisteredContent, RegistrationState, StorageNode},
-    catalogue::{Content, State},
+    api::{CountedContent, PublisherPage, StorageNode},
 };
 
-use crate::catalogue::{ContentNode, text};
+use crate::{
+    catalogue::{
+        ContentNode,
+        index::{Index, Row},
+    },
+    rpc::failed,
+};
 
-/// A registration, as the methods return it.
-pub(super) fn registered_content(content: Content<AccountId>) -> RegisteredContent {
-    RegisteredContent {
-        number: content.number,
-        content_id: hex::encode(content.id),
-        title: text(&content.title),
-        media_type: text(&content.media_type),
-        total_len: content.bytes,
-        copies: content.copies,
-        publisher: content.publisher,
-        registered: content.registered,
-        ends: content.ends,
-        state: match content.state {
-            State::Active => RegistrationState::Active,
-            State::Ended => RegistrationState::Ended,
-            State::Retired => RegistrationState::Retired,
-            State::TakenDown => RegistrationState::TakenDown,
-        },
-    }
+/// At most `limit` registrations of an account, after a position in the order of their ends.
+pub(super) async fn publisher_page(
+    index: &Index,
+    account: AccountId,
+    after: Option<u64>,
+    limit: usize,
+) -> RpcResult<PublisherPage> {
+    let status = index.catch_up().await;
+    let rows =
+        index.read(move |view| view.by_publisher(&account, after, limit)).await.map_err(failed)?;
+
+    let last = rows.last().filter(|_| rows.len() == limit);
+    let next = last.map(|row| row.end_position().to_string());
+    let counted = |row: Row| CountedContent {
+        registration: row.content.into(),
+        available: row.copies.available,
+        copy_state: row.copies.state,
+    };
+    Ok(PublisherPage {
+        contents: rows.into_iter().map(counted).collect(),
+        next,
+        next_number: status.next_number,
+        is_incomplete: !status.is_complete,
+    })
 }
 
 /// A storage node, as the methods return it.

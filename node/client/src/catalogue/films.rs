@@ -1,0 +1,128 @@
+//! The contents that an account has registered.
+//!
+//! The node's index names them, and their values are read at the best block, so that a command never pays by an
+//! outdated one. Registrations that the index lacks are searched: the newest few, or all at an older node.
+
+use std::collections::BTreeMap;
+
+use jsonrpsee::rpc_params;
+use nsn_overview::{CopyState, WARNING_WEEKS};
+use nsn_runtime::{
+    AccountId,
+    catalogue::{Content, MAX_PAGE},
+};
+
+use super::{Terms, summary};
+use crate::{
+    Error,
+    api::{CountedContent, PublisherPage},
+    print_remark,
+    text::count,
+    tx::Chain,
+};
+
+/// A registration, and the copies that the node has counted.
+pub(crate) struct Film {
+    pub(crate) content: Content<AccountId>,
+    pub(crate) available: u8,
+    pub(crate) copy_state: CopyState,
+}
+
+/// The registrations of an account.
+pub(crate) struct Films {
+    /// In the order of their ends.
+    pub(crate) all: Vec<Film>,
+    /// Whether the search has stopped at its limit.
+    pub(crate) is_partial: bool,
+}
+
+/// What the index of a node has for an account.
+#[derive(Default)]
+struct Indexed {
+    by_number: BTreeMap<u32, CountedContent>,
+    /// Number of the first registration that it does not cover.
+    next_number: u32,
+}
+
+impl Films {
+    pub(crate) async fn read(chain: &Chain, account: &AccountId) -> Result<Self, Error> {
+        Self::read_within(chain, account, u32::MAX).await
+    }
+
+    /// Like [`Self::read`], but searches at most `max_searched` registrations.
+    pub(crate) async fn read_within(
+        chain: &Chain,
+        account: &AccountId,
+        max_searched: u32,
+    ) -> Result<Self, Error> {
+        let indexed = Indexed::read(chain, account).await.unwrap_or_default();
+        let end = summary(chain).await?.next_number;
+        let first = indexed.next_number.max(end.saturating_sub(max_searched));
+        let mut numbers = indexed
+            .by_number
+            .range(..first)
+            .map(|(number, _)| *number)
+            .chain(first..end)
+            .peekable();
+
+        let mut all = Vec::new();
+        while numbers.peek().is_some() {
+            let page: Vec<u32> = numbers.by_ref().take(MAX_PAGE as usize).collect();
+            let page: Vec<Content<AccountId>> =
+                chain.call_runtime("CatalogueApi_contents", &page).await?;
+            all.extend(
+                page.into_iter().filter(|it| it.publisher == *account).map(|it| indexed.film(it)),
+            );
+        }
+
+        all.sort_by_key(|film| film.content.ends);
+        Ok(Self { all, is_partial: first > indexed.next_number })
+    }
+
+    /// Prints a warning if the rent of any ends soon.
+    pub(crate) fn warn_of_ends(&self, terms: &Terms) {
+        let ending: Vec<_> =
+            self.all.iter().filter(|film| terms.ends_soon(&film.content)).collect();
+        if let Some(first) = ending.first() {
+            print_remark(format_args!(
+                "warning: the rent of {} ends within {WARNING_WEEKS} weeks, from {} on; `nsn-node content renew --all --key-file FILE` pays for another year",
+                count(ending.len() as u64, "film"),
+                terms.calendar.day(first.content.ends)
+            ));
+        }
+    }
+}
+
+impl Indexed {
+    /// `None` if the node has no complete index.
+    async fn read(chain: &Chain, account: &AccountId) -> Option<Self> {
+        let mut indexed = Self { next_number: u32::MAX, ..Self::default() };
+        let mut after = None::<String>;
+        loop {
+            let params = rpc_params![account, after, MAX_PAGE];
+            let page: PublisherPage =
+                chain.rpc().request("content_v1_byPublisher", params).await.ok()?;
+            if page.is_incomplete {
+                return None;
+            }
+
+            indexed.next_number = indexed.next_number.min(page.next_number);
+            indexed
+                .by_number
+                .extend(page.contents.into_iter().map(|it| (it.registration.number, it)));
+            after = page.next;
+            if after.is_none() {
+                return Some(indexed);
+            }
+        }
+    }
+
+    fn film(&self, content: Content<AccountId>) -> Film {
+        let counted = self.by_number.get(&content.number);
+        Film {
+            available: counted.map_or(0, |it| it.available),
+            copy_state: counted.map(|it| it.copy_state).unwrap_or_default(),
+            content,
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! `nsn-node content renew`: pays for more weeks of one registered content, or of all of an account.
+
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use nsn_overview::CopyState;
+use nsn_relay::{BlobId, ContentId};
+use nsn_runtime::{
+    AccountId, Balance, Nonce, RuntimeCall,
+    catalogue::{MAX_WEEKS, State},
+};
+use serde_json::json;
+
+use super::{
+    known::GivenId,
+    lifetime::{LATE_RENEWAL, batch, fields, name, renewable},
+    nodes::has_copy,
+    parts::PartsArgs,
+};
+use crate::{
+    Error,
+    catalogue::{self, Film, Films, KEPT_WEEKS, Terms},
+    parse_account, print_remark,
+    submission::{Session, SignArgs, Submission},
+    text::{count, units},
+    tx::{Chain, Signer},
+};
+
+/// Weeks ahead for which `--all` pays by default.
+const DEFAULT_WEEKS: u32 = 52;
+
+/// Renewals in one transaction, which then takes about a tenth of a block.
+const BATCH: usize = 250;
+
+/// Maximum number of contents whose storage nodes are asked at a time.
+const PARALLEL: usize = 2;
+
+/// Time in blocks for which `--all` waits for earlier calls of the account.
+const MAX_WAITED_BLOCKS: u32 = 20;
+
+/// `content renew`.
+#[derive(Debug, Args)]
+pub struct Renew {
+    /// Content id with all digits, as printed by `content publish` and `content list --all`.
+    #[arg(required_unless_present = "all")]
+    content_id: Option<GivenId>,
+    /// Number of weeks to add. A content can be paid for 104 weeks ahead. After its end, the weeks since
+    /// then are paid too. With --all: number of weeks after the present one [default: 52].
+    #[arg(
+        long,
+        value_name = "N",
+        required_unless_present = "all",
+        value_parser = value_parser!(u32).range(1..=i64::from(MAX_WEEKS))
+    )]
+    weeks: Option<u32>,
+    /// Renew all contents of the account up to one common end, so that repeating it pays nothing twice. Contents
+    /// without a copy are named and left out.
+    #[arg(long, conflicts_with_all = ["content_id", "only"])]
+    all: bool,
+    /// With --all: the account whose contents are renewed [default: that of the key file].
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_account, conflicts_with = "content_id")]
+    publisher: Option<AccountId>,
+    #[command(flatten)]
+    parts: PartsArgs,
+    #[command(flatten)]
+    sign: SignArgs,
+}
+
+/// What `--all` does with a content that ends too early.
+#[derive(PartialEq, Eq)]
+enum Decision {
+    Renew,
+    /// The chain would refuse it.
+    Ignore,
+    /// Its rent would buy nothing.
+    Skip,
+}
+
+/// The calls of `--all` with their rents, and the ids that it leaves out.
+#[derive(Default)]
+struct Plan {
+    renewals: Vec<(RuntimeCall, Balance)>,
+    skipped: Vec<String>,
+}
+
+impl Renew {
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let session = self.sign.connect().await?;
+        let weeks = self.weeks.unwrap_or(DEFAULT_WEEKS);
+        match &self.content_id {
+            Some(id) => self.renew_one(session, id, weeks).await,
+            None => self.renew_all(session, weeks).await,
+        }
+    }
+
+    async fn renew_all(&self, session: Session, weeks: u32) -> Result<(), Error> {
+        let chain = &session.chain;
+        let payer = session.signer.as_ref().map(Signer::account);
+        let account = self.publisher.as_ref().or(payer);
+        let account =
+            account.ok_or_else(|| Error::Argument("name the account with --publisher".into()))?;
+        let terms = Terms::read(chain).await?;
+        let until = terms.next_week() + weeks;
+        let day = terms.day(until);
+
+        let mut nonce = settled_nonce(&session).await?;
+        let Plan { renewals, skipped } = Plan::new(chain, account, &terms, until).await?;
+        let fields = |renewed: usize| {
+            let ends = until.saturating_mul(terms.summary.week);
+            vec![("renewed", json!(renewed)), ("skipped", json!(skipped)), ("ends", json!(ends))]
+        };
+        if renewals.is_empty() {
+            return session.report(
+                &format!("nothing to renew: no stored film of the account ends before {day}"),
+                fields(0),
+            );
+        }
+
+        let total = renewals.iter().map(|(_, rent)| *rent).fold(0, Balance::saturating_add);
+        session.remark(&format!(
+            "renewing {} until {day} costs {} UNIT",
+            count(renewals.len() as u64, "film"),
+            units(total)
+        ));
+        for part in renewals.chunks(BATCH) {
+            // A renewal adds weeks, so one by another command would make this one pay twice.
+            if settled_nonce(&session).await? != nonce {
+                return Err(Error::Argument(
+                    "the account has made another call meanwhile: repeat this command".into(),
+                ));
+            }
+            nonce = nonce.map(|nonce| nonce + 1);
+
+            let call = batch(part.iter().map(|(call, _)| call.clone()).collect());
+            let amount = part.iter().map(|(_, rent)| *rent).fold(0, Balance::saturating_add);
+            let done = format!(
+                "renewed {} until {day} for {} UNIT",
+                count(part.len() as u64, "film"),
+                units(amount)
+            );
+            session
+                .submit_shared(Submission { call, amount, done, fields: fields(part.len()) })
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn renew_one(&self, session: Session, id: &GivenId, weeks: u32) -> Result<(), Error> {
+        let rpc = session.chain.rpc();
+        let id = id.whole(rpc).await?;
+        let content = renewable(&session, id).await?;
+        let terms = Terms::read(&session.chain).await?;
+        // All parts of a film get one end.
+        let until = terms.first_unpaid(&content) + weeks;
+        let (mut calls, mut amount) = (Vec::new(), 0_u128);
+        for id in self.parts.find(rpc, id).await? {
+            let part = renewable(&session, id).await?;
+            if part.state == State::Ended && has_copy(rpc, id).await? != Some(true) {
+                return Err(Error::Argument(format!(
+                    "the time of {id} has ended, and no storage node that answers has a whole copy; nothing \
+                     was paid. Publish the file again"
+                )));
+            }
+            if part.state == State::Active && matches!(has_copy(rpc, id).await, Ok(Some(false))) {
+                print_remark(format_args!(
+                    "warning: no storage node has a whole copy of {id}; publish the file again"
+                ));
+            }
+            if let Some((call, rent)) = terms.renewal(&part, until) {
+                calls.push(call);
+                amount = amount.saturating_add(rent);
+            }
+        }
+        let (name, day, price) = (name(&content), terms.day(until), units(amount));
+        session.remark(&format!("renewing {name} until {day} costs {price} UNIT"));
+        let done = format!(
+            "{} {} added to {name} for {price} UNIT: it is paid for until {day}",
+            count(weeks.into(), "week"),
+            if weeks == 1 { "was" } else { "were" },
+        );
+        let mut fields = fields(&content);
+        fields.push(("ends", json!(until.saturating_mul(terms.summary.week))));
+        session.submit(Submission { call: batch(calls), amount, done, fields }).await
+    }
+}
+
+impl Plan {
+    /// Keeps the contents of an account until the week `until` begins. Prints those that it leaves out.
+    async fn new(
+        chain: &Chain,
+        account: &AccountId,
+        terms: &Terms,
+        until: u32,
+    ) -> Result<Self, Error> {
+        let mut films = Films::read(chain, account).await?.all;
+        films.retain(|film| terms.renewal(&film.content, until).is_some());
+        let deciding = stream::iter(&films).map(|film| decide(chain, film, terms));
+        let decisions: Vec<_> = deciding.buffered(PARALLEL).try_collect().await?;
+
+        let mut plan = Self::default();
+        for (Film { content, .. }, decision) in films.iter().zip(decisions) {
+            if decision == Decision::Renew {
+                plan.renewals.extend(terms.renewal(content, until));
+            } else if decision == Decision::Skip {
+                let id = hex::encode(content.id);
+                print_remark(format_args!(
+                    "warning: {} is not renewed, since no whole copy of {id} was found; publish the file again",
+                    name(content)
+                ));
+                plan.skipped.push(id);
+            }
+        }
+        Ok(plan)
+    }
+}
+
+async fn decide(chain: &Chain, film: &Film, terms: &Terms) -> Result<Decision, Error> {
+    let content = &film.content;
+    let id = ContentId(BlobId(content.id));
+    let is_recent = terms.next_week() <= terms.week_of(content.ends) + KEPT_WEEKS;
+
+    let is_stored = match content.state {
+        State::Active if film.available > 0 || film.copy_state == CopyState::Lacking => true,
+        // A film must not end because one of its storage nodes is silent.
+        State::Active => !matches!(has_copy(chain.rpc(), id).await, Ok(Some(false))),
+        State::Ended if is_recent && !chain.predates(LATE_RENEWAL) => {
+            if catalogue::content(chain, id)
+                .await?
+                .is_none_or(|latest| latest.number != content.number)
+            {
+                return Ok(Decision::Ignore);
+            }
+            has_copy(chain.rpc(), id).await? == Some(true)
+        }
+        State::Ended | State::Retired | State::TakenDown => return Ok(Decision::Ignore),
+    };
+    Ok(if is_stored { Decision::Renew } else { Decision::Skip })
+}
+
+/// The nonce of the paying account once none of its calls waits in the pool, as that of an interrupted command may.
+async fn settled_nonce(session: &Session) -> Result<Option<Nonce>, Error> {
+    let Some(signer) = &session.signer else { return Ok(None) };
+    let chain = &session.chain;
+    for _ in 0..MAX_WAITED_BLOCKS {
+        let (_, waiting) = chain.account(signer.account()).await?;
+        if waiting == 0 {
+            return Ok(Some(chain.account_info(signer.account()).await?.nonce));
+        }
+        tokio::time::sleep(Duration::from_millis(chain.slot_ms())).await;
+    }
+    Err(Error::Argument(
+        "an earlier call of the account still waits for a block: repeat this command later".into(),
+    ))
+}
