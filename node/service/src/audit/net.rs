@@ -132,11 +132,11 @@ impl AuditNetwork for ProbeNetwork {
             && probe.claim.basis == Basis::Assigned
             && let Blob::Content(content) = probe.claim.blob
         {
-            let mut delivering = Vec::new();
-            let others = self.is_served_by_others(&probe, content, &mut delivering);
+            let mut failing = Vec::new();
+            let others = self.is_served_by_others(&probe, content, &mut failing);
             if !timeout(OTHERS_TIMEOUT, others).await.unwrap_or(false) {
                 result = ProbeResult::Unavailable;
-                upcoming = self.upcoming(probe.subject.binding, content, &delivering).await;
+                upcoming = self.upcoming(probe.subject.binding, content, &failing).await;
             }
         }
         ProbeReport { result, super_node, took, upcoming }
@@ -254,12 +254,12 @@ impl ProbeNetwork {
     }
 
     /// Whether enough other storage nodes serve what the subject has refused, so that the refusal counts. Adds
-    /// those that do to `delivering`.
+    /// those that are asked and fail to `failing`.
     async fn is_served_by_others(
         &self,
         probe: &Probe,
         content: ContentId,
-        delivering: &mut Vec<u32>,
+        failing: &mut Vec<u32>,
     ) -> bool {
         let registered = match self.node.catalogue.registration(content).await {
             // The subject may have deleted a content that has ended meanwhile.
@@ -272,32 +272,44 @@ impl ProbeNetwork {
         let bytes = registered.bytes;
         let ask = |index| {
             let key = nodes.get(index).map(|node| node.key);
-            async move { self.serves(key?, content, bytes, probe).await.then_some(index) }
+            async move { Some((index, self.serves(key?, content, bytes, probe).await?)) }
         };
 
         let mut answers: FuturesUnordered<_> = others.into_iter().map(ask).collect();
-        while delivering.len() < needed
+        let mut delivered = 0;
+        while delivered < needed
             && let Some(answer) = answers.next().await
         {
-            delivering.extend(answer);
+            match answer {
+                Some((_, true)) => delivered += 1,
+                Some((index, false)) => failing.push(index),
+                None => {}
+            }
         }
-        delivering.len() >= needed
+        delivered == needed
     }
 
-    /// Whether the node with `key` serves what `probe` asks for, of a content of `bytes` bytes.
-    async fn serves(&self, key: OverlayKey, content: ContentId, bytes: u64, probe: &Probe) -> bool {
+    /// Whether the node with `key` serves what `probe` asks for. `None` if the content does not have `bytes` bytes,
+    /// since storage nodes refuse one of another length than registered.
+    async fn serves(
+        &self,
+        key: OverlayKey,
+        content: ContentId,
+        bytes: u64,
+        probe: &Probe,
+    ) -> Option<bool> {
         let (Some(id), Ok(endpoint)) = (peer_id_of(&key), self.endpoint(key).await) else {
-            return false;
+            return Some(false);
         };
         let peer = Peer { id, addrs: endpoint.addrs };
-        // Storage nodes refuse a content of another length than registered.
-        let known = self.manifest(&peer, content).await.ok().flatten();
-        let Some(known) = known.filter(|known| known.manifest.total_len() == bytes) else {
-            return false;
-        };
+        let Ok(Some(known)) = self.manifest(&peer, content).await else { return Some(false) };
+        if known.manifest.total_len() != bytes {
+            return None;
+        }
+
         let outcome =
             self.prober.probe(&peer, &request(probe, Some(&known)), self.config.deadline).await;
-        matches!(outcome, Outcome::Served { .. })
+        Some(matches!(outcome, Outcome::Served { .. }))
     }
 
     /// Addresses of a subject: from a service record that is still valid, or else from a new one.

@@ -4,7 +4,10 @@
 //! witnesses which contents they claim to have. A content is skipped if the subject does not claim it, and too few
 //! witnesses do for a refusal to count. The order of the draw stays, so the subject cannot choose its probes.
 
-use std::collections::{HashSet, VecDeque};
+use std::{
+    collections::{HashMap, HashSet, VecDeque},
+    time::Duration,
+};
 
 use nsn_relay::ContentId;
 use pallet_audits_runtime_api::DELIVERIES;
@@ -25,8 +28,10 @@ pub(super) struct Claims {
 pub(super) struct Shortlist {
     /// The next round of the draw.
     pub(super) round: usize,
-    /// Nodes that are not asked any more in this window: silent ones, and witnesses that did not deliver a claim.
+    /// Nodes that are not asked any more in this window: silent ones, and witnesses that are slow or do not deliver.
     pub(super) ignored: HashSet<u32>,
+    /// Time that each witness has taken for its claims so far.
+    pub(super) waited: HashMap<u32, Duration>,
     seen: HashSet<u32>,
     queue: VecDeque<Claims>,
 }
@@ -43,11 +48,12 @@ impl Shortlist {
         self.queue.extend(claims);
     }
 
-    /// Passes a content whose refusal did not count, and all before it. Only these witnesses have delivered it.
-    pub(super) fn pass(&mut self, refused: ContentId, delivering: &[u32]) {
+    /// Passes a content whose refusal did not count, and all before it. The `failing` witnesses were asked for it
+    /// in vain.
+    pub(super) fn pass(&mut self, refused: ContentId, failing: &[u32]) {
         let Some(position) = self.queue.iter().position(|it| it.id == refused) else { return };
         if let Some(claims) = self.queue.drain(..=position).next_back() {
-            self.ignored.extend(claims.witnesses.iter().filter(|node| !delivering.contains(node)));
+            self.ignored.extend(claims.witnesses.iter().filter(|node| failing.contains(node)));
         }
     }
 
@@ -90,6 +96,12 @@ mod tests {
         list.pass(id(1), &[]);
         assert_eq!(list.upcoming(), [10, 11, 12].map(id));
         list.pass(id(10), &[]);
+        assert_eq!(
+            list.upcoming(),
+            [11, 12, 13].map(id),
+            "it was retired, so no witness was asked"
+        );
+        list.pass(id(11), &[1, LIAR]);
         assert_eq!(list.upcoming(), [85, 90].map(id));
     }
 }

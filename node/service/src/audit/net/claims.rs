@@ -1,6 +1,9 @@
 //! Asks storage nodes what they claim to have, to fill the [`Shortlist`] of a subject.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashSet},
+    time::Instant,
+};
 
 use futures::{StreamExt as _, stream};
 use nsn_base::sync::lock;
@@ -23,6 +26,9 @@ use crate::audit::{
 /// Maximum number of nodes that are asked at a time for one subject.
 const PARALLEL: usize = 8;
 
+/// Time that a witness may take for all its claims, in timeouts of a probe.
+const WITNESS_DEADLINES: u32 = 2;
+
 impl ProbeNetwork {
     /// The contents that the storage node `subject` is asked for after a refusal that did not count. `None` if the
     /// chain cannot be read.
@@ -30,14 +36,14 @@ impl ProbeNetwork {
         &self,
         subject: u32,
         refused: ContentId,
-        delivering: &[u32],
+        failing: &[u32],
     ) -> Option<Vec<ContentId>> {
         // A subject has one probe at a time.
         let mut list = lock(&self.shortlists).remove(&subject).unwrap_or_default();
         if list.round == 0 {
             self.add_round(subject, &mut list).await?;
         }
-        list.pass(refused, delivering);
+        list.pass(refused, failing);
 
         while list.upcoming().len() < usize::from(DELIVERIES) && list.round <= FURTHER_DRAWS {
             self.add_round(subject, &mut list).await?;
@@ -62,12 +68,22 @@ impl ProbeNetwork {
         }
         questions.retain(|node, _| !list.ignored.contains(node));
 
-        let asking: Vec<_> =
-            questions.iter().map(|(node, ids)| self.whole_among(*node, ids)).collect();
+        let mut asking = Vec::new();
+        for (node, ids) in &questions {
+            asking.push(async move {
+                let began = Instant::now();
+                (self.whole_among(*node, ids).await, began.elapsed())
+            });
+        }
         let answers: Vec<_> = stream::iter(asking).buffered(PARALLEL).collect().await;
         let mut whole = HashSet::new();
-        for (node, answer) in questions.keys().copied().zip(answers) {
-            match answer {
+        for (node, (answer, took)) in questions.keys().copied().zip(answers) {
+            // A witness that delays each round would make the subject's probes miss the report.
+            let waited = list.waited.entry(node).or_default();
+            *waited += took;
+            let is_slow = node != subject && *waited > self.config.deadline * WITNESS_DEADLINES;
+
+            match answer.filter(|_| !is_slow) {
                 Some(ids) => whole.extend(ids.into_iter().map(|id| (node, id))),
                 None => list.ignored.extend([node]),
             }
