@@ -7,8 +7,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use nsn_overview::CopyState;
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
-    AccountId, Balance, Nonce, RuntimeCall,
-    catalogue::{MAX_WEEKS, State},
+    AccountId, Balance,
+    catalogue::{Content, MAX_WEEKS, State},
 };
 use serde_json::json;
 
@@ -22,6 +22,7 @@ use crate::{
     Error,
     catalogue::{self, Film, Films, KEPT_WEEKS, Terms},
     parse_account, print_remark,
+    rpc::Rpc,
     submission::{Session, SignArgs, Submission},
     text::{count, units},
     tx::{Chain, Signer},
@@ -35,6 +36,9 @@ const BATCH: usize = 250;
 
 /// Maximum number of contents whose storage nodes are asked at a time.
 const PARALLEL: usize = 2;
+
+/// Time for their answers about an active content, which is renewed without them too.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time in blocks for which `--all` waits for earlier calls of the account.
 const MAX_WAITED_BLOCKS: u32 = 20;
@@ -77,10 +81,11 @@ enum Decision {
     Skip,
 }
 
-/// The calls of `--all` with their rents, and the ids that it leaves out.
+/// The numbers of the registrations that `--all` renews, and the ids that it leaves out.
 #[derive(Default)]
 struct Plan {
-    renewals: Vec<(RuntimeCall, Balance)>,
+    active: Vec<u32>,
+    ended: Vec<u32>,
     skipped: Vec<String>,
 }
 
@@ -104,44 +109,45 @@ impl Renew {
         let until = terms.next_week() + weeks;
         let day = terms.day(until);
 
-        let mut nonce = settled_nonce(&session).await?;
-        let Plan { renewals, skipped } = Plan::new(chain, account, &terms, until).await?;
+        let Plan { active, ended, skipped } = Plan::new(chain, account, &terms, until).await?;
         let fields = |renewed: usize| {
             let ends = until.saturating_mul(terms.summary.week);
             vec![("renewed", json!(renewed)), ("skipped", json!(skipped)), ("ends", json!(ends))]
         };
-        if renewals.is_empty() {
-            return session.report(
-                &format!("nothing to renew: no stored film of the account ends before {day}"),
-                fields(0),
-            );
+
+        // Ended contents need room again, so their failure must not keep the others from being renewed.
+        let mut has_renewed = false;
+        for numbers in active.chunks(BATCH).chain(ended.chunks(BATCH)) {
+            // A renewal adds weeks, so it is computed from what other commands have paid until now.
+            wait_for_pool(&session).await?;
+            let contents: Vec<Content<AccountId>> =
+                chain.call_runtime("CatalogueApi_contents", &numbers).await?;
+            let (calls, rents): (Vec<_>, Vec<_>) =
+                contents.iter().filter_map(|it| terms.renewal(it, until)).unzip();
+            if calls.is_empty() {
+                continue;
+            }
+
+            let amount = rents.iter().copied().fold(0, Balance::saturating_add);
+            let films = count(calls.len() as u64, "film");
+            session.remark(&format!("renewing {films} until {day} costs {} UNIT", units(amount)));
+            let done = format!("renewed {films} until {day} for {} UNIT", units(amount));
+            session
+                .submit_shared(Submission {
+                    fields: fields(calls.len()),
+                    call: batch(calls),
+                    amount,
+                    done,
+                })
+                .await?;
+            has_renewed = true;
         }
 
-        let total = renewals.iter().map(|(_, rent)| *rent).fold(0, Balance::saturating_add);
-        session.remark(&format!(
-            "renewing {} until {day} costs {} UNIT",
-            count(renewals.len() as u64, "film"),
-            units(total)
-        ));
-        for part in renewals.chunks(BATCH) {
-            // A renewal adds weeks, so one by another command would make this one pay twice.
-            if settled_nonce(&session).await? != nonce {
-                return Err(Error::Argument(
-                    "the account has made another call meanwhile: repeat this command".into(),
-                ));
-            }
-            nonce = nonce.map(|nonce| nonce + 1);
-
-            let call = batch(part.iter().map(|(call, _)| call.clone()).collect());
-            let amount = part.iter().map(|(_, rent)| *rent).fold(0, Balance::saturating_add);
-            let done = format!(
-                "renewed {} until {day} for {} UNIT",
-                count(part.len() as u64, "film"),
-                units(amount)
-            );
-            session
-                .submit_shared(Submission { call, amount, done, fields: fields(part.len()) })
-                .await?;
+        if !has_renewed {
+            session.report(
+                &format!("nothing to renew: no stored film of the account ends before {day}"),
+                fields(0),
+            )?;
         }
         Ok(())
     }
@@ -162,7 +168,7 @@ impl Renew {
                      was paid. Publish the file again"
                 )));
             }
-            if part.state == State::Active && matches!(has_copy(rpc, id).await, Ok(Some(false))) {
+            if part.state == State::Active && is_nowhere(rpc, id).await {
                 print_remark(format_args!(
                     "warning: no storage node has a whole copy of {id}; publish the file again"
                 ));
@@ -201,7 +207,9 @@ impl Plan {
         let mut plan = Self::default();
         for (Film { content, .. }, decision) in films.iter().zip(decisions) {
             if decision == Decision::Renew {
-                plan.renewals.extend(terms.renewal(content, until));
+                let list =
+                    if content.state == State::Active { &mut plan.active } else { &mut plan.ended };
+                list.push(content.number);
             } else if decision == Decision::Skip {
                 let id = hex::encode(content.id);
                 print_remark(format_args!(
@@ -223,7 +231,7 @@ async fn decide(chain: &Chain, film: &Film, terms: &Terms) -> Result<Decision, E
     let is_stored = match content.state {
         State::Active if film.available > 0 || film.copy_state == CopyState::Lacking => true,
         // A film must not end because one of its storage nodes is silent.
-        State::Active => !matches!(has_copy(chain.rpc(), id).await, Ok(Some(false))),
+        State::Active => !is_nowhere(chain.rpc(), id).await,
         State::Ended if is_recent && !chain.predates(LATE_RENEWAL) => {
             if catalogue::content(chain, id)
                 .await?
@@ -238,14 +246,19 @@ async fn decide(chain: &Chain, film: &Film, terms: &Terms) -> Result<Decision, E
     Ok(if is_stored { Decision::Renew } else { Decision::Skip })
 }
 
-/// The nonce of the paying account once none of its calls waits in the pool, as that of an interrupted command may.
-async fn settled_nonce(session: &Session) -> Result<Option<Nonce>, Error> {
-    let Some(signer) = &session.signer else { return Ok(None) };
+/// Whether all storage nodes of a content say that they have no whole copy.
+async fn is_nowhere(rpc: &Rpc, id: ContentId) -> bool {
+    matches!(tokio::time::timeout(ANSWER_TIMEOUT, has_copy(rpc, id)).await, Ok(Ok(Some(false))))
+}
+
+/// Waits until no call of the paying account is in the pool, as that of an interrupted command may.
+async fn wait_for_pool(session: &Session) -> Result<(), Error> {
+    let Some(signer) = &session.signer else { return Ok(()) };
     let chain = &session.chain;
     for _ in 0..MAX_WAITED_BLOCKS {
         let (_, waiting) = chain.account(signer.account()).await?;
         if waiting == 0 {
-            return Ok(Some(chain.account_info(signer.account()).await?.nonce));
+            return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(chain.slot_ms())).await;
     }
