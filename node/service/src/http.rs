@@ -1,10 +1,17 @@
 //! The HTTP front of the shard service as a supervised service, and what it asks the node.
 
-use std::{net::IpAddr, ops::Range, path::PathBuf, sync::Arc};
+use std::{
+    collections::HashSet,
+    net::IpAddr,
+    ops::Range,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
 
 use futures::future::BoxFuture;
 use libp2p::{Multiaddr, multiaddr::Protocol};
-use nsn_base::Problems;
+use nsn_base::{Problems, sync::lock};
 use nsn_http::{
     Catalogue, Link, LinkName, ListedContent, ListedRegistration, ListedRelay, PublicUrl, Query,
     Registrations, Status, Version,
@@ -29,6 +36,9 @@ use crate::{
 
 /// Maximum number of relays in an answer.
 const MAX_RELAYS: usize = 20;
+
+/// How long a list of the stored registrations is used, since making one takes long on a node with many.
+const STORED_LASTS: Duration = Duration::from_secs(1);
 
 /// Settings and dependencies from which the front is built at each start.
 pub(crate) struct Service {
@@ -79,6 +89,30 @@ pub(crate) struct NodeCatalogue {
     pub(crate) region: LocalRegion,
     pub(crate) chain: catalogue::Catalogue,
     pub(crate) uploads: Option<Arc<nsn_upload::Uploads>>,
+    pub(crate) stored: Mutex<Option<StoredNumbers>>,
+}
+
+/// The numbers of the registrations that this node stores.
+pub(crate) struct StoredNumbers {
+    numbers: Arc<HashSet<u32>>,
+    read_at: Instant,
+}
+
+impl NodeCatalogue {
+    fn stored_numbers(&self) -> Arc<HashSet<u32>> {
+        let read = || {
+            let numbers =
+                self.relay.current().map(|relay| relay.replica_numbers()).unwrap_or_default();
+            StoredNumbers {
+                numbers: Arc::new(numbers.into_iter().collect()),
+                read_at: Instant::now(),
+            }
+        };
+
+        let mut cached = lock(&self.stored);
+        cached.take_if(|it| it.read_at.elapsed() >= STORED_LASTS);
+        Arc::clone(&cached.get_or_insert_with(read).numbers)
+    }
 }
 
 impl Catalogue for NodeCatalogue {
@@ -150,9 +184,7 @@ impl Catalogue for NodeCatalogue {
     }
 
     fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>> {
-        let stored =
-            || self.relay.current().map(|relay| relay.replica_numbers()).unwrap_or_default();
-        let among = (!self.is_relay).then(stored);
+        let among = (!self.is_relay).then(|| self.stored_numbers());
         Box::pin(async { self.chain.index.search(query, among).await.unwrap_or_default() })
     }
 

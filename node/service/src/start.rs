@@ -333,6 +333,7 @@ pub(crate) fn start(
                 relays: node.relays.clone(),
                 region: node.region.clone(),
                 chain: node.catalogue.clone(),
+                stored: Default::default(),
                 uploads: node.uploads.clone(),
             }),
             metrics: metrics.http,

@@ -192,7 +192,7 @@ pub(crate) struct Library {
     /// Locked while it is renewed, so that concurrent requests do that once.
     own: Mutex<Option<(Instant, Arc<OwnEntries>)>>,
     readers: Semaphore,
-    searches: Semaphore,
+    searches: Arc<Semaphore>,
 }
 
 /// What was published here. It stays listed when its registration ends.
@@ -227,7 +227,7 @@ impl OwnEntries {
 impl Library {
     pub(crate) fn new(catalogue: Arc<dyn Catalogue>) -> Arc<Self> {
         let readers = Semaphore::new(MAX_READERS);
-        let searches = Semaphore::new(MAX_SEARCHES);
+        let searches = Arc::new(Semaphore::new(MAX_SEARCHES));
         Arc::new(Self { catalogue, own: Mutex::default(), readers, searches })
     }
 
@@ -306,11 +306,7 @@ impl Library {
     /// Adds registrations until no further one could be among the newest `query.limit` entries.
     async fn add_registered(&self, entries: &mut Vec<Entry>, own: &OwnEntries, mut query: Query) {
         for _ in 0..MAX_READS {
-            let pool = if query.words.is_empty() { &self.readers } else { &self.searches };
-            let permit = pool.acquire().await;
-            let numbers = self.catalogue.search(query.clone()).await;
-            drop(permit);
-
+            let numbers = self.search(query.clone()).await;
             let last = numbers.last().copied().filter(|_| numbers.len() == query.limit);
             let found = self.available(Registrations::Numbers(numbers)).await;
             let reached_ms = found.last().map_or(u64::MAX, |entry| entry.listed_ms);
@@ -323,6 +319,22 @@ impl Library {
                 _ => return,
             }
         }
+    }
+
+    async fn search(&self, query: Query) -> Vec<u32> {
+        if query.words.is_empty() {
+            let _permit = self.readers.acquire().await;
+            return self.catalogue.search(query).await;
+        }
+
+        // The scan goes on if the client leaves, and so must its permit.
+        let permit = Arc::clone(&self.searches).acquire_owned().await;
+        let catalogue = Arc::clone(&self.catalogue);
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            catalogue.search(query).await
+        });
+        task.await.unwrap_or_default()
     }
 
     /// Gives the own entries the publishers and times of their registrations.

@@ -42,6 +42,8 @@ pub(super) struct Rules {
     /// Barred contents that an incomplete index lacks.
     unindexed: HashSet<ContentId>,
     failed_searches: HashMap<ContentId, u8>,
+    /// Barred and spared contents whose manifests the index has.
+    saved: HashSet<ContentId>,
     /// Contents whose shards are known.
     resolved: HashMap<ContentId, Shards>,
     /// Number of the resolved contents that have a shard, for each reason.
@@ -156,8 +158,10 @@ impl Rules {
     pub(super) fn set_takedowns(&mut self, takedowns: Arc<Takedowns>) {
         // Once the index knows a takedown, it also reports its lifting.
         self.unindexed.retain(|id| takedowns.is_incomplete && !takedowns.barred.contains(id));
-        self.failed_searches
-            .retain(|id, _| takedowns.barred.contains(id) || takedowns.spared.contains(id));
+        let is_decided =
+            |id: &ContentId| takedowns.barred.contains(id) || takedowns.spared.contains(id);
+        self.failed_searches.retain(|id, _| is_decided(id));
+        self.saved.retain(is_decided);
         self.takedowns = takedowns;
         self.recount();
     }
@@ -187,7 +191,11 @@ impl Rules {
         }
     }
 
-    /// Contents whose shards are not known yet. Spared ones come before barred ones, so that their shards stay in
+    pub(super) fn set_saved(&mut self, id: ContentId) {
+        self.saved.insert(id);
+    }
+
+    /// Contents whose manifests are still needed. Spared ones come before barred ones, so that their shards stay in
     /// the cache.
     pub(super) fn unresolved(&self) -> Vec<ContentId> {
         let Takedowns { barred, spared, .. } = &*self.takedowns;
@@ -195,8 +203,10 @@ impl Rules {
             |id: &&ContentId| self.failed_searches.get(*id).is_none_or(|it| *it < MAX_SEARCHES);
         let of_root = spared.iter().chain(barred).chain(&self.unindexed).filter(is_wanted);
 
-        let contents = self.listed.contents.iter().chain(of_root).chain(self.registered.keys());
-        contents.copied().filter(|id| !self.is_resolved(*id)).collect()
+        let is_unresolved = |id: &&ContentId| !self.is_resolved(**id);
+        let listed = self.listed.contents.iter().filter(is_unresolved);
+        let unsaved = of_root.filter(|id| is_unresolved(id) || !self.saved.contains(*id));
+        listed.chain(unsaved).chain(self.registered.keys().filter(is_unresolved)).copied().collect()
     }
 
     fn count(&mut self, id: ContentId, ids: Vec<BlobId>) {

@@ -45,6 +45,7 @@ impl DenyList {
         for id in takedowns.spared.iter().chain(&takedowns.barred) {
             if let Some(manifest) = index.manifest(*id).await {
                 self.rules_mut().resolve(*id, &manifest);
+                self.rules_mut().set_saved(*id);
             }
         }
 
@@ -99,6 +100,7 @@ impl DenyList {
             && (self.rules().is_barred(id) || self.rules().is_spared(id))
         {
             catalogue.index().save_manifest(manifest.clone()).await;
+            self.rules_mut().set_saved(id);
         }
     }
 

@@ -60,10 +60,12 @@ pub(super) fn judge(known: &CopyCount, replies: &Replies, now: &Circumstances<'_
         holders().map(|it| it.node).chain(now.responsible.iter().copied()).collect();
     unheard.retain(|node| answer_of(*node).is_none_or(|it| it.is_stale));
     let awaited = unheard.difference(now.down).filter(|node| now.active.contains(node)).count();
-    let has_stopped = unheard
-        .intersection(now.down)
-        .any(|node| answer_of(*node).is_none_or(|it| it.share == WHOLE));
-    let has_none = unheard.is_empty() && holders().next().is_none();
+    // Without any responsible node, all have stopped, and none was asked.
+    let has_stopped = now.responsible.is_empty()
+        || unheard
+            .intersection(now.down)
+            .any(|node| answer_of(*node).is_none_or(|it| it.share == WHOLE));
+    let has_none = !has_stopped && unheard.is_empty() && holders().next().is_none();
 
     let is_within = |then_ms: Option<u64>, time| {
         then_ms.is_some_and(|it| Duration::from_millis(now.now_ms.abs_diff(it)) < time)

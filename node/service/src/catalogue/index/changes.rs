@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 use nsn_metadata::Event;
 use nsn_primitives::{AccountId, Hash, catalogue::LinkChanges};
 
-use super::{Error, View, row::link_prefix, store::end_of};
+use super::{Error, Table, View, row::link_prefix, store::end_of};
 use crate::chain::{Client, storage};
 
 /// What has to be read again.
@@ -87,13 +87,19 @@ impl Changes {
             return Ok(true);
         }
 
-        // The log is short, and a row that it names twice may have had a third link in between.
         let numbers: BTreeSet<u32> = log.numbers.iter().rev().take(count).copied().collect();
-        let contents = client.chain.contents(at, numbers.into_iter().collect())?;
-        if contents.len() < count {
+        let contents = client.chain.contents(at, numbers.iter().copied().collect())?;
+        if log.numbers.len() < count || contents.len() < numbers.len() {
             return Ok(false);
         }
 
+        // A row that the log names twice may have had any link of its account in between.
+        if numbers.len() < count {
+            for account in BTreeSet::from_iter(contents.iter().map(|it| &it.publisher)) {
+                let prefix = Table::Links.key(&[account.as_ref()]);
+                self.numbers.extend(view.numbers(&prefix, &end_of(&prefix), usize::MAX)?);
+            }
+        }
         for content in contents {
             let before = view.row(content.number)?.and_then(|row| row.link);
             let names = before.into_iter().chain(storage::link_name(client, at, content.number));

@@ -1,6 +1,6 @@
 //! The registrations that pages list and search.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, collections::HashSet, sync::Arc};
 
 use nsn_http::{Query, Start};
 use nsn_primitives::{AccountId, parse_account};
@@ -12,8 +12,8 @@ use super::{
 };
 use crate::chain::{Client, time::Calendar};
 
-/// Rows that are read at a time on a node that lists only what it stores.
-const STORED_PAGE: usize = 256;
+/// Number of stored contents up to which reading their rows is faster than finding them among all titles.
+const FEW_STORED: usize = 256;
 
 /// A query in the terms of the index.
 struct Filter {
@@ -29,7 +29,7 @@ impl Index {
     pub(crate) async fn search(
         &self,
         query: Query,
-        among: Option<Vec<u32>>,
+        among: Option<Arc<HashSet<u32>>>,
     ) -> Result<Vec<u32>, Error> {
         let Query { words, publisher, start, limit } = query;
         let Ok(publisher) = publisher.as_deref().map(parse_account).transpose() else {
@@ -41,9 +41,9 @@ impl Index {
         self.read(move |view| {
             let filter =
                 Filter { words, publisher, end: end_position(view, &client, start)?, limit };
-            match among {
-                Some(numbers) => filter.find_among(view, numbers),
-                None => filter.find(view),
+            match among.as_deref() {
+                Some(numbers) if numbers.len() <= FEW_STORED => filter.find_among(view, numbers),
+                among => filter.find(view, among),
             }
         })
         .await
@@ -71,10 +71,10 @@ impl Filter {
         self.words.iter().all(|word| title.contains(word))
     }
 
-    fn find(&self, view: View<'_>) -> Result<Vec<u32>, Error> {
+    fn find(&self, view: View<'_>, among: Option<&HashSet<u32>>) -> Result<Vec<u32>, Error> {
         let prefix = match &self.publisher {
             Some(account) => Table::TitlesOfPublisher.key(&[account.as_ref()]),
-            None if self.words.is_empty() => Table::FrontPage.key(&[]),
+            None if self.words.is_empty() && among.is_none() => Table::FrontPage.key(&[]),
             None => Table::Titles.key(&[]),
         };
 
@@ -83,7 +83,8 @@ impl Filter {
             view.range(&prefix, &[prefix.as_slice(), &self.end.to_be_bytes()].concat())?.rev()
         {
             let entry = entry?;
-            if str::from_utf8(entry.value()).is_ok_and(|title| self.has_words(title)) {
+            let is_served = among.is_none_or(|numbers| numbers.contains(&entry.number()));
+            if is_served && str::from_utf8(entry.value()).is_ok_and(|title| self.has_words(title)) {
                 numbers.push(entry.number());
             }
             if numbers.len() >= self.limit {
@@ -93,21 +94,15 @@ impl Filter {
         Ok(numbers)
     }
 
-    fn find_among(&self, view: View<'_>, mut numbers: Vec<u32>) -> Result<Vec<u32>, Error> {
+    fn find_among(&self, view: View<'_>, numbers: &HashSet<u32>) -> Result<Vec<u32>, Error> {
         let matches = |row: &Row| {
             row.list_position() < self.end
                 && row.title.as_ref().is_some_and(|title| self.has_words(title))
                 && self.publisher.as_ref().is_none_or(|account| *account == row.content.publisher)
         };
-        numbers.sort_unstable_by_key(|number| Reverse(*number));
 
-        let mut rows = Vec::new();
-        for page in numbers.chunks(STORED_PAGE) {
-            rows.extend(view.rows(page.iter().copied())?.into_iter().filter(matches));
-            if rows.len() >= self.limit {
-                break;
-            }
-        }
+        let mut rows = view.rows(numbers.iter().copied())?;
+        rows.retain(matches);
         rows.sort_by_key(|row| Reverse(row.list_position()));
         Ok(rows.iter().take(self.limit).map(|row| row.content.number).collect())
     }

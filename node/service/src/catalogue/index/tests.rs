@@ -4,7 +4,8 @@ mod random;
 
 use std::{collections::BTreeMap, fs};
 
-use nsn_primitives::catalogue::State;
+use nsn_http::{Query, Start};
+use nsn_primitives::catalogue::{Content, State};
 use tempfile::TempDir;
 
 use super::*;
@@ -111,5 +112,34 @@ fn saved_takedowns_hold_from_the_start_and_a_damaged_file_is_replaced() {
         node.finish();
         assert_eq!((node.entries(), node.takedowns().barred.len()), (entries.clone(), 1));
         assert!(node.file().with_extension("old").exists());
+    }
+}
+
+#[tokio::test]
+async fn pages_list_each_film_once_and_a_late_renewal_first() {
+    const FILMS: u32 = 270;
+    let numbered = |number| Content {
+        number,
+        registered: if number == 7 { 99 } else { 1 },
+        ..film(State::Active)
+    };
+    let chain = MockChain::new();
+    chain.author(|block| block.contents = (0..FILMS).map(numbered).collect());
+    chain.finalize(1);
+    let mut node = Node::new(&chain.client());
+    node.finish();
+
+    // A relay, and nodes that store few and many.
+    for stored in [None, Some(60), Some(FILMS - 5)] {
+        let among = stored.map(|count| Arc::new((0..count).collect()));
+        let mut listed: Vec<u32> = Vec::new();
+        for _ in 0..FILMS / 40 + 2 {
+            let start = listed.last().copied().map_or(Start::Newest, Start::After);
+            let query = Query { words: Vec::new(), publisher: None, start, limit: 40 };
+            listed.extend(node.index.search(query, among.clone()).await.unwrap());
+        }
+
+        let others = (0..stored.unwrap_or(FILMS)).rev().filter(|number| *number != 7);
+        assert_eq!(listed, Vec::from_iter([7].into_iter().chain(others)));
     }
 }

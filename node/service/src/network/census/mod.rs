@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Time for each request to another node, and the shortest pause between two rounds.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 
 /// Rows that are judged again in one transaction.

@@ -14,8 +14,8 @@ use crate::catalogue::index::{Error, Row, View};
 /// Shortest time from the beginning of one pass to the next.
 const PASS_INTERVAL: Duration = Duration::from_secs(20);
 
-/// A round has about one full request for each storage node, if each content is on this many of them.
-const NODES_PER_CONTENT: usize = 4;
+/// A round has about one full request for each storage node, if this many are asked about each content.
+const NODES_PER_CONTENT: usize = 5;
 
 /// Maximum number of contents in a round.
 const MAX_ROUND: usize = 4_000;
