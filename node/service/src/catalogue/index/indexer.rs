@@ -275,7 +275,9 @@ fn apply(writer: &mut Writer<'_>, updates: Updates) -> Result<Vec<Content<Accoun
 
         let [old, new] = [old, new].map(|row| row.map(|row| row.content));
         if old != new {
-            changed.extend(new.or(old));
+            // After a reverted block, another content may have this number.
+            changed.extend(old.filter(|old| new.as_ref().is_none_or(|new| new.id != old.id)));
+            changed.extend(new);
         }
     }
     Ok(changed)

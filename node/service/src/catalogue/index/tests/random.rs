@@ -19,6 +19,9 @@ use crate::chain::mock::MockBlock;
 const SEEDS: u64 = 12;
 const ACTIONS: usize = 150;
 
+/// A seed with which another content gets the number of a barred one.
+const REUSED_NUMBER: u64 = 351;
+
 /// Blocks of a week. A day is one block, so each removal is noticed at once.
 const WEEK: u32 = 7;
 
@@ -153,7 +156,7 @@ fn index_equals_a_fresh_scan() {
     let seeds = std::env::var("NSN_SEEDS").map_or(SEEDS, |text| text.parse().unwrap());
     let mut steps = [0, 0];
 
-    for seed in 0..seeds {
+    for seed in (0..seeds).chain([REUSED_NUMBER]) {
         let chain = MockChain::new();
         let client = chain.client();
         let mut node = Node::new(&client);
