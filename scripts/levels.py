@@ -76,7 +76,7 @@ LINES = "scripts/lines scripts/lines.sh"
 FAULTS = f"{LINES} docs/network.md docs/machines.md"
 WEB = "relay/web scripts/web.sh scripts/media"
 LIVE = "relay/web scripts/live.sh scripts/media"
-DAPPS = "node/js docs/examples docs/dapps.md scripts/clients.sh scripts/documents.py"
+DAPPS = "node/js docs/examples docs/dapps.md docs/indexing.md scripts/clients.sh scripts/documents.py"
 
 # Files that Rust tests read while they run, by package. Those of `include_str!` are in the program.
 DATA = {
@@ -98,8 +98,9 @@ UNTIMED = f"not (group(timed) | {FUZZING} | {SIMULATION})"
 VERSIONS = "test(/^versions::|released_programs_follow/)"
 PLAYERS = "test(/^players::/)"
 LOSSES = "test(film_outlives_half_of)"
-UPGRADE = "test(/^storage::upgrade::/)"
+UPGRADE = "test(/^storage::(upgrade|releases)::/)"
 RENT = "test(twelve_nodes_are_paid)"
+LARGE_CATALOGUES = "test(/^storage::(scale|undelivered)::/)"
 LONG_CHAINS = "test(/^long_chain::/)"
 
 # Beginnings of commands that need further programs.
@@ -275,6 +276,7 @@ RELEASE = [
     Step("faults", f"{WITH_RELEASED} scripts/lines.sh faults faults.new --check --parallel 3", alone=True),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("long chains", f"{{ignored}} -E '{LONG_CHAINS}' -j 1", alone=True),
+    Step("large catalogues", f"{{ignored}} -E '{LARGE_CATALOGUES}' -j 1", alone=True),
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
     Step("upgrade of storage nodes", f"{WITH_RELEASED} {{ignored}} -E '{UPGRADE}'", alone=True),
     Step("rent of storage nodes", f"NSN_WINDOWS={{windows}} {{ignored}} -E '{RENT}'", alone=True),
@@ -288,7 +290,7 @@ LONG = Level(
         Suite(
             "end-to-end tests",
             "e2e",
-            f"not ({VERSIONS} | {PLAYERS} | {LOSSES} | {UPGRADE} | {RENT} | {LONG_CHAINS})",
+            f"not ({VERSIONS} | {PLAYERS} | {LOSSES} | {UPGRADE} | {RENT} | {LONG_CHAINS} | {LARGE_CATALOGUES})",
             has_nodes=True,
             has_ignored=True,
         ),

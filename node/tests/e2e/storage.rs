@@ -3,9 +3,13 @@
 
 mod bad_input;
 mod films;
+mod library;
 mod relays;
+mod releases;
 mod rent;
+mod scale;
 mod takedown;
+mod undelivered;
 mod upgrade;
 
 use std::{
@@ -65,6 +69,7 @@ struct Network {
     dir: tempfile::TempDir,
     spec: String,
     validator: Node,
+    validator_setup: Setup,
     /// Options by which other nodes find the validator.
     bootnodes: Vec<String>,
     /// The program of further nodes.
@@ -100,9 +105,9 @@ impl Network {
         let settings = "[audit]\ndeadline = '2s'\nrecord_timeout = '2s'\nparallel = 32";
         let setup = Setup::of_chain(&spec, &dir.path().join("validator"), &VALIDATOR);
         let setup = setup.with(&["--super-node", "--rpc-methods=unsafe"]).with_settings(settings);
-        let validator = start(setup).await;
+        let validator = start(setup.clone()).await;
         let bootnodes = validator.bootnode_options().await;
-        Self { dir, spec, validator, bootnodes, program: NODE.clone() }
+        Self { dir, spec, validator, validator_setup: setup, bootnodes, program: NODE.clone() }
     }
 
     fn setup(&self, name: &str, args: &[&str]) -> Setup {
@@ -159,6 +164,22 @@ impl Network {
         let file = ["content", "publish", file.to_str().unwrap(), option, key.to_str().unwrap()];
         let terms = ["--copies", &copies, "--weeks", "4", "--json"];
         outcome(self.validator.run(&[&file[..], &terms].concat()).await)
+    }
+
+    /// Runs a command at the validator, signed by `account`. Returns its JSON output, or its error.
+    async fn sign(&self, account: Sr25519Keyring, line: &str) -> Result<Value, String> {
+        signed(&self.validator, &Vec::from_iter(line.split(' ')), &self.key_file(account)).await
+    }
+
+    /// Publishes a file in two copies with further `options`, and makes the file first if there is none.
+    async fn publish_as(&self, account: Sr25519Keyring, name: &str, options: &str) -> Film {
+        let file = self.dir.path().join(name);
+        if !file.exists() {
+            make_file(&file, 100_000);
+        }
+        let line = format!("content publish {} --copies=2 {options}", file.display());
+        let published = self.sign(account, line.trim_end()).await.unwrap();
+        Film { file, id: published["content_id"].as_str().unwrap().to_owned() }
     }
 
     /// What an account has, apart from deposits, in the smallest unit.

@@ -10,7 +10,7 @@ use std::{
 
 use jsonrpsee::rpc_params;
 use serde_json::Value;
-use sp_keyring::Sr25519Keyring;
+use sp_keyring::{Ed25519Keyring, Sr25519Keyring};
 
 use crate::{
     audits::SESSION,
@@ -76,12 +76,13 @@ impl Peer {
 /// Starts a node of each program on a new chain, whose first runtime is that of `creator`. The last node
 /// gets `settings`.
 async fn start(dir: &Path, creator: &str, programs: Vec<String>, settings: &str) -> Vec<Peer> {
-    let validators = &VALIDATORS[..programs.len()];
+    let fifth = ("--eve", Sr25519Keyring::Eve, Ed25519Keyring::Eve);
+    let validators = &[&VALIDATORS[..], &[fifth]].concat()[..programs.len()];
     let spec =
         chain_spec(dir, creator, "local", |genesis| set_validators(genesis, validators)).await;
 
     let mut peers: Vec<Peer> = Vec::new();
-    for (program, (option, account, _)) in programs.into_iter().zip(VALIDATORS) {
+    for (program, (option, account, _)) in programs.into_iter().zip(validators.iter().copied()) {
         let secret = *blake3::hash(option.as_bytes()).as_bytes();
         let args = [option, "--super-node", "--relay", "--node-key", &hex::encode(secret)];
         let base = dir.join(account.to_string());

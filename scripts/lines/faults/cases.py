@@ -8,7 +8,7 @@ from functools import partial
 from network import Lab
 from results import Result
 
-from faults import membership, schedule, sources
+from faults import losses, membership, schedule, sources
 
 Case = Callable[[Lab], list[Result]]
 
@@ -27,6 +27,7 @@ NAMED: dict[str, Case] = {
     "faults.last_copy": sources.last_copy,
     "faults.cut_off": sources.cut_off,
     "faults.prefetch": sources.prefetch,
+    "faults.losses": losses.losses,
     # Schedules that seeds have found.
     "faults.empty_voter": partial(schedule.run, "destroy:1+wipe:3"),
     "faults.corrected_clock": partial(schedule.run, "fast_clock:3,kill:3"),

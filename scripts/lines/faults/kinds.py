@@ -157,15 +157,17 @@ class Kind:
     is_mild: bool = False
     # Whether it restarts all machines, so that it needs no victim.
     is_global: bool = False
+    # Whether no other server can reach its victim.
+    is_outage: bool = False
 
 
 STORES = (1, 2, 3)
 KINDS = {
     kind.strike.__name__: kind
     for kind in (
-        Kind(kill),
-        Kind(pause),
-        Kind(partition),
+        Kind(kill, is_outage=True),
+        Kind(pause, is_outage=True),
+        Kind(partition, is_outage=True),
         Kind(one_route, is_mild=True),
         Kind(blackout, is_global=True),
         Kind(next_day, is_global=True),

@@ -131,4 +131,4 @@ class Machine:
         """Leaves only keys and settings, like a new disk after the steps of docs/backup.md."""
         self.erase_films()
         shutil.rmtree(self.data / "chains/club/paritydb")
-        self.run("cd nsn/data; rm -rf overlay audit network.json")
+        self.run("cd nsn/data; rm -rf overlay audit network.json catalogue.redb")

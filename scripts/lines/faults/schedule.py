@@ -3,6 +3,7 @@
 import random
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
@@ -13,6 +14,7 @@ from faults.club import Club
 from faults.films import Films
 from faults.kinds import KINDS, Kind, take_snapshot
 from faults.machine import Machine
+from faults.reports import Comparison, read_everywhere
 
 ROUNDS = 3
 
@@ -82,6 +84,16 @@ def check_service(club: Club, films: Films, faults: dict[Fault, Machine]) -> Non
             films.play(film, relay)
 
 
+def check_reports(films: Films, faults: dict[Fault, Machine]) -> None:
+    """Checks that the machines without a fault report the copies that the disks have."""
+    for fault, machine in faults.items():
+        if fault.name == "flip":
+            read_everywhere(films, machine)
+
+    stopped = [machine for fault, machine in faults.items() if fault.kind.is_outage]
+    Comparison(films, stopped, faults.values()).wait(may_stay_unknown=True)
+
+
 def live_through(club: Club, films: Films, faults: dict[Fault, Machine]) -> None:
     """One round: the faults strike and are repaired in reverse order, and the network has to heal."""
     with ExitStack() as repairs:
@@ -92,9 +104,12 @@ def live_through(club: Club, films: Films, faults: dict[Fault, Machine]) -> None
         ends = time.monotonic() + HOLD
 
         local = {fault: machine for fault, machine in faults.items() if not fault.kind.is_global}
-        if local != faults:
-            club.wait_for_finality([it for it in club.members if it not in local.values()])
-        check_service(club, films, local)
+        with ThreadPoolExecutor() as threads:
+            reports = threads.submit(check_reports, films, local)
+            if local != faults:
+                club.wait_for_finality([it for it in club.members if it not in local.values()])
+            check_service(club, films, local)
+            reports.result()
         time.sleep(max(0, ends - time.monotonic()))
         club.log("repairing")
 
@@ -106,6 +121,7 @@ def live_through(club: Club, films: Films, faults: dict[Fault, Machine]) -> None
     for film in [it for it in films.all if not films.exists(it)]:
         films.publish_again(film, club.members[0])
     club.wait_for_health()
+    Comparison(films).wait()
 
 
 def run(schedule: str, lab: Lab) -> list[Result]:

@@ -36,6 +36,7 @@ pub(crate) fn fast(chain: &str) -> String {
 }
 
 /// Base path, arguments and program of a node.
+#[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) base: PathBuf,
     pub(crate) args: Vec<String>,

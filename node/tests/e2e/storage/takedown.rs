@@ -23,7 +23,7 @@ impl Network {
     }
 }
 
-fn id_of(film: &Film) -> [u8; 32] {
+pub(super) fn id_of(film: &Film) -> [u8; 32] {
     hex::decode(&film.id).unwrap().try_into().unwrap()
 }
 
@@ -38,7 +38,7 @@ fn register(film: &Film, bytes: u64, title: &str) -> RuntimeCall {
     })
 }
 
-async fn wait_status(node: &Node, film: &Film, status: u16) {
+pub(super) async fn wait_status(node: &Node, film: &Film, status: u16) {
     let has_status = async || (node.curl_content(&film.id).await.status == status).then_some(());
     until(TIMEOUT / 3, &format!("status {status}"), has_status).await;
 }
@@ -80,6 +80,84 @@ async fn relays_refuse_what_root_has_taken_down() {
     for (film, status) in [(&watched, 451), (&unwatched, 451), (&other, 200)] {
         wait_status(&relay, film, status).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spared_film_plays_while_its_copies_are_refused() {
+    if !has_clients() {
+        return;
+    }
+    let (network, nodes) = Network::with_room().await;
+    let setup = network.setup("relay", &["--relay"]);
+    let relay = Node::start(&setup);
+    let copy = network.publish_as(Eve, "film.bin", "").await;
+    let own = network.publish_as(Dave, "film.bin", "--own-id").await;
+    wait_status(&relay, &copy, 200).await;
+
+    let draft = network.validator.run(&["content", "take-down", &copy.id, "--print-call"]).await;
+    assert!(
+        String::from_utf8_lossy(&draft.stderr).contains(&format!("content spare {}", own.id)),
+        "{draft:?}"
+    );
+    network
+        .sign(Alice, &format!("content take-down {} --spare {}", copy.id, own.id))
+        .await
+        .unwrap();
+    let is_deleted = async || (copies(&nodes, &copy.id).await == 0).then_some(());
+    until(TIMEOUT, "the deletion of the copy", is_deleted).await;
+
+    // No node serves the copy's manifest any more when the new relay starts.
+    let (newcomer, third) = tokio::join!(
+        start(network.setup("newcomer", &["--relay"])),
+        network.publish_as(Eve, "film.bin", "--own-id=3")
+    );
+    let expected = [(&copy, 451), (&third, 451), (&own, 200)];
+    for relay in [&relay, &newcomer] {
+        for (film, status) in expected {
+            wait_status(relay, film, status).await;
+        }
+        own.fetch_from(relay).await;
+        get(&third.id, &relay.shard_addr().await, &relay.base.join("third")).await.unwrap_err();
+    }
+    newcomer.sigkill();
+    assert_eq!(nodes[0].node.curl_content(&third.id).await.status, 451, "at a storage node");
+
+    relay.sigkill();
+    let relay = start(setup).await;
+    relay.shard_addr().await;
+    assert_eq!(relay.curl_content(&copy.id).await.status, 451, "the first answer after a restart");
+    // The kill may have lost its manifest, which the relay cannot fetch without peers.
+    assert_ne!(relay.curl_content(&third.id).await.status, 200);
+    wait_status(&relay, &third, 451).await;
+    wait_status(&relay, &own, 200).await;
+
+    network.sign(Alice, &format!("content release {}", copy.id)).await.unwrap();
+    wait_status(&relay, &third, 200).await;
+    network.publish_as(Eve, "film.bin", "").await;
+    wait_status(&relay, &copy, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unregistered_film_is_barred_and_released() {
+    if !has_clients() {
+        return;
+    }
+    let network = Network::new().await;
+    let relay = start(network.setup("relay", &["--relay"])).await;
+    let film = network.validator.publish_film("film.bin", 1000).await;
+
+    let command = format!("content take-down {}", film.id);
+    assert!(network.sign(Alice, &command).await.unwrap_err().contains("--unregistered"));
+    network.sign(Alice, &format!("{command} --unregistered")).await.unwrap();
+    wait_status(&relay, &film, 451).await;
+    assert_eq!(
+        network.validator.curl_content(&film.id).await.status,
+        200,
+        "its own super-node is no relay"
+    );
+
+    network.sign(Alice, &format!("content release {}", film.id)).await.unwrap();
+    wait_status(&relay, &film, 200).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

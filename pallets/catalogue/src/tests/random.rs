@@ -211,8 +211,9 @@ proptest! {
             let totals = Ledger::<Test>::get();
             prop_assert_eq!((totals.bytes, totals.units, totals.rent), (0, 0, 0));
             prop_assert!(Catalogue::storage_nodes(None, 10).is_empty());
-            // Contents that were taken down keep their deposit.
-            let kept = CONTENT_DEPOSIT * Contents::<Test>::iter().count() as u128;
+            // Contents that were taken down keep their deposit. Barred ids that were never registered have none.
+            let published = Contents::<Test>::iter_values().filter(|it| it.deposit > 0);
+            let kept = CONTENT_DEPOSIT * published.count() as u128;
             prop_assert_eq!(totals.reserve, totals.carry + kept);
             Ok(())
         })?;
