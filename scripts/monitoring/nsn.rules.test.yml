@@ -195,6 +195,20 @@ tests:
         eval_time: 51h
         exp_samples: [{ labels: '{alertname="NsnHitRatioFalls", instance="a"}', value: 106 }]
 
+  - name: rent ends and copies stay unknown, beside films that were never delivered
+    interval: 1m
+    input_series:
+      - { series: 'up{job="nsn", instance="a"}', values: "1x730" }
+      - { series: 'nsn_network_contents{state="undelivered", instance="a"}', values: "9x730" }
+      - { series: 'nsn_network_contents_ending{instance="a"}', values: "0x699 2x30" }
+      - { series: 'nsn_network_copies_unknown{instance="a"}', values: "1x730" }
+    promql_expr_test:
+      - expr: sum by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[13h]))
+        eval_time: 730m
+        exp_samples:
+          - { labels: '{alertname="NsnCopiesUnknown"}', value: 11 }
+          - { labels: '{alertname="NsnRentEnding"}', value: 21 }
+
   - name: a storage node restarts, and later is lost, which two nodes see
     interval: 1m
     input_series:

@@ -249,6 +249,24 @@ groups:
           description: Run `nsn-node network status`, and start the storage nodes that are down.
           runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsncopiesmissing
 
+      - alert: NsnCopiesUnknown
+        expr: min(min_over_time(nsn_network_copies_unknown[3m])) == 1
+        for: 12h
+        labels: { severity: warning }
+        annotations:
+          summary: No node knows whether films lack copies
+          description: Run `nsn-node doctor` on the storage nodes; one of them does not answer.
+          runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsncopiesunknown
+
+      - alert: NsnRentEnding
+        expr: max(max_over_time(nsn_network_contents_ending[3m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Films whose rent ends within eight weeks: {{ $value }}"
+          description: Run `nsn-node network status`; it prints the command that renews them.
+          runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsnrentending
+
       - alert: NsnScoreFallen
         expr: max_over_time(nsn_problem{kind="score_fallen"}[3m]) == 1
         for: 4m
