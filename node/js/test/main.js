@@ -176,7 +176,7 @@ test('methods answer as described', async () => {
     const own = (await origin.call('rpc_methods')).methods.filter((name) => groups.test(name));
     assert.deepEqual(document.methods.map(({ name }) => name).sort(), own.sort());
 
-    const known = { ...(await parameters()), link: '-/none' };
+    const known = { ...(await parameters()), link: '-/none', total_len: 1000 };
     // The methods of the overlay have another parameter of this name.
     const denied = { ...known, target: '0'.repeat(64) };
     const invitation = { name: 'lectures', room: 1000, days: 1 };
