@@ -2,8 +2,7 @@
 //!
 //! ```text
 //! chain view   snapshot of reputation at the best and the finalised block (nsn_chain_view)
-//! catalogue    registered contents and the storage nodes that keep them, at the finalised block
-//! index        finds registrations by title, publisher and end, and keeps the takedowns
+//! catalogue    registered contents, their index, and the storage nodes that keep them, at the finalised block
 //! overlay      libp2p network (nsn_p2p); owns the swarm
 //! relay        origin, cache and shard service (nsn_relay); owns files and viewers' connections
 //! http         serves the same contents to browsers (nsn_http)
@@ -25,7 +24,10 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, try_join},
+};
 use nsn_p2p::peers::Roles;
 use nsn_primitives::inbox::Inbox;
 use prometheus_endpoint::{PrometheusError, Registry};
@@ -288,12 +290,13 @@ pub(crate) fn start(
     let run_view = move |token| view_driver.clone().run(token).map(Ok);
     following.add(|stop| supervise_task("chain_view", policy.clone(), stop, run_view));
     let sync = Arc::clone(&chain.sync);
-    let run_follower = move |token| follower.clone().run(Arc::clone(&sync), token).map(Ok);
-    following.add(|stop| supervise_task("catalogue", policy.clone(), stop, run_follower));
     let handles = node.clone();
-    let run_index =
-        move |token| handles.catalogue.index.clone().run(handles.problems.clone(), token);
-    following.add(|stop| supervise_task("index", policy.clone(), stop, run_index));
+    let run_catalogue = move |token: CancellationToken| {
+        let nodes = follower.clone().run(Arc::clone(&sync), token.clone()).map(Ok);
+        let index = handles.catalogue.index.clone().run(handles.problems.clone(), token);
+        try_join(nodes, index).map(|ended| ended.map(drop))
+    };
+    following.add(|stop| supervise_task("catalogue", policy.clone(), stop, run_catalogue));
     if node.has_overlay {
         let (node, fault) = (node.clone(), fault_of("overlay"));
         networking.add(|stop| {

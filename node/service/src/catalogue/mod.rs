@@ -183,8 +183,14 @@ impl Catalogue {
         at: Hash,
         numbers: Vec<u32>,
     ) -> Result<Vec<Content<AccountId>>, ApiError> {
-        let read = read_at(&self.client, at, move |api, at| api.contents(at, numbers))?;
-        Ok(read.unwrap_or_default())
+        let mut found = self.index.active_at(at, &numbers).unwrap_or_default();
+        let others: Vec<u32> =
+            numbers.iter().copied().filter(|number| !found.contains_key(number)).collect();
+        if !others.is_empty() {
+            let read = read_at(&self.client, at, move |api, at| api.contents(at, others))?;
+            found.extend(read.into_iter().flatten().map(|content| (content.number, content)));
+        }
+        Ok(numbers.iter().filter_map(|number| found.remove(number)).collect())
     }
 
     /// Like [`Self::registrations`] at the settled block, on a thread that may block.

@@ -40,10 +40,10 @@ const DAYS_PER_WEEK: u32 = 7;
 
 /// How far the chain was read.
 #[derive(Clone, Copy, Default, Encode, Decode)]
-struct Progress {
+pub(super) struct Progress {
     block: u32,
     /// `None` before the first step.
-    hash: Option<Hash>,
+    pub(super) hash: Option<Hash>,
     next_number: u32,
     link_revision: u32,
     /// Length of a week in blocks; 0 if the runtime has no catalogue.
@@ -55,7 +55,7 @@ struct Progress {
 }
 
 impl Progress {
-    fn is_scanning(&self) -> bool {
+    pub(super) fn is_scanning(&self) -> bool {
         self.needs_scan || self.scan_before.is_some()
     }
 }
@@ -96,6 +96,7 @@ impl Indexer {
 
         self.index.set_status(Status {
             block: self.progress.block,
+            hash: self.progress.hash,
             next_number: self.progress.next_number,
             is_complete: has_caught_up && !self.progress.is_scanning(),
         });

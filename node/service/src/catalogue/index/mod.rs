@@ -14,9 +14,10 @@
 //! | `changes` | what new blocks have changed |
 //! | `indexer` | moves the rows to the settled block |
 //! | `takedowns` | moves the takedowns to the irreversible block |
-//! | `queries`, `listing`, `relay` | what the other services ask |
+//! | `queries`, `listing`, `relay`, `draws` | what the other services ask |
 
 mod changes;
+mod draws;
 mod indexer;
 mod listing;
 mod queries;
@@ -84,6 +85,7 @@ struct Shared {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Status {
     pub(crate) block: u32,
+    hash: Option<nsn_primitives::Hash>,
     /// Number of the first registration after that block.
     pub(crate) next_number: u32,
     /// Whether all rows are those of that block, and the node has the chain's newest blocks.

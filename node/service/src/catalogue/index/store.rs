@@ -149,6 +149,10 @@ impl Store {
             Some(found) if found == identity => Ok(()),
             Some(_) => Err(Error::Damaged("it is of another chain or version".into())),
         })?;
+
+        // The name of a new file outlasts a power failure only once its folder is synced.
+        let folder = self.path.with_file_name(".");
+        fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(failure)?;
         Ok(database)
     }
 

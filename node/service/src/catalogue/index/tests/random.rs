@@ -128,6 +128,16 @@ impl World {
         });
     }
 
+    /// Compares the rows that stand in at a recent block with its state. Returns their number.
+    fn check_draw(&self, node: &Node, depth: u32) -> usize {
+        let hash = self.client.headers().hash(self.best().saturating_sub(depth)).unwrap().unwrap();
+        let Ok(state) = self.chain.state(hash) else { return 0 };
+
+        let rows = node.index.active_at(hash, &Vec::from_iter(0..40)).unwrap_or_default();
+        assert!(rows.values().all(|row| state.contents.contains(row)), "{rows:?}");
+        rows.len()
+    }
+
     /// Compares an index with a new one, and that with the state.
     fn check(&self, node: &mut Node, context: &str) {
         self.chain.finalize(self.best());
@@ -155,6 +165,7 @@ impl World {
 fn index_equals_a_fresh_scan() {
     let seeds = std::env::var("NSN_SEEDS").map_or(SEEDS, |text| text.parse().unwrap());
     let mut steps = [0, 0];
+    let mut drawn = 0;
 
     for seed in (0..seeds).chain([REUSED_NUMBER]) {
         let chain = MockChain::new();
@@ -165,6 +176,7 @@ fn index_equals_a_fresh_scan() {
         world.author();
 
         for action in 0..ACTIONS {
+            drawn += world.check_draw(&node, [0, 1, 4][action % 3]);
             let best = world.best();
             match world.rng.random_range(0..100) {
                 0..55 => world.author(),
@@ -182,6 +194,7 @@ fn index_equals_a_fresh_scan() {
         }
         world.check(&mut node, &format!("seed {seed}"));
     }
+    assert!(drawn > 0);
     assert!(
         steps.iter().all(|count| *count > seeds),
         "steps by events, and steps of scans: {steps:?}"
