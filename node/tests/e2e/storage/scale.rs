@@ -1,4 +1,4 @@
-//! A validator and a relay with a large catalogue. The figures of docs/design/index.md come from here.
+//! A validator and a relay with a large catalogue. The figures of docs/design/catalogue-index.md come from here.
 //!
 //! `NSN_REGISTRATIONS` has the sizes, separated by commas. The first one is what the others are compared with.
 
