@@ -20,7 +20,7 @@ esac
 scripts/setup.sh --npm
 nsn_env
 if [ -z "${NSN_NODE:-}" ]; then
-    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
+    announce_build nsn-node
     cargo build --locked -p nsn-node
     export NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
 fi

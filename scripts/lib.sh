@@ -29,6 +29,11 @@ step() {
     printf '[%02d:%02d] %s\n' $((passed / 60)) $((passed % 60)) "$*" >&2
 }
 
+# Prints the progress message for a development build of $1, which is or includes nsn-node.
+announce_build() {
+    step "building $1 (about 30 minutes on 2 cores the first time, seconds if nothing has changed)"
+}
+
 # Exits with an error: $1 says what failed, $2 what to do.
 die() {
     printf 'error: %s\n' "$1" >&2
@@ -113,7 +118,7 @@ enter_copy() {
     (cd "$1" && npm_packages)
     copy=$(mktemp -d)
     trap 'rm -rf "$copy"' EXIT
-    git ls-files -z --cached --others --exclude-standard "$1" docs/live.md node/js/package.json node/js/test/network.js scripts |
+    git ls-files -z --cached --others --exclude-standard "$1" docs/live-server.md node/js/package.json node/js/test/network.js scripts |
         xargs -0 cp --parents -t "$copy"
     ln -s "$PWD/$1/node_modules" "$copy/$1/"
     cd "$copy/$1" || return

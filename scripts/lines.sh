@@ -48,7 +48,7 @@ fi
 [[ ! ${cases/link.rules/} =~ link|founding ]] || (cd relay/web && npm_packages) >&2
 nsn_env
 if [[ -z ${NSN_NODE:-} || ($lines && -z ${NSN_LINE:-}) ]]; then
-    step "building the programs (cold: about 30 minutes on 2 cores, warm: seconds)"
+    announce_build "nsn-node and nsn-line"
     cargo build --workspace --all-targets --locked
 fi
 export NSN_NODE=${NSN_NODE:-$CARGO_TARGET_DIR/debug/nsn-node} NSN_LINE=${NSN_LINE:-$CARGO_TARGET_DIR/debug/nsn-line}

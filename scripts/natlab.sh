@@ -230,7 +230,7 @@ case "$command" in
         fi
         nsn_env
         if [ -z "${NSN_NODE:-}" ]; then
-            step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
+            announce_build nsn-node
             cargo build --locked -p nsn-node
             NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
         fi

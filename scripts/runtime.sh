@@ -39,7 +39,7 @@ wasm() {
 rehearse() {
     local state=$1 node="${NSN_NODE:-}" built data version
     if [ -z "$node" ]; then
-        step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
+        announce_build nsn-node
         cargo build --locked -p nsn-node >&2
         node="$CARGO_TARGET_DIR/debug/nsn-node"
     fi

@@ -39,7 +39,7 @@ nsn_env
 selection=(--workspace --all-targets)
 if [ -z "${NSN_NODE:-}" ]; then
     selection=(-p nsn-node -p example-node)
-    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
+    announce_build nsn-node
     cargo build --locked -p nsn-node
     NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
 fi

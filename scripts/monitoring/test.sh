@@ -19,7 +19,7 @@ fi
 nsn_env
 node=${NSN_NODE:-}
 if [ -z "$node" ]; then
-    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
+    announce_build nsn-node
     cargo build --locked -p nsn-node
     node="$CARGO_TARGET_DIR/debug/nsn-node"
 fi
