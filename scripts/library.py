@@ -1,0 +1,109 @@
+#!/usr/bin/env python3
+"""Checks that the example chain resolves outside the workspace, as docs/library.md shows. Compiles nothing.
+
+  scripts/library.py    runs the page's console blocks in a temporary folder; exit status 1 after a fault
+
+The copy must have each SDK crate once, and the versions of the root's Cargo.toml and Cargo.lock. Its git source is
+the last commit of this repository, so commit a change of dependencies first.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import tomllib
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parent.parent
+PAGE = Path("docs/library.md")
+MANIFEST = Path("node/example/standalone.toml")
+# The folder that the page's commands create.
+COPY = "my-chain"
+
+SDK_CRATE = re.compile(r"(frame|pallet|sc|sp|substrate)-")
+CONSOLE_BLOCK = re.compile(r"^```console\n(.*?)^```", re.M | re.S)
+PROMPT = "$ "
+# What the manifest has in place of a path into the workspace.
+GIT_SOURCE = {"git": "NSN_URL", "rev": "NSN_COMMIT"}
+
+
+def read_toml(file: Path) -> dict[str, Any]:
+    return tomllib.loads(file.read_text())
+
+
+def outside_workspace(entry: object) -> object:
+    """An entry of the root manifest as another workspace must write it."""
+    if not isinstance(entry, dict) or "path" not in entry:
+        return entry
+    return GIT_SOURCE | {key: value for key, value in entry.items() if key != "path"}
+
+
+def shared_entries(manifest: Path) -> dict[str, object]:
+    """The entries in which the two manifests must agree."""
+    tables = read_toml(manifest)
+    workspace = tables["workspace"]
+    toolchain = {key: workspace["package"][key] for key in ("edition", "rust-version")}
+    return {**toolchain, **workspace["dependencies"], **tables["patch"]["crates-io"]}
+
+
+def manifest_faults() -> Iterator[str]:
+    root = shared_entries(ROOT / "Cargo.toml")
+    for name, entry in shared_entries(ROOT / MANIFEST).items():
+        expected = outside_workspace(root.get(name))
+        if entry != expected:
+            yield f"{MANIFEST}: {name} is {entry}, but Cargo.toml asks for {expected}"
+
+    rust = f"Rust {root['rust-version']}"
+    if rust not in (ROOT / PAGE).read_text():
+        yield f"{PAGE}: the page does not name {rust}"
+
+
+def page_faults(folder: Path) -> Iterator[str]:
+    """Runs the page's commands in one shell. They must print each line that it shows, where "…" is any text."""
+    lines = "".join(CONSOLE_BLOCK.findall((ROOT / PAGE).read_text())).splitlines()
+    commands = [line.removeprefix(PROMPT) for line in lines if line.startswith(PROMPT)]
+    shown = [line for line in lines if not line.startswith(PROMPT)]
+
+    script = "\n".join(['. "$NSN/scripts/lib.sh"', "nsn_env", *commands])
+    environment = os.environ | {"NSN": str(ROOT), "CARGO_TERM_COLOR": "never", "CARGO_TERM_UNICODE": "true"}
+    result = subprocess.run(["bash", "-ec", script], cwd=folder, env=environment, capture_output=True, text=True)
+    printed = result.stdout + result.stderr
+    if result.returncode != 0:
+        yield f"{PAGE}: a command failed:\n{printed}"
+        return
+
+    for line in shown:
+        if not re.search(".*".join(map(re.escape, line.split("…"))), printed):
+            yield f"{PAGE}: no command printed: {line}"
+
+
+def registry_crates(lock: Path) -> set[str]:
+    """The name and version of each crate that comes from a registry."""
+    return {f"{crate['name']} {crate['version']}" for crate in read_toml(lock)["package"] if "checksum" in crate}
+
+
+def lock_faults(lock: Path) -> Iterator[str]:
+    counts = Counter(crate["name"] for crate in read_toml(lock)["package"])
+    for name, count in counts.items():
+        if SDK_CRATE.match(name) and count > 1:
+            yield f"the copy has {count} versions of {name}"
+
+    for crate in sorted(registry_crates(lock) - registry_crates(ROOT / "Cargo.lock")):
+        yield f"the copy uses {crate}, which is not in Cargo.lock"
+
+
+def main() -> int:
+    with tempfile.TemporaryDirectory(prefix="nsn-library.") as name:
+        folder = Path(name)
+        faults = [*manifest_faults(), *page_faults(folder)] or list(lock_faults(folder / COPY / "Cargo.lock"))
+
+    print("\n".join(faults) or "the example resolves outside the workspace, with the locked versions")
+    return 1 if faults else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
