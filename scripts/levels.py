@@ -72,17 +72,20 @@ OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/
 
 # Inputs that several steps share.
 NAT_LAB = "scripts/natlab scripts/natlab.sh"
-LINES = "scripts/lines scripts/lines.sh"
+LINES = "scripts/lines scripts/lines.sh scripts/transcripts.py"
 FAULTS = f"{LINES} docs/network.md docs/machines.md"
 WEB = "relay/web scripts/web.sh scripts/media"
 LIVE = "relay/web scripts/live.sh scripts/media"
-DAPPS = "node/js docs/examples docs/dapps.md docs/indexing.md scripts/clients.sh scripts/documents.py"
+DOCUMENTS = "scripts/documents.py scripts/transcripts.py"
+DAPPS = f"node/js docs/examples docs/dapps.md docs/indexing.md scripts/clients.sh {DOCUMENTS}"
+BOOK = "scripts/book scripts/book.sh scripts/links.py scripts/setup/tools.sh docs/book.toml docs/SUMMARY.md"
 
 # Files that Rust tests read while they run, by package. Those of `include_str!` are in the program.
 DATA = {
     "nsn-client": ["scripts/media"],
     "nsn-http": ["scripts/media"],
     "nsn-kad": ["node/tests/released"],
+    "nsn-node": ["docs/commands.md"],
     "nsn-service": ["docs/settings.md", "docs/settings-expert.md", "docs/json-rpc.md", "node/js"],
     "nsn-relay": ["relay/corpus"],
     "nsn-e2e": ["node/js", "node/tests/released", "relay/web/package.json", "relay/web/src"],
@@ -107,6 +110,9 @@ LONG_CHAINS = "test(/^long_chain::/)"
 WITH_LINE = "NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line"
 WITH_RELEASED = "NSN_RELEASED=$(scripts/released.sh)"
 
+# Beginning of a command that writes into `$folder`, which is deleted afterwards.
+WITH_FOLDER = """folder=$(mktemp -d) && trap 'rm -rf "$folder"' EXIT &&"""
+
 RUST_TESTS = Suite("Rust tests", "default", UNTIMED)
 TIMED_TESTS = Suite("timed Rust tests", "timed", "group(timed)", alone=True)
 
@@ -123,7 +129,7 @@ COMMON = [
     Step(
         "documents",
         "scripts/documents.py",
-        "README.md docs scripts/documents.py scripts/run.sh scripts/media",
+        f"README.md docs {DOCUMENTS} scripts/run.sh scripts/media",
         "--tests",
         fast=True,
     ),
@@ -184,8 +190,8 @@ FULL = Level(
         Step(
             "package",
             "scripts/package/test.sh $NSN_NODE",
-            "scripts/package scripts/release.sh scripts/monitoring"
-            " docs/install.md docs/live.md docs/backup.md docs/containers.md",
+            f"scripts/package scripts/release.sh scripts/monitoring {BOOK}"
+            " docs/install.md docs/live.md docs/live-server.md docs/backup.md docs/containers.md",
             "--package --natlab --web --monitoring",
             root=True,
         ),
@@ -198,7 +204,7 @@ FULL = Level(
         Step("clients of dApps", "scripts/clients.sh", DAPPS, "--npm", fast=True),
         Step("publishing from dApps", "scripts/web.sh publish", f"{WEB} node/js/test/network.js", "--web"),
         Step("live streams", "scripts/live.sh", LIVE, "--web", alone=True),
-        Step("shows", "scripts/live.sh shows", f"{LIVE} docs/live.md", "--web"),
+        Step("shows", "scripts/live.sh shows", f"{LIVE} docs/live.md docs/live-server.md", "--web"),
         Step("nodes at home", "scripts/natlab.sh home", NAT_LAB, "--natlab", untested=CHAIN, root=True),
         Step("uplink", "scripts/natlab.sh uplink", NAT_LAB, "--natlab", untested=CHAIN, root=True),
         Step(
@@ -211,6 +217,13 @@ FULL = Level(
             alone=True,
         ),
         Step("redirects", f"{WITH_LINE} scripts/lines.sh link.rules --check", LINES, "--natlab --web", root=True),
+        Step(
+            "pictures",
+            f'{WITH_FOLDER} scripts/pictures.sh "$folder"',
+            "relay/web scripts/pictures.sh",
+            "--chromium --npm",
+            untested=f"{CHAIN} {OVERLAY}",
+        ),
         LOST_FOUNDER,
         LIVE_STREAM,
         *COMMON,
@@ -236,6 +249,13 @@ FULL = Level(
             program=False,
             builds=True,
         ),
+        Step(
+            "the library's manifest",
+            "scripts/library.py",
+            "Cargo.toml Cargo.lock docs/library.md node/example scripts/library.py",
+            program=False,
+        ),
+        Step("book", f'{WITH_FOLDER} scripts/book.sh "$folder"', f"{BOOK} docs *.md", "--book", program=False),
         Step("alert rules", "scripts/monitoring/test.sh --rules", "scripts/monitoring", "--monitoring", program=False),
         Step("self-test of the NAT lab", "scripts/natlab.sh selftest", NAT_LAB, "--natlab", program=False, root=True),
     ],

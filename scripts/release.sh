@@ -46,6 +46,15 @@ done
 
 have dh || die "debhelper is missing" "scripts/setup.sh --package installs it."
 nsn_env
+
+dir=$(mktemp -d)
+trap 'rm -rf "$dir"' EXIT
+tree="$dir/nsn-node"
+
+# The manual comes first, so that a broken link shows before the long build.
+scripts/book.sh "$tree/doc/html" >/dev/null
+scripts/book.sh --markdown "$tree/doc"
+
 if [ -z "$program" ]; then
     scripts/setup.sh --build
     step "building nsn-node for production (cold: about an hour on 2 cores)"
@@ -66,20 +75,16 @@ version=${version:-${printed%%-*}+git$(date -u -d "@$built" +%Y%m%d%H%M%S).$comm
 to=${to:-$NSN_CACHE/release}
 mkdir -p "$to"
 
-dir=$(mktemp -d)
-trap 'rm -rf "$dir"' EXIT
-tree="$dir/nsn-node"
-mkdir "$tree"
 cp -r scripts/package/debian "$tree/debian"
-mkdir "$tree/monitoring" "$tree/doc"
+mkdir "$tree/monitoring"
 cp -r scripts/monitoring/{grafana,alertmanager.yml,nsn.rules.yml,prometheus.yml} "$tree/monitoring/"
-tar -c --exclude node_modules README.md ARCHITECTURE.md docs | tar -x -C "$tree/doc"
 cp -r scripts/package/examples "$tree/doc/"
 cp scripts/package/Containerfile "$tree/doc/examples/"
 scripts/package/licences.py "$tree/licences"
 cp LICENSE scripts/package/debian/copyright "$tree/licences/"
-# The manual page lists the commands as the program does.
-"$program" -h | sed -En '/^Commands:/,/^$/ { s/^  ([a-z-]+) +/.TP\n.B \1\n/p; t; s/^ +//p }' |
+# The manual page lists the commands as the program does, with a subsection for each group.
+"$program" -h |
+    sed -En '/^([^ ].*)?[Cc]ommands:$/,/^$/ { s/^([^ ].*):$/.SS \1/p; s/^  ([a-z-]+) +/.TP\n.B \1\n/p; t; s/^ +//p }' |
     sed '/inserts the commands here/r /dev/stdin' scripts/package/debian/nsn-node.1 >"$tree/nsn-node.1"
 # Without debug information, but with the names of functions, which the backtrace of a panic needs.
 strip --strip-debug -o "$tree/nsn-node" "$program"

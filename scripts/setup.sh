@@ -17,7 +17,8 @@
 #   --natlab       those of --nat, routers with UPnP, Caddy and Pebble for ACME, and strace, faketime and locales for faults
 #   --zombienet    Node.js and zombienet
 #   --monitoring   Prometheus and Alertmanager
-#   --package      debhelper, and what scripts/package/test.sh tests the package with
+#   --book         mdBook, which scripts/book.sh builds the manual with
+#   --package      mdBook, debhelper, and what scripts/package/test.sh tests the package with
 #   --lint         Node.js, ruff, mypy and shellcheck
 #   --deny         cargo-deny, which checks advisories, licences and sources
 #
@@ -55,7 +56,7 @@ while [ $# -gt 0 ]; do
         --check) check=yes ;;
         --build) unset 'wanted[runner]' ;;
         --tests | --npm | --chromium | --web | --browsers | --nat | --natlab) wanted[${1#--}]=yes ;;
-        --zombienet | --monitoring | --package | --lint | --deny) wanted[${1#--}]=yes ;;
+        --zombienet | --monitoring | --book | --package | --lint | --deny) wanted[${1#--}]=yes ;;
         --wasm-libs)
             [ $# -ge 2 ] || die "--wasm-libs needs a folder" "$(usage)"
             step "building the libraries of $target into $2 (about 20 seconds)"
@@ -76,6 +77,7 @@ rust
 lld
 ! wants runner || runner
 ! wants deny || deny
+! wants book package || book
 ! wants npm chromium web zombienet lint || node_js
 ! wants npm || npm_dependencies
 ! wants chromium web || link_chromium

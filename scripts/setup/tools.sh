@@ -4,6 +4,7 @@
 # Versions that compile with the minimum Rust version.
 nextest_version=0.9.143
 deny_version=0.20.2
+mdbook_version=0.5.4
 # The first version that can select tests by their group.
 oldest_nextest=0.9.133
 python_linters=(ruff==0.17.8 mypy==2.5.0)
@@ -11,13 +12,13 @@ oldest_node=20.19
 # The version that is installed where the system has an older one, as Debian 12 and Ubuntu 24.04 do.
 node_version=20.20.2
 
-# Installs the crate $1 in version $2, which takes $3 minutes.
+# Installs the crate $1 in version $2, which takes $3 minutes. Further arguments are options of `cargo install`.
 cargo_install() {
     only_list "$1" && return 0
     step "compiling $1 $2 (about $3 minutes on 2 cores)"
     CARGO_TARGET_DIR="$NSN_CACHE/tools" quietly "cargo install $1" \
-        cargo install --force --locked "$1" --version "$2" ||
-        die "$1 could not be installed" "Try by hand: cargo install --locked $1 --version $2"
+        cargo install --force --locked "$1" --version "$2" "${@:4}" ||
+        die "$1 could not be installed" "Try by hand: cargo install --locked $1 --version $2 ${*:4}"
     rm -rf "$NSN_CACHE/tools"
 }
 
@@ -32,6 +33,13 @@ runner() {
 
 deny() {
     cargo deny --version >/dev/null 2>&1 || cargo_install cargo-deny $deny_version 8
+}
+
+# Installs exactly one version of mdBook, since its scripts and styles become part of the reproducible package.
+# It goes into the cache, so that it does not replace the user's own mdBook.
+book() {
+    [ "$("$NSN_BIN/mdbook" --version 2>/dev/null)" = "mdbook v$mdbook_version" ] ||
+        cargo_install mdbook $mdbook_version 4 --no-default-features --features search --root "$(dirname "$NSN_BIN")"
 }
 
 # Installs Node.js from its makers into the cache, unless the system's is new enough. NODEJS_ORG_MIRROR names a mirror.
