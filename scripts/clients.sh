@@ -42,7 +42,7 @@ if [ "${1:-}" = short ]; then
 fi
 
 # All three wait for blocks most of the time.
-../../scripts/documents.py dapps &
+../../scripts/documents.py dapps dapps-guide &
 pages=$!
 node --test --test-reporter=spec test/indexer.js &
 indexer=$!

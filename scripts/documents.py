@@ -10,7 +10,7 @@ The language of a code block says how it is tested:
             exit status must be 0.
   bash      It is run, and must succeed.
   js        It is run in docs/examples, and must print its comments that begin with "// prints: ".
-  toml      `nsn-node config` must accept it.
+  toml      `nsn-node config` must accept it. If its first line is "# nsn.toml", it is also added to that file.
   sh        It needs other machines or real certificates. `--help` must list each subcommand and option of its
             nsn-node commands, as of those in the text.
 
@@ -34,18 +34,42 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from pathlib import Path
 
+from transcripts import BLOCK, Example, blocks, parse_transcript
+
 ROOT = Path(__file__).resolve().parent.parent
 NODE = Path(os.environ["NSN_NODE"]).resolve()
 # Seconds until a command must have printed what the page says.
 TIMEOUT = 120
 
-# What the pages on storage take for granted: a super-node, another storage node, an account with money, and files to publish.
-STORAGE = """
-$ echo //Bob >account.key; cp scripts/media/sample.mp4 film.mp4
+# What most guides take for granted: accounts with money, and a film.
+FILES = """
+$ echo //Alice >root.key; echo //Bob >account.key; cp scripts/media/sample.mp4 film.mp4
+"""
+# The files that docs/converting.md publishes.
+TRACKS = """
 $ ffmpeg -v error -i film.mp4 -s 320x180 -preset ultrafast -c:a copy film-180.mp4 -t 1 -preset ultrafast holiday.mkv
 $ ffmpeg -v error -i film.mp4 -frames:v 1 film.jpg -vn -c:a copy deutsch.m4a
 $ printf '1\\n00:00:01,000 --> 00:00:02,000\\nHello\\n' >film.srt
-$ nsn-node --chain dev-fast --tmp --alice --force-authoring --super-node --node-key $(printf %064d 1)
+"""
+# A network for the reader's node to join: its chain.json, and a first node with a film, away from the default ports.
+NETWORK = """
+$ first=/ip4/127.0.0.1/tcp/30334/p2p/12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2kj6vnc6iDEp
+$ nsn-node export-chain-spec --chain dev-fast --raw | jq '.bootNodes = [env.first]' >chain.json
+$ nsn-node --chain chain.json --tmp --alice --force-authoring --super-node --node-key $(printf %064d 1) \\
+    --port 30334 --rpc-port 9945 --http-listen-addr 127.0.0.1:9081
+…
+$ nsn-node content publish film.mp4 --rpc http://127.0.0.1:9945
+…
+$ systemctl() { [ "$*" = "reload nsn-node" ] && pkill -HUP -f '^nsn-node .*nsn.toml'; }
+"""
+# A super-node that is also relay and gateway, and another storage node. `$rpc` is the HTTP front, as for a reader's laptop.
+STORAGE = """
+$ ffmpeg -v error -i film.mp4 -t 2 -c copy talk.mp4 -t 3 -c copy better.mp4 -t 4 -c copy family.mp4
+$ (echo '[http]'; echo 'json_rpc = true'; echo 'public_url = "https://films.example"') >first.toml
+$ sed -n '/^.http.upload/,/^accounts/p' docs/gateway.md >>first.toml
+$ rpc=http://127.0.0.1:9080
+$ nsn-node --chain dev-fast --tmp --alice --force-authoring --super-node --relay --region eu --nsn-config first.toml \\
+    --node-key $(printf %064d 1)
 …
 …films of this node…
 …
@@ -55,7 +79,7 @@ $ nsn-node --chain dev-fast --tmp --super-node --rpc-port 9945 \\
 …Imported #…
 …
 $ echo //Charlie >other.key; other="--key-file other.key --rpc http://127.0.0.1:9945"
-$ nsn-node peer bind $other && nsn-node storage register --room 64GiB $other
+$ nsn-node peer bind $other && nsn-node storage register --capacity 64GiB $other
 …
 """
 # Before docs/rescue.md, the block that it undoes is finalised.
@@ -75,58 +99,43 @@ $ imports my_chain.json && ! imports rescued.json && ! imports fork.json
 # The pages of each story, in docs/. An entry of several lines is a console block.
 STORIES = {
     "readme": ["../README"],
-    "tutorial": ["tutorial", "relay", "http", "json-rpc", "troubleshooting", "takedown"],
-    "storage": [STORAGE, "storage-node", "publishing"],
-    "uploads": ["uploads"],
+    "tutorial": ["tutorial", "watching", "http", "json-rpc", "troubleshooting", "public-node", "upgrading", "takedown"],
+    "relay": [FILES, NETWORK, "relay", "reference/nodes", "install", "nat", "traffic", "network-status", "failover"],
+    "super-node": [FILES, TRACKS, NETWORK, "super-node", "converting", "live"],
+    "storage": [FILES, STORAGE, "storage-node", "gateway", "publishing", "links", "private", "your-films", "barring"],
+    "uploads": [FILES, "uploads"],
     "chain": ["own-chain", "accounts", "validator"],
     "rescue": ["own-chain", BROKEN, "rescue", RESCUED],
-    "dapps": ["dapps", "examples/README"],
+    "dapps": ["examples/README"],
     "dapps-guide": ["dapps"],
 }
-# Pages that are generated, or whose commands scripts/package/test.sh and scripts/monitoring/test.sh run.
-OTHERS = ("settings", "install", "backup", "containers", "monitoring")
+# Pages that are not checked here: the generated ones, and that of scripts/library.py.
+SKIPPED = ("settings", "settings-expert", "commands", "library")
+# Pages whose commands need several machines. scripts/lines.sh runs them, and compares their output.
+IN_THE_LAB = ("network", "machines", "backup")
 # Words that a reader replaces in a command, and commands that print a value for them.
 PLACEHOLDERS = {
     "CONTENT_ID": "echo db95f5c2df96551a93ec03a112403aab8ac903f484d62eea9d491a2aa2fbc766",
     "PEER_ID": "nsn-node relay status --json --rpc http://127.0.0.1:9945 | jq -r .peer_id",
-    "ADDRESS": "jq -r .ss58Address account.key",
+    "ADDRESS": "nsn-node key inspect account.key --json | jq -r .ss58Address",
 }
 
-BLOCK = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.M | re.S)
-NUMBER = re.compile(r"\d+(\.\d+)?( [kKMG]?i?B)?")
-KEEPS_RUNNING = re.compile(r"nsn-node --|scripts/run.sh$")
-SIGNS = re.compile(r"--key-file|--register|bind.js")
-
-
-def blocks(text):
-    """The code blocks of a page, as (language, text)."""
-    return [(kind, re.sub(f"(?m)^{indent}", "", body)) for indent, kind, body in BLOCK.findall(text)]
+KEEPS_RUNNING = re.compile(r"nsn-node (--|live )|scripts/run.sh$")
+SIGNS = re.compile(r"key-file|bind.js")
 
 
 def examples(text):
     """The commands of a page that are run, each with the lines that it prints."""
     for kind, body in blocks(text):
         if kind == "console":
-            for command, printed in re.findall(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", body, re.M):
-                yield command, printed
+            yield from parse_transcript(body)
         elif kind == "bash":
-            yield f"set -e\n{body}", "…\n"
+            yield Example(f"set -e\n{body}", "…\n")
         elif kind == "js":
             printed = "".join(re.findall(r"// prints: (.*\n)", body))
-            yield f"(cd docs/examples && node --input-type=module -e {shlex.quote(body)})", printed
-
-
-def matches(command, shown, printed):
-    """Whether a command has printed what a page shows. Empty lines and the widths of columns do not count."""
-
-    def lines(text):
-        text = NUMBER.sub("0", text) if "# for example" in command else text
-        return [" ".join(line.split()) for line in text.splitlines() if line.strip()]
-
-    def pattern(line):
-        return r"(?:.*\n)*?" if line == "…" else ".*".join(map(re.escape, line.split("…"))) + r"\n"
-
-    return re.fullmatch("".join(map(pattern, lines(shown))), "".join(f"{line}\n" for line in lines(printed)))
+            yield Example(f"(cd docs/examples && node --input-type=module -e {shlex.quote(body)})", printed)
+        elif kind == "toml" and body.startswith("# nsn.toml\n"):
+            yield Example(f"echo {shlex.quote(body)} >>nsn.toml", "")
 
 
 class Shell:
@@ -156,8 +165,9 @@ class Shell:
         process.wait()
         return output.read_text().strip()
 
-    def check(self, command, shown):
+    def check(self, example):
         """Runs an example. Returns what is wrong with it, or None."""
+        command = example.command
         line = re.sub("|".join(rf"\b{name}\b" for name in PLACEHOLDERS), self.value, command)
         keeps_running = KEEPS_RUNNING.match(command)
         end = time.time() + TIMEOUT
@@ -166,11 +176,11 @@ class Shell:
             time.sleep(0.1)
             status = process.poll()
             errors, output = (log.read_text(errors="replace") for log in logs)
-            is_shown = matches(command, shown, output) or matches(command, shown, errors + output)
+            is_shown = example.matches(output) or example.matches(errors + output)
             if is_shown and status == (None if keeps_running else 0):
                 return None
             if time.time() > end or status is not None and (keeps_running or SIGNS.search(command)):
-                return f"$ {line}\n--- the page shows:\n{shown}--- it printed, with status {status}:\n{errors}{output}"
+                return example.describe_mismatch(f"{errors}{output}--- with status {status}")
             if status is not None and time.time() + 5 < end:
                 time.sleep(1)
                 process, logs = self.start(line, keeps_state=True)
@@ -183,8 +193,8 @@ def run_story(name, folder):
     shell = Shell(folder)
     for page in STORIES[name]:
         text = f"```console{page}```" if "\n" in page else (ROOT / f"docs/{page}.md").read_text()
-        for command, shown in examples(text):
-            if fault := shell.check(command, shown):
+        for example in examples(text):
+            if fault := shell.check(example):
                 sys.exit(f"docs/{page}.md: {fault}")
 
 
@@ -204,7 +214,8 @@ def listed(*subcommand):
     text = subprocess.run([NODE, *subcommand, "--help"], capture_output=True, check=True, text=True).stdout
     commands = "".join(re.findall(r"^[\w ]*[Cc]ommands:\n((?: .*\n)+)", text, re.M))
     options = re.findall(r"^ {2,6}(?:(-\w), )?(--[\w-]+|-\w\b)", text, re.M)
-    return re.findall(r"^  ([\w-]+)", commands, re.M), {name for names in options for name in names}
+    aliases = [re.findall(r"--[\w-]+", names) for names in re.findall(r"\[alias(?:es)?:([^]]*)", text)]
+    return re.findall(r"^  ([\w-]+)", commands, re.M), {name for names in options + aliases for name in names}
 
 
 def unknown_words(arguments):
@@ -220,9 +231,10 @@ def unknown_words(arguments):
 def check_pages():
     """Checks what is not run, and counts the examples of each kind. Returns the faults."""
     faults, counts = [], Counter()
-    stories = {(ROOT / f"docs/{page}.md").resolve() for pages in STORIES.values() for page in pages if "\n" not in page}
-    for page in [ROOT / "README.md", *ROOT.glob("docs/*.md"), ROOT / "docs/examples/README.md"]:
-        if page.stem.startswith(OTHERS):
+    named = [page for pages in [*STORIES.values(), IN_THE_LAB] for page in pages if "\n" not in page]
+    stories = {(ROOT / f"docs/{page}.md").resolve() for page in named}
+    for page in [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/reference/*.md"), ROOT / "docs/examples/README.md"]:
+        if page.stem in SKIPPED:
             continue
         text = page.read_text()
         run = len(list(examples(text)))

@@ -18,6 +18,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from transcripts import line_pattern, transcripts
+
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = Path("docs/library.md")
 MANIFEST = Path("node/example/standalone.toml")
@@ -25,8 +27,6 @@ MANIFEST = Path("node/example/standalone.toml")
 COPY = "my-chain"
 
 SDK_CRATE = re.compile(r"(frame|pallet|sc|sp|substrate)-")
-CONSOLE_BLOCK = re.compile(r"^```console\n(.*?)^```", re.M | re.S)
-PROMPT = "$ "
 # What the manifest has in place of a path into the workspace.
 GIT_SOURCE = {"git": "NSN_URL", "rev": "NSN_COMMIT"}
 
@@ -64,9 +64,9 @@ def manifest_faults() -> Iterator[str]:
 
 def page_faults(folder: Path) -> Iterator[str]:
     """Runs the page's commands in one shell. They must print each line that it shows, where "…" is any text."""
-    lines = "".join(CONSOLE_BLOCK.findall((ROOT / PAGE).read_text())).splitlines()
-    commands = [line.removeprefix(PROMPT) for line in lines if line.startswith(PROMPT)]
-    shown = [line for line in lines if not line.startswith(PROMPT)]
+    examples = [example for block in transcripts((ROOT / PAGE).read_text()) for example in block]
+    commands = [example.command for example in examples]
+    shown = [line for example in examples for line in example.shown.splitlines()]
 
     script = "\n".join(['. "$NSN/scripts/lib.sh"', "nsn_env", *commands])
     environment = os.environ | {"NSN": str(ROOT), "CARGO_TERM_COLOR": "never", "CARGO_TERM_UNICODE": "true"}
@@ -77,7 +77,7 @@ def page_faults(folder: Path) -> Iterator[str]:
         return
 
     for line in shown:
-        if not re.search(".*".join(map(re.escape, line.split("…"))), printed):
+        if not re.search(line_pattern(line), printed):
             yield f"{PAGE}: no command printed: {line}"
 
 

@@ -20,7 +20,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 PATH="$PATH:/usr/sbin:/sbin"
-export PYTHONDONTWRITEBYTECODE=1
+export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$PWD/scripts
 
 case "${1:-}" in
     -h | --help) exec sed -n '2,/^set /s/^# \{0,1\}//p' scripts/lines.sh ;;

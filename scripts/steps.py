@@ -384,7 +384,7 @@ def prepare(level, is_quick):
     if not is_quick:
         run_or_exit("scripts/check.sh")
 
-    say("building node and tests (on 2 cores: 30 minutes for the node the first time, then 7 for the tests)")
+    say("building node and tests (the first time takes long: see docs/design/testing.md#durations)")
     run_or_exit("cargo", "build", "--workspace", "--locked", "--timings", level.targets)
     if not is_quick:
         # Compiles the runtime into the user's cache. Otherwise the first nodes would all do that at the same time.

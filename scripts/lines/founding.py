@@ -2,10 +2,13 @@
 
 import json
 import re
+import shlex
+import shutil
 import time
+from pathlib import Path
 
 from certificates import trust
-from laptop import Laptop, commands_of, node_process
+from laptop import Laptop, follow, kill_node, node_process, script_of, steps_of
 from network import Host, Lab, Line, require, until
 from programs import REPOSITORY, Browser, curl
 from results import Result
@@ -50,17 +53,43 @@ def check_invitations(laptop: Laptop) -> None:
         require("was used or taken back" in printed and not (laptop.host.folder / "nsn").exists(), printed)
 
 
+def check_restore(laptop: Laptop, server: Host, film: str) -> None:
+    """A server whose folder is lost comes back from the archive of docs/backup.md, with its identity and its film."""
+
+    def run(command: str) -> str:
+        return laptop.run(f"ssh {server.address} bash -ec {shlex.quote(shlex.quote(command))}")
+
+    def identity() -> object:
+        return json.loads(run("nsn-node relay status --json"))["peer_id"]
+
+    before = identity()
+    save, restore = steps_of("backup.md")
+    follow(save, run)
+    process = Path(f"/proc/{node_process(server)}")
+    kill_node(server)
+    until("the end of the node", lambda: not (process / "exe").exists())
+    shutil.rmtree(server.folder / "nsn")
+
+    follow(restore, run)
+    until("the film", lambda: curl(laptop.host, f"https://{server.address}/v1/content/{film}").status == 200)
+    require(identity() == before, "the restored node has another key")
+    until("all copies", lambda: "No film lacks" in laptop.run("nsn-node network status --rpc $rpc || true"), 120)
+
+
 def founding(lab: Lab) -> list[Result]:
     servers = [lab.host(Line(100, rtt_ms)) for rtt_ms in (10, 10, 10, 100)]
     laptop = Laptop(lab, lab.host(Line(20, 40, 0.1)))
     directory = start_acme(lab.host())
     for server in servers:
         laptop.add_server(server, f"[http.acme]\ndirectory = '{directory}'\n")
-    keys, commands, status = commands_of("network.md")[:3]
+    keys, *steps, check = steps_of("network.md")
+    examples = [example for step in steps for example in step]
+    commands = script_of(examples)
+    status = script_of(check)
 
-    laptop.run(keys)
+    follow(keys, laptop.run)
     began = time.monotonic()
-    link, film = laptop.run(commands).split()[-2:]
+    link, film = follow(examples, laptop.run).split()[-2:]
     seconds = time.monotonic() - began
 
     until("three copies", lambda: laptop.run(f"nsn-node content nodes {film} --rpc $rpc").count("complete") == 3)
@@ -79,7 +108,9 @@ def founding(lab: Lab) -> list[Result]:
 
     founder = servers[0]
     start_prometheus(founder)
-    require(laptop.run(status).count(" up ") == len(servers), "a node is not up")
+    follow(check, laptop.run)
+    check_restore(laptop, servers[2], film)
+
     lab.router.ip(f"rule add from {servers[1].address} blackhole")
     lost_at = time.monotonic()
     until("the alert", lambda: "NsnCopiesMissing" in curl(founder, "http://127.0.0.1:9090/api/v1/alerts").text, 120)

@@ -4,10 +4,12 @@ import os
 import re
 import shutil
 import signal
+from collections.abc import Callable
 from contextlib import suppress
 
-from network import Host, Lab
+from network import Host, Lab, require
 from programs import REPOSITORY
+from transcripts import Example, transcripts
 
 # Stands in for ssh: runs a command in the network and the folder of a host, after its file `profile`.
 # In a session of its own, its node gets a fair share of the processors, even for its threads of low priority.
@@ -16,9 +18,22 @@ cd "$(dirname "$0")/../${1#*@}" && shift && . ./profile && exec setsid --wait ns
 """
 
 
-def commands_of(page: str) -> list[str]:
-    """The blocks of shell commands on a page of the manual."""
-    return re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
+def steps_of(page: str) -> list[list[Example]]:
+    """The `console` blocks on a page of the manual."""
+    return transcripts((REPOSITORY / "docs" / page).read_text())
+
+
+def script_of(step: list[Example]) -> str:
+    return "\n".join(example.command for example in step)
+
+
+def follow(step: list[Example], run: Callable[[str], str]) -> str:
+    """Runs commands of the manual, which must print what it shows. Returns the output of the last one."""
+    for example in step:
+        printed = run(example.command)
+        with_manual_addresses = re.sub(r"\b11\.(\d)\.0\.1\b", r"203.0.113.\1", printed)
+        require(example.matches(with_manual_addresses), example.describe_mismatch(printed))
+    return printed
 
 
 def node_process(host: Host) -> int:

@@ -63,9 +63,10 @@ logged() {
     inside journalctl -u nsn-node -o cat -p "$1" | grep -F "$2" >/dev/null
 }
 
-# Prints the lines of the block of code number $2 in the page $1.
+# Prints the lines of the first block of code below the heading $2 of the page $1.
 example() {
-    awk -v wanted="$2" '/^```/ { fences++; next } fences == 2 * wanted - 1' "docs/$1.md"
+    sed -n "/^##* $2\$/,\$p" "docs/$1.md" | awk '/^```/ { fences++; next } fences == 1' | grep . ||
+        die "docs/$1.md has no commands below \"$2\""
 }
 
 # ---- a chain of one validator, which is also a super-node -----------------------------------------
@@ -242,9 +243,9 @@ printf '[Service]\nWatchdogSec=10\n' >$dir/root/etc/systemd/system/nsn-node.serv
 limits=/proc/sys/net/core
 inside sh -c "mount -t tmpfs tmpfs $limits && echo 212992 | tee $limits/rmem_max >$limits/wmem_max"
 
-# The commands of the documentation's first example, as they are written there.
-mapfile -t commands < <(example install 1)
-[ ${#commands[@]} = 3 ] || die "docs/install.md does not begin with three commands"
+# The commands of the manual, as they are written there.
+mapfile -t commands < <(example install "2. Install the package" && example install "Join without a token")
+[ ${#commands[@]} = 3 ] || die "docs/install.md does not install a relay in three commands"
 for command in "${commands[@]}"; do
     step "$command"
     inside bash -c "$command" >&2 || fail "the command failed: $command"
@@ -261,6 +262,10 @@ inside systemd-tmpfiles --clean --prefix /var/log/nsn-node
 share=$dir/root/usr/share
 zgrep -qx '.B doctor' $share/man/man1/nsn-node.1.gz || fail "the manual page lists no commands"
 cmp docs/monitoring.md $share/doc/nsn-node/docs/monitoring.md || fail "the page to which alerts refer is missing"
+[ -s $share/doc/nsn-node/html/searchindex.js ] || fail "the book or its search is missing"
+python3 scripts/book/check_html.py $share/doc/nsn-node/html >&2 || fail "the book has broken links"
+cmp relay/web/README.md $share/doc/nsn-node/relay/web/README.md || fail "a page outside of docs/ is missing"
+[ -z "$(find $share/doc/nsn-node -name '*.gz' ! -name 'changelog*')" ] || fail "a linked file is compressed"
 grep -q '^sc-service.*GPL-3' $share/nsn-node/licences/crates.tsv || fail "the list of crates is incomplete"
 grep -q '^==== .*quinn ' $share/nsn-node/licences/notices.txt || fail "the licences are incomplete"
 
@@ -281,15 +286,15 @@ logged info "Running JSON-RPC server" || fail "the journal has no messages"
 step "the relay raises no alert"
 await 120 "the end of the relay's problems" is_quiet
 
-step "a channel as a service, as docs/live.md sets it up"
-mapfile -t commands < <(example live 3)
-inside bash -c "exec ${commands[0]%%#*} --rpc $rpc" >$dir/live.log 2>&1 &
+step "a channel as a service, as docs/live-server.md sets it up"
+mapfile -t commands < <(example live-server "Run a channel as a service")
+inside bash -c "exec ${commands[0]} --rpc $rpc" >$dir/live.log 2>&1 &
 await 120 "the channel" grep "waiting for the encoder" $dir/live.log
 kill "$(pgrep -P "$(pgrep -P $!)")"
 wait $!
 echo "NSN_OPTIONS=--rpc $rpc" >$dir/root/etc/nsn-node/live-news.options
 inside bash -c "${commands[1]}"
-await 30 "the stream key" inside sh -c "${commands[2]%%#*} | grep 'its stream key'"
+await 30 "the stream key" inside sh -c "${commands[2]} | grep 'its stream key'"
 offline ffmpeg -nostdin -v error -re -i scripts/media/sample.mp4 -t 2 -c copy -f flv \
     "rtmp://127.0.0.1/live/$(cat $dir/root/var/lib/nsn-live/news/stream.key)"
 inside systemctl reload nsn-live@news
@@ -307,7 +312,7 @@ await 20 "the new limit" logged info "settings changed on SIGHUP: shards.server.
 
 step "a backup, as docs/backup.md makes it"
 identity=$(peer_id)
-inside bash -ec "$(example backup 1)" 2>$dir/backup.log || fail "the backup failed"
+inside bash -ec "$(example backup Save)" 2>$dir/backup.log || fail "the backup failed"
 mv $dir/root/root/nsn-node.tar $dir/
 
 step "an upgrade lets a viewer finish"
@@ -340,7 +345,7 @@ data=/var/lib/nsn-node
 inside sh -c "mkdir $data && mount -t tmpfs -o mode=755 tmpfs $data"
 put released
 cp $dir/nsn-node.tar $dir/root/root/
-inside bash -ec "$(example backup 2)" || fail "the backup could not be restored"
+inside bash -ec "$(example backup Restore)" || fail "the backup could not be restored"
 await 30 "HTTP on port 80" offline curl -sf http://127.0.0.1/health
 [ "$(peer_id)" = "$identity" ] || fail "the restored node has another key"
 

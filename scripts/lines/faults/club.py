@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from certificates import https_settings
-from laptop import Laptop, commands_of
+from laptop import Laptop, script_of, steps_of
 from network import Lab, require, until
 
 from faults.machine import DAY, Machine, set_clock
@@ -67,7 +67,8 @@ class Club:
             for machine in self.spares[:]:
                 if key and host and machine.host.address == f"11.{host[1]}.0.1":
                     machine.account = key[1]
-                    machine.roles = " ".join(re.findall(r"--validator|--relay|--(?:room|region|partner) \S+", command))
+                    roles = re.findall(r"--validator|--relay|--(?:room|capacity|region|partner) \S+", command)
+                    machine.roles = " ".join(roles)
                     self.spares.remove(machine)
                     self.members.append(machine)
         return printed
@@ -78,11 +79,11 @@ class Club:
 
     def found_first(self) -> list[str]:
         """Runs the manual up to `network found`. Returns its commands for each further server."""
-        keys, commands = commands_of("network.md")[:2]
-        found, *joins, _ = commands.split("\n\n")
+        keys, found, *joins, _, _ = map(script_of, steps_of("network.md"))
         self.run(keys)
         self.write_short_chain()
-        self.run(found)
+        # The founder may run a released program, which knows only the older name.
+        self.run(found.replace("--capacity", "--room"))
         self.log("the first server runs")
         return joins
 

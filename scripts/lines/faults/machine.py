@@ -58,7 +58,7 @@ class Machine:
 
     @property
     def is_storage(self) -> bool:
-        return "--room" in self.roles
+        return "--room" in self.roles or "--capacity" in self.roles
 
     def run(self, command: str) -> str:
         return self.host.run("sh", "-c", f"PATH={self.host.folder.parent}/bin:$PATH; . ./profile; {command}")

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from laptop import commands_of, node_process
+from laptop import follow, node_process, script_of, steps_of
 from network import Lab, require
 from results import Result
 from sending import released_program
@@ -71,9 +71,8 @@ def founder(lab: Lab) -> list[Result]:
         warned = club.run(f"nsn-node validator remove $two --print-call --rpc {two.url}")
         require("warning: finality needs" in warned, warned)
 
-        add, remove = commands_of("machines.md")
-        club.run(add)
-        require("can be switched off" in club.run(remove), "the lost founder is still needed")
+        add, remove = steps_of("machines.md")
+        follow(add + remove, club.run)
         club.wait_for_validators()
         films.wait_for_copies()
 
@@ -82,7 +81,7 @@ def founder(lab: Lab) -> list[Result]:
         return nonces, [node_process(it.host) for it in club.members]
 
     before = state()
-    club.run(re.sub(r".*key generate.*", "", add) + remove)
+    club.run(re.sub(r".*key generate.*", "", script_of(add + remove)))
     require(state() == before, "the repeated commands have signed a call, or restarted a node")
 
     club.wait_for_health()

@@ -19,7 +19,7 @@ fn section(heading: &str) -> &'static str {
 }
 
 fn commands(heading: &str) -> &'static str {
-    section(heading).split("```").nth(1).unwrap()
+    section(heading).split("```").nth(1).unwrap().strip_prefix("sh\n").unwrap()
 }
 
 fn bash(folder: &Path, script: &str) -> String {

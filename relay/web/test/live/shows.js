@@ -167,7 +167,7 @@ check('RTMPS arrives through nginx as the manual sets it up', {}, async (context
     const sender = await live('--stream-key', 'secret');
     const [port] = await freePorts(1);
     await run('openssl', ...words('req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout privkey.pem -out fullchain.pem'));
-    const [, block] = /```nginx\n([^`]*)/.exec(await readFile(new URL('../../../../docs/live.md', import.meta.url), 'utf8'));
+    const [, block] = /```nginx\n([^`]*)/.exec(await readFile(new URL('../../../../docs/live-server.md', import.meta.url), 'utf8'));
     const local = block.replace(' 1936', ` 127.0.0.1:${port}`).replace(':1935;', `:${sender.port};`).replaceAll(/\/etc\S*\//g, '');
     const main = `load_module modules/ngx_stream_module.so; daemon off; master_process off; pid ${folder}/pid; events {}`;
     await writeFile(join(folder, 'nginx.conf'), main + local);
