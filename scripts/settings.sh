@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Writes docs/settings.md and docs/settings-expert.md, the lists of all settings, from their doc comments.
+# Also writes docs/commands.md from the help of the commands.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -20,3 +21,5 @@ page=$("$node" config --markdown)
 printf '%s\n' "$page" >docs/settings.md
 page=$("$node" config --markdown --all)
 printf '%s\n' "$page" >docs/settings-expert.md
+page=$("$node" config --commands-markdown)
+printf '%s\n' "$page" >docs/commands.md

@@ -24,14 +24,15 @@ pub(crate) use self::{
 /// Subcommands of `nsn-node chain`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create the keys of a validator of a new chain, on the machine that will run it, and print the
-    /// public ones for `chain new`. If there are keys already, print those.
+    /// Create a validator's keys for a new chain, and print the public keys for `chain new`.
+    ///
+    /// Run the command on the validator's machine. Keys that exist already are kept.
     Keys(keys::Keys),
 
-    /// Create the specification of a new chain.
+    /// Create the specification of a new chain: the file that its nodes take as --chain.
     New(new::New),
 
-    /// Replace the runtime of a running chain.
+    /// Replace the runtime (the rules) of a running chain. The root account must authorise it.
     Upgrade(upgrade::Upgrade),
 }
 

@@ -1,6 +1,11 @@
 //! The command line: Substrate's options and subcommands, and those of the video network.
 
+mod groups;
+mod guides;
 mod help;
+pub(crate) mod reference;
+#[cfg(test)]
+mod testing;
 
 use std::path::Path;
 
@@ -62,26 +67,31 @@ pub enum Subcommand {
     #[command(subcommand)]
     Chain(chain_command::Command),
 
-    /// Print the effective settings, with descriptions, in the format of `--nsn-config`.
+    /// Print the settings that a node would use, with their descriptions.
+    ///
+    /// The output is a settings file for --nsn-config.
     Config(ConfigCmd),
 
     /// Diagnose a running node and suggest fixes.
     ///
-    /// Exit status: 0 for no problem, 1 if there is a problem, 2 if no node answers. In that case it
-    /// checks this machine and the settings. It accepts all options of the node for that.
+    /// If no node answers, the command checks this machine and the settings instead. For that, pass
+    /// the options with which you start the node.
+    ///
+    /// Exit status: 0 if there is no problem, 1 if there is a problem, 2 if no node answers.
     Doctor(DoctorCmd),
 
-    /// Check that a node answers and its services run, for probes.
+    /// Check that a node answers and its services run, as a liveness probe.
     ///
-    /// Exit status: 0 if so, 1 otherwise. It waits 10 seconds at most. A node that is drained, has no
-    /// peers or has no JSON-RPC connection left counts as healthy, since a restart would not help.
+    /// Exit status: 0 if the node is healthy, 1 otherwise. The command waits 10 seconds at most. A
+    /// node that is drained, has no peers or has no JSON-RPC connection left counts as healthy,
+    /// since a restart would not help.
     Health(doctor::Health),
 
-    /// Measure this machine.
+    /// Check whether this machine is fast enough for a validator.
     #[command(subcommand)]
     Benchmark(service::benchmark::Command),
 
-    /// Generate, inspect and insert keys.
+    /// Create an account, and generate, inspect or insert keys.
     #[command(subcommand)]
     Key(key_command::Command),
 
@@ -128,6 +138,10 @@ pub struct ConfigCmd {
     /// Print the page docs/settings.md.
     #[arg(long, hide = true)]
     pub markdown: bool,
+
+    /// Print the page docs/commands.md.
+    #[arg(long, hide = true)]
+    pub commands_markdown: bool,
 
     /// Show the settings in effect on this chain; `dev` and `local` allow any address and any
     /// connection rate [default: the settings for a public chain].

@@ -126,6 +126,8 @@ fn print_config(command: &ConfigCmd, chain: Option<&dyn ChainSpec>) -> Result<()
     }
     let text = if command.markdown {
         config::describe::to_markdown(command.all)?
+    } else if command.commands_markdown {
+        cli::reference::to_markdown()
     } else if command.json {
         effective.to_json()?
     } else {

@@ -23,14 +23,15 @@ use crate::{
 #[derive(Debug, clap::Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "created once, at the start of the process")]
 pub enum Command {
-    /// Generate a network key, write it to a file or standard output, and print its PeerId to
-    /// standard error.
+    /// Generate a network key, which identifies a node.
+    ///
+    /// The key goes to a file or standard output, and its PeerId to standard error.
     GenerateNodeKey(GenerateNodeKey),
 
-    /// Generate an account.
+    /// Create an account: a secret key and its public address.
     Generate(account::Generate),
 
-    /// Print the public key and the SS58 address of a secret.
+    /// Print the address and public key of a key file or secret phrase.
     Inspect(account::Inspect),
 
     /// Print the PeerId of a network key.

@@ -17,27 +17,30 @@ use nsn_client::{Error, network};
 pub enum Command {
     /// Create a new network, with this machine as its validator and first node.
     ///
-    /// It sets up and starts the node, and prints the address of its film page. It can be repeated.
+    /// The command sets up and starts the node, and prints the URL of its film page. You can safely
+    /// run it again.
     Found(found::Found),
 
-    /// Print a token with which one machine joins, and pay the UNIT that it needs.
+    /// Invite a machine: print a token for `network join`, and pay for its deposits.
     Invite(network::Invite),
 
-    /// Make this machine a relay, storage node or validator of the network that a token names.
+    /// Join a network as a relay, storage node or validator, with a token from `network invite`.
     ///
-    /// It sets up and starts the node, and prints the address of its film page. It can be repeated.
+    /// The command sets up and starts the node, and prints the URL of its film page. You can safely
+    /// run it again.
     Join(join::Join),
 
-    /// Take a living or lost machine out of the network. Run it where the keys are.
+    /// Remove a machine from the network, whether it still runs or is lost.
     ///
-    /// It says when the machine can be switched off, and refuses if finality would stop. It can be repeated,
-    /// and a week later it returns the deposits.
+    /// Run the command on the computer that has your key files. It says when you can switch the
+    /// machine off, and refuses if the chain could no longer finalise blocks. Run it again to see
+    /// the progress, and a week later to get the deposits back.
     Remove(network::Remove),
 
     /// Show all nodes with their state and reputation, and the films that lack copies.
     ///
-    /// The exit status is 1 if a film lacks copies, or if that is unknown on a halted chain.
-    /// JSON is the answer of `network_v1_status`.
+    /// The exit status is 1 if a film lacks copies, or if the chain has halted and the copies are
+    /// unknown. With --json, the output is the result of `network_v1_status`.
     Status(network::Status),
 }
 

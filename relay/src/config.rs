@@ -13,9 +13,10 @@ use std::{path::PathBuf, time::Duration};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// File with what this node must not serve, over any protocol, in addition to `denied.txt` in the
-    /// base path: in each line a content id, or the address of an account, for all contents that it has
-    /// registered; `#` begins a comment. Both are read again when they change. Default: none.
+    /// File that lists what this node must not serve over any protocol, in addition to `denied.txt`
+    /// in the base path. Each line has a content id, or the address of an account to block all
+    /// contents that it has registered. `#` begins a comment. The node reads both files again when
+    /// they change. Default: none.
     pub deny_list: Option<PathBuf>,
     /// The node's own file of this kind, to which [`Relay::deny`](crate::Relay::deny) adds. No setting:
     /// the node names it.

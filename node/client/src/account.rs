@@ -26,16 +26,16 @@ pub enum Command {
     /// Send UNIT to an account.
     Send(Send),
 
-    /// Show what an account can spend, its deposits, and whether transactions of it still wait for a block.
+    /// Show an account's balance, deposits and pending transactions.
     ///
-    /// JSON has the amounts as text, in 10^-12 UNIT.
+    /// With --json, amounts are strings, in 10^-12 UNIT.
     Balance(Account),
 }
 
 /// `account send`.
 #[derive(Debug, Args)]
 pub struct Send {
-    /// Account that gets the amount, in SS58.
+    /// Address of the receiving account.
     #[arg(value_name = "ADDRESS", value_parser = parse_account)]
     account: AccountId,
 
@@ -50,11 +50,11 @@ pub struct Send {
 /// `account balance`.
 #[derive(Debug, Args)]
 pub struct Account {
-    /// The account, in SS58.
+    /// Address of the account.
     #[arg(value_name = "ADDRESS", value_parser = parse_account, required_unless_present = "key_file")]
     account: Option<AccountId>,
 
-    /// Show the account in this file.
+    /// Show the account of this key file, instead of an address.
     #[arg(long, value_name = "FILE", conflicts_with = "account")]
     key_file: Option<PathBuf>,
 

@@ -24,20 +24,22 @@ const FIRST_VERSION: u32 = 5;
 /// Subcommands of `nsn-node channel`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create or change the channel of the signing account. A channel holds a deposit.
+    /// Create or change your channel.
+    ///
+    /// You pay a deposit, and get it back when you remove the channel.
     Set(Set),
     /// Show the channel of an account.
     Show(Show),
-    /// Delete the channel of the signing account, which gets its deposit back.
+    /// Delete your channel, and get its deposit back.
     Remove(Remove),
-    /// Bar a channel, as the chain's root: no node carries its streams.
+    /// Bar a channel, so that no node carries its streams. Needs the root account.
     Bar(Bar),
 }
 
 /// `channel set`.
 #[derive(Debug, Args)]
 pub struct Set {
-    /// Name, at most 64 bytes. A new channel needs one.
+    /// Name of the channel, at most 64 bytes. Required for a new channel.
     #[arg(long, value_name = "TEXT", value_parser = parse_title)]
     name: Option<String>,
 
@@ -45,7 +47,8 @@ pub struct Set {
     #[arg(long, value_name = "ID")]
     picture: Option<ContentId>,
 
-    /// Revoke the live key, for example a stolen one. `nsn-node live --account` sets a new one.
+    /// Revoke the live key, for example after it was stolen. `nsn-node live --account-key-file
+    /// FILE` sets a new key.
     #[arg(long)]
     revoke_key: bool,
 
@@ -56,7 +59,7 @@ pub struct Set {
 /// `channel show`.
 #[derive(Debug, Args)]
 pub struct Show {
-    /// The account, in SS58.
+    /// Address of the channel's account.
     #[arg(value_name = "ADDRESS", value_parser = parse_account)]
     account: AccountId,
 
@@ -74,7 +77,7 @@ pub struct Remove {
 /// `channel bar`.
 #[derive(Debug, Args)]
 pub struct Bar {
-    /// The account, in SS58.
+    /// Address of the channel's account.
     #[arg(value_name = "ADDRESS", value_parser = parse_account)]
     account: AccountId,
 
@@ -97,8 +100,11 @@ impl Command {
                 let name =
                     name.clone().map(Into::into).or_else(|| Some(known.as_ref()?.name.clone()));
                 let profile = Profile {
-                    name: name
-                        .ok_or_else(|| Error::Argument("a new channel needs --name".into()))?,
+                    name: name.ok_or_else(|| {
+                        Error::Argument(
+                            "the account has no channel yet: create one with --name".into(),
+                        )
+                    })?,
                     picture: picture.map(|id| id.0.0).or_else(|| known.as_ref()?.picture),
                     live_key: known.as_ref().and_then(|it| it.live_key).filter(|_| !revoke_key),
                 };

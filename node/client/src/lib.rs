@@ -59,18 +59,19 @@ pub use rpc::ClientArgs;
 #[derive(Debug, Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "created once, at the start of the process")]
 pub enum Command {
-    /// Publish, fetch and list video.
+    /// Publish, download and manage films and other files.
     #[command(subcommand)]
     Content(content::Command),
 
-    /// Stream live from OBS or ffmpeg, and publish the film at the end.
+    /// Stream live from OBS or ffmpeg, and publish the recording as a film.
     ///
-    /// It prints `live` when a stream begins, and the content id of its film. Ctrl-C ends the stream.
+    /// The command waits for your encoder to connect over RTMP. It prints `live` when a stream
+    /// begins, and the content id of the film afterwards. Ctrl-C ends the stream.
     Live(live::Command),
-    /// Set the name and picture of an account's channel, or show one.
+    /// Manage the channel on which an account streams live.
     #[command(subcommand)]
     Channel(channel::Command),
-    /// Give a registered film a link whose title, description and version can change.
+    /// Give a film a permanent link, with a title and description that you can edit.
     #[command(subcommand)]
     Link(content::link::Command),
     /// Invite people to upload films to a super-node from a browser.
@@ -81,11 +82,11 @@ pub enum Command {
     #[command(subcommand)]
     Relay(relay::Command),
 
-    /// Keep contents for others on a super-node, and get paid for it.
+    /// Run a storage node, which earns rent for storing other people's films.
     #[command(subcommand)]
     Storage(storage::Command),
 
-    /// Bind a node's overlay key to an account, or unbind it.
+    /// Bind a node to an account, so that it shares the account's reputation.
     #[command(subcommand)]
     Peer(peer::Command),
 
@@ -93,7 +94,7 @@ pub enum Command {
     #[command(subcommand)]
     Validator(validator::Command),
 
-    /// Send UNIT to an account, or show what it has.
+    /// Show an account's balance, or send UNIT, the chain's currency.
     #[command(subcommand)]
     Account(account::Command),
 }

@@ -19,16 +19,21 @@ use super::{
 /// Subcommands of `nsn-node peer`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Bind the key of a running node to an account, which gives the node the reputation of the
-    /// account. Holds a deposit.
+    /// Bind a running node to your account, so that it shares the account's reputation.
+    ///
+    /// You pay a deposit, and get it back when you unbind the node.
     Bind(Bind),
 
-    /// End the binding of a node's key. The first run asks for it; the same command a week later ends
-    /// the binding and returns the deposit. Retire a storage node first.
+    /// Unbind a node from your account, and get the deposit back.
+    ///
+    /// Run the command once to give notice, and again a week later to end the binding. For a
+    /// storage node, run `storage retire` first.
     Unbind(Change),
 
-    /// Sign a proof that binds a node's network key to an account. The account then submits
-    /// `reputation.bindPeer(key, proof)`. `bind` does both.
+    /// Sign the proof for a binding offline, with the node's network key.
+    ///
+    /// The account then submits `reputation.bindPeer(key, proof)`. For a running node, `peer bind`
+    /// does both steps.
     BindProof(BindProof),
 }
 
@@ -42,8 +47,13 @@ pub struct Bind {
 /// `peer bind-proof`.
 #[derive(Debug, Args)]
 pub struct BindProof {
-    /// Account to bind the key to, in SS58.
-    #[arg(long, value_name = "ADDRESS", value_parser = parse_account)]
+    /// Address of the account to bind the node to.
+    #[arg(
+        long = "account-address",
+        visible_alias = "account",
+        value_name = "ADDRESS",
+        value_parser = parse_account
+    )]
     account: AccountId,
     /// The node's network key: a file of 32 bytes or 64 hexadecimal digits
     /// (`BASE/chains/CHAIN/network/secret_ed25519`).

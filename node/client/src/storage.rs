@@ -35,20 +35,25 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 /// Subcommands of `nsn-node storage`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Offer room on the running super-node: the chain assigns contents to it, and pays for it. Its key
-    /// must be bound to the signing account (`nsn-node peer bind`). Holds a deposit.
+    /// Register the running super-node as a storage node, or raise its capacity.
+    ///
+    /// The chain then assigns contents to the node, and pays rent for them. Bind the node to your
+    /// account first, with `nsn-node peer bind`. You pay a deposit, which you can claim back after
+    /// the node has retired.
     Register(Register),
 
-    /// Stop getting contents. Leave the node running for the time that this prints, so that others can
-    /// copy what it has.
+    /// Retire a storage node, so that it gets no more contents.
+    ///
+    /// Leave the node running for the time that the command prints, so that other nodes can copy
+    /// its contents.
     Retire(Change),
 
     /// Collect the rent that the node has earned, and its deposit once it has retired.
     Claim(Change),
 
-    /// Show what the running storage node has stored and earned, and what is wrong with it.
+    /// Show what the storage node has stored and earned, and any problems.
     ///
-    /// JSON is `null` if the node is no storage node.
+    /// With --json, the output is `null` if the node is not a storage node.
     Status(ClientArgs),
 
     /// List the contents that the running node has fetched for another chain, or delete them.
@@ -58,12 +63,20 @@ pub enum Command {
 /// `storage register`.
 #[derive(Debug, Args)]
 pub struct Register {
-    /// Room for contents, such as 512GiB or 2TiB; rounded down to a multiple of 64 GiB. A registered node
-    /// can get more at any time; for less, retire it first.
-    #[arg(long, value_name = "SIZE", value_parser = parse_room, required_unless_present = "units")]
+    /// Disk space to offer, such as 512GiB or 2TiB. The size is rounded down to a multiple of 64
+    /// GiB.
+    ///
+    /// You can raise the capacity at any time. To lower it, retire the node first.
+    #[arg(
+        long = "capacity",
+        visible_alias = "room",
+        value_name = "SIZE",
+        value_parser = parse_room,
+        required_unless_present = "units"
+    )]
     room: Option<u32>,
 
-    /// Older form of --room: N times 64 GiB.
+    /// Older form of --capacity: N times 64 GiB.
     #[arg(
         long,
         value_name = "N",
@@ -73,7 +86,7 @@ pub struct Register {
     )]
     units: Option<u32>,
 
-    /// Register more room than the disk has now. Contents that do not fit cost rent.
+    /// Register more capacity than the disk has now. You lose rent for contents that do not fit.
     #[arg(long)]
     force: bool,
 
@@ -84,7 +97,7 @@ pub struct Register {
 /// `storage retire`, `storage claim` and `peer unbind`.
 #[derive(Debug, Args)]
 pub struct Change {
-    /// The node, if it does not run any more [default: the running node].
+    /// PeerId of the node, if it no longer runs [default: the node at --rpc].
     #[arg(long, value_name = "PEER_ID")]
     pub(super) peer: Option<PeerId>,
 
@@ -162,7 +175,9 @@ pub(super) async fn registration(
 pub(super) fn parse_room(text: &str) -> Result<u32, String> {
     let units = u32::try_from(parse_size(text)? / UNIT_BYTES).ok();
     let units = units.filter(|units| (1..=MAX_UNITS).contains(units));
-    units.ok_or_else(|| "a storage node has from 64GiB to 4096TiB".to_owned())
+    units.ok_or_else(|| {
+        format!("the capacity {text} is out of range: choose a size from 64GiB to 4096TiB")
+    })
 }
 
 /// Compares `units` with the `room` of the disk in bytes. Returns a note if the disk is too small, but the
@@ -176,7 +191,7 @@ pub(super) fn check_room(units: u32, room: u64, force: bool) -> Result<Option<St
             Ok(Some(format!("note: {lack}; contents that do not fit cost rent")))
         }
         most => Err(format!(
-            "{lack}: use --room {}GiB, or --force if you add room soon",
+            "{lack}: use --capacity {}GiB, or --force if you add disk space soon",
             most * (UNIT_BYTES >> 30)
         )),
     }
@@ -313,7 +328,7 @@ mod tests {
     fn room_beyond_the_disk_is_refused() {
         assert_eq!(check_room(2, 2 * UNIT_BYTES, false), Ok(None));
         let error = check_room(3, 3 * UNIT_BYTES - 1, false).unwrap_err();
-        assert!(error.contains("not for 192.00 GiB: use --room 128GiB"), "{error}");
+        assert!(error.contains("not for 192.00 GiB: use --capacity 128GiB"), "{error}");
         assert!(check_room(3, UNIT_BYTES, true).unwrap().is_some());
         assert!(check_room(1, 1 << 30, false).unwrap().is_some(), "the least that there is");
     }

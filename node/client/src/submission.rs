@@ -16,12 +16,13 @@ use super::{
 /// Arguments that say how the call is signed.
 #[derive(Debug, Args)]
 pub(super) struct SignArgs {
-    /// Sign with the account in this file: its secret phrase, or the file of `key generate --file`.
+    /// Key file of the account that signs: a file from `key generate --file`, or a file with the
+    /// secret phrase.
     #[arg(long, value_name = "FILE", required_unless_present = "print_call")]
     key_file: Option<PathBuf>,
 
-    /// Print the call instead, in hexadecimal, to sign it with a wallet. In polkadot.js Apps:
-    /// Developer, Extrinsics, Decode.
+    /// Send nothing, and print the call in hexadecimal for you to sign with a wallet. In
+    /// polkadot.js Apps, paste it under Developer, Extrinsics, Decode.
     #[arg(long, conflicts_with = "key_file")]
     print_call: bool,
 
@@ -32,8 +33,14 @@ pub(super) struct SignArgs {
 /// Arguments for a call that is valid only from one account.
 #[derive(Debug, Args)]
 pub(super) struct OwnerArgs {
-    /// With --print-call: the account that will sign, in SS58.
-    #[arg(long, value_name = "ADDRESS", value_parser = parse_account, conflicts_with = "key_file")]
+    /// With --print-call: the address of the account that will sign.
+    #[arg(
+        long = "account-address",
+        visible_alias = "account",
+        value_name = "ADDRESS",
+        value_parser = parse_account,
+        conflicts_with = "key_file"
+    )]
     account: Option<AccountId>,
 
     #[command(flatten)]
@@ -77,7 +84,7 @@ impl OwnerArgs {
         let session = self.sign.connect().await?;
         let account = session.signer.as_ref().map(Signer::account).or(self.account.as_ref());
         let account = account.ok_or_else(|| {
-            Error::Argument("the call is valid from one account only: name it by --account".into())
+            Error::Argument("the signing account is unknown: name it with --account-address".into())
         })?;
         let account = account.clone();
         Ok((session, account))

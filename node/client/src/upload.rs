@@ -16,13 +16,14 @@ use crate::{
 /// Subcommands of `upload`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Print a link with which a person can upload films.
+    /// Create an invitation: a secret link that lets a person upload films to your node.
     ///
-    /// For a name that exists, the films stay, and the earlier link stops working.
+    /// If an invitation with this name exists, it gets a new link and keeps its films. The old link
+    /// stops working.
     Invite(Invite),
     /// List the invitations and their films.
     List(ClientArgs),
-    /// End an invitation and its running uploads.
+    /// Revoke an invitation, and cancel its unfinished uploads.
     Revoke(Revoke),
 }
 
@@ -32,8 +33,14 @@ pub struct Invite {
     /// Your name for the invitation: 1 to 32 characters of a-z, 0-9 and -.
     name: String,
 
-    /// Size of all its films together.
-    #[arg(long, value_name = "SIZE", default_value = "20GiB", value_parser = parse_size)]
+    /// Maximum total size of the films uploaded with this invitation.
+    #[arg(
+        long = "quota",
+        visible_alias = "room",
+        value_name = "SIZE",
+        default_value = "20GiB",
+        value_parser = parse_size
+    )]
     room: u64,
 
     /// Number of days for which the link works. The films stay afterwards.
@@ -50,7 +57,7 @@ pub struct Revoke {
     /// Name of the invitation.
     name: String,
 
-    /// Also delete its films from this node.
+    /// Also delete the invitation's films from this node.
     #[arg(long)]
     remove: bool,
 

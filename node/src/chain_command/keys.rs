@@ -24,12 +24,16 @@ pub struct Keys {
     #[arg(long, value_parser = parse_id)]
     id: String,
 
-    /// Account of the validator, in SS58. Its secret is not needed here and should not be on this
-    /// machine.
-    #[arg(long, value_name = "ADDRESS", value_parser = parse_account)]
+    /// Address of the validator's account. Keep the account's key file off this machine.
+    #[arg(
+        long = "account-address",
+        visible_alias = "account",
+        value_name = "ADDRESS",
+        value_parser = parse_account
+    )]
     account: AccountId,
 
-    /// Base path of the node that will use the keys.
+    /// Data folder of the node that will use the keys.
     #[arg(long, value_name = "DIR")]
     base_path: PathBuf,
 

@@ -28,16 +28,17 @@ pub struct New {
     #[arg(required = true, value_name = "FILE")]
     validators: Vec<PathBuf>,
 
-    /// Account that controls the chain, in SS58: it adds validators and replaces the runtime.
+    /// Address of the root account, which administers the chain: it adds validators and replaces
+    /// the runtime.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_account)]
     root: AccountId,
 
-    /// Name of the chain, for people [default: its id].
+    /// Display name of the chain [default: its id].
     #[arg(long)]
     name: Option<String>,
 
-    /// Initial balance of root and of each validator, in UNIT. There will never be more money than
-    /// that of the specification.
+    /// Initial balance of the root account and of each validator, in UNIT. The chain creates no
+    /// more money later.
     #[arg(long, value_name = "AMOUNT", default_value = "1000", value_parser = parse_units)]
     units: Balance,
 
@@ -45,8 +46,8 @@ pub struct New {
     #[arg(long, value_name = "ADDRESS=AMOUNT", value_parser = parse_balance)]
     balance: Vec<(AccountId, Balance)>,
 
-    /// The nodes are on one machine or in a private network. Without this option the video network
-    /// uses public addresses only.
+    /// Allow private addresses, for nodes on one machine or in a private network. By default, the
+    /// video network uses only public addresses.
     #[arg(long)]
     local: bool,
 

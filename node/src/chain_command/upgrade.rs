@@ -25,8 +25,8 @@ pub struct Upgrade {
     /// The new runtime: the file that scripts/runtime.sh writes.
     file: PathBuf,
 
-    /// Authorise the runtime with the root account in this file. Without this option, root must have
-    /// done that already.
+    /// Key file of the root account, which authorises the runtime. Leave it out if the runtime is
+    /// authorised already.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
 

@@ -1,4 +1,4 @@
-//! Parses the command line, and completes its help: examples, exit statuses, and a short `-h`.
+//! Parses the command line, and completes its help: examples, guides, statuses, and a short `-h`.
 
 use std::ffi::OsString;
 
@@ -8,7 +8,7 @@ use clap::{
 };
 use sc_cli::SubstrateCli as _;
 
-use super::Cli;
+use super::{Cli, groups, guides};
 
 /// Heading of the SDK's options.
 pub(super) const SDK: &str = "Chain (Polkadot SDK)";
@@ -32,14 +32,22 @@ const OF_DOCTOR: [&str; 3] = ["chain", "dev", "rpc_port"];
 /// Examples, one a line. A command shows those that begin with its name.
 const EXAMPLES: &str = include_str!("examples.txt");
 
-const STATUSES: &str = "Exit status:
-  0   done
-  1   failed; doctor, health and benchmark: found a fault
-  2   no node answers; health: 1
-  3   the call may still take effect: look before you try again
-  64  the command line is wrong
-  74  benchmark cannot write to the folder
-  78  another node uses this validator's keys";
+/// The exit statuses and their meanings.
+pub(super) const STATUSES: [(u8, &str); 7] = [
+    (0, "The command succeeded."),
+    (1, "The command failed, or its check found a problem."),
+    (2, "No node answers. `health` exits with 1 instead."),
+    (3, "A transaction was sent and may still take effect. Check before you try again."),
+    (64, "The command line is wrong."),
+    (74, "`benchmark` cannot write to the data folder."),
+    (78, "Another node uses this validator's keys."),
+];
+
+/// The end of the program's own help.
+const MANUAL: &str = "\
+`nsn-node help COMMAND` explains a command and names its guide.
+The package has the manual in /usr/share/doc/nsn-node.
+To read it as a book, open /usr/share/doc/nsn-node/html/index.html.";
 
 /// Parses the program's name and arguments. The help and the version are errors too.
 pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
@@ -63,7 +71,8 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     Ok(Cli { has_sync_mode, ..Cli::from_arg_matches(&matches)? })
 }
 
-fn command() -> Command {
+/// The command line with its complete help.
+pub(super) fn command() -> Command {
     let is_rare = |arg: &Arg, shown: &[&str]| {
         arg.get_help_heading() == Some(SDK) && !shown.contains(&arg.get_id().as_str())
     };
@@ -72,24 +81,30 @@ fn command() -> Command {
         .mut_args(|arg| if is_rare(&arg, &COMMON) { arg.hide_short_help(true) } else { arg })
         .mut_subcommands(|it| if it.get_name() == "doctor" { it.mut_args(hide) } else { it });
     let root = complete(root, "nsn-node");
-    let examples = root.get_after_help().map(ToString::to_string).unwrap_or_default();
-    root.after_long_help(format!("{STATUSES}\n\n{examples}"))
+
+    let footer = format!("{}\n\n{MANUAL}", footer("nsn-node"));
+    let statuses = STATUSES.map(|(status, meaning)| format!("  {status:<4}{meaning}")).join("\n");
+    root.after_long_help(format!("Exit status:\n{statuses}\n\n{footer}")).after_help(footer)
 }
 
-/// Adds the examples to the command `path` and to its subcommands. Describes `--chain` anew, since the
-/// SDK names chains that this program does not have.
+/// The examples of the command `path`, such as `nsn-node content get`.
+pub(super) fn examples(path: &str) -> Vec<&'static str> {
+    let start = if path == "nsn-node" { format!("{path} --") } else { format!("{path} ") };
+    EXAMPLES.lines().filter(|line| format!("{line} ").starts_with(&start)).collect()
+}
+
+/// The examples and the guide of the command `path`.
+fn footer(path: &str) -> String {
+    let guide = guides::find(path).map(|page| format!("\n\nGuide: {page}")).unwrap_or_default();
+    format!("Examples:\n  {}{guide}", examples(path).join("\n  "))
+}
+
+/// Adds groups, examples and guides to the command `path` and to its subcommands. Describes `--chain`
+/// anew, since the SDK names chains that this program does not have.
 fn complete(command: Command, path: &str) -> Command {
-    let of = |path: &str| {
-        let start = format!("{path} ");
-        EXAMPLES.lines().filter(move |line| format!("{line} ").starts_with(&start))
-    };
-    let examples: Vec<&str> = match path {
-        "nsn-node" => of(path).take_while(|line| line.starts_with("nsn-node --")).collect(),
-        _ => of(path).collect(),
-    };
     let chain = "The chain: `dev`, `local`, or the file of a specification [default: local]";
-    command
-        .after_help(format!("Examples:\n  {}", examples.join("\n  ")))
+    groups::apply(command, path)
+        .after_help(footer(path))
         .mut_args(|arg| match arg.get_long_help() {
             Some(help) if help.to_string().contains("staging") => arg.help(chain).long_help(None),
             _ => arg,
@@ -103,21 +118,14 @@ fn complete(command: Command, path: &str) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn parse_line(line: &str) -> Result<Cli, clap::Error> {
-        parse(&line.split_whitespace().map(OsString::from).collect::<Vec<_>>())
-    }
+    use crate::cli::testing::parse_line;
 
     #[test]
     fn examples_are_valid_and_fit_a_line() {
         for example in EXAMPLES.lines().filter(|line| !line.is_empty()) {
             assert!(example.len() <= 98, "clap would wrap {example}");
             let line = example.split(['#', '>']).next().unwrap();
-            let line = line
-                .replace("CONTENT_ID", &"ab".repeat(32))
-                .replace("PEER_ID", &libp2p::PeerId::random().to_string())
-                .replace("ADDRESS", "5FHneW46xGXgs5mUiveU4sbTyGBzmstUspZC92UhjJM694ty");
-            parse_line(&line).unwrap_or_else(|error| panic!("{example}: {error}"));
+            parse_line(line).unwrap_or_else(|error| panic!("{example}: {error}"));
         }
     }
 
@@ -145,6 +153,43 @@ mod tests {
             assert!(help.find("Video network:").unwrap() < help.find(SDK).unwrap(), "{help}");
         }
         assert!(COMMON.iter().all(|id| short.contains(&format!("--{}", id.replace('_', "-")))));
+    }
+
+    #[test]
+    fn old_and_new_option_names_parse_alike() {
+        let machine = "--host 203.0.113.7 --region eu --key-file a.key";
+        let found = format!("network found club --root ADDRESS {machine} OPTION 1TiB");
+        let join = format!("network join token {machine} OPTION 1TiB");
+        let address = ["--account", "--account-address"];
+        let capacity = ["--room", "--capacity"];
+
+        for (line, names) in [
+            ("live OPTION a.key --name News", ["--account", "--account-key-file"]),
+            ("live OPTION a.key", ["--key-file", "--account-key-file"]),
+            ("live OPTION a.key", ["--key", "--live-key-file"]),
+            ("live --account a.key OPTION News", ["--register", "--register-title"]),
+            ("content publish a.mp4 OPTION a.key", ["--account", "--key-file"]),
+            (
+                "content publish a.mp4 OPTION a.key --copies 2",
+                ["--register", "--register-key-file"],
+            ),
+            ("chain keys --id club --base-path data OPTION ADDRESS", address),
+            ("channel set --print-call OPTION ADDRESS", address),
+            ("link set news --print-call OPTION ADDRESS", address),
+            ("peer bind --print-call OPTION ADDRESS", address),
+            ("peer bind-proof --node-key-file a.key --genesis 00 OPTION ADDRESS", address),
+            ("validator set-keys --print-call OPTION ADDRESS", address),
+            ("storage register --print-call OPTION 1TiB", capacity),
+            (found.as_str(), capacity),
+            (join.as_str(), capacity),
+            ("upload invite lectures OPTION 1GiB", ["--room", "--quota"]),
+        ] {
+            let [old, new] = names.map(|name| {
+                let cli = parse_line(&format!("nsn-node {}", line.replace("OPTION", name)));
+                format!("{:?}", cli.unwrap().subcommand)
+            });
+            assert_eq!(old, new);
+        }
     }
 
     #[test]

@@ -23,15 +23,18 @@ pub struct Found {
     #[arg(value_parser = parse_id)]
     name: String,
 
-    /// Account that controls the chain, in SS58. Its key should not be on this machine.
+    /// Address of the root account, which administers the chain. Keep its key file off this
+    /// machine.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_account)]
     root: AccountId,
 
-    /// Initial balance of root and of this node's account, in UNIT. There will never be more money.
+    /// Initial balance of the root account and of this node's account, in UNIT. The chain creates
+    /// no more money later.
     #[arg(long, value_name = "AMOUNT", default_value = "1000000", value_parser = parse_units)]
     units: Balance,
 
-    /// The nodes are in a private network. Without this option they use public addresses only.
+    /// Allow private addresses, for nodes in a private network. By default, nodes use only public
+    /// addresses.
     #[arg(long)]
     local: bool,
 

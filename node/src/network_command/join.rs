@@ -14,11 +14,12 @@ use crate::chain_command::parse_id;
 /// `network join`.
 #[derive(Debug, Args)]
 pub struct Join {
-    /// What `network invite` has printed, or a file with it; - is standard input, which may have the key too.
+    /// The token that `network invite` printed, a file with the token, or `-` for standard input.
+    /// With `--key-file -`, standard input can carry both token and key.
     token: String,
 
-    /// Make blocks and vote on finality, once the node is synced and healthy. Root has to name the account in
-    /// `network invite --validator`.
+    /// Run a validator, which produces and finalises blocks once the node is synced and healthy.
+    /// The invitation must name your account, with `network invite --validator`.
     #[arg(long, group = "Roles")]
     validator: bool,
 

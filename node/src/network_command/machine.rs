@@ -28,12 +28,13 @@ pub(super) struct Machine {
     #[command(flatten)]
     pub(super) settings: SettingsArgs,
 
-    /// Bind the node to the account in this file; - is standard input. The key is not stored.
+    /// Key file of the account to bind the node to, or `-` for standard input. The node does not
+    /// store the key.
     #[arg(long, value_name = "FILE")]
     pub(super) key_file: PathBuf,
 
-    /// Keep settings, data and log in this folder, and run the node in the background [default: the service
-    /// of the package; without the package, the folder nsn].
+    /// Keep settings, data and log in this folder, and run the node in the background [default: use
+    /// the package's systemd service, or the folder `nsn` if the package is not installed].
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 

@@ -25,8 +25,8 @@ const MAX_BOOTNODES: usize = 48;
 /// Options that become settings.
 #[derive(Debug, Args)]
 pub(super) struct SettingsArgs {
-    /// Public IP address or domain name of this machine. Without --certificate, the node gets one for it
-    /// from Let's Encrypt, whose terms you accept.
+    /// Public IP address or domain name of this machine. Without --certificate, the node gets a
+    /// certificate from Let's Encrypt, and you accept their terms.
     #[arg(long)]
     pub(super) host: Host,
 
@@ -34,7 +34,8 @@ pub(super) struct SettingsArgs {
     #[arg(long, value_name = "NAME")]
     region: Region,
 
-    /// Trust the relays of this account with your viewers, beside those of your own; can be repeated.
+    /// Use this account's relays for failover, in addition to your own. Name only operators that
+    /// you trust with your viewers. Can be repeated.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_account)]
     partner: Vec<AccountId>,
 
@@ -42,7 +43,7 @@ pub(super) struct SettingsArgs {
     #[arg(long, value_name = "FILE", requires = "certificate_key")]
     certificate: Option<PathBuf>,
 
-    /// PEM file with its private key.
+    /// PEM file with the certificate's private key.
     #[arg(long, value_name = "FILE", requires = "certificate")]
     certificate_key: Option<PathBuf>,
 }

@@ -27,8 +27,9 @@ const SIGNATURES_TIME: Duration = Duration::from_millis(500);
 /// `nsn-node benchmark`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Measure this machine for some seconds, and compare it with what a validator needs. Exit
-    /// status: 0 if it is fast enough, 1 if it is too slow.
+    /// Measure this machine for a few seconds, and compare it with what a validator needs.
+    ///
+    /// Exit status: 0 if the machine is fast enough, 1 if it is too slow.
     Machine(Machine),
 }
 

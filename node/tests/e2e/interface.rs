@@ -227,7 +227,8 @@ async fn options(lines: &mut Lines) {
             let word = text.split(' ').next().unwrap();
             if indent == 0 {
                 heading = text;
-            } else if heading == "Commands:" && indent == 2 && word != "help" {
+            } else if heading.to_lowercase().ends_with("commands:") && indent == 2 && word != "help"
+            {
                 commands.push(format!("{command} {word}"));
             } else if heading == "Arguments:" && indent == 2 {
                 arguments += 1;
@@ -253,7 +254,17 @@ async fn options(lines: &mut Lines) {
             lines.extend(names.map(|name| format!("option {command} {name}")));
         }
         // The help shows a value only with an option's first name. These have become aliases.
-        for (old, new) in [("--rpc-url", "--rpc"), ("--account", "--key-file")] {
+        for (old, new) in [
+            ("--rpc-url", "--rpc"),
+            ("--account", "--key-file"),
+            ("--account", "--account-address"),
+            ("--account", "--account-key-file"),
+            ("--key", "--live-key-file"),
+            ("--register", "--register-key-file"),
+            ("--register", "--register-title"),
+            ("--room", "--capacity"),
+            ("--room", "--quota"),
+        ] {
             let [old, new] = [old, new].map(|name| format!("option {command} {name}"));
             if lines.contains(&old) && lines.contains(&format!("{new} VALUE")) {
                 lines.extend([format!("{old} VALUE"), new]);

@@ -44,13 +44,14 @@ pub struct Config {
     /// `https://example.org/films`. A relay announces it to web pages, shared links begin with it,
     /// and `nsn-node doctor` says if it leads elsewhere. Default: none.
     pub public_url: Option<PublicUrl>,
-    /// Accounts whose relays get this node's viewers while it is busy, full or drained, in SS58; at most
-    /// 32. The node's own account always counts, so `[]` names only that. Partners see these viewers and
+    /// Addresses of up to 32 accounts for failover: while this node is busy, full or drained, it
+    /// sends viewers to their relays. The node's own account is always included, so `[]` selects
+    /// only your own relays. Name only operators that you trust, since they see these viewers and
     /// can deceive them. Default: none; viewers are not sent elsewhere.
     pub partners: Option<Vec<String>>,
-    /// Address that this relay shares with others, such as `https://films.example`. Shared links begin
-    /// with it, and the port for HTTPS is closed while the relay does not serve, so that players try the
-    /// next address of the name. Default: none.
+    /// URL whose DNS name points to this relay and to others, for failover, such as
+    /// `https://films.example`. Shared links begin with this URL. While the relay does not serve,
+    /// it closes its HTTPS port, so that players try the next relay. Default: none.
     pub shared_url: Option<PublicUrl>,
     /// Whether the path `/` answers any client's JSON-RPC calls for signing, publishing and joining.
     /// Default: false.
@@ -118,8 +119,12 @@ impl Config {
                 "host must be a domain name or an IP address, without https:// and a port".into()
             );
         }
-        if self.partners.as_ref().is_some_and(|accounts| accounts.len() > crate::MAX_PARTNERS) {
-            return Err(format!("partners has at most {} accounts", crate::MAX_PARTNERS));
+        let partners = self.partners.as_ref().map_or(0, |accounts| accounts.len());
+        if partners > crate::MAX_PARTNERS {
+            return Err(format!(
+                "partners is too long: {partners} accounts, limit {}. Remove some",
+                crate::MAX_PARTNERS
+            ));
         }
         if !(1..=100).contains(&self.name.trim().chars().count()) {
             return Err("name must have 1 to 100 characters".into());

@@ -60,8 +60,18 @@ fn skip_box(bytes: &[u8]) -> Option<&[u8]> {
 /// Unless it is one line of at most 100 characters.
 pub fn parse_title(text: &str) -> Result<String, String> {
     let title = text.trim();
-    if !(1..=MAX_TITLE).contains(&title.chars().count()) || title.contains(char::is_control) {
-        return Err(format!("a title is a line of at most {MAX_TITLE} characters"));
+    if title.is_empty() {
+        return Err("the title is empty: enter at least one character".into());
+    }
+    if let Some(wrong) = title.chars().find(|c| c.is_control()) {
+        return Err(format!("the title contains the control character {wrong:?}: remove it"));
+    }
+
+    let len = title.chars().count();
+    if len > MAX_TITLE {
+        return Err(format!(
+            "the title is too long: {len} characters, limit {MAX_TITLE}. Shorten it"
+        ));
     }
     Ok(title.into())
 }
@@ -74,8 +84,17 @@ pub fn parse_chat(text: &str) -> Result<String, String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-:[]".contains(c);
     let has_host =
         chat_host(text).is_some_and(|host| !host.is_empty() && host.chars().all(is_plain));
-    if !has_host || text.len() > MAX_CHAT || text.contains(|c: char| c.is_control() || c == ' ') {
-        return Err(format!("it must be an https:// address of at most {MAX_CHAT} bytes"));
+    if !has_host || text.contains(|c: char| c.is_control() || c == ' ') {
+        return Err(
+            "the chat URL is invalid: use https://HOST/PATH, without spaces or a user name".into(),
+        );
+    }
+
+    let len = text.len();
+    if len > MAX_CHAT {
+        return Err(format!(
+            "the chat URL is too long: {len} bytes, limit {MAX_CHAT}. Use a shorter URL"
+        ));
     }
     Ok(text.into())
 }

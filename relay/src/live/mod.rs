@@ -65,16 +65,17 @@ const MAX_READERS: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Addresses of the accounts that may send their streams to this super-node from other
-    /// machines. It keeps their films. From this machine, any channel may. Default: none.
+    /// Addresses of the accounts that may stream to this super-node from other machines. The
+    /// super-node stores their recordings as films. Streams from this machine are always accepted.
+    /// Default: none.
     pub accept: Vec<String>,
     /// Maximum number of streams that are sent to this super-node at a time. Default: 4.
     pub streams: usize,
     /// Maximum number of streams that this relay carries for viewers, each with up to 48 MiB in
     /// memory; 0 for none. Default: 16.
     pub channels: usize,
-    /// Maximum number of relays that get a stream from this node; each costs its rate.
-    /// Default: 32.
+    /// Maximum number of relays that get a stream from this node. Each relay uses as much upload
+    /// bandwidth as the stream's bit rate. Default: 32.
     pub followers: usize,
     /// Maximum number of HTTP requests that play a stream or wait for it. Default: 8,192.
     pub waiting: usize,

@@ -14,12 +14,13 @@ const MIN_RATE: u64 = 64 << 10;
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "UploadConfig")]
 pub struct Config {
-    /// Total length of the uploads that are under way, in bytes; 0 turns uploads off. One
-    /// invitation or account may use half of it, which is also the largest film. Not for
-    /// validators. Default: 0.
+    /// Disk space for unfinished uploads, in bytes; 0 disables uploads. One invitation or account
+    /// may use half of this space, so 20 GiB allow files of up to 10 GiB. A validator cannot accept
+    /// uploads. Default: 0.
     pub room: u64,
-    /// Accounts whose registered films this node passes on to the storage nodes, as their
-    /// gateway; `["*"]` for all. Default: none.
+    /// Accounts that may use this node as a gateway: they upload their registered films here, and
+    /// the node passes the films on to the storage nodes. `["*"]` allows all accounts. Default:
+    /// none.
     pub accounts: Vec<String>,
     /// Rate of all uploads together, in bytes per second, at least 64 KiB. They share it equally.
     /// Default: 32 MiB.

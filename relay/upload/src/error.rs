@@ -27,15 +27,15 @@ pub enum Error {
     #[error("{0}")]
     Invalid(String),
     /// Something has more bytes than this limit.
-    #[error("it is too large: at most {0} bytes are accepted")]
+    #[error("the upload is too large: the limit is {0} bytes. Send a smaller file")]
     TooLarge(u64),
     /// The invitation has only so many bytes left.
     #[error(
-        "the invitation has room for {0} more bytes: remove a film, or ask the node's operator for more"
+        "the upload exceeds the invitation's quota, of which {0} bytes are left: remove a film, or ask the node's operator for more"
     )]
     InvitationFull(u64),
     /// The upload is at this offset, not at that of the request.
-    #[error("the upload goes on at byte {0}")]
+    #[error("the offset is wrong: resume the upload at byte {0}")]
     Offset(u64),
     /// A limit is reached for now.
     #[error("{0}; try again soon")]

@@ -4,7 +4,7 @@ use nsn_relay::{ContentId, content::PRIVATE_TYPE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Link, NewUpload};
+use crate::{Error, Link, NewUpload, text};
 
 /// Maximum length of an invitation's name.
 const MAX_NAME: usize = 32;
@@ -108,9 +108,5 @@ impl Invitation {
 
 /// Checks the name of an invitation, which is also that of its file.
 pub(crate) fn check_name(name: &str) -> Result<(), Error> {
-    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-    if (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(is_allowed) {
-        return Ok(());
-    }
-    Err(Error::Invalid(format!("a name has 1 to {MAX_NAME} characters of a-z, 0-9 and -")))
+    text::check_name(name, MAX_NAME).map_err(Error::Invalid)
 }

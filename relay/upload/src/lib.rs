@@ -14,6 +14,7 @@
 //! | `spool` | the files |
 //! | `uploads` | the state in memory, and the operations on it |
 //! | `prepare` | location tags, subtitles, and what the publisher has to know |
+//! | [`text`] | checks of names, titles and descriptions |
 //!
 //! Each change is on the disk before it is answered. `docs/design/uploads.md` has the reasons.
 
@@ -28,6 +29,7 @@ mod secret;
 mod spool;
 #[cfg(test)]
 mod tests;
+pub mod text;
 mod uploads;
 
 pub use config::Config;

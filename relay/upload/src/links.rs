@@ -6,7 +6,7 @@ use nsn_relay::ContentId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Invitation, Record};
+use crate::{Error, Invitation, Record, text};
 
 /// Maximum lengths in bytes, as for the links on the chain.
 const MAX_TITLE: usize = 400;
@@ -58,7 +58,8 @@ impl LinkChange {
     pub(crate) fn apply(self, link: Link) -> Result<Link, Error> {
         if link.is_private() {
             return Err(Error::Invalid(
-                "the texts of a private film are part of it: upload a new version".into(),
+                "cannot edit the title or description of a private film: upload a new version"
+                    .into(),
             ));
         }
 
@@ -69,17 +70,8 @@ impl LinkChange {
     }
 
     pub(crate) fn check_texts(title: &str, description: &str) -> Result<(), Error> {
-        if !(1..=MAX_TITLE).contains(&title.len()) || title.chars().any(char::is_control) {
-            return Err(Error::Invalid(format!("a title is a line of at most {MAX_TITLE} bytes")));
-        }
-        if description.len() > MAX_DESCRIPTION
-            || description.chars().any(|c| c.is_control() && c != '\n')
-        {
-            return Err(Error::Invalid(format!(
-                "a description has lines of at most {MAX_DESCRIPTION} bytes in all"
-            )));
-        }
-        Ok(())
+        text::check_line("title", title, MAX_TITLE).map_err(Error::Invalid)?;
+        text::check_lines("description", description, MAX_DESCRIPTION).map_err(Error::Invalid)
     }
 }
 

@@ -36,18 +36,23 @@ use crate::{
 /// `content get`.
 #[derive(Debug, Args)]
 pub struct Get {
-    /// Content id: the 64 hexadecimal digits printed by `content publish`, or the first 12 or more
-    /// if the node at --rpc knows the content; 6 if it has published it. Or the link of a film; a private one is
-    /// decrypted, and does not resume.
+    /// The content id that `content publish` printed, or the link of a film.
+    ///
+    /// The first 12 digits of an id are enough if the node at --rpc knows the content, and 6 if
+    /// that node published it. The link of a private film decrypts the film. Such a download cannot
+    /// be resumed.
     content_id: FilmAddress,
-    /// Output file, or a folder. A file is replaced when the download is complete, and only checked
-    /// if it has this content already. An interrupted download leaves FILE.CONTENT_ID.part, and the
-    /// same command resumes from it. Devices and pipes are written to directly, and `-` is the
-    /// standard output. In a folder, the file gets the name under which it was published, if the
-    /// node at --rpc knows it, and replaces no other file [default: the current folder].
+    /// File or folder to write to, or `-` for standard output [default: the current folder].
+    ///
+    /// An existing file is replaced when the download is complete, unless it has this content
+    /// already. An interrupted download leaves FILE.CONTENT_ID.part: run the command again to
+    /// resume. Devices and pipes are written to directly.
+    ///
+    /// In a folder, no file is replaced. The new file gets the name under which it was published,
+    /// if the node at --rpc knows that name.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Number of shards to download in parallel.
+    /// Number of shards (pieces of the file) to download in parallel.
     #[arg(long, value_name = "N", default_value_t = viewer::Config::default().parallel)]
     parallel: usize,
     #[command(flatten)]

@@ -39,7 +39,7 @@ pub struct Retire {
 pub struct RaiseCopies {
     /// Content id with all digits, as printed by `content publish` and `content list --publisher`.
     content_id: GivenId,
-    /// Number of copies from now on, at most 5.
+    /// New total number of copies, at most 5.
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(i64::from(*COPIES.start())..=i64::from(*COPIES.end())))]
     copies: u8,
     #[command(flatten)]

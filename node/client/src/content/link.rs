@@ -7,8 +7,9 @@ use nsn_primitives::site::LinkKind;
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
     AccountId,
-    catalogue::{Link, LinkTarget, MAX_DESCRIPTION, MAX_LINK_NAME, MAX_LINK_TITLE, is_link_name},
+    catalogue::{Link, LinkTarget, MAX_DESCRIPTION, MAX_LINK_NAME, MAX_LINK_TITLE},
 };
+use nsn_upload::text::{check_lines, check_name};
 use serde_json::json;
 
 pub(crate) use self::address::{Film, FilmAddress};
@@ -27,27 +28,29 @@ const FIRST_VERSION: u32 = 6;
 /// Subcommands of `nsn-node link`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a link of the signing account, correct its texts, or move it to another film. It holds a deposit.
+    /// Create a link, edit its title and description, or point it to another film.
+    ///
+    /// You pay a deposit, and get it back when you remove the link.
     Set(Set),
     /// List the links of an account.
     List(List),
-    /// Delete a link of the signing account, which gets its deposit back. The film stays.
+    /// Delete one of your links, and get its deposit back. The film stays online.
     Remove(Remove),
 }
 
 /// `link set`.
 #[derive(Debug, Args)]
 pub struct Set {
-    /// Its name: up to 32 of a-z, 0-9 and -.
+    /// Name of the link, which becomes part of its URL: 1 to 32 characters of a-z, 0-9 and -.
     #[arg(value_parser = parse_name)]
     name: String,
-    /// Content id of a film that the account has registered. A new link needs one.
+    /// Content id of a film that your account has registered. Required for a new link.
     #[arg(long, value_name = "ID")]
     content: Option<ContentId>,
-    /// Title, at most 400 bytes [default: the present one].
+    /// Title of the film, at most 400 bytes [default: unchanged].
     #[arg(long, value_name = "TEXT", value_parser = parse_title)]
     title: Option<String>,
-    /// Description, at most 1,000 bytes [default: the present one].
+    /// Description below the film, at most 1,000 bytes [default: unchanged].
     #[arg(long, value_name = "TEXT", value_parser = parse_description)]
     description: Option<String>,
     #[command(flatten)]
@@ -57,7 +60,7 @@ pub struct Set {
 /// `link list`.
 #[derive(Debug, Args)]
 pub struct List {
-    /// The account, in SS58.
+    /// Address of the account that owns the links.
     #[arg(value_name = "ADDRESS", value_parser = parse_account)]
     account: AccountId,
     #[command(flatten)]
@@ -67,7 +70,7 @@ pub struct List {
 /// `link remove`.
 #[derive(Debug, Args)]
 pub struct Remove {
-    /// Its name.
+    /// Name of the link.
     #[arg(value_parser = parse_name)]
     name: String,
     #[command(flatten)]
@@ -100,13 +103,15 @@ impl Set {
         let chain = &session.chain;
         let known = read(chain, &account, &self.name).await?;
         let id = self.content.or(known.as_ref().map(|it| ContentId(BlobId(it.target.content))));
-        let id = id.ok_or_else(|| Error::Argument("a new link needs --content".into()))?;
+        let id = id.ok_or_else(|| {
+            Error::Argument("the link does not exist yet: name its film with --content".into())
+        })?;
 
         let registered = catalogue::registered(chain, id).await?;
         let is_private = registered.media_type == nsn_relay::content::PRIVATE_TYPE.as_bytes();
         if is_private && (self.title.is_some() || self.description.is_some()) {
             return Err(Error::Argument(
-                "texts on the chain are public: `nsn-node content publish FILE --link LINK --title TEXT` changes those of a private film".into(),
+                "the film is private, and a title or description on the chain would be public: change them with `nsn-node content publish FILE --link LINK --title TEXT`".into(),
             ));
         }
 
@@ -236,9 +241,8 @@ fn require_links(chain: &Chain) -> Result<(), Error> {
 }
 
 pub(crate) fn parse_name(text: &str) -> Result<String, String> {
-    is_link_name(text.as_bytes())
-        .then(|| text.into())
-        .ok_or_else(|| format!("a name has 1 to {MAX_LINK_NAME} characters of a-z, 0-9 and -"))
+    check_name(text, MAX_LINK_NAME as usize)?;
+    Ok(text.into())
 }
 
 pub(crate) fn parse_title(text: &str) -> Result<String, String> {
@@ -247,8 +251,6 @@ pub(crate) fn parse_title(text: &str) -> Result<String, String> {
 
 pub(crate) fn parse_description(text: &str) -> Result<String, String> {
     let text = text.trim().replace("\r\n", "\n").replace('\t', " ");
-    if text.len() > MAX_DESCRIPTION as usize || text.chars().any(|c| c.is_control() && c != '\n') {
-        return Err(format!("a description has lines of at most {MAX_DESCRIPTION} bytes in all"));
-    }
+    check_lines("description", &text, MAX_DESCRIPTION as usize)?;
     Ok(text)
 }

@@ -23,10 +23,11 @@ const PAGE: u32 = 500;
 /// `content list`.
 #[derive(Debug, Args)]
 pub struct List {
-    /// List the contents that are registered on the chain, with the end of the paid time.
+    /// List all contents that are registered on the chain, and until when each is paid for.
     #[arg(long)]
     all: bool,
-    /// List the contents that this account has registered, with their copies, those that end first at the top.
+    /// List the contents that this account has registered, with their copies. The first to expire
+    /// is at the top.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_account, conflicts_with = "all")]
     publisher: Option<AccountId>,
     #[command(flatten)]

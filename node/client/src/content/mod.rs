@@ -49,39 +49,56 @@ use super::{Error, print_line, print_remark, text::escape};
 /// Subcommands of `nsn-node content`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Publish files on a super-node that runs on this machine, or with --key-file from any machine.
+    /// Publish films or other files, and print their content ids.
+    ///
+    /// By default, the super-node that runs on this machine stores the files. With --key-file, you
+    /// can publish from any machine: your account registers the files on the chain, and pays
+    /// storage nodes to keep them.
     Publish(Publish),
-    /// Download a content from a relay and verify it.
+    /// Download a film or another file, and verify it.
     Get(Get),
-    /// Show the shards of a content with their ids, as used by `relay_v1_explain` and
-    /// `relay_v1_pin`.
+    /// List the shards (pieces) of a content, with their ids.
+    ///
+    /// The JSON-RPC methods `relay_v1_explain` and `relay_v1_pin` take these ids.
     #[command(visible_alias = "info")]
     Show(Show),
-    /// List the contents published on a super-node, or with --all those on the chain, the newest
-    /// first.
+    /// List what is published on a super-node, or registered on the chain.
     ///
-    /// In JSON, those of a super-node are sorted by id.
+    /// The newest content comes first. With --json, the contents of a super-node are sorted by id.
     #[command(visible_alias = "ls")]
     List(List),
-    /// Remove contents from the super-node that has published them. Relays may serve copies until
-    /// these are evicted from their caches.
+    /// Delete contents from the super-node that published them.
+    ///
+    /// Relays may serve their cached copies until these are evicted. To withdraw a content from
+    /// storage nodes, use `content retire`.
     #[command(visible_alias = "rm")]
     Remove(Remove),
-    /// Show the storage nodes that keep a registered content, and how much of it each one has.
+    /// Show which storage nodes keep a content, and how complete each copy is.
     Nodes(Nodes),
-    /// Take back a registered content, as its publisher: storage nodes refuse it at once, and delete it
-    /// a day later. Other nodes may have copies.
+    /// Withdraw a content that you registered from the storage nodes.
+    ///
+    /// Storage nodes stop serving the content at once, and delete it a day later. Other nodes may
+    /// still have copies.
     Retire(Retire),
-    /// Bar a content, as root: relays refuse it and all others with its bytes, and storage nodes delete it.
+    /// Bar a content in the whole network. Needs the root account.
+    ///
+    /// Relays refuse the content and every other content with the same bytes. Storage nodes delete
+    /// it.
     TakeDown(TakeDown),
-    /// Let a content play although another one with the same bytes was taken down, as root.
+    /// Exempt a content from the takedown of a duplicate. Needs the root account.
+    ///
+    /// A takedown bars every content with the same bytes. Use this command to keep the author's own
+    /// registration online.
     Spare(Spare),
-    /// Lift a takedown, or retire a content in place of its publisher, as root. It can then be published again.
+    /// Lift a takedown, or retire another account's content. Needs the root account.
+    ///
+    /// The content can then be published again.
     Release(Release),
-    /// Pay for more weeks of a registered content, or of all of an account, until four weeks after the end. Any
-    /// account can.
+    /// Pay to store a content, or all contents of an account, for more weeks.
+    ///
+    /// Any account can pay. You can still renew a content for four weeks after it has expired.
     Renew(Renew),
-    /// Pay for more copies of a registered content, as its publisher.
+    /// Pay for more copies of a content that you registered.
     RaiseCopies(RaiseCopies),
 }
 

@@ -26,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Whether a command follows playlists.
 #[derive(Debug, Default, Args)]
 pub(crate) struct PartsArgs {
-    /// If the content is an HLS playlist, leave out the contents that it names.
+    /// If the content is an HLS playlist, act on the playlist alone, without the video, audio and
+    /// subtitles that it refers to.
     #[arg(long)]
     pub(super) only: bool,
 }

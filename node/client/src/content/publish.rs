@@ -50,20 +50,25 @@ pub struct Publish {
         conflicts_with_all = ["subtitles", "audio", "poster", "qualities", "convert"]
     )]
     media_type: Option<String>,
-    /// Give the content another id than that of a registration by another account, by adding `;v=N` to its
-    /// media type.
+    /// Get a content id of your own when another account has already registered the same file. This
+    /// adds `;v=N` to the media type [default: N is 2].
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
     own_id: Option<u32>,
-    /// Do not ask before paying for a file that not all viewers can play, or of which something is left
-    /// out, nor before publishing a location. Without a terminal, or with --json, the command never asks.
+    /// Do not ask for confirmation.
+    ///
+    /// The command asks before you pay for a file that some viewers cannot play or of which
+    /// something is left out, and before you publish a file that reveals where it was recorded.
+    /// Without a terminal, or with --json, it never asks.
     #[arg(long, short)]
     yes: bool,
     /// Publish MP4 files with their index at the front, so that players start at once. Your files
     /// are not changed.
     #[arg(long)]
     faststart: bool,
-    /// Let ffmpeg make what is missing: a file that all browsers play, smaller qualities, and subtitles from
-    /// those within the file. They are kept in the folder FILE.converted, and used when you run it again.
+    /// Convert the film with ffmpeg, so that all browsers play it.
+    ///
+    /// This also makes lower qualities and extracts embedded subtitles. The results stay in the
+    /// folder FILE.converted, and are reused when you run the command again.
     #[arg(long)]
     convert: bool,
     /// Do not print the URL of the film's page before its id.
@@ -202,7 +207,7 @@ impl Publish {
     ) -> Result<(), Error> {
         let title = self.registration.title.as_deref();
         let interrupted = Error::Interrupted(format!(
-            "the same command goes on publishing {}",
+            "run the command again to resume publishing {}",
             item.file.display()
         ));
         if self.sharing.is_private() {

@@ -49,8 +49,11 @@ pub struct Renew {
     /// Content id with all digits, as printed by `content publish` and `content list --all`.
     #[arg(required_unless_present = "all")]
     content_id: Option<GivenId>,
-    /// Number of weeks to add. A content can be paid for 104 weeks ahead. After its end, the weeks since
-    /// then are paid too. With --all: number of weeks after the present one [default: 52].
+    /// Number of weeks to add. With --all, the number of weeks after the current week [default: 52
+    /// with --all].
+    ///
+    /// You can pay up to 104 weeks ahead. If the content has expired, you also pay for the weeks
+    /// since then.
     #[arg(
         long,
         value_name = "N",
@@ -58,8 +61,10 @@ pub struct Renew {
         value_parser = value_parser!(u32).range(1..=i64::from(MAX_WEEKS))
     )]
     weeks: Option<u32>,
-    /// Renew all contents of the account up to one common end, so that repeating it pays nothing twice. Contents
-    /// without a copy are named and left out.
+    /// Renew all contents of the account until the same date.
+    ///
+    /// Running the command again pays nothing twice. Contents of which no copy is left are listed
+    /// and skipped.
     #[arg(long, conflicts_with_all = ["content_id", "only"])]
     all: bool,
     /// With --all: the account whose contents are renewed [default: that of the key file].
@@ -159,7 +164,8 @@ impl Renew {
         let terms = Terms::read(&session.chain).await?;
         // All parts of a film get one end.
         let until = terms.first_unpaid(&content) + weeks;
-        let (mut calls, mut amount) = (Vec::new(), 0_u128);
+        let mut calls = Vec::new();
+        let mut amount: Balance = 0;
         for id in self.parts.find(rpc, id).await? {
             let part = renewable(&session, id).await?;
             if part.state == State::Ended && has_copy(rpc, id).await? != Some(true) {
@@ -178,7 +184,10 @@ impl Renew {
                 amount = amount.saturating_add(rent);
             }
         }
-        let (name, day, price) = (name(&content), terms.day(until), units(amount));
+
+        let name = name(&content);
+        let day = terms.day(until);
+        let price = units(amount);
         session.remark(&format!("renewing {name} until {day} costs {price} UNIT"));
         let done = format!(
             "{} {} added to {name} for {price} UNIT: it is paid for until {day}",

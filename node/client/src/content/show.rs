@@ -16,8 +16,10 @@ use crate::{
 /// `content show`.
 #[derive(Debug, Args)]
 pub struct Show {
-    /// Content id: the 64 hexadecimal digits printed by `content publish`, or the first 12 or more
-    /// if the node at --rpc knows the content; 6 if it has published it.
+    /// The content id that `content publish` printed.
+    ///
+    /// The first 12 digits are enough if the node at --rpc knows the content, and 6 if that node
+    /// published it.
     content_id: GivenId,
     #[command(flatten)]
     source: FetchSource,

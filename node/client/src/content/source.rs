@@ -27,12 +27,12 @@ const ADDRESSES: usize = 2;
 /// Command line arguments that select the relay or super-node to fetch from.
 #[derive(Debug, Args)]
 pub(super) struct FetchSource {
-    /// Shard service of a relay or super-node, with `/p2p/PEER_ID` [default: that of the node at
-    /// --rpc].
+    /// Download from this relay or super-node, given as `/ip4/IP/udp/9003/quic-v1/p2p/PEER_ID`
+    /// [default: the node at --rpc].
     #[arg(long, value_name = "MULTIADDR")]
     from: Option<Address>,
-    /// Download from a relay in this region, found through the node at --rpc. If a relay fails,
-    /// the next one is tried, and last those of other regions.
+    /// Download from a relay in this region, found through the node at --rpc. If a relay fails, the
+    /// command tries the region's other relays, and then other regions.
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     region: Option<Region>,
     /// Fail instead of trying the relays of other regions, for example to monitor one region.

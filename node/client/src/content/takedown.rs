@@ -28,11 +28,12 @@ use crate::{
 pub struct TakeDown {
     /// Content id with all digits, as printed by `content list --all`.
     content_id: GivenId,
-    /// Let this content play although it has the same bytes, such as the author's own registration. Can be
-    /// repeated.
+    /// Exempt this content although it has the same bytes, for example the author's own
+    /// registration. Can be repeated.
     #[arg(long, value_name = "ID")]
     spare: Vec<ContentId>,
-    /// Bar the id even if it is not registered, such as that of a film that only a super-node has.
+    /// Bar the content even if it is not registered on the chain, for example a film that only a
+    /// super-node has.
     #[arg(long)]
     unregistered: bool,
     #[command(flatten)]
@@ -44,7 +45,7 @@ pub struct TakeDown {
 pub struct Spare {
     /// Content id with all digits.
     content_id: ContentId,
-    /// Spare it no longer.
+    /// End the exemption.
     #[arg(long)]
     undo: bool,
     #[command(flatten)]

@@ -22,7 +22,8 @@ pub(super) struct LiveKey {
 impl LiveKey {
     pub(super) fn read(file: &Path) -> Result<Self, Error> {
         let fail = |cause: &str| {
-            let advice = "`nsn-node live --account FILE` creates one if there is no such file";
+            let advice =
+                "`nsn-node live --account-key-file FILE` creates one if there is no such file";
             Error::Argument(format!(
                 "cannot use the live key {}: {cause}; {advice}",
                 file.display()
@@ -62,7 +63,7 @@ impl LiveKey {
         if key.account != *account {
             let (file, other) = (file.display(), key.account);
             return Err(Error::Argument(format!(
-                "{file} is the live key of {other}: name another file with --key"
+                "{file} is the live key of {other}: name another file with --live-key-file"
             )));
         }
         let new_name = || format!("Channel {:.6}", account.to_string()).into();

@@ -54,46 +54,70 @@ const SITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// `nsn-node live`.
 #[derive(Debug, Args)]
 pub struct Command {
-    /// Key file of the channel's account. With it, the live key and the channel are created if they are missing.
-    /// Later, the live key is enough.
-    #[arg(long, visible_alias = "key-file", value_name = "FILE")]
+    /// Key file of your account. Needed the first time, to create the channel and its live key.
+    ///
+    /// Later, the live key is enough, unless you use --name or --register-title.
+    #[arg(
+        long = "account-key-file",
+        visible_aliases = ["account", "key-file"],
+        value_name = "FILE"
+    )]
     account: Option<PathBuf>,
 
     /// File of the live key, which signs the streams and can do nothing else.
-    #[arg(long, value_name = "FILE", default_value = "live.key")]
+    #[arg(
+        long = "live-key-file",
+        visible_alias = "key",
+        value_name = "FILE",
+        default_value = "live.key"
+    )]
     key: PathBuf,
 
-    /// Name of the channel, at most 64 bytes [default: the present one, or one from the account's address].
+    /// Name of the channel, at most 64 bytes [default: unchanged, or made from the account's
+    /// address for a new channel].
     #[arg(long, value_name = "TEXT", value_parser = parse_title, requires = "account")]
     name: Option<String>,
 
     #[command(flatten)]
     show: ShowArgs,
 
-    /// Shard service of a super-node that accepts the channel, with `/p2p/PEER_ID`. Can be repeated: if one
-    /// fails, the next takes over [default: that of the node at --rpc].
+    /// Send the stream to this super-node, given as `/ip4/IP/udp/9003/quic-v1/p2p/PEER_ID`
+    /// [default: the node at --rpc].
+    ///
+    /// The super-node must accept your channel. Repeat the option for failover: if a super-node
+    /// fails, the next takes over.
     #[arg(long, value_name = "MULTIADDR")]
     to: Vec<Address>,
 
-    /// Address at which the encoder connects. One that other machines reach needs a stream key.
+    /// Address on which to listen for the encoder (RTMP). If other machines can reach the address,
+    /// you must also set a stream key.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:1935")]
     listen: SocketAddr,
 
-    /// Stream key that the encoder must name. RTMP does not encrypt it [default: any].
+    /// Stream key (password) that the encoder must send. RTMP does not encrypt it [default: any key
+    /// is accepted].
     #[arg(long, value_name = "TEXT")]
     stream_key: Option<String>,
 
-    /// File with the stream key. If it is missing, it is created with a random one.
+    /// File with the stream key. A missing file is created with a random key.
     #[arg(long, value_name = "FILE", conflicts_with = "stream_key")]
     stream_key_file: Option<PathBuf>,
 
-    /// Folder for the recording of a stream. That is deleted when the super-node has the film.
+    /// Folder for recordings. A recording is deleted once the super-node has its film.
     #[arg(long, value_name = "FOLDER", default_value = "live")]
     folder: PathBuf,
 
-    /// Register each film under this title with the account, for 3 copies and 52 weeks, so that storage nodes
-    /// keep it. {date} in it stands for the start of the stream.
-    #[arg(long, value_name = "TITLE", value_parser = parse_title, requires = "account")]
+    /// Register each film under this title, and pay storage nodes to keep 3 copies for 52 weeks.
+    /// Needs --account-key-file.
+    ///
+    /// `{date}` in the title stands for the start of the stream.
+    #[arg(
+        long = "register-title",
+        visible_alias = "register",
+        value_name = "TITLE",
+        value_parser = parse_title,
+        requires = "account"
+    )]
     register: Option<String>,
 
     #[command(flatten)]
@@ -110,7 +134,7 @@ impl Command {
             ));
         }
         if self.register.is_some() && self.show.film != FilmMode::Publish {
-            return Err(Error::Argument("--register needs --film publish".into()));
+            return Err(Error::Argument("--register-title needs --film publish".into()));
         }
         let (listen, inputs) = ingest::listen(self.listen, stream_key).map_err(|error| {
             Error::Argument(format!(
@@ -171,7 +195,7 @@ impl Command {
             finished = Box::pin(films.run(queue)) => finished,
             error = Box::pin(uplink.run()) => Err(error),
             () = shutdown.deadline(&stop) => {
-                Err(Error::Interrupted(format!("the same command finishes what is recorded in {folder}")))
+                Err(Error::Interrupted(format!("run the command again to finish the recordings in {folder}")))
             }
         };
 

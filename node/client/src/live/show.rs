@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(super) struct ShowArgs {
-    /// Title of the show and its film, at most 100 characters [default: the channel's name].
+    /// Title of the stream and its film, at most 100 characters [default: the channel's name].
     #[arg(long, value_name = "TEXT", value_parser = parse_title)]
     pub(super) title: Option<String>,
 
-    /// Address of a chat, to which the show's page links. It must begin with https://.
+    /// URL of a chat to link from the stream's page. It must begin with `https://`.
     #[arg(long, value_name = "URL", value_parser = parse_chat)]
     chat: Option<String>,
 
-    /// What becomes of a stream when it has ended.
+    /// What to do with the recording when a stream ends.
     #[arg(long, value_name = "WHAT", value_enum, default_value_t)]
     pub(super) film: FilmMode,
 }
@@ -22,12 +22,12 @@ pub(super) struct ShowArgs {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum FilmMode {
-    /// A public film on the super-node, also if this machine fails.
+    /// Publish it as a film on the super-node, even if this machine fails.
     #[default]
     Publish,
-    /// An MP4 file in --folder, for `nsn-node content publish`.
+    /// Keep it as an MP4 file in --folder, which you can publish later.
     Keep,
-    /// Nothing.
+    /// Keep no recording.
     None,
 }
 

@@ -43,12 +43,18 @@ const FEES: Balance = nsn_runtime::UNIT / 100;
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = true)]
 pub struct Roles {
-    /// Serve viewers from a cache.
+    /// Run a relay, which serves viewers from a cache.
     #[arg(long)]
     pub relay: bool,
 
-    /// Keep films as a storage node with this room, such as 1TiB; rounded down to a multiple of 64 GiB.
-    #[arg(long, value_name = "SIZE", value_parser = storage::parse_room)]
+    /// Run a storage node that offers this much disk space, such as 1TiB. The size is rounded down
+    /// to a multiple of 64 GiB.
+    #[arg(
+        long = "capacity",
+        visible_alias = "room",
+        value_name = "SIZE",
+        value_parser = storage::parse_room
+    )]
     pub room: Option<u32>,
 }
 

@@ -31,23 +31,25 @@ const MIN_UNITS: Balance = nsn_runtime::UNIT / 100;
 /// `network invite`.
 #[derive(Debug, Args)]
 pub struct Invite {
-    /// Your name for the invitation. The same name gives the same token, and is paid only once [default: a
-    /// new one].
+    /// A name of your choice for the invitation. Using the name again prints the same token and
+    /// pays nothing more [default: a new name].
     name: Option<String>,
 
-    /// UNIT that the invited account gets. A node needs 11, a validator 12, and one more for each 64 GiB of room.
+    /// Amount that the invited account gets, in UNIT. A node needs 11 and a validator 12, plus 1
+    /// for each 64 GiB of capacity.
     #[arg(long, value_name = "AMOUNT", default_value = "30", value_parser = parse_units)]
     units: Balance,
 
-    /// Permit this account to become a validator by `network join --validator`. Needs the key of root.
+    /// Allow this account to become a validator with `network join --validator`. Needs the root
+    /// account in --key-file.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_account, conflicts_with = "take_back")]
     validator: Option<AccountId>,
 
-    /// Get the UNIT of an unused invitation back.
+    /// Cancel an unused invitation, and get its UNIT back.
     #[arg(long, requires = "name", conflicts_with = "units")]
     take_back: bool,
 
-    /// Pay from the account in this file; - is standard input.
+    /// Key file of the account that pays, or `-` for standard input.
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
 
@@ -62,7 +64,11 @@ impl Invite {
     /// If the node takes no new members, or the payment fails.
     pub async fn run(&self) -> Result<(), Error> {
         if self.units < MIN_UNITS {
-            return Err(Error::Argument(format!("--units is at least {}", exact_units(MIN_UNITS))));
+            return Err(Error::Argument(format!(
+                "--units is too low: {} UNIT. Give at least {}",
+                exact_units(self.units),
+                exact_units(MIN_UNITS)
+            )));
         }
         let inviter = read_signer(&self.key_file)?;
         let chain = Chain::connect(&self.node.rpc_url).await?;

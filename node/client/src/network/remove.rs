@@ -33,7 +33,8 @@ pub struct Remove {
     /// The machine as `network status` shows it: its host or its short id. A PeerId works too.
     machine: String,
 
-    /// File with the key of the machine's account. For a validator, repeat the option with the key of root.
+    /// Key file of the machine's account. To remove a validator, repeat the option with the key
+    /// file of the root account.
     #[arg(long, value_name = "FILE", required = true)]
     key_file: Vec<PathBuf>,
 
@@ -165,7 +166,7 @@ impl Remove {
     async fn warn_of_copies(&self, chain: &Chain) -> Result<(), Error> {
         if let Some(accounts) = catalogue::accounts(chain).await?.filter(|it| *it < USUAL_COPIES) {
             self.remark(&format!(
-                "warning: storage nodes of {} remain, and each account keeps one copy of a film; add a machine with --room",
+                "warning: storage nodes of {} remain, and each account keeps one copy of a film; add a machine with --capacity",
                 count(accounts as u64, "account")
             ));
         }

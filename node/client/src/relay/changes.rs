@@ -29,10 +29,10 @@ pub struct Purge {
 /// `relay deny`.
 #[derive(Debug, Args)]
 pub struct Deny {
-    /// Content ids with all digits, and accounts in SS58.
+    /// Full content ids, or addresses of accounts.
     #[arg(required = true, value_name = "CONTENT_ID|ACCOUNT")]
     targets: Vec<String>,
-    /// Why, for the comment in the deny list.
+    /// Reason, which is saved as a comment in the deny list.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     #[command(flatten)]
@@ -44,8 +44,8 @@ pub struct Deny {
 /// `relay drain`.
 #[derive(Debug, Args)]
 pub struct Drain {
-    /// Take no new viewers, and let the present ones play on for at most this time, such as 2h. The node
-    /// goes on with that if you stop the command.
+    /// Refuse new viewers, but let current viewers keep watching for up to this time, such as 2h.
+    /// The node keeps draining if you stop the command.
     #[arg(long, value_name = "TIME", value_parser = humantime_serde::re::humantime::parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]

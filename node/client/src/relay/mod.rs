@@ -18,21 +18,23 @@ use super::{Error, rpc::ClientArgs};
 /// Subcommands of `nsn-node relay`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show the state of a relay or super-node, in about ten lines.
+    /// Show a summary of the state of a relay or super-node.
     ///
-    /// JSON is the answer of `relay_v1_status`.
+    /// With --json, the output is the result of `relay_v1_status`.
     Status(ClientArgs),
-    /// Show what is watched now: contents, their viewers, and where the data comes from. Ends with
-    /// q.
+    /// Show what viewers are watching now, and where the data comes from. Press q to quit.
     Top(ClientArgs),
-    /// Keep contents in the relay's cache. What is missing there is fetched first.
+    /// Fetch contents into the relay's cache, and protect them from eviction.
     Pin(Pin),
-    /// Remove contents from the relay's cache, also pinned ones. The next request fetches them again.
+    /// Remove contents from the relay's cache, even if they are pinned.
+    ///
+    /// The next request fetches them again. To prevent that, use `relay deny`.
     Purge(Purge),
-    /// Take down contents, or all that an account has registered on the chain: the node does not
-    /// serve, fetch or announce them any more.
+    /// Block contents on this node, or everything that an account has registered.
+    ///
+    /// The node no longer serves, fetches or announces these contents.
     Deny(Deny),
-    /// Stop serving gracefully, and leave the chain running: viewers are referred to other relays.
+    /// Stop serving video, and refer viewers to other relays. The chain keeps running.
     Drain(Drain),
 }
 

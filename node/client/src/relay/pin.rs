@@ -38,7 +38,7 @@ pub struct Pin {
     /// Content ids, or the first 12 or more digits of each.
     #[arg(required = true, value_name = "CONTENT_ID")]
     content_ids: Vec<GivenId>,
-    /// Let the cache delete them again when it needs the space.
+    /// Unpin the contents, so that the cache can evict them.
     #[arg(long)]
     undo: bool,
     #[command(flatten)]

@@ -16,8 +16,8 @@ use crate::{
 /// `storage other-chains`.
 #[derive(Debug, Args)]
 pub struct OtherChains {
-    /// Delete them, except those that are registered on this chain too. On their own chain, they are
-    /// fetched again.
+    /// Delete these contents, unless they are registered on this chain too. If the node returns to
+    /// the other chain, it fetches them again.
     #[arg(long)]
     remove: bool,
 

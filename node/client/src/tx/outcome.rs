@@ -163,12 +163,12 @@ fn cure(name: &str) -> &'static str {
         "Catalogue.NoRoom" => {
             "; half of the room that storage nodes have for so many copies is promised already: try later, or with fewer copies"
         }
-        "Catalogue.BadSize" => "; a content on the chain has at most 64 GiB",
-        "Catalogue.BadTime" => "; a content can be paid for 104 weeks ahead",
+        "Catalogue.BadSize" => "; the content is empty or larger than the limit of 64 GiB",
+        "Catalogue.BadTime" => "; the paid time would end more than 104 weeks ahead: lower --weeks",
         "Catalogue.NotBound" => "; `nsn-node peer bind` binds the node to the account",
         "Catalogue.Graylisted" => "; the account's reputation is too low for a storage node",
         "Catalogue.AlreadyRegistered" => {
-            "; it has that much room already, and for less it has to retire first"
+            "; the node has at least that capacity already: to lower it, run `nsn-node storage retire` first"
         }
         "Catalogue.NotRegistered" => "; the node is no storage node",
         "Catalogue.StillServing" => {

@@ -27,22 +27,31 @@ const STALLED_DELAY: BlockNumber = 5;
 /// Subcommands of `nsn-node validator`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create new session keys on the running node and register them for the validator's account.
-    /// They are used from the session after next. The first time, the chain holds a deposit.
+    /// Create session keys on the running node, and register them for your account.
+    ///
+    /// A validator signs blocks and votes with its session keys. The new keys are used from the
+    /// session after next. The first time, you pay a deposit.
     SetKeys(SetKeys),
 
-    /// Add an account to the validators, as root. It validates from the session after next.
+    /// Add a validator. Needs the root account.
+    ///
+    /// The validator starts with the session after next.
     Add(Change),
 
-    /// Remove an account from the validators, as root. It validates until the session after next.
+    /// Remove a validator. Needs the root account.
+    ///
+    /// The validator stays active until the session after next.
     Remove(Change),
 
-    /// Return to the validators after the chain has suspended the signing account, for its absence or
-    /// an equivocation. It validates from the session after next.
+    /// Become a validator again after the chain has suspended your account.
+    ///
+    /// The chain suspends a validator that is absent, or that signs conflicting blocks or votes
+    /// (equivocation). Your validator resumes with the session after next.
     Rejoin(Rejoin),
 
-    /// Let the present validators finalise again after too many others were lost, as root. Remove
-    /// those first.
+    /// Restart finality after too many validators were lost. Needs the root account.
+    ///
+    /// Remove the lost validators first, with `validator remove`.
     NoteStalled(NoteStalled),
 }
 
@@ -56,7 +65,7 @@ pub struct SetKeys {
 /// `validator add` and `validator remove`.
 #[derive(Debug, Args)]
 pub struct Change {
-    /// Account of the validator, in SS58.
+    /// Address of the validator's account.
     #[arg(value_name = "ADDRESS", value_parser = parse_account)]
     account: AccountId,
 

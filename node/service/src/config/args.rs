@@ -27,7 +27,9 @@ pub struct Args {
     #[arg(long)]
     pub relay: bool,
 
-    /// Do not join the overlay. Excludes --relay and --super-node, which need its directory.
+    /// Run only the chain, without the overlay (the peer-to-peer network for video).
+    ///
+    /// Cannot be combined with --relay or --super-node.
     #[arg(long, conflicts_with_all = ["super_node", "relay"])]
     pub no_overlay: bool,
 
@@ -73,8 +75,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     pub region: Option<Region>,
 
-    /// What to do when a service of the video network fails: `degrade` restarts the service and
-    /// keeps the node running, `exit` stops the node [default: degrade].
+    /// What to do when a service of the video network fails [default: degrade].
     #[arg(long, value_enum, value_name = "WHAT", hide_short_help = true)]
     pub service_failure: Option<ServiceFailure>,
 

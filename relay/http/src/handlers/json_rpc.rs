@@ -118,7 +118,10 @@ impl Endpoint {
         let request = match timeout(READ_TIMEOUT, Limited::new(body, MAX_REQUEST).collect()).await {
             Ok(Ok(request)) => request.to_bytes(),
             Ok(Err(_)) => {
-                return text(StatusCode::PAYLOAD_TOO_LARGE, "a request has at most 32 KiB");
+                return text(
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    "the request exceeds the limit of 32 KiB: send a smaller one",
+                );
             }
             Err(_) => return text(StatusCode::REQUEST_TIMEOUT, "the request is incomplete"),
         };
@@ -128,7 +131,10 @@ impl Endpoint {
         };
         let has_tokens = self.take(client, json.len() / BYTES_PER_TOKEN);
         if json.len() > MAX_RESPONSE {
-            return text(StatusCode::PAYLOAD_TOO_LARGE, "a response has at most 2 MiB");
+            return text(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "the response exceeds the limit of 2 MiB: ask for less at a time",
+            );
         }
 
         match self.unread.reserve(client, json) {

@@ -284,7 +284,8 @@ impl Exchange {
 }
 
 fn parse_id(text: &str) -> Result<nsn_relay::ContentId, Error> {
-    text.parse().map_err(|_| Error::Invalid("an id has 64 hexadecimal digits".into()))
+    text.parse()
+        .map_err(|_| Error::Invalid("the id is invalid: use all 64 hexadecimal digits".into()))
 }
 
 /// Parses the parameter `location`. A misspelt value must not publish one.

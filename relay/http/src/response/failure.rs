@@ -55,11 +55,12 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
     let (status, message) = match failure {
         Failure::Route(RouteError::Unknown) => (StatusCode::NOT_FOUND, "there is no such path"),
         Failure::Route(RouteError::Id) => {
-            (StatusCode::BAD_REQUEST, "an id has 64 hexadecimal digits")
+            (StatusCode::BAD_REQUEST, "the id is invalid: use all 64 hexadecimal digits")
         }
-        Failure::Route(RouteError::Query) => {
-            (StatusCode::BAD_REQUEST, "from, to and before are numbers, and from needs to")
-        }
+        Failure::Route(RouteError::Query) => (
+            StatusCode::BAD_REQUEST,
+            "the query is invalid: use numbers for `from`, `to` and `before`, and give `to` with `from`",
+        ),
         Failure::Method => (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are served"),
         Failure::Route(RouteError::Format) => {
             (StatusCode::NOT_IMPLEMENTED, "the only format is json")

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessLogConfig {
-    /// What has a line: each request (`requests`), each minute with requests (`minutes`), or
-    /// nothing (`none`). Default: `requests` if `file` is set, otherwise `none`.
+    /// What to log: a line for each request (`requests`), a summary of each minute with requests
+    /// (`minutes`), or nothing (`none`). Default: `requests` if `file` is set, otherwise `none`.
     #[schemars(with = "Option<String>")]
     pub lines: Option<LogLines>,
     /// File to which the lines are appended, such as `/var/log/nsn/access.log`. It is created when

@@ -165,7 +165,7 @@ impl Uploads {
         let rest = record.len - offset;
         if body.len.is_some_and(|len| len < rest.min(SHARD_LEN)) {
             return Err(Error::Invalid(
-                "each request for a registered film must bring at least 1 MiB".into(),
+                "the request is too short: send at least 1 MiB, or the rest of the film".into(),
             ));
         }
 
@@ -248,7 +248,7 @@ fn check_manifest(bytes: &[u8], id: ContentId, len: u64) -> Result<(), Error> {
         ));
     }
     if manifest.spans().any(|it| u64::from(it.part.len) != SHARD_LEN.min(len - it.offset)) {
-        return Err(invalid("a gateway takes only shards of 1 MiB"));
+        return Err(invalid("the manifest has a shard of the wrong size: use shards of 1 MiB"));
     }
     Ok(())
 }

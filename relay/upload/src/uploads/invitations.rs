@@ -34,8 +34,13 @@ impl Uploads {
     /// its earlier token stops working.
     pub async fn invite(&self, name: &str, room: u64, days: u32) -> Result<String, Error> {
         check_name(name)?;
-        if room == 0 || days == 0 {
-            return Err(Error::Invalid("an invitation needs room and at least a day".into()));
+        if room == 0 {
+            return Err(Error::Invalid("the quota is 0 bytes: choose a size such as 20GiB".into()));
+        }
+        if days == 0 {
+            return Err(Error::Invalid(
+                "the invitation would last 0 days: choose at least 1".into(),
+            ));
         }
 
         let mut state = self.state().await?;

@@ -272,13 +272,17 @@ fn with_attachment(mut record: Record, name: &str) -> Result<Record, Error> {
     record.attachments.insert(name.to_owned());
 
     let refusal = if name != POSTER && language_of(name).is_none() {
-        format!("an attachment is {POSTER}, or subtitles.LANGUAGE with a tag such as en or pt-BR")
+        format!(
+            "the attachment's name is invalid: use {POSTER}, or subtitles.LANGUAGE with a tag such as en or pt-BR"
+        )
     } else if record.registered.is_some() || record.is_private() {
-        "a registered or private film takes no attachments".to_owned()
+        "cannot attach a file to a registered or private film: leave it out".to_owned()
     } else if record.is_complete() {
-        "attachments have to come before the last byte of the film".to_owned()
-    } else if is_respelt || record.attachments.len() > MAX_ATTACHMENTS {
-        format!("a film has at most {MAX_ATTACHMENTS} attachments, and each language once")
+        "the film is complete already: send attachments before its last byte".to_owned()
+    } else if is_respelt {
+        format!("the film already has {name} in another spelling: send each language once")
+    } else if record.attachments.len() > MAX_ATTACHMENTS {
+        format!("the film has reached its limit of {MAX_ATTACHMENTS} attachments: leave out {name}")
     } else {
         return Ok(record);
     };

@@ -101,9 +101,9 @@ test('refusals come before the body, and leave nothing', { timeout: 60_000 }, as
     for (const [method, target, headers, expected] of [
         ['PUT', 'uploads/a.mp4', {}, /^401 .*invitation/],
         ['PUT', 'uploads/a.mp4', { ...bearer(token), 'content-length': 2 ** 40 }, /^413 .*536870912/],
-        ['PUT', 'uploads/a.mp4', { ...bearer(token), 'content-length': 2001 }, /^413 .*room for 2000/],
+        ['PUT', 'uploads/a.mp4', { ...bearer(token), 'content-length': 2001 }, /^413 .*quota, of which 2000 bytes/],
         ['PUT', 'uploads/a.mp4', { ...bearer(token), 'content-length': 1001 }, /^503 .*other uploads/],
-        ['PUT', `uploads/a.mp4?title=${'x'.repeat(401)}`, bearer(token), /^400 .*400 bytes/],
+        ['PUT', `uploads/a.mp4?title=${'x'.repeat(401)}`, bearer(token), /^400 .*401 bytes, limit 400/],
         ['PUT', 'uploads/a.mp4?location=no', bearer(token), /^400 .*keep or remove/],
         ['PUT', 'uploads/a.mp4?link=other', bearer(token), /^404 .*link/],
         ['PUT', `uploads/films/${'0'.repeat(64)}`, {}, /^403 .*no gateway/],

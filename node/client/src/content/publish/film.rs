@@ -34,23 +34,29 @@ const TOLERANCE: Duration = Duration::from_secs(2);
 /// What belongs to a film beside its file.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct FilmArgs {
-    /// Subtitles of the film: a language such as `en`, `pt-BR`, `en-sdh` (for the deaf) or `en-forced`, and a
-    /// WebVTT, SubRip or SubStation Alpha file. One option for each language.
+    /// Add subtitles from a WebVTT, SubRip or SubStation Alpha file. Repeat for each language.
+    ///
+    /// LANGUAGE is a tag such as `en`, `pt-BR`, `en-sdh` (for the deaf and hard of hearing) or
+    /// `en-forced`.
     #[arg(long, value_name = "LANGUAGE=FILE")]
     subtitles: Vec<InLanguage>,
-    /// The sound of the film in a further language: its tag such as `de`, and an MP4 or M4A file. One
-    /// option for each language; players begin with the sound of FILE.
+    /// Add an audio track from an MP4 or M4A file, such as `de=german.m4a`. Repeat for each
+    /// language.
+    ///
+    /// Players begin with the audio of the main file.
     #[arg(long, value_name = "LANGUAGE=FILE")]
     audio: Vec<InLanguage>,
     /// Image that players show before the film [default: a picture of the film, if ffmpeg is installed].
     #[arg(long, value_name = "IMAGE")]
     poster: Option<PathBuf>,
-    /// The same film in another quality, between which players choose by their connection. One
-    /// option for each further quality; players begin with FILE, and keep its sound.
+    /// Add the same film in another quality. Repeat for each quality.
+    ///
+    /// Players choose the quality that suits the viewer's connection. The audio always comes from
+    /// the main file.
     #[arg(long = "quality", value_name = "FILE")]
     qualities: Vec<PathBuf>,
-    /// Blank the tags in which phones and cameras store where a film or photo was made. This changes the
-    /// id, but not your files.
+    /// Remove the location that phones and cameras record in a film or photo. This changes the
+    /// content id, but not your files.
     #[arg(long)]
     pub(super) strip_location: bool,
 }

@@ -25,14 +25,20 @@ const DEFAULT_WEEKS: u32 = 52;
 /// Arguments about the registration of a content.
 #[derive(Debug, Args)]
 pub(super) struct RegistrationArgs {
-    /// Publish without a super-node: register the content with the account in this file, and let storage
-    /// nodes fetch it from this machine until enough of them have it. If that is interrupted, the same
-    /// command goes on.
+    /// Publish on storage nodes, and pay with the account in this key file. You need no super-node.
+    ///
+    /// The command registers the content on the chain, and runs until enough storage nodes have
+    /// fetched it from this machine. If it is interrupted, run it again to resume.
     #[arg(long, visible_alias = "account", value_name = "FILE", group = "payer")]
     key_file: Option<PathBuf>,
-    /// Also register the content with the account in this key file, so that storage nodes keep copies of
-    /// what the super-node has.
-    #[arg(long, value_name = "FILE", group = "payer")]
+    /// Publish on this machine's super-node, and also pay storage nodes to keep copies, with the
+    /// account in this key file.
+    #[arg(
+        long = "register-key-file",
+        visible_alias = "register",
+        value_name = "FILE",
+        group = "payer"
+    )]
     register: Option<PathBuf>,
     /// Number of storage nodes that keep the content, from 2 to 5.
     #[arg(
@@ -43,8 +49,10 @@ pub(super) struct RegistrationArgs {
         value_parser = value_parser!(u8).range(i64::from(*COPIES.start())..=i64::from(*COPIES.end()))
     )]
     copies: u8,
-    /// Number of weeks that the account pays for after the present one, from 1 to 104. Any account can renew the content later.
-    /// If it is registered already, the missing weeks are paid.
+    /// Number of weeks to pay for after the current week, from 1 to 104.
+    ///
+    /// If the content is registered already, you pay only for the missing weeks. `content renew`
+    /// adds weeks later.
     #[arg(
         long,
         value_name = "N",
@@ -302,7 +310,8 @@ fn media_type(text: &str) -> Result<&str, Error> {
         return Ok(essence);
     }
     Err(Error::Argument(format!(
-        "the media type {essence} is too long for the chain: at most {MAX_MEDIA_TYPE} bytes"
+        "the media type {essence} is too long for the chain: {} bytes, limit {MAX_MEDIA_TYPE}. Choose another with --media-type",
+        essence.len()
     )))
 }
 
@@ -317,12 +326,7 @@ pub(crate) fn parse_title(text: &str) -> Result<String, String> {
 
 pub(crate) fn parse_line(text: &str, max_len: u32) -> Result<String, String> {
     let title = text.trim();
-    if title.is_empty() || title.chars().any(char::is_control) {
-        return Err("a title is a line of text".into());
-    }
-    if !fits(title, max_len) {
-        return Err(format!("it has {} bytes, and at most {max_len} fit", title.len()));
-    }
+    nsn_upload::text::check_line("text", title, max_len as usize)?;
     Ok(title.to_owned())
 }
 

@@ -27,18 +27,22 @@ const NAME_DIGITS: usize = 16;
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("described").multiple(true))]
 pub(super) struct SharingArgs {
-    /// Give the film a link with this name, whose texts `nsn-node link set` corrects. A link that exists moves to
-    /// this film. That of a private film is given in whole, with its key.
+    /// Give the film a permanent link with this name. Needs --key-file or --register-key-file.
+    ///
+    /// If the link exists, it now points to this film. `nsn-node link set` edits its title and
+    /// description. To replace a private film, pass its full URL, including `#k=...`.
     #[arg(long, value_name = "NAME", requires = "payer", group = "described", value_parser = parse_link)]
     link: Option<GivenLink>,
-    /// Encrypt film, title and description. Only the printed link plays it.
+    /// Encrypt the film, its title and its description. Save the printed link: it contains the key.
     #[arg(long, group = "described")]
     private: bool,
     /// Text below the film, at most 1,000 bytes. Needs --link or --private.
     #[arg(long, value_name = "TEXT", requires = "described", value_parser = link::parse_description)]
     description: Option<String>,
-    /// Begin the printed link with this address of a relay. Its operator can read the key of a private film
-    /// [default: the node at --rpc, or for a public film any relay].
+    /// URL of the relay to use in the printed link [default: the node at --rpc, or any relay for a
+    /// public film].
+    ///
+    /// For a private film, choose a relay that you trust: its operator can read the key.
     #[arg(long, value_name = "URL", value_parser = parse_site)]
     site: Option<String>,
 }
@@ -85,11 +89,13 @@ impl SharingArgs {
     pub(super) fn check_usage(&self, files: usize, title: Option<&str>) -> Result<(), Error> {
         let len = title.map_or(0, str::len);
         let fault = if len > MAX_TITLE as usize && !self.has_own_title() {
-            format!("--title has {len} bytes, and at most {MAX_TITLE} fit without --link")
+            format!(
+                "--title is too long: {len} bytes, limit {MAX_TITLE}. Shorten it, or add --link"
+            )
         } else if self.link.is_some() && files > 1 {
-            "--link belongs to one film: name one FILE".into()
+            format!("--link cannot point to {files} files: name one FILE")
         } else if self.private && self.link.is_some() && self.key().is_none() {
-            "a private film gets its link by itself; for a new version, --link takes all of that link".into()
+            "the link of a private film cannot be named: leave out --link. To replace a private film, pass its full URL, including #k=...".into()
         } else {
             return Ok(());
         };

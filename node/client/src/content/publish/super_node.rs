@@ -108,7 +108,7 @@ impl SuperNode {
         let ends = tokio::select! {
             ends = Box::pin(self.register(item, &published, &mut warnings)) => ends?,
             () = interrupt.received() => return Err(Error::Interrupted(format!(
-                "{} is published on this node; the same command registers it",
+                "{} is published on this node: run the command again to register it",
                 item.file.display()
             ))),
         };

@@ -44,7 +44,7 @@ impl Uploader {
         let sent = tokio::select! {
             sent = Box::pin(self.send(item, &mut bar)) => sent,
             () = interrupt.received() => Err(Error::Interrupted(format!(
-                "the same command goes on publishing {}",
+                "run the command again to resume publishing {}",
                 item.file.display()
             ))),
         };

@@ -95,7 +95,10 @@ impl Exchange {
 /// The values of `Upload-Metadata` by their keys.
 fn parse_metadata(header: &str) -> Result<HashMap<&str, String>, Error> {
     if header.len() > MAX_METADATA {
-        return Err(Error::Invalid(format!("upload-metadata has at most {MAX_METADATA} bytes")));
+        return Err(Error::Invalid(format!(
+            "upload-metadata is too long: {} bytes, limit {MAX_METADATA}. Shorten its values",
+            header.len()
+        )));
     }
 
     let mut values = HashMap::new();

@@ -91,7 +91,7 @@ fn incomplete(
         problems.join("; ")
     };
     let next = match end.copies {
-        0 => "run the same command again to go on".to_owned(),
+        0 => "run the same command again to resume".to_owned(),
         _ => format!(
             "storage nodes make the missing ones when they can, and `nsn-node content nodes {}` shows them",
             content.id()
