@@ -51,12 +51,14 @@ const WAITING_METHODS: [&str; 2] = ["content_v1_storageNodes", "relay_v1_find"];
 const RUNTIME_FUNCTIONS: &[&str] = &[
     "AuraApi_slot_duration",
     "CatalogueApi_content",
+    "CatalogueApi_contents",
     "CatalogueApi_newest",
     "CatalogueApi_storage_nodes",
     "CatalogueApi_summary",
     "ChannelApi_channel",
     "LinkApi_link",
     "LinkApi_links",
+    "LinkApi_links_of",
     "StorageApi_earnings",
 ];
 
@@ -180,6 +182,7 @@ mod tests {
     fn manual_lists_the_methods() {
         let page = include_str!("../../../docs/json-rpc.md");
         let (_, section) = page.split_once("## At the HTTPS front").unwrap();
+        let (section, _) = section.split_once("\n## ").unwrap();
         for name in METHODS.iter().chain(RUNTIME_FUNCTIONS) {
             let (group, rest) = name.split_once("_v1_").or(name.split_once('_')).unwrap();
             assert!(

@@ -3,7 +3,7 @@
 //! The node's index names them, and their values are read at the best block, so that a command never pays by an
 //! outdated one. Registrations that the index lacks are searched: the newest few, or all at an older node.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use jsonrpsee::rpc_params;
 use nsn_overview::{CopyState, WARNING_WEEKS};
@@ -58,24 +58,17 @@ impl Films {
         let indexed = Indexed::read(chain, account).await.unwrap_or_default();
         let end = summary(chain).await?.next_number;
         let first = indexed.next_number.max(end.saturating_sub(max_searched));
-        let mut numbers = indexed
-            .by_number
-            .range(..first)
-            .map(|(number, _)| *number)
-            .chain(first..end)
-            .peekable();
+        let numbers: Vec<u32> = indexed.by_number.range(..first).map(|(it, _)| *it).collect();
 
-        let mut all = Vec::new();
-        while numbers.peek().is_some() {
-            let page: Vec<u32> = numbers.by_ref().take(MAX_PAGE as usize).collect();
+        let mut contents = search(chain, account, first..end).await?;
+        for page in numbers.chunks(MAX_PAGE as usize) {
             let page: Vec<Content<AccountId>> =
                 chain.call_runtime("CatalogueApi_contents", &page).await?;
-            all.extend(
-                page.into_iter().filter(|it| it.publisher == *account).map(|it| indexed.film(it)),
-            );
+            contents.extend(page.into_iter().filter(|it| it.publisher == *account));
         }
 
-        all.sort_by_key(|film| film.content.ends);
+        contents.sort_by_key(|it| (it.ends, it.number));
+        let all = contents.into_iter().map(|it| indexed.film(it)).collect();
         Ok(Self { all, is_partial: first > indexed.next_number })
     }
 
@@ -91,6 +84,27 @@ impl Films {
             ));
         }
     }
+}
+
+/// The account's registrations among those with the given numbers.
+///
+/// It calls `newest`, since the HTTPS front of 0.2.0 does not pass `contents` on.
+async fn search(
+    chain: &Chain,
+    account: &AccountId,
+    mut numbers: Range<u32>,
+) -> Result<Vec<Content<AccountId>>, Error> {
+    let mut found = Vec::new();
+    while !numbers.is_empty() {
+        let limit = MAX_PAGE.min(numbers.end - numbers.start);
+        let mut page: Vec<Content<AccountId>> =
+            chain.call_runtime("CatalogueApi_newest", &(Some(numbers.end), limit)).await?;
+        page.retain(|it| numbers.contains(&it.number));
+
+        numbers.end = page.last().map_or(numbers.start, |oldest| oldest.number);
+        found.extend(page.into_iter().filter(|it| it.publisher == *account));
+    }
+    Ok(found)
 }
 
 impl Indexed {
