@@ -75,8 +75,10 @@ pub(crate) async fn of_film(
 
 /// Finds the site for the link of a channel.
 pub(crate) async fn of_channel(rpc: &Rpc) -> Option<String> {
-    let status: Shards = rpc.request("relay_v1_status", rpc_params![]).await.ok()?;
-    let http = status.http?;
+    let http = match rpc.request::<Shards>("relay_v1_status", rpc_params![]).await {
+        Ok(status) => status.http?,
+        Err(error) => return is_front(&error).then(|| rpc.url().trim_end_matches('/').to_owned()),
+    };
 
     let own = own_site(rpc, &http, None).await;
     Sites { own, local: http.http.map(local_site), ..Sites::default() }.choose(LinkKind::Public)
@@ -99,7 +101,7 @@ async fn stated_site(rpc: &Rpc) -> Option<String> {
 }
 
 /// Whether the refusal of `relay_v1_status` comes from an HTTP front. A node's port for JSON-RPC has no pages.
-fn is_front(error: &ClientError) -> bool {
+pub(crate) fn is_front(error: &ClientError) -> bool {
     matches!(error, ClientError::Call(refusal) if refusal.code() == code::FAILED)
 }
 

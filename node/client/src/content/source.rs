@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use jsonrpsee::rpc_params;
+use jsonrpsee::{core::ClientError, rpc_params};
 use libp2p::{PeerId, identity::Keypair};
 use nsn_base::{region::Region, uplink::has_route};
 use nsn_relay::client::{self as viewer, Address, DownloadError, ViewError, Viewer};
@@ -18,6 +18,7 @@ use crate::{
     node_key, print_remark,
     progress::Bar,
     rpc::{ClientArgs, Rpc, answers::Shards, is_loopback},
+    site::is_front,
 };
 
 /// Maximum number of relays of a region to try, and of addresses of each relay.
@@ -28,7 +29,7 @@ const ADDRESSES: usize = 2;
 #[derive(Debug, Args)]
 pub(super) struct FetchSource {
     /// Download from this relay or super-node, given as `/ip4/IP/udp/9003/quic-v1/p2p/PEER_ID`
-    /// [default: the node at --rpc].
+    /// [default: the node at --rpc, or any relay if --rpc is the node's HTTPS address].
     #[arg(long, value_name = "MULTIADDR")]
     from: Option<Address>,
     /// Download from a relay in this region, found through the node at --rpc. If a relay fails, the
@@ -38,7 +39,7 @@ pub(super) struct FetchSource {
     /// Fail instead of trying the relays of other regions, for example to monitor one region.
     #[arg(long, requires = "region", conflicts_with = "from")]
     strict_region: bool,
-    /// Network key to identify with, a file of 32 bytes or 64 hexadecimal digits. A busy relay
+    /// Node key to identify with, a file of 32 bytes or 64 hexadecimal digits. A busy relay
     /// gives more bandwidth to keys bound to an account with a high reputation [default: a new
     /// key].
     #[arg(long, value_name = "FILE")]
@@ -63,8 +64,10 @@ impl FetchSource {
         let relays = match (self.from, &self.region) {
             (Some(address), _) => vec![address],
             (None, Some(region)) => self.relays_of(region).await?,
+            (None, None) if self.is_at_front().await? => self.any_relays().await?,
             (None, None) => vec![self.relay_of_node().await?],
         };
+        let has_choice = self.region.is_some() || relays.len() > 1;
         let mut failed = Vec::new();
         for from in &relays {
             if relays.len() > 1 {
@@ -82,15 +85,14 @@ impl FetchSource {
             }
             match fetched {
                 Ok(fetched) => return Ok((*from, fetched)),
-                Err(error) if self.region.is_some() && is_relay_fault(&error) => {
+                Err(error) if has_choice && is_relay_fault(&error) => {
                     bar.print_line(&format!("{}: {error}", from.peer));
                     failed.push((from.peer, error));
                 }
                 Err(error) => return Err(error),
             }
         }
-        let region = self.region.as_ref().map_or("", Region::as_str);
-        Err(all_relays_failed(region, &failed))
+        Err(all_relays_failed(self.region.as_ref().map(Region::as_str), &failed))
     }
 
     /// Whether the node on this machine is behind a NAT with this address.
@@ -144,17 +146,34 @@ impl FetchSource {
         }
         found.extend(others);
 
-        let addresses: Vec<Address> = found
-            .iter()
-            .flat_map(|relay| {
-                let addresses =
-                    relay.shard_addrs.iter().filter_map(|it| it.parse::<Address>().ok());
-                addresses.filter(|address| has_route(address.socket.ip())).take(ADDRESSES)
-            })
-            .collect();
+        let addresses = routable_addresses(&found);
         if addresses.is_empty() {
             return Err(Error::Argument(format!(
                 "the node at {} found no relay in region {region} that this machine can reach; name a relay with --from, or try another region",
+                self.node.rpc_url
+            )));
+        }
+        Ok(addresses)
+    }
+
+    /// Whether `--rpc` names an HTTP front, which does not tell where its node serves shards.
+    async fn is_at_front(&self) -> Result<bool, Error> {
+        let rpc = self.node.rpc()?;
+        match rpc.request::<Value>("relay_v1_status", rpc_params![]).await {
+            Ok(_) => Ok(false),
+            Err(refusal @ ClientError::Call(_)) => Ok(is_front(&refusal)),
+            Err(error) => Err(rpc.explain(error)),
+        }
+    }
+
+    /// The addresses of relays of all regions, in the node's order of preference.
+    async fn any_relays(&self) -> Result<Vec<Address>, Error> {
+        let rpc = self.node.rpc()?;
+        let relays: Vec<Relay> = rpc.call("network_v1_relays", rpc_params![RELAYS]).await?;
+        let addresses = routable_addresses(&relays);
+        if addresses.is_empty() {
+            return Err(Error::Argument(format!(
+                "the node at {} knows no relay that this machine can reach; name a relay or super-node with --from",
                 self.node.rpc_url
             )));
         }
@@ -178,6 +197,17 @@ impl FetchSource {
     }
 }
 
+/// The first addresses of each relay to which this machine has a route.
+fn routable_addresses(relays: &[Relay]) -> Vec<Address> {
+    relays
+        .iter()
+        .flat_map(|relay| {
+            let addresses = relay.shard_addrs.iter().filter_map(|it| it.parse::<Address>().ok());
+            addresses.filter(|address| has_route(address.socket.ip())).take(ADDRESSES)
+        })
+        .collect()
+}
+
 /// The addresses of the node's shard service.
 pub(crate) async fn addresses_of(rpc: &Rpc) -> Result<Vec<Address>, Error> {
     let status: Shards = rpc.call("relay_v1_status", rpc_params![]).await?;
@@ -199,12 +229,13 @@ fn is_relay_fault(error: &Error) -> bool {
     }
 }
 
-/// The error if all relays of a region have failed.
-fn all_relays_failed(region: &str, failed: &[(PeerId, Error)]) -> Error {
+/// The error if all selected relays have failed.
+fn all_relays_failed(region: Option<&str>, failed: &[(PeerId, Error)]) -> Error {
+    let scope = region.map(|name| format!(" in region {name}")).unwrap_or_default();
     let reasons: Vec<String> =
         failed.iter().map(|(peer, error)| format!("{peer}: {error}")).collect();
     Error::Argument(format!(
-        "no relay in region {region} could serve it ({} tried): {}",
+        "no relay{scope} could serve it ({} tried): {}",
         failed.len(),
         reasons.join("; ")
     ))
@@ -241,7 +272,7 @@ mod tests {
         ] {
             assert!(!is_relay_fault(&other), "{other}");
         }
-        let text = all_relays_failed("eu", &[(peer, unreachable)]).to_string();
+        let text = all_relays_failed(Some("eu"), &[(peer, unreachable)]).to_string();
         assert!(text.contains("region eu") && text.contains(&peer.to_string()), "{text}");
         assert!(!text.contains('\n'), "one line");
     }
