@@ -93,6 +93,11 @@ fn prepare(cli: &mut Cli) -> sc_cli::Result<Option<PathBuf>> {
     let given = format!("{variable},{}", levels.join(","));
     levels.extend(library_logs::directives(&given));
 
+    // The SDK creates no key for a validator, but none can be put into a temporary folder beforehand.
+    if cli.has_temporary_data() && cli.run.network_params.node_key_params.node_key_file.is_none() {
+        cli.run.network_params.node_key_params.unsafe_force_node_key_generation = true;
+    }
+
     let secret = match &cli.run.network_params.node_key_params.node_key {
         Some(key) => node_key::parse_hex(key).map_err(|error| {
             sc_cli::Error::Application(format!("--node-key is not a network key: {error}").into())
