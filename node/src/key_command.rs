@@ -23,7 +23,7 @@ use crate::{
 #[derive(Debug, clap::Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "created once, at the start of the process")]
 pub enum Command {
-    /// Generate a network key, which identifies a node.
+    /// Generate a node key, which identifies a node.
     ///
     /// The key goes to a file or standard output, and its PeerId to standard error.
     GenerateNodeKey(GenerateNodeKey),
@@ -31,10 +31,13 @@ pub enum Command {
     /// Create an account: a secret key and its public address.
     Generate(account::Generate),
 
-    /// Print the address and public key of a key file or secret phrase.
+    /// Print the address of the account in a key file.
+    Address(account::Address),
+
+    /// Print the secret seed, public key and address of a key file or secret phrase.
     Inspect(account::Inspect),
 
-    /// Print the PeerId of a network key.
+    /// Print the PeerId of a node key.
     InspectNodeKey(InspectNodeKey),
 
     /// Insert a key into the keystore of a node.
@@ -96,6 +99,7 @@ impl Command {
         match self {
             Self::GenerateNodeKey(command) => command.run(cli),
             Self::Generate(command) => command.run(),
+            Self::Address(command) => command.run(),
             Self::Inspect(command) => command.run(),
             Self::InspectNodeKey(command) => command.run(),
             Self::Insert(command) => command.run(cli),

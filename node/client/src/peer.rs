@@ -30,7 +30,7 @@ pub enum Command {
     /// storage node, run `storage retire` first.
     Unbind(Change),
 
-    /// Sign the proof for a binding offline, with the node's network key.
+    /// Sign the proof for a binding offline, with the node key.
     ///
     /// The account then submits `reputation.bindPeer(key, proof)`. For a running node, `peer bind`
     /// does both steps.
@@ -55,7 +55,7 @@ pub struct BindProof {
         value_parser = parse_account
     )]
     account: AccountId,
-    /// The node's network key: a file of 32 bytes or 64 hexadecimal digits
+    /// The node key: a file of 32 bytes or 64 hexadecimal digits
     /// (`BASE/chains/CHAIN/network/secret_ed25519`).
     #[arg(long, value_name = "FILE")]
     node_key_file: PathBuf,

@@ -188,7 +188,7 @@ pub(super) fn check_room(units: u32, room: u64, force: bool) -> Result<Option<St
     match (room / UNIT_BYTES).max(1) {
         _ if offered <= room => Ok(None),
         most if force || u64::from(units) <= most => {
-            Ok(Some(format!("note: {lack}; contents that do not fit cost rent")))
+            Ok(Some(format!("note: {lack}; the node earns less if its films do not fit")))
         }
         most => Err(format!(
             "{lack}: use --capacity {}GiB, or --force if you add disk space soon",

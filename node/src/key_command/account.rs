@@ -1,4 +1,4 @@
-//! `key generate`, `key inspect` and `key insert`.
+//! `key generate`, `key address`, `key inspect` and `key insert`.
 
 use std::{
     fs::{self, OpenOptions},
@@ -10,7 +10,7 @@ use std::{
 
 use clap::Args;
 use nsn_base::json_file;
-use nsn_client::{print_as, secret::Input};
+use nsn_client::{network::read_signer, print_as, secret::Input};
 use sc_cli::{
     CryptoScheme, CryptoSchemeFlag, GenerateCmd, KeystoreParams, NetworkSchemeFlag, OutputType,
     OutputTypeFlag, SharedParams, SubstrateCli,
@@ -58,6 +58,17 @@ pub struct Generate {
 
     /// Print JSON.
     #[arg(long, conflicts_with = "output_type")]
+    json: bool,
+}
+
+/// `key address`.
+#[derive(Debug, Args)]
+pub struct Address {
+    /// Key file of the account, or - for standard input.
+    file: PathBuf,
+
+    /// Print JSON.
+    #[arg(long)]
     json: bool,
 }
 
@@ -165,6 +176,14 @@ fn create_account(file: &Path) -> sc_cli::Result<String> {
         sc_cli::Error::Input(format!("cannot create the key file {}: {text}", file.display()))
     })?;
     Ok(address)
+}
+
+impl Address {
+    pub(super) fn run(&self) -> sc_cli::Result<()> {
+        let signer = read_signer(&self.file).map_err(application)?;
+        let address = signer.account().to_ss58check();
+        Ok(print_as(self.json, serde_json::json!({ "ss58Address": address }), &address)?)
+    }
 }
 
 impl Inspect {

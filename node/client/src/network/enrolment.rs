@@ -195,7 +195,7 @@ impl Enrolment {
                 keys.display()
             ));
             let rpc = url.trim_end_matches('/');
-            self.remark(&format!("invite the next machine with `nsn-node network invite NAME --key-file FILE --rpc {rpc}`"));
+            self.remark(&format!("invite the next machine with `nsn-node network invite NAME --key-file FILE --rpc {rpc}`; see docs/network.md"));
         }
         Ok(())
     }

@@ -106,7 +106,7 @@ async fn run<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 's
 fn turned_off() -> ErrorObjectOwned {
     service_down(
         "upload service",
-        "with --super-node, and with room = \"20GiB\" in [http.upload] of its settings",
+        "as a super-node with the setting http.upload.room, which enables uploads (see docs/uploads.md)",
         None,
     )
 }

@@ -10,7 +10,7 @@ import { openFilm, readAccount, store } from './files.js';
 const USAGE = `Usage: nsn-video publish FILE --invitation LINK [OPTIONS]
        nsn-video publish FILE --key-file FILE --rpc wss://NODE --gateway https://NODE... [OPTIONS]
 
-Prints the link of the film, and then its id. After an interruption, the same command goes on.
+Prints the link of the film, and then its id. After an interruption, run the command again to resume.
 
   --title TEXT, --description TEXT
   --link NAME|LINK   name the link, or move an earlier one to this film

@@ -57,11 +57,14 @@ export async function prepare(file: FilmFile, job: Job): Promise<Film> {
     const given = parseLink(job.link ?? '');
     const link = given.name.split('/').at(-1) ?? '';
 
-    check(file.size > 0 && file.size <= MAX_SIZE, 'a film has 1 byte to 64 GiB');
-    check(utf8(title ?? stem).length <= MAX_TITLE && !/\p{Cc}/u.test(title ?? ''), 'a title is a line of at most 400 bytes');
-    check(utf8(description ?? '').length <= MAX_DESCRIPTION && !/(?!\n)\p{Cc}/u.test(description ?? ''), 'a description has lines of at most 1,000 bytes');
-    check(/^[a-z0-9-]{0,32}$/.test(link), 'the name of a link has up to 32 of a-z, 0-9 and -');
-    check(!job.private || !link || given.key, 'a private film gets its link by itself; a new version needs all of that link');
+    check(file.size > 0, 'the file is empty');
+    check(file.size <= MAX_SIZE, `the file is too large: ${file.size} bytes, limit 64 GiB`);
+    checkLength('title', title ?? stem, MAX_TITLE);
+    check(!/\p{Cc}/u.test(title ?? ''), 'the title contains a line break or a control character: remove it');
+    checkLength('description', description ?? '', MAX_DESCRIPTION);
+    check(!/(?!\n)\p{Cc}/u.test(description ?? ''), 'the description contains a control character: remove it');
+    check(/^[a-z0-9-]{0,32}$/.test(link), 'the name of the link is invalid: use up to 32 of a-z, 0-9 and -');
+    check(!job.private || !link || given.key, 'the link has no key: to replace a private film, pass its full URL, including #k=');
 
     const { bytes, findings } = await inspect(file, job.location !== 'keep');
     if (!job.private && given.key === undefined) {
@@ -106,4 +109,10 @@ function littleEndian(value: number, length: number): number[] {
 function compact(value: number): number[] {
     const mode = value < 2 ** 6 ? 0 : value < 2 ** 14 ? 1 : 2;
     return littleEndian(4 * value + mode, 1 << mode);
+}
+
+/** Refuses a text of more than `limit` bytes. `subject` is what the error calls it. */
+function checkLength(subject: string, text: string, limit: number): void {
+    const { length } = utf8(text);
+    check(length <= limit, `the ${subject} is too long: ${length} bytes, limit ${limit} bytes. Shorten it`);
 }

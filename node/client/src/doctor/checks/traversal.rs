@@ -201,7 +201,7 @@ fn reservations(node: &NodeView<'_>) -> Finding {
     let direct = node.is_direct();
     let finding = match wanted {
         0 if active == 0 && direct => {
-            let says = "No relay reservation is needed: this node is directly reachable.";
+            let says = "No circuit relay is needed: this node is directly reachable.";
             Finding::new("reservations", Verdict::Ok, says)
         }
         0 if active == 0 => {
@@ -228,7 +228,7 @@ fn circuits(node: &NodeView<'_>) -> Finding {
     let circuits = &node.nat.circuits;
     let finding = if circuits.offered {
         let says = format!(
-            "This node relays for others: {} and {}.",
+            "This node is a circuit relay for peers behind a NAT: {} and {}.",
             count(circuits.reservations, "reservation"),
             count(circuits.carried, "connection")
         );
