@@ -62,14 +62,16 @@ $ nsn-node content publish film.mp4 --rpc http://127.0.0.1:9945
 …
 $ systemctl() { [ "$*" = "reload nsn-node" ] && pkill -HUP -f '^nsn-node .*nsn.toml'; }
 """
-# A super-node that is also relay and gateway, and another storage node. `$rpc` is the HTTP front, as for a reader's laptop.
+# A super-node that is also relay and gateway, and another storage node. `$rpc` is the HTTPS front, as for a reader's laptop.
 STORAGE = """
 $ ffmpeg -v error -i film.mp4 -t 2 -c copy talk.mp4 -t 3 -c copy better.mp4 -t 4 -c copy family.mp4
-$ (echo '[http]'; echo 'json_rpc = true'; echo 'public_url = "https://films.example"') >first.toml
+$ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=node -keyout key.pem -out cert.pem \\
+    -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE
+$ printf '[http]\\njson_rpc = true\\ncertificate = "cert.pem"\\nkey = "key.pem"\\n' >first.toml
 $ sed -n '/^.http.upload/,/^accounts/p' docs/gateway.md >>first.toml
-$ rpc=http://127.0.0.1:9080
+$ rpc=https://127.0.0.1 SSL_CERT_FILE=$PWD/cert.pem
 $ nsn-node --chain dev-fast --tmp --alice --force-authoring --super-node --relay --region eu --nsn-config first.toml \\
-    --node-key $(printf %064d 1)
+    --https-listen-addr 127.0.0.1:443 --node-key $(printf %064d 1)
 …
 …films of this node…
 …
@@ -117,7 +119,7 @@ IN_THE_LAB = ("network", "machines", "backup")
 PLACEHOLDERS = {
     "CONTENT_ID": "echo db95f5c2df96551a93ec03a112403aab8ac903f484d62eea9d491a2aa2fbc766",
     "PEER_ID": "nsn-node relay status --json --rpc http://127.0.0.1:9945 | jq -r .peer_id",
-    "ADDRESS": "nsn-node key inspect account.key --json | jq -r .ss58Address",
+    "ADDRESS": "nsn-node key address account.key",
 }
 
 KEEPS_RUNNING = re.compile(r"nsn-node (--|live )|scripts/run.sh$")

@@ -85,7 +85,7 @@ DATA = {
     "nsn-client": ["scripts/media"],
     "nsn-http": ["scripts/media"],
     "nsn-kad": ["node/tests/released"],
-    "nsn-node": ["docs/commands.md"],
+    "nsn-node": ["docs/commands.md", "docs/SUMMARY.md"],
     "nsn-service": ["docs/settings.md", "docs/settings-expert.md", "docs/json-rpc.md", "node/js"],
     "nsn-relay": ["relay/corpus"],
     "nsn-e2e": ["node/js", "node/tests/released", "relay/web/package.json", "relay/web/src"],

@@ -63,17 +63,24 @@ def check_restore(laptop: Laptop, server: Host, film: str) -> None:
         return json.loads(run("nsn-node relay status --json"))["peer_id"]
 
     before = identity()
-    save, restore = steps_of("backup.md")
+    save, unpack, start = steps_of("backup.md")
     follow(save, run)
     process = Path(f"/proc/{node_process(server)}")
     kill_node(server)
     until("the end of the node", lambda: not (process / "exe").exists())
     shutil.rmtree(server.folder / "nsn")
 
-    follow(restore, run)
+    follow(unpack + start, run)
     until("the film", lambda: curl(laptop.host, f"https://{server.address}/v1/content/{film}").status == 200)
     require(identity() == before, "the restored node has another key")
     until("all copies", lambda: "No film lacks" in laptop.run("nsn-node network status --rpc $rpc || true"), 120)
+
+
+def with_rows_by_address(status: str) -> str:
+    """The output of `network status` in the manual's order. The command's order depends on random keys."""
+    table, summary = status.split("\n\n", 1)
+    heading, *rows = table.splitlines()
+    return "\n".join([heading, *sorted(rows, key=lambda row: row.split()[-1]), summary])
 
 
 def founding(lab: Lab) -> list[Result]:
@@ -108,7 +115,7 @@ def founding(lab: Lab) -> list[Result]:
 
     founder = servers[0]
     start_prometheus(founder)
-    follow(check, laptop.run)
+    follow(check, lambda command: with_rows_by_address(laptop.run(command)))
     check_restore(laptop, servers[2], film)
 
     lab.router.ip(f"rule add from {servers[1].address} blackhole")

@@ -63,9 +63,10 @@ logged() {
     inside journalctl -u nsn-node -o cat -p "$1" | grep -F "$2" >/dev/null
 }
 
-# Prints the lines of the first block of code below the heading $2 of the page $1.
+# Prints the lines of the first $3 blocks of code (default: 1) below the heading $2 of the page $1.
 example() {
-    sed -n "/^##* $2\$/,\$p" "docs/$1.md" | awk '/^```/ { fences++; next } fences == 1' | grep . ||
+    sed -n "/^##* $2\$/,\$p" "docs/$1.md" |
+        awk -v blocks="${3:-1}" '/^```/ { fences++; next } fences % 2 && fences < 2 * blocks' | grep . ||
         die "docs/$1.md has no commands below \"$2\""
 }
 
@@ -345,7 +346,7 @@ data=/var/lib/nsn-node
 inside sh -c "mkdir $data && mount -t tmpfs -o mode=755 tmpfs $data"
 put released
 cp $dir/nsn-node.tar $dir/root/root/
-inside bash -ec "$(example backup Restore)" || fail "the backup could not be restored"
+inside bash -ec "$(example backup Restore 2)" || fail "the backup could not be restored"
 await 30 "HTTP on port 80" offline curl -sf http://127.0.0.1/health
 [ "$(peer_id)" = "$identity" ] || fail "the restored node has another key"
 
