@@ -84,6 +84,16 @@ $ echo //Charlie >other.key; other="--key-file other.key --rpc http://127.0.0.1:
 $ nsn-node peer bind $other && nsn-node storage register --capacity 64GiB $other
 …
 """
+# After docs/links.md: an interrupted publication is repeated, which asks the front whether its link is set.
+REPEATED = """
+$ for time in 1 2; do nsn-node content publish talk.mp4 --link again --copies 2 --key-file account.key --rpc $rpc || exit; done
+…
+"""
+# `key address` prints what `key generate` has printed, and nothing else.
+ADDRESSES = """
+$ [ "$(nsn-node key address one.key)" = "$one" ] && nsn-node key address - --json <one.key
+{"ss58Address":"5…"}
+"""
 # Before docs/rescue.md, the block that it undoes is finalised.
 BROKEN = """
 $ rpc() { curl -s 127.0.0.1:9944 --json "$(jq -n '{jsonrpc: "2.0", id: 1, $method, $params}' --arg method $1 --argjson params "[$2]")" | jq .result; }
@@ -104,9 +114,9 @@ STORIES = {
     "tutorial": ["tutorial", "watching", "http", "json-rpc", "troubleshooting", "public-node", "upgrading", "takedown"],
     "relay": [FILES, NETWORK, "relay", "reference/nodes", "install", "nat", "traffic", "network-status", "failover"],
     "super-node": [FILES, TRACKS, NETWORK, "super-node", "converting", "live"],
-    "storage": [FILES, STORAGE, "storage-node", "gateway", "publishing", "links", "private", "your-films", "barring"],
+    "storage": [FILES, STORAGE, "storage-node", "gateway", "publishing", "links", REPEATED, "private", "your-films", "barring"],
     "uploads": [FILES, "uploads"],
-    "chain": ["own-chain", "accounts", "validator"],
+    "chain": ["own-chain", ADDRESSES, "accounts", "validator"],
     "rescue": ["own-chain", BROKEN, "rescue", RESCUED],
     "dapps": ["examples/README"],
     "dapps-guide": ["dapps"],

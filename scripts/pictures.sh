@@ -26,7 +26,7 @@ esac
 scripts/setup.sh --build --chromium
 if [ -z "${NSN_NODE:-}" ]; then
     nsn_env
-    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
+    announce_build nsn-node
     cargo build --locked -p nsn-node
     NSN_NODE="$CARGO_TARGET_DIR/debug/nsn-node"
 fi

@@ -12,7 +12,7 @@ node=${NSN_NODE:-}
 if [ -z "$node" ]; then
     scripts/setup.sh --build
     nsn_env
-    step "building nsn-node (cold: about 30 minutes on 2 cores, warm: seconds)"
+    announce_build nsn-node
     cargo build --locked -p nsn-node
     node="$CARGO_TARGET_DIR/debug/nsn-node"
 fi

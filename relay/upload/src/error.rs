@@ -27,7 +27,7 @@ pub enum Error {
     #[error("{0}")]
     Invalid(String),
     /// Something has more bytes than this limit.
-    #[error("the upload is too large: the limit is {0} bytes. Send a smaller file")]
+    #[error("the upload is too large: the node takes at most {0} bytes for this request")]
     TooLarge(u64),
     /// The invitation has only so many bytes left.
     #[error(

@@ -212,8 +212,12 @@ pub(crate) async fn read(
 /// Whether the latest registration of a content knows its link. One that was made after the link does not.
 pub(crate) async fn is_linked(chain: &Chain, id: ContentId) -> Result<bool, Error> {
     let numbers = vec![catalogue::registered(chain, id).await?.number];
-    let links: Vec<Option<Link>> = chain.call_runtime("LinkApi_links_of", &numbers).await?;
-    Ok(links.iter().any(Option::is_some))
+    match chain.call_runtime::<Vec<Option<Link>>>("LinkApi_links_of", &numbers).await {
+        Ok(links) => Ok(links.iter().any(Option::is_some)),
+        // The HTTPS front of 0.2.0 refuses this call. The link plays either way, and only lists need it set again.
+        Err(Error::Refused(_)) => Ok(true),
+        Err(error) => Err(error),
+    }
 }
 
 /// All links of an account at the best block.

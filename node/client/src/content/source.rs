@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use jsonrpsee::{core::ClientError, rpc_params};
+use jsonrpsee::rpc_params;
 use libp2p::{PeerId, identity::Keypair};
 use nsn_base::{region::Region, uplink::has_route};
 use nsn_relay::client::{self as viewer, Address, DownloadError, ViewError, Viewer};
@@ -64,8 +64,7 @@ impl FetchSource {
         let relays = match (self.from, &self.region) {
             (Some(address), _) => vec![address],
             (None, Some(region)) => self.relays_of(region).await?,
-            (None, None) if self.is_at_front().await? => self.any_relays().await?,
-            (None, None) => vec![self.relay_of_node().await?],
+            (None, None) => self.relays_of_node().await?,
         };
         let has_choice = self.region.is_some() || relays.len() > 1;
         let mut failed = Vec::new();
@@ -156,16 +155,6 @@ impl FetchSource {
         Ok(addresses)
     }
 
-    /// Whether `--rpc` names an HTTP front, which does not tell where its node serves shards.
-    async fn is_at_front(&self) -> Result<bool, Error> {
-        let rpc = self.node.rpc()?;
-        match rpc.request::<Value>("relay_v1_status", rpc_params![]).await {
-            Ok(_) => Ok(false),
-            Err(refusal @ ClientError::Call(_)) => Ok(is_front(&refusal)),
-            Err(error) => Err(rpc.explain(error)),
-        }
-    }
-
     /// The addresses of relays of all regions, in the node's order of preference.
     async fn any_relays(&self) -> Result<Vec<Address>, Error> {
         let rpc = self.node.rpc()?;
@@ -180,15 +169,22 @@ impl FetchSource {
         Ok(addresses)
     }
 
-    async fn relay_of_node(&self) -> Result<Address, Error> {
-        let addresses = addresses_of(&self.node.rpc()?).await.map_err(|error| match error {
+    /// The node at `--rpc`. An HTTP front does not tell where its node serves shards, so relays stand in for that.
+    async fn relays_of_node(&self) -> Result<Vec<Address>, Error> {
+        let rpc = self.node.rpc()?;
+        let answer = rpc.request("relay_v1_status", rpc_params![]).await;
+        if answer.as_ref().is_err_and(is_front) {
+            return self.any_relays().await;
+        }
+
+        let status = answer.map_err(|error| match rpc.explain(error) {
             Error::Refused(message) => {
                 let advice = "or specify a relay with --from, or a region with --region";
                 Error::Refused(format!("{message}; {advice}"))
             }
             error => error,
         })?;
-        addresses.first().copied().ok_or_else(|| {
+        listen_addresses(&rpc, &status).first().map(|first| vec![*first]).ok_or_else(|| {
                 Error::Argument(format!(
                     "the node at {} serves no shards; name a relay with --from, or a region with --region",
                     self.node.rpc_url
@@ -211,10 +207,14 @@ fn routable_addresses(relays: &[Relay]) -> Vec<Address> {
 /// The addresses of the node's shard service.
 pub(crate) async fn addresses_of(rpc: &Rpc) -> Result<Vec<Address>, Error> {
     let status: Shards = rpc.call("relay_v1_status", rpc_params![]).await?;
+    Ok(listen_addresses(rpc, &status))
+}
+
+fn listen_addresses(rpc: &Rpc, status: &Shards) -> Vec<Address> {
     let addresses = status.listen_addrs.iter().filter_map(|it| it.parse::<Address>().ok());
     // A loopback address of another host would reach this one.
     let is_local = is_loopback(rpc.url());
-    Ok(addresses.filter(|address| is_local || !address.socket.ip().is_loopback()).collect())
+    addresses.filter(|address| is_local || !address.socket.ip().is_loopback()).collect()
 }
 
 /// Whether the relay caused the error, so that another relay may succeed.

@@ -42,7 +42,7 @@ impl Signer {
         let public_key = format!("0x{}", hex::encode(pair.public()));
         if secret.public_key.is_some_and(|stated| stated != public_key) {
             return Err(Error::Argument(format!(
-                "the key in {} is not an sr25519 key, the only kind that can sign here: use a wallet, with --print-call",
+                "the key in {} is not an sr25519 key, the only kind that can sign here: use a wallet, with --print-call. `nsn-node key inspect --scheme SCHEME` shows its address",
                 file.display()
             )));
         }

@@ -129,7 +129,7 @@ impl Follower {
                     "this storage node is paused since block {until} and earns nothing, because it failed three audits in a row"
                 ),
                 format!(
-                    "solve its other problems and open its UDP port; it returns when it delivers what auditors ask for, or at once by `nsn-node storage register --room {}GiB --key-file FILE`",
+                    "solve its other problems and open its UDP port; it returns when it delivers what auditors ask for, or at once by `nsn-node storage register --capacity {}GiB --key-file FILE`",
                     u64::from(units) * 64
                 ),
             ),

@@ -58,7 +58,7 @@ export async function prepare(file: FilmFile, job: Job): Promise<Film> {
     const link = given.name.split('/').at(-1) ?? '';
 
     check(file.size > 0, 'the file is empty');
-    check(file.size <= MAX_SIZE, `the file is too large: ${file.size} bytes, limit 64 GiB`);
+    check(file.size <= MAX_SIZE, `the file is too large: ${String(file.size)} bytes, limit 64 GiB`);
     checkLength('title', title ?? stem, MAX_TITLE);
     check(!/\p{Cc}/u.test(title ?? ''), 'the title contains a line break or a control character: remove it');
     checkLength('description', description ?? '', MAX_DESCRIPTION);
@@ -114,5 +114,5 @@ function compact(value: number): number[] {
 /** Refuses a text of more than `limit` bytes. `subject` is what the error calls it. */
 function checkLength(subject: string, text: string, limit: number): void {
     const { length } = utf8(text);
-    check(length <= limit, `the ${subject} is too long: ${length} bytes, limit ${limit} bytes. Shorten it`);
+    check(length <= limit, `the ${subject} is too long: ${String(length)} bytes, limit ${String(limit)} bytes. Shorten it`);
 }
