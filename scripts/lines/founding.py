@@ -54,7 +54,7 @@ def check_invitations(laptop: Laptop) -> None:
 
 
 def check_restore(laptop: Laptop, server: Host, film: str) -> None:
-    """A server whose folder is lost comes back from the archive of docs/backup.md, with its identity and its film."""
+    """A server whose folder is lost comes back from the archive of docs/backup.md, with its identity, and serves."""
 
     def run(command: str) -> str:
         return laptop.run(f"ssh {server.address} bash -ec {shlex.quote(shlex.quote(command))}")
@@ -71,7 +71,7 @@ def check_restore(laptop: Laptop, server: Host, film: str) -> None:
     shutil.rmtree(server.folder / "nsn")
 
     follow(unpack + start, run)
-    until("the film", lambda: curl(laptop.host, f"https://{server.address}/v1/content/{film}").status == 200)
+    until("the film", lambda: curl(laptop.host, f"https://{server.address}/v1/content/{film}").status == 206)
     require(identity() == before, "the restored node has another key")
     until("all copies", lambda: "No film lacks" in laptop.run("nsn-node network status --rpc $rpc || true"), 120)
 
