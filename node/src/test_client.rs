@@ -20,6 +20,7 @@ pub(super) use nsn_e2e as tx;
 /// A client with a data folder of its own, and the values that keep both alive.
 pub(crate) struct TestClient {
     pub(crate) client: Arc<crate::client::Client>,
+    pub(crate) pool: Arc<crate::client::Pool>,
     _parts: Box<dyn std::any::Any>,
     _dir: tempfile::TempDir,
 }
@@ -31,7 +32,12 @@ pub(crate) fn test_client() -> TestClient {
     let cli = Cli::parse_from(["nsn-node", "--dev", "--base-path", base]);
     let config = cli.create_configuration(&cli.run, tokio::runtime::Handle::current()).unwrap();
     let parts = service::partial(&config).unwrap();
-    TestClient { client: parts.client.clone(), _parts: Box::new(parts), _dir: dir }
+    TestClient {
+        client: parts.client.clone(),
+        pool: parts.transaction_pool.clone(),
+        _parts: Box::new(parts),
+        _dir: dir,
+    }
 }
 
 impl TestClient {

@@ -17,6 +17,7 @@ mod notify;
 mod offchain_workers;
 mod options;
 mod partial;
+mod pool_events;
 mod ports;
 mod prepare;
 mod rounds;

@@ -20,7 +20,7 @@ use sc_service::{
 use sc_telemetry::Telemetry;
 use sc_utils::mpsc::TracingUnboundedSender;
 
-use super::{Options, application, ports, rpc_server};
+use super::{Options, application, pool_events, ports, rpc_server};
 use crate::{client::ChainHandles, rpc};
 
 /// Dependencies of [`spawn`].
@@ -79,8 +79,8 @@ pub(super) fn spawn(
     spawner.spawn(
         "txpool-notifications",
         Some("transaction-pool"),
-        sc_transaction_pool::notification_future(
-            client.clone(),
+        pool_events::forward(
+            &client,
             pool.clone(),
             config.transaction_pool.use_all_block_notifications(),
         ),
