@@ -84,7 +84,8 @@ impl Join {
             }
         }
 
-        let mut needs_restart = false;
+        // Before any other edit, since the operator's own settings may be valid only with the new roles.
+        let mut needs_restart = self.machine.write_settings(&installation)?;
         if self.validator {
             // The SDK creates no network key for a validator.
             installation.peer_id()?;

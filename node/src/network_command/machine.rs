@@ -98,6 +98,12 @@ impl Machine {
         })
     }
 
+    /// Writes the roles and addresses into the settings, and returns whether that made a difference.
+    pub(super) fn write_settings(&self, installation: &Installation) -> Result<bool, Error> {
+        let chain = installation.chain()?;
+        installation.edit_settings(|text| self.settings.apply(text, self.roles, chain.name()))
+    }
+
     /// Writes the settings, starts the node unless it runs well with them, and enrols it.
     pub(super) async fn start(
         &self,
@@ -106,8 +112,7 @@ impl Machine {
         needs_restart: bool,
     ) -> Result<(), Error> {
         let chain = installation.chain()?;
-        let edit = |text: &str| self.settings.apply(text, self.roles, chain.name());
-        let has_new_settings = installation.edit_settings(edit)?;
+        let has_new_settings = self.write_settings(installation)?;
 
         // A running node waits up to an hour before it orders again, and cannot gain the right to a port.
         let lacks_https = has_problem(CERTIFICATE_PROBLEM).await || has_problem(PORT_PROBLEM).await;
