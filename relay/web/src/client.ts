@@ -1,6 +1,7 @@
 /** Finds and fetches contents in a page. */
 
 import { contentId, workerPath } from './address.js';
+import { asLink, resolveLink } from './link.js';
 import { control, WORKER } from './playback/control.js';
 import { Reader } from './reader.js';
 import type { Options } from './relays.js';
@@ -13,6 +14,7 @@ export interface FetchOptions {
     readonly signal?: AbortSignal | undefined;
 }
 
+/** Each method takes a content id, or the link of a public film. */
 export interface Client {
     /**
      * Address of a content at the best relay, for links and for players outside of the page. That
@@ -28,21 +30,39 @@ export interface Client {
     fetch(id: string, options?: FetchOptions): Promise<Response>;
 }
 
-export function createClient(options: Options): Client {
+/** A content, and the relays to ask for it. */
+interface Target {
+    readonly id: string;
+    readonly options: Options;
+}
+
+export function createClient(given: Options = {}): Client {
     return {
-        async url(id) {
-            const hex = contentId(id);
-            return plainUrl(await bestRelay(options), hex);
+        async url(film) {
+            const { id, options } = await findTarget(film, given);
+            return plainUrl(await bestRelay(options), id);
         },
-        async playerUrl(id, worker = WORKER) {
-            const path = workerPath(contentId(id), options);
+        async playerUrl(film, worker = WORKER) {
+            const { id, options } = await findTarget(film, given);
             await control(worker);
-            return path;
+            return workerPath(id, options);
         },
-        async fetch(id, { range = null, signal = new AbortController().signal } = {}) {
+        async fetch(film, { range = null, signal = new AbortController().signal } = {}) {
+            const { id, options } = await findTarget(film, given, signal);
             const reader = new Reader(options);
-            const manifest = await reader.manifest(contentId(id), isFromStart(range), signal);
+            const manifest = await reader.manifest(id, isFromStart(range), signal);
             return respond(reader, manifest, range, signal);
         },
     };
+}
+
+/** Resolves an id or a link. The site of a link is asked only if the options name no node. */
+async function findTarget(film: string, given: Options, signal = new AbortController().signal): Promise<Target> {
+    const link = asLink(film);
+    if (!link) return { id: contentId(film), options: given };
+    if (link.key !== undefined) throw new TypeError('the client cannot decrypt a private film: give its link to <nsn-video>');
+
+    const hasNodes = given.rpc !== undefined || (given.relays ?? []).length > 0;
+    const options = hasNodes || link.site === '' ? given : { ...given, relays: [link.site] };
+    return { id: await resolveLink(link.name, options, signal), options };
 }

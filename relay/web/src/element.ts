@@ -12,7 +12,7 @@ import { NsnError, type Code } from './error.js';
 import { describe, isPlayable, type Film } from './film.js';
 import { parseChannel, type Channel } from './head.js';
 import { hasMediaSource, playHls, type Player } from './hls.js';
-import { parseLink, resolveLink, type LinkAddress } from './link.js';
+import { asLink, parseLink, resolveLink, type LinkAddress } from './link.js';
 import { playLive } from './live-player.js';
 import type { ErrorDetail, Message, RelayDetail } from './messages.js';
 import { Reader } from './reader.js';
@@ -79,7 +79,7 @@ const Base = (globalThis as Partial<typeof globalThis>).HTMLElement ?? (Object a
 /* `forward` adds the members of `<video>`. */
 /* eslint-disable @typescript-eslint/no-unsafe-declaration-merging */
 export interface NsnVideo extends Omit<HTMLVideoElement, keyof HTMLElement | 'play'> {
-    /** The content id; `currentSrc` is the address that the player reads. */
+    /** A content id, a link or a channel; `currentSrc` is the address that the player reads. */
     src: string;
 }
 
@@ -197,7 +197,7 @@ export class NsnVideo extends Base {
 
     private linkAddress(): LinkAddress | undefined {
         const link = this.getAttribute('link');
-        return link ? parseLink(link) : undefined;
+        return link ? parseLink(link) : asLink(this.src);
     }
 
     private options(): Options {
@@ -236,7 +236,7 @@ export class NsnVideo extends Base {
             if (id === undefined) {
                 this.unload();
                 if (this.src === '') return;
-                throw new NsnError('bad_request', 'src is neither a content id nor a channel');
+                throw new NsnError('bad_request', 'src is not a content id, a link or a channel');
             }
             if (link) this.linkedId = id;
             if (link?.key !== undefined) {

@@ -8,6 +8,14 @@ import { RelayPool, type Options, type Relay } from './relays.js';
 const TIMEOUT = 5000;
 const MAX_RELAYS = 4;
 
+/** The address of a film's page, frame or bytes. Its groups are the site and the film's name. */
+const FILM_URL = /^(https?:.*?)\/(?:film|private(?:\/embed)?|watch|embed|v1\/(?:content|link))\/((?:(?:-|\w{40,})\/)?[^/.]+)(?:\.\w+)?\/?$/;
+
+const LINK_NAME = /^(-|\w{46,50})\/[a-z0-9-]{1,32}$/;
+
+/** What a tracker or the end of a sentence appends to a link. */
+const SUFFIX = /(&[^/]*|[.,;:!)\]>"']+)$/;
+
 export interface LinkAddress {
     /** The site before it; empty if there is none. */
     readonly site: string;
@@ -16,10 +24,20 @@ export interface LinkAddress {
     readonly key: string | undefined;
 }
 
-/** Reads the address of a film's page, or its end. */
+/** Reads the address of a film as people paste it, or its end. */
 export function parseLink(text: string): LinkAddress {
-    const [, site = '', name = '', key] = /^(?:(https?:.*)\/(?:film|private|watch)\/)?([^?#]*)[^#]*(?:#k=(.*))?/.exec(text.trim()) ?? [];
+    const [, path = '', key] = /^([^?#]*)[^#]*(?:#k=([\w-]*))?/.exec(text.trim()) ?? [];
+    // A bare name is typed, not pasted. Shortening it could name another link.
+    const address = path.includes('/') ? path.replace(SUFFIX, '') : path;
+
+    const [, site = '', name = address] = FILM_URL.exec(address) ?? [];
     return { site, name, key };
+}
+
+/** Reads a link where an id is expected; `undefined` if the text is no link. */
+export function asLink(text: string): LinkAddress | undefined {
+    const link = parseLink(text);
+    return link.site !== '' || link.key !== undefined || LINK_NAME.test(link.name) ? link : undefined;
 }
 
 /** The content that a link leads to, by the word of the first relay that knows it. */
