@@ -12,8 +12,8 @@ use sc_rpc_api::DenyUnsafe;
 use serde_json::{Value, json};
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
 
-/// What the commands need to sign, publish and join. All are safe, and none names an address that its node
-/// has not announced.
+/// What the commands and the npm package need to sign, publish and join. All are safe, and none names an
+/// address that its node has not announced.
 const METHODS: &[&str] = &[
     "author_pendingExtrinsics",
     "author_submitExtrinsic",
@@ -42,6 +42,7 @@ const METHODS: &[&str] = &[
     "system_accountNextIndex",
     "system_chain",
     "system_health",
+    "system_properties",
 ];
 
 /// Methods that wait for other nodes, within limits of their own. They must not hold up the others.
@@ -59,6 +60,7 @@ const RUNTIME_FUNCTIONS: &[&str] = &[
     "LinkApi_link",
     "LinkApi_links",
     "LinkApi_links_of",
+    "Metadata_metadata_at_version",
     "StorageApi_earnings",
 ];
 

@@ -10,14 +10,21 @@ import { fileURLToPath } from 'node:url';
 const NODE = 'http://127.0.0.1:9080';
 const TYPES = { '.html': 'text/html; charset=utf-8', '.js': 'text/javascript' };
 
+/** @type {(name: string) => URL} */
+function fileOf(name) {
+    if (name === '/mediabunny.js') return new URL('../../bundles/mediabunny.min.mjs', import.meta.resolve('mediabunny'));
+
+    const folder = /^\/(nsn-\w+|sw|publish[\w-]*)\.js$/.test(name) ? '../dist' : '.';
+    return new URL(`${folder}${name}`, import.meta.url);
+}
+
 /** Answers requests for the examples, with the address of the node and the id of a film in them. */
 export async function answer(request, response, node, id, change = (text) => text) {
     const { pathname } = new URL(request.url, 'http://localhost');
     const name = pathname === '/' ? '/dapp.html' : pathname;
-    const folder = /^\/(nsn-\w+|sw|publish[\w-]*)\.js$/.test(name) ? '../dist' : '.';
     try {
         if (!/^\/[\w-]+\.(html|js)$/.test(name)) throw new Error('there is no such example');
-        const text = await readFile(new URL(`${folder}${name}`, import.meta.url), 'utf8');
+        const text = await readFile(fileOf(name), 'utf8');
         response.setHeader('content-type', TYPES[extname(name)]);
         response.end(change(text.replaceAll(NODE, node).replaceAll('CONTENT_ID', id)));
     } catch (error) {

@@ -1,4 +1,4 @@
-/** The files of the command: the film, the account's key, and what it remembers. */
+/** The files of the command: the film with its poster and subtitles, the account's key, and what it remembers. */
 
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -24,7 +24,7 @@ export const store: Store = {
 };
 
 /** Unlike `openAsBlob` of Node.js 20, this reads files above 4 GiB. */
-export async function openFilm(path: string): Promise<FilmFile> {
+export async function openFile(path: string): Promise<FilmFile> {
     const file = await open(path);
     const before = await file.stat();
     if (!before.isFile()) throw new Error(`${path} is not a regular file`);
@@ -39,6 +39,19 @@ export async function openFilm(path: string): Promise<FilmFile> {
             return new Blob([buffer]);
         },
     };
+}
+
+/** Opens the files of arguments in the form `LANGUAGE=FILE`. */
+export async function openSubtitles(values: readonly string[]): Promise<Record<string, FilmFile>> {
+    const files = new Map<string, FilmFile>();
+    for (const value of values) {
+        const [, language, path] = /^([^=]+)=(.+)$/.exec(value) ?? [];
+        if (!language || !path) throw new Error(`--subtitles ${value} is invalid: write LANGUAGE=FILE, such as en=talk.srt`);
+        if (files.has(language)) throw new Error(`--subtitles names ${language} twice: give each language once`);
+
+        files.set(language, await openFile(path));
+    }
+    return Object.fromEntries(files);
 }
 
 /** Reads an sr25519 account as a phrase, a seed, or the JSON of `nsn-node key generate`. No error shows the secret. */

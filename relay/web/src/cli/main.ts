@@ -5,10 +5,10 @@ import { createInterface } from 'node:readline/promises';
 import { parseArgs } from 'node:util';
 import { WebSocket } from 'ws';
 import { publish, type Price, type Progress } from '../publish/index.js';
-import { openFilm, readAccount, store } from './files.js';
+import { openFile, openSubtitles, readAccount, store } from './files.js';
 
 const USAGE = `Usage: nsn-video publish FILE --invitation LINK [OPTIONS]
-       nsn-video publish FILE --key-file FILE --rpc wss://NODE --gateway https://NODE... [OPTIONS]
+       nsn-video publish FILE --key-file FILE --gateway https://NODE... [OPTIONS]
 
 Prints the link of the film, and then its id. After an interruption, run the command again to resume.
 
@@ -18,9 +18,20 @@ Prints the link of the film, and then its id. After an interruption, run the com
   --site URL         begin the link with this site, which can read that key
   --keep-location    do not remove location tags
   --all-media-types  give .avi, .flac and others the media type and id that nsn-node gives them
+  --detect-type      take the media type from the bytes, so that a film file keeps its qualities, subtitles and poster
+  --yes              do not ask; implied without a terminal
+
+With an invitation:
+  --poster FILE      a JPEG file; not for a private film
+  --subtitles LANGUAGE=FILE
+                     such as en=talk.srt; can be repeated; not for a private film
+  --register         let the node's upload worker register the film; title and description stay in the chain's history
+
+With a key file:
+  --gateway URL      a node that takes the film; can be repeated [the address of --rpc]
+  --rpc URL          https:// or wss:// address of a node's JSON-RPC [the first gateway that answers]
   --copies N         2 to 5 [3]
-  --weeks N          1 to 104 [52]
-  --yes              do not ask; implied without a terminal`;
+  --weeks N          1 to 104 [52]`;
 
 const TEXT = { type: 'string' } as const;
 const FLAG = { type: 'boolean' } as const;
@@ -36,6 +47,10 @@ const OPTIONS = {
     site: TEXT,
     'keep-location': FLAG,
     'all-media-types': FLAG,
+    'detect-type': FLAG,
+    poster: TEXT,
+    subtitles: { ...TEXT, multiple: true },
+    register: FLAG,
     copies: { ...TEXT, default: '3' },
     weeks: { ...TEXT, default: '52' },
     yes: FLAG,
@@ -87,11 +102,14 @@ async function main(): Promise<number> {
         return values.help ? 0 : WRONG_USAGE;
     }
 
-    const { id, link, warnings = [] } = await publish(await openFilm(path), invitation ? { token: invitation } : readAccount(keyFile), {
+    const { id, link, warnings = [] } = await publish(await openFile(path), invitation ? { token: invitation } : readAccount(keyFile), {
         ...values,
         gateways: values.gateway,
         location: values['keep-location'] ? 'keep' : 'remove',
         mediaTypes: values['all-media-types'] ? 'all' : 'basic',
+        detectType: values['detect-type'],
+        poster: values.poster === undefined ? undefined : await openFile(values.poster),
+        subtitles: await openSubtitles(values.subtitles ?? []),
         copies: Number(values.copies),
         weeks: Number(values.weeks),
         confirm: (price, findings) => confirm(stdin.isTTY && !values.yes, price, findings),

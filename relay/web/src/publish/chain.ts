@@ -1,99 +1,85 @@
-/** An account's view of the catalogue, by polkadot-api. */
+/** An account's view of the catalogue in the best block. */
 
-import { AccountId } from 'polkadot-api';
+import { _void, AccountId, Bytes, Hex, Option, Struct, Tuple, u128, u32, u64, u8, Variant, type CodecType } from '@polkadot-api/substrate-bindings';
 import { getTxCreatorFromPjs, type SignPayload, type SignRaw } from 'polkadot-api/pjs-signer';
-import { createWsClient } from 'polkadot-api/ws';
-import { toHex } from '../manifest.js';
+import { toHex } from 'polkadot-api/utils';
+import { utf8 } from './film.js';
+import type { Rpc } from './rpc.js';
+import { callOf, type Call, type Runtime } from './runtime.js';
+import { execute, type Creator } from './transaction.js';
 import type { ExtensionSigner, PolkadotApiSigner } from './types.js';
 
-/** Time in ms for the first answer of the node. polkadot-api would try for ever. */
-const CONNECT_MS = 20_000;
+// The leading fields of the results in `pallets/catalogue/runtime-api`. Metadata of version 14 does not describe them.
+const ID = Hex(32);
+const STATE = Variant({ Active: _void, Ended: _void, Retired: _void, TakenDown: _void });
+const REGISTRATION = Struct({ number: u32, id: ID, publisher: AccountId(), bytes: u64, copies: u8, registered: u32, ends: u32, state: STATE });
+const SUMMARY = Struct({ nextNumber: u32, nodesRevision: u32, units: u64, promisedBytes: u64, price: u128 });
+const LINK_TARGET = Struct({ content: ID, title: Bytes(), description: Bytes() });
+const LINK = Struct({ name: Bytes(), target: LINK_TARGET, previous: Option(ID), since: u32, deposit: u128 });
 
-export const BEST = { at: 'best' } as const;
+export type LinkTarget = CodecType<typeof LINK_TARGET>;
 
-export interface LinkTarget {
-    readonly content: string;
-    readonly title: Uint8Array;
-    readonly description: Uint8Array;
-}
-
-export interface Registration {
-    readonly publisher: string;
-    readonly state: { readonly type: 'Active' | 'Ended' | 'Retired' | 'TakenDown' };
-}
-
-export interface Transaction {
-    readonly decodedCall: unknown;
-    createAndSubmit(creator: PolkadotApiSigner): Promise<{ ok: boolean; dispatchError?: Variant }>;
-}
-
-interface Variant {
-    readonly type?: string;
-    readonly value?: Variant;
-}
-
-/** What is used of the runtime. */
-interface Api {
-    readonly apis: {
-        CatalogueApi: {
-            content(id: string, at: typeof BEST): Promise<Registration | undefined>;
-            summary(at: typeof BEST): Promise<{ price: bigint; units: bigint }>;
-        };
-        LinkApi: { link(account: string, name: Uint8Array, at: typeof BEST): Promise<{ target: LinkTarget; deposit: bigint } | undefined> };
-    };
-    readonly constants: { Catalogue: { ContentDeposit(): Promise<bigint> } };
-    readonly query: { System: { Account: { getValue(account: string, at: typeof BEST): Promise<{ data: { free: bigint } }> } } };
-    readonly tx: {
-        Catalogue: Record<'publish' | 'set_link', (values: object) => Transaction>;
-        Utility: { batch_all(values: { calls: unknown[] }): Transaction };
-    };
+interface Properties {
+    readonly tokenDecimals?: number;
+    readonly tokenSymbol?: string;
 }
 
 export class Chain {
-    readonly api: Api;
     readonly address: string;
-    private readonly client: ReturnType<typeof createWsClient>;
-    private readonly creator: PolkadotApiSigner;
+    private readonly creator: Creator;
+    private properties: Properties | undefined;
 
     constructor(
-        private readonly rpc: string,
+        private readonly rpc: Rpc,
+        private runtime: Runtime,
         signer: ExtensionSigner | PolkadotApiSigner,
     ) {
-        this.creator = 'publicKey' in signer ? signer : creatorOf(signer);
+        this.creator = ('publicKey' in signer ? signer : creatorOf(signer)) as Creator;
         this.address = AccountId().dec(this.creator.publicKey);
-        this.client = createWsClient(rpc.replace(/^http/, 'ws'));
-        this.api = this.client.getUnsafeApi() as unknown as Api;
     }
 
-    async connected(): Promise<void> {
-        let timer;
-        const late = new Promise((_, reject) => (timer = setTimeout(reject, CONNECT_MS, new Error(`${this.rpc} does not answer as a WebSocket`))));
-        try {
-            await Promise.race([this.client.getFinalizedBlock(), late]);
-        } finally {
-            clearTimeout(timer);
-        }
+    get hasLinks(): boolean {
+        return this.runtime.hasStorage('Catalogue', 'Links');
     }
 
-    close(): void {
-        this.client.destroy();
+    get contentDeposit(): bigint {
+        return this.runtime.constant('Catalogue', 'ContentDeposit') as bigint;
     }
 
     isOwn(address: string): boolean {
         return toHex(AccountId().enc(address)) === toHex(this.creator.publicKey);
     }
 
-    /** An amount for people. */
+    async registration(id: string): Promise<CodecType<typeof REGISTRATION> | undefined> {
+        return Option(REGISTRATION).dec(await this.rpc.call<string>('state_call', 'CatalogueApi_content', `0x${id}`));
+    }
+
+    async summary(): Promise<CodecType<typeof SUMMARY>> {
+        return SUMMARY.dec(await this.rpc.call<string>('state_call', 'CatalogueApi_summary', '0x'));
+    }
+
+    async link(name: string): Promise<CodecType<typeof LINK> | undefined> {
+        const input = Tuple(AccountId(), Bytes()).enc([this.address, utf8(name)]);
+        return Option(LINK).dec(await this.rpc.call<string>('state_call', 'LinkApi_link', toHex(input)));
+    }
+
+    async freeBalance(): Promise<bigint> {
+        return (await this.runtime.account(this.address)).data.free;
+    }
+
+    /** An amount for people. The HTTPS fronts of older nodes do not name the token. */
     async format(amount: bigint): Promise<string> {
-        const { tokenDecimals = 12, tokenSymbol = 'UNIT' } = (await this.client.getChainSpecData()).properties as { tokenDecimals?: number; tokenSymbol?: string };
+        this.properties ??= (await this.rpc.tryCall<Properties>('system_properties')) ?? {};
+        const { tokenDecimals = 12, tokenSymbol = 'UNIT' } = this.properties;
         return `${(Number(amount) / 10 ** tokenDecimals).toLocaleString('en', { maximumSignificantDigits: 4 })} ${tokenSymbol}`;
     }
 
     /** Gets one signature for these calls, and waits until they are final. */
-    async submit(first: Transaction, ...more: Transaction[]): Promise<void> {
-        const batch = more.length > 0 ? this.api.tx.Utility.batch_all({ calls: [first, ...more].map((it) => it.decodedCall) }) : first;
-        const { ok, dispatchError } = await batch.createAndSubmit(this.creator);
-        if (!ok) throw new Error(`the chain refuses the call: ${nameOf(dispatchError)}`);
+    async submit(first: Call, ...more: Call[]): Promise<void> {
+        this.runtime = await this.runtime.refresh();
+
+        const call = more.length > 0 ? callOf('Utility', 'batch_all', { calls: [first, ...more] }) : first;
+        await execute({ rpc: this.rpc, runtime: this.runtime, creator: this.creator, address: this.address }, call);
     }
 }
 
@@ -104,8 +90,4 @@ function creatorOf({ address, signer }: ExtensionSigner): PolkadotApiSigner {
         (payload) => methods.signPayload(payload),
         (payload) => methods.signRaw(payload),
     );
-}
-
-function nameOf(error: Variant | undefined): string {
-    return error?.value?.type ? nameOf(error.value) : (error?.type ?? '');
 }

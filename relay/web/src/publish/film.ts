@@ -5,9 +5,10 @@ import { parseLink } from '../link.js';
 import { toHex } from '../manifest.js';
 import { newKey, PRIVATE_TYPE } from '../private/cipher.js';
 import { encrypt, readPlaintext } from '../private/encrypt.js';
+import { detectType } from '../upload/detect.js';
 import { inspect, read } from '../upload/inspect.js';
 import type { Bytes } from '../upload/tus.js';
-import { mediaTypeOf } from './media-types.js';
+import { isFilmFile, mediaTypeOf } from './media-types.js';
 import type { FilmFile, Progress, PublishOptions, Store } from './types.js';
 
 /** Bytes of a shard, and of those that are read at once. */
@@ -18,6 +19,8 @@ const STEP = 4 * SHARD;
 const MAX_SIZE = 2 ** 36;
 const MAX_TITLE = 400;
 const MAX_DESCRIPTION = 1000;
+
+const PARTS_LOST = 'This is a film file, but viewers will not get its further qualities, subtitles and poster. To keep them, set detectType (--detect-type).';
 
 /** The options with their defaults. `report` throws once the signal is aborted. */
 export interface Job extends PublishOptions {
@@ -53,7 +56,6 @@ export async function prepare(file: FilmFile, job: Job): Promise<Film> {
     const title = job.title?.trim() ? job.title.trim() : undefined;
     const description = job.description?.replaceAll('\r\n', '\n').replaceAll('\t', ' ');
     const [, stem = '', extension = ''] = /^(.+?)(?:\.(\w+))?$/.exec(file.name?.replace(/\p{Cc}/gu, '') ?? 'Untitled') ?? [];
-    const type = mediaTypeOf(extension.toLowerCase(), file.type ?? '', job.mediaTypes);
     const given = parseLink(job.link ?? '');
     const link = given.name.split('/').at(-1) ?? '';
 
@@ -67,6 +69,10 @@ export async function prepare(file: FilmFile, job: Job): Promise<Film> {
     check(!job.private || !link || given.key, 'the link has no key: to replace a private film, pass its full URL, including #k=');
 
     const { bytes, findings } = await inspect(file, job.location !== 'keep');
+    const detected = await detectType(bytes);
+    const type = mediaTypeOf({ extension: extension.toLowerCase(), reported: file.type ?? '', detected }, job);
+    if (isFilmFile(detected) && !isFilmFile(type)) findings.push(PARTS_LOST);
+
     if (!job.private && given.key === undefined) {
         return { ...(await identify(bytes, type, job)), stem, title, description, link, fragment: '', findings };
     }

@@ -1,9 +1,9 @@
-/** Sends a film to nodes: to a gateway by its registration, or to a super-node by an invitation. */
+/** Sends a film's bytes to a node, and finds the gateway that takes a registered film. */
 
-import { hasStatus, pause, request, RequestError, type Observer } from '../upload/request.js';
-import { create, outcome, send, stateOf, type State } from '../upload/tus.js';
+import { pause, request, RequestError, type Observer } from '../upload/request.js';
+import { outcome, send, type State } from '../upload/tus.js';
 import { check, type Film, type Job } from './film.js';
-import type { Price, Published } from './types.js';
+import type { Price } from './types.js';
 
 /** Failures without progress after which the next gateway is tried, and the ms before that. */
 const MAX_FAILURES = 3;
@@ -52,43 +52,22 @@ export async function deliver(gateways: readonly string[], film: Film, job: Job)
     }
 }
 
-/** Uploads to the super-node of an invitation. The warnings are those that the node adds to the film's findings. */
-export async function publishInvited(invitation: string, gateways: readonly string[], film: Film, job: Job): Promise<Published> {
-    const [, site = gateways[0], token = ''] = /^(?:(.*)\/upload#)?(.*)$/.exec(invitation.trim()) ?? [];
-    check(site, 'a token needs the address of its node in gateways');
-    const metadata = { filename: film.stem, filetype: film.type, title: film.title ?? '', description: film.description ?? '', link: film.link };
-
-    const name = `nsn.upload.${film.id} ${site} ${JSON.stringify(metadata)}`;
-    let url = job.store.getItem(name);
-    if (!url || !(await exists(url))) {
-        await requireConsent(job, undefined, film);
-        const location = job.location === 'keep' ? 'keep' : 'remove';
-        url = await create(`${site}/v1/uploads`, { authorization: `Bearer ${token}` }, film.bytes.size, { ...metadata, location });
-        job.store.setItem(name, url);
-    }
-
-    const { content_id: id, link, message } = await finish(url, film, job, Infinity);
-    job.store.setItem(name, '');
-    if (id === null || link === null) throw new Error('the node names no link');
-
-    // The node makes the same check, so its message repeats the findings.
-    const added = film.findings.reduce((rest, finding) => rest.replace(finding, ''), message).trim();
-    return { id, link: link + film.fragment, warnings: added ? [added] : [] };
-}
-
-async function exists(url: string): Promise<boolean> {
-    try {
-        return (await stateOf(url)).state !== 'failed';
-    } catch (error) {
-        return !hasStatus(error, 404);
-    }
-}
-
 /** Sends what an upload lacks, and waits until it is stored. */
-async function finish(url: string, { bytes }: Film, job: Job, maxFailures: number): Promise<State> {
+export async function finish(url: string, film: Film, job: Job, maxFailures: number): Promise<State> {
+    const observer = observerOf(film, job, maxFailures);
+    await send(url, film.bytes, observer);
+
+    job.report({ stage: 'storing' });
+    const state = await outcome(url, observer);
+    if (state.state !== 'done') throw new Error(state.message);
+    return state;
+}
+
+/** Reports the progress of an upload, and gives up after `maxFailures` without any. */
+export function observerOf({ bytes }: Film, job: Job, maxFailures: number): Observer {
     let failures = 0;
     let furthest = 0;
-    const observer: Observer = {
+    return {
         signal: job.signal,
         onProgress(done) {
             if (done > furthest) failures = 0;
@@ -100,10 +79,4 @@ async function finish(url: string, { bytes }: Film, job: Job, maxFailures: numbe
             job.report({ stage: 'waiting', reason: error.message });
         },
     };
-
-    await send(url, bytes, observer);
-    job.report({ stage: 'storing' });
-    const state = await outcome(url, observer);
-    if (state.state !== 'done') throw new Error(state.message);
-    return state;
 }

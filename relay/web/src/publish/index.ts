@@ -1,8 +1,9 @@
 /** `nsn-video/publish`: publishes a film from a page or from Node.js. Players do not load it. */
 
-import { prepare, type Job } from './film.js';
-import { publishInvited } from './gateway.js';
-import { placeLink, siteOf } from './site.js';
+import { readAttachments } from './attachments.js';
+import { check, prepare, type Job } from './film.js';
+import { publishInvited } from './invitation.js';
+import { gatewaysOf, placeLink, siteOf } from './site.js';
 import type { FilmFile, Published, PublishOptions, Signer, Store } from './types.js';
 
 export type * from './types.js';
@@ -31,14 +32,20 @@ export async function publish(file: FilmFile, signer: Signer, options: PublishOp
             options.onProgress?.(progress);
         },
     };
-    const gateways = (options.gateways ?? []).map(siteOf);
+    const gateways = gatewaysOf(options);
     const given = options.site === undefined ? undefined : siteOf(options.site);
     const invited = 'token' in signer ? /^(.*)\/upload#/.exec(signer.token.trim())?.[1] : undefined;
+
+    const attachments = await readAttachments(signer, options);
+    if (!('token' in signer)) {
+        check(options.register === undefined, 'register is only for invitations, since an account always registers its film: leave it out');
+        check(gateways.length > 0, "an account needs a gateway: give a node's https:// address in gateways (--gateway)");
+    }
 
     const film = await prepare(file, job);
     const { warnings: added = [], ...published } =
         'token' in signer
-            ? await publishInvited(signer.token, gateways, film, job)
+            ? await publishInvited(signer.token, gateways, film, attachments, job)
             : await (await import('./wallet.js')).publishRegistered(signer, gateways, film, job);
 
     const link = placeLink(published.link, { given, invited, gateways });

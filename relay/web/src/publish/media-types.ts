@@ -49,8 +49,28 @@ const TYPES = new Map([
 /** The extensions that decide by default. One more would give its files other ids than they were published with. */
 const BASIC = ['mp4', 'm4v', 'webm', 'mkv', 'mov', 'm4a', 'mp3'];
 
-/** The type for an extension in lower case, or else the one that the system has reported, without its parameters. */
-export function mediaTypeOf(extension: string, reported: string, list: PublishOptions['mediaTypes']): string {
-    const known = list === 'all' || BASIC.includes(extension) ? TYPES.get(extension) : undefined;
-    return known ?? /^[\w./+-]{3,32}(?=;|$)/.exec(reported)?.[0] ?? 'application/octet-stream';
+const UNKNOWN = 'application/octet-stream';
+
+/** What is known of a file's type. */
+export interface TypeHints {
+    /** In lower case. */
+    readonly extension: string;
+    /** The type that the system has reported. */
+    readonly reported: string;
+    /** The type that its bytes show. */
+    readonly detected: string | undefined;
+}
+
+/** The type by the extension, or else the reported one without its parameters. The bytes decide on request, or if neither names a type. */
+export function mediaTypeOf({ extension, reported, detected }: TypeHints, options: Pick<PublishOptions, 'mediaTypes' | 'detectType'>): string {
+    const known = options.mediaTypes === 'all' || BASIC.includes(extension) ? TYPES.get(extension) : undefined;
+    const named = known ?? /^[\w./+-]{3,32}(?=;|$)/.exec(reported)?.[0] ?? UNKNOWN;
+
+    const isUnnamed = named === UNKNOWN && !TYPES.has(extension);
+    return options.detectType || isUnnamed ? (detected ?? named) : named;
+}
+
+/** Whether a type names the table of a film file. */
+export function isFilmFile(type: string | undefined): boolean {
+    return type?.includes(';film=') ?? false;
 }

@@ -1,6 +1,7 @@
 /** Decides which site the link of a published film names. The script of that site reads the key of a private film. */
 
 import { parseLink } from '../link.js';
+import type { PublishOptions } from './types.js';
 
 /** The sites that the publisher has named, each without a slash at its end. */
 export interface Sites {
@@ -14,6 +15,11 @@ export interface Sites {
 /** An address in its usual form, without a slash at its end. */
 export function siteOf(address: string): string {
     return new URL(address).href.replace(/\/+$/, '');
+}
+
+/** The gateways that the options name, or else the node at `rpc` if that is an HTTP address. */
+export function gatewaysOf({ gateways = [], rpc = '' }: PublishOptions): string[] {
+    return (gateways.length === 0 && /^https?:/i.test(rpc) ? [rpc] : gateways).map(siteOf);
 }
 
 /** The link at the site that it may name. A node's answer decides that only for a link without a key. */

@@ -48,9 +48,9 @@ export interface Store {
 }
 
 export interface PublishOptions {
-    /** Addresses of nodes that take the film, in order of preference. */
+    /** Addresses of nodes that take the film, in order of preference; default: `rpc`, if that is an HTTP address. */
     readonly gateways?: readonly string[] | undefined;
-    /** WebSocket address of a node's JSON-RPC. Not needed with an invitation. */
+    /** HTTP or WebSocket address of a node's JSON-RPC; default: the first of `gateways` that answers. Not needed with an invitation. */
     readonly rpc?: string | undefined;
     /** At most 400 bytes; default: that of the link, or else the name of the file. */
     readonly title?: string | undefined;
@@ -69,6 +69,14 @@ export interface PublishOptions {
      * and mp3; `all` has those of `nsn-node`. Other files keep their own `type`.
      */
     readonly mediaTypes?: 'basic' | 'all' | undefined;
+    /** Lets the bytes decide the media type, so that a film file keeps its qualities, subtitles and poster. It can change the id. */
+    readonly detectType?: boolean | undefined;
+    /** A JPEG file of at most 1 MiB. Only for a public film with an invitation. */
+    readonly poster?: Bytes | undefined;
+    /** WebVTT, SRT or ASS files of at most 1 MiB, by language tag such as `pt-BR`. Only for a public film with an invitation. */
+    readonly subtitles?: Readonly<Record<string, Bytes>> | undefined;
+    /** Lets the upload worker of an invitation's node register the film. A public title and description then stay in the chain's history. */
+    readonly register?: boolean | undefined;
     /** 2 to 5; default: 3. */
     readonly copies?: number | undefined;
     /** 1 to 104; default: 52. */

@@ -2,9 +2,11 @@
 
 import { parseLink } from '../link.js';
 import { toHex } from '../manifest.js';
-import { BEST, Chain, type LinkTarget, type Transaction } from './chain.js';
+import { Chain, type LinkTarget } from './chain.js';
 import { check, utf8, type Film, type Job } from './film.js';
 import { askForRoom, deliver, requireConsent } from './gateway.js';
+import { Rpc } from './rpc.js';
+import { callOf, Runtime, type Call } from './runtime.js';
 import type { ExtensionSigner, PolkadotApiSigner, Price, Published } from './types.js';
 
 const GIB = 1n << 30n;
@@ -20,7 +22,7 @@ const NAME_DIGITS = 16;
 interface LinkPlan {
     /** The end of the film's address. */
     readonly path: string;
-    readonly call?: Transaction;
+    readonly call?: Call;
     readonly deposit: bigint;
     /** Whether it has no viewers yet, so that it can be set before the film has arrived. */
     readonly isNew: boolean;
@@ -32,13 +34,9 @@ interface Terms {
 }
 
 export async function publishRegistered(signer: ExtensionSigner | PolkadotApiSigner, gateways: readonly string[], film: Film, job: Job): Promise<Published> {
-    check(job.rpc && gateways.length > 0, 'an account needs rpc and gateways');
-    const chain = new Chain(job.rpc, signer);
-    const close = chain.close.bind(chain);
-    job.signal.addEventListener('abort', close);
-
+    const rpc = new Rpc(job.rpc ? [job.rpc] : gateways, job);
     try {
-        await chain.connected();
+        const chain = new Chain(rpc, await Runtime.load(rpc), signer);
         if (!(await isRegistered(chain, film))) {
             await askForRoom(gateways, chain.address, film, job.signal);
             await register(chain, film, job);
@@ -55,13 +53,12 @@ export async function publishRegistered(signer: ExtensionSigner | PolkadotApiSig
         job.signal.throwIfAborted();
         throw error;
     } finally {
-        job.signal.removeEventListener('abort', close);
-        close();
+        rpc.close();
     }
 }
 
 async function isRegistered(chain: Chain, { id }: Film): Promise<boolean> {
-    const found = await chain.api.apis.CatalogueApi.content(`0x${id}`, BEST);
+    const found = await chain.registration(id);
     if (found?.state.type === 'TakenDown') throw new Error('this film was taken down');
     if (found?.state.type !== 'Active') return false;
     if (!chain.isOwn(found.publisher)) throw new Error(`another account, ${found.publisher}, has registered this film as ${id}`);
@@ -75,10 +72,12 @@ async function register(chain: Chain, film: Film, job: Job): Promise<void> {
     const link = await planLink(chain, film, job);
     await requireConsent(job, await affordablePrice(chain, film, { copies, weeks }, link), film);
 
-    const values = { id: `0x${film.id}`, bytes: BigInt(film.bytes.size), copies, weeks, media_type: utf8(film.type), title: shortTitle(film) };
+    // The chain stores a media type without its parameters.
+    const type = film.type.replace(/;.*/, '');
+    const values = { id: `0x${film.id}`, bytes: BigInt(film.bytes.size), copies, weeks, media_type: utf8(type), title: shortTitle(film) };
     job.report({ stage: 'signing' });
     try {
-        await chain.submit(chain.api.tx.Catalogue.publish(values), ...(link.isNew && link.call ? [link.call] : []));
+        await chain.submit(callOf('Catalogue', 'publish', values), ...(link.isNew && link.call ? [link.call] : []));
     } catch (error) {
         // The call of a page that was reloaded may have been faster.
         if (!(await isRegistered(chain, film))) throw error;
@@ -87,13 +86,13 @@ async function register(chain: Chain, film: Film, job: Job): Promise<void> {
 
 /** The price, with all of the week that has begun. Fails if the account has less. */
 async function affordablePrice(chain: Chain, film: Film, { copies, weeks }: Terms, link: LinkPlan): Promise<Price> {
-    const { price, units } = await chain.api.apis.CatalogueApi.summary(BEST);
+    const { price, units } = await chain.summary();
     if (units === 0n) throw new Error('the chain has no storage nodes yet');
     const rent = divideUp(BigInt(film.bytes.size * copies) * price, GIB) * BigInt(weeks + 1);
-    const deposit = (await chain.api.constants.Catalogue.ContentDeposit()) + link.deposit;
+    const deposit = chain.contentDeposit + link.deposit;
     const text = `up to ${await chain.format(rent)} for ${String(weeks)} weeks, and a deposit of ${await chain.format(deposit)}`;
 
-    const { free } = (await chain.api.query.System.Account.getValue(chain.address, BEST)).data;
+    const free = await chain.freeBalance();
     if (free < rent + deposit) throw new Error(`${chain.address} has ${await chain.format(free)}, but the film costs ${text}`);
     return { rent, deposit, text };
 }
@@ -103,14 +102,12 @@ async function planLink(chain: Chain, film: Film, job: Job): Promise<LinkPlan> {
     check(given === undefined || (owner !== '-' && chain.isOwn(owner)), `the link is not one of ${chain.address}`);
     const name = film.link || film.id.slice(0, NAME_DIGITS);
 
-    let known;
-    try {
-        known = await chain.api.apis.LinkApi.link(chain.address, utf8(name), BEST);
-    } catch (error) {
-        if (!/LinkApi.* not found/.test(String(error))) throw error;
+    if (!chain.hasLinks) {
         check(!film.link, 'the runtime of this chain is too old for links');
         return { path: `${film.fragment ? 'private' : 'watch'}/${film.id}`, deposit: 0n, isNew: false };
     }
+
+    const known = await chain.link(name);
     check(film.fragment || known?.target.title.length !== 0, 'that link is private: give all of it, with its key');
 
     const target: LinkTarget = {
@@ -121,9 +118,9 @@ async function planLink(chain: Chain, film: Film, job: Job): Promise<LinkPlan> {
     const path = `${film.fragment ? 'private' : 'film'}/${chain.address}/${name}`;
     if (known && describe(known.target) === describe(target)) return { path, deposit: 0n, isNew: false };
 
-    const base = await chain.api.constants.Catalogue.ContentDeposit();
+    const base = chain.contentDeposit;
     const deposit = base + divideUp(base * BigInt(target.title.length + target.description.length), BYTES_PER_DEPOSIT) - (known?.deposit ?? 0n);
-    return { path, call: chain.api.tx.Catalogue.set_link({ name: utf8(name), target }), deposit: deposit > 0n ? deposit : 0n, isNew: !known };
+    return { path, call: callOf('Catalogue', 'set_link', { name: utf8(name), target }), deposit: deposit > 0n ? deposit : 0n, isNew: !known };
 }
 
 function describe({ content, title, description }: LinkTarget): string {

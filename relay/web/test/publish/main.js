@@ -14,20 +14,29 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
+import { decrypt, subtitlesOf } from '../../dist/nsn-private.js';
+import { createClient } from '../../dist/nsn-video.js';
 import { publish } from '../../dist/publish.js';
 import { answer } from '../../examples/server.js';
 import { CASES, fileOf, withoutLocation } from '../media-cases.js';
 import { until } from '../pages/remote.js';
+import { publish as split } from '../relay.js';
 import { run } from '../uploads/clients.js';
 import { person } from '../uploads/page.js';
 import { startLine } from '../uploads/proxies.js';
-import { keyFile, startNetwork, wallet } from './network.js';
+import { startFaultyRpc, startSocketProxy } from './faults.js';
+import { hardwareWallet, keyFile, startNetwork, wallet } from './network.js';
 
 const SAMPLE = join(import.meta.dirname, '../../../../scripts/media/sample.mp4');
 const LONG_TITLE = 'Лекции <b>по истории древнего мира, осенний семестр, часть 1/2';
 
+const SUBTITLES = '1\n00:00:00,000 --> 00:00:02,000\nGood evening\n';
+
+/** Accounts that `funded` gives money. */
+const NEWCOMERS = ['Faults', 'Reload', 'Spender', 'Parts', 'Ledger'];
+
 /** The development chain has no funds for `Poor`. */
-const PUBLISHERS = ['Alice', 'Bob', 'Charlie', 'Dave', 'Poor'];
+const PUBLISHERS = ['Alice', 'Bob', 'Charlie', 'Dave', 'Poor', ...NEWCOMERS];
 
 const folder = await mkdtemp(join(tmpdir(), 'nsn-publish.'));
 const nodes = [];
@@ -42,6 +51,22 @@ async function save(name, bytes) {
     return join(folder, name);
 }
 
+/** Makes a file of the sample with these options of ffmpeg. */
+async function convert(name, ...args) {
+    await run('ffmpeg', '-v', 'error', '-i', SAMPLE, ...args, join(folder, name));
+    return join(folder, name);
+}
+
+/** Runs `nsn-video publish`. */
+const nsnVideo = (...args) => promisify(execFile)(process.execPath, [join(import.meta.dirname, '../../dist/cli.js'), 'publish', ...args], { env: { HOME: folder } });
+
+/** A wallet with 10 UNIT. */
+async function funded(name) {
+    const account = wallet(name);
+    await validator.command('account', 'send', account.address, '10', '--key-file', join(folder, 'Ferdie.key'));
+    return account;
+}
+
 async function copies(id) {
     const isWhole = async (node) => (await download(`${node.url}/v1/content/${id}`)).length > 1000;
     await until('three copies', async () => (await Promise.all(storage.map(isWhole))).every(Boolean), 90);
@@ -51,7 +76,7 @@ async function copies(id) {
 describe('publishing with an account', { concurrency: true, timeout: 600_000 }, () => {
     before(async () => {
         ({ validator, gateway, storage } = await startNetwork(folder, nodes, PUBLISHERS.map((name) => wallet(name).address)));
-        options = { gateways: [gateway.url], rpc: `ws://${validator.address}`, weeks: 2 };
+        options = { gateways: [gateway.url], weeks: 2 };
     });
     after(async () => {
         nodes.forEach((node) => node.process.kill('SIGKILL'));
@@ -81,6 +106,7 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
     test('refusals come before the signature', async () => {
         for (const [name, more, expected] of [
             ['Eve', {}, /no gateway for that account/],
+            ['Alice', { rpc: storage[0].url }, /does not answer JSON-RPC.*json_rpc = true/],
             ['Poor', {}, /has 0 UNIT/],
             ['Alice', { confirm: () => false }, /nothing was published or paid/],
             ['Alice', { title: 'я'.repeat(201) }, /400 bytes/],
@@ -94,10 +120,88 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         assert.equal((await fetch(`${gateway.url}/v1/uploads/films/${'0'.repeat(64)}`, { method: 'PUT', body: 'x' })).status, 402);
     });
 
-    test('a page publishes a private film across a reload', async (context) => {
+    test('rate limits, lost responses and an emptied pool at an older front cost no further signature', async (context) => {
+        const account = await funded('Faults');
+        const faults = { state_getMetadata: ['limit', 'limit'], author_submitExtrinsic: ['lose'], chain_getBlock: ['lose'] };
+        const isRecent = ({ method, params }) => method === 'system_properties' || params[0] === 'Metadata_metadata_at_version';
+        const rpc = await startFaultyRpc(context, gateway.url, (call) => (isRecent(call) ? 'refuse' : faults[call.method]?.shift()));
+        const file = randomFile(5000);
+
+        const published = await publish(file, account, { ...options, rpc });
+        faults.author_submitExtrinsic.push('drop');
+        await publish(file, account, { ...options, rpc, title: 'Corrected' });
+        assert.equal((await gateway.call('content_v1_link', [published.id])).title, 'Corrected');
+        assert.deepEqual(Object.values(faults).flat(), []);
+
+        assert.deepEqual(await publish(file, account, { ...options, rpc: await startSocketProxy(context, validator.address) }), published);
+        assert.equal(account.signer.count, 2);
+    });
+
+    test('two calls for one film that sign at the same time pay once', async () => {
+        const { address, signer } = await funded('Reload');
+        const waiting = [];
+        const signPayload = async (payload) => {
+            waiting.push(payload);
+            await until('both signatures', async () => waiting.length === 2, 60);
+            return signer.signPayload(payload);
+        };
+        const file = randomFile(5000);
+
+        const [one, other] = await Promise.all([gateway, validator].map(({ url }) => publish(file, { address, signer: { signPayload } }, { gateways: [url], rpc: gateway.url })));
+        assert.equal(one.id, other.id);
+        assert.equal(await validator.call('system_accountNextIndex', [address]), 1);
+    });
+
+    test('a signer of the metadata hash publishes at the front', async () => {
+        const { address } = await funded('Ledger');
+        const { link } = await publish(randomFile(5000), hardwareWallet('Ledger'), { rpc: `${gateway.url}/`, link: 'talk' });
+        assert.equal(link, `${gateway.url}/film/${address}/talk`);
+    });
+
+    test('a call that the pool or the chain refuses names the reason', async () => {
+        const account = await funded('Spender');
+        await assert.rejects(publish(randomFile(9), { ...account, signer: wallet('Poor').signer }, options), /the node refuses the call: .*bad signature/);
+
+        const confirm = async () => validator.command('account', 'send', wallet('Ferdie').address, '9.9', '--key-file', await keyFile(folder, 'Spender'));
+        await assert.rejects(publish(randomFile(9), account, { ...options, confirm }), /the chain refuses the call: FundsUnavailable/);
+    });
+
+    test('an invitation takes a poster and subtitles, and the saved film file keeps them with detectType', async () => {
+        const token = (await validator.command('upload', 'invite', 'parts')).trim();
+        const poster = await convert('poster.jpg', '-frames:v', '1');
+        const subtitles = await save('talk.srt', SUBTITLES);
+
+        await assert.rejects(nsnVideo(SAMPLE, '--invitation', token, '--subtitles', `en=${poster}`), /the node refuses subtitles.en: /);
+        const { stdout, stderr } = await nsnVideo(SAMPLE, '--invitation', token, '--poster', poster, '--subtitles', `en=${subtitles}`, '--register');
+        const [, id] = stdout.split('\n');
+        const content = `${validator.url}/v1/content/${id}`;
+        assert.match(await page(`${content}/subtitles.en.vtt`), /Good evening/);
+        assert.deepEqual(await download(`${content}/poster.jpg`), await readFile(poster));
+        assert.match(stderr, /not registered.*no upload worker/);
+
+        const saved = new File([await download(content)], 'saved.mp4');
+        const registered = await publish(saved, await funded('Parts'), { ...options, detectType: true });
+        assert.deepEqual([registered.id, registered.warnings], [id, undefined]);
+
+        const secret = await publish(saved, { token }, { private: true, detectType: true });
+        const ciphertext = await download(`${validator.url}/v1/content/${secret.id}`);
+        const decrypted = await decrypt(ciphertext.length, (start, end) => [ciphertext.subarray(start, end)], secret.link.split('#k=')[1]);
+        const [track] = await subtitlesOf(decrypted, new AbortController().signal);
+        assert.match(await page(track.url), /Good evening/);
+
+        const plain = await publish(saved, { token });
+        assert.equal(plain.id, split(await download(content), 'video/mp4').id);
+        assert.match(plain.warnings[0], /film file.*detectType/);
+
+        assert.equal((await publish(saved, { token }, { detectType: true })).id, id);
+        assert.equal((await publish(new Blob([saved]), { token })).id, id);
+    });
+
+    test('a page of another origin repacks and publishes a private film across a reload', async (context) => {
         const account = wallet('Bob');
+        const recording = await convert('recording.mkv', '-c', 'copy');
         const line = Object.assign(await startLine(context, () => gateway.url), { rate: 100 });
-        const site = createServer((request, response) => answer(request, response, line.url, '', (text) => text.replace('127.0.0.1:9944', validator.address)));
+        const site = createServer((request, response) => answer(request, response, line.url, ''));
         await once(site.listen(0, 'localhost'), 'listening');
         context.after(() => site.close().closeAllConnections());
 
@@ -109,7 +213,8 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
             await browser.run((address) => {
                 window.injectedWeb3 = { test: { enable: () => ({ accounts: { get: () => [{ address }] }, signer: { signPayload: window.signPayload } }) } };
             }, account.address);
-            await (await browser.page.$('[name=film]')).uploadFile(SAMPLE);
+            await (await browser.page.$('[name=film]')).uploadFile(recording);
+            await browser.click('[name=repack]');
             await browser.click('[name=private]');
             await browser.click('button');
         };
@@ -124,6 +229,18 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         await inspect('wallet');
         assert.equal(account.signer.count, 1);
         assert.equal((await gateway.call('content_v1_link', [/private\/(.*)#/.exec(link)[1]])).title, '');
+
+        await gateway.command('content', 'get', link, '-o', join(folder, 'repacked'));
+        const probed = await run('ffprobe', '-v', 'error', '-show_entries', 'stream=codec_name:format=format_name', '-of', 'csv', join(folder, 'repacked'));
+        assert.match(probed, /h264[^]*aac[^]*mp4/);
+
+        // The upload worker gives the type of a private film a parameter.
+        const ciphertext = await save('ciphertext', await download(link.replace('/private/', '/v1/link/').replace(/#.*/, '.mp4')));
+        const { content_id: id } = JSON.parse(await validator.command('content', 'publish', ciphertext, '--media-type', 'application/vnd.nsn.private;v=a.1', '--json'));
+        for (const src of [`${link}.`, `${validator.url}/private/${id}${new URL(link).hash}&utm_source=x`]) {
+            await browser.run((src) => document.querySelector('nsn-video').replaceWith(Object.assign(document.createElement('nsn-video'), { src })), src);
+            await plays();
+        }
 
         // The command makes a new version under the same key.
         const key = await keyFile(folder, 'Bob');
@@ -153,8 +270,10 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         await shows('весенний');
         await until('the new title', async () => (await found('весенний')).length === 1 && (await found('осенний')).length === 0);
 
-        const second = await publish(randomFile(5000), wallet('Charlie'), { ...options, link: first.link });
+        const second = await publish(randomFile(5000), wallet('Charlie'), { ...options, rpc: `ws://${validator.address}`, link: `${first.link}.` });
         await shows(second.id);
+        assert.equal(await createClient().url(`${second.link}&utm_source=x`), `${gateway.url}/v1/content/${second.id}`);
+        assert.equal((await (await createClient({ relays: [gateway.url] }).fetch(name)).blob()).size, 5000);
         assert.match(await page(second.link), /весенний[^]*Replaced on[^]*&lt;b&gt;New/);
         await until('one entry', async () => (await found('Лекции')).join() === `href="./film/${name}`);
         assert.match(await page(`${gateway.url}/v1/oembed?url=${second.link}`), new RegExp(`embed/${name}`));
@@ -193,9 +312,8 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
 
     test('further media types change an id only on request', async () => {
         const invitation = (await validator.command('upload', 'invite', 'types')).trim();
-        const file = await save('song.FLAC', randomBytes(5000));
-        const args = [join(import.meta.dirname, '../../dist/cli.js'), 'publish', file, '--invitation', invitation];
-        const command = (...more) => promisify(execFile)(process.execPath, [...args, ...more], { env: { HOME: folder } });
+        const file = await save('song.FLAC', Buffer.alloc(5000));
+        const command = (...more) => nsnVideo(file, '--invitation', invitation, ...more);
         const idOf = async (...more) => JSON.parse(await validator.command('content', 'publish', file, '--json', ...more)).content_id;
 
         // First, since a node keeps the type of bytes that it has already.
@@ -218,8 +336,9 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         const key = await save('notepad.key', Buffer.from('\ufeff//Dave\r\n', 'utf16le'));
         const invitation = (await validator.command('upload', 'invite', 'command')).trim();
 
-        const [, id] = await command(file, '--key-file', key, '--rpc', options.rpc, '--gateway', gateway.url);
+        const [, id] = await command(file, '--key-file', key, '--rpc', gateway.url);
         await copies(id);
+        assert.equal((await command(file, '--key-file', key, '--rpc', `ws://${validator.address}`, '--gateway', gateway.url))[1], id);
         const [link, same] = await command(file, '--invitation', invitation);
         assert.equal(same, id);
         assert.match(await page(link), /<h1><bdi>two words</);

@@ -3,6 +3,7 @@ import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { createDerive, DEV_MINI_SECRET, sr25519, sr25519Derive, ss58Address } from '@polkadot-labs/hdkd-helpers';
 import { TypeRegistry } from '@polkadot/types';
+import { getTxCreator, withMetadataHash } from 'polkadot-api/tx-creator';
 import { Node, nsnNode, until } from '../../../../node/js/test/network.js';
 
 const derive = createDerive({ seed: DEV_MINI_SECRET, curve: sr25519, derive: sr25519Derive });
@@ -21,6 +22,13 @@ export function wallet(name) {
         },
     };
     return { address: ss58Address(pair.publicKey), signer };
+}
+
+/** A `txCreator` of polkadot-api that signs the hash of the metadata, as a Ledger does. */
+export function hardwareWallet(name) {
+    const { publicKey, sign } = derive(`//${name}`);
+    const creator = withMetadataHash({ decimals: 12, tokenSymbol: 'UNIT' })(getTxCreator(publicKey, 'Sr25519', sign));
+    return Object.assign(creator, { publicKey });
 }
 
 export async function keyFile(folder, name) {
@@ -43,7 +51,7 @@ export async function startNetwork(folder, nodes, publishers) {
     };
 
     const settings = join(folder, 'gateway.toml');
-    await writeFile(settings, `http.upload = { room = "100MiB", accounts = ${JSON.stringify(publishers)} }`);
+    await writeFile(settings, `http.json_rpc = true\nhttp.upload = { room = "100MiB", accounts = ${JSON.stringify(publishers)} }`);
     const asGateway = ['--relay', `--nsn-config=${settings}`];
     const validator = await start('validator', ['--alice', '--validator', '--force-authoring', '--super-node', ...asGateway]);
 
