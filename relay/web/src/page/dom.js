@@ -9,6 +9,17 @@ export const part = (id) => /** @type {HTMLElement} */ (document.getElementById(
 /** @type {(id: string) => HTMLInputElement} */
 export const field = (id) => /** @type {HTMLInputElement} */ (part(id));
 
+/** @type {<K extends keyof HTMLElementTagNameMap>(tag: K, properties?: Partial<HTMLElementTagNameMap[K]>) => HTMLElementTagNameMap[K]} */
+export const create = (tag, properties) => Object.assign(document.createElement(tag), properties);
+
+/**
+ * Sets the text of an element unless it has that text. A screen reader would say it again, and a selection would be lost.
+ * @type {(element: HTMLElement, text: string) => void}
+ */
+export function setText(element, text) {
+    if (element.textContent !== text) element.textContent = text;
+}
+
 /** @type {(text: string) => string} */
 export const sentence = (text) => text && `${text.charAt(0).toUpperCase()}${text.slice(1).replace(/\.$/, '')}.`;
 

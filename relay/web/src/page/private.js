@@ -1,5 +1,6 @@
 /** The page of a private film. The key stays in this script, and relays deliver only ciphertext. */
-import { decrypt } from '../private/decrypt.js';
+import { keyOf } from '../private/cipher.js';
+import { collect, decrypt } from '../private/decrypt.js';
 import { addressOf, fileName, subtitlesOf } from '../private/playback.js';
 import { keepFragment, part, ROOT, sentence } from './dom.js';
 import { say } from './player.js';
@@ -21,12 +22,18 @@ const REFUSALS = new Map([
     [451, 'the operator of this node withholds this film, or it was taken down'],
 ]);
 
+const NO_PICTURE = 'This browser cannot decode the picture of this film. Try another browser, or download it for a player such as VLC.';
+
 const video = /** @type {HTMLVideoElement} */ (document.querySelector('video'));
 const content = `${ROOT}v1/content/${video.dataset.private}`;
+const key = keyOf(location.hash);
 const { signal: forever } = new AbortController();
 
 /** Length of the ciphertext, known with its first byte. */
 let size = 0;
+
+/** Why the film has no picture; empty if it has one. It is shown again after an outage. */
+let pictureNotice = '';
 
 class Refusal extends Error {}
 
@@ -74,7 +81,7 @@ async function* read(start, end, signal) {
         signal.throwIfAborted();
         try {
             for await (const bytes of request(start, Math.min(end, start + PIECE), signal)) {
-                if (failures > 0) say('');
+                if (failures > 0) say(pictureNotice);
                 failures = 0;
                 start += bytes.length;
                 yield bytes;
@@ -93,20 +100,48 @@ function showTexts({ title, description }) {
     if (title) document.title = part('title').textContent = title;
     document.querySelector('.description')?.replaceChildren(description);
 
+    const link = `${location.origin}${location.pathname}#k=${key}`;
     const frame = Object.assign(document.createElement('iframe'), { width: 640, height: 360, title, allow: 'fullscreen' });
-    frame.src = location.href.replace(`${ROOT}private/`, `${ROOT}private/embed/`);
-    const values = [location.href, frame.outerHTML];
+    frame.src = link.replace(`${ROOT}private/`, `${ROOT}private/embed/`);
+    const values = [link, frame.outerHTML];
     document.querySelectorAll('#share input').forEach((field, at) => field.setAttribute('value', values[at] ?? ''));
+}
+
+/**
+ * Says so if the browser cannot decode the picture. Chromium then plays the sound, and reports no error.
+ * @param {import('../private/decrypt.js').PrivateFilm} film
+ */
+async function checkPicture(film) {
+    const isMissing = video.videoWidth === 0 && (await hasUncommonPicture(film));
+    // Safari can report the size later than the metadata.
+    const notice = isMissing && video.videoWidth === 0 ? NO_PICTURE : '';
+    if (notice === pictureNotice) return;
+
+    pictureNotice = notice;
+    say(notice);
+}
+
+/**
+ * Whether a film may have pictures in an uncommon format. A file with only sound can have the type of a video too.
+ * @param {import('../private/decrypt.js').PrivateFilm} film
+ */
+async function hasUncommonPicture({ type, size, read }) {
+    if (type.startsWith('audio/')) return false;
+
+    const { diagnose } = await import('../upload/check.js');
+    const found = await diagnose({ size, slice: (start, end) => collect(read(start, Math.min(end, size), forever)) });
+    return !!(found.moov ? found.video : found.container);
 }
 
 async function start() {
     keepFragment(() => video);
     for await (const first of read(0, 1, forever)) void first;
-    const film = await decrypt(size, read, location.hash.replace('#k=', ''), forever);
+    const film = await decrypt(size, read, key, forever);
     showTexts(film);
 
     // A failure to decrypt has a better explanation.
     video.onerror = () => document.querySelector('.notice[hidden]') && say('This browser does not play the format of this film.');
+    video.onloadedmetadata = video.onresize = () => checkPicture(film).catch(explain);
     video.src = await addressOf(film, `${ROOT}private/worker.js`, forever, explain);
     const target = video.src.startsWith('blob:') ? { href: video.src, download: fileName(film) } : { href: `${video.src}?download` };
     Object.assign(document.getElementById('download') ?? {}, target, { hidden: false });

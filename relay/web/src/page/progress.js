@@ -2,7 +2,7 @@
  * The progress of an upload, and the time that is left.
  * @import { Observer } from '../upload/request.js'
  */
-import { part, sentence } from './dom.js';
+import { part, sentence, setText } from './dom.js';
 
 /** Milliseconds of progress from which the time left is estimated: at least, and at most. */
 const MIN_SAMPLE_MS = 1500;
@@ -22,8 +22,7 @@ function duration(seconds) {
 
 /** @type {(stage: string, detail?: string) => void} */
 export function showStage(stage, detail = '') {
-    // A screen reader says each change.
-    if (part('stage').textContent !== stage) part('stage').textContent = stage;
+    setText(part('stage'), stage);
     part('left').textContent = detail;
 }
 

@@ -1,192 +1,100 @@
-/** The page `/upload`: its form, and the course of an upload. All texts of others stay text. */
-import { newKey, PRIVATE_TYPE, toBase64Url } from '../private/cipher.js';
-import { encrypt, readPlaintext } from '../private/encrypt.js';
-import { inspect } from '../upload/inspect.js';
-import { hasStatus, request, retrying } from '../upload/request.js';
-import { create, outcome, send, stateOf } from '../upload/tus.js';
-import { field, keepFragment, part, recall, remember, ROOT, sentence } from './dom.js';
+/** The page `/upload`: the course of an upload, a change and a removal. All texts of others stay text. */
+import { hasStatus } from '../upload/request.js';
+import { outcome, send, stateOf } from '../upload/tus.js';
+import { withoutCovered } from './advice.js';
+import { begin, discard } from './begin.js';
+import { field, keepFragment, part, sentence, setText } from './dom.js';
 import { rememberSecret, showFilms } from './films.js';
-import { makePoster } from './poster.js';
+import { adaptForm, changed, inspectChoice, isConfirmed, readAttachments, readTitleAndDescription, readUpload, resetForm } from './form.js';
+import { attachToLink, changeLink, findLink, overview, refresh, removeFilm, token, watch } from './invitation.js';
 import { percent, progressView, showStage, size } from './progress.js';
+import { statusOf, statusView } from './publication.js';
+import { forget, unfinished } from './unfinished.js';
 
 /**
  * @import { Observer } from '../upload/request.js'
- * @import { Bytes } from '../upload/tus.js'
- * @import { Film, Link } from './films.js'
- * @typedef {{ max_size: number, free: number, invitation: { name: string, expires_ms: number, films: Film[], links: Link[] } }} Permission
- * @typedef {{ title: string, description: string, link: string, location: string }} Details
- * @typedef {object} Upload What the browser remembers until the film has its link.
- * @property {string} url Empty until it has begun.
- * @property {string} name
- * @property {number} size
- * @property {number} lastModified
- * @property {Details} details
- * @property {string} key Empty for a public film.
- * @property {string} digest Of a private film's plaintext.
- * @property {string[]} findings
+ * @import { Source } from './begin.js'
+ * @import { Film, Link } from './invitation.js'
+ * @import { Upload } from './unfinished.js'
  */
 
-const ENDPOINT = `${ROOT}v1/uploads`;
+const showPublication = statusView(part('publication'), true);
 
-const token = location.hash.slice(1);
-const authorization = { authorization: `Bearer ${token}` };
+/** Name of the link that the last upload has got. */
+let publishedName = '';
 
-/** The key in `localStorage` for the unfinished uploads of this invitation. */
-let storageKey = '';
-
-/** The link that the form changes. @type {Link | undefined} */
-let changed;
-
-/** @type {() => Upload[]} */
-const unfinished = () => recall(storageKey, []);
-
-/** @type {(url: string) => void} */
-const forget = (url) => remember(storageKey, unfinished().filter((upload) => upload.url !== url));
-
-/** @type {(file: File) => Upload | undefined} */
-const earlierUpload = ({ name, size, lastModified }) =>
-    unfinished().find((it) => it.name === name && it.size === size && it.lastModified === lastModified);
+/** Whether a click on the form's button is being handled. */
+let isSubmitting = false;
 
 /** @param {unknown} notice A text or an error; empty to hide the last one. */
 function say(notice) {
     part('notice').textContent = sentence(notice instanceof Error ? notice.message : String(notice));
     part('notice').hidden = notice === '';
+    // On a phone, the buttons are a screen below it.
+    part('notice').scrollIntoView({ block: 'nearest' });
 }
 
-/** Shows the room and the films of the invitation. */
-async function showInvitation() {
-    /** @type {Permission} */
-    const { max_size: maxSize, free, invitation } = JSON.parse((await request('GET', ENDPOINT, { headers: authorization })).text);
-    storageKey = `uploads ${ROOT} ${invitation.name}`;
-
+/** Shows the quota and the films of the invitation. */
+function showInvitation() {
+    const { max_size: maxSize, free, invitation } = overview;
     const lastDay = new Date(invitation.expires_ms).toLocaleDateString('en-GB', { dateStyle: 'long' });
     const limit = maxSize < free ? ` A film may have ${size(maxSize)}.` : '';
-    part('room').textContent = `You can upload ${size(free)} until ${lastDay}.${limit}`;
-    showFilms(invitation, { change: editLink, remove: (film) => void remove(film).catch(say) });
+    setText(part('room'), `You can upload ${size(free)} until ${lastDay}.${limit}`);
+
+    const published = findLink(publishedName);
+    showPublication(published && statusOf(published, overview));
+    showFilms(overview, { change: editLink, remove: (film) => void remove(film).catch(say) });
 }
 
 /** @param {Film} film */
-async function remove({ content_id: id, title }) {
-    await request('DELETE', `${ENDPOINT}/films/${id}`, { headers: authorization });
-    await showResult(`“${title}” is removed`);
+async function remove(film) {
+    const link = overview.invitation.links.find((it) => it.content_id === film.content_id && it.publication);
+    const history = link?.title && link.publication?.content_id ? " Its title and description stay in the blockchain's public history." : '';
+
+    const notice = await removeFilm(film);
+    const extent = notice ? `your films. ${sentence(notice)}` : 'this site. Other nodes may still serve their copies for some time.';
+    await showResult(`“${film.title}” is removed from ${extent}${history}`);
 }
 
-/** @param {Link} link */
-async function saveTexts({ name }) {
-    const texts = new URLSearchParams({ title: field('title').value, description: field('description').value });
-    await request('PUT', `${ENDPOINT}/links/${name}?${texts}`, { headers: authorization });
-    await showResult('the changes are saved');
+/** @param {Link} link A link that keeps its version. */
+async function saveChanges(link) {
+    const change = readTitleAndDescription();
+    const attachments = await readAttachments();
+
+    await changeLink(link, change);
+    for (const [name, body] of attachments) await attachToLink(link, name, body);
+    await showResult(`The changes are saved.${attachments.size > 0 ? ' Viewers get them when the upload worker has finished the film again.' : ''}`);
 }
 
 /** @param {string} notice */
 async function showResult(notice) {
-    await showInvitation();
+    await refresh();
     editLink(undefined);
     say(notice);
 }
 
 /** @param {Link | undefined} link The link that the form is for; none for a new film. */
 function editLink(link) {
-    changed = link;
-    field('film').form?.reset();
-    field('title').value = link?.title ?? '';
-    field('description').value = link?.description ?? '';
-    Object.assign(field('private'), { checked: !!link?.key, disabled: !!link });
-    // The texts of a private film are part of its bytes.
-    field('film').required = !link || !!link.key;
-
-    part('heading').textContent = link ? `Change “${link.title}”` : 'Upload a film';
-    part('prompt').textContent = link ? `Choose a new version${link.key ? '' : ', if you have one'}` : 'Choose a film, or drop it here';
-    part('back').hidden = !link;
+    resetForm(link);
     part('done').hidden = true;
     say('');
-    adaptForm();
     part('film').focus();
 }
 
-/** Adapts the form to what is chosen. */
-function adaptForm() {
-    const file = field('film').files?.[0];
-    const earlier = file && earlierUpload(file);
-    const isPrivate = earlier ? earlier.key !== '' : field('private').checked;
+async function submit() {
+    if (!(await isConfirmed())) return;
 
-    field('title').placeholder = file?.name.replace(/\.\w+$/, '') ?? '';
-    part('options').hidden = !!earlier;
-    part('subtitles-field').hidden = isPrivate || (!!changed && !file);
-    part('language-field').hidden = isPrivate || !field('subtitles').files?.length;
-    part('if-public').hidden = isPrivate;
-    part('if-private').hidden = !isPrivate;
-    part('start').textContent = earlier ? 'Go on' : changed ? 'Save' : 'Upload';
-}
-
-/** @type {(file: File) => Upload} */
-function readForm({ name, size, lastModified }) {
-    const details = {
-        title: field('title').value.trim() || field('title').placeholder,
-        description: field('description').value.replaceAll('\t', ' '),
-        link: changed?.name ?? '',
-        location: field('location').checked ? 'remove' : 'keep',
-    };
-    const key = field('private').checked ? (changed?.key ?? newKey()) : '';
-    return { url: '', name, size, lastModified, details, key, digest: '', findings: [] };
-}
-
-/**
- * Begins the upload of a private film, unless it has begun with the same bytes. The node learns only its length.
- * @type {(upload: Upload, file: File, signal: AbortSignal) => Promise<Bytes>}
- */
-async function beginPrivate(upload, file, signal) {
-    const { title, description, link, location } = upload.details;
-    const { bytes, findings } = await inspect(file, location === 'remove');
-    const plaintext = await readPlaintext(bytes, { type: file.type, title, description }, (done) => {
-        signal.throwIfAborted();
-        showStage('Encrypting:', percent(done, file.size));
-    });
-    const ciphertext = await encrypt(plaintext, upload.key);
-
-    const digest = toBase64Url(plaintext.digest);
-    if (digest !== upload.digest) {
-        await discard(upload.url);
-        const url = await create(ENDPOINT, authorization, ciphertext.size, { filetype: PRIVATE_TYPE, link });
-        remember(storageKey, [...unfinished(), Object.assign(upload, { url, digest, findings })]);
-    }
-    return ciphertext;
-}
-
-/** @type {(upload: Upload, file: File, observer: Observer) => Promise<Bytes>} */
-async function beginPublic(upload, file, observer) {
-    if (upload.url) return file;
-    const url = await create(ENDPOINT, authorization, file.size, { filename: file.name, filetype: file.type, ...upload.details });
-
-    const attachments = {
-        [`subtitles.${encodeURIComponent(field('language').value.trim())}`]: field('subtitles').files?.[0],
-        'poster.jpg': await makePoster(file),
-    };
-    try {
-        for (const [name, body] of Object.entries(attachments)) {
-            if (body) await retrying(observer, () => request('PUT', `${url}/${name}`, { body, signal: observer.signal }));
-        }
-    } catch (error) {
-        void discard(url);
-        throw error;
-    }
-
-    remember(storageKey, [...unfinished(), Object.assign(upload, { url })]);
-    return file;
-}
-
-/** @param {string} url An upload that is given up. It expires if the node cannot be told. */
-async function discard(url) {
-    forget(url);
-    if (url) await request('DELETE', url).catch(() => undefined);
+    const chosen = await readUpload();
+    if (chosen) await run(chosen.upload, chosen.source);
+    else if (changed) await saveChanges(changed);
 }
 
 /**
  * Shows the progress of an upload to its end.
  * @param {Upload} upload
- * @param {File} [file] Not needed if the node has all of it.
+ * @param {Source} [source] Not needed if the node has the whole file.
  */
-async function run(upload, file) {
+async function run(upload, source) {
     const running = new AbortController();
     const observer = progressView(upload.size, running.signal);
     part('cancel').onclick = () => running.abort();
@@ -195,8 +103,8 @@ async function run(upload, file) {
     const wakeLock = navigator.wakeLock?.request().catch(() => undefined);
 
     try {
-        if (file) {
-            const bytes = await (upload.key ? beginPrivate(upload, file, running.signal) : beginPublic(upload, file, observer));
+        if (source) {
+            const bytes = await begin(upload, source, observer);
             await send(upload.url, bytes, progressView(bytes.size, running.signal));
         }
         await showOutcome(upload, observer);
@@ -210,7 +118,7 @@ async function run(upload, file) {
     part('form').hidden = false;
     adaptForm();
     part(part('done').hidden ? 'film' : 'published').focus();
-    await showInvitation();
+    await refresh();
 }
 
 /** @param {string} name */
@@ -226,22 +134,25 @@ function showSending(name) {
 }
 
 /** @type {(upload: Upload, observer: Observer) => Promise<void>} */
-async function showOutcome({ url, key, details: { title, description }, findings }, observer) {
+async function showOutcome({ url, key, details: { title, description }, findings, covered = [] }, observer) {
     part('cancel').hidden = true;
     part('progress').removeAttribute('value');
     showStage('The node stores the film.', key ? 'Wait for its link.' : 'You can close this page.');
 
     const { link: page, message } = await outcome(url, observer);
-    if (page && key) rememberSecret(page.split('/').at(-1) ?? '', { key, title, description });
+    publishedName = page?.split('/').at(-1) ?? '';
+    if (page && key) rememberSecret(publishedName, { key, title, description });
     forget(url);
     if (page === null) return say(message);
 
     editLink(undefined);
-    say([...findings, message].join(' ').trim());
+    say(withoutCovered([...findings, message].join(' ').trim(), covered));
+
     const link = key ? `${page}#k=${key}` : page;
     Object.assign(part('link'), { href: link, textContent: link });
     part('copy').textContent = 'Copy the link';
     part('copy').onclick = () => navigator.clipboard.writeText(link).then(() => (part('copy').textContent = 'Copied'), say);
+    showPublication(undefined);
     part('done').hidden = false;
 }
 
@@ -255,21 +166,26 @@ async function offerToResume() {
 }
 
 function addListeners() {
-    part('form').onchange = adaptForm;
+    part('form').onchange = ({ target }) => (target === part('film') ? inspectChoice().catch(say) : adaptForm());
+    // Its `change` would come when the button is pressed, and could move the button away from the pointer.
+    part('language').oninput = adaptForm;
     part('form').onsubmit = (event) => {
         event.preventDefault();
-        const file = field('film').files?.[0];
-        if (file) run(earlierUpload(file) ?? readForm(file), file).catch(say);
-        else if (changed) saveTexts(changed).catch(say);
+        if (isSubmitting) return;
+
+        isSubmitting = true;
+        void submit().catch(say).finally(() => (isSubmitting = false));
     };
 
     addEventListener('dragover', (event) => event.preventDefault());
     addEventListener('drop', (event) => {
-        if (event.target === part('subtitles') || !event.dataTransfer?.files.length) return;
+        if (event.target === part('subtitles') || event.target === part('poster') || !event.dataTransfer?.files.length) return;
         event.preventDefault();
+        if (part('form').hidden) return;
         if (event.dataTransfer.files.length > 1) return say('drop one film at a time');
+
         field('film').files = event.dataTransfer.files;
-        adaptForm();
+        inspectChoice().catch(say);
     });
 
     part('back').onclick = () => editLink(undefined);
@@ -280,10 +196,11 @@ async function start() {
     addListeners();
     if (token === '') return say("uploads need an invitation: open the whole link that this node's operator has sent you");
 
-    await showInvitation();
+    await watch({ onAnswer: showInvitation, onExpiry: say });
     field('language').defaultValue = navigator.language.split('-')[0] ?? '';
     // Only pages with HTTPS have a clipboard and cryptography.
     part('copy').hidden = part('private-field').hidden = !isSecureContext;
+    resetForm();
     part('form').hidden = false;
     await offerToResume();
 }

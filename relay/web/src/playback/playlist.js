@@ -65,3 +65,17 @@ export function parseMedia(text, url) {
     const map = /^#EXT-X-MAP.*/m.exec(text)?.[0] ?? '';
     return { init: bytes(attribute(map, 'URI'), attribute(map, 'BYTERANGE')), segments };
 }
+
+/**
+ * The tags of the subtitles in the playlist of a film, such as `pt-BR`.
+ * @param {string} text
+ * @returns {string[]}
+ */
+export function parseSubtitles(text) {
+    return Array.from(text.match(/^#EXT-X-MEDIA:TYPE=SUBTITLES.*/gm) ?? []).flatMap((line) => {
+        // The name of the part has the whole tag, but in lower case.
+        const tag = /^subtitles\.([a-z\d-]+)\.m3u8$/.exec(attribute(line, 'URI'))?.[1];
+        const language = attribute(line, 'LANGUAGE');
+        return tag?.startsWith(language.toLowerCase()) ? language + tag.slice(language.length) : (tag ?? []);
+    });
+}

@@ -20,6 +20,12 @@ export const toBase64Url = (bytes) => btoa(String.fromCharCode(...bytes)).replac
 /** @type {() => string} */
 export const newKey = () => toBase64Url(crypto.getRandomValues(new Uint8Array(16)));
 
+/**
+ * The key in the fragment of a link; empty if there is none. Mail and chat programs append punctuation or parameters to it.
+ * @type {(fragment: string) => string}
+ */
+export const keyOf = (fragment) => /[#&]k=([\w-]*)/.exec(fragment)?.[1] ?? '';
+
 /** @type {(key: string) => Octets} */
 export function decodeKey(key) {
     if (!/^[\w-]{22}$/.test(key)) throw new Error('this link is incomplete: it must end with #k= and 22 characters');

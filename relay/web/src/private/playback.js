@@ -15,11 +15,14 @@ const MAX_TRACKS = 32;
 
 const KEEP_ALIVE_MS = 10_000;
 
+/** The extensions that are not part of their media type. @type {Record<string, string>} */
+const EXTENSIONS = { 'video/quicktime': 'mov', 'video/x-matroska': 'mkv', 'video/mp2t': 'ts', 'audio/mpeg': 'mp3' };
+
 /** @type {(film: PrivateFilm) => string} A type that browsers play or save, and never run. */
 const safeType = ({ type }) => /^(video|audio)\/[\w.-]+(?=;|$)/.exec(type)?.[0] ?? 'application/octet-stream';
 
 /** @type {(film: PrivateFilm) => string} */
-export const fileName = (film) => `${film.title || 'film'}.${/mp4|webm|ogg/.exec(film.type)?.[0] ?? (film.type === 'video/quicktime' ? 'mov' : 'bin')}`;
+export const fileName = (film) => `${film.title || 'film'}.${/mp4|webm|ogg/.exec(film.type)?.[0] ?? EXTENSIONS[safeType(film)] ?? 'bin'}`;
 
 /** @type {(blob: Blob, signal: AbortSignal) => string} */
 function objectUrl(blob, signal) {
@@ -93,7 +96,7 @@ export async function subtitlesOf(film, signal) {
 
     const tracks = [];
     for (const [name, [start, length]] of Object.entries(JSON.parse(await (await text(film.size - tableLength, tableLength)).text()))) {
-        const lang = /^subtitles\.(.+)\.vtt$/.exec(name)?.[1];
+        const lang = /^subtitles\.([^.]+)\.vtt$/.exec(name)?.[1];
         if (lang && tracks.length < MAX_TRACKS) tracks.push({ lang, label: lang, url: objectUrl(await text(start, length), signal) });
     }
     return tracks;

@@ -3,7 +3,11 @@ import { DamageError, fileBoxes, isMp4 } from './boxes.js';
 import { hasMark, read, textOf } from './bytes.js';
 import { uncommonCodecs } from './codecs.js';
 
-/** @import { Bytes } from './tus.js' */
+/**
+ * @import { Bytes } from './tus.js'
+ * @typedef {{ isDamaged?: boolean, video?: string | undefined, audio?: string | undefined, container?: string | undefined }} Obstacles
+ *     Codecs and container are named only if not all browsers play them.
+ */
 
 /** Bytes at the beginning of a file that tell its container. */
 const HEAD = 1024;
@@ -22,35 +26,48 @@ const SYNC_BYTE = 0x47;
  * Returns sentences for the publisher, in the words of a node. Files that are no films have none.
  * @type {(file: Bytes) => Promise<string[]>}
  */
-export async function check(file) {
+export const check = async (file) => describe(await diagnose(file));
+
+/** @type {(obstacles: Obstacles) => string[]} */
+export function describe({ isDamaged, video, audio, container }) {
+    if (isDamaged) return ['The file is incomplete or damaged, so players may not open it.'];
+
+    // Converting the codecs changes the container too.
+    const uncommon = [video, audio].filter(Boolean).join(' and ') || container;
+    return uncommon ? [`Not all browsers play ${uncommon}. MP4 with H.264 and AAC plays everywhere.`] : [];
+}
+
+/**
+ * Returns the obstacles of a file, and the payload of its `moov` if it is an MP4 file.
+ * @type {(file: Bytes) => Promise<Obstacles & { moov?: Uint8Array }>}
+ */
+export async function diagnose(file) {
     const head = await read(file, 0, HEAD);
     try {
-        const codecs = isMp4(head) ? await checkMp4(file) : [];
-        // Converting the codecs changes the container too.
-        const uncommon = codecs.join(' and ') || uncommonContainer(head);
-        return uncommon ? [`Not all browsers play ${uncommon}. MP4 with H.264 and AAC plays everywhere.`] : [];
+        const moov = isMp4(head) ? await readIndex(file) : undefined;
+        return { container: uncommonContainer(head), ...(moov && { moov, ...uncommonCodecs(moov) }) };
     } catch (error) {
         if (!(error instanceof DamageError)) throw error;
-        return ['The file is incomplete or damaged, so players may not open it.'];
+        return { isDamaged: true };
     }
 }
 
 /**
- * Returns the uncommon codecs, or throws a `DamageError`.
- * @type {(file: Bytes) => Promise<string[]>}
+ * Returns the payload of `moov`, or nothing for an image. It can throw a `DamageError`.
+ * @type {(file: Bytes) => Promise<Uint8Array | undefined>}
  */
-async function checkMp4(file) {
-    let codecs;
+async function readIndex(file) {
+    let moov;
     let isImage = false;
     for await (const { type, load } of fileBoxes(file)) {
-        if (type === 'moov') codecs = uncommonCodecs((await load()).payload);
-        if (codecs && (type === 'mdat' || type === 'moof')) break;
+        if (type === 'moov') moov = (await load()).payload;
+        if (moov && (type === 'mdat' || type === 'moof')) break;
         // HEIF and AVIF images have this in place of tracks.
         if (type === 'meta') isImage = true;
     }
 
-    if (!codecs && !isImage) throw new DamageError();
-    return codecs ?? [];
+    if (!moov && !isImage) throw new DamageError();
+    return moov;
 }
 
 /** @type {(head: Uint8Array) => string | undefined} */

@@ -45,16 +45,16 @@ const DECODER_DESCRIPTOR = 4;
 
 /**
  * The uncommon codecs in the payload of `moov`: that of the first video track unless another one is common, and the same for sound.
- * @type {(moov: Uint8Array) => string[]}
+ * @type {(moov: Uint8Array) => { video: string | undefined, audio: string | undefined }}
  */
 export function uncommonCodecs(moov) {
     const video = [...sampleEntries(moov, 'vide')].filter(({ type }) => !IMAGES.includes(type)).map(uncommonVideo);
     const audio = [...sampleEntries(moov, 'soun')].map(uncommonAudio);
-    return [video, audio].flatMap((names) => (names.includes(undefined) ? [] : (names[0] ?? [])));
+    return { video: video.includes(undefined) ? undefined : video[0], audio: audio.includes(undefined) ? undefined : audio[0] };
 }
 
 /** @type {(moov: Uint8Array, handlerType: string) => Generator<Box>} */
-function* sampleEntries(moov, handlerType) {
+export function* sampleEntries(moov, handlerType) {
     for (const { type, payload } of boxes(moov)) {
         const handler = type === 'trak' && find(payload, 'mdia', 'hdlr');
         if (!handler || !hasMark(handler, handlerType, 8)) continue;

@@ -4,9 +4,13 @@ import assert from 'node:assert/strict';
 import { stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import axeCore from 'axe-core';
+import { ffmpeg } from '../browsers/media.js';
 import { control, until } from '../pages/remote.js';
 
 const TITLE = 'Лекция 1/2 <b>о древнем мире</b> и о том, что от него осталось';
+
+/** Options with which ffmpeg writes pictures as a phone does. */
+export const HEVC = '-c:v libx265 -preset ultrafast -tag:v hvc1 -c:a copy';
 
 /** Starts a browser, and returns it with what a person does there. */
 export async function person(context, name, folder) {
@@ -21,9 +25,13 @@ export async function person(context, name, folder) {
             return browser.run((wanted) => document.activeElement.id === wanted, id);
         });
     // The dialogue for files belongs to the system.
+    const pick = async (id, file) => {
+        await (await browser.page.$(`#${id}`)).uploadFile(file);
+        await browser.page.waitForSelector('#advice[aria-busy=false]');
+    };
     const choose = async (id, file) => {
         await tabTo(id);
-        await (await browser.page.$(`#${id}`)).uploadFile(file);
+        await pick(id, file);
     };
     const start = async () => {
         await tabTo('start');
@@ -41,7 +49,7 @@ export async function person(context, name, folder) {
         if (pictures) await writeFile(join(pictures, `${name}-upload-${state}.png`), await browser.screenshot());
     };
     const plays = () => until('the film', () => browser.run(isPlaying), 40);
-    return { browser, shows, tabTo, choose, start, inspect, plays };
+    return { browser, shows, tabTo, pick, choose, start, inspect, plays };
 }
 
 /** Runs in a page. */
@@ -52,7 +60,7 @@ export function isPlaying() {
 }
 
 export async function uploadInBrowser(context, name, { line, token, film, subtitles, folder }) {
-    const { browser, shows, tabTo, choose, start, inspect, plays } = await person(context, name, folder);
+    const { browser, shows, tabTo, pick, choose, start, inspect, plays } = await person(context, name, folder);
 
     await browser.goto(`${line.url}/upload?wrong#0123`);
     await shows(/invitation is not valid/);
@@ -100,19 +108,46 @@ export async function uploadInBrowser(context, name, { line, token, film, subtit
     await browser.goto(`${line.url}/upload#${token}`);
     await shows(/Your films/);
     await browser.click('#films button');
+    await shows(/subtitles or the poster, choose the film's file again/);
     await tabTo('description');
     await browser.page.keyboard.type('<b>Corrected</b>');
     await inspect('change');
     await start();
     await shows(/changes are saved/);
 
-    // A new version, without the subtitles.
+    // A new version keeps the subtitles, and gets a second language and a poster.
+    const poster = join(folder, 'poster.png');
+    await ffmpeg(folder, '-y', '-i', film, '-frames:v', '1', '-s', '200x100', poster);
     await browser.click('#films button');
-    await (await browser.page.$('#film')).uploadFile(film);
+    await pick('film', film);
+    await pick('subtitles', subtitles);
+    await tabTo('language');
+    await browser.page.keyboard.type('pt-BR');
+    await pick('poster', subtitles);
+    await start();
+    await shows(/cannot read the poster/);
+    await pick('poster', poster);
+    await inspect('version');
     await start();
     await shows(/earlier version/);
+
+    const languages = () => browser.run(() => [...document.querySelectorAll('track')].map(({ srclang }) => srclang.toLowerCase()));
+    await browser.goto(link);
+    assert.deepEqual(await languages(), ['en', 'pt-br']);
+    assert.equal(await browser.run(async () => (await window.createImageBitmap(await (await fetch(document.querySelector('video').poster)).blob())).width), 200);
+
+    // The next one leaves them out.
+    await browser.goto(`${line.url}/upload#${token}`);
+    await shows(/Your films/);
+    await browser.click('#films button');
+    await pick('film', film);
+    await shows(/Keep the present subtitles: en, pt-BR/);
+    await browser.click('#keep');
+    await start();
+    await shows(/earlier version[^]*earlier version/);
     await browser.goto(link);
     await shows(/Replaced on[^]*<b>Corrected/);
+    assert.deepEqual(await languages(), []);
     await inspect('replaced');
     await until('one entry', async () => (await (await fetch(`${line.url}/?q=древнем`)).text()).match(/<bdi>Лекция/g).length === 1);
 
@@ -120,6 +155,6 @@ export async function uploadInBrowser(context, name, { line, token, film, subtit
     await shows(/Your films/);
     browser.page.once('dialog', (dialog) => dialog.accept());
     await browser.click('#films button:last-child');
-    await shows(/is removed/);
+    await shows(/is removed from this site. Other nodes may/);
     assert.equal((await fetch(link)).status, 404);
 }

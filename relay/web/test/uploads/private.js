@@ -9,7 +9,7 @@ import { test } from 'node:test';
 import { browsers } from '../browsers/launch.js';
 import { until } from '../pages/remote.js';
 import { run } from './clients.js';
-import { isPlaying, person } from './page.js';
+import { HEVC, isPlaying, person } from './page.js';
 import { startLine } from './proxies.js';
 
 const TITLE = 'Grandmother <b>at ninety';
@@ -49,7 +49,15 @@ export function testPrivateFilms({ node, command, invite, folder, sample, logs }
             await shows(new RegExp(`${TITLE}[^]*<b>x`));
             await until('subtitles', () => browser.run(() => Object.assign(document.querySelector('track').track, { mode: 'showing' }).cues.length));
             assert.match(await browser.run(() => document.querySelector('video').src), /nsn-decrypted/);
+            assert.equal(await browser.run(() => document.querySelectorAll('track').length), 1);
             await inspect('private');
+
+            // Another query makes the browser load the page again.
+            for (const [index, appended] of ['.', ')', '&utm_source=x'].entries()) {
+                await browser.goto(link.replace('#', `?${index}#`) + appended);
+                await plays();
+                assert.equal(await browser.run(() => document.querySelector('#share input').value), link);
+            }
 
             await browser.goto(link.replace(/#.*/, `?wrong#k=${'A'.repeat(22)}`));
             await shows(/does not fit/);
@@ -110,6 +118,25 @@ export function testPrivateFilms({ node, command, invite, folder, sample, logs }
             await assert.rejects(command('content', 'get', link.replace(key, 'A'.repeat(22)), '-o', folder), /does not fit/);
         });
     }
+
+    test('the private player names a missing picture, unless the film has none', async (context) => {
+        const { browser, inspect, plays } = await person(context, 'chromium', folder);
+        const notice = () => browser.run(() => document.querySelector('.notice').textContent);
+        const play = async (file, options) => {
+            await run('ffmpeg', '-i', sample, '-t', '2', ...options.split(' '), join(folder, file));
+            await browser.goto((await publish(join(folder, file))).link);
+            await plays();
+        };
+
+        // Chromium decodes HEVC only with a GPU.
+        await play('private-hevc.mov', HEVC);
+        assert.match(await until('a notice', notice), /cannot decode the picture/);
+        await inspect('private-hevc');
+
+        await play('private-sound.mp4', '-vn -c copy');
+        await until('the end', () => browser.run(() => document.querySelector('video').ended));
+        assert.equal(await notice(), '');
+    });
 
     test('decrypted pages and pictures do not run', async (context) => {
         const { browser } = await person(context, 'chromium', folder);
