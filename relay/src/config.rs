@@ -22,6 +22,9 @@ pub struct Config {
     /// the node names it.
     #[serde(skip)]
     pub own_deny_list: Option<PathBuf>,
+    /// File with the [`Removals`](crate::Removals). No setting: the node names it.
+    #[serde(skip)]
+    pub removals_file: Option<PathBuf>,
     /// Listening, connection and request limits, pacing and draining.
     pub server: server::Config,
     /// Limits of the traffic over time. Days and hours are those of the machine's time zone.

@@ -24,6 +24,7 @@ use crate::{
     publisher::{PublishJob, Publisher},
     quota::{MemoryQuotas, SharedReservations},
     region,
+    removals::RemovalFilter,
     repair::Repairer,
     reputation::ViewerReputation,
     server::{self, Server, gateway::Gateway},
@@ -96,6 +97,7 @@ enum Subsystem {
     Delivery,
     Region,
     EndedContents,
+    Removals,
     Prefetching,
     Announcer,
     Publisher,
@@ -116,6 +118,7 @@ impl Subsystem {
             Self::Delivery => "checks of delivery",
             Self::Region => "region selection",
             Self::EndedContents => "removal of ended contents",
+            Self::Removals => "eviction of removed contents",
             Self::Prefetching => "prefetching",
             Self::Announcer => "announcer",
             Self::Publisher => "publisher",
@@ -216,6 +219,7 @@ impl Driver {
         let files =
             deny::open_files(own_list, self.config.deny_list.clone(), &self.deny, &self.problems);
         self.deny.load_index().await;
+        self.relay.shared.removals.load().await;
 
         let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector, to_parents, files);
         tracing::info!(target: "nsn::shards", addr = %listen_addr, "shard service is listening");
@@ -331,6 +335,7 @@ impl Driver {
         );
         tasks.spawn(checks.map(|()| Subsystem::Delivery));
 
+        let removals = self.relay.shared.removals.clone();
         let mut relay = None;
         if let Some(cache) = self.cache.clone() {
             let checks = Arc::clone(&upstream).watch_health(stop_rest.clone());
@@ -359,7 +364,20 @@ impl Driver {
             let cache_runner = cache::runner::Runner::new(Arc::clone(&cache), &config.cache);
             let cache_runner = cache_runner.run(stop_rest.clone());
             tasks.spawn(cache_runner.map(|()| Subsystem::Cache));
-            relay = Some(CacheAndFills { cache, fills: self.fills });
+
+            let removal_filter = Arc::new(RemovalFilter::new(
+                removals.clone(),
+                self.origin.clone(),
+                Arc::clone(&cache),
+                Arc::clone(&self.films),
+                self.catalogue.clone(),
+                Arc::clone(&upstream),
+            ));
+            let sweeping =
+                stop_rest.clone().run_until_cancelled_owned(Arc::clone(&removal_filter).sweep());
+            tasks.spawn(sweeping.map(|_| Subsystem::Removals));
+
+            relay = Some(CacheAndFills { cache, fills: self.fills, removal_filter });
             let runner = self.fill_runner.run(deps, stop_rest.clone());
             tasks.spawn(runner.map(|()| Subsystem::Fills));
         }
@@ -425,6 +443,7 @@ impl Driver {
             fill_wait: config.server.fill_wait,
             metrics: self.metrics.clone(),
             deny: self.deny.clone(),
+            removals,
             checks: Arc::new(tokio::sync::Semaphore::new(crate::lookup::MAX_CHECKS)),
         };
         let deps = server::Deps {

@@ -13,6 +13,7 @@ use crate::{
     prefetch::{AnnouncedContent, PrefetchHandle},
     publisher::PublishQueue,
     region::{self, LocalRegion, Region},
+    removals::Removals,
     server::gateway::Gateway,
     store::{Origin, OriginStatus, PublishedContent, RemoveError, RemovedContent},
     upstream::{SiblingRelay, Siblings, SourceView, Upstream},
@@ -42,6 +43,7 @@ pub(crate) struct Shared {
     pub(crate) fills: Fills,
     pub(crate) metrics: Metrics,
     pub(crate) deny: DenyList,
+    pub(crate) removals: Removals,
     pub(crate) phase: watch::Receiver<Phase>,
     pub(crate) gateway: watch::Receiver<Option<Gateway>>,
     pub(crate) publishes: PublishQueue,
@@ -276,8 +278,8 @@ impl Relay {
     }
 
     /// Removes a published content, with those of its shards that no other content needs, and
-    /// withdraws its provider records. `None` if it is not published here. Other nodes may keep
-    /// copies.
+    /// withdraws its provider records. `None` if it is not published here. Records the
+    /// removal as [`Self::record_removal`] does.
     ///
     /// # Errors
     /// If the disk fails or the service does not run.
@@ -290,7 +292,23 @@ impl Relay {
             let source = io::Error::other("the shard service is not running");
             return Err(RemoveError { id, source });
         }
+
+        // The entry comes first, so that no cache can stand in for the origin meanwhile or after a crash.
+        if origin.content(id).is_some() {
+            self.record_removal(id).await;
+        }
         origin.remove_content(id).await
+    }
+
+    /// Adds a content to this node's [`Removals`], and deletes it from the cache. This node and the relays that have
+    /// it as a partner then serve it only while it is registered or a super-node publishes it. Failures are logged.
+    pub async fn record_removal(&self, id: ContentId) {
+        self.shared.removals.add_own(id).await;
+
+        let filter = self.shared.gateway.borrow().as_ref().and_then(Gateway::removal_filter);
+        if let Some(filter) = filter {
+            Box::pin(filter.evict(id)).await;
+        }
     }
 
     /// Explains where a blob is stored on this node, and why or why not. Cheap.

@@ -61,7 +61,7 @@
 //! - the fills (`fill.parallel`) and the health checks of sources;
 //! - the prefetcher (`warm.parallel`) and the region selection;
 //! - the announcer, the publisher (`publish.publishes`), and the maintenance of cache and origin
-//!   (`repair`);
+//!   (`repair`, `removals`);
 //! - the storage node ([`keep`]), if the node reads the chain;
 //! - one for each [`live`] channel.
 //!
@@ -88,6 +88,7 @@ mod playback;
 pub mod prefetch;
 mod publisher;
 mod quota;
+mod removals;
 mod repair;
 mod reputation;
 pub mod server;
@@ -120,6 +121,7 @@ pub use nsn_upstream::region;
 pub use overlay::{OpenStreamError, Overlay, Substream};
 pub use prefetch::{AccountId, AnnouncedContent, Sponsor};
 pub use region::Region;
+pub use removals::{MAX_REMOVALS, RemovalKey, Removals};
 pub use reputation::{NoReputation, ViewerReputation};
 pub use server::gateway;
 pub use store::{RemoveError, RemovedContent};
@@ -238,6 +240,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         fills: fills.clone(),
         metrics: metrics.clone(),
         deny: deny.clone(),
+        removals: Removals::new(config.removals_file.clone()),
         phase: phase_receiver,
         gateway: gateway_receiver,
         publishes: publish_queue,

@@ -9,7 +9,7 @@ mod screening;
 use crate::{
     body::Body,
     cache::{Cache, Hit},
-    content::{BlobId, ContentId},
+    content::{BlobId, ContentId, ShardId},
     deny::DenyList,
     error::Refusal,
     fill::{Fills, JoinResult},
@@ -17,6 +17,7 @@ use crate::{
     metrics::Metrics,
     playback::Playback,
     quota::{ClientId, MemoryQuotas, QuotaGuard, SharedReservations},
+    removals::{RemovalFilter, Removals},
     store::{Blob, Origin, films::Films},
     upstream::{BlobReader, FetchError, FillError, MemoryBudget, Reservation},
     wire::{GROUP_LEN, GroupSpan, ServedFrom},
@@ -57,6 +58,7 @@ pub(crate) struct Lookup {
     pub(crate) fill_wait: Duration,
     pub(crate) metrics: Metrics,
     pub(crate) deny: DenyList,
+    pub(crate) removals: Removals,
     /// Has a permit for each check of a blob that may run, so that a failing disk starts few.
     pub(crate) checks: Arc<Semaphore>,
 }
@@ -65,6 +67,7 @@ pub(crate) struct Lookup {
 pub(crate) struct CacheAndFills {
     pub(crate) cache: Arc<Cache>,
     pub(crate) fills: Fills,
+    pub(crate) removal_filter: Arc<RemovalFilter>,
 }
 
 /// A blob that can be read.
@@ -180,6 +183,9 @@ impl Lookup {
         if self.deny.contains(request.id) {
             return Err(Refusal::Denied);
         }
+        if self.is_removed(ContentId(request.id)).await {
+            return Err(Refusal::NotFound);
+        }
 
         let found = self.locate(request, fill).await?;
         // Other nodes request without a fill. They need the manifest to tell their viewers why it is refused.
@@ -279,6 +285,24 @@ impl Lookup {
         let is_stored = self.origin_of(id).is_some_and(|origin| origin.len_of(id).is_some())
             || self.relay.as_ref().is_some_and(|relay| relay.cache.len_of(id).is_some());
         is_stored && !self.deny.contains(id)
+    }
+
+    /// Whether a content is refused because of a removal. A node without a cache serves only its origin anyway.
+    pub(crate) async fn is_removed(&self, id: ContentId) -> bool {
+        let Some(relay) = &self.relay else { return false };
+        relay.removal_filter.refuses(id).await
+    }
+
+    /// Whether a content was published here, and is served.
+    pub(crate) fn is_published(&self, id: ContentId) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.is_published(id))
+            && self.stored_share(id) > 0
+    }
+
+    /// Whether a blob is the manifest or a shard of a content that was published here.
+    pub(crate) fn holds_published(&self, id: BlobId) -> bool {
+        self.is_published(ContentId(id))
+            || self.origin.as_ref().is_some_and(|origin| origin.holds_shard(ShardId(id)))
     }
 
     /// How much of a content is stored permanently: see [`Origin::stored_share`].

@@ -4,6 +4,9 @@
 //! Gossip reaches only connected peers. Peers that connect later learn of older content from the
 //! repetition. That matters most for auditors, since they request from a super-node what it
 //! announced itself. New content that found no peer is announced as soon as there is one.
+//!
+//! Uploads are not announced, since relays would prefetch what an uploader may remove a minute later. The directory
+//! finds them.
 
 use std::{
     collections::VecDeque,
@@ -140,6 +143,7 @@ impl Announcer {
     pub(crate) async fn reannounce_periodically(
         &self,
         relay: &ServiceSlot<Relay>,
+        uploads: Option<&nsn_upload::Uploads>,
         interval: Duration,
     ) {
         let mut last = None;
@@ -147,7 +151,9 @@ impl Announcer {
             tokio::time::sleep(interval).await;
             // A relay that drains refuses new viewers, so it announces nothing.
             let serving = relay.current().filter(|relay| relay.local_addr().is_some());
-            let contents = serving.map(|relay| relay.contents()).unwrap_or_default();
+            let mut contents = serving.map(|relay| relay.contents()).unwrap_or_default();
+            contents
+                .retain(|it| uploads.and_then(|uploads| uploads.listing(it.content_id)).is_none());
             if let Some(next) = next_in_rotation(&contents, last) {
                 last = Some(next.content_id);
                 let (id, total_len, shards) = (next.content_id, next.total_len, next.shards);

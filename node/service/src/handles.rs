@@ -45,6 +45,8 @@ pub(crate) struct Handles {
     pub(crate) publisher: Publisher,
     /// Invitations and uploads; `None` if this node has never taken any.
     pub(crate) uploads: Option<Arc<nsn_upload::Uploads>>,
+    /// The links of uploads at partners.
+    pub(crate) partner_links: nsn_http::PartnerLinks,
     /// Where the HTTP front listens; without addresses while it is off.
     pub(crate) http: watch::Receiver<nsn_http::Status>,
     /// The settings of the HTTP front.

@@ -153,6 +153,7 @@ impl Catalogue for NodeCatalogue {
             };
             let listed = |((content, time), version): ((Content<AccountId>, Range<u64>), _)| {
                 let id = ContentId(BlobId(content.id));
+                let is_replaced = self.own_version(id) == Version::Replaced;
                 ListedRegistration {
                     number: content.number,
                     content_id: id.to_string(),
@@ -161,10 +162,11 @@ impl Catalogue for NodeCatalogue {
                     total_len: content.bytes,
                     publisher: content.publisher.to_string(),
                     is_available: content.state == State::Active
+                        && !self.is_withdrawn(id)
                         && (self.is_relay || self.content(id).is_some()),
                     registered_ms: time.start,
                     ends_ms: time.end,
-                    version,
+                    version: if is_replaced { Version::Replaced } else { version },
                 }
             };
             let (contents, versions) = read.await.map_err(|error| error.to_string())?;
@@ -181,6 +183,18 @@ impl Catalogue for NodeCatalogue {
         Box::pin(async {
             self.chain.link(name, self.uploads.as_deref()).await.map_err(|error| error.to_string())
         })
+    }
+
+    fn is_own_link(&self, name: &LinkName) -> bool {
+        catalogue::is_own_link(name, self.uploads.as_deref())
+    }
+
+    fn target_on_chain(&self, name: LinkName) -> BoxFuture<'_, Option<ContentId>> {
+        Box::pin(async { Some(self.chain.link(name, None).await.ok()??.content_id) })
+    }
+
+    fn is_withdrawn(&self, id: ContentId) -> bool {
+        self.uploads.as_ref().is_some_and(|uploads| uploads.is_withdrawn(id))
     }
 
     fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>> {

@@ -208,7 +208,6 @@ impl nsn_upload::SuperNode for Publisher {
             {
                 tracing::warn!(target: "nsn::upload", %error, "cannot save the picture of a film");
             }
-            self.announcer.announce_new(film.content_id, film.total_len, film.shards).await;
         })
     }
 

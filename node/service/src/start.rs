@@ -154,6 +154,7 @@ pub(crate) fn start(
         .directory_timeout
         .max(overlay_config.dht.query_timeout + directory.record_timeout + others_timeout);
     if serves_shards {
+        shard_config.removals_file = Some(base_path.join("removals.json"));
         // If the file was lost, an empty one would allow what its copy denies.
         let list = base_path.join("denied.txt");
         shard_config.own_deny_list = match list.with_extension("last").exists() {
@@ -232,6 +233,7 @@ pub(crate) fn start(
         region: region::LocalRegion::new(settings.region.clone()),
         publisher,
         uploads,
+        partner_links: nsn_http::PartnerLinks::default(),
         http: http_status.subscribe(),
         http_config: Arc::new(settings.http.clone()),
         traffic: traffic.subscribe(),
@@ -346,6 +348,8 @@ pub(crate) fn start(
             network: nsn_http::Network {
                 overview: node.overview.clone(),
                 partners: partners.clone(),
+                links: node.partner_links.clone(),
+                ca_file: None,
                 policy: address_policy,
             },
             rpc: Arc::clone(&public_rpc),

@@ -98,7 +98,11 @@ impl Wiring {
         tokio::join!(
             self.update_service_record(),
             self.process_announcements(),
-            self.announcer.reannounce_periodically(&self.node.relay, self.announce_every),
+            self.announcer.reannounce_periodically(
+                &self.node.relay,
+                self.node.uploads.as_deref(),
+                self.announce_every
+            ),
             self.announcer.announce_waiting(),
             self.join_region(),
             self.first_peers.run(),

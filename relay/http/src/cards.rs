@@ -9,7 +9,7 @@ use crate::{
 use futures::{StreamExt, stream};
 use lru::LruCache;
 use nsn_base::sync::lock;
-use nsn_relay::{ContentId, gateway::GatewayClient, wire::Priority};
+use nsn_relay::{ContentId, Refusal, gateway::GatewayClient, wire::Priority};
 use nsn_site::{Card, Facts, Link, Profile, Publisher};
 use std::{
     collections::HashSet,
@@ -84,6 +84,10 @@ impl Cards {
         gateway: &GatewayClient,
         id: ContentId,
     ) -> Result<Option<Arc<Facts>>, ReadError> {
+        if self.catalogue.is_withdrawn(id) {
+            return Err(ReadError::Refused(gateway.refuse(Refusal::NotFound)));
+        }
+
         let reading = Reading { client: gateway.clone(), priority: Priority::Play, fill: true };
         timeout(FACTS_TIMEOUT, self.facts.find(&reading, id)).await.ok().transpose()
     }
@@ -105,21 +109,9 @@ impl Cards {
         Ok(self.card(id, entry.as_ref(), facts?))
     }
 
-    /// The content of a link, with the link's texts.
-    pub(crate) async fn linked(
-        &self,
-        gateway: &GatewayClient,
-        link: Link,
-    ) -> Result<Card, ReadError> {
-        let mut card = self.one(gateway, link.content_id).await?;
-
-        // The texts are those of the link's owner, whichever account has the content by now.
-        let owner = (!link.name.is_local()).then(|| link.name.owner.clone());
-        if card.publisher.as_ref().map(|it| &it.address) != owner.as_ref() {
-            card.publisher =
-                owner.map(|address| Publisher { address, has_streamed: false, profile: None });
-        }
-        Ok(Card { title: link.title.clone(), link: Some(link.into()), ..card })
+    /// One content with the facts that are cached. It reads no shard.
+    pub(crate) async fn cached(&self, id: ContentId) -> Card {
+        self.card(id, self.library.entry(id).await.as_ref(), self.facts.get(id))
     }
 
     /// A page of the list. What takes long is read for the next visitor.
@@ -185,6 +177,7 @@ impl Cards {
     /// Entries with the facts that are known, without what is denied or is a part of one of them.
     fn known_cards(&self, gateway: &GatewayClient, entries: &[Entry]) -> Vec<Card> {
         let served = entries.iter().filter(|entry| !gateway.is_denied(entry.id.into()));
+        let served = served.filter(|entry| !self.catalogue.is_withdrawn(entry.id));
         let served = served.filter(|entry| matches_manifest(gateway, entry));
         let mut cards: Vec<_> =
             served.map(|it| self.card(it.id, Some(it), self.facts.get(it.id))).collect();
@@ -217,6 +210,17 @@ impl Cards {
         let profile = lock(&self.profiles).get(&address).and_then(|cached| cached.profile.clone());
         Some(Publisher { address, has_streamed: entry.is_recording(), profile })
     }
+}
+
+/// The card of a link's content, with the link's title and description.
+pub(crate) fn with_link(mut card: Card, link: Link) -> Card {
+    // These are the words of the link's owner, whichever account has the content by now.
+    let owner = (!link.name.is_local()).then(|| link.name.owner.clone());
+    if card.publisher.as_ref().map(|it| &it.address) != owner.as_ref() {
+        card.publisher =
+            owner.map(|address| Publisher { address, has_streamed: false, profile: None });
+    }
+    Card { title: link.title.clone(), link: Some(link.into()), ..card }
 }
 
 /// Whether an entry has the length of its content, or that is unknown. A registration of one byte costs

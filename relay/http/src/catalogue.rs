@@ -179,6 +179,21 @@ pub trait Catalogue: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
+    /// Whether a link is that of an upload at this node.
+    fn is_own_link(&self, _: &LinkName) -> bool {
+        false
+    }
+
+    /// The content that a link leads to by the chain alone; `None` if there is none, or the chain cannot be read.
+    fn target_on_chain(&self, _: LinkName) -> BoxFuture<'_, Option<ContentId>> {
+        Box::pin(async { None })
+    }
+
+    /// Whether a content was made of an upload that was removed here, and waits for its retirement. Cheap.
+    fn is_withdrawn(&self, _: ContentId) -> bool {
+        false
+    }
+
     /// The numbers of the matching registrations that this node serves; none if its index cannot be read.
     fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>>;
 
@@ -208,11 +223,17 @@ impl CachedCatalogue {
         }
     }
 
-    /// The newest contents that were published here, newest first and up to a second old.
+    /// The newest contents that were published here, newest first. Those of the last second may be missing.
     pub(crate) fn contents(&self, now: Instant) -> Arc<[ListedContent]> {
+        let is_published = |it: &ListedContent| {
+            it.content_id.parse().is_ok_and(|id| self.catalogue.is_published(id))
+        };
+
         let mut cached = lock(&self.contents);
         match &*cached {
-            Some((made_at, contents)) if now.duration_since(*made_at) < LIST_FOR => {
+            Some((made_at, contents))
+                if now.duration_since(*made_at) < LIST_FOR && contents.iter().all(is_published) =>
+            {
                 Arc::clone(contents)
             }
             _ => {

@@ -12,7 +12,9 @@ use crate::{
     },
     metrics::Metrics,
     network::Network,
-    partners::{Checker, probe::Prober, shared_url},
+    partners::{
+        Checker, client::PartnerClient, probe::Prober, removals::RemovalPoller, shared_url,
+    },
     server::{
         self,
         listener::{Listener, SharedPort, bind, https_port_cure},
@@ -180,16 +182,25 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
     if let Some(url) = config.public_url.clone() {
         tasks.spawn(url.watch(problems.clone()));
     }
+    let prober = || Prober::new(network.ca_file.as_deref());
     if let Some(url) = config.shared_url.clone() {
-        tasks.spawn(shared_url::watch(url, Prober::new()?, problems.clone()));
+        tasks.spawn(shared_url::watch(url, prober()?, problems.clone()));
     }
     if config.partners.is_some() {
+        let client = Arc::new(PartnerClient::new(prober()?, &network));
+        network.links.set_client(Arc::clone(&client));
+        let poller = RemovalPoller {
+            client: Arc::clone(&client),
+            links: network.links.clone(),
+            gateway: gateway.clone(),
+        };
+        tasks.spawn(poller.run());
+
         let checker = Checker {
             partners: network.partners.clone(),
             overview: network.overview.clone(),
             gateway: gateway.clone(),
-            prober: Prober::new()?,
-            policy: network.policy,
+            client,
             gauge: metrics.partners.clone(),
         };
         tasks.spawn(checker.run());

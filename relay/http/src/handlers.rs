@@ -7,6 +7,7 @@ mod live;
 pub(crate) mod pages;
 mod redirect;
 mod relays;
+mod removals;
 pub(crate) mod uploads;
 
 use self::{json_rpc::Endpoint, pages::Pages};
@@ -26,7 +27,11 @@ use crate::{
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::{Body, Incoming};
 use nsn_overview::Overview;
-use nsn_relay::{gateway::Gateway, traffic};
+use nsn_relay::{
+    ContentId, Refusal,
+    gateway::{Gateway, Target},
+    traffic,
+};
 use std::{pin::pin, sync::Arc, time::Instant};
 use tokio::sync::watch;
 
@@ -79,7 +84,8 @@ impl Front {
             _ => None,
         };
         if let Some(urgency) = urgency
-            && let Some(redirect) = self.redirect(client.addr, &request, urgency).await
+            && let Some(redirect) =
+                self.hand_over(Some(&client), client.addr, &request, urgency).await
         {
             response = redirect;
         }
@@ -114,6 +120,9 @@ impl Front {
         }
         let route = route(request.uri()).map_err(Failure::Route)?;
         entry.set_target(route.target());
+        if route.target().is_some_and(|target| self.is_withdrawn(target)) {
+            return Err(links::failure(Refusal::NotFound));
+        }
         if let Some(redirect) = self.redirect_new_viewer(client, request).await {
             return Ok(redirect);
         }
@@ -139,11 +148,20 @@ impl Front {
             }
             Route::Health => Ok(self.health()),
             Route::Link(name, extension) => self.link(&name, extension.as_deref()).await,
+            Route::OwnLink(name) => self.own_link(&name).await,
+            Route::Removals => self.removals(request),
             Route::Page(page @ Page::Private { .. }) => {
                 self.private_page(Some(client), request, &page).await
             }
             Route::Page(page) => Box::pin(self.pages.answer(client, request, page)).await,
         }
+    }
+
+    fn is_withdrawn(&self, target: Target) -> bool {
+        self.pages.cards.catalogue.is_withdrawn(match target {
+            Target::Content(id) => id,
+            Target::Blob(id) => ContentId(id),
+        })
     }
 
     fn health(&self) -> Response<ResponseBody> {

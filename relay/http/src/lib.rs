@@ -44,7 +44,7 @@ pub use library::fold;
 pub use metrics::Metrics;
 pub use network::Network;
 pub use nsn_site::{Link, LinkName};
-pub use partners::{MAX_PARTNERS, Partners};
+pub use partners::{MAX_PARTNERS, PartnerLinkError, PartnerLinks, Partners};
 pub use public_url::PublicUrl;
 pub use server::listener::https_port_cure;
 pub use tls::acme;

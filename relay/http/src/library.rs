@@ -300,7 +300,10 @@ impl Library {
                 rest.retain(|entry| entry.listed_ms < last.registered_ms);
             }
         }
-        rest.into_iter().take(query.limit).cloned().collect()
+
+        // `own` is cached, but a removed film has to leave the lists at once.
+        let published = rest.into_iter().filter(|entry| self.catalogue.is_published(entry.id));
+        published.take(query.limit).cloned().collect()
     }
 
     /// Adds registrations until no further one could be among the newest `query.limit` entries.
@@ -372,6 +375,12 @@ impl Library {
     pub(crate) async fn link(&self, name: &LinkName) -> Result<Option<Link>, String> {
         let _permit = self.readers.acquire().await;
         self.catalogue.link(name.clone()).await
+    }
+
+    /// See [`Catalogue::target_on_chain`].
+    pub(crate) async fn target_on_chain(&self, name: &LinkName) -> Option<ContentId> {
+        let _permit = self.readers.acquire().await;
+        self.catalogue.target_on_chain(name.clone()).await
     }
 
     /// Registrations; none without the chain, so that the pages still have the contents of this node.

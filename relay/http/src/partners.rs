@@ -5,17 +5,23 @@
 //! can only exclude a relay.
 
 mod choice;
+pub(crate) mod client;
+pub(crate) mod links;
 pub(crate) mod probe;
+pub(crate) mod removals;
 pub(crate) mod shared_url;
 
 pub(crate) use choice::{Partner, Urgency};
+pub use links::{PartnerLinkError, PartnerLinks};
 
 use crate::{
-    partners::probe::{Health, Prober, resolve},
+    partners::{client::PartnerClient, probe::HEALTH},
     public_url::PublicUrl,
+    response::NSN_LOAD,
 };
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use nsn_base::{AddressPolicy, clock::unix_ms, sync::lock};
+use futures::future::join_all;
+use http::StatusCode;
+use nsn_base::{clock::unix_ms, sync::lock};
 use nsn_overview::{Node, Overview, State, Tally, alternate_regions};
 use nsn_relay::gateway::{BUSY_LOAD, Gateway};
 use prometheus_endpoint::{Gauge, U64};
@@ -121,6 +127,12 @@ impl Partners {
         choice::choose(partners, key, urgency).map(|partner| partner.url.clone())
     }
 
+    /// The address of the partner with this PeerId, if a page may use it.
+    pub(crate) fn url_for_page(&self, peer_id: &str) -> Option<PublicUrl> {
+        let url = lock(&self.0).get(peer_id)?.serving.as_ref()?.url.clone();
+        self.for_page().contains(&url).then_some(url)
+    }
+
     /// The addresses that a page may use: of as many regions as possible, and in each the least loaded.
     pub(crate) fn for_page(&self) -> Vec<PublicUrl> {
         let all = lock(&self.0);
@@ -146,8 +158,7 @@ pub(crate) struct Checker {
     pub(crate) partners: Partners,
     pub(crate) overview: watch::Receiver<Arc<Overview>>,
     pub(crate) gateway: watch::Receiver<Option<Gateway>>,
-    pub(crate) prober: Prober,
-    pub(crate) policy: AddressPolicy,
+    pub(crate) client: Arc<PartnerClient>,
     /// Number of partners that serve.
     pub(crate) gauge: Gauge<U64>,
 }
@@ -177,12 +188,14 @@ impl Checker {
     async fn check(&self, node: &Node, own: Option<&Node>) {
         let urls = node.urls.iter().take(MAX_URLS).filter_map(|url| url.clone().try_into().ok());
         let checks = urls.map(|url| async move {
-            let health = self.health(&url).await?;
-            Some(health.is_serving.then(|| Partner {
+            let health = self.client.get_at(&url, HEALTH).await.ok()?;
+            // Nodes of earlier versions do not send their load.
+            let load = health.headers().get(NSN_LOAD).and_then(|it| it.to_str().ok()?.parse().ok());
+            Some((health.status() == StatusCode::OK).then(|| Partner {
                 url,
                 region: node.region.clone(),
                 is_near: own.is_some_and(|own| own.region == node.region),
-                load: health.load.or(node.load).unwrap_or_default(),
+                load: load.or(node.load).unwrap_or_default(),
             }))
         });
         let answers: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
@@ -191,34 +204,21 @@ impl Checker {
 
         lock(&self.partners.0).entry(node.peer_id.clone()).or_default().record(outcome, unix_ms());
     }
+}
 
-    /// The first answer from an address that the policy allows.
-    async fn health(&self, url: &PublicUrl) -> Option<Health> {
-        let addrs = resolve(url).await.ok()?.into_iter();
-        let allowed = addrs.filter(|addr| self.policy.allows_ip(addr.ip()));
-        let mut answers: FuturesUnordered<_> =
-            allowed.map(|addr| self.prober.health(url, addr)).collect();
-
-        loop {
-            match answers.next().await? {
-                Ok(health) => return Some(health),
-                Err(error) => {
-                    tracing::debug!(target: "nsn::http", %url, %error, "check of a partner failed");
-                }
-            }
-        }
-    }
+/// Whether a node is a partner in good standing, whose addresses are still its own.
+fn is_trusted(overview: &Overview, node: &Node) -> bool {
+    let is_recent = |seen_ms| overview.made_ms.saturating_sub(seen_ms) < MAX_RECORD_AGE_MS;
+    node.is_partner
+        && node.state != State::Graylisted
+        && node.seen_ms.is_some_and(is_recent)
+        && overview.seeder_score(node) >= MIN_SCORE
 }
 
 /// The partners that get viewers if they pass their check.
 fn candidates(overview: &Overview) -> Vec<&Node> {
-    let is_recent = |seen_ms| overview.made_ms.saturating_sub(seen_ms) < MAX_RECORD_AGE_MS;
     let is_eligible = |node: &&Node| {
-        node.is_partner
-            && !node.urls.is_empty()
-            && !matches!(node.state, State::Graylisted | State::NotServing)
-            && node.seen_ms.is_some_and(is_recent)
-            && overview.seeder_score(node) >= MIN_SCORE
+        is_trusted(overview, node) && !node.urls.is_empty() && node.state != State::NotServing
     };
     let eligible = overview.nodes.iter().filter(is_eligible).collect();
 

@@ -33,6 +33,10 @@ pub(crate) enum Route {
     Live(String, LivePath),
     /// `/v1/link/OWNER/NAME`: a link as JSON. With `.EXTENSION`: a redirect to its content.
     Link(LinkName, Option<String>),
+    /// `/v1/link/OWNER/NAME?own=1`: a link as JSON, if it is that of an upload at this node.
+    OwnLink(LinkName),
+    /// `/v1/removals`: what was removed at this node, as JSON.
+    Removals,
     /// `/health`: whether this node serves.
     Health,
     /// A page, or something that belongs to one.
@@ -241,8 +245,12 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
                 from: number("from")?.unwrap_or(0),
                 to: number("to")?,
             }),
+            ("link", rest) if query(uri, "own").is_some_and(|it| it == "1") => {
+                LinkName::parse(rest).map(Route::OwnLink).ok_or(RouteError::Unknown)
+            }
             ("link", rest) => link_route(rest).ok_or(RouteError::Unknown),
             ("live", rest) => live_route(rest, uri).ok_or(RouteError::Unknown),
+            ("removals", "") => Ok(Route::Removals),
             ("contents", "") => Ok(Route::Contents),
             ("registered", "") => Ok(Route::Registered { before: number("before")? }),
             ("relays", "") => Ok(Route::Relays {

@@ -6,6 +6,9 @@ use std::fmt;
 /// Maximum length of each part of a [`LinkName`]; that of an address.
 const MAX_PART: usize = 50;
 
+/// Number of hexadecimal digits in the name of an upload's link.
+const UPLOAD_NAME_LEN: usize = 16;
+
 /// What follows `/film/` in the address of a link: `OWNER/NAME`.
 #[derive(Clone, Debug, Hash, PartialEq, Eq)]
 pub struct LinkName {
@@ -16,7 +19,7 @@ pub struct LinkName {
 }
 
 impl LinkName {
-    /// The owner of the links of uploads, which only their node knows.
+    /// The owner of the links of uploads, which only their node and its partners know.
     pub const LOCAL: &str = "-";
 
     /// Reads `OWNER/NAME`; `None` if it cannot be a link.
@@ -29,7 +32,12 @@ impl LinkName {
         (is_part(owner) && is_part(name)).then(|| Self { owner: owner.into(), name: name.into() })
     }
 
-    /// Whether it is that of an upload.
+    /// Whether its name has the form that uploads get, whatever its owner.
+    pub fn may_be_upload(&self) -> bool {
+        self.name.len() == UPLOAD_NAME_LEN && self.name.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+
+    /// Whether its owner is [`Self::LOCAL`].
     pub fn is_local(&self) -> bool {
         self.owner == Self::LOCAL
     }

@@ -63,10 +63,12 @@ impl Shared {
             }
             return Err(refusal);
         }
-        if !served {
-            if self.drain_deadline().is_some() {
+        if !served && self.drain_deadline().is_some() {
+            // The relays that get this node's viewers may have no other source for what was published here.
+            if fill || !self.lookup.holds_published(id) {
                 return Err(Refusal::NewViewer);
             }
+        } else if !served {
             viewer.set_served();
             self.remember(viewer.peer);
         }

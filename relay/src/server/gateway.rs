@@ -30,6 +30,7 @@ use crate::{
     lookup::BodyReservation,
     pacing::{DEFAULT_WEIGHT, UplinkPacer, peer_at},
     quota::{ClientId, Slot},
+    removals::{RemovalFilter, Removals},
     sync::lock,
     wire::{Encoding, Priority, ServedFrom, TimeSpent},
 };
@@ -193,6 +194,16 @@ impl Gateway {
     /// Whether a manifest or shard is known to be denied or barred.
     pub fn is_denied(&self, id: BlobId) -> bool {
         self.0.lookup.is_denied(id)
+    }
+
+    /// The contents that were removed at this node and at its partners.
+    pub fn removals(&self) -> Removals {
+        self.0.lookup.removals.clone()
+    }
+
+    /// `None` on a node without a cache.
+    pub(crate) fn removal_filter(&self) -> Option<Arc<RemovalFilter>> {
+        self.0.lookup.relay.as_ref().map(|relay| Arc::clone(&relay.removal_filter))
     }
 
     /// What this service answers to [`Kept`](crate::wire::Request::Kept).
@@ -374,8 +385,12 @@ impl GatewayClient {
     /// Checks a content before its shards are read.
     ///
     /// # Errors
-    /// If it is denied, is barred, or has the shards of a barred one.
+    /// If it was removed, is denied, is barred, or has the shards of a barred one.
     pub async fn screen(&self, film: &crate::store::films::Film) -> Result<(), Refused> {
+        if self.0.shared.lookup.is_removed(film.id).await {
+            return Err(self.refuse(Refusal::NotFound));
+        }
+
         let screened = self.0.shared.lookup.screen(film.id, &film.manifest).await;
         screened.map_err(|refusal| self.refuse(refusal))
     }

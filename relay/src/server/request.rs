@@ -174,6 +174,14 @@ impl RequestHandler {
                 let body: Bytes = contents.iter().map(share).collect();
                 Ok(self.send_small(body).await)
             }
+            wire::Request::Published { contents } => {
+                if contents.len() > MAX_HAS {
+                    return Err(Refusal::TooManyIds);
+                }
+                let is_published = |id: &ContentId| u8::from(self.shared.lookup.is_published(*id));
+                let body: Bytes = contents.iter().map(is_published).collect();
+                Ok(self.send_small(body).await)
+            }
             wire::Request::WasWhole { numbers } => {
                 if numbers.len() > MAX_HAS {
                     return Err(Refusal::TooManyIds);

@@ -22,6 +22,7 @@ mod overlay;
 mod prefetching;
 mod probing;
 mod regions;
+mod removals;
 mod scripted;
 mod storage;
 mod traffic;

@@ -46,6 +46,7 @@ mod memory;
 mod metrics;
 mod partial;
 mod paths;
+mod publishers;
 mod rank;
 pub mod region;
 mod remnants;

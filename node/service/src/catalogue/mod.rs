@@ -48,7 +48,7 @@ use crate::{
 };
 
 pub(crate) use follower::Follower;
-pub(crate) use links::uploaded_version;
+pub(crate) use links::{is_own_link, uploaded_version};
 pub(crate) use metrics::Metrics;
 pub(crate) use nodes::placement;
 pub(crate) use nodes::{MAX_NODES, StorageNodes};

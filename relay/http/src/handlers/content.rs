@@ -275,7 +275,7 @@ pub(crate) fn is_only_if_cached(headers: &HeaderMap) -> bool {
 }
 
 /// Whether an `If-None-Match` header names the tag.
-fn names_etag(header: Option<&HeaderValue>, etag: &HeaderValue) -> bool {
+pub(super) fn names_etag(header: Option<&HeaderValue>, etag: &HeaderValue) -> bool {
     let (Some(header), Ok(etag)) = (header.and_then(|value| value.to_str().ok()), etag.to_str())
     else {
         return false;

@@ -1,10 +1,10 @@
 //! Follows links. This reads no shard, so a full or drained node does it too.
 
-use super::Front;
+use super::{Front, pages::Pages};
 use crate::{
     client::Client,
-    library::Library,
-    response::{ResponseBody, document, failure::Failure, header, redirect},
+    partners::{PartnerLinkError, links::LinkDocument},
+    response::{ResponseBody, failure::Failure, header, json, redirect},
     route::{FilmRef, Page},
 };
 use http::{Request, Response, StatusCode, header::CACHE_CONTROL};
@@ -21,30 +21,49 @@ impl Front {
         name: &LinkName,
         extension: Option<&str>,
     ) -> Result<Response<ResponseBody>, Failure> {
-        let link = find(&self.pages.cards.library, name).await.map_err(failure)?;
-        self.check_not_denied(link.content_id).map_err(failure)?;
+        let link = self.served_link(name).await.map_err(failure)?;
 
-        let Some(extension) = extension else {
-            let json = serde_json::json!({
-                "link": link.name.to_string(),
-                "content_id": link.content_id,
-                "title": link.title,
-                "description": link.description,
-                "replaced_ms": link.replaced_ms,
-            });
-            return Ok(document("application/json", CHANGING, json.to_string()));
+        let mut response = match extension {
+            Some(extension) => {
+                let mut response =
+                    redirect(&format!("../../content/{}.{extension}", link.content_id))?;
+                *response.status_mut() = StatusCode::FOUND;
+                response
+            }
+            None => json(&LinkDocument::new(link, false)),
         };
-
-        let mut response = redirect(&format!("../../content/{}.{extension}", link.content_id))?;
-        *response.status_mut() = StatusCode::FOUND;
         response.headers_mut().insert(CACHE_CONTROL, header(CHANGING)?);
         Ok(response)
     }
 
+    /// A link as JSON for a partner, if it is that of an upload at this node.
+    pub(crate) async fn own_link(
+        &self,
+        name: &LinkName,
+    ) -> Result<Response<ResponseBody>, Failure> {
+        let cards = &self.pages.cards;
+        if !cards.catalogue.is_own_link(name) {
+            return Err(failure(Refusal::NotFound));
+        }
+
+        let link = cards.library.link(name).await.map_err(|_| failure(Refusal::Requests))?;
+        let link = link.ok_or_else(|| failure(Refusal::NotFound))?;
+        self.check_served(link.content_id).map_err(failure)?;
+
+        let has_picture = cards.catalogue.picture(link.content_id).is_some();
+        Ok(json(&LinkDocument::new(link, has_picture)))
+    }
+
+    /// A link, unless this node withholds its content.
+    pub(super) async fn served_link(&self, name: &LinkName) -> Result<Link, Refusal> {
+        let link = find(&self.pages, name).await?;
+        self.check_served(link.content_id).map(|()| link)
+    }
+
     /// The content that a path names, unless this node withholds it.
     pub(super) async fn content_of(&self, film: &FilmRef) -> Result<ContentId, Refusal> {
-        let id = resolve(&self.pages.cards.library, film).await?;
-        self.check_not_denied(id).map(|()| id)
+        let id = resolve(&self.pages, film).await?;
+        self.check_served(id).map(|()| id)
     }
 
     /// The page of a private film. `client` is `None` for a connection that was not admitted.
@@ -61,9 +80,10 @@ impl Front {
         self.pages.private(client, request, page, id)
     }
 
-    fn check_not_denied(&self, id: ContentId) -> Result<(), Refusal> {
+    fn check_served(&self, id: ContentId) -> Result<(), Refusal> {
         match &*self.gateway.borrow() {
             Some(gateway) if gateway.is_denied(id.into()) => Err(Refusal::Denied),
+            Some(_) if self.pages.cards.catalogue.is_withdrawn(id) => Err(Refusal::NotFound),
             Some(_) => Ok(()),
             // The deny list is unknown until the shard service has started.
             None => Err(Refusal::Requests),
@@ -71,15 +91,24 @@ impl Front {
     }
 }
 
-pub(super) async fn resolve(library: &Library, film: &FilmRef) -> Result<ContentId, Refusal> {
+pub(super) async fn resolve(pages: &Pages, film: &FilmRef) -> Result<ContentId, Refusal> {
     match film {
         FilmRef::Id(id) => Ok(*id),
-        FilmRef::Link(name) => Ok(find(library, name).await?.content_id),
+        FilmRef::Link(name) => Ok(find(pages, name).await?.content_id),
     }
 }
 
-pub(super) async fn find(library: &Library, name: &LinkName) -> Result<Link, Refusal> {
-    library.link(name).await.map_err(|_| Refusal::Requests)?.ok_or(Refusal::NotFound)
+/// A link of this node or the chain, or else of a partner.
+pub(super) async fn find(pages: &Pages, name: &LinkName) -> Result<Link, Refusal> {
+    if let Some(link) = pages.cards.library.link(name).await.map_err(|_| Refusal::Requests)? {
+        return Ok(link);
+    }
+
+    match pages.network.links.find(name).await {
+        Ok(link) => link.ok_or(Refusal::NotFound),
+        Err(PartnerLinkError::Unreachable) => Err(Refusal::UpstreamFailed),
+        Err(PartnerLinkError::Busy) => Err(Refusal::Requests),
+    }
 }
 
 pub(super) fn failure(refusal: Refusal) -> Failure {

@@ -1,19 +1,20 @@
 //! Answers requests for pages: collects what each one shows, and sends what [`nsn_site`] makes of it.
 
-use super::links;
+use super::{links, redirect::VIA};
 use crate::{
-    cards::{CardList, Cards, MORE_LEN},
+    cards::{CardList, Cards, MORE_LEN, with_link},
     catalogue::Catalogue,
     client::Client,
     config::Config,
     library::Selection,
     network::Network,
+    public_url::PublicUrl,
     response::{
         ResponseBody, document,
         failure::{Failure, failure_response, refusal_status},
         header, json, redirect,
     },
-    route::{ChannelForm, FilmRef, Page, Route, RouteError, route},
+    route::{ChannelForm, FilmRef, Page, Route, RouteError, query, route},
 };
 use http::{
     Request, Response, StatusCode,
@@ -21,7 +22,7 @@ use http::{
 };
 use nsn_relay::{BlobId, ContentId, Refusal, gateway::GatewayClient, live::StreamStatus};
 use nsn_site::{
-    Card, Channel, ChannelFeed, ChannelFrame, ChannelPage, EmbedPage, Feed, Kind, ListPage,
+    Card, Channel, ChannelFeed, ChannelFrame, ChannelPage, EmbedPage, Feed, Kind, Link, ListPage,
     Missing, MissingPage, NetworkPage, Player, Poster, PrivatePage, Profile, Show, Site, Template,
     UploadPage, WatchPage, assets,
 };
@@ -47,7 +48,7 @@ pub(crate) struct Pages {
     pub(crate) cards: Arc<Cards>,
     name: String,
     public_url: Option<String>,
-    network: Network,
+    pub(super) network: Network,
     has_uploads: bool,
 }
 
@@ -95,14 +96,11 @@ impl Pages {
                 }
                 Err(refusal) => Err(Failure::Refused(gateway.refuse(refusal))),
             },
-            Page::Playlist(film) => {
-                let text = nsn_site::playlist(site, &self.card(gateway, film).await?);
-                Ok(document("audio/x-mpegurl; charset=utf-8", "no-cache", text))
-            }
+            Page::Playlist(film) => Ok(playlist(site, &self.card(gateway, film).await?)),
             Page::Preview { film, max_size } => {
                 Ok(json(&nsn_site::oembed(site, &self.card(gateway, film).await?, *max_size)))
             }
-            Page::Poster(id) => self.poster(gateway, *id).await,
+            Page::Poster(id) => self.poster(gateway, request, *id).await,
             Page::Network { from } => {
                 let overview = &Arc::clone(&self.network.overview.borrow());
                 let is_denied = &|id| gateway.is_denied(id);
@@ -160,8 +158,10 @@ impl Pages {
         Ok(match film {
             FilmRef::Id(id) => self.cards.one(gateway, *id).await?,
             FilmRef::Link(name) => {
-                let link = links::find(&self.cards.library, name).await.map_err(links::failure)?;
-                self.cards.linked(gateway, link).await?
+                let link = links::find(self, name).await.map_err(links::failure)?;
+                let mut card = self.cards.one(gateway, link.content_id).await?;
+                card.has_picture |= self.picture_source(card.id).is_some();
+                with_link(card, link)
             }
         })
     }
@@ -180,18 +180,28 @@ impl Pages {
             timeout(MORE_WAIT, self.cards.newest(gateway)).await.unwrap_or_default()
         };
         let (card, newest) = tokio::join!(self.card(gateway, film), newest);
-        let card = &card?;
-        if card.facts.kind == Kind::Private {
-            return missing_page(site, Missing::Key, StatusCode::OK);
-        }
+        player_page(site, Player { card: &card?, audio }, newest)
+    }
 
-        let player = Player { card, audio };
-        if site.is_frame {
-            return html(site, &EmbedPage { site, player });
+    /// A page of a link, made without reading a shard. `client` is `None` for a connection that was not admitted.
+    pub(super) async fn without_shards(
+        &self,
+        client: Option<&Client>,
+        request: &Request<()>,
+        link: Link,
+    ) -> Answer {
+        let Ok(Route::Page(page)) = route(request.uri()) else { return Err(Failure::Internal) };
+        let site = &self.site(client, request, &page);
+        let card = &with_link(self.cards.cached(link.content_id).await, link);
+
+        match page {
+            Page::Player { audio, .. } => {
+                player_page(site, Player { card, audio: audio.as_deref() }, Vec::new())
+            }
+            Page::Playlist(_) => Ok(playlist(site, card)),
+            Page::Preview { max_size, .. } => Ok(json(&nsn_site::oembed(site, card, max_size))),
+            _ => Err(Failure::Internal),
         }
-        let more: Vec<_> =
-            newest.into_iter().filter(|it| !it.is_same_film(card)).take(MORE_LEN).collect();
-        html(site, &WatchPage { site, player, more: &more })
     }
 
     /// The page of a private film, or the one that explains a refusal.
@@ -218,7 +228,7 @@ impl Pages {
         status: StatusCode,
     ) -> Answer {
         if status == StatusCode::NOT_FOUND
-            && let Ok(id) = links::resolve(&self.cards.library, film).await
+            && let Ok(id) = links::resolve(self, film).await
             && let Some(entry) = self.cards.library.entry(id).await
             && entry.number.is_some()
             && Duration::from_millis(site.now_ms.saturating_sub(entry.listed_ms)) < DELIVERY_TIME
@@ -228,7 +238,12 @@ impl Pages {
         missing(site, page, status)
     }
 
-    async fn poster(&self, gateway: &GatewayClient, id: ContentId) -> Answer {
+    async fn poster(
+        &self,
+        gateway: &GatewayClient,
+        request: &Request<()>,
+        id: ContentId,
+    ) -> Answer {
         let facts = self.cards.facts(gateway, id).await?;
         if let Some(poster) = facts.as_ref().and_then(|facts| facts.poster.as_ref()) {
             return redirect(&format!("../v1/content/{poster}"));
@@ -238,7 +253,19 @@ impl Pages {
         {
             return Ok(document("image/jpeg", SHORT_LIVED, bytes));
         }
+        if query(request.uri(), VIA).is_none()
+            && let Some(partner) = self.picture_source(id)
+        {
+            let mut response = redirect(&format!("{partner}/poster/{id}?{VIA}=1"))?;
+            *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+            return Ok(response);
+        }
         Ok(document(assets::SVG, SHORT_LIVED, Poster::new(id).to_string()))
+    }
+
+    /// The address of the partner that has the picture of one of its uploads.
+    fn picture_source(&self, id: ContentId) -> Option<PublicUrl> {
+        self.network.partners.url_for_page(&self.network.links.picture_source(id)?)
     }
 
     async fn channel(
@@ -297,6 +324,24 @@ impl Pages {
             partners: self.network.partners.for_page().iter().map(ToString::to_string).collect(),
         }
     }
+}
+
+/// The page or frame of a film. A page lists some of the `newest` films below it.
+fn player_page(site: &Site, player: Player<'_>, newest: Vec<Card>) -> Answer {
+    if player.card.facts.kind == Kind::Private {
+        return missing_page(site, Missing::Key, StatusCode::OK);
+    }
+    if site.is_frame {
+        return html(site, &EmbedPage { site, player });
+    }
+
+    let more: Vec<_> =
+        newest.into_iter().filter(|it| !it.is_same_film(player.card)).take(MORE_LEN).collect();
+    html(site, &WatchPage { site, player, more: &more })
+}
+
+fn playlist(site: &Site, card: &Card) -> Response<ResponseBody> {
+    document("audio/x-mpegurl; charset=utf-8", "no-cache", nsn_site::playlist(site, card))
 }
 
 /// A file of the pages.

@@ -20,7 +20,7 @@ use nsn_relay::{
 use std::net::IpAddr;
 
 /// Query parameter of a request that was redirected. It is not redirected again, so there are no loops.
-const VIA: &str = "via";
+pub(super) const VIA: &str = "via";
 
 /// What a request shows.
 #[derive(Debug, Hash, PartialEq, Eq)]
@@ -57,8 +57,28 @@ impl Front {
         if is_new { self.redirect(client.addr, request, urgency).await } else { None }
     }
 
+    /// The answer in place of a refusal: a redirect, or the page of a link that partners may not know, whose video
+    /// is then redirected. `client` is `None` for a connection that was not admitted.
+    pub(crate) async fn hand_over(
+        &self,
+        client: Option<&Client>,
+        viewer: IpAddr,
+        request: &Request<()>,
+        urgency: Urgency,
+    ) -> Option<Response<ResponseBody>> {
+        if let Some(redirect) = self.redirect(viewer, request, urgency).await {
+            return Some(redirect);
+        }
+
+        let Subject::Film(FilmRef::Link(name)) = movable(request)?.subject else { return None };
+        // Without a partner for the video, the refusal says more than a player that does not start.
+        self.partners.as_ref().filter(|_| urgency == Urgency::Full)?.choose(&name, urgency)?;
+        let link = self.served_link(&name).await.ok()?;
+        Box::pin(self.pages.without_shards(client, request, link)).await.ok()
+    }
+
     /// A redirect to a partner, or 451 for what the operator withholds. `None` if no partner may answer.
-    pub(crate) async fn redirect(
+    async fn redirect(
         &self,
         viewer: IpAddr,
         request: &Request<()>,
@@ -94,9 +114,15 @@ impl Front {
     }
 }
 
-/// Fails unless this node would show the subject.
+/// Fails unless this node would show the subject, and any relay can find it.
 async fn check(front: &Front, gateway: &Gateway, subject: &Subject) -> Result<(), Refusal> {
     match subject {
+        // A partner finds the link of an upload only if it has this node as its partner, and is of version 0.3.0 or later.
+        Subject::Film(film @ FilmRef::Link(name)) if name.is_local() || name.may_be_upload() => {
+            let id = front.content_of(film).await?;
+            let on_chain = front.pages.cards.library.target_on_chain(name).await;
+            if on_chain == Some(id) { Ok(()) } else { Err(Refusal::NotFound) }
+        }
         Subject::Film(film) => front.content_of(film).await.map(drop),
         Subject::Channel(address) => gateway.live().channel(address).await.map(drop),
         Subject::Site => Ok(()),
@@ -132,8 +158,7 @@ fn movable(request: &Request<()>) -> Option<Movable> {
         _ => return None,
     };
 
-    let is_local = matches!(&subject, Subject::Film(FilmRef::Link(name)) if name.is_local());
-    (!is_local).then_some(Movable { subject, is_start })
+    Some(Movable { subject, is_start })
 }
 
 #[cfg(test)]
@@ -181,8 +206,8 @@ mod tests {
             "/upload/",
             "/v1/uploads",
             "/v1/uploads/key",
-            "/film/-/a",
-            "/embed/-/a",
+            "/private/-/a",
+            "/private/embed/-/a",
             "/private/ID",
             "/private/embed/5F/a",
         ] {

@@ -1,12 +1,15 @@
-//! Requests `/health` of an HTTPS front, on a new connection as a new viewer does.
+//! Requests a small document of an HTTPS front, on a new connection as a new viewer does.
 
-use crate::{public_url::PublicUrl, response::NSN_LOAD, tls::client::client_config};
+use crate::{public_url::PublicUrl, tls::client::client_config};
 use bytes::Bytes;
-use http::{Request, StatusCode, header::HOST};
-use http_body_util::Empty;
+use http::{
+    HeaderValue, Request, Response,
+    header::{HOST, IF_NONE_MATCH},
+};
+use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpStream, lookup_host},
     time::timeout,
@@ -20,37 +23,56 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of addresses of a name.
 const MAX_ADDRESSES: usize = 16;
 
-/// The answer of a node.
-pub(crate) struct Health {
-    pub(crate) is_serving: bool,
-    /// `None` from nodes of earlier versions.
-    pub(crate) load: Option<u8>,
+/// A GET request.
+#[derive(Clone, Copy)]
+pub(crate) struct Query<'a> {
+    /// Path and query, relative to the front's address.
+    pub(crate) path: &'a str,
+    /// The value of `If-None-Match`.
+    pub(crate) etag: Option<&'a HeaderValue>,
+    /// Maximum length of the answer's body in bytes.
+    pub(crate) max_len: usize,
 }
 
-/// A client that trusts the system's certificate authorities.
+/// The request for whether a node serves.
+pub(crate) const HEALTH: Query<'static> = Query { path: "health", etag: None, max_len: 1024 };
+
+/// A client for the fronts of other nodes. It follows no redirects.
 pub(crate) struct Prober(TlsConnector);
 
 impl Prober {
-    pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self(Arc::new(client_config(None).map_err(io::Error::other)?).into()))
+    /// Trusts the certificate authorities in a PEM file, or else those of the system.
+    pub(crate) fn new(ca_file: Option<&Path>) -> io::Result<Self> {
+        Ok(Self(Arc::new(client_config(ca_file).map_err(io::Error::other)?).into()))
     }
 
     /// Asks the front of `url` at one of its addresses.
-    pub(crate) async fn health(&self, url: &PublicUrl, addr: SocketAddr) -> io::Result<Health> {
-        timeout(TIMEOUT, self.request(url, addr)).await?
+    pub(crate) async fn get(
+        &self,
+        url: &PublicUrl,
+        addr: SocketAddr,
+        query: Query<'_>,
+    ) -> io::Result<Response<Bytes>> {
+        timeout(TIMEOUT, Box::pin(self.request(url, addr, query))).await?
     }
 
-    async fn request(&self, url: &PublicUrl, addr: SocketAddr) -> io::Result<Health> {
+    async fn request(
+        &self,
+        url: &PublicUrl,
+        addr: SocketAddr,
+        query: Query<'_>,
+    ) -> io::Result<Response<Bytes>> {
         let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
         let stream = self.0.connect(name, TcpStream::connect(addr).await?).await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
 
-        let path = format!("/{}/health", url.folder()).replace("//", "/");
+        let path = format!("/{}/{}", url.folder(), query.path).replace("//", "/");
         let request = Request::get(path).header(HOST, url.authority()).body(Empty::<Bytes>::new());
-        let response = sender.send_request(request.map_err(io::Error::other)?).await;
-        let response = response.map_err(io::Error::other)?;
+        let mut request = request.map_err(io::Error::other)?;
+        request.headers_mut().extend(query.etag.map(|etag| (IF_NONE_MATCH, etag.clone())));
+        let response = sender.send_request(request).await.map_err(io::Error::other)?;
 
         // Every answer of a node has this header.
         if !response.headers().contains_key("timing-allow-origin") {
@@ -59,8 +81,10 @@ impl Prober {
                 response.status()
             )));
         }
-        let load = response.headers().get(NSN_LOAD).and_then(|it| it.to_str().ok()?.parse().ok());
-        Ok(Health { is_serving: response.status() == StatusCode::OK, load })
+
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, query.max_len).collect().await.map_err(io::Error::other)?;
+        Ok(Response::from_parts(head, body.to_bytes()))
     }
 }
 

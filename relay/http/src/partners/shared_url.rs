@@ -1,7 +1,7 @@
 //! Checks each address of a name that several relays share.
 
 use crate::{
-    partners::probe::{Prober, resolve},
+    partners::probe::{HEALTH, Prober, resolve},
     public_url::PublicUrl,
 };
 use futures::future::join_all;
@@ -36,7 +36,7 @@ async fn faults(url: &PublicUrl, prober: &Prober) -> Vec<String> {
     };
 
     let checks = addrs.into_iter().filter(|addr| has_route(addr.ip())).map(|addr| async move {
-        prober.health(url, addr).await.err().map(|error| format!("at {}: {error}", addr.ip()))
+        prober.get(url, addr, HEALTH).await.err().map(|error| format!("at {}: {error}", addr.ip()))
     });
     join_all(checks).await.into_iter().flatten().collect()
 }

@@ -129,6 +129,12 @@ async fn respond(
             .link(&name, extension.as_deref())
             .await
             .unwrap_or_else(|failure| failure_response(&failure)),
+        (&Method::GET, Ok(Route::OwnLink(name))) => {
+            front.own_link(&name).await.unwrap_or_else(|failure| failure_response(&failure))
+        }
+        (&Method::GET, Ok(Route::Removals)) => {
+            front.removals(request).unwrap_or_else(|failure| failure_response(&failure))
+        }
         _ => redirect_or_explain(request, addr, reason, front).await,
     };
 
@@ -152,7 +158,7 @@ async fn redirect_or_explain(
     }
 
     let viewer = front.proxies.viewer(addr, request.headers()).unwrap_or(addr);
-    let redirect = front.redirect(viewer, request, Urgency::Full).await;
+    let redirect = front.hand_over(None, viewer, request, Urgency::Full).await;
     redirect.unwrap_or_else(|| front.pages.for_browser(request, refusal))
 }
 

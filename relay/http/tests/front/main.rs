@@ -17,6 +17,7 @@ mod network;
 mod node;
 mod outage;
 mod pages;
+mod partners;
 mod players;
 mod programs;
 mod proxies;

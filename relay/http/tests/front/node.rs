@@ -13,17 +13,23 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 use libp2p::identity::Keypair;
-use nsn_base::{Problem, Problems};
+use nsn_base::{AddressPolicy, Problem, Problems};
 use nsn_http::{
-    Catalogue, ListedContent, ListedRegistration, ListedRelay, Metrics, Query, Registrations,
-    Start, Status,
+    Catalogue, Link, LinkName, ListedContent, ListedRegistration, ListedRelay, Metrics, Query,
+    Registrations, Start, Status,
 };
 use nsn_relay::{
     ContentId, Deps, FixedDirectory, NoReputation, Progress, Relay, Source,
     content::publish::PublishRequest, traffic,
 };
 use prometheus_endpoint::{Registry, prometheus::TextEncoder};
-use std::{fs, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    net::Ipv4Addr,
+    path::Path,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 use tempfile::TempDir;
 use tokio::{
     sync::watch,
@@ -31,15 +37,43 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-struct Published(Relay);
+/// What a test has set as the uploads of a node.
+#[derive(Default)]
+pub(crate) struct Uploaded {
+    pub(crate) links: Vec<Link>,
+    pub(crate) withdrawn: Vec<ContentId>,
+}
+
+struct Published {
+    relay: Relay,
+    uploaded: Arc<Mutex<Uploaded>>,
+}
+
+impl Published {
+    fn own_link(&self, name: &LinkName) -> Option<Link> {
+        self.uploaded.lock().unwrap().links.iter().find(|link| link.name == *name).cloned()
+    }
+}
 
 impl Catalogue for Published {
     fn contents(&self) -> Vec<ListedContent> {
-        self.0.contents().into_iter().map(ListedContent::from).collect()
+        self.relay.contents().into_iter().map(ListedContent::from).collect()
     }
 
     fn content(&self, id: ContentId) -> Option<ListedContent> {
-        self.0.content_info(id).map(ListedContent::from)
+        self.relay.content_info(id).map(ListedContent::from)
+    }
+
+    fn link(&self, name: LinkName) -> BoxFuture<'_, Result<Option<Link>, String>> {
+        future::ready(Ok(self.own_link(&name))).boxed()
+    }
+
+    fn is_own_link(&self, name: &LinkName) -> bool {
+        self.own_link(name).is_some()
+    }
+
+    fn is_withdrawn(&self, id: ContentId) -> bool {
+        self.uploaded.lock().unwrap().withdrawn.contains(&id)
     }
 
     fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>> {
@@ -108,6 +142,7 @@ pub(crate) struct Node {
     pub(crate) traffic: watch::Sender<traffic::Status>,
     pub(crate) relay: Relay,
     pub(crate) overview: watch::Sender<Arc<nsn_overview::Overview>>,
+    pub(crate) uploaded: Arc<Mutex<Uploaded>>,
     dir: TempDir,
     registry: Registry,
     client: Client<HttpConnector, Empty<Bytes>>,
@@ -136,10 +171,8 @@ impl Node {
     }
 
     pub(crate) async fn start_relay_with(&self, mut shards: nsn_relay::Config) -> Self {
-        let (peer, addrs) = (self.relay.peer_id(), vec![self.relay.local_addr().unwrap()]);
-        let source = Source { peer, addrs, seeder_score: None, load: None };
         shards.warm.cache_percent = 0;
-        Self::run(shards, nsn_http::Config::default(), Some(source)).await
+        Self::run(shards, nsn_http::Config::default(), Some(self.source())).await
     }
 
     /// Starts a relay if there is a source, otherwise a super-node.
@@ -176,14 +209,23 @@ impl Node {
         let (registry, problems) = (Registry::new(), Problems::default());
         let traffic = watch::Sender::new(traffic::Status::default());
         let overview = watch::Sender::new(Arc::default());
+        let uploaded = Arc::default();
         let deps = nsn_http::Deps {
             uploads: None,
-            network: nsn_http::Network { overview: overview.subscribe(), ..Default::default() },
+            network: nsn_http::Network {
+                overview: overview.subscribe(),
+                policy: AddressPolicy::Any,
+                ca_file: http.certificate.clone(),
+                ..Default::default()
+            },
             rpc: Some(Arc::new(Filler)),
             traffic: traffic.subscribe(),
             public_ip: watch::channel(None).1,
             gateway: relay.gateway(),
-            catalogue: Arc::new(Published(relay.clone())),
+            catalogue: Arc::new(Published {
+                relay: relay.clone(),
+                uploaded: Arc::clone(&uploaded),
+            }),
             metrics: Metrics::new(Some(&registry)).unwrap(),
             problems: problems.clone(),
             data_dir: dir.path().join("http"),
@@ -200,11 +242,18 @@ impl Node {
             traffic,
             relay,
             overview,
+            uploaded,
             dir,
             registry,
             client,
             _tasks: tasks,
         }
+    }
+
+    /// This node as a source of shards.
+    pub(crate) fn source(&self) -> Source {
+        let addrs = vec![self.relay.local_addr().unwrap()];
+        Source { peer: self.relay.peer_id(), addrs, seeder_score: None, load: None }
     }
 
     pub(crate) fn dir(&self) -> &Path {

@@ -1,6 +1,8 @@
 //! Questions about many contents, each answered by one byte. Long lists take several requests.
 
-use super::{ExchangeError, ExchangeTimeouts, MAX_HAS, Request, RequestTransport, send_request};
+use super::{
+    Code, ExchangeError, ExchangeTimeouts, MAX_HAS, Request, RequestTransport, send_request,
+};
 use crate::content::ContentId;
 
 /// The answer to [`Request::Kept`] for a content that is stored whole.
@@ -30,6 +32,26 @@ pub async fn was_whole(
     let answers =
         ask(transport, numbers, |numbers| Request::WasWhole { numbers }, timeouts).await?;
     Ok(answers.into_iter().map(|answer| answer != 0).collect())
+}
+
+/// Whether a content is published at a service; see [`Request::Published`]. Services before version 0.3.0 do not
+/// know that request, and are asked whether they store the content permanently.
+///
+/// # Errors
+/// See [`ExchangeError`].
+pub async fn is_published(
+    transport: &impl RequestTransport,
+    content: ContentId,
+    timeouts: ExchangeTimeouts,
+) -> Result<bool, ExchangeError> {
+    let request = |contents| Request::Published { contents };
+    let answers = match ask(transport, &[content], request, timeouts).await {
+        Err(ExchangeError::Refused { code: Code::BadRequest, .. }) => {
+            kept(transport, &[content], timeouts).await?
+        }
+        answers => answers?,
+    };
+    Ok(answers != [0])
 }
 
 async fn ask<T: Clone>(

@@ -114,6 +114,13 @@ pub enum Request {
         /// Id of the content.
         content: ContentId,
     },
+    /// Asks which of these contents are published at the service, unlike those that it caches or keeps as a
+    /// storage node. The body has one byte per id, 0 or 1. At most [`MAX_HAS`] ids.
+    #[codec(index = 11)]
+    Published {
+        /// Ids of the contents.
+        contents: Vec<ContentId>,
+    },
 }
 
 /// Priority of a request among those of one viewer. An overloaded service refuses lower priorities

@@ -11,11 +11,11 @@ use crate::catalogue::{Catalogue, ReadError};
 /// The link with this name, or of this content.
 pub(super) async fn find(services: &Handles, text: &str) -> RpcResult<Option<FilmLink>> {
     let found = match (LinkName::parse(text), text.parse()) {
-        (Some(name), _) => services.catalogue.link(name, services.uploads.as_deref()).await,
-        (None, Ok(id)) => of_content(&services.catalogue, id).await,
+        (Some(name), _) => named(services, name).await?,
+        (None, Ok(id)) => of_content(&services.catalogue, id).await.map_err(failed)?,
         (None, Err(_)) => return Err(bad_argument("a link is ADDRESS/NAME, or a content id")),
     };
-    let Some(link) = found.map_err(failed)? else { return Ok(None) };
+    let Some(link) = found else { return Ok(None) };
 
     let gateway = services.relay.current().and_then(|relay| relay.gateway().borrow().clone());
     let is_denied = gateway.is_some_and(|it| it.is_denied(link.content_id.into()));
@@ -27,6 +27,20 @@ pub(super) async fn find(services: &Handles, text: &str) -> RpcResult<Option<Fil
         description: shown(link.description),
         replaced_ms: link.replaced_ms,
     }))
+}
+
+/// A link of this node or the chain, or else of a partner.
+async fn named(services: &Handles, name: LinkName) -> RpcResult<Option<Link>> {
+    let known = services.catalogue.link(name.clone(), services.uploads.as_deref()).await;
+    if let Some(link) = known.map_err(failed)? {
+        return Ok(Some(link));
+    }
+
+    match services.partner_links.find(&name).await {
+        // Programs ask whether a name of their account is free, which must not depend on partners.
+        Err(_) if !name.is_local() => Ok(None),
+        found => found.map_err(failed),
+    }
 }
 
 async fn of_content(catalogue: &Catalogue, id: ContentId) -> Result<Option<Link>, ReadError> {
