@@ -26,7 +26,7 @@ export interface LinkAddress {
 
 /** Reads the address of a film as people paste it, or its end. */
 export function parseLink(text: string): LinkAddress {
-    const [, path = '', key] = /^([^?#]*)[^#]*(?:#k=([\w-]*))?/.exec(text.trim()) ?? [];
+    const [, path = '', key] = /^([^?#]*)[^#]*(?:#(?:.*?&)??k=([\w-]*))?/.exec(text.trim()) ?? [];
     // A bare name is typed, not pasted. Shortening it could name another link.
     const address = path.includes('/') ? path.replace(SUFFIX, '') : path;
 

@@ -22,6 +22,7 @@ test('a pasted link names its site, film and key', () => {
         }
     }
     assert.equal(asLink(`https://a.example/v1/content/${ID}.mp4`).name, ID);
+    assert.equal(asLink(`-/talk#t=3&k=${KEY}`).key, KEY);
     assert.equal(asLink(`${ACCOUNT}/talk.`).name, `${ACCOUNT}/talk`);
 });
 

@@ -14,12 +14,16 @@ import type { Published } from './types.js';
 const NOT_REGISTERED = 'The film is not registered, since this node has no upload worker. Only this node stores it.';
 const NOT_DETECTED = 'The node has not taken the film file as it is, so qualities, subtitles or the poster may be missing.';
 
+/** A node's sentence about a film file. The findings say the same with the package's option. */
+const DETECT_ADVICE = /[^.]*detect=yes\./;
+
 /** Uploads a film. The warnings are those that are not among its findings. */
 export async function publishInvited(invitation: string, gateways: readonly string[], film: Film, attachments: readonly Attachment[], job: Job): Promise<Published> {
     const [, site = gateways[0], token = ''] = /^(?:(.*)\/upload#)?(.*)$/.exec(invitation.trim()) ?? [];
     check(site, 'a token needs the address of its node in gateways');
-    const metadata = metadataOf(film, job);
+    check(attachments.length === 0 || !isFilmFile(film.type), 'cannot add a poster or subtitles to a film file, which could lose its own parts: leave them out');
 
+    const metadata = metadataOf(film, job);
     const digests = attachments.map((it) => `${it.name}=${toHex(hash(it.bytes))}`);
     const name = [`nsn.upload.${film.id}`, site, JSON.stringify(metadata), ...digests].join(' ');
     let url = job.store.getItem(name);
@@ -37,7 +41,7 @@ export async function publishInvited(invitation: string, gateways: readonly stri
 
     const warnings = [
         // The node makes the same check, so its message repeats the findings.
-        film.findings.reduce((rest, finding) => rest.replace(finding, ''), message).trim(),
+        film.findings.reduce((rest, finding) => rest.replace(finding, ''), message.replace(DETECT_ADVICE, '')).trim(),
         job.register && parseLink(link).name.startsWith('-/') ? NOT_REGISTERED : '',
         isFilmFile(film.type) && id !== film.id ? NOT_DETECTED : '',
     ];

@@ -1,7 +1,7 @@
 /** Finds the media type of a file from its bytes. The counterpart in Rust is `relay/media/src/detect.rs`. */
-import { DamageError, boxes, fileBoxes, find, isMp4 } from './boxes.js';
 import { hasMark, read, textOf } from './bytes.js';
-import { EBML } from './check.js';
+import { diagnose, EBML } from './check.js';
+import { sampleEntries } from './codecs.js';
 
 /** @import { Bytes } from './tus.js' */
 
@@ -13,6 +13,19 @@ const MAX_TABLE = 64 << 10;
 const MAX_PARTS = 256;
 const MAX_RANGES = 4;
 
+/** Brands of images that have the boxes of an MP4 file. */
+const IMAGE_BRANDS = ['avif', 'avis', 'heic', 'heix', 'mif1', 'msf1'];
+
+/** The beginnings of an MP3 file: a tag, or the header of a frame of layer 3. */
+const MP3_STARTS = ['ID3', '\xff\xf2', '\xff\xf3', '\xff\xfa', '\xff\xfb'];
+
+/** Positions of the first sync bytes of a transport stream, with packets of 188 or 192 bytes. */
+const SYNC_POSITIONS = [
+    [0, 188, 376, 564],
+    [4, 196, 388, 580],
+];
+const SYNC_BYTE = 0x47;
+
 const PLAYLIST = 'film.m3u8';
 const OPENING_BRACE = 0x7b;
 
@@ -22,23 +35,33 @@ const OPENING_BRACE = 0x7b;
  * @returns {Promise<string | undefined>}
  */
 export async function detectType(file) {
-    const head = await read(file, 0, HEAD);
-    if (!isMp4(head)) return containerType(head);
+    const type = containerType(await read(file, 0, HEAD));
+    if (!type?.endsWith('/mp4')) return type;
 
     const length = tableLength(await read(file, Math.max(0, file.size - MAX_TABLE), file.size), file.size);
-    if (length !== undefined) return `${(await hasVideo(file)) ? 'video' : 'audio'}/mp4;film=${length}`;
-    if (hasMark(head, 'ftypM4A', 4)) return 'audio/mp4';
-    return hasMark(head, 'ftypqt', 4) || !hasMark(head, 'ftyp', 4) ? 'video/quicktime' : 'video/mp4';
+    if (length === undefined) return type;
+
+    const { moov = new Uint8Array() } = await diagnose(file);
+    const [video] = sampleEntries(moov, 'vide');
+    return `${video ? 'video' : 'audio'}/mp4;film=${length}`;
 }
 
 /** @type {(head: Uint8Array) => string | undefined} */
 function containerType(head) {
+    if (hasMark(head, 'ftyp', 4)) return brandType(textOf(head.subarray(8, 12)));
     if (hasMark(head, EBML)) return textOf(head).includes('webm') ? 'video/webm' : 'video/x-matroska';
     if (hasMark(head, 'OggS')) return 'application/ogg';
     if (hasMark(head, 'fLaC')) return 'audio/flac';
     if (hasMark(head, 'RIFF') && hasMark(head, 'WAVE', 8)) return 'audio/wav';
-    if (['ID3', '\xff\xfb', '\xff\xf3', '\xff\xf2'].some((mark) => hasMark(head, mark))) return 'audio/mpeg';
-    return [0, 4].some((first) => [0, 1, 2, 3].every((packet) => hasMark(head, 'G', first + packet * (188 + first)))) ? 'video/mp2t' : undefined;
+    if (MP3_STARTS.some((start) => hasMark(head, start))) return 'audio/mpeg';
+    return SYNC_POSITIONS.some((positions) => positions.every((at) => head[at] === SYNC_BYTE)) ? 'video/mp2t' : undefined;
+}
+
+/** @type {(brand: string) => string | undefined} */
+function brandType(brand) {
+    if (brand === 'qt  ') return 'video/quicktime';
+    if (brand === 'M4A ') return 'audio/mp4';
+    return brand.length === 4 && !IMAGE_BRANDS.includes(brand) ? 'video/mp4' : undefined;
 }
 
 /**
@@ -70,16 +93,4 @@ function isPart(numbers, total) {
 
     const ranges = numbers.flatMap((start, at) => (at % 2 === 0 ? [{ start, length: numbers[at + 1] ?? 0 }] : []));
     return ranges.length > 0 && ranges.length <= MAX_RANGES && ranges.every(({ start, length }) => start >= 0 && length > 0 && start + length <= total);
-}
-
-/** @type {(file: Bytes) => Promise<boolean>} */
-async function hasVideo(file) {
-    try {
-        for await (const { type, load } of fileBoxes(file)) {
-            if (type === 'moov') return [...boxes((await load()).payload)].some((box) => hasMark(find(box.payload, 'mdia', 'hdlr') ?? new Uint8Array(), 'vide', 8));
-        }
-    } catch (error) {
-        if (!(error instanceof DamageError)) throw error;
-    }
-    return true;
 }

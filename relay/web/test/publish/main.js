@@ -18,6 +18,7 @@ import { decrypt, subtitlesOf } from '../../dist/nsn-private.js';
 import { createClient } from '../../dist/nsn-video.js';
 import { publish } from '../../dist/publish.js';
 import { answer } from '../../examples/server.js';
+import { detectType } from '../../src/upload/detect.js';
 import { CASES, fileOf, withoutLocation } from '../media-cases.js';
 import { until } from '../pages/remote.js';
 import { publish as split } from '../relay.js';
@@ -191,7 +192,8 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
 
         const plain = await publish(saved, { token });
         assert.equal(plain.id, split(await download(content), 'video/mp4').id);
-        assert.match(plain.warnings[0], /film file.*detectType/);
+        assert.match(plain.warnings.join('\n'), /^This is a film file.*detectType.*$/);
+        await assert.rejects(publish(saved, { token }, { detectType: true, subtitles: { de: new Blob([SUBTITLES]) } }), /could lose its own parts/);
 
         assert.equal((await publish(saved, { token }, { detectType: true })).id, id);
         assert.equal((await publish(new Blob([saved]), { token })).id, id);
@@ -308,6 +310,22 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         await validator.command('content', 'publish', await save(file.name, bytes));
         const kept = await publish(file, { token }, { location: 'keep' });
         assert.match(kept.warnings.join('\n'), /^.*Matroska.*\n.*every viewer.*\nThis node had the film already[^.]*\.$/);
+    });
+
+    test('the package and nsn-node detect the same types', async () => {
+        const sound = await convert('sound.m4a', '-vn', '-c', 'copy');
+        const cover = await convert('cover.jpg', '-frames:v', '1');
+        const publishFile = async (...args) => JSON.parse(await validator.command('content', 'publish', ...args, '--json')).content_id;
+
+        const filmId = await publishFile(sound, '--poster', cover);
+        const filmFile = await download(`${validator.url}/v1/content/${filmId}`);
+        assert.equal(split(filmFile, await detectType(new Blob([filmFile]))).id, filmId);
+
+        for (const extension of ['mp4', 'm4a', 'mov', 'webm', 'mkv', 'ts', 'm2ts', 'ogg', 'mp3', 'flac', 'wav']) {
+            const bytes = await readFile(await convert(`short.${extension}`, '-t', '0.2', '-vn'));
+            const type = await detectType(new Blob([bytes]));
+            assert.equal(await publishFile(await save(`unnamed-${extension}`, bytes), '--detect-type'), split(bytes, type).id, extension);
+        }
     });
 
     test('further media types change an id only on request', async () => {
