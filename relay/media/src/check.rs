@@ -12,7 +12,7 @@ use crate::{
 use std::io::{self, Read, Seek};
 
 /// Bytes at the beginning of a file that tell its container.
-const HEAD: u64 = 1024;
+pub(crate) const HEAD: u64 = 1024;
 
 /// Distance between the packets of a transport stream, and where the first one begins. Those of
 /// cameras and discs have a time before each packet.
@@ -94,12 +94,15 @@ fn uncommon(movie: &Movie, kind: TrackKind) -> Option<String> {
     movie.of_kind(kind).next().filter(|_| !is_played).map(|track| track.codec.name.clone())
 }
 
+pub(crate) fn is_transport_stream(head: &[u8]) -> bool {
+    TRANSPORT.iter().any(|(distance, first)| {
+        (0..4).all(|packet| head.get(first + packet * distance) == Some(&0x47))
+    })
+}
+
 /// The container, if not all browsers read it.
 fn uncommon_container(head: &[u8]) -> Option<Finding> {
     let contains = |text: &[u8]| head.windows(text.len()).any(|window| window == text);
-    let is_transport = TRANSPORT.iter().any(|(distance, first)| {
-        (0..4).all(|packet| head.get(first + packet * distance) == Some(&0x47))
-    });
     let (name, is_convertible) = match head {
         [0x1a, 0x45, 0xdf, 0xa3, ..] if !contains(b"webm") => ("Matroska", true),
         [b'R', b'I', b'F', b'F', _, _, _, _, b'A', b'V', b'I', ..] => ("AVI", false),
@@ -108,7 +111,7 @@ fn uncommon_container(head: &[u8]) -> Option<Finding> {
         [_, _, _, _, b'f', b't', b'y', b'p', b'q', b't', ..] => ("QuickTime", true),
         [0, 0, 1, 0xba, ..] => ("an MPEG program stream", false),
         [b'O', b'g', b'g', b'S', ..] if contains(b"\x80theora") => ("Ogg Theora", false),
-        _ if is_transport => ("an MPEG transport stream", true),
+        _ if is_transport_stream(head) => ("an MPEG transport stream", true),
         _ => return None,
     };
     Some(Finding::Container { name, is_convertible })

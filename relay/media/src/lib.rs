@@ -2,6 +2,7 @@
 //! film than its index is held in memory.
 //!
 //! - [`check`] finds what keeps browsers from playing a file, or from starting it soon.
+//! - [`detect_type`] tells the media type from the bytes.
 //! - [`index_to_front`] rearranges an MP4 file so that it starts without reading its end.
 //! - [`location_patches`] finds and blanks the place where a film was made.
 //! - [`Film`] joins [`Input`]s, subtitles and a poster in one film file, whose [`Table`] names its parts.
@@ -12,6 +13,7 @@
 
 mod check;
 mod codec;
+mod detect;
 mod fields;
 pub mod frame;
 mod hls;
@@ -28,6 +30,7 @@ pub mod subtitles;
 pub mod table;
 
 pub use check::{Finding, check};
+pub use detect::{DetectedFilm, detect_film, detect_type};
 pub use mp4::{
     faststart::index_to_front,
     input::Input,

@@ -1,5 +1,6 @@
 //! The table at the end of a film file, which names its parts. `docs/protocol.md` has the format.
 
+use crate::language::is_tag;
 use std::{collections::BTreeMap, ops::Range};
 
 /// Name of the whole film file among its parts.
@@ -9,7 +10,7 @@ pub const WHOLE: &str = "film.mp4";
 pub const PLAYLIST: &str = "film.m3u8";
 
 /// Maximum length of a table in bytes, of parts in it, and of ranges in a part.
-const MAX_LEN: u64 = 64 * 1024;
+pub(crate) const MAX_LEN: u64 = 64 * 1024;
 const MAX_PARTS: usize = 256;
 const MAX_RANGES: usize = 4;
 
@@ -43,6 +44,19 @@ impl Table {
     pub fn part(&self, name: &str) -> Option<Vec<Range<u64>>> {
         let (ranges, _) = self.0.get(name)?.as_chunks();
         Some(ranges.iter().map(|[start, len]| *start..start + len).collect())
+    }
+
+    /// The number of the film's qualities.
+    pub fn qualities(&self) -> usize {
+        self.0.keys().filter(|name| name.starts_with("quality.")).count()
+    }
+
+    /// The languages of its subtitles, which are the parts `subtitles.LANGUAGE.vtt`.
+    pub fn subtitle_languages(&self) -> impl Iterator<Item = &str> {
+        let names = self.0.keys();
+        let languages =
+            names.filter_map(|name| name.strip_prefix("subtitles.")?.strip_suffix(".vtt"));
+        languages.filter(|language| is_tag(language))
     }
 
     /// The names of all parts, in the order of the file.
