@@ -3,6 +3,7 @@
 mod groups;
 mod guides;
 mod help;
+mod links;
 pub(crate) mod reference;
 #[cfg(test)]
 mod testing;

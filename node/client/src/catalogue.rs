@@ -135,6 +135,12 @@ impl Terms {
             && self.week_of(content.ends) < self.next_week() + WARNING_WEEKS
     }
 
+    /// Whether the latest registration of a content can still be renewed or retired.
+    pub(super) fn is_renewable(&self, content: &Content<AccountId>) -> bool {
+        matches!(content.state, State::Active | State::Ended)
+            && self.next_week() <= self.week_of(content.ends) + KEPT_WEEKS
+    }
+
     /// The first week that a renewal adds.
     pub(super) fn first_unpaid(&self, content: &Content<AccountId>) -> u32 {
         self.week_of(content.ends).max(self.next_week())

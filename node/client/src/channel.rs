@@ -1,7 +1,6 @@
 //! `nsn-node channel`: the name, picture and live key of an account.
 
 use clap::{Args, Subcommand};
-use nsn_relay::ContentId;
 use nsn_runtime::{
     AccountId, Balance, RuntimeCall,
     catalogue::{Channel, Profile},
@@ -10,7 +9,7 @@ use serde_json::json;
 
 use super::{
     Error,
-    content::parse_title,
+    content::{GivenId, parse_title},
     parse_account,
     rpc::ClientArgs,
     submission::{OwnerArgs, SignArgs, Submission},
@@ -43,9 +42,9 @@ pub struct Set {
     #[arg(long, value_name = "TEXT", value_parser = parse_title)]
     name: Option<String>,
 
-    /// Content id of a published picture, which is shown while there is no stream.
+    /// Link or full content id of a published picture, which is shown while there is no stream.
     #[arg(long, value_name = "ID")]
-    picture: Option<ContentId>,
+    picture: Option<GivenId>,
 
     /// Revoke the live key, for example after it was stolen. `nsn-node live --account-key-file
     /// FILE` sets a new key.
@@ -99,13 +98,18 @@ impl Command {
                 let known = read(&session.chain, &account).await?.map(|it| it.profile);
                 let name =
                     name.clone().map(Into::into).or_else(|| Some(known.as_ref()?.name.clone()));
+                let picture = match picture {
+                    Some(given) => Some(given.whole(session.chain.rpc()).await?.0.0),
+                    None => known.as_ref().and_then(|it| it.picture),
+                };
+
                 let profile = Profile {
                     name: name.ok_or_else(|| {
                         Error::Argument(
                             "the account has no channel yet: create one with --name".into(),
                         )
                     })?,
-                    picture: picture.map(|id| id.0.0).or_else(|| known.as_ref()?.picture),
+                    picture,
                     live_key: known.as_ref().and_then(|it| it.live_key).filter(|_| !revoke_key),
                 };
                 let done = format!("the channel of {account} is set");

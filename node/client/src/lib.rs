@@ -22,6 +22,7 @@ pub mod amount;
 mod catalogue;
 mod channel;
 mod content;
+mod disk;
 pub mod doctor;
 pub mod exit;
 #[cfg(test)]
@@ -52,7 +53,8 @@ use std::{
 use clap::Subcommand;
 use nsn_primitives::inbox;
 
-pub use nsn_primitives::{api, parse_account};
+pub use nsn_primitives::{api, parse_account, parse_size};
+pub use private::hide_keys;
 pub use rpc::ClientArgs;
 
 /// The commands that need nothing but a running node.

@@ -2,6 +2,7 @@
 //! `docs/design/private.md` has the format.
 
 mod cipher;
+mod fragment;
 #[cfg(test)]
 mod tests;
 
@@ -10,8 +11,9 @@ use std::io::{self, BufRead, Read as _, Write};
 use nsn_relay::BlobId;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::cipher::Key;
 use self::cipher::{Cipher, HEADER_LEN, OVERHEAD, RECORD_LEN};
+pub use self::fragment::hide_keys;
+pub(crate) use self::{cipher::Key, fragment::split_at_key};
 
 /// Length of the preface, and of the plaintext in a record, in bytes.
 const PREFACE_LEN: usize = 4096;

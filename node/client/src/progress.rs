@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tokio::sync::watch;
 
 use super::{
     print_remark,
@@ -32,6 +33,7 @@ pub(super) struct Bar {
     plain: Option<Plain>,
     /// The lines of [`Self::warn`], for JSON output.
     pub(super) warnings: Vec<String>,
+    percent: watch::Sender<u8>,
 }
 
 /// State of the output without a terminal.
@@ -48,7 +50,14 @@ impl Bar {
         let bar = ProgressBar::with_draw_target(Some(0), target);
         let plain =
             (!quiet && bar.is_hidden()).then(|| Plain { last: Instant::now(), is_waiting: false });
-        let mut bar = Self { bar, template: "", label: String::new(), plain, warnings: Vec::new() };
+        let mut bar = Self {
+            bar,
+            template: "",
+            label: String::new(),
+            plain,
+            warnings: Vec::new(),
+            percent: watch::Sender::new(0),
+        };
         bar.show(MESSAGE, message);
         bar
     }
@@ -70,8 +79,16 @@ impl Bar {
         self.warnings.push(line);
     }
 
+    /// The progress in percent, also if the output is disabled.
+    pub(super) fn percent(&self) -> watch::Receiver<u8> {
+        self.percent.subscribe()
+    }
+
     /// Shows progress.
     pub(super) fn set(&mut self, label: &str, done: u64, total: u64) {
+        let percent = done.min(total).saturating_mul(100).checked_div(total);
+        self.percent.send_replace(percent.and_then(|it| it.try_into().ok()).unwrap_or(0));
+
         self.bar.set_position(done);
         // Unlike the position alone, this is always counted at once.
         self.bar.set_length(total);

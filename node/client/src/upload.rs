@@ -1,10 +1,13 @@
-//! `nsn-node upload`: invitations to upload films to a super-node.
+//! `nsn-node upload`: invitations to upload films to a super-node, and the worker that finishes them.
+
+mod pack;
+mod work;
 
 use clap::{Args, Subcommand, value_parser};
 use jsonrpsee::rpc_params;
 use nsn_base::clock::unix_ms;
 use nsn_primitives::{api::UploadToken, parse_size};
-use nsn_upload::Invitation;
+use nsn_upload::{Invitation, Link, PublicationState};
 use serde_json::json;
 
 use crate::{
@@ -22,9 +25,17 @@ pub enum Command {
     /// stops working.
     Invite(Invite),
     /// List the invitations and their films.
-    List(ClientArgs),
+    List(List),
     /// Revoke an invitation, and cancel its unfinished uploads.
     Revoke(Revoke),
+    /// Convert uploaded films, and pay storage nodes to keep them.
+    ///
+    /// The upload worker runs beside your node until you stop it. It registers each new upload,
+    /// renews its rent, and retires the film when it is removed. It needs bubblewrap.
+    Work(work::Work),
+    /// Make a film file in the sandbox of the upload worker.
+    #[command(hide = true)]
+    Pack(pack::Pack),
 }
 
 /// `upload invite`.
@@ -51,6 +62,17 @@ pub struct Invite {
     node: ClientArgs,
 }
 
+/// `upload list`.
+#[derive(Debug, Args)]
+pub struct List {
+    /// List the link of each film instead of its id, with what the upload worker has made of it.
+    #[arg(long)]
+    links: bool,
+
+    #[command(flatten)]
+    node: ClientArgs,
+}
+
 /// `upload revoke`.
 #[derive(Debug, Args)]
 pub struct Revoke {
@@ -69,8 +91,10 @@ impl Command {
     pub(crate) async fn run(&self) -> Result<(), Error> {
         match self {
             Self::Invite(command) => invite(command).await,
-            Self::List(node) => list(node).await,
+            Self::List(command) => list(command).await,
             Self::Revoke(command) => revoke(command).await,
+            Self::Work(command) => Box::pin(command.run()).await,
+            Self::Pack(command) => command.run().await,
         }
     }
 }
@@ -87,7 +111,7 @@ async fn invite(Invite { name, room, days, node }: &Invite) -> Result<(), Error>
     node.print(json!(invited), escape(&invited.link))
 }
 
-async fn list(node: &ClientArgs) -> Result<(), Error> {
+async fn list(List { links, node }: &List) -> Result<(), Error> {
     let rpc = node.rpc()?;
     let mut after = None;
     loop {
@@ -96,7 +120,8 @@ async fn list(node: &ClientArgs) -> Result<(), Error> {
         after = Some(last.name.clone());
 
         for invitation in &page {
-            node.print(json!(invitation), describe(invitation, unix_ms()))?;
+            let lines = if *links { link_lines(invitation) } else { film_lines(invitation) };
+            node.print(json!(invitation), heading(invitation, unix_ms()) + &lines)?;
         }
     }
 
@@ -106,24 +131,61 @@ async fn list(node: &ClientArgs) -> Result<(), Error> {
     Ok(())
 }
 
-fn describe(invitation: &Invitation, now_ms: u64) -> String {
-    let Invitation { name, room, expires_ms, films, links } = invitation;
+fn heading(invitation: &Invitation, now_ms: u64) -> String {
+    let Invitation { name, room, expires_ms, .. } = invitation;
     let state = if now_ms < *expires_ms { "valid until" } else { "ended on" };
-    let mut text = format!(
+    format!(
         "{}: {} of {}, {state} {}",
         escape(name),
         size(invitation.used()),
         size(*room),
         day(*expires_ms)
-    );
+    )
+}
 
-    for film in films {
-        let link = links.iter().find(|link| link.content_id == film.content_id);
-        let title = link.map_or(&film.title, |link| &link.title);
-        let title = if title.is_empty() { "(private)".into() } else { escape(title) };
+fn film_lines(invitation: &Invitation) -> String {
+    let mut text = String::new();
+    for film in &invitation.films {
+        let link = invitation.links.iter().find(|link| link.content_id == film.content_id);
+        let title = shown_title(link.map_or(&film.title, |link| &link.title));
         text += &format!("\n  {}  {}  {title}", film.content_id, size(film.total_len));
     }
     text
+}
+
+fn link_lines(invitation: &Invitation) -> String {
+    let mut text = String::new();
+    for link in &invitation.links {
+        text += &format!(
+            "\n  /{}  {}\n    {}",
+            escape(&link.page()),
+            shown_title(&link.title),
+            escape(&link_state(link))
+        );
+    }
+    for retirement in &invitation.retirements {
+        text += &format!(
+            "\n  {}\n    Removed here. The upload worker has yet to retire it.",
+            retirement.content_id
+        );
+    }
+    text
+}
+
+fn link_state(link: &Link) -> String {
+    let Some(publication) = &link.publication else { return "Only on this node.".into() };
+    let state = match publication.state {
+        PublicationState::Waiting => "Waiting for the upload worker".into(),
+        PublicationState::Done => {
+            format!("Copied to {}", count(publication.copies.into(), "storage node"))
+        }
+        PublicationState::Failed => "Not registered".into(),
+    };
+    format!("{state}. {}", publication.message).trim_end().into()
+}
+
+fn shown_title(title: &str) -> String {
+    if title.is_empty() { "(private)".into() } else { escape(title) }
 }
 
 async fn revoke(Revoke { name, remove, node }: &Revoke) -> Result<(), Error> {

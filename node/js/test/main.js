@@ -179,7 +179,9 @@ test('methods answer as described', async () => {
     const known = { ...(await parameters()), link: '-/none', total_len: 1000 };
     // The methods of the overlay have another parameter of this name.
     const denied = { ...known, target: '0'.repeat(64) };
-    const invitation = { name: 'lectures', room: 1000, days: 1 };
+    const worker = { account: '5GrwvaEF5zXb26Fz9rcQpDWS57CtERHpNehXCPcNoHGKutQY', converts: false, takes_all: false };
+    const report = { event: 'failed', message: '' };
+    const invitation = { name: 'lectures', room: 1000, days: 1, worker, link: 'none', revision: 0, report, content_ids: [] };
     const last = ['content_v1_remove', 'relay_v1_drainWithin', 'relay_v1_drain'];
     const methods = [...document.methods.entries()].sort(([, a], [, b]) => last.indexOf(a.name) - last.indexOf(b.name));
     for (const [index, { name, params }] of methods) {

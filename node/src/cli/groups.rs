@@ -58,7 +58,7 @@ const PUBLISH: &[Group] = &[
     },
     Group { heading: "Title and link", names: &["title", "description", "link", "site"] },
     Group { heading: "Privacy", names: &["private", "strip-location"] },
-    Group { heading: "Format", names: &["convert", "faststart", "media-type"] },
+    Group { heading: "Format", names: &["convert", "faststart", "media-type", "detect-type"] },
     Group { heading: "Additional files", names: &["subtitles", "audio", "poster", "quality"] },
 ];
 
@@ -68,8 +68,13 @@ const SOURCE: Group =
 const LIVE: &[Group] = &[
     Group { heading: "Channel", names: &["account-key-file", "live-key-file", "name"] },
     Group { heading: "Stream", names: &["title", "chat", "to"] },
-    Group { heading: "Recording", names: &["film", "folder", "register-title"] },
+    Group { heading: "Recording", names: &["film", "folder", "register-title", "register-link"] },
     Group { heading: "Encoder", names: &["listen", "stream-key", "stream-key-file"] },
+];
+
+const UPLOAD_WORKER: &[Group] = &[
+    Group { heading: "Registration", names: &["key-file", "all-uploads", "copies", "weeks"] },
+    Group { heading: "Conversion", names: &["convert", "max-time", "max-memory", "folder"] },
 ];
 
 const MACHINE: Group =
@@ -85,7 +90,10 @@ const FOUND: &[Group] = &[
 ];
 
 const JOIN: &[Group] = &[
-    Group { heading: "Roles (at least one)", names: &["relay", "capacity", "validator"] },
+    Group {
+        heading: "Roles (at least one)",
+        names: &["relay", "capacity", "uploads", "validator"],
+    },
     MACHINE,
     HTTPS,
 ];
@@ -134,6 +142,7 @@ fn option_groups(path: &str) -> &'static [Group] {
         "nsn-node live" => LIVE,
         "nsn-node network found" => FOUND,
         "nsn-node network join" => JOIN,
+        "nsn-node upload work" => UPLOAD_WORKER,
         _ => &[],
     }
 }
@@ -159,6 +168,13 @@ pub(super) fn apply(command: Command, path: &str) -> Command {
         .override_usage(usage)
         .before_help(lists.join("\n\n"))
         .help_template(TEMPLATE)
+}
+
+/// The subcommands that the help of `parent` lists. It leaves out those that only the program itself runs.
+pub(super) fn public_commands(parent: &Command) -> impl Iterator<Item = &Command> {
+    // `apply` hides all grouped commands.
+    let is_grouped = parent.get_before_help().is_some();
+    parent.get_subcommands().filter(move |it| is_grouped || !it.is_hide_set())
 }
 
 fn place_option(arg: Arg, groups: &[Group]) -> Arg {
@@ -213,7 +229,7 @@ mod tests {
     #[test]
     fn help_lists_every_command_once() {
         for (path, command) in commands().iter().filter(|(_, it)| it.has_subcommands()) {
-            let mut expected: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
+            let mut expected: Vec<_> = public_commands(command).map(Command::get_name).collect();
             expected.sort_unstable();
 
             for flag in ["-h", "--help"] {

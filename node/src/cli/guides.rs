@@ -47,6 +47,7 @@ const GUIDES: &[(&str, &str)] = &[
     ("nsn-node revert", "docs/rescue.md"),
     ("nsn-node storage", "docs/storage-node.md"),
     ("nsn-node upload", "docs/uploads.md"),
+    ("nsn-node upload work", "docs/upload-worker.md"),
     ("nsn-node validator", "docs/validator.md"),
 ];
 

@@ -8,7 +8,7 @@ use clap::{
 };
 use sc_cli::SubstrateCli as _;
 
-use super::{Cli, groups, guides};
+use super::{Cli, groups, guides, links};
 
 /// Heading of the SDK's options.
 pub(super) const SDK: &str = "Chain (Polkadot SDK)";
@@ -52,19 +52,22 @@ To read it as a book, open /usr/share/doc/nsn-node/html/index.html.";
 /// Parses the program's name and arguments. The help and the version are errors too.
 pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     let mut root = command();
-    let matches = root.try_get_matches_from_mut(args).map_err(|mut error| {
-        if error.kind() == ErrorKind::InvalidSubcommand {
-            let mut parent = &root;
-            for arg in args.iter().skip(1) {
-                let Some(command) = parent.find_subcommand(arg) else { break };
-                parent = command;
+    let matches =
+        root.try_get_matches_from_mut(links::mark_as_values(args)).map_err(|mut error| {
+            links::hide_keys_in(&mut error);
+            if error.kind() == ErrorKind::InvalidSubcommand {
+                let mut parent = &root;
+                for arg in args.iter().skip(1) {
+                    let Some(command) = parent.find_subcommand(arg) else { break };
+                    parent = command;
+                }
+                let names: Vec<_> =
+                    groups::public_commands(parent).map(Command::get_name).collect();
+                let tip = format!("the commands are {}", names.join(", "));
+                error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
             }
-            let names: Vec<_> = parent.get_subcommands().map(Command::get_name).collect();
-            let tip = format!("the commands are {}", names.join(", "));
-            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-        }
-        error
-    })?;
+            error
+        })?;
 
     let has_sync_mode =
         matches.value_source("sync") == Some(clap::parser::ValueSource::CommandLine);
@@ -140,7 +143,7 @@ mod tests {
             // The SDK's commands are at the top, and `key insert` prints nothing.
             let needs_json = help.contains("--rpc <URL>") || (depth == 2 && name != "insert");
             assert!(!needs_json || help.contains("--json"), "{name}");
-            commands.extend(command.get_subcommands().map(|command| (command, depth + 1)));
+            commands.extend(groups::public_commands(command).map(|command| (command, depth + 1)));
         }
     }
 

@@ -5,7 +5,7 @@ use std::{fmt::Display, iter};
 use clap::{Arg, Command, builder::StyledStr};
 
 use super::{
-    groups::{SDK_COMMANDS, TOP_LEVEL},
+    groups::{self, SDK_COMMANDS, TOP_LEVEL},
     guides,
     help::{self, SDK, STATUSES},
 };
@@ -66,7 +66,7 @@ fn sections(command: &Command) -> Vec<String> {
     blocks.extend(note("Alias", command.get_visible_aliases()));
 
     if command.has_subcommands() {
-        let subcommands = || command.get_subcommands().filter(|it| it.get_name() != "help");
+        let subcommands = || groups::public_commands(command).filter(|it| it.get_name() != "help");
         blocks.push(overview("Commands", subcommands()));
         blocks.extend(subcommands().flat_map(sections));
     } else {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ffi::OsString, fs};
 
 use clap::Command;
 
-use super::{Cli, help};
+use super::{Cli, groups, help};
 use crate::chain_spec::EXECUTABLE;
 
 /// Parses a command line, with valid values for the placeholders of the examples.
@@ -21,7 +21,7 @@ pub(super) fn commands() -> BTreeMap<String, Command> {
     let mut found = BTreeMap::new();
     let mut pending = vec![(EXECUTABLE.to_owned(), help::command())];
     while let Some((path, command)) = pending.pop() {
-        for child in command.get_subcommands() {
+        for child in groups::public_commands(&command) {
             pending.push((format!("{path} {}", child.get_name()), child.clone()));
         }
         found.insert(path, command);

@@ -4,9 +4,15 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use crate::{Config, Error, Record};
 
-/// Maximum number of uploads under way, and of those of one invitation or account.
+/// Maximum number of uploads under way.
 const MAX_OPEN: usize = 256;
-const MAX_OPEN_PER_OWNER: usize = 4;
+
+/// Maximum number of those of one invitation. Uppy sends 20 files at a time, and begins the next ones while these
+/// wait to be stored. It gives up on a refused file after 9 s.
+const MAX_OPEN_PER_INVITATION: usize = 64;
+
+/// Maximum number of those of one account at a gateway.
+const MAX_OPEN_PER_ACCOUNT: usize = 4;
 
 /// Maximum number of outcomes that are kept.
 const MAX_OUTCOMES: usize = 1_024;
@@ -60,7 +66,11 @@ impl Candidate<'_> {
 
         let own = || open.iter().filter(|it| it.owner == record.owner);
         let own_bytes = record.len + own().map(|it| it.len).sum::<u64>();
-        if own().count() >= MAX_OPEN_PER_OWNER || own_bytes > config.share().min(quota) {
+        let max_own = match record.registered {
+            Some(_) => MAX_OPEN_PER_ACCOUNT,
+            None => MAX_OPEN_PER_INVITATION,
+        };
+        if own().count() >= max_own || own_bytes > config.share().min(quota) {
             return Err(Error::Busy(
                 "other uploads of yours have to end first, or rest for 15 minutes",
             ));
@@ -129,7 +139,7 @@ mod tests {
         assert_eq!(admit(501, &[], 9_000), Err(Error::TooLarge(500)));
 
         for (owner, len, count) in
-            [("a", 1, MAX_OPEN_PER_OWNER), ("a", 200, 2), ("b", 1, MAX_OPEN), ("b", 500, 2)]
+            [("a", 1, MAX_OPEN_PER_INVITATION), ("a", 200, 2), ("b", 1, MAX_OPEN), ("b", 500, 2)]
         {
             let others = vec![record(owner, len, 10); count];
             assert!(matches!(admit(1, &others, 9_000), Err(Error::Busy(_))));

@@ -1,10 +1,12 @@
 //! An invitation: the permission to keep films on this node.
 
+use std::collections::HashSet;
+
 use nsn_relay::{ContentId, content::PRIVATE_TYPE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Link, NewUpload, text};
+use crate::{Error, Link, NewUpload, Publication, Retirement, text};
 
 /// Maximum length of an invitation's name.
 const MAX_NAME: usize = 32;
@@ -13,7 +15,7 @@ const MAX_NAME: usize = 32;
 const MAX_FILMS: usize = 1_000;
 
 /// An invitation to upload films.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "UploadInvitation")]
 pub struct Invitation {
     /// The operator's name for it.
@@ -26,6 +28,9 @@ pub struct Invitation {
     pub films: Vec<UploadedFilm>,
     /// Its links, oldest first. A film without one is an earlier version.
     pub links: Vec<Link>,
+    /// Its finished films that the upload worker has yet to retire.
+    #[serde(default)]
+    pub retirements: Vec<Retirement>,
 }
 
 /// A film that the holder of an invitation may remove.
@@ -52,9 +57,10 @@ pub(crate) struct SavedInvitation {
 }
 
 impl Invitation {
-    /// Length of its films in bytes.
+    /// Length of its films and of their kept attachments, in bytes.
     pub fn used(&self) -> u64 {
-        self.films.iter().map(|film| film.total_len).sum()
+        let attachments = self.links.iter().flat_map(|link| link.attachments.values());
+        self.films.iter().map(|film| &film.total_len).chain(attachments).sum()
     }
 
     /// Bytes that are left for further films.
@@ -72,13 +78,62 @@ impl Invitation {
     }
 
     /// Adds a link, or replaces the one of its name.
-    pub(crate) fn set_link(&mut self, link: Link, now_ms: u64) {
-        let Some(known) = self.links.iter_mut().find(|it| it.name == link.name) else {
-            return self.links.push(link);
-        };
-        let replaced_ms =
-            if known.content_id == link.content_id { known.replaced_ms } else { Some(now_ms) };
-        *known = Link { replaced_ms, ..link };
+    pub(crate) fn set_link(&mut self, link: Link) {
+        match self.links.iter_mut().find(|it| it.name == link.name) {
+            Some(known) => *known = link,
+            None => self.links.push(link),
+        }
+    }
+
+    /// Sets the link of an upload. One that the worker registers stays registered.
+    pub(crate) fn set_version(&mut self, mut link: Link, now_ms: u64) {
+        if let Ok(known) = self.link(&link.name) {
+            let is_same_film = known.content_id == link.content_id;
+            link.replaced_ms = if is_same_film { known.replaced_ms } else { Some(now_ms) };
+            link.publication = known.publication.clone().or(link.publication);
+        }
+
+        link.revise(now_ms);
+        self.set_link(link);
+    }
+
+    pub(crate) fn publications_mut(&mut self) -> impl Iterator<Item = &mut Publication> {
+        self.links.iter_mut().filter_map(|link| link.publication.as_mut())
+    }
+
+    /// The upload that has this id, or of which the worker has made the film with this id.
+    pub(crate) fn original_of(&self, id: ContentId) -> Option<ContentId> {
+        if self.has_film(id) || self.links.iter().any(|link| link.content_id == id) {
+            return Some(id);
+        }
+
+        let mut finished =
+            self.links.iter().flat_map(|it| &it.publication).flat_map(|it| &it.films);
+        finished.find(|it| it.content_id == id || it.original_id == id).map(|it| it.original_id)
+    }
+
+    /// Removes an upload, its links, and what the worker has made of it.
+    pub(crate) fn remove_film(&mut self, id: ContentId) {
+        self.films.retain(|film| film.content_id != id);
+        self.links.retain(|link| link.content_id != id);
+        self.publications_mut().for_each(|it| it.films.retain(|film| film.original_id != id));
+    }
+
+    /// Notes each finished film that a change has dropped. Nothing else makes the worker retire a film.
+    pub(crate) fn record_retirements(&mut self, before: &Self) {
+        let kept: HashSet<_> = self.links.iter().flat_map(Link::finished_ids).collect();
+        for link in &before.links {
+            let dropped = link.finished_ids().filter(|id| !kept.contains(id));
+            self.retirements.extend(dropped.map(|content_id| Retirement {
+                account: link.owner().to_owned(),
+                link: link.name.clone(),
+                content_id,
+            }));
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.films.is_empty() && self.links.is_empty() && self.retirements.is_empty()
     }
 
     /// Gives the upload of a new version the texts of its link, where it has none.

@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `invitation`, `record` | what is saved of an invitation and of an upload |
 //! | `links` | the links of invitations, as the pages read them |
+//! | `publication` | what the upload worker has made of a link, and still has to do; pure |
 //! | `admission` | whether an upload may begin, and which ones expire; pure |
 //! | `spool` | the files |
 //! | `uploads` | the state in memory, and the operations on it |
@@ -24,6 +25,7 @@ mod error;
 mod invitation;
 mod links;
 mod prepare;
+mod publication;
 mod record;
 mod secret;
 mod spool;
@@ -36,5 +38,8 @@ pub use config::Config;
 pub use error::Error;
 pub use invitation::{Invitation, UploadedFilm};
 pub use links::{Link, LinkChange, Listing};
-pub use record::{NewUpload, Outcome, Record};
-pub use uploads::{Body, Catalogue, Deps, Registration, SuperNode, Uploads};
+pub use publication::{FinishedFilm, Publication, PublicationState, Report, Retirement, Stage};
+pub use record::{NewUpload, Outcome, POSTER, Record, language_of};
+pub use uploads::{
+    Activity, Body, Catalogue, Deps, Registration, SuperNode, Tasks, Uploads, Worker, WorkerStatus,
+};

@@ -1,12 +1,12 @@
-//! The links of invitations, `/film/-/NAME`. Only this node knows them.
+//! The links of invitations: `/film/-/NAME`, and also `/film/ADDRESS/NAME` if the upload worker registers the film.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use nsn_relay::ContentId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Invitation, Record, text};
+use crate::{Error, Invitation, Publication, Record, publication::ADOPTED, text};
 
 /// Maximum lengths in bytes, as for the links on the chain.
 const MAX_TITLE: usize = 400;
@@ -18,7 +18,7 @@ const MAX_DESCRIPTION: usize = 1_000;
 pub struct Link {
     /// The node's name for it.
     pub name: String,
-    /// The ContentId of its present version, 64 hexadecimal digits.
+    /// The ContentId of its present version as it was uploaded, 64 hexadecimal digits.
     #[schemars(with = "String")]
     pub content_id: ContentId,
     /// Empty for a private film.
@@ -27,21 +27,59 @@ pub struct Link {
     pub description: String,
     /// When it last moved to another version, in milliseconds since 1970.
     pub replaced_ms: Option<u64>,
+    /// Names and lengths of the poster and the subtitles that the node keeps for the upload worker.
+    #[serde(default)]
+    pub attachments: BTreeMap<String, u64>,
+    /// None unless the upload worker registers its film.
+    #[serde(default)]
+    pub publication: Option<Publication>,
 }
 
 impl Link {
     pub(crate) fn of_upload(record: &Record, content_id: ContentId) -> Self {
-        let Record { link: name, title, description, .. } = record.clone();
-        Self { name, content_id, title, description, replaced_ms: None }
+        let Record { link: name, title, description, account, .. } = record.clone();
+        Self {
+            name,
+            content_id,
+            title,
+            description,
+            replaced_ms: None,
+            attachments: BTreeMap::new(),
+            publication: account.map(|account| Publication::new(account, ADOPTED)),
+        }
     }
 
-    pub(crate) fn is_private(&self) -> bool {
+    /// Whether its film is encrypted.
+    pub fn is_private(&self) -> bool {
         self.title.is_empty()
+    }
+
+    /// The address of the worker's account, or `-` if only this node has the link.
+    pub fn owner(&self) -> &str {
+        self.publication.as_ref().map_or("-", |publication| &publication.account)
     }
 
     /// Address of its page, relative to the site.
     pub fn page(&self) -> String {
-        format!("{}/-/{}", if self.is_private() { "private" } else { "film" }, self.name)
+        let folder = if self.is_private() { "private" } else { "film" };
+        format!("{folder}/{}/{}", self.owner(), self.name)
+    }
+
+    /// The film that viewers get: the finished one, and until then the original.
+    pub fn played_id(&self) -> ContentId {
+        self.publication.as_ref().and_then(|it| it.content_id).unwrap_or(self.content_id)
+    }
+
+    /// The films that the worker may have registered for it.
+    pub(crate) fn finished_ids(&self) -> impl Iterator<Item = ContentId> {
+        self.publication.iter().flat_map(|it| &it.films).map(|film| film.content_id)
+    }
+
+    /// Has the worker make its film anew.
+    pub(crate) fn revise(&mut self, now_ms: u64) {
+        if let Some(publication) = &mut self.publication {
+            publication.revise(self.content_id, now_ms);
+        }
     }
 }
 
@@ -66,7 +104,9 @@ impl LinkChange {
         let title = self.title.unwrap_or(link.title).trim().to_owned();
         let description = self.description.unwrap_or(link.description);
         Self::check_texts(&title, &description)?;
-        Ok(Link { title, description, ..link })
+
+        let publication = link.publication.map(|it| Publication { is_described: false, ..it });
+        Ok(Link { title, description, publication, ..link })
     }
 
     pub(crate) fn check_texts(title: &str, description: &str) -> Result<(), Error> {
@@ -79,7 +119,7 @@ impl LinkChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Listing {
     /// Under its link.
-    Linked(Link),
+    Linked(Box<Link>),
     /// Not at all, since its link has moved on.
     Replaced,
 }
@@ -91,24 +131,35 @@ pub(crate) struct LinkIndex {
     /// The name of each film's link, in the invitation that has brought the film. Any viewer has its bytes, so a
     /// later upload must neither rename nor hide it.
     by_film: HashMap<ContentId, Option<String>>,
+    /// The finished films that wait for their retirement.
+    withdrawn: HashSet<ContentId>,
 }
 
 impl LinkIndex {
     pub(crate) fn insert(&mut self, invitation: &Invitation) {
         let names: HashMap<_, _> =
-            invitation.links.iter().map(|it| (it.content_id, &it.name)).collect();
-        for film in invitation.films.iter().filter(|film| film.is_first) {
-            self.by_film.insert(film.content_id, names.get(&film.content_id).copied().cloned());
+            invitation.links.iter().map(|it| (it.played_id(), &it.name)).collect();
+        for id in own_films(invitation) {
+            self.by_film.insert(id, names.get(&id).copied().cloned());
         }
         self.by_name.extend(invitation.links.iter().map(|link| (link.name.clone(), link.clone())));
+        self.withdrawn.extend(invitation.retirements.iter().map(|it| it.content_id));
     }
 
-    pub(crate) fn remove(&mut self, invitation: &Invitation) {
-        for film in invitation.films.iter().filter(|film| film.is_first) {
-            self.by_film.remove(&film.content_id);
+    pub(crate) fn replace(&mut self, before: &Invitation, after: &Invitation) {
+        self.remove(before);
+        self.insert(after);
+    }
+
+    fn remove(&mut self, invitation: &Invitation) {
+        for id in own_films(invitation) {
+            self.by_film.remove(&id);
         }
         for link in &invitation.links {
             self.by_name.remove(&link.name);
+        }
+        for retirement in &invitation.retirements {
+            self.withdrawn.remove(&retirement.content_id);
         }
     }
 
@@ -118,6 +169,17 @@ impl LinkIndex {
 
     pub(crate) fn listing(&self, id: ContentId) -> Option<Listing> {
         let link = self.by_film.get(&id)?.as_ref().and_then(|name| self.link(name));
-        Some(link.map_or(Listing::Replaced, Listing::Linked))
+        Some(link.map(Box::new).map_or(Listing::Replaced, Listing::Linked))
     }
+
+    pub(crate) fn is_withdrawn(&self, id: ContentId) -> bool {
+        self.withdrawn.contains(&id)
+    }
+}
+
+/// The films that an invitation has brought, and those that the worker has made for it.
+fn own_films(invitation: &Invitation) -> impl Iterator<Item = ContentId> {
+    let originals =
+        invitation.films.iter().filter(|film| film.is_first).map(|film| film.content_id);
+    originals.chain(invitation.links.iter().flat_map(Link::finished_ids))
 }

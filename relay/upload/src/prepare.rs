@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use nsn_media::{Film, FilmFile, Finding, Input, Piece, location_patches, subtitles};
+use nsn_media::{
+    Film, FilmFile, Finding, Input, Piece, detect_film, detect_type, location_patches, subtitles,
+};
 
 use crate::{
     Error, Record,
@@ -38,6 +40,8 @@ pub(crate) struct Prepared {
     pub(crate) picture: Option<Vec<u8>>,
     /// Sentences for the publisher.
     pub(crate) notes: Vec<String>,
+    /// Sentences for the publisher about what a conversion mends.
+    pub(crate) defects: Vec<String>,
 }
 
 /// An attachment as it is saved: subtitles as WebVTT, or a poster without a location.
@@ -66,19 +70,41 @@ pub(crate) fn prepare(folder: &Path, record: &Record) -> io::Result<Prepared> {
         media_type: record.media_type.clone(),
         picture: fs::read(folder.join(POSTER)).ok(),
         notes: Vec::new(),
+        defects: Vec::new(),
     };
     if record.is_private() {
         return Ok(prepared);
     }
+    prepared.detect_type(record)?;
     prepared.add_subtitles(folder, record)?;
 
     let mut file = File::options().read(true).write(true).open(&prepared.path)?;
     prepared.notes.extend(handle_location(&mut file, record.removes_location)?.map(String::from));
-    prepared.notes.extend(nsn_media::check(&mut file)?.into_iter().filter_map(describe));
+    prepared.defects.extend(nsn_media::check(&mut file)?.into_iter().filter_map(describe));
     Ok(prepared)
 }
 
 impl Prepared {
+    /// Takes the media type from the bytes if the record allows that. Notes what a film file loses.
+    fn detect_type(&mut self, record: &Record) -> io::Result<()> {
+        let mut file = File::open(&self.path)?;
+        if record.detects_type
+            && let Some(media_type) = detect_type(&mut file)?
+        {
+            self.media_type = media_type;
+        }
+        if detect_film(&mut file)?.is_none() {
+            return Ok(());
+        }
+
+        if record.has_subtitles() {
+            self.notes.push("The file had subtitles, a poster or qualities of its own, which were left out: upload it without subtitles to keep them.".into());
+        } else if !record.detects_type {
+            self.defects.push("The file has subtitles, a poster or qualities that viewers do not get: upload it with detect=yes.".into());
+        }
+        Ok(())
+    }
+
     /// Makes a film file if there are subtitles. A film that cannot take them is published without.
     fn add_subtitles(&mut self, folder: &Path, record: &Record) -> io::Result<()> {
         let mut film =
@@ -103,7 +129,7 @@ impl Prepared {
                 }
             }
             Err(nsn_media::Error::Io(error)) => return Err(error),
-            Err(error) => self.notes.push(format!("The film has no subtitles, since {error}.")),
+            Err(error) => self.defects.push(format!("The film has no subtitles, since {error}.")),
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ pub(crate) const SHARD_LEN: u64 = 1 << 20;
 const MAX_STEM: usize = MAX_NAME - 5;
 
 /// Name of the attachment with the poster. Those with subtitles are `subtitles.LANGUAGE`.
-pub(crate) const POSTER: &str = "poster.jpg";
+pub const POSTER: &str = "poster.jpg";
 
 /// What a client states at the beginning of an upload. Each text may be empty.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +41,10 @@ pub struct NewUpload {
     pub link: String,
     /// Whether location tags are blanked.
     pub removes_location: bool,
+    /// Whether the bytes decide the media type, also if the name gives one.
+    pub detects_type: bool,
+    /// Whether the uploader agrees that the upload worker writes title and description to the chain.
+    pub allows_registration: bool,
     /// A text that the client gets back unchanged.
     pub metadata: String,
 }
@@ -68,6 +72,11 @@ pub struct Record {
     pub(crate) description: String,
     pub(crate) media_type: String,
     pub(crate) removes_location: bool,
+    #[serde(default)]
+    pub(crate) detects_type: bool,
+    /// Address of the account with which the upload worker registers it.
+    #[serde(default)]
+    pub(crate) account: Option<String>,
     /// Names of its poster and its subtitles.
     pub(crate) attachments: BTreeSet<String>,
     /// When it began, gained a shard or ended, in milliseconds since 1970.
@@ -123,6 +132,7 @@ impl Record {
             description: new.description,
             media_type: media_type_of(&format!(".{extension}")).to_owned(),
             removes_location: new.removes_location,
+            detects_type: new.detects_type || extension.is_empty(),
             ..record
         })
     }
@@ -173,8 +183,11 @@ impl Record {
             return self.len.saturating_sub(self.offset);
         }
 
-        let has_subtitles = self.attachments.iter().any(|name| language_of(name).is_some());
-        self.len.saturating_mul(2 + u64::from(has_subtitles)).saturating_sub(self.offset)
+        self.len.saturating_mul(2 + u64::from(self.has_subtitles())).saturating_sub(self.offset)
+    }
+
+    pub(crate) fn has_subtitles(&self) -> bool {
+        self.attachments.iter().any(|name| language_of(name).is_some())
     }
 
     /// The name of its content, if that has this type.
@@ -188,7 +201,7 @@ impl Record {
 }
 
 /// The language of an attachment with subtitles.
-pub(crate) fn language_of(attachment: &str) -> Option<&str> {
+pub fn language_of(attachment: &str) -> Option<&str> {
     attachment.strip_prefix("subtitles.").filter(|tag| is_tag(tag))
 }
 

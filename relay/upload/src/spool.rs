@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! invitations/NAME.json
+//! attachments/NAME.LINK   posters and subtitles that are kept for the upload worker
+//! worker.json             the upload worker that ran last
 //! records/ID.json         ID is the hash of the upload's key
 //! spool/ID/data           and its attachments; deleted when it has an outcome
 //! ```
@@ -19,12 +21,17 @@ use nsn_base::json_file;
 use nsn_relay::offer::ReadAt;
 use serde::de::DeserializeOwned;
 
-use crate::{Error, Record, admission::Records, invitation::SavedInvitation, record::SHARD_LEN};
+use crate::{
+    Error, Record, admission::Records, invitation::SavedInvitation, record::SHARD_LEN,
+    uploads::SavedWorker,
+};
 
 /// Name of the file with the bytes of an upload.
 pub(crate) const DATA: &str = "data";
 
 const INVITATIONS: &str = "invitations";
+const ATTACHMENTS: &str = "attachments";
+const WORKER: &str = "worker.json";
 const RECORDS: &str = "records";
 const SPOOL: &str = "spool";
 
@@ -162,6 +169,44 @@ impl Spool {
     ) -> Result<(), Error> {
         let path = self.folder(id).join(name);
         self.run(move || json_file::replace(&path, &bytes)).await
+    }
+
+    pub(crate) async fn save_link_attachment(
+        &self,
+        link: &str,
+        name: &str,
+        bytes: Vec<u8>,
+    ) -> Result<(), Error> {
+        let path = self.link_attachment(link, name);
+        self.run(move || json_file::replace(&path, &bytes)).await
+    }
+
+    pub(crate) async fn read_link_attachment(
+        &self,
+        link: &str,
+        name: &str,
+    ) -> Result<Vec<u8>, Error> {
+        let path = self.link_attachment(link, name);
+        self.run(move || fs::read(path)).await
+    }
+
+    pub(crate) async fn delete_link_attachment(&self, link: &str, name: &str) -> Result<(), Error> {
+        let path = self.link_attachment(link, name);
+        self.run(move || unless_missing(fs::remove_file(path))).await
+    }
+
+    fn link_attachment(&self, link: &str, name: &str) -> PathBuf {
+        self.root.join(ATTACHMENTS).join(format!("{name}.{link}"))
+    }
+
+    pub(crate) async fn load_worker(&self) -> Result<Option<SavedWorker>, Error> {
+        let path = self.root.join(WORKER);
+        self.run(move || Ok(json_file::read_or_quarantine(&path))).await
+    }
+
+    pub(crate) async fn save_worker(&self, worker: SavedWorker) -> Result<(), Error> {
+        let path = self.root.join(WORKER);
+        self.run(move || json_file::write(&path, &worker)).await
     }
 
     /// Deletes the bytes and the attachments of an upload.

@@ -193,28 +193,33 @@ async fn vanished_client_is_superseded_or_times_out() {
 }
 
 #[tokio::test]
-async fn bodies_are_limited_by_address_and_in_all() {
+async fn silent_body_lasts_while_its_address_sends_another() {
     let world = World::new().await;
     let uploads = world.start();
-    // Five from the first address, four from each of three others, and one from a fifth.
-    let hosts = [0].into_iter().chain((0..=16).map(|number| number / 4));
-    let mut clients = Vec::new();
-    for (number, host) in hosts.enumerate() {
-        let token = invite(&uploads, &number.to_string()).await;
-        let key = create(&uploads, &token, 1_000).await;
-        // Creates the file, so that no request below waits for the disk.
-        uploads.append(&key, 0, body(&[])).await.unwrap();
-        clients.push((key, host));
-    }
+    let token = invite(&uploads, "anna").await;
+    let sending = create(&uploads, &token, 1 << 28).await;
+    let keys = [create(&uploads, &token, 1_000).await, create(&uploads, &token, 1_000).await];
 
-    let mut refused = Vec::new();
-    for (number, (key, host)) in clients.iter().enumerate() {
-        let request = vanish(&uploads, key, *host).await;
-        if request.is_finished() && matches!(request.await, Ok(Err(Error::Busy(_)))) {
-            refused.push(number);
-        }
-    }
-    assert_eq!(refused, [4, 17]);
+    let chunks = stream::repeat(Bytes::from(film(64 << 10))).then(|piece| async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        Ok(piece)
+    });
+    let steady = Body { client: [203, 0, 113, 1].into(), len: None, chunks: chunks.boxed() };
+    let meanwhile = async {
+        let same_address = vanish(&uploads, &keys[0], 1).await;
+        let other_address = vanish(&uploads, &keys[1], 2).await;
+        assert_eq!(other_address.await.unwrap(), Err(Error::Interrupted));
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert!(!same_address.is_finished());
+
+        uploads.resume(&sending).await.unwrap();
+        let ended = tokio::time::timeout(Duration::from_secs(20), same_address).await.unwrap();
+        assert_eq!(ended.unwrap(), Err(Error::Interrupted));
+    };
+    assert_eq!(
+        tokio::join!(uploads.append(&sending, 0, steady), meanwhile).0,
+        Err(Error::Superseded)
+    );
 }
 
 #[tokio::test]
@@ -286,7 +291,7 @@ async fn only_its_holder_corrects_and_moves_a_link() {
     uploads.change_link(&ben, &name, change.clone()).await.unwrap_err();
     uploads.change_link(&anna, &name, change.clone()).await.unwrap();
     upload(&uploads, &ben, &film(1_000)).await;
-    assert_eq!(uploads.listing(first), uploads.link(&name).map(Listing::Linked));
+    assert_eq!(uploads.listing(first), uploads.link(&name).map(Box::new).map(Listing::Linked));
 
     let version = NewUpload { len: 2_000, link: name.clone(), ..NewUpload::default() };
     uploads.create(&ben, version.clone()).await.unwrap_err();

@@ -2,11 +2,14 @@
 //!
 //! Locks are taken in this order: an upload's turn, the origin, the state.
 
+mod attachments;
 mod deliver;
 mod gateway;
 mod invitations;
 mod receive;
+mod removal;
 mod store;
+mod worker;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -17,9 +20,11 @@ use tokio::sync::{Mutex, MutexGuard, Notify, OnceCell, OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::receive::Bodies;
+pub(crate) use self::worker::SavedWorker;
 pub use self::{
     gateway::{Catalogue, Registration},
     receive::Body,
+    worker::{Activity, Tasks, Worker, WorkerStatus},
 };
 use crate::{
     Config, Error, Invitation, NewUpload, Outcome, Record,
@@ -81,6 +86,7 @@ struct State {
     invitations: BTreeMap<String, SavedInvitation>,
     /// By id.
     uploads: BTreeMap<String, Arc<Upload>>,
+    worker: Option<SavedWorker>,
 }
 
 struct Upload {
@@ -131,6 +137,15 @@ impl Upload {
 }
 
 impl State {
+    fn invitations(&self) -> impl Iterator<Item = &Invitation> {
+        self.invitations.values().map(|saved| &saved.invitation)
+    }
+
+    /// The names of the invitations that meet a condition.
+    fn names_where(&self, condition: impl Fn(&Invitation) -> bool) -> Vec<String> {
+        self.invitations().filter(|it| condition(it)).map(|it| it.name.clone()).collect()
+    }
+
     fn records(&self) -> Records {
         self.uploads.iter().map(|(id, upload)| (id.clone(), upload.record())).collect()
     }
@@ -173,7 +188,9 @@ impl Uploads {
     pub async fn create(&self, token: &str, new: NewUpload) -> Result<String, Error> {
         let state = self.state().await?;
         let invitation = state.authorize(token, unix_ms())?;
+        let account = state.registering_account(invitation, &new, unix_ms());
         let record = Record::new(&invitation.name, invitation.complete(new)?, unix_ms())?;
+        let record = Record { account, ..record };
         let evicted = self.admit(&state, &record, invitation.free()).await?;
 
         let key = secret::generate();
@@ -241,10 +258,11 @@ impl Uploads {
     async fn load(&self) -> Result<Mutex<State>, Error> {
         let invitations = self.spool.load_invitations().await?;
         let records = self.spool.load_records().await?;
+        let worker = self.spool.load_worker().await?;
         invitations.values().for_each(|saved| lock(&self.links).insert(&saved.invitation));
 
         let uploads = records.into_iter().map(|(id, record)| (id.clone(), Upload::new(id, record)));
-        Ok(Mutex::new(State { invitations, uploads: uploads.collect() }))
+        Ok(Mutex::new(State { invitations, uploads: uploads.collect(), worker }))
     }
 
     async fn find(&self, key: &str) -> Result<Arc<Upload>, Error> {

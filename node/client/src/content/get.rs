@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use super::{
     file_name::{local_name, name_by_id},
     interrupt::Interrupt,
-    known::name_of,
+    known::{GivenId, name_of},
     output::{Download, Output, Place, is_complete, place},
     parts::{MAX_PARTS, MAX_PLAYLIST, PartsArgs, is_playlist, named, too_many},
     source::{FetchSource, Route},
@@ -73,7 +73,7 @@ struct Fetched {
 impl Get {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let rpc = self.source.node.rpc()?;
-        let id = self.content_id.resolve(&rpc).await?;
+        let id = GivenId(self.content_id.film.clone()).complete(&rpc).await?;
         if let Some(key) = self.content_id.key {
             return Box::pin(self.get_private(id, key)).await;
         }

@@ -1,13 +1,14 @@
-//! What a node knows about contents: their names, and ids of which only the beginning was typed.
+//! What a node knows about contents: their names, and the ids behind links and shortened ids.
 
 use std::{collections::BTreeMap, str::FromStr};
 
 use jsonrpsee::rpc_params;
 use nsn_relay::ContentId;
 
+use super::link::Film;
 use crate::{
     Error,
-    api::{AnnouncedContent, RegisteredContent, StoredContent},
+    api::{AnnouncedContent, FilmLink, RegisteredContent, StoredContent},
     print_remark,
     rpc::Rpc,
     text::escape,
@@ -30,18 +31,59 @@ const MAX_LISTED: usize = 8;
 /// Number of contents on the chain that a beginning is compared with.
 const MAX_REGISTERED: u32 = 1_000;
 
-/// A content id from the command line: all 64 digits, or the first ones.
+/// A content from the command line: its id, the first digits of that, or a link. It never holds a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GivenId {
-    /// Hexadecimal digits in lower case.
-    digits: String,
-}
+pub(crate) struct GivenId(pub(super) Film);
 
 impl FromStr for GivenId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.trim();
+        text.parse().map(Self)
+    }
+}
+
+impl GivenId {
+    /// The id, for a command that accepts a shortened one.
+    pub(crate) async fn complete(&self, rpc: &Rpc) -> Result<ContentId, Error> {
+        match &self.0 {
+            Film::Id(prefix) => prefix.complete(rpc).await,
+            Film::Link { owner, name } => follow_link(rpc, owner, name).await,
+        }
+    }
+
+    /// The id, for a command that costs money or deletes something. A shortened one is refused.
+    pub(crate) async fn whole(&self, rpc: &Rpc) -> Result<ContentId, Error> {
+        match &self.0 {
+            Film::Id(prefix) => prefix.whole(rpc).await,
+            Film::Link { owner, name } => follow_link(rpc, owner, name).await,
+        }
+    }
+}
+
+/// The current version of a link, according to the node.
+async fn follow_link(rpc: &Rpc, owner: &str, name: &str) -> Result<ContentId, Error> {
+    let name = format!("{owner}/{name}");
+    let link: Option<FilmLink> = rpc.call_recent("content_v1_link", rpc_params![&name]).await?;
+    link.and_then(|link| link.content_id.parse().ok()).ok_or_else(|| {
+        Error::Argument(format!(
+            "the node at {} knows no link {name}; that of an upload needs --rpc of its own node",
+            rpc.url()
+        ))
+    })
+}
+
+/// All 64 digits of a content id, or the first ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct IdPrefix {
+    /// Hexadecimal digits in lower case.
+    digits: String,
+}
+
+impl FromStr for IdPrefix {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
         let digits = text.strip_prefix("0x").unwrap_or(text);
         let is_beginning = (MIN_LISTED..ID_DIGITS).contains(&digits.len())
             && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -52,10 +94,10 @@ impl FromStr for GivenId {
     }
 }
 
-impl GivenId {
+impl IdPrefix {
     /// The whole id. If digits are missing, it is completed from the contents that the node has
     /// published or heard of, and the newest ones on the chain, and printed with its title.
-    pub(crate) async fn complete(&self, rpc: &Rpc) -> Result<ContentId, Error> {
+    async fn complete(&self, rpc: &Rpc) -> Result<ContentId, Error> {
         if let Ok(id) = self.digits.parse() {
             return Ok(id);
         }
@@ -71,8 +113,8 @@ impl GivenId {
         }
     }
 
-    /// The id for a command that costs money or deletes something, for which all digits are needed.
-    pub(crate) async fn whole(&self, rpc: &Rpc) -> Result<ContentId, Error> {
+    /// The id, if no digit is missing.
+    async fn whole(&self, rpc: &Rpc) -> Result<ContentId, Error> {
         match self.digits.parse() {
             Ok(id) => Ok(id),
             Err(_) => Err(self.incomplete(&self.known(rpc).await?)),
@@ -160,7 +202,7 @@ pub(super) async fn media_type(rpc: &Rpc, id: ContentId) -> Option<String> {
 }
 
 async fn stored(rpc: &Rpc, id: ContentId) -> Option<StoredContent> {
-    GivenId { digits: id.to_string() }.published(rpc).await.ok()?.pop()
+    IdPrefix { digits: id.to_string() }.published(rpc).await.ok()?.pop()
 }
 
 /// The registration of a content on the chain, if the node knows one.
@@ -218,9 +260,9 @@ mod tests {
     fn ids_are_accepted_as_people_copy_them() {
         let id = "ab".repeat(32);
         for text in [id.clone(), format!(" 0x{id}\n"), id.to_uppercase()] {
-            assert_eq!(given(&text).digits, id);
+            assert_eq!(given(&text).0, Film::Id(IdPrefix { digits: id.clone() }));
         }
-        assert_eq!(given("0xABCDEF").digits, "abcdef");
+        assert_eq!(given("0xABCDEF").0, Film::Id(IdPrefix { digits: "abcdef".into() }));
         for wrong in ["", "abcde", "film.mp4", "abcdeg", &format!("{id}a")] {
             let error = wrong.parse::<GivenId>().unwrap_err();
             assert!(error.contains("hex digits"), "{wrong}: {error}");
@@ -260,8 +302,8 @@ mod tests {
         let id = "abcdef11".repeat(8);
         let node = node(std::slice::from_ref(&id), &[]).await;
         let rpc = node.rpc();
-        for refused in [given("abcdef").whole(&rpc).await, given(&id[..63]).whole(&rpc).await] {
-            let error = refused.unwrap_err().to_string();
+        for short in ["abcdef", &id[..63], "https://a.example/watch/abcdef11abcdef11"] {
+            let error = given(short).whole(&rpc).await.unwrap_err().to_string();
             assert!(error.contains(&format!("{id} (film 0)")), "{error}");
         }
         assert_eq!(given(&id).whole(&rpc).await.unwrap().to_string(), id);

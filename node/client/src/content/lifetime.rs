@@ -26,7 +26,7 @@ pub(super) const LATE_RENEWAL: u32 = 5;
 /// `content retire`.
 #[derive(Debug, Args)]
 pub struct Retire {
-    /// Content id with all digits, as printed by `content publish` and `content list --all`.
+    /// Link of a film, or its full content id, as printed by `content publish` and `content list --all`.
     content_id: GivenId,
     #[command(flatten)]
     parts: PartsArgs,
@@ -37,7 +37,7 @@ pub struct Retire {
 /// `content raise-copies`.
 #[derive(Debug, Args)]
 pub struct RaiseCopies {
-    /// Content id with all digits, as printed by `content publish` and `content list --publisher`.
+    /// Link of a film, or its full content id, as printed by `content publish` and `content list --publisher`.
     content_id: GivenId,
     /// New total number of copies, at most 5.
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(i64::from(*COPIES.start())..=i64::from(*COPIES.end())))]
@@ -152,7 +152,7 @@ fn require_publisher(
 }
 
 /// One call that makes all of these, or none.
-pub(super) fn batch(calls: Vec<RuntimeCall>) -> RuntimeCall {
+pub(crate) fn batch(calls: Vec<RuntimeCall>) -> RuntimeCall {
     match <[RuntimeCall; 1]>::try_from(calls) {
         Ok([call]) => call,
         Err(calls) => RuntimeCall::Utility(pallet_utility::Call::batch_all { calls }),

@@ -13,6 +13,7 @@ use nsn_upload::text::{check_lines, check_name};
 use serde_json::json;
 
 pub(crate) use self::address::{Film, FilmAddress};
+use super::GivenId;
 use crate::{
     Error, catalogue, parse_account, print_remark,
     rpc::ClientArgs,
@@ -24,6 +25,9 @@ use crate::{
 
 /// Version of the first runtime with links.
 const FIRST_VERSION: u32 = 6;
+
+/// Part of the message with which the HTTPS front of 0.2.0 refuses a call. Its error code is that of any failure.
+const FRONT_REFUSAL: &str = "does not pass this call on";
 
 /// Subcommands of `nsn-node link`.
 #[derive(Debug, Subcommand)]
@@ -44,9 +48,9 @@ pub struct Set {
     /// Name of the link, which becomes part of its URL: 1 to 32 characters of a-z, 0-9 and -.
     #[arg(value_parser = parse_name)]
     name: String,
-    /// Content id of a film that your account has registered. Required for a new link.
+    /// Link or full content id of a film that your account has registered. Required for a new link.
     #[arg(long, value_name = "ID")]
-    content: Option<ContentId>,
+    content: Option<GivenId>,
     /// Title of the film, at most 400 bytes [default: unchanged].
     #[arg(long, value_name = "TEXT", value_parser = parse_title)]
     title: Option<String>,
@@ -102,7 +106,10 @@ impl Set {
         let (session, account) = self.owner.connect().await?;
         let chain = &session.chain;
         let known = read(chain, &account, &self.name).await?;
-        let id = self.content.or(known.as_ref().map(|it| ContentId(BlobId(it.target.content))));
+        let id = match &self.content {
+            Some(given) => Some(given.whole(chain.rpc()).await?),
+            None => known.as_ref().map(|it| ContentId(BlobId(it.target.content))),
+        };
         let id = id.ok_or_else(|| {
             Error::Argument("the link does not exist yet: name its film with --content".into())
         })?;
@@ -215,7 +222,7 @@ pub(crate) async fn is_linked(chain: &Chain, id: ContentId) -> Result<bool, Erro
     match chain.call_runtime::<Vec<Option<Link>>>("LinkApi_links_of", &numbers).await {
         Ok(links) => Ok(links.iter().any(Option::is_some)),
         // The HTTPS front of 0.2.0 refuses this call. The link plays either way, and only lists need it set again.
-        Err(Error::Refused(_)) => Ok(true),
+        Err(Error::Refused(reason)) if reason.contains(FRONT_REFUSAL) => Ok(true),
         Err(error) => Err(error),
     }
 }

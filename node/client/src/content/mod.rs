@@ -40,8 +40,13 @@ use self::{
 pub(crate) use self::{
     interrupt::Interrupt,
     known::{GivenId, describe_known, registration},
+    lifetime::batch,
     parts::PartsArgs,
-    publish::registration::{Entry, Registrar, parse_line, parse_title},
+    publish::{
+        registration::{Entry, Registrar, parse_line, parse_title},
+        steps,
+    },
+    renew::{BulkRenewal, wait_for_pool},
     source::addresses_of,
 };
 use super::{Error, print_line, print_remark, text::escape};
@@ -69,8 +74,9 @@ pub enum Command {
     List(List),
     /// Delete contents from the super-node that published them.
     ///
-    /// Relays may serve their cached copies until these are evicted. To withdraw a content from
-    /// storage nodes, use `content retire`.
+    /// The node's partners drop their cached copies within minutes, and other relays when they
+    /// need the space. To withdraw a content from storage nodes, use `content retire`. The upload
+    /// worker does that by itself for a removed upload.
     #[command(visible_alias = "rm")]
     Remove(Remove),
     /// Show which storage nodes keep a content, and how complete each copy is.

@@ -23,7 +23,7 @@ use crate::{
 /// `content nodes`.
 #[derive(Debug, Args)]
 pub struct Nodes {
-    /// Content id, as printed by `content publish` and `content list --all`.
+    /// Link of a film, or its content id, as printed by `content publish` and `content list --all`.
     content_id: GivenId,
     #[command(flatten)]
     parts: PartsArgs,

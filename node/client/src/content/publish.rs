@@ -5,6 +5,7 @@ mod convert;
 mod film;
 pub(super) mod registration;
 mod sharing;
+pub(crate) mod steps;
 mod super_node;
 mod upload;
 
@@ -28,7 +29,9 @@ use self::{
     upload::Uploader,
 };
 use super::{for_each, inbox::unreadable, interrupt::Interrupt, material::Material, print_result};
-use crate::{Error, print_remark, private::Key, rpc::ClientArgs, site::FilmSite, text::escape};
+use crate::{
+    Error, print_remark, private::Key, progress::Bar, rpc::ClientArgs, site::FilmSite, text::escape,
+};
 
 /// The message of a command that ends before its first file.
 const NOTHING_DONE: &str = "nothing was published or paid";
@@ -50,6 +53,14 @@ pub struct Publish {
         conflicts_with_all = ["subtitles", "audio", "poster", "qualities", "convert"]
     )]
     media_type: Option<String>,
+    /// Take the media type from the bytes of each file instead of its extension.
+    ///
+    /// A film that was saved from the network then keeps its qualities, subtitles and poster.
+    #[arg(
+        long,
+        conflicts_with_all = ["media_type", "subtitles", "audio", "poster", "qualities", "convert"]
+    )]
+    detect_type: bool,
     /// Get a content id of your own when another account has already registered the same file. This
     /// adds `;v=N` to the media type [default: N is 2].
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
@@ -138,7 +149,9 @@ impl Publish {
                 }
                 let mut all = Vec::new();
                 for file in files {
-                    all.push(Ok(self.film.prepare_converted(file, self.node.json).await?));
+                    let mut bar = Bar::new("converting", self.node.json);
+                    all.push(Ok(self.film.prepare_converted(file, &mut bar).await?));
+                    bar.finish();
                 }
                 all
             }
@@ -151,6 +164,10 @@ impl Publish {
         };
         let checked = |(file, prepared): (&PathBuf, Result<Prepared, Error>)| {
             let mut prepared = prepared?.check_location(file, self.film.strip_location)?;
+            if prepared.media_type.is_none() && self.media_type.is_none() {
+                prepared.check_type(file, self.detect_type)?;
+            }
+
             let warnings = &mut Vec::new();
             prepared.title = self.registration.title(&self.name(file, &prepared), warnings);
             if !self.sharing.has_own_title() {

@@ -21,7 +21,7 @@ use crate::{
 /// `content remove`.
 #[derive(Debug, Args)]
 pub struct Remove {
-    /// Content ids with all digits, as printed by `content list`.
+    /// Links of films, or their full content ids, as printed by `content list`.
     #[arg(required = true, value_name = "CONTENT_ID")]
     content_ids: Vec<GivenId>,
     #[command(flatten)]

@@ -7,7 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use nsn_overview::CopyState;
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
-    AccountId, Balance,
+    AccountId, Balance, RuntimeCall,
     catalogue::{Content, MAX_WEEKS, State},
 };
 use serde_json::json;
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     Error,
-    catalogue::{self, Film, Films, KEPT_WEEKS, Terms},
+    catalogue::{self, Film, Films, Terms},
     parse_account, print_remark,
     rpc::Rpc,
     submission::{Session, SignArgs, Submission},
@@ -46,7 +46,7 @@ const MAX_WAITED_BLOCKS: u32 = 20;
 /// `content renew`.
 #[derive(Debug, Args)]
 pub struct Renew {
-    /// Content id with all digits, as printed by `content publish` and `content list --all`.
+    /// Link of a film, or its full content id, as printed by `content publish` and `content list --all`.
     #[arg(required_unless_present = "all")]
     content_id: Option<GivenId>,
     /// Number of weeks to add. With --all, the number of weeks after the current week [default: 52
@@ -86,12 +86,23 @@ enum Decision {
     Skip,
 }
 
-/// The numbers of the registrations that `--all` renews, and the ids that it leaves out.
-#[derive(Default)]
-struct Plan {
+/// The renewal of many contents of an account until the same week.
+pub(crate) struct BulkRenewal {
+    terms: Terms,
+    /// The first week that it does not pay for.
+    until: u32,
+    /// The numbers of the registrations that it renews.
     active: Vec<u32>,
     ended: Vec<u32>,
+    /// The ids that it leaves out.
     skipped: Vec<String>,
+}
+
+/// One transaction of a [`BulkRenewal`].
+pub(crate) struct Payment {
+    pub(crate) call: RuntimeCall,
+    pub(crate) amount: Balance,
+    pub(crate) films: usize,
 }
 
 impl Renew {
@@ -110,41 +121,34 @@ impl Renew {
         let account = self.publisher.as_ref().or(payer);
         let account =
             account.ok_or_else(|| Error::Argument("name the account with --publisher".into()))?;
-        let terms = Terms::read(chain).await?;
-        let until = terms.next_week() + weeks;
-        let day = terms.day(until);
 
-        let Plan { active, ended, skipped } = Plan::new(chain, account, &terms, until).await?;
+        let renewal = BulkRenewal::plan(chain, account, weeks, weeks).await?;
+        let day = renewal.day();
         let fields = |renewed: usize| {
-            let ends = until.saturating_mul(terms.summary.week);
-            vec![("renewed", json!(renewed)), ("skipped", json!(skipped)), ("ends", json!(ends))]
+            let ends = renewal.until.saturating_mul(renewal.terms.summary.week);
+            vec![
+                ("renewed", json!(renewed)),
+                ("skipped", json!(renewal.skipped)),
+                ("ends", json!(ends)),
+            ]
         };
 
-        // Ended contents need room again, so their failure must not keep the others from being renewed.
         let mut has_renewed = false;
-        for numbers in active.chunks(BATCH).chain(ended.chunks(BATCH)) {
+        for numbers in renewal.batches() {
             // A renewal adds weeks, so it is computed from what other commands have paid until now.
-            wait_for_pool(&session).await?;
-            let contents: Vec<Content<AccountId>> =
-                chain.call_runtime("CatalogueApi_contents", &numbers).await?;
-            let (calls, rents): (Vec<_>, Vec<_>) =
-                contents.iter().filter_map(|it| terms.renewal(it, until)).unzip();
-            if calls.is_empty() {
-                continue;
+            if let Some(payer) = payer {
+                wait_for_pool(chain, payer).await?;
             }
+            let Some(Payment { call, amount, films }) = renewal.payment(chain, numbers).await?
+            else {
+                continue;
+            };
 
-            let amount = rents.iter().copied().fold(0, Balance::saturating_add);
-            let films = count(calls.len() as u64, "film");
+            let fields = fields(films);
+            let films = count(films as u64, "film");
             session.remark(&format!("renewing {films} until {day} costs {} UNIT", units(amount)));
             let done = format!("renewed {films} until {day} for {} UNIT", units(amount));
-            session
-                .submit_shared(Submission {
-                    fields: fields(calls.len()),
-                    call: batch(calls),
-                    amount,
-                    done,
-                })
-                .await?;
+            session.submit_shared(Submission { call, amount, done, fields }).await?;
             has_renewed = true;
         }
 
@@ -200,20 +204,24 @@ impl Renew {
     }
 }
 
-impl Plan {
-    /// Keeps the contents of an account until the week `until` begins. Prints those that it leaves out.
-    async fn new(
+impl BulkRenewal {
+    /// Plans to pay `weeks` ahead for the contents that are paid for less than `min_weeks` ahead. Prints those
+    /// that it leaves out.
+    pub(crate) async fn plan(
         chain: &Chain,
         account: &AccountId,
-        terms: &Terms,
-        until: u32,
+        min_weeks: u32,
+        weeks: u32,
     ) -> Result<Self, Error> {
+        let terms = Terms::read(chain).await?;
         let mut films = Films::read(chain, account).await?.all;
-        films.retain(|film| terms.renewal(&film.content, until).is_some());
-        let deciding = stream::iter(&films).map(|film| decide(chain, film, terms));
+        films.retain(|film| terms.renewal(&film.content, terms.next_week() + min_weeks).is_some());
+        let deciding = stream::iter(&films).map(|film| decide(chain, film, &terms));
         let decisions: Vec<_> = deciding.buffered(PARALLEL).try_collect().await?;
 
-        let mut plan = Self::default();
+        let until = terms.next_week() + weeks;
+        let mut plan =
+            Self { terms, until, active: Vec::new(), ended: Vec::new(), skipped: Vec::new() };
         for (Film { content, .. }, decision) in films.iter().zip(decisions) {
             if decision == Decision::Renew {
                 let list =
@@ -230,18 +238,45 @@ impl Plan {
         }
         Ok(plan)
     }
+
+    /// The day until which it pays.
+    pub(crate) fn day(&self) -> String {
+        self.terms.day(self.until)
+    }
+
+    /// The numbers for each transaction. Ended contents need capacity again, so their failure must not keep the
+    /// others from being renewed.
+    pub(crate) fn batches(&self) -> impl Iterator<Item = &[u32]> {
+        self.active.chunks(BATCH).chain(self.ended.chunks(BATCH))
+    }
+
+    /// What a batch lacks at the best block; `None` if it is paid for.
+    pub(crate) async fn payment(
+        &self,
+        chain: &Chain,
+        numbers: &[u32],
+    ) -> Result<Option<Payment>, Error> {
+        let mut contents: Vec<Content<AccountId>> =
+            chain.call_runtime("CatalogueApi_contents", &numbers).await?;
+        contents.retain(|it| matches!(it.state, State::Active | State::Ended));
+        let (calls, rents): (Vec<_>, Vec<_>) =
+            contents.iter().filter_map(|it| self.terms.renewal(it, self.until)).unzip();
+
+        let amount = rents.into_iter().fold(0, Balance::saturating_add);
+        let films = calls.len();
+        Ok((films > 0).then(|| Payment { call: batch(calls), amount, films }))
+    }
 }
 
 async fn decide(chain: &Chain, film: &Film, terms: &Terms) -> Result<Decision, Error> {
     let content = &film.content;
     let id = ContentId(BlobId(content.id));
-    let is_recent = terms.next_week() <= terms.week_of(content.ends) + KEPT_WEEKS;
 
     let is_stored = match content.state {
         State::Active if film.available > 0 || film.copy_state == CopyState::Lacking => true,
         // A film must not end because one of its storage nodes is silent.
         State::Active => !is_nowhere(chain.rpc(), id).await,
-        State::Ended if is_recent && !chain.predates(LATE_RENEWAL) => {
+        State::Ended if terms.is_renewable(content) && !chain.predates(LATE_RENEWAL) => {
             if catalogue::content(chain, id)
                 .await?
                 .is_none_or(|latest| latest.number != content.number)
@@ -261,11 +296,9 @@ async fn is_nowhere(rpc: &Rpc, id: ContentId) -> bool {
 }
 
 /// Waits until no call of the paying account is in the pool, as that of an interrupted command may.
-async fn wait_for_pool(session: &Session) -> Result<(), Error> {
-    let Some(signer) = &session.signer else { return Ok(()) };
-    let chain = &session.chain;
+pub(crate) async fn wait_for_pool(chain: &Chain, payer: &AccountId) -> Result<(), Error> {
     for _ in 0..MAX_WAITED_BLOCKS {
-        let (_, waiting) = chain.account(signer.account()).await?;
+        let (_, waiting) = chain.account(payer).await?;
         if waiting == 0 {
             return Ok(());
         }

@@ -16,9 +16,9 @@ use crate::{
 /// `content show`.
 #[derive(Debug, Args)]
 pub struct Show {
-    /// The content id that `content publish` printed.
+    /// The content id that `content publish` printed, or the link of a film.
     ///
-    /// The first 12 digits are enough if the node at --rpc knows the content, and 6 if that node
+    /// The first 12 digits of an id are enough if the node at --rpc knows the content, and 6 if that node
     /// published it.
     content_id: GivenId,
     #[command(flatten)]

@@ -1,6 +1,7 @@
 //! `nsn-node content take-down`, `spare` and `release`: what root decides about contents.
 
 use clap::Args;
+use futures::future::try_join_all;
 use jsonrpsee::rpc_params;
 use nsn_relay::ContentId;
 use nsn_runtime::{
@@ -26,12 +27,12 @@ use crate::{
 /// `content take-down`.
 #[derive(Debug, Args)]
 pub struct TakeDown {
-    /// Content id with all digits, as printed by `content list --all`.
+    /// Link of a film, or its full content id, as printed by `content list --all`.
     content_id: GivenId,
     /// Exempt this content although it has the same bytes, for example the author's own
-    /// registration. Can be repeated.
+    /// registration. Takes a link or a full content id. Can be repeated.
     #[arg(long, value_name = "ID")]
-    spare: Vec<ContentId>,
+    spare: Vec<GivenId>,
     /// Bar the content even if it is not registered on the chain, for example a film that only a
     /// super-node has.
     #[arg(long)]
@@ -43,8 +44,8 @@ pub struct TakeDown {
 /// `content spare`.
 #[derive(Debug, Args)]
 pub struct Spare {
-    /// Content id with all digits.
-    content_id: ContentId,
+    /// Link of a film, or its full content id.
+    content_id: GivenId,
     /// End the exemption.
     #[arg(long)]
     undo: bool,
@@ -55,7 +56,7 @@ pub struct Spare {
 /// `content release`.
 #[derive(Debug, Args)]
 pub struct Release {
-    /// Content id with all digits, as printed by `content list --all`.
+    /// Link of a film, or its full content id, as printed by `content list --all`.
     content_id: GivenId,
     #[command(flatten)]
     sign: SignArgs,
@@ -66,19 +67,20 @@ impl TakeDown {
         let session = self.sign.connect().await?;
         let chain = &session.chain;
         let id = self.content_id.whole(chain.rpc()).await?;
-        if self.spare.contains(&id) {
+        let spared_ids = try_join_all(self.spare.iter().map(|it| it.whole(chain.rpc()))).await?;
+        if spared_ids.contains(&id) {
             return Err(Error::Argument(
                 "--spare names the content that stays, not the one that is taken down".into(),
             ));
         }
 
         let mut calls = Vec::new();
-        for spared in &self.spare {
+        for spared in &spared_ids {
             calls.push(spare_call(chain, *spared, true).await?);
         }
         let (name, mut fields) = match catalogue::content(chain, id).await? {
             Some(content) => {
-                self.warn_of_others(chain, &content).await;
+                Self::warn_of_others(chain, &content, &spared_ids).await;
                 calls.push(Call::take_down { id: content.id }.into());
                 (name(&content), fields(&content))
             }
@@ -95,17 +97,17 @@ impl TakeDown {
             }
         };
 
-        let spared: Vec<_> = self.spare.iter().map(|id| format!("; {id} is spared")).collect();
+        let spared: Vec<_> = spared_ids.iter().map(|id| format!("; {id} is spared")).collect();
         let done = format!(
             "{name} is taken down: relays refuse it, and storage nodes delete it{}",
             spared.concat()
         );
-        fields.push(("spared", json!(self.spare)));
+        fields.push(("spared", json!(spared_ids)));
         as_root(&session, batch(calls), done, fields).await
     }
 
     /// Names the registrations that may be the same file, and would be blocked too.
-    async fn warn_of_others(&self, chain: &Chain, content: &Content<AccountId>) {
+    async fn warn_of_others(chain: &Chain, content: &Content<AccountId>, spared_ids: &[ContentId]) {
         let answer = chain.rpc().request("content_v1_byLength", rpc_params![content.bytes]).await;
         let Ok::<Vec<RegisteredContent>, _>(others) = answer else {
             return print_remark(
@@ -115,7 +117,7 @@ impl TakeDown {
 
         for RegisteredContent { number, content_id, title, publisher, .. } in others {
             let Ok(id) = content_id.parse::<ContentId>() else { continue };
-            if number != content.number && !self.spare.contains(&id) {
+            if number != content.number && !spared_ids.contains(&id) {
                 print_remark(format_args!(
                     "warning: {title:?} of {publisher} has the same length, and is blocked too if it is the same file; `nsn-node content spare {id}` lets it play"
                 ));
@@ -144,7 +146,7 @@ async fn spare_call(chain: &Chain, id: ContentId, spared: bool) -> Result<Runtim
 impl Spare {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let session = self.sign.connect().await?;
-        let id = self.content_id;
+        let id = self.content_id.whole(session.chain.rpc()).await?;
         let call = spare_call(&session.chain, id, !self.undo).await?;
 
         let done = match self.undo {

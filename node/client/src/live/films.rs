@@ -13,8 +13,7 @@ use nsn_live::{
     film::{FilmBuilder, start_time},
     sender::Sender,
 };
-use nsn_relay::{Manifest, live::Head};
-use nsn_runtime::catalogue::MAX_TITLE;
+use nsn_relay::{ContentId, Manifest, live::Head};
 use serde_json::json;
 use tokio::{
     sync::mpsc,
@@ -25,16 +24,10 @@ use tokio::{
 use super::{
     free_bytes,
     outbox::Outbox,
+    registration::Registration,
     show::{FilmMode, ShowArgs},
 };
-use crate::{
-    Error,
-    content::{Entry, Registrar},
-    print_remark,
-    progress::Bar,
-    rpc::ClientArgs,
-    text::escape,
-};
+use crate::{Error, print_remark, rpc::ClientArgs, text::escape};
 
 /// Time for the last head of a stream to reach the super-node.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,17 +35,14 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which a full disk is checked for room.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Name of the film that is converted, in the folder of its recording.
+const UNCONVERTED: &str = "recording.mp4";
+
 /// A stream that has ended.
 pub(super) struct Ended {
     pub(super) head: Head,
     pub(super) show: ShowArgs,
     pub(super) folder: PathBuf,
-}
-
-/// With which key file, and under which title, films are registered.
-pub(super) struct Registration {
-    pub(super) account: PathBuf,
-    pub(super) title: String,
 }
 
 pub(super) struct Films {
@@ -105,8 +95,22 @@ impl Films {
             return self.publish(ended, &manifest).await;
         }
 
+        // A later start without --register-title keeps the film instead.
+        if let Some(registration) =
+            self.registration.as_ref().filter(|_| ended.show.film == FilmMode::Convert)
+        {
+            let file = ended.folder.join(UNCONVERTED);
+            self.write(&file, manifest).await.map_err(fail)?;
+
+            let converting = registration.convert(stream, &file, &self.outbox.key.account);
+            let film = Box::pin(converting).await.inspect_err(print_postponement)?;
+            return self.print_film(film.id(), film.len());
+        }
+
         let total_len = manifest.total_len();
-        let file = self.keep(ended, manifest).await.map_err(fail)?;
+        let id = manifest.id().to_string();
+        let file = ended.folder.with_file_name(format!("{} {id:.8}.mp4", start_time(stream)));
+        self.write(&file, manifest).await.map_err(fail)?;
         let file = file.display().to_string();
         self.node
             .print(json!({ "event": "kept", "file": file, "total_len": total_len }), escape(&file))
@@ -114,32 +118,29 @@ impl Films {
 
     async fn publish(&self, ended: &Ended, manifest: &Manifest) -> Result<(), Error> {
         let id = manifest.id();
-        let bytes = manifest.total_len();
         let title = ended.show.title.clone();
         self.outbox.sender.send_modify(|sender| sender.offer_film(ended.head.clone(), id, title));
         self.outbox.wait_for(Sender::is_film_stored).await;
-        self.node.print(json!({ "event": "film", "content_id": id, "total_len": bytes }), id)?;
+        self.print_film(id, manifest.total_len())?;
 
-        let Some(Registration { account, title }) = &self.registration else { return Ok(()) };
-        let mut title = title.replace("{date}", &start_time(ended.head.stream));
-        title.truncate(title.floor_char_boundary(MAX_TITLE as usize));
-        let entry = Entry { id, bytes, media_type: manifest.media_type(), title: &title };
-
-        let mut bar = Bar::new("registering", self.node.json);
-        let registering = async {
-            let registrar = Registrar::with_defaults(account, &self.node).await?;
-            registrar.register(Path::new(&escape(&title)), &entry, &mut bar).await
-        };
-        let registered = registering.await.map(drop);
-        bar.finish();
-        registered.inspect_err(|error| {
-            print_remark(format_args!("{error}; the next start registers this film"))
-        })
+        let Some(registration) = &self.registration else { return Ok(()) };
+        Box::pin(registration.register(ended.head.stream, manifest))
+            .await
+            .inspect_err(print_postponement)
     }
 
-    /// Writes the film beside its recording, as soon as the disk has room for it.
-    async fn keep(&self, ended: &Ended, manifest: Manifest) -> io::Result<PathBuf> {
-        let folder = ended.folder.with_file_name("");
+    fn print_film(&self, id: ContentId, total_len: u64) -> Result<(), Error> {
+        self.node.print(json!({ "event": "film", "content_id": id, "total_len": total_len }), id)
+    }
+
+    /// Writes the film to a file, as soon as the disk has room for it.
+    async fn write(&self, path: &Path, manifest: Manifest) -> io::Result<()> {
+        // A newer file would be converted again, and get another id.
+        if path.metadata().is_ok_and(|known| known.len() == manifest.total_len()) {
+            return Ok(());
+        }
+
+        let folder = path.with_file_name("");
         if free_bytes(&folder) < manifest.total_len() {
             print_remark("a film is waiting for room on the disk of --folder");
         }
@@ -147,8 +148,7 @@ impl Films {
             sleep(DISK_INTERVAL).await;
         }
 
-        let id = manifest.id().to_string();
-        let path = folder.join(format!("{} {id:.8}.mp4", start_time(ended.head.stream)));
+        let path = path.to_owned();
         self.blocking(move |outbox| {
             let partial = path.with_extension("part");
             let mut file = File::create(&partial)?;
@@ -157,7 +157,7 @@ impl Films {
             }
 
             fs::rename(partial, &path)?;
-            nsn_base::json_file::sync(&path).map(|()| path)
+            nsn_base::json_file::sync(&path)
         })
         .await
     }
@@ -169,6 +169,10 @@ impl Films {
         let outbox = Arc::clone(&self.outbox);
         spawn_blocking(move || work(&outbox)).await?
     }
+}
+
+fn print_postponement(error: &Error) {
+    print_remark(escape(&format!("{error}; the next start registers this film")));
 }
 
 /// Makes the film of a recording, and adds its blobs to that.

@@ -50,8 +50,10 @@ impl LiveKey {
         name: Option<&str>,
         node: &ClientArgs,
     ) -> Result<Self, Error> {
-        let (signer, chain) = (Signer::from_file(account)?, Chain::connect(&node.rpc_url).await?);
-        let (account, known) = (signer.account(), channel::read(&chain, signer.account()).await?);
+        let signer = Signer::from_file(account)?;
+        let chain = Chain::connect(&node.rpc_url).await?;
+        let account = signer.account();
+        let known = channel::read(&chain, account).await?;
         if !file.exists() {
             node_key::write(
                 file,
@@ -59,9 +61,11 @@ impl LiveKey {
             )?;
             print_remark(format_args!("created the live key {}", file.display()));
         }
-        let (key, known) = (Self::read(file)?, known.map(|channel| channel.profile));
+        let key = Self::read(file)?;
+        let known = known.map(|channel| channel.profile);
         if key.account != *account {
-            let (file, other) = (file.display(), key.account);
+            let file = file.display();
+            let other = key.account;
             return Err(Error::Argument(format!(
                 "{file} is the live key of {other}: name another file with --live-key-file"
             )));

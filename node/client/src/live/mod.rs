@@ -13,16 +13,12 @@ mod ingest;
 mod key;
 mod outbox;
 mod recording;
+mod registration;
 mod show;
 mod studio;
 mod uplink;
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Args;
 use nsn_relay::client::Address;
@@ -31,10 +27,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     controls::{EndRequests, Shutdown},
-    films::{Films, Registration},
+    films::Films,
     ingest::Input,
     key::LiveKey,
     outbox::Outbox,
+    registration::{Registration, parse_link},
     show::{FilmMode, ShowArgs},
     studio::Studio,
     uplink::Uplink,
@@ -42,6 +39,7 @@ use self::{
 use crate::{
     Error,
     content::{Registrar, addresses_of, parse_title},
+    disk::free_bytes,
     print_remark,
     rpc::ClientArgs,
     site,
@@ -120,6 +118,13 @@ pub struct Command {
     )]
     register: Option<String>,
 
+    /// Give each registered film a permanent link with this name. Needs --register-title.
+    ///
+    /// `{date}` in the name stands for the start of the stream. Without it, each film replaces the
+    /// one before.
+    #[arg(long, value_name = "NAME", value_parser = parse_link, requires = "register")]
+    register_link: Option<String>,
+
     #[command(flatten)]
     node: ClientArgs,
 }
@@ -133,9 +138,7 @@ impl Command {
                 "anybody who reaches --listen could stream as you: add --stream-key-file stream.key".into(),
             ));
         }
-        if self.register.is_some() && self.show.film != FilmMode::Publish {
-            return Err(Error::Argument("--register-title needs --film publish".into()));
-        }
+        self.check_film_mode()?;
         let (listen, inputs) = ingest::listen(self.listen, stream_key).map_err(|error| {
             Error::Argument(format!(
                 "cannot listen on {}: {error}; choose another address with --listen",
@@ -162,6 +165,17 @@ impl Command {
         }
         greeting += &format!("viewers open {site}/channel/{}", outbox.key.account);
         self.stream(inputs, uplink, films, &greeting).await
+    }
+
+    fn check_film_mode(&self) -> Result<(), Error> {
+        let fault = match self.show.film {
+            FilmMode::Keep | FilmMode::None if self.register.is_some() => {
+                "--register-title needs --film publish or --film convert"
+            }
+            FilmMode::Convert if self.register.is_none() => "--film convert needs --register-title",
+            _ => return Ok(()),
+        };
+        Err(Error::Argument(fault.into()))
     }
 
     /// Streams until a signal, and finishes the films. Those that cannot wait are left to the next start.
@@ -239,7 +253,12 @@ impl Command {
         };
         match async { Registrar::with_defaults(&account, &self.node).await?.checked().await }.await
         {
-            Ok(_) | Err(Error::Unreachable { .. }) => Ok(Some(Registration { account, title })),
+            Ok(_) | Err(Error::Unreachable { .. }) => Ok(Some(Registration {
+                account,
+                title,
+                link: self.register_link.clone(),
+                node: self.node.clone(),
+            })),
             Err(error) => Err(error),
         }
     }
@@ -257,9 +276,4 @@ fn reachable(listen: SocketAddr) -> SocketAddr {
     }
     let source = nsn_base::uplink::Uplink::read().source(nsn_base::uplink::Family::of(listen.ip()));
     SocketAddr::new(source.unwrap_or(listen.ip()), listen.port())
-}
-
-/// The free bytes on the disk of a folder; unlimited if they are unknown.
-fn free_bytes(folder: &Path) -> u64 {
-    rustix::fs::statvfs(folder).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }

@@ -25,6 +25,9 @@ pub(super) enum FilmMode {
     /// Publish it as a film on the super-node, even if this machine fails.
     #[default]
     Publish,
+    /// Give it a poster and lower qualities with ffmpeg, and publish it on storage nodes only. Needs
+    /// --register-title.
+    Convert,
     /// Keep it as an MP4 file in --folder, which you can publish later.
     Keep,
     /// Keep no recording.

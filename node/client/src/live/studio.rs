@@ -220,6 +220,7 @@ impl Studio {
     fn end(&mut self) {
         print_remark(match self.show.film {
             FilmMode::Publish => "the stream has ended; publishing its film",
+            FilmMode::Convert => "the stream has ended; converting its film",
             FilmMode::Keep => "the stream has ended; writing its film",
             FilmMode::None => "the stream has ended",
         });

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::{
     seat,
     token::{InvitationState, Token},
+    uploads::UploadAdvice,
 };
 use crate::{
     Error,
@@ -39,7 +40,7 @@ const SEAT_CHECKS: &[&str] = &["session_keys_missing", "validator_removed"];
 /// More than the fees of all calls.
 const FEES: Balance = nsn_runtime::UNIT / 100;
 
-/// What a node does for the network. It needs at least one of the two, unless it joins as a validator.
+/// What a node does for the network. It needs at least one of the two, unless it joins as a validator or for uploads.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = true)]
 pub struct Roles {
@@ -56,12 +57,26 @@ pub struct Roles {
         value_parser = storage::parse_room
     )]
     pub room: Option<u32>,
+
+    /// Disk space for unfinished uploads in bytes, if the node takes uploads. Only `network join` has this option.
+    #[arg(skip)]
+    pub uploads: Option<u64>,
 }
 
 impl Roles {
+    /// Whether the node is a relay. One that takes uploads is, since its partners and the upload worker need that.
+    pub fn is_relay(self) -> bool {
+        self.relay || self.uploads.is_some()
+    }
+
+    /// Whether the node stores films.
+    pub fn is_super_node(self) -> bool {
+        self.room.is_some() || self.uploads.is_some()
+    }
+
     /// Whether the node serves video, and so needs HTTPS.
     pub fn serves_video(self) -> bool {
-        self.relay || self.room.is_some()
+        self.is_relay() || self.is_super_node()
     }
 }
 
@@ -180,8 +195,9 @@ impl Enrolment {
             self.submit(&chain, claim).await?;
         }
 
-        let json =
-            json!({ "chain": chain.name(), "peer_id": peer_id, "account": account, "url": url });
+        let uploads =
+            self.roles.uploads.and(url.as_deref()).map(|url| UploadAdvice::new(url, account));
+        let json = json!({ "chain": chain.name(), "peer_id": peer_id, "account": account, "url": url, "uploads": uploads });
         let Some(url) = url else {
             self.remark(&format!("this node is a member of {}; its PeerId is", chain.name()));
             return Ok(print_as(self.json, json, escape(&peer_id))?);
@@ -189,6 +205,9 @@ impl Enrolment {
         self.remark(&format!("this node is a member of {}; its film page is", chain.name()));
         print_as(self.json, json, escape(&url))?;
 
+        for step in uploads.iter().flat_map(|advice| &advice.next_steps) {
+            self.remark(step);
+        }
         if self.token.is_none() {
             self.remark(&format!(
                 "back up {0}/keystore and {0}/network now, and your key files. Until there are four validators, the chain can end for good with this machine; while it is alone, also save {0}/paritydb. See docs/backup.md",

@@ -8,6 +8,7 @@ mod seat;
 mod secrets;
 mod status;
 mod token;
+mod uploads;
 
 pub(crate) use self::status::read_overview;
 pub use self::{

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use crate::{
     Error,
     content::{GivenId, PartsArgs, describe_known, for_each},
+    hide_keys,
     rpc::{ClientArgs, Rpc, answers::Shards},
 };
 
@@ -19,7 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// `relay purge`.
 #[derive(Debug, Args)]
 pub struct Purge {
-    /// Content ids, or the first 12 or more digits of each.
+    /// Links of films, content ids, or the first 12 or more digits of each id.
     #[arg(required = true, value_name = "CONTENT_ID")]
     content_ids: Vec<GivenId>,
     #[command(flatten)]
@@ -29,7 +30,9 @@ pub struct Purge {
 /// `relay deny`.
 #[derive(Debug, Args)]
 pub struct Deny {
-    /// Full content ids, or addresses of accounts.
+    /// Links of films, full content ids, or addresses of accounts.
+    ///
+    /// A link stands for its current version. The link of a private film needs no key.
     #[arg(required = true, value_name = "CONTENT_ID|ACCOUNT")]
     targets: Vec<String>,
     /// Reason, which is saved as a comment in the deny list.
@@ -86,13 +89,28 @@ impl Deny {
 
     /// Returns each entry, its description with the title of a content, and the file that lists it.
     async fn deny(&self, rpc: &Rpc, given: &str) -> Result<Vec<[String; 3]>, Error> {
+        // A reason may quote a complaint with the link.
+        let reason = self.reason.as_deref().map(hide_keys);
         let deny = async |target: String| {
-            rpc.call_recent("relay_v1_deny", rpc_params![target, &self.reason]).await
+            rpc.call_recent("relay_v1_deny", rpc_params![target, &reason]).await
         };
-        let Ok(id) = given.parse::<GivenId>() else {
-            // The node checks it.
-            return Ok(vec![[given.to_owned(), given.to_owned(), deny(given.to_owned()).await?]]);
+
+        let id = match given.parse::<GivenId>() {
+            Ok(id) => id,
+            // A damaged link may hold a key, so the node does not get it.
+            Err(error) if given.contains(['/', '#', '=']) => {
+                return Err(Error::Argument(format!("cannot deny {}: {error}", hide_keys(given))));
+            }
+            // The node checks the address of an account.
+            Err(_) => {
+                return Ok(vec![[
+                    given.to_owned(),
+                    given.to_owned(),
+                    deny(given.to_owned()).await?,
+                ]]);
+            }
         };
+
         let mut entries = Vec::new();
         for id in self.parts.find_some(rpc, id.whole(rpc).await?).await {
             let file = deny(id.to_string()).await?;

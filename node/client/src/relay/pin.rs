@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// `relay pin`.
 #[derive(Debug, Args)]
 pub struct Pin {
-    /// Content ids, or the first 12 or more digits of each.
+    /// Links of films, content ids, or the first 12 or more digits of each id.
     #[arg(required = true, value_name = "CONTENT_ID")]
     content_ids: Vec<GivenId>,
     /// Unpin the contents, so that the cache can evict them.

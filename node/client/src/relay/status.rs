@@ -63,10 +63,16 @@ fn describe(service: &Shards, advertised: Option<&[String]>) -> Vec<String> {
     let mut lines = vec![format!("state      {phase}, as {}", service.roles())];
     let has =
         |prefix| advertised.is_some_and(|all| all.iter().any(|addr| addr.starts_with(prefix)));
+    let has_https = service.http.as_ref().is_some_and(|it| {
+        it.https.is_some() || it.public_url.as_ref().is_some_and(|url| url.starts_with("https://"))
+    });
     if let Some(Region { name, listed, .. }) = region {
         lines.push(match (relay, listed) {
             // Viewers look for relays only.
             (None, _) => format!("region     {name}"),
+            (Some(_), true) if has("/ip4/") && !has_https => {
+                format!("region     {name}, viewers find it there only with `content get`: browsers need HTTPS")
+            }
             (Some(_), true) if has("/ip4/") => format!("region     {name}, viewers find it there"),
             (Some(_), true) => format!("region     {name}"),
             (Some(_), false) => {
@@ -184,7 +190,14 @@ mod tests {
             "region     eu\naddress    viewers cannot connect: forward UDP 9003 to this machine on the router"
         );
         assert!(lines(&["/ip6/2a00:1::2/udp/9003/quic-v1".into()]).contains("without IPv6 cannot"));
-        assert!(lines(&["/ip4/8.8.8.8/udp/9003/quic-v1".into()]).contains("viewers find it there"));
+
+        let public = ["/ip4/8.8.8.8/udp/9003/quic-v1".to_owned()];
+        assert!(lines(&public).contains("browsers need HTTPS"));
+        let http = serde_json::from_value(json!({ "https": "0.0.0.0:443" })).unwrap();
+        assert!(
+            describe(&Shards { http, ..service }, Some(&public))[1]
+                .ends_with("viewers find it there")
+        );
     }
 
     #[test]

@@ -19,6 +19,7 @@ use serde::Deserialize;
 use sp_core::Bytes;
 use sp_runtime::generic::Era;
 
+pub(crate) use nonce_lock::lock_name;
 pub use outcome::CallError;
 pub use signing::Signer;
 

@@ -33,9 +33,8 @@ impl NonceGuard {
     pub(super) fn try_lock(signer: &Signer, genesis: Hash, nonce: Nonce) -> Option<Self> {
         // Derived from the secret, so that another user cannot take the name in advance.
         let digest = signer.derive_secret(&("nsn/nonce-lock/1", genesis, nonce).encode());
-        let name = SocketAddr::from_abstract_name(format!("nsn-nonce-{}", hex::encode(digest)));
 
-        match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
+        match lock_name(&format!("nsn-nonce-{}", hex::encode(digest))) {
             Ok(socket) => Some(Self { nonce, _socket: Some(socket) }),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => None,
             Err(error) => {
@@ -46,6 +45,11 @@ impl NonceGuard {
             }
         }
     }
+}
+
+/// Takes a name until the socket is dropped. Fails with `AddrInUse` while another process has it.
+pub(crate) fn lock_name(name: &str) -> io::Result<UnixDatagram> {
+    UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name)?)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use nsn_primitives::{
     parse_account,
 };
 use nsn_relay::{BlobId, ContentId};
-use nsn_upload::{Listing, Uploads};
+use nsn_upload::{Listing, Publication, Uploads};
 
 use super::{Catalogue, ReadError, text};
 use crate::chain::{Chain, Client, time::Calendar};
@@ -19,9 +19,27 @@ impl Catalogue {
         link: LinkName,
         uploads: Option<&Uploads>,
     ) -> Result<Option<Link>, ReadError> {
-        if link.is_local() {
-            return Ok(uploads.and_then(|it| it.link(&link.name)).map(of_invitation));
+        let Some(uploads) = uploads else { return self.link_on_chain(link).await };
+        let Some(own) = own_link(&link, uploads) else {
+            let found = self.link_on_chain(link).await?;
+            return Ok(found.filter(|it| !uploads.is_withdrawn(it.content_id)));
+        };
+
+        let original_id = own.content_id;
+        let is_settled = own.publication.as_ref().is_some_and(Publication::is_settled);
+        let mut found = of_invitation(own);
+        // The chain knows of takedowns, and is newer than a restored backup.
+        if is_settled && let Ok(Some(on_chain)) = self.link_on_chain(found.name.clone()).await {
+            found = on_chain;
         }
+        // The link is refused with its original, although the finished film has other bytes.
+        if uploads.is_denied(original_id) {
+            found.content_id = original_id;
+        }
+        Ok(Some(Link { name: link, ..found }))
+    }
+
+    async fn link_on_chain(&self, link: LinkName) -> Result<Option<Link>, ReadError> {
         let Ok(account) = parse_account(&link.owner) else { return Ok(None) };
 
         let client = self.client.clone();
@@ -65,19 +83,27 @@ impl Catalogue {
 /// What an uploaded film is to its link.
 pub(crate) fn uploaded_version(listing: Listing) -> Version {
     match listing {
-        Listing::Linked(link) => Version::Current(of_invitation(link).into()),
+        Listing::Linked(link) => Version::Current(of_invitation(*link).into()),
         Listing::Replaced => Version::Replaced,
     }
 }
 
+/// Whether a link is that of an upload to this node.
+pub(crate) fn is_own_link(name: &LinkName, uploads: Option<&Uploads>) -> bool {
+    uploads.is_some_and(|uploads| own_link(name, uploads).is_some())
+}
+
+fn own_link(name: &LinkName, uploads: &Uploads) -> Option<nsn_upload::Link> {
+    uploads.link(&name.name).filter(|link| name.is_local() || link.owner() == name.owner)
+}
+
 fn of_invitation(link: nsn_upload::Link) -> Link {
-    let nsn_upload::Link { name, content_id, title, description, replaced_ms } = link;
     Link {
-        name: LinkName { owner: LinkName::LOCAL.into(), name },
-        content_id,
-        title,
-        description,
-        replaced_ms,
+        content_id: link.played_id(),
+        name: LinkName { owner: link.owner().into(), name: link.name },
+        title: link.title,
+        description: link.description,
+        replaced_ms: link.replaced_ms,
     }
 }
 

@@ -281,8 +281,8 @@ impl ContentApiServer for Content {
         check_if_safe(ext)?;
         let id = content_id.parse::<ContentId>().map_err(bad_argument)?;
         let removed = super::origin(&self.services)?.remove_content(id).await.map_err(failed)?;
-        super::upload::release(&self.services, id).await?;
-        Ok(removed.map(|removed| {
+        let uploaded = super::upload::remove(&self.services, id).await?;
+        let removed = removed.map(|removed| {
             self.services.publisher.forget(id);
             RemovedContent {
                 content_id: id.to_string(),
@@ -290,7 +290,8 @@ impl ContentApiServer for Content {
                 shards: removed.shards,
                 bytes: removed.bytes,
             }
-        }))
+        });
+        Ok(removed.or(uploaded))
     }
 
     async fn inbox(&self, ext: &Extensions) -> RpcResult<String> {

@@ -1,11 +1,11 @@
-//! `upload_v1_*`: invitations to upload films to this super-node.
+//! `upload_v1_*`: invitations to upload films to this super-node, and the requests of the upload worker.
 
 use std::sync::Arc;
 
 use jsonrpsee::{Extensions, core::RpcResult, proc_macros::rpc, types::ErrorObjectOwned};
-use nsn_primitives::api::UploadToken;
+use nsn_primitives::api::{RemovedContent, UploadToken};
 use nsn_relay::ContentId;
-use nsn_upload::{Error, Invitation, Uploads};
+use nsn_upload::{Error, Invitation, Link, Report, Tasks, Uploads, Worker};
 use sc_rpc_api::check_if_safe;
 
 use super::{bad_argument, failed, openrpc::documented, service_down};
@@ -33,6 +33,24 @@ documented! {
         /// with the films that it had. Unsafe.
         #[method(name = "upload_v1_revoke", with_extensions)]
         async fn revoke(&self, name: String, remove: Option<bool>) -> RpcResult<Invitation>;
+
+        /// What the upload worker has to do. For a week after this call, the upload page offers to have films
+        /// registered with the worker's account. Unsafe.
+        #[method(name = "upload_v1_tasks", with_extensions)]
+        async fn tasks(&self, worker: Worker) -> RpcResult<Tasks>;
+
+        /// The poster or subtitles of a link, in hexadecimal, for the upload worker. Unsafe.
+        #[method(name = "upload_v1_attachment", with_extensions)]
+        async fn attachment(&self, link: String, name: String) -> RpcResult<String>;
+
+        /// Saves what the upload worker has done for a revision of a link, and returns the link. Saves nothing
+        /// and returns null if the link is gone, or has another revision. Unsafe.
+        #[method(name = "upload_v1_report", with_extensions)]
+        async fn report(&self, link: String, revision: u64, report: Report) -> RpcResult<Option<Link>>;
+
+        /// Confirms that the upload worker has retired these films, at most 100. Unsafe.
+        #[method(name = "upload_v1_retired", with_extensions)]
+        async fn retired(&self, content_ids: Vec<String>) -> RpcResult<()>;
     }
 }
 
@@ -80,9 +98,65 @@ impl UploadApiServer for UploadRpc {
         run(&self.0, |uploads| async move { uploads.revoke(&name, remove.unwrap_or(false)).await })
             .await
     }
+
+    async fn tasks(&self, ext: &Extensions, worker: Worker) -> RpcResult<Tasks> {
+        check_if_safe(ext)?;
+        run(&self.0, |uploads| async move { uploads.tasks(worker).await }).await
+    }
+
+    async fn attachment(&self, ext: &Extensions, link: String, name: String) -> RpcResult<String> {
+        check_if_safe(ext)?;
+        run(
+            &self.0,
+            |uploads| async move { uploads.attachment(&link, &name).await.map(hex::encode) },
+        )
+        .await
+    }
+
+    async fn report(
+        &self,
+        ext: &Extensions,
+        link: String,
+        revision: u64,
+        report: Report,
+    ) -> RpcResult<Option<Link>> {
+        check_if_safe(ext)?;
+        run(&self.0, |uploads| async move { uploads.report(&link, revision, report).await }).await
+    }
+
+    async fn retired(&self, ext: &Extensions, content_ids: Vec<String>) -> RpcResult<()> {
+        check_if_safe(ext)?;
+        let ids: Result<Vec<ContentId>, _> = content_ids.iter().map(|id| id.parse()).collect();
+        let ids = ids.map_err(bad_argument)?;
+        run(&self.0, |uploads| async move { uploads.confirm_retirements(&ids).await }).await
+    }
 }
 
-/// Takes a film from the invitations, since the operator has published or removed it.
+/// Removes the uploads of a film with their links, since the operator has removed it. Describes their original.
+pub(super) async fn remove(services: &Handles, id: ContentId) -> RpcResult<Option<RemovedContent>> {
+    if services.uploads.is_none() {
+        return Ok(None);
+    }
+
+    let origin = super::origin(services)?;
+    run(services, |uploads| async move {
+        let Some(original_id) = uploads.original_of(id).await? else { return Ok(None) };
+        let stored = origin.content_info(original_id);
+        uploads.remove_everywhere(id).await?;
+
+        // Another invitation may have the same file.
+        let freed = stored.as_ref().filter(|_| origin.content_info(original_id).is_none());
+        Ok(Some(RemovedContent {
+            content_id: id.to_string(),
+            shards: freed.map_or(0, |it| it.shards),
+            bytes: freed.map_or(0, |it| it.total_len),
+            name: stored.map_or_else(|| id.to_string(), |it| it.name),
+        }))
+    })
+    .await
+}
+
+/// Takes a film from the invitations, since the operator has published it too.
 pub(super) async fn release(services: &Handles, id: ContentId) -> RpcResult<()> {
     if services.uploads.is_none() {
         return Ok(());

@@ -28,7 +28,8 @@ use crate::{
     route::{query, upload_path},
 };
 
-/// Creations and wrong tokens in a minute from one address, and the number of addresses that are counted.
+/// Changes of links, requests to a gateway and wrong tokens in a minute from one address, and the number of
+/// addresses that are counted.
 const ATTEMPTS_PER_MINUTE: u32 = 30;
 const MAX_SOURCES: usize = 4096;
 
@@ -113,6 +114,7 @@ impl Exchange {
             ("PUT", [name]) => self.put(name, body).await,
             ("PUT", ["films", id]) => self.create_registered(id, body).await,
             ("PUT", ["links", name]) => self.change_link(name).await,
+            ("PUT", ["links", link, name]) => self.attach_to_link(link, name, body).await,
             ("PUT", [key, name]) => {
                 self.uploads().attach(key, name, body).await.map(|()| no_content())
             }
@@ -142,9 +144,15 @@ impl Exchange {
         }
 
         let invitation = self.counting_failure(self.uploads().invitation(self.token()).await)?;
-        Ok(private_json(
-            &json!({ "max_size": max_size, "free": invitation.free(), "invitation": invitation }),
-        ))
+        let worker = self.uploads().worker().await?;
+        let activity = worker.as_ref().and_then(|worker| worker.activity.as_ref());
+        Ok(private_json(&json!({
+            "max_size": max_size,
+            "free": invitation.free(),
+            "invitation": invitation,
+            "worker": worker,
+            "activity": activity.filter(|it| invitation.links.iter().any(|link| link.name == it.link)),
+        })))
     }
 
     async fn describe_upload(&self, key: &str) -> Answer {
@@ -177,16 +185,11 @@ impl Exchange {
                 "the request needs Content-Length: send a file, not a pipe",
             ));
         };
-        let parameter = |name| self.parameter(name).unwrap_or_default();
         let new = NewUpload {
             len,
             file_name: percent_encoding::percent_decode_str(name).decode_utf8_lossy().into(),
             file_type: self.header("content-type").to_owned(),
-            title: parameter("title"),
-            description: parameter("description"),
-            link: parameter("link"),
-            removes_location: removes_location(&parameter("location"))?,
-            metadata: String::new(),
+            ..parse_options(|name| self.parameter(name).unwrap_or_default())?
         };
 
         let key = self.begin(new).await?;
@@ -231,15 +234,24 @@ impl Exchange {
         self.uploads().change_link(self.token(), name, change).await.map(|()| no_content())
     }
 
+    async fn attach_to_link(&self, link: &str, name: &str, body: Body) -> Answer {
+        self.count_attempt()?;
+        self.uploads().attach_to_link(self.token(), link, name, body).await.map(|()| no_content())
+    }
+
     async fn remove_film(&self, id: &str) -> Answer {
-        self.counting_failure(self.uploads().remove_film(self.token(), parse_id(id)?).await)?;
-        Ok(no_content())
+        let removed = self.uploads().remove_film(self.token(), parse_id(id)?).await;
+
+        let mut response = no_content();
+        if let Some(notice) = self.counting_failure(removed)? {
+            response.headers_mut().insert("nsn-notice", HeaderValue::from_static(notice));
+        }
+        Ok(response)
     }
 
     /// Creates an upload, and returns its key.
     async fn begin(&self, new: NewUpload) -> Result<String, Error> {
-        self.count_attempt()?;
-        self.uploads().create(self.token(), new).await
+        self.counting_failure(self.uploads().create(self.token(), new).await)
     }
 
     /// Counts an attempt if `result` says that the token is wrong.
@@ -286,6 +298,19 @@ impl Exchange {
 fn parse_id(text: &str) -> Result<nsn_relay::ContentId, Error> {
     text.parse()
         .map_err(|_| Error::Invalid("the id is invalid: use all 64 hexadecimal digits".into()))
+}
+
+/// Reads what tus has in its metadata, and `PUT` in its query. `value` is empty for a missing name.
+fn parse_options(value: impl Fn(&str) -> String) -> Result<NewUpload, Error> {
+    Ok(NewUpload {
+        title: value("title"),
+        description: value("description"),
+        link: value("link"),
+        removes_location: removes_location(&value("location"))?,
+        detects_type: value("detect") == "yes",
+        allows_registration: value("register") == "yes",
+        ..NewUpload::default()
+    })
 }
 
 /// Parses the parameter `location`. A misspelt value must not publish one.

@@ -95,6 +95,17 @@ async fn verified_shards_outlast_a_wrong_one_and_a_restart() {
 }
 
 #[tokio::test]
+async fn fifth_upload_of_an_account_is_refused() {
+    let world = World::new().await;
+    let uploads = world.start();
+
+    for byte in 0..4 {
+        join(&uploads, &manifest(&vec![byte; LEN], MIB)).await.unwrap();
+    }
+    assert!(matches!(join(&uploads, &manifest(&film(LEN), MIB)).await, Err(Error::Busy(_))));
+}
+
+#[tokio::test]
 async fn refused_manifests_leave_nothing() {
     let mut world = World::new().await;
     let uploads = world.start();

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Body, NO_UPLOAD, State, Upload, Uploads, deliver,
-    receive::{CHECKPOINT, Reader},
+    receive::{CHECKPOINT, Pool, Reader},
 };
 use crate::{Config, Error, Record, record::SHARD_LEN, secret};
 
@@ -104,9 +104,10 @@ impl Uploads {
         }
         drop(state);
 
+        let max_len = max_manifest_len(record.len);
         // It keeps its place among the bodies until the end, which bounds its memory and the connections below.
         let mut reader =
-            self.bodies.admit("", body, max_manifest_len(record.len), CancellationToken::new())?;
+            self.bodies.admit_to(Pool::Gateway, "", body, max_len, CancellationToken::new())?;
         let manifest = reader.read_all().await?;
         check_manifest(&manifest, id, record.len)?;
         // Any viewer knows the manifest of a stored film, and could take its publisher's room.
@@ -169,7 +170,8 @@ impl Uploads {
             ));
         }
 
-        let reader = self.bodies.admit(key, body, rest, upload.deleted.child_token())?;
+        let reader =
+            self.bodies.admit_to(Pool::Gateway, key, body, rest, upload.deleted.child_token())?;
         let manifest = self.manifest(upload).await?;
         let file = self.spool.open_data(&upload.id).await?;
         drop(turn);

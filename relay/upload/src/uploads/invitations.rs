@@ -1,10 +1,7 @@
-//! Invitations and their films. A film stays in the origin as long as any invitation lists it.
-
-use std::time::Duration;
+//! Invitations and their links.
 
 use nsn_base::{clock::unix_ms, sync::lock};
 use nsn_relay::ContentId;
-use tokio::time::timeout;
 
 use super::{State, Uploads};
 use crate::{
@@ -18,14 +15,10 @@ const MAX_INVITATIONS: usize = 256;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// Time that the removal of a film waits while another one is stored.
-const ORIGIN_WAIT: Duration = Duration::from_secs(10);
-
 impl State {
     /// The names of the invitations that list a film.
     pub(super) fn holders(&self, id: ContentId) -> Vec<String> {
-        let all = self.invitations.values().map(|saved| &saved.invitation);
-        all.filter(|it| it.has_film(id)).map(|it| it.name.clone()).collect()
+        self.names_where(|invitation| invitation.has_film(id))
     }
 }
 
@@ -57,8 +50,7 @@ impl Uploads {
             name: name.to_owned(),
             room,
             expires_ms,
-            films: known.map(|it| it.films.clone()).unwrap_or_default(),
-            links: known.map(|it| it.links.clone()).unwrap_or_default(),
+            ..known.cloned().unwrap_or_default()
         };
         let saved = SavedInvitation { token_hash: Some(secret::hash(&token)), invitation };
 
@@ -70,8 +62,7 @@ impl Uploads {
     /// At most `limit` invitations whose names follow `after`.
     pub async fn invitations(&self, after: &str, limit: usize) -> Result<Vec<Invitation>, Error> {
         let state = self.state().await?;
-        let all = state.invitations.values().map(|saved| &saved.invitation);
-        Ok(all.filter(|it| it.name.as_str() > after).take(limit).cloned().collect())
+        Ok(state.invitations().filter(|it| it.name.as_str() > after).take(limit).cloned().collect())
     }
 
     /// The invitation of a token.
@@ -98,42 +89,27 @@ impl Uploads {
         if removes_films {
             let _origin = self.origin.lock().await;
             for film in &invitation.films {
-                self.remove_listed(name, film.content_id).await?;
+                self.remove_from(name, film.content_id).await?;
             }
         }
 
         let mut state = self.state().await?;
-        if removes_films {
+        // The worker's last confirmation deletes the invitation too.
+        if removes_films && state.invitations.contains_key(name) {
             self.change(&mut state, name, |saved| saved.invitation.links.clear()).await?;
         }
-        let is_empty = |it: &Invitation| it.films.is_empty() && it.links.is_empty();
-        if state
-            .invitations
-            .get(name)
-            .is_some_and(|it| it.token_hash.is_none() && is_empty(&it.invitation))
-        {
-            self.spool.delete_invitation(name).await?;
-            state.invitations.remove(name);
-        }
+        self.delete_if_ended(&mut state, name).await?;
         Ok(invitation)
     }
 
-    /// Removes a film of the token's invitation, and its links.
-    pub async fn remove_film(&self, token: &str, id: ContentId) -> Result<(), Error> {
-        let invitation = self.invitation(token).await?;
-        if !invitation.has_film(id) && invitation.links.iter().all(|link| link.content_id != id) {
-            return Err(Error::NotFound("film among those of this invitation"));
+    /// Deletes a revoked invitation of which nothing is left.
+    pub(super) async fn delete_if_ended(&self, state: &mut State, name: &str) -> Result<(), Error> {
+        let saved = state.invitations.get(name);
+        if saved.is_some_and(|it| it.token_hash.is_none() && it.invitation.is_empty()) {
+            self.spool.delete_invitation(name).await?;
+            state.invitations.remove(name);
         }
-
-        let origin = timeout(ORIGIN_WAIT, self.origin.lock()).await;
-        let _origin = origin.map_err(|_| Error::Busy("the node is storing a film"))?;
-        self.remove_listed(&invitation.name, id).await?;
-
-        let mut state = self.state().await?;
-        self.change(&mut state, &invitation.name, |it| {
-            it.invitation.links.retain(|link| link.content_id != id)
-        })
-        .await
+        Ok(())
     }
 
     /// Corrects the texts of a link of the token's invitation.
@@ -148,7 +124,7 @@ impl Uploads {
         let link = change.apply(invitation.link(name)?.clone())?;
 
         let owner = invitation.name.clone();
-        self.change(&mut state, &owner, |it| it.invitation.set_link(link, unix_ms())).await
+        self.change(&mut state, &owner, |it| it.invitation.set_link(link)).await
     }
 
     /// The link with this name, of any invitation.
@@ -156,28 +132,23 @@ impl Uploads {
         lock(&self.links).link(name)
     }
 
+    /// Whether this node withholds a film.
+    pub fn is_denied(&self, id: ContentId) -> bool {
+        self.check_not_denied(id) == Err(Error::Denied)
+    }
+
     /// How lists show a film; `None` if no upload has brought it.
     pub fn listing(&self, id: ContentId) -> Option<Listing> {
         lock(&self.links).listing(id)
     }
 
-    /// Takes a film from all invitations, since the operator has published it too or removed it.
+    /// Takes a film from all invitations, since the operator has published it too.
     pub async fn release(&self, id: ContentId) -> Result<(), Error> {
         let mut state = self.state().await?;
         for name in state.holders(id) {
             self.unlist(&mut state, &name, id).await?;
         }
         Ok(())
-    }
-
-    /// Takes a film from an invitation, and from the origin if no other one lists it. The caller has locked the origin.
-    async fn remove_listed(&self, name: &str, id: ContentId) -> Result<(), Error> {
-        let holders = self.state().await?.holders(id);
-        if holders == [name] {
-            self.relay()?.remove_content(id).await.map_err(|error| error.source)?;
-            self.node.on_removed(id);
-        }
-        self.unlist(&mut *self.state().await?, name, id).await
     }
 
     pub(super) async fn unlist(
@@ -200,12 +171,11 @@ impl Uploads {
         let saved = state.invitations.get_mut(name).ok_or(Error::NotFound("invitation"))?;
         let mut changed = saved.clone();
         change(&mut changed);
+        changed.invitation.record_retirements(&saved.invitation);
 
         self.spool.save_invitation(changed.clone()).await?;
-        let mut links = lock(&self.links);
-        links.remove(&saved.invitation);
-        links.insert(&changed.invitation);
-        *saved = changed;
-        Ok(())
+        let before = std::mem::replace(saved, changed).invitation;
+        lock(&self.links).replace(&before, &saved.invitation);
+        self.delete_dropped_attachments(&before).await
     }
 }

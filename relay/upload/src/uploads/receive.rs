@@ -3,7 +3,10 @@
 use std::{
     fs::File,
     net::IpAddr,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -16,35 +19,21 @@ use nsn_base::{
     token_bucket::{TokenBucket, TokenRate},
 };
 use tokio::time::{sleep_until, timeout};
-
 use tokio_util::sync::CancellationToken;
 
 use super::{Upload, Uploads};
-use crate::{
-    Error, Record,
-    admission::check_disk,
-    prepare,
-    record::{POSTER, language_of},
-};
+use crate::{Error, Record};
 
-/// Bytes that are written at once, and the time in which they have to arrive.
+/// Bytes that are written at once, and the time in which an address has to send as many.
 const PIECE: usize = 64 << 10;
 const PIECE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 30 });
 
 /// Bytes after which a long request saves its offset.
 pub(super) const CHECKPOINT: u64 = 8 << 20;
 
-/// Maximum number of bodies that are read at a time, and of those from one address.
-const MAX_BODIES: usize = 16;
-const MAX_BODIES_PER_SOURCE: usize = 4;
-
 /// Bytes for a token of the rate limit, and the tokens of a burst.
 const TOKEN_BYTES: usize = 1 << 10;
 const BURST: u32 = 256;
-
-/// Maximum number of an upload's attachments, and the bytes of each.
-const MAX_ATTACHMENTS: usize = 8;
-const MAX_ATTACHMENT_LEN: u64 = 1 << 20;
 
 /// The body of a request. Nothing is read of one that is refused.
 pub struct Body {
@@ -56,6 +45,36 @@ pub struct Body {
     pub chunks: BoxStream<'static, Result<Bytes, Error>>,
 }
 
+/// A group of bodies with its own limits, so that the clients of a gateway cannot keep invited ones out.
+///
+/// A body is read at once or refused. One that waited would fill the flow-control window of its HTTP/2 connection,
+/// and so stop the bodies that it waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pool {
+    /// The bodies of invitations. Each holds a piece or an attachment in memory.
+    Invitations,
+    /// The bodies of registered contents. Each holds a manifest and a shard in memory.
+    Gateway,
+}
+
+impl Pool {
+    /// Maximum number of bodies that are read at a time.
+    fn max_bodies(self) -> usize {
+        match self {
+            Self::Invitations => 128,
+            Self::Gateway => 16,
+        }
+    }
+
+    /// Maximum number of those from one address. Uppy sends 20 files at a time.
+    fn max_bodies_per_source(self) -> usize {
+        match self {
+            Self::Invitations => 32,
+            Self::Gateway => 4,
+        }
+    }
+}
+
 /// The limits that all bodies share.
 pub(super) struct Bodies {
     running: Mutex<Vec<Arc<Running>>>,
@@ -65,7 +84,10 @@ pub(super) struct Bodies {
 
 /// A body that is being read.
 struct Running {
+    pool: Pool,
     source: SourcePrefix,
+    /// Bytes received by all bodies of this pool and source. The counter wraps around.
+    source_bytes: Arc<AtomicUsize>,
     /// The key of its request; empty for a manifest.
     key: String,
     superseded: CancellationToken,
@@ -81,9 +103,21 @@ impl Bodies {
         }
     }
 
-    /// Lets a body of at most `max_len` bytes in.
+    /// Admits an invitation's body of at most `max_len` bytes.
     pub(super) fn admit(
         &self,
+        key: &str,
+        body: Body,
+        max_len: u64,
+        superseded: CancellationToken,
+    ) -> Result<Reader<'_>, Error> {
+        self.admit_to(Pool::Invitations, key, body, max_len, superseded)
+    }
+
+    /// Admits a body of at most `max_len` bytes to a pool.
+    pub(super) fn admit_to(
+        &self,
+        pool: Pool,
         key: &str,
         body: Body,
         max_len: u64,
@@ -95,14 +129,19 @@ impl Bodies {
 
         let source = SourcePrefix::from_ip(body.client);
         let mut running = lock(&self.running);
-        if running.iter().filter(|it| it.source == source).count() >= MAX_BODIES_PER_SOURCE {
+        let in_pool = || running.iter().filter(|it| it.pool == pool);
+        let of_source = || in_pool().filter(|it| it.source == source);
+        if of_source().count() >= pool.max_bodies_per_source() {
             return Err(Error::Busy("too many uploads come from this address at once"));
         }
-        if running.len() >= MAX_BODIES {
+        if in_pool().count() >= pool.max_bodies() {
             return Err(Error::Busy("the node receives too many uploads at once"));
         }
 
-        let place = Arc::new(Running { source, key: key.to_owned(), superseded });
+        let source_bytes =
+            of_source().next().map(|it| Arc::clone(&it.source_bytes)).unwrap_or_default();
+        let place =
+            Arc::new(Running { pool, source, source_bytes, key: key.to_owned(), superseded });
         running.push(Arc::clone(&place));
         Ok(Reader { bodies: self, body, place, max_len, received: 0 })
     }
@@ -135,14 +174,14 @@ impl Reader<'_> {
         let superseded = self.place.superseded.clone();
         let reading = async {
             let start = buffer.len();
-            let filled = timeout(PIECE_TIMEOUT, self.fill(buffer, start + PIECE)).await;
+            let filled = self.fill_in_time(buffer, start + PIECE).await;
             let now = Instant::now();
             let ready_at = self.bodies.pace(buffer.len() - start, now);
             // Even a timer that is due takes a millisecond.
             if ready_at > now {
                 sleep_until(ready_at.into()).await;
             }
-            filled.unwrap_or(Err(Error::Interrupted))
+            filled
         };
         superseded.run_until_cancelled(reading).await.unwrap_or(Err(Error::Superseded))
     }
@@ -153,9 +192,25 @@ impl Reader<'_> {
         Ok(bytes)
     }
 
+    /// Fills `buffer` up to `len` bytes, unless the client is too slow. The bodies of one address share an uplink, so
+    /// the timeout starts again if they have brought a piece together, at most once for each body that it may have.
+    async fn fill_in_time(&mut self, buffer: &mut Vec<u8>, len: usize) -> Result<bool, Error> {
+        for _ in 0..self.place.pool.max_bodies_per_source() {
+            let before = self.place.source_bytes.load(Relaxed);
+            if let Ok(filled) = timeout(PIECE_TIMEOUT, self.fill(buffer, len)).await {
+                return filled;
+            }
+            if self.place.source_bytes.load(Relaxed).wrapping_sub(before) < PIECE {
+                break;
+            }
+        }
+        Err(Error::Interrupted)
+    }
+
     async fn fill(&mut self, buffer: &mut Vec<u8>, len: usize) -> Result<bool, Error> {
         while buffer.len() < len {
             let Some(chunk) = self.body.chunks.next().await.transpose()? else { return Ok(false) };
+            self.place.source_bytes.fetch_add(chunk.len(), Relaxed);
             self.received += chunk.len() as u64;
             if self.received > self.max_len {
                 return Err(Error::TooLarge(self.max_len));
@@ -242,49 +297,33 @@ impl Uploads {
         }
         Ok(())
     }
-
-    /// Adds `poster.jpg` or `subtitles.LANGUAGE` to an upload that is not complete yet.
-    pub async fn attach(&self, key: &str, name: &str, body: Body) -> Result<(), Error> {
-        let upload = self.find(key).await?;
-        // Before the turn too, for which a complete upload would wait.
-        with_attachment(upload.record(), name)?;
-        let turn = upload.take_turn().await?;
-        let record = with_attachment(upload.record(), name)?;
-
-        let mut records = self.state().await?.records();
-        records.insert(upload.id.clone(), record.clone());
-        check_disk(records.values(), self.spool.free().await?)?;
-
-        let mut reader =
-            self.bodies.admit(key, body, MAX_ATTACHMENT_LEN, turn.superseded.clone())?;
-        let bytes = reader.read_all().await?;
-
-        let kind = name.to_owned();
-        let bytes = self.spool.run(move || Ok(prepare::attachment(&kind, bytes))).await??;
-        self.spool.save_attachment(&upload.id, name, bytes).await?;
-        self.save(&upload, record).await
-    }
 }
 
-fn with_attachment(mut record: Record, name: &str) -> Result<Record, Error> {
-    let is_respelt =
-        record.attachments.iter().any(|it| it != name && it.eq_ignore_ascii_case(name));
-    record.attachments.insert(name.to_owned());
+#[cfg(test)]
+mod tests {
+    use futures::stream;
 
-    let refusal = if name != POSTER && language_of(name).is_none() {
-        format!(
-            "the attachment's name is invalid: use {POSTER}, or subtitles.LANGUAGE with a tag such as en or pt-BR"
-        )
-    } else if record.registered.is_some() || record.is_private() {
-        "cannot attach a file to a registered or private film: leave it out".to_owned()
-    } else if record.is_complete() {
-        "the film is complete already: send attachments before its last byte".to_owned()
-    } else if is_respelt {
-        format!("the film already has {name} in another spelling: send each language once")
-    } else if record.attachments.len() > MAX_ATTACHMENTS {
-        format!("the film has reached its limit of {MAX_ATTACHMENTS} attachments: leave out {name}")
-    } else {
-        return Ok(record);
-    };
-    Err(Error::Invalid(refusal))
+    use super::*;
+
+    #[test]
+    fn each_pool_is_limited_by_address_and_in_all() {
+        let bodies = Bodies::new(1 << 20);
+        let admit = |pool, host: u8| {
+            let client = [203, 0, 113, host].into();
+            let body = Body { client, len: None, chunks: stream::pending().boxed() };
+            bodies.admit_to(pool, "", body, 1, CancellationToken::new())
+        };
+
+        let mut readers = Vec::new();
+        for (pool, per_address) in [(Pool::Gateway, 4), (Pool::Invitations, 32)] {
+            for host in 0..4 {
+                readers.extend((0..per_address).map(|_| admit(pool, host).unwrap()));
+                assert!(matches!(admit(pool, host), Err(Error::Busy(_))));
+            }
+            assert!(matches!(admit(pool, 4), Err(Error::Busy(_))));
+
+            readers.pop();
+            readers.push(admit(pool, 4).unwrap());
+        }
+    }
 }

@@ -6,6 +6,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use nsn_base::clock::unix_ms;
+use nsn_media::Table;
 use nsn_relay::{
     ContentId, Progress, Relay,
     content::publish::{self, LocalContent, PublishError, PublishRequest},
@@ -15,7 +16,7 @@ use tokio::{sync::watch, time::timeout};
 
 use super::{NO_UPLOAD, Upload, Uploads};
 use crate::{
-    Error, Link, Outcome, Record, UploadedFilm, admission,
+    Error, Link, Outcome, Record, UploadedFilm, admission, language_of,
     prepare::{Prepared, prepare},
 };
 
@@ -95,9 +96,8 @@ impl Uploads {
 
         // Publishing a copy that this node keeps for the network would rename it, and keep it for good.
         if known.is_some() {
-            prepared
-                .notes
-                .push("This node had the film already, and lists it under its first title.".into());
+            let note = "This node had the film already, and lists it under its first title.";
+            prepared.notes.extend(record.account.is_none().then(|| note.into()));
         } else if let Err(error) = self.publish(&relay, upload, &prepared).await {
             // A stopped publication may have been completed, and is repeated.
             if !matches!(error, Error::Busy(_)) {
@@ -106,13 +106,46 @@ impl Uploads {
             return Err(error);
         }
 
-        let link = Link::of_upload(record, id);
+        self.link_film(upload, id, prepared).await
+    }
+
+    /// Sets the link of a stored film.
+    async fn link_film(
+        &self,
+        upload: &Upload,
+        id: ContentId,
+        prepared: Prepared,
+    ) -> Result<Outcome, Error> {
+        let Prepared { mut notes, defects, media_type, .. } = prepared;
+        let record = upload.record();
+        let mut state = self.state().await?;
+
+        let worker = state.worker_status(unix_ms());
+        if !worker.is_some_and(|it| it.converts && Some(it.account) == record.account) {
+            notes.extend(defects);
+        }
+        let is_plain = !record.has_subtitles() && !is_film_file(&media_type);
+        if is_plain && self.link(&record.link).is_some_and(|earlier| self.has_parts(&earlier)) {
+            notes.push(
+                "The subtitles or qualities of the earlier version were not carried over.".into(),
+            );
+        }
+
+        let mut link = Link::of_upload(&record, id);
+        if link.publication.is_some() {
+            link.attachments = self.keep_attachments(upload).await?;
+        }
         let page = Some(link.page());
-        self.change(&mut *self.state().await?, &record.owner, |it| {
-            it.invitation.set_link(link, unix_ms())
-        })
-        .await?;
-        Ok(Outcome { content_id: Some(id), message: prepared.notes.join(" "), page })
+        self.change(&mut state, &record.owner, |it| it.invitation.set_version(link, unix_ms()))
+            .await?;
+        Ok(Outcome { content_id: Some(id), message: notes.join(" "), page })
+    }
+
+    /// Whether the uploader has given the film of a link subtitles or qualities.
+    fn has_parts(&self, link: &Link) -> bool {
+        let content = self.relay().ok().and_then(|relay| relay.content_info(link.content_id));
+        content.is_some_and(|it| is_film_file(&it.media_type))
+            || link.attachments.keys().any(|name| language_of(name).is_some())
     }
 
     async fn content_id(&self, prepared: &Prepared) -> Result<ContentId, Error> {
@@ -157,6 +190,10 @@ impl Uploads {
         self.node.on_published(published.map_err(failure)?, prepared.picture.clone()).await;
         Ok(())
     }
+}
+
+fn is_film_file(media_type: &str) -> bool {
+    Table::position(media_type, u64::MAX).is_some()
 }
 
 fn failure(error: PublishError) -> Error {

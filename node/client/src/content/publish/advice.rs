@@ -5,7 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nsn_media::{Finding, check, index_to_front};
+use nsn_media::{Finding, Table, check, detect_type, index_to_front};
+use nsn_relay::content::{extension_of, media_type_of};
 
 use crate::{
     Error,
@@ -39,6 +40,24 @@ impl Prepared {
             self.located.push(file.to_owned());
         }
         Ok(self)
+    }
+
+    /// Takes the media type from the bytes of `file` if `detects`. Otherwise notes what viewers miss without it.
+    pub(super) fn check_type(&mut self, file: &Path, detects: bool) -> Result<(), Error> {
+        let detected = fs::File::open(file).and_then(|mut opened| detect_type(&mut opened));
+        let Some(detected) = detected.map_err(|error| unreadable(file, error))? else {
+            return Ok(());
+        };
+
+        let path = file.display();
+        if detects {
+            self.media_type = Some(detected);
+        } else if Table::position(&detected, self.material.len()).is_some() {
+            self.advice.push(format!("{path} has subtitles, a poster or qualities that viewers get only with --detect-type"));
+        } else if extension_of(media_type_of(&file.to_string_lossy())).is_none() {
+            self.advice.push(format!("{path} has no known extension, so pages do not play it; --detect-type publishes it as {detected}"));
+        }
+        Ok(())
     }
 
     /// All lines for the publisher.

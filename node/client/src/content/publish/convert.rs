@@ -19,7 +19,7 @@ use self::{
     verify::{Defect, Tracks},
 };
 use super::film::refused;
-use crate::{Error, print_remark, text::escape};
+use crate::{Error, progress::Bar};
 
 /// The qualities that are made: pixels of the shorter side, and the highest rate in kbit/s.
 const QUALITIES: [(u32, u32); 3] = [(1080, 6000), (720, 3000), (360, 800)];
@@ -191,7 +191,7 @@ async fn take_jpeg(file: &Path, input_options: &[&str], stream_type: &str) -> Op
 pub(super) async fn convert(
     file: &Path,
     with_qualities: bool,
-    is_quiet: bool,
+    bar: &mut Bar,
 ) -> Result<Converted, Error> {
     let source = Media::read(file).await.map_err(|error| not_started(file, error))?;
     let Plan { films, subtitles, advice } = plan(&source, with_qualities);
@@ -217,7 +217,7 @@ pub(super) async fn convert(
     let paths = [&converted.main].into_iter().chain(&converted.qualities).chain(texts);
     let outputs = films.iter().chain(&subtitles).zip(paths);
     let outputs = outputs.map(|((_, options), path)| Output { options, path }).collect();
-    let encoding = Encoding { file, source: &source, outputs, log: &log, is_quiet };
+    let encoding = Encoding { file, source: &source, outputs, log: &log };
 
     let is_done = fs::read_to_string(&done).is_ok_and(|known| known == recipe);
     if is_done && encoding.has_usable_outputs().await? {
@@ -226,11 +226,9 @@ pub(super) async fn convert(
 
     let unwritable = |source| Error::File { path: folder.display().to_string(), source };
     fs::create_dir_all(&folder).and_then(|()| fs::write(&done, "")).map_err(unwritable)?;
-    if !is_quiet {
-        let names: Vec<_> = films.iter().map(|(name, _)| name.as_str()).collect();
-        print_remark(escape(&format!("making {} in {}", names.join(", "), folder.display())));
-    }
-    Box::pin(encoding.run()).await?;
+    let names: Vec<_> = films.iter().map(|(name, _)| name.as_str()).collect();
+    bar.print_line(&format!("making {} in {}", names.join(", "), folder.display()));
+    Box::pin(encoding.run(bar)).await?;
 
     fs::write(&done, recipe).map_err(unwritable)?;
     converted.verified(file, &source, &log).await

@@ -1,7 +1,7 @@
 //! Reads the qualities, languages, subtitles and the poster of a film, which become one film file.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
     str::FromStr,
@@ -23,6 +23,7 @@ use super::{
 use crate::{
     Error,
     content::{inbox::unreadable, material::Material},
+    progress::Bar,
 };
 
 /// Maximum size of subtitles and of a poster, in bytes.
@@ -82,6 +83,15 @@ impl FromStr for InLanguage {
 }
 
 impl FilmArgs {
+    /// The options for a film with these subtitles, by language, and this poster.
+    pub(super) fn with_parts(
+        subtitles: BTreeMap<String, PathBuf>,
+        poster: Option<PathBuf>,
+    ) -> Self {
+        let subtitles = subtitles.into_iter().map(|(language, file)| InLanguage { language, file });
+        Self { subtitles: subtitles.collect(), poster, ..Self::default() }
+    }
+
     /// All files; none if FILE is published on its own.
     pub(super) fn files(&self) -> impl Iterator<Item = &PathBuf> {
         let languages = self.audio.iter().chain(&self.subtitles).map(|one| &one.file);
@@ -92,7 +102,7 @@ impl FilmArgs {
     pub(super) async fn prepare_converted(
         &self,
         file: &Path,
-        is_quiet: bool,
+        bar: &mut Bar,
     ) -> Result<Prepared, Error> {
         // Before the work of hours.
         self.read_subtitles(&mut Vec::new())?;
@@ -101,12 +111,12 @@ impl FilmArgs {
         let mut other_advice = Vec::new();
         for other in args.qualities.iter_mut().chain(args.audio.iter_mut().map(|one| &mut one.file))
         {
-            let converted = convert::convert(other, false, is_quiet).await?;
+            let converted = convert::convert(other, false, bar).await?;
             *other = converted.main;
             other_advice.extend(converted.advice);
         }
         let Converted { main, qualities, subtitles, advice } =
-            convert::convert(file, self.qualities.is_empty(), is_quiet).await?;
+            convert::convert(file, self.qualities.is_empty(), bar).await?;
         args.qualities.extend(qualities);
         for (language, file) in subtitles {
             let is_named =

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, value_parser};
-use nsn_relay::ContentId;
+use nsn_relay::{ContentId, offer::LocalContent};
 use nsn_runtime::{
     AccountId, RuntimeCall,
     catalogue::{COPIES, Content, MAX_MEDIA_TYPE, MAX_TITLE, MAX_WEEKS, State},
@@ -19,8 +19,8 @@ use crate::{
     tx::{CallError, Chain, Signer},
 };
 
-const DEFAULT_COPIES: u8 = 3;
-const DEFAULT_WEEKS: u32 = 52;
+pub(crate) const DEFAULT_COPIES: u8 = 3;
+pub(crate) const DEFAULT_WEEKS: u32 = 52;
 
 /// Arguments about the registration of a content.
 #[derive(Debug, Args)]
@@ -74,10 +74,16 @@ pub(crate) struct Entry<'a> {
     pub(crate) title: &'a str,
 }
 
+impl<'a> Entry<'a> {
+    pub(crate) fn of(content: &'a LocalContent, title: &'a str) -> Self {
+        Self { id: content.id(), bytes: content.len(), media_type: content.media_type(), title }
+    }
+}
+
 /// Registers contents with one account.
 pub(crate) struct Registrar {
-    pub(super) chain: Chain,
-    pub(super) signer: Signer,
+    pub(crate) chain: Chain,
+    pub(crate) signer: Signer,
     copies: u8,
     weeks: u32,
     is_upload: bool,
@@ -104,7 +110,7 @@ impl RegistrationArgs {
     /// Title of a content on the chain. Adds a line to `warnings` if it is registered under a shortened name.
     pub(super) fn title(&self, file: &Path, warnings: &mut Vec<String>) -> String {
         if let Some(title) = &self.title {
-            return if fits(title, MAX_TITLE) { title.clone() } else { shortened(title) };
+            return registered_title(title);
         }
 
         let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -121,6 +127,11 @@ impl RegistrationArgs {
         }
         title
     }
+}
+
+/// The title of a link as its registration has it, which holds fewer bytes.
+pub(crate) fn registered_title(title: &str) -> String {
+    if fits(title, MAX_TITLE) { title.to_owned() } else { shortened(title) }
 }
 
 /// A long name without its middle. The end stays, since it numbers the parts of a series.
@@ -148,6 +159,11 @@ impl Registrar {
         let (signer, chain) = (Signer::from_file(file)?, Chain::connect(&node.rpc_url).await?);
         chain.check_growth(Some(signer.account())).await?;
         Ok(Self { chain, signer, copies: DEFAULT_COPIES, weeks: DEFAULT_WEEKS, is_upload: false })
+    }
+
+    /// Pays for this many copies and weeks instead.
+    pub(crate) fn with_terms(self, copies: u8, weeks: u32) -> Self {
+        Self { copies, weeks, ..self }
     }
 
     /// Fails if no film could be registered now.

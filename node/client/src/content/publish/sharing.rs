@@ -209,7 +209,8 @@ async fn read(item: &Item<'_>, preface: Preface) -> io::Result<Plaintext> {
     read?
 }
 
-async fn set_link(
+/// Sets a link, unless the chain has it so already.
+pub(crate) async fn set_link(
     registrar: &Registrar,
     name: &str,
     change: &Change<'_>,

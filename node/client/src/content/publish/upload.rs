@@ -1,7 +1,7 @@
 //! Publishes from this machine, which needs no super-node and no reachable address: registers a content
 //! on the chain, and lets storage nodes fetch it over the connections that this program opens.
 
-mod offers;
+pub(super) mod offers;
 
 use std::{pin::pin, sync::Arc};
 
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::{
     super::{interrupt::Interrupt, print_result, stage},
-    Item, Published,
+    Item, Material, Published,
     registration::{Entry, Registrar},
 };
 use crate::{
@@ -69,11 +69,13 @@ impl Uploader {
             )));
         }
         let content = Arc::new(hash(item, bar).await?);
-        let (id, total_len, media_type) = (content.id(), content.len(), content.media_type());
-        let entry = Entry { id, bytes: total_len, media_type, title: &item.title };
+        let entry = Entry::of(&content, &item.title);
+        let Entry { id, bytes: total_len, media_type, .. } = entry;
         let registered = self.registrar.register(item.file, &entry, bar).await?;
         let copies = registered.copies;
-        offers::offer(&self.rpc, &content, copies, bar).await?;
+        if let Some(shortfall) = offers::offer(&self.rpc, &content, copies, bar).await?.shortfall {
+            return Err(Error::Argument(shortfall));
+        }
         let (file, content_id) = (item.file.display().to_string(), id.to_string());
         let warnings: Vec<_> = item.warnings.iter().chain(&bar.warnings).collect();
         let report = json!({
@@ -90,10 +92,19 @@ async fn hash(item: &Item<'_>, bar: &mut Bar) -> Result<LocalContent, Error> {
     // The name that was typed has the extension: the file may be the target of a link.
     let media_type =
         item.media_type.as_deref().unwrap_or_else(|| media_type_of(&item.file.to_string_lossy()));
+    identify(Arc::clone(&item.material), media_type, bar).await
+}
+
+/// Computes the id of a material, and shows the progress.
+pub(super) async fn identify(
+    material: Arc<Material>,
+    media_type: &str,
+    bar: &mut Bar,
+) -> Result<LocalContent, Error> {
     let (sender, progress) = watch::channel(Progress::START);
-    let material = Arc::clone(&item.material);
+    let len = material.len();
     let read = Arc::new(move |at, buffer: &mut [u8]| material.read_at(at, buffer));
-    let opening = pin!(LocalContent::open(read, item.material.len(), media_type, sender));
+    let opening = pin!(LocalContent::open(read, len, media_type, sender));
     let refresh = || {
         let progress = *progress.borrow();
         bar.set(stage(progress.stage), progress.done, progress.total);
@@ -103,7 +114,7 @@ async fn hash(item: &Item<'_>, bar: &mut Bar) -> Result<LocalContent, Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Material, *};
+    use super::*;
 
     #[tokio::test]
     async fn link_gives_the_media_type() {

@@ -15,7 +15,7 @@ use http::{
 };
 use nsn_upload::{Body, Error, NewUpload, Record};
 
-use super::{Answer, Exchange, no_content, removes_location};
+use super::{Answer, Exchange, no_content, parse_options};
 use crate::response::{ResponseBody, preflight, text};
 
 const VERSION: &str = "1.0.0";
@@ -26,7 +26,7 @@ const MAX_METADATA: usize = 4 << 10;
 
 /// The wildcard does not cover `authorization`, and older browsers do not know it.
 const ALLOWED_HEADERS: &str = "*, authorization, content-type, tus-resumable, upload-length, upload-metadata, upload-offset, x-http-method-override";
-const EXPOSED_HEADERS: &str = "location, tus-extension, tus-max-size, tus-resumable, tus-version, upload-expires, upload-length, upload-metadata, upload-offset";
+const EXPOSED_HEADERS: &str = "location, nsn-notice, tus-extension, tus-max-size, tus-resumable, tus-version, upload-expires, upload-length, upload-metadata, upload-offset";
 
 impl Exchange {
     /// The method, or the one that a client without `PATCH` names instead.
@@ -42,18 +42,17 @@ impl Exchange {
     }
 
     pub(super) async fn create(&self) -> Answer {
+        check_extensions(self.request.headers())?;
+
         let metadata = self.header("upload-metadata");
-        let mut values = parse_metadata(metadata)?;
-        let mut value = |name| values.remove(name).unwrap_or_default();
+        let values = parse_metadata(metadata)?;
+        let value = |name: &str| values.get(name).cloned().unwrap_or_default();
         let new = NewUpload {
             len: self.number("upload-length")?,
             file_name: value("filename"),
             file_type: value("filetype"),
-            title: value("title"),
-            description: value("description"),
-            link: value("link"),
-            removes_location: removes_location(&value("location"))?,
             metadata: metadata.to_owned(),
+            ..parse_options(value)?
         };
         let key = self.begin(new).await?;
 
@@ -90,6 +89,23 @@ impl Exchange {
             .parse()
             .map_err(|_| Error::Invalid(format!("the header {name} must be a number of bytes")))
     }
+}
+
+/// Refuses a creation that depends on an extension that is not offered. The status is 400, since tus-js-client
+/// would try again after 501.
+///
+/// Two other extensions are ignored, because the file arrives whole without them: a checksum is not compared, and
+/// a creation with a body gets the offset 0, from which its client sends the bytes again.
+fn check_extensions(headers: &HeaderMap) -> Result<(), Error> {
+    let refusal = if headers.contains_key("upload-concat") {
+        "the tus extension concatenation is not supported: send the file as one upload, without parallelUploads"
+    } else if headers.contains_key("upload-defer-length") && !headers.contains_key("upload-length")
+    {
+        "the tus extension creation-defer-length is not supported: send the header upload-length"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Invalid(refusal.into()))
 }
 
 /// The values of `Upload-Metadata` by their keys.

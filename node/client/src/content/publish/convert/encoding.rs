@@ -55,15 +55,14 @@ pub(super) struct Encoding<'a> {
     pub(super) outputs: Vec<Output<'a>>,
     /// Receives the complaints of ffmpeg.
     pub(super) log: &'a Path,
-    pub(super) is_quiet: bool,
 }
 
 impl Encoding<'_> {
     /// Writes all outputs.
-    pub(super) async fn run(&self) -> Result<(), Error> {
-        let end = self.attempt(Timing::Automatic).await?;
+    pub(super) async fn run(&self, bar: &mut Bar) -> Result<(), Error> {
+        let end = self.attempt(Timing::Automatic, bar).await?;
         if end == End::TooManyRepeats || self.is_mistimed().await? {
-            self.attempt(Timing::Original).await?;
+            self.attempt(Timing::Original, bar).await?;
         }
         Ok(())
     }
@@ -100,7 +99,7 @@ impl Encoding<'_> {
         ffmpeg
     }
 
-    async fn attempt(&self, timing: Timing) -> Result<End, Error> {
+    async fn attempt(&self, timing: Timing, bar: &mut Bar) -> Result<End, Error> {
         let log_name = self.log.display().to_string();
         let log = fs::File::create(self.log)
             .map_err(|source| Error::File { path: log_name.clone(), source })?;
@@ -108,9 +107,7 @@ impl Encoding<'_> {
         let mut running = running.map_err(|error| not_started(self.file, error))?;
 
         let progress = running.stdout.take().ok_or(io::Error::other("no pipe"))?;
-        let mut bar = Bar::new("converting", self.is_quiet);
-        let end = self.follow(progress, timing, &mut bar).await?;
-        bar.finish();
+        let end = self.follow(progress, timing, bar).await?;
 
         if end == End::TooManyRepeats {
             running.kill().await?;

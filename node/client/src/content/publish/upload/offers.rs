@@ -17,14 +17,21 @@ use crate::{
 /// Time without any progress after which the command ends.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Offers the content until `copies` storage nodes have it on their disks.
-pub(super) async fn offer(
+/// The copies that storage nodes have made: at least one.
+pub(crate) struct Delivery {
+    pub(crate) copies: u8,
+    /// Why there are fewer than wanted, and what becomes of the others.
+    pub(crate) shortfall: Option<String>,
+}
+
+/// Offers the content until `wanted` storage nodes have it on their disks, or no further one takes it.
+pub(crate) async fn offer(
     rpc: &Rpc,
     content: &Arc<LocalContent>,
-    copies: u8,
+    wanted: u8,
     bar: &mut Bar,
-) -> Result<(), Error> {
-    let copies = usize::from(copies);
+) -> Result<Delivery, Error> {
+    let copies = usize::from(wanted);
     let mut moved_at = Instant::now();
     let mut has_copy = false;
     loop {
@@ -49,7 +56,7 @@ pub(super) async fn offer(
             return Err(Error::Argument(failure.to_string()));
         }
         if end.verdict == Verdict::Complete && nodes.len() >= copies {
-            return Ok(());
+            return Ok(Delivery { copies: wanted, shortfall: None });
         }
         // Nodes that take the same bytes again and again make no progress.
         let is_repeating = content.sent() / content.len() > nodes.len() as u64;
@@ -57,7 +64,11 @@ pub(super) async fn offer(
             moved_at = Instant::now();
         }
         if end.verdict != Verdict::Stalled || moved_at.elapsed() > PATIENCE {
-            return Err(Error::Argument(incomplete(content, &nodes, &end, copies)));
+            let shortfall = incomplete(content, &nodes, &end, copies);
+            return match u8::try_from(end.copies) {
+                Ok(copies @ 1..) => Ok(Delivery { copies, shortfall: Some(shortfall) }),
+                _ => Err(Error::Argument(shortfall)),
+            };
         }
     }
 }

@@ -1,0 +1,267 @@
+//! The node's side of the upload worker: the tasks that it gets, and the reports that it makes.
+
+use nsn_base::clock::unix_ms;
+use nsn_relay::ContentId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{State, Uploads};
+use crate::{
+    Error, Invitation, Link, NewUpload, Publication, PublicationState, Report, Retirement, Stage,
+    publication::ADOPTED,
+};
+
+/// Maximum number of tasks of each kind in an answer.
+const MAX_TASKS: usize = 100;
+
+/// Time without a request after which the worker counts as stopped.
+const RUNNING_MS: u64 = 30_000;
+
+/// Time without a request after which new uploads no longer wait for the worker.
+const LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
+
+/// Interval at which the time of its last request is saved.
+const SAVE_INTERVAL_MS: u64 = 3_600_000;
+
+/// What an upload worker says about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "UploadWorker")]
+pub struct Worker {
+    /// Address of its account.
+    pub account: String,
+    /// Whether it converts films.
+    pub converts: bool,
+    /// Whether it also registers the films of uploaders that have not asked for that.
+    pub takes_all: bool,
+}
+
+/// The worker as the upload page shows it.
+#[derive(Clone, Debug, Serialize)]
+pub struct WorkerStatus {
+    /// Address of its account.
+    pub account: String,
+    /// Whether it converts films.
+    pub converts: bool,
+    /// Whether it has made a request lately.
+    pub is_running: bool,
+    /// What it does now, for any invitation.
+    #[serde(skip)]
+    pub activity: Option<Activity>,
+}
+
+/// What the worker does now.
+#[derive(Clone, Debug, Serialize)]
+pub struct Activity {
+    /// Name of the link.
+    pub link: String,
+    /// The step.
+    pub stage: Stage,
+    /// How much of the step is done.
+    pub percent: u8,
+}
+
+/// What a worker has to do: at most 100 tasks of each kind.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "UploadTasks")]
+pub struct Tasks {
+    /// The links that wait for a finished film, in the order of work.
+    pub films: Vec<Link>,
+    /// The links whose title or description may differ from that on the chain.
+    pub descriptions: Vec<Link>,
+    /// The films to retire.
+    pub retirements: Vec<Retirement>,
+}
+
+/// The file of the worker, so that uploads wait for it across restarts.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SavedWorker {
+    #[serde(flatten)]
+    worker: Worker,
+    /// Time of its last request, in milliseconds since 1970.
+    seen_ms: u64,
+    #[serde(skip)]
+    activity: Option<Activity>,
+}
+
+impl State {
+    pub(super) fn worker_status(&self, now_ms: u64) -> Option<WorkerStatus> {
+        let SavedWorker { worker, seen_ms, activity } = self.worker.clone()?;
+        let silence_ms = now_ms.saturating_sub(seen_ms);
+        let is_running = silence_ms < RUNNING_MS;
+
+        (silence_ms < LIFETIME_MS).then(|| WorkerStatus {
+            account: worker.account,
+            converts: worker.converts,
+            is_running,
+            activity: activity.filter(|_| is_running),
+        })
+    }
+
+    /// The account with which the worker will register an upload.
+    pub(super) fn registering_account(
+        &self,
+        invitation: &Invitation,
+        new: &NewUpload,
+        now_ms: u64,
+    ) -> Option<String> {
+        if let Ok(Link { publication: Some(known), .. }) = invitation.link(&new.link) {
+            return Some(known.account.clone());
+        }
+
+        let status = self.worker_status(now_ms)?;
+        let takes_all = status.is_running && self.worker.as_ref()?.worker.takes_all;
+        (new.allows_registration || takes_all).then_some(status.account)
+    }
+
+    fn tasks(&self, account: &str) -> Tasks {
+        let mut films = Vec::new();
+        let mut descriptions = Vec::new();
+        for link in self.invitations().flat_map(|it| &it.links) {
+            match link.publication.as_ref().filter(|it| it.account == account) {
+                Some(Publication { state: PublicationState::Waiting, .. }) => films.push(link),
+                Some(Publication {
+                    state: PublicationState::Done, is_described: false, ..
+                }) => descriptions.push(link),
+                _ => {}
+            }
+        }
+        // A person waits for a new upload, but not for an adopted one.
+        films.sort_by_key(|link| {
+            link.publication.as_ref().map(|it| (it.revision == ADOPTED, it.revision))
+        });
+
+        let retirements = self.invitations().flat_map(|it| &it.retirements);
+        Tasks {
+            films: films.into_iter().take(MAX_TASKS).cloned().collect(),
+            descriptions: descriptions.into_iter().take(MAX_TASKS).cloned().collect(),
+            retirements: retirements
+                .filter(|it| it.account == account)
+                .take(MAX_TASKS)
+                .cloned()
+                .collect(),
+        }
+    }
+}
+
+impl Uploads {
+    /// The worker that takes new uploads, if there is one.
+    pub async fn worker(&self) -> Result<Option<WorkerStatus>, Error> {
+        Ok(self.state().await?.worker_status(unix_ms()))
+    }
+
+    /// Notes that a worker runs, and returns its tasks.
+    pub async fn tasks(&self, worker: Worker) -> Result<Tasks, Error> {
+        let account = self.catalogue.normalize(&worker.account);
+        let account = account.ok_or_else(|| Error::Invalid("the account is no address".into()))?;
+        let worker = Worker { account, ..worker };
+        let now_ms = unix_ms();
+
+        let mut state = self.state().await?;
+        self.note_request(&mut state, &worker, now_ms).await?;
+        if worker.takes_all {
+            self.adopt_links(&mut state, &worker.account).await?;
+        }
+        self.drop_expired_films(&mut state, now_ms).await?;
+        Ok(state.tasks(&worker.account))
+    }
+
+    /// Saves a report, and returns the link as it is now; `None` if it is gone or has another revision.
+    pub async fn report(
+        &self,
+        name: &str,
+        revision: u64,
+        report: Report,
+    ) -> Result<Option<Link>, Error> {
+        let mut state = self.state().await?;
+        let known = self.link(name);
+        let link = known.clone().and_then(|it| report.clone().apply(it, revision, unix_ms()));
+
+        if let Some(worker) = &mut state.worker {
+            worker.activity.take_if(|activity| activity.link == name);
+            if let Report::Progress { stage, percent } = report
+                && link.is_some()
+            {
+                worker.activity = Some(Activity { link: name.to_owned(), stage, percent });
+            }
+        }
+
+        if let Some(link) = link.clone().filter(|_| link != known)
+            && let Some(owner) = state.names_where(|it| it.link(name).is_ok()).pop()
+        {
+            self.change(&mut state, &owner, |it| it.invitation.set_link(link)).await?;
+        }
+        Ok(link)
+    }
+
+    /// Forgets the retirements that the worker has carried out, and has partners drop their cached copies.
+    pub async fn confirm_retirements(&self, ids: &[ContentId]) -> Result<(), Error> {
+        if ids.len() > MAX_TASKS {
+            return Err(Error::Invalid(format!("name at most {MAX_TASKS} films")));
+        }
+        for id in ids.iter().filter(|id| self.is_withdrawn(**id)) {
+            self.relay()?.record_removal(*id).await;
+        }
+
+        let is_done = |retirement: &Retirement| ids.contains(&retirement.content_id);
+        let mut state = self.state().await?;
+        for name in state.names_where(|it| it.retirements.iter().any(is_done)) {
+            self.change(&mut state, &name, |it| {
+                it.invitation.retirements.retain(|it| !is_done(it))
+            })
+            .await?;
+            self.delete_if_ended(&mut state, &name).await?;
+        }
+        Ok(())
+    }
+
+    async fn note_request(
+        &self,
+        state: &mut State,
+        worker: &Worker,
+        now_ms: u64,
+    ) -> Result<(), Error> {
+        let known = state.worker.as_ref().filter(|known| known.worker == *worker);
+        let is_saved =
+            known.is_some_and(|it| it.seen_ms / SAVE_INTERVAL_MS == now_ms / SAVE_INTERVAL_MS);
+        let activity = known.and_then(|it| it.activity.clone());
+        let saved = SavedWorker { worker: worker.clone(), seen_ms: now_ms, activity };
+
+        if !is_saved {
+            self.spool.save_worker(saved.clone()).await?;
+        }
+        state.worker = Some(saved);
+        Ok(())
+    }
+
+    /// Gives the worker all links that it does not have yet.
+    async fn adopt_links(&self, state: &mut State, account: &str) -> Result<(), Error> {
+        let relay = self.relay()?;
+        // Version 0.2.0 kept the links of films that the operator removed.
+        let is_adopted = |link: &Link| {
+            link.publication.is_none() && relay.content_info(link.content_id).is_some()
+        };
+
+        for name in state.names_where(|it| it.links.iter().any(is_adopted)) {
+            self.change(state, &name, |saved| {
+                for link in saved.invitation.links.iter_mut().filter(|link| is_adopted(link)) {
+                    link.publication = Some(Publication::new(account.to_owned(), ADOPTED));
+                }
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn drop_expired_films(&self, state: &mut State, now_ms: u64) -> Result<(), Error> {
+        let has_expired =
+            |link: &Link| link.publication.as_ref().is_some_and(|it| it.has_expired_films(now_ms));
+
+        for name in state.names_where(|it| it.links.iter().any(has_expired)) {
+            self.change(state, &name, |saved| {
+                saved.invitation.publications_mut().for_each(|it| it.drop_expired_films(now_ms));
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+/** One node that takes uploads and is a storage node too, its upload workers, and its uploaders. */
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { readFile, writeFile } from 'node:fs/promises';
+import { basename, join } from 'node:path';
+import { createInterface } from 'node:readline';
+import { Node, nsnNode, until } from '../../../../node/js/test/network.js';
+import { keyFile, wallet } from '../publish/network.js';
+import { bearer } from '../uploads/clients.js';
+
+export class Lab {
+    account = wallet('Bob').address;
+
+    constructor(folder) {
+        this.folder = folder;
+    }
+
+    async start() {
+        const settings = join(this.folder, 'nsn.toml');
+        await writeFile(settings, 'http.upload.room = "1GiB"');
+        const roles = '--alice --validator --force-authoring --super-node --relay'.split(' ');
+        this.node = await Node.start(this.folder, 'node', [...roles, `--nsn-config=${settings}`]);
+        await this.findSite();
+
+        const operator = await keyFile(this.folder, 'Dave');
+        await this.command('peer', 'bind', '--key-file', operator);
+        await this.command('storage', 'register', '--units=1', '--key-file', operator);
+        this.key = await keyFile(this.folder, 'Bob');
+    }
+
+    async findSite() {
+        this.url = `http://${await until('HTTP', async () => (await this.node.call('relay_v1_status'))?.http?.http)}`;
+        await until('a serving node', async () => (await this.get('health')).ok);
+    }
+
+    command = (...args) => nsnNode(...args, `--rpc=http://${this.node.address}`);
+    get = (path) => fetch(`${this.url}/${path}`);
+    text = async (path) => (await this.get(path)).text();
+
+    /** The objects that a command prints with `--json`. */
+    async list(...args) {
+        return (await this.command(...args, '--json')).split('\n').filter(Boolean).map((line) => JSON.parse(line));
+    }
+
+    registrations = () => this.list('content', 'list', '--publisher', this.account);
+    registration = async (id) => (await this.registrations()).find((it) => it.content_id === id);
+    chainLink = async (name) => (await this.list('link', 'list', this.account)).find((it) => it.name === name);
+
+    /** The number of calls that the worker's account has signed, with those in the pool. */
+    calls = () => this.node.call('system_accountNextIndex', [this.account]);
+
+    workerArgs(key = this.key) {
+        return ['upload', 'work', '--json', '--key-file', key, '--folder', join(this.folder, 'worker'), `--rpc=http://${this.node.address}`];
+    }
+
+    /** Starts a worker that ends with the test. `wrapper` is a command that runs it. */
+    async startWorker(context, options, { key, wrapper = [] } = {}) {
+        const [program, ...args] = [...wrapper, process.env.NSN_NODE, ...this.workerArgs(key), ...options];
+        const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'inherit'] });
+        const closed = once(child, 'close');
+        const events = [];
+        createInterface(child.stdout).on('line', (line) => events.push(JSON.parse(line)));
+
+        const worker = {
+            event: (name) => until(name, () => events.find((it) => it.event === name)),
+            kill(signal = 'SIGKILL') {
+                child.kill(signal);
+                return closed;
+            },
+        };
+        context.after(async () => {
+            await worker.kill();
+            events.filter((it) => it.event === 'delayed').forEach((it) => context.diagnostic(it.message));
+        });
+        await worker.event('started');
+        return worker;
+    }
+
+    async invite(name) {
+        return new Uploader(this, (await this.command('upload', 'invite', name)).trim().split('#')[1]);
+    }
+}
+
+class Uploader {
+    constructor(lab, token) {
+        Object.assign(this, { lab, token });
+    }
+
+    request(method, path, body) {
+        return fetch(`${this.lab.url}/v1/uploads${path}`, { method, body, headers: bearer(this.token) });
+    }
+
+    /** Returns the link with its name, and the id of the original. */
+    async upload(file, query = 'register=yes') {
+        const response = await this.request('PUT', `/${basename(file)}?${query}`, await readFile(file));
+        const text = (await response.text()).trim();
+        assert.equal(response.status, 201, text);
+
+        const [link, id] = text.split('\n').slice(-2);
+        return { link, id, name: basename(link), path: link.split('/film/')[1] };
+    }
+
+    status = async () => (await this.request('GET', '')).json();
+    publication = async ({ name }) => (await this.status()).invitation.links.find((it) => it.name === name).publication;
+    remove = ({ id }) => this.request('DELETE', `/films/${id}`);
+
+    /** Waits until the chain has all that the node knows of a film, and returns its publication. */
+    finished(film) {
+        return until(`the finished film of ${film.name}`, async () => {
+            const publication = await this.publication(film);
+            return publication.state === 'done' && publication.is_described && publication;
+        });
+    }
+}
