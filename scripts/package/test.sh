@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the Debian package on a fresh Debian that runs systemd, the container image, and the examples. Takes
-# about four minutes, and needs root and 4 GB of memory.
+# about six minutes, and needs root and 5 GB of memory.
 #
 #   scripts/package/test.sh PROGRAM                on Debian 12
 #   scripts/package/test.sh PROGRAM --debian-13    on Debian 13, where it also runs the playbook for Ansible
@@ -145,6 +145,17 @@ is_quiet() {
         ! grep '^nsn_problem.* 1$' <<<"$metrics" | grep -Ev 'socket_buffer|memory_limit' >$dir/problems.log
 }
 
+# Prints the property $1 of the upload worker's service.
+worker() {
+    inside systemctl show -P "$1" nsn-upload-worker
+}
+
+# Whether the service $1, with its mounts and its user of the same name, can read the file $2.
+can_read() {
+    inside nsenter --target "$(inside systemctl show -P MainPID "$1")" --mount \
+        setpriv --reuid "$1" --regid "$1" --clear-groups test -r "$2"
+}
+
 # Runs the playbook on the fresh Debian with the package in the folder $1. It must change $2 things.
 play() {
     cp "$dir/$1"/*.deb $dir/root/root/new.deb
@@ -206,9 +217,11 @@ strip -o $dir/nsn-node "$node"
 node=$dir/nsn-node
 touch $dir/network
 unshare --net=$dir/network ip link set lo up
-mkdir $dir/chain
+mkdir -p $dir/chain $dir/suggested/partial
+# The suggested packages are only downloaded, since the node must work without them.
+download="apt-get install -y --download-only -o Dir::Cache::archives=$dir/suggested bubblewrap ffmpeg"
 mmdebstrap --variant=apt --include=systemd-sysv,adduser,ca-certificates,$more \
-    $suite $dir/debian 2>$dir/debian.log &
+    --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG $download" $suite $dir/debian 2>$dir/debian.log &
 debian=$!
 (cd $dir/chain && start_chain) >$dir/chain.log 2>&1 &
 chain=$!
@@ -371,33 +384,80 @@ inside sh -c "cd /etc/nsn-node && openssl req -x509 -newkey rsa:2048 -nodes -sub
     chown nsn-node key.pem && cat cert.pem >>/etc/ssl/certs/ca-certificates.crt" 2>$dir/openssl.log
 found() {
     inside nsn-node network found club --root "$(jq -r .ss58Address $dir/chain/root.key)" --local --host 10.9.0.1 \
-        --region eu --relay "${certificate[@]}" "$@" --key-file - <$dir/chain/account.key &&
+        --region eu --relay --capacity 64GiB "${certificate[@]}" "$@" --key-file - <$dir/chain/account.key &&
         inside systemctl show -P MainPID nsn-node
 }
 first=$(found) || fail "the network was not founded"
 [ "$(found)" = "$first" ] || fail "the repeated command has failed, or restarted the node"
 [[ $(found --stun-server 10.9.0.1:3478 2>&1) == *"Edit properties.stunServers"* ]] || fail "a new STUN server is ignored"
 inside nsn-node network status || fail "the new network has a problem"
-await 60 "the founder on the page" offline sh -c "curl -skf https://127.0.0.1/network | grep 'validator, relay'"
+await 60 "the founder on the page" offline sh -c "curl -skf https://127.0.0.1/network | grep 'validator, storage, relay'"
 inside systemctl is-enabled --quiet nsn-node || fail "the founder would not start after a reboot"
 
-step "a second node joins as a super-node, and both play a film that is uploaded to it"
+step "a second node joins for uploads, and both play a film that is uploaded to it"
 second() {
     network=$dir/network.second inside "$@"
 }
 inside nsn-node network invite second --key-file - <$dir/chain/account.key >$dir/root/root/token
-inside sh -c "mkdir second && printf '[http]\\nupload.room = \"1GiB\"\\n' >second/nsn.toml"
 ln -s $dir/root/root/second/node.log $dir/second.log
-second nsn-node network join token --dir second --host 10.9.0.2 --region eu --room 64GiB "${certificate[@]}" \
-    --key-file - <$dir/chain/one.key || fail "the second node has not joined"
+site=$(second nsn-node network join token --dir second --host 10.9.0.2 --region eu --room 64GiB --uploads 1GiB \
+    "${certificate[@]}" --key-file - <$dir/chain/one.key) || fail "the second node has not joined"
 token=$(second nsn-node upload invite guest --json | jq -r .token)
-film=$(offline curl -fsS --noproxy '*' --cacert $dir/root/etc/nsn-node/cert.pem --oauth2-bearer "$token" \
-    -T scripts/media/sample.mp4 https://10.9.0.2/v1/uploads/ | tail -n 1)
+as_guest() {
+    offline curl -fsS --noproxy '*' --cacert $dir/root/etc/nsn-node/cert.pem --oauth2-bearer "$token" "$@"
+}
+film=$(as_guest -T scripts/media/sample.mp4 "${site}v1/uploads/" | tail -n 1)
 for host in 10.9.0.2 10.9.0.1; do
     await 60 "the film at $host" offline env no_proxy='*' ffmpeg -nostdin -xerror -i "https://$host/v1/content/$film.mp4" -f null -
 done
+
+step "the upload worker stays stopped without its sandbox"
+# It works for the second node, since the package's node is a validator.
+overrides=$dir/root/etc/systemd/system/nsn-upload-worker.service.d
+mkdir $overrides
+printf '[Service]\nNetworkNamespacePath=/proc/%s/ns/net\n' "$(inside cat second/node.pid)" >$overrides/test.conf
+inside systemctl daemon-reload
+cp $dir/chain/root.key $dir/root/root/films.key
+echo 'NSN_OPTIONS="--convert --copies 2"' >$dir/root/etc/nsn-node/upload-worker.options
+inside bash -ec "$(example reference/package "The upload worker")" || fail "the upload worker could not be set up"
+await 30 "the worker's refusal" inside systemctl is-failed nsn-upload-worker
+[ "$(worker ExecMainStatus)" = 64 ] || fail "the worker has ended for another reason"
+
+step "the upload worker converts a film, which the other node plays under its first link"
+mv $dir/suggested $dir/root/root/
+inside sh -c 'dpkg -i suggested/*.deb' </dev/null >$dir/suggested.log 2>&1 || fail "ffmpeg could not be installed"
+worker_key=/etc/nsn-node/upload-worker.key
+inside chmod 644 $worker_key
+inside systemctl start nsn-upload-worker
+uploads_show() {
+    as_guest "${site}v1/uploads" | tee $dir/uploads.log | jq -e "$1"
+}
+await 60 "the worker at its node" uploads_show '.worker.is_running and .worker.converts'
+ffmpeg -nostdin -v error -i scripts/media/sample.mp4 -t 2 -c:v mpeg4 -c:a ac3 $dir/camera.mkv
+link=$(as_guest -T $dir/camera.mkv "${site}v1/uploads/camera.mkv?register=yes" | grep -o '/film/.*')
+await 180 "the finished film" uploads_show 'any(.invitation.links[]; .publication.state == "done")'
+is_converted() {
+    [[ $(offline env no_proxy='*' ffprobe "https://10.9.0.1/v1/link/${link#/film/}.mp4" 2>&1) == *"Video: h264"* ]]
+}
+await 60 "the converted film at the other node" is_converted
+
+step "the upload worker has few rights, shares no key with the node, and is restarted by an upgrade"
+inside systemd-analyze security --threshold=30 nsn-upload-worker >/dev/null || fail "the worker is exposed too much"
+credential=/run/credentials/nsn-upload-worker.service/upload-worker.key
+node_key=$data/chains/club/network/secret_ed25519
+can_read nsn-upload-worker $credential && can_read nsn-node $node_key || fail "a service cannot read its own key"
+! can_read nsn-upload-worker $node_key || fail "the worker can read the node's key"
+! can_read nsn-node $worker_key && ! can_read nsn-node $credential || fail "the node can read the worker's key"
+process=$(worker MainPID)
+[ "$(inside cat "/proc/$process/oom_score_adj")" = 900 ] || fail "the kernel may kill the node instead of ffmpeg"
+put 2
+[ "$(worker ActiveState)" = active ] && [ "$(worker MainPID)" != "$process" ] || fail "the worker was not restarted"
+
 second sh -c 'kill "$(cat second/node.pid)"'
 inside apt-get purge -y nsn-node >/dev/null
+rm -r $overrides
+left=$(find $dir/root -xdev -name '*upload-worker*'; grep nsn $dir/root/etc/passwd) || true
+[ -z "$left" ] || fail "left behind: $left"
 
 if [ $suite = trixie ]; then
     step "the playbook installs, then changes nothing, then upgrades"

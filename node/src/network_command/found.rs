@@ -51,7 +51,7 @@ impl Found {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let enrolment = self.machine.enrolment(read_signer(&self.machine.key_file)?, None);
         let installation = self.machine.installation().await?;
-        self.machine.check(&installation, self.local).await?;
+        self.machine.check(&installation, enrolment.roles, self.local).await?;
 
         let account = enrolment.signer.account();
         match installation.specification()? {
@@ -65,8 +65,9 @@ impl Found {
             }
         }
 
-        let has_changed = installation.add_option(VALIDATOR_OPTION)?;
-        self.machine.start(&installation, &enrolment, has_changed).await
+        let mut needs_restart = self.machine.write_settings(&installation, enrolment.roles)?;
+        needs_restart |= installation.add_option(VALIDATOR_OPTION)?;
+        Machine::start(&installation, &enrolment, needs_restart).await
     }
 
     /// Creates the validator's keys, and returns the specification.

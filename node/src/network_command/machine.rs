@@ -36,7 +36,7 @@ pub(super) struct Machine {
     /// Keep settings, data and log in this folder, and run the node in the background [default: use
     /// the package's systemd service, or the folder `nsn` if the package is not installed].
     #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
+    pub(super) dir: Option<PathBuf>,
 
     /// Print JSON.
     #[arg(long)]
@@ -72,16 +72,21 @@ impl Machine {
     pub(super) async fn check(
         &self,
         installation: &Installation,
+        roles: Roles,
         is_local: bool,
     ) -> Result<(), Error> {
         self.settings.check(is_local)?;
-        self.check_https_port(installation).await
+        self.check_https_port(installation, roles).await
     }
 
     /// Fails if the node could not listen for HTTPS. It has this command's rights, or those of the package.
-    async fn check_https_port(&self, installation: &Installation) -> Result<(), Error> {
+    async fn check_https_port(
+        &self,
+        installation: &Installation,
+        roles: Roles,
+    ) -> Result<(), Error> {
         let present = installation.text("nsn.toml")?;
-        let planned = self.settings.apply(&present, self.roles, "")?;
+        let planned = self.settings.apply(&present, roles, "")?;
         let Some(addr) = https_addr(&planned) else { return Ok(()) };
 
         let is_overridden = installation.text("options")?.contains("--https-listen-addr");
@@ -99,24 +104,26 @@ impl Machine {
     }
 
     /// Writes the roles and addresses into the settings, and returns whether that made a difference.
-    pub(super) fn write_settings(&self, installation: &Installation) -> Result<bool, Error> {
+    pub(super) fn write_settings(
+        &self,
+        installation: &Installation,
+        roles: Roles,
+    ) -> Result<bool, Error> {
         let chain = installation.chain()?;
-        installation.edit_settings(|text| self.settings.apply(text, self.roles, chain.name()))
+        installation.edit_settings(|text| self.settings.apply(text, roles, chain.name()))
     }
 
-    /// Writes the settings, starts the node unless it runs well with them, and enrols it.
+    /// Starts the node unless it runs well with its settings, and enrols it.
     pub(super) async fn start(
-        &self,
         installation: &Installation,
         enrolment: &Enrolment,
         needs_restart: bool,
     ) -> Result<(), Error> {
         let chain = installation.chain()?;
-        let has_new_settings = self.write_settings(installation)?;
 
         // A running node waits up to an hour before it orders again, and cannot gain the right to a port.
         let lacks_https = has_problem(CERTIFICATE_PROBLEM).await || has_problem(PORT_PROBLEM).await;
-        if has_new_settings || needs_restart || lacks_https || running_peer().await.is_none() {
+        if needs_restart || lacks_https || running_peer().await.is_none() {
             installation.restart().await?;
             enrolment.remark(&installation.describe());
         }

@@ -14,13 +14,19 @@ use nsn_base::{
     address::{ip_of, peer_of},
     region::Region,
 };
-use nsn_client::{Error, network::Roles, parse_account};
+use nsn_client::{Error, network::Roles, parse_account, parse_size};
 use nsn_runtime::AccountId;
 use toml_edit::{Array, DocumentMut, Item, Table, Value};
 
 /// The setting with the overlay's boot nodes, and the number up to which `join` adds to them.
 const BOOTNODES: &str = "overlay.bootstrap.bootnodes";
 const MAX_BOOTNODES: usize = 48;
+
+/// The setting with the disk space for unfinished uploads.
+pub(super) const UPLOAD_SPACE: &str = "http.upload.room";
+
+/// Minimum of `--uploads` in bytes. A smaller number probably lacks its unit.
+const MIN_UPLOAD_SPACE: u64 = 1 << 20;
 
 /// Options that become settings.
 #[derive(Debug, Args)]
@@ -112,9 +118,9 @@ impl SettingsArgs {
     /// The text of a settings file with these settings. `name` is that of the network.
     pub(super) fn apply(&self, text: &str, roles: Roles, name: &str) -> Result<String, Error> {
         let mut file = SettingsFile::parse(text)?;
-        file.set("relay", roles.relay);
+        file.set("relay", roles.is_relay());
         // Never turned off: the chain would still expect its films.
-        if roles.room.is_some() {
+        if roles.is_super_node() {
             file.set("super_node", true);
         }
         file.set("region", self.region.as_str());
@@ -138,6 +144,11 @@ impl SettingsArgs {
                 "http.partners",
                 Array::from_iter(self.partner.iter().map(ToString::to_string)),
             );
+        }
+        if let Some(bytes) = roles.uploads {
+            file.set(UPLOAD_SPACE, i64::try_from(bytes).unwrap_or(i64::MAX));
+            // A gateway takes only films that are paid for, and a dApp cannot list its users in advance.
+            file.set_default("http.upload.accounts", Array::from_iter(["*"]));
         }
         if !file.has("http.public_url") {
             self.add_https(&mut file)?;
@@ -166,6 +177,25 @@ impl SettingsArgs {
         }
         Ok(())
     }
+}
+
+pub(super) fn parse_upload_space(text: &str) -> Result<u64, String> {
+    match parse_size(text)? {
+        ..MIN_UPLOAD_SPACE => {
+            Err("give at least 1MiB, and twice the size of the largest file".into())
+        }
+        bytes => Ok(bytes),
+    }
+}
+
+/// Whether the text of a settings file enables uploads.
+pub(super) fn takes_uploads(text: &str) -> Result<bool, Error> {
+    let file = SettingsFile::parse(text)?;
+    let bytes = file.get(UPLOAD_SPACE).and_then(|item| match item.as_str() {
+        Some(size) => parse_size(size).ok(),
+        None => item.as_integer()?.try_into().ok(),
+    });
+    Ok(bytes.is_some_and(|bytes| bytes > 0))
 }
 
 /// The text of a settings file with further boot nodes of the overlay. Another machine has named them, and the node
@@ -243,6 +273,10 @@ mod tests {
     const PACKAGED: &str = include_str!("../../../scripts/package/debian/etc/nsn-node/nsn.toml");
 
     fn apply(text: &str) -> String {
+        apply_roles(text, Roles { relay: false, room: Some(1), uploads: None })
+    }
+
+    fn apply_roles(text: &str, roles: Roles) -> String {
         let args = SettingsArgs {
             host: "11.1.0.1".parse().unwrap(),
             region: "eu".parse().unwrap(),
@@ -250,7 +284,7 @@ mod tests {
             certificate: None,
             certificate_key: None,
         };
-        args.apply(text, Roles { relay: false, room: Some(1) }, "club").unwrap()
+        args.apply(text, roles, "club").unwrap()
     }
 
     #[test]
@@ -269,6 +303,25 @@ mod tests {
     }
 
     #[test]
+    fn uploads_make_a_super_node_relay_and_gateway() {
+        let roles = Roles { relay: false, room: None, uploads: Some(1 << 30) };
+        for (text, account) in [("", "*"), (PACKAGED, "*"), ("http.upload.accounts = ['5F']", "5F")]
+        {
+            let once = apply_roles(text, roles);
+            assert_eq!(apply_roles(&once, roles), once);
+            assert!(takes_uploads(&once).unwrap() && !takes_uploads(text).unwrap());
+
+            let Settings { relay, super_node, http, .. } = toml::from_str(&once).unwrap();
+            assert!(
+                relay && super_node && http.json_rpc && http.https_listen_addr.is_some(),
+                "{once}"
+            );
+            assert_eq!(http.upload.room, 1 << 30);
+            assert_eq!(http.upload.accounts, [account]);
+        }
+    }
+
+    #[test]
     fn name_is_stored_beside_a_certificate_file() {
         let args = SettingsArgs {
             host: "three.club.example".parse().unwrap(),
@@ -279,7 +332,8 @@ mod tests {
         };
         let host = |text: &str| toml::from_str::<Settings>(text).unwrap().http.host;
 
-        let named = args.apply("", Roles { relay: true, room: None }, "club").unwrap();
+        let named =
+            args.apply("", Roles { relay: true, room: None, uploads: None }, "club").unwrap();
         assert_eq!(host(&named).unwrap(), "three.club.example");
         assert_eq!(host(&apply(&named)).unwrap(), "11.1.0.1");
         assert_eq!(host(&apply("")), None);

@@ -4,6 +4,7 @@
 mod bad_input;
 mod films;
 mod library;
+mod pasted_links;
 mod relays;
 mod releases;
 mod rent;

@@ -1,10 +1,12 @@
 //! Uploads where they must not happen. `relay/web/test/uploads` has the clients.
 
+use std::fs;
+
 use jsonrpsee::rpc_params;
 
 use crate::{
     disk::Disk,
-    harness::{Node, Setup, curl, has_clients, make_file},
+    harness::{Node, Setup, curl, files, has_clients, make_file, run},
 };
 
 const ROOM: &str = "http.upload.room = '1GiB'";
@@ -17,6 +19,32 @@ fn validator_refuses_the_setting() {
 
     let log = String::from_utf8(setup.command().output().unwrap().stderr).unwrap();
     assert!(log.contains("a validator takes no uploads"), "{log}");
+}
+
+#[tokio::test]
+async fn join_refuses_a_validator_with_uploads_before_it_writes() {
+    for (roles, file, text, status) in [
+        ("--uploads=1GiB --validator", "options", "", 64),
+        ("--uploads=1GiB", "options", "NSN_OPTIONS=--validator", 1),
+        ("--validator", "nsn.toml", ROOM, 1),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(file), text).unwrap();
+
+        // Without a token and a key, it cannot pay either.
+        let line = format!(
+            "network join none --key-file=none --host=127.0.0.1 --region=eu {roles} --dir={}",
+            dir.path().display()
+        );
+        let out = run(&Vec::from_iter(line.split(' '))).await;
+        assert!(
+            String::from_utf8_lossy(&out.stderr).contains("a validator takes no uploads"),
+            "{out:?}"
+        );
+        assert_eq!(out.status.code(), Some(status));
+        assert_eq!(files(dir.path()), [file.to_owned()].into());
+        assert_eq!(fs::read_to_string(dir.path().join(file)).unwrap(), text);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
