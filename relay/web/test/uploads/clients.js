@@ -13,28 +13,42 @@ export const run = async (program, ...args) => (await promisify(execFile)(progra
 
 export const bearer = (token) => ({ authorization: `Bearer ${token}` });
 
-async function idOf(upload) {
+/** Waits until the upload at this URL is stored, and returns its state. */
+export async function outcomeOf(upload) {
     const ended = await until('the stored film', async () => {
         const answer = await (await fetch(upload)).json();
         return answer.state !== 'storing' && answer;
     });
     assert.equal(ended.state, 'done', ended.message);
-    return ended.content_id;
+    return ended;
+}
+
+export const idOf = async (upload) => (await outcomeOf(upload)).content_id;
+
+/** Sends a file with curl, and returns the answer. */
+export const putWithCurl = (url, token, file) => run('curl', '-sS', '--fail-with-body', '--oauth2-bearer', token, '-T', file, url);
+
+/** Sends a file with tus-js-client, and returns the URL of the upload. It resumes one that the option `urlStorage` has. */
+export async function sendWithTus(site, token, file, more = {}) {
+    const options = { endpoint: `${site}/v1/uploads`, headers: bearer(token), metadata: { filename: basename(file) }, ...more };
+    const upload = new Upload(await readFile(file), options);
+    const [previous] = await upload.findPreviousUploads();
+    if (previous) upload.resumeFromPreviousUpload(previous);
+
+    await new Promise((onSuccess, onError) => {
+        Object.assign(upload.options, { onSuccess, onError });
+        upload.start();
+    });
+    return upload.url;
 }
 
 export const clients = {
     async curl(site, token, file) {
-        return (await run('curl', '-sS', '--fail-with-body', '--oauth2-bearer', token, '-T', file, `${site}/v1/uploads/`)).slice(-64);
+        return (await putWithCurl(`${site}/v1/uploads/`, token, file)).slice(-64);
     },
 
     async tus(site, token, file, more = {}) {
-        const options = { endpoint: `${site}/v1/uploads`, headers: bearer(token), metadata: { filename: basename(file) }, ...more };
-        const upload = new Upload(await readFile(file), options);
-        await new Promise((onSuccess, onError) => {
-            Object.assign(upload.options, { onSuccess, onError });
-            upload.start();
-        });
-        return idOf(upload.url);
+        return idOf(await sendWithTus(site, token, file, more));
     },
 
     async uppy(site, token, file) {

@@ -1,10 +1,10 @@
 /**
  * Uploads to a real node with stock clients and browsers: `npm run test:uploads`.
  *
- * `NSN_NODE`, `NSN_BROWSERS` and `NSN_SCREENSHOTS` are as for `test:pages`. Needs curl, ffmpeg, nginx and Caddy.
+ * `NSN_NODE`, `NSN_BROWSERS` and `NSN_SCREENSHOTS` are as for `test:pages`. Needs curl, ffmpeg, openssl, nginx and Caddy.
  */
 import assert from 'node:assert/strict';
-import { randomBytes } from 'node:crypto';
+import { createHash, randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { request } from 'node:http';
@@ -12,13 +12,16 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { after, test } from 'node:test';
+import { FileUrlStorage } from 'tus-js-client';
 import { browsers } from '../browsers/launch.js';
 import { startNode } from '../browsers/node.js';
 import { until } from '../pages/remote.js';
-import { bearer, clients, run } from './clients.js';
-import { uploadInBrowser } from './page.js';
+import { testAdvice } from './advice.js';
+import { bearer, clients, outcomeOf, putWithCurl, run, sendWithTus } from './clients.js';
+import { person, uploadInBrowser } from './page.js';
 import { testPrivateFilms } from './private.js';
 import { startLine, startProxy } from './proxies.js';
+import { testUplinks } from './uplink.js';
 
 const SAMPLE = join(import.meta.dirname, '../../../../scripts/media/sample.mp4');
 const TUS = { 'tus-resumable': '1.0.0' };
@@ -44,6 +47,19 @@ const invite = async (name, room = '1GiB') => (await command('upload', 'invite',
 const download = async (id) => Buffer.from(await (await fetch(`${node.url}/v1/content/${id}`)).arrayBuffer());
 const remove = (token, id) => fetch(`${node.url}/v1/uploads/films/${id}`, { method: 'DELETE', headers: bearer(token) });
 const spooled = async () => (await readdir(join(base, 'uploads'), { recursive: true })).sort();
+
+/** Makes an MP4 file with bytes that no other test has. */
+async function makeFilm(name) {
+    const file = join(folder, `${name}.mp4`);
+    await run('ffmpeg', '-i', SAMPLE, '-c', 'copy', '-metadata', `comment=${name}`, file);
+    return file;
+}
+
+async function assertPlays(context, link) {
+    const { browser, plays } = await person(context, 'chromium', folder);
+    await browser.goto(link);
+    await plays();
+}
 
 /** Sends the headers of a request, and no byte of its body. Returns the status and the text of the answer. */
 async function withoutBody(method, path, headers) {
@@ -90,6 +106,63 @@ test('tus-js-client goes on after the node was killed', async (context) => {
     assert.ok(offsets.every((offset, index) => offset > (offsets[index - 1] ?? 0)), offsets.join());
 });
 
+test('tus extensions that are not offered are refused, unless the file arrives whole without them', async () => {
+    const token = await invite('extensions');
+    const bytes = randomBytes(100_000);
+    const file = await save('extensions.webm', bytes);
+
+    await assert.rejects(sendWithTus(node.url, token, file, { parallelUploads: 2 }), /POST.* 400.*without parallelUploads/);
+    await assert.rejects(sendWithTus(node.url, token, file, { uploadLengthDeferred: true, chunkSize: 1 << 20 }), /POST.* 400.*creation-defer-length/);
+    const { invitation } = await (await fetch(`${node.url}/v1/uploads`, { headers: bearer(token) })).json();
+    assert.deepEqual(invitation.films, []);
+
+    const checksum = { ...bearer(token), 'upload-checksum': `sha1 ${createHash('sha1').update(bytes).digest('base64')}` };
+    for (const options of [{ uploadDataDuringCreation: true }, { headers: checksum }]) {
+        assert.ok(bytes.equals(await download(await clients.tus(node.url, token, file, options))));
+    }
+});
+
+test('tus-js-client with resuming uploads a removed film anew', async (context) => {
+    const token = await invite('anew');
+    const file = await makeFilm('anew');
+    const urlStorage = new FileUrlStorage(await save('urls.json', '{}'));
+    const send = () => sendWithTus(node.url, token, file, { urlStorage });
+
+    const first = await send();
+    const { content_id: id } = await outcomeOf(first);
+    assert.equal(await send(), first, 'the client resumes');
+
+    assert.equal((await remove(token, id)).status, 204);
+    const second = await send();
+    assert.notEqual(second, first);
+    await assertPlays(context, (await outcomeOf(second)).link);
+});
+
+test('an MP4 without any metadata becomes a film', async (context) => {
+    const upload = await sendWithTus(node.url, await invite('nameless'), await makeFilm('nameless'), { metadata: {} });
+    const { content_id: id, link } = await outcomeOf(upload);
+
+    assert.equal((await fetch(`${node.url}/v1/content/${id}`, { method: 'HEAD' })).headers.get('content-type'), 'video/mp4');
+    await assertPlays(context, link);
+});
+
+test('a saved film file keeps its id with detect=yes, and is a plain MP4 with a note without it', async () => {
+    const subtitles = await save('saved.vtt', 'WEBVTT\n\n00:00.000 --> 00:02.000\nHello\n');
+    const id = await node.publish(await makeFilm('packed'), '--subtitles', `en=${subtitles}`);
+    const file = await save('saved.mp4', await download(id));
+    await command('content', 'remove', id);
+    const token = await invite('saved');
+
+    const plain = await putWithCurl(`${node.url}/v1/uploads/`, token, file);
+    assert.equal(plain.slice(-64), await node.publish(file, '--media-type=video/mp4'));
+    assert.notEqual(plain.slice(-64), id);
+    assert.match(plain, /detect=yes/);
+
+    const detected = await putWithCurl(`${node.url}/v1/uploads/saved.mp4?detect=yes`, token, file);
+    assert.equal(detected.slice(-64), id);
+    assert.match(await (await fetch(`${node.url}/v1/content/${id}/film.m3u8`)).text(), /TYPE=SUBTITLES/);
+});
+
 test('refusals come before the body, and leave nothing', { timeout: 60_000 }, async () => {
     const token = await invite('small', '2000');
     const creation = { ...TUS, ...bearer(token), 'upload-length': '1000' };
@@ -110,6 +183,8 @@ test('refusals come before the body, and leave nothing', { timeout: 60_000 }, as
         ['POST', 'uploads', { ...creation, 'tus-resumable': '0.2.2' }, /^412/],
         ['POST', 'uploads', { ...creation, 'upload-length': 0 }, /^400 .*empty/],
         ['POST', 'uploads', { ...creation, 'upload-metadata': 'x'.repeat(4097) }, /^400 .*4096/],
+        ['POST', 'uploads', { ...creation, 'upload-concat': 'partial' }, /^400 .*concatenation/],
+        ['POST', 'uploads', { ...TUS, ...bearer(token), 'upload-concat': `final;/v1/${path}` }, /^400 .*concatenation/],
         ['PATCH', `uploads/${'0'.repeat(32)}`, patch, /^404/],
         ['PATCH', path, { ...patch, 'upload-offset': 1 }, /^409 .*byte 0/],
         ['PATCH', path, { ...patch, 'content-length': 1001 }, /^413/],
@@ -173,4 +248,6 @@ for (const name of browsers().filter((it) => it !== 'webkit')) {
     });
 }
 
+testUplinks(folder);
+testAdvice({ node: () => node, invite, folder });
 testPrivateFilms({ node: () => node, command, invite, folder, sample: SAMPLE, logs: [base, accessLog, join(folder, 'node.log')] });

@@ -8,13 +8,21 @@ import { join } from 'node:path';
 import { freePorts } from '../browsers/node.js';
 import { until } from '../pages/remote.js';
 
-/** A line to the URL that `target` returns. `rate` limits what clients send, in bytes per millisecond. */
+/** A line to the URL that `target` returns. `rate` limits what all its clients send together, in bytes per millisecond. */
 export async function startLine(context, target) {
     const sockets = new Set();
     const line = { rate: Infinity, sent: 0, isCut: false, onData: undefined };
     line.cut = () => {
         line.isCut = true;
         sockets.forEach((socket) => socket.destroy());
+    };
+
+    let busyUntil = 0;
+    /** Queues bytes behind those of all connections, and returns the milliseconds until they have passed. */
+    const delay = (length) => {
+        const now = performance.now();
+        busyUntil = Math.max(busyUntil, now) + length / line.rate;
+        return busyUntil - now;
     };
 
     const server = createServer((client) => {
@@ -27,7 +35,7 @@ export async function startLine(context, target) {
             line.sent += bytes.length;
             line.onData?.(bytes);
             client.pause();
-            node.write(bytes, () => setTimeout(() => client.resume(), bytes.length / line.rate));
+            node.write(bytes, () => setTimeout(() => client.resume(), delay(bytes.length)));
         });
     });
     await once(server.listen(0, '127.0.0.1'), 'listening');
@@ -35,7 +43,7 @@ export async function startLine(context, target) {
         line.cut();
         server.close();
     });
-    return Object.assign(line, { url: `http://127.0.0.1:${server.address().port}` });
+    return Object.assign(line, { url: `${new URL(target()).protocol}//127.0.0.1:${server.address().port}` });
 }
 
 /** The manual's configuration in a language, for this node. */
