@@ -215,7 +215,7 @@ impl Node {
             network: nsn_http::Network {
                 overview: overview.subscribe(),
                 policy: AddressPolicy::Any,
-                ca_file: http.certificate.clone(),
+                ca_file: http.partners.as_ref().and(http.certificate.clone()),
                 ..Default::default()
             },
             rpc: Some(Arc::new(Filler)),

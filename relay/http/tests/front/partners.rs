@@ -8,6 +8,7 @@ use nsn_http::{Link, LinkName};
 use nsn_overview::{Account, Overview, State};
 use nsn_relay::{ContentId, Phase};
 use std::{
+    fs,
     net::TcpListener,
     sync::Arc,
     time::{Duration, Instant},
@@ -32,8 +33,9 @@ impl Pair {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let http = nsn_http::Config { partners: Some(Vec::new()), ..tls::settings(dir.path()).0 };
-        let own_deny_list = Some(dir.path().join("denied.txt"));
-        let shards = nsn_relay::Config { own_deny_list, ..Default::default() };
+        let deny_list = dir.path().join("denied.txt");
+        fs::write(&deny_list, "").unwrap();
+        let shards = nsn_relay::Config { deny_list: Some(deny_list), ..Default::default() };
         let first = Node::with(nsn_relay::Config::default(), http.clone()).await;
         let relay = Node::run(shards, http, Some(first.source())).await;
 
