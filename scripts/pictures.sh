@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Takes the manual's pictures of a node's web pages, with real nodes on loopback and Chromium (two minutes).
 #
-#   scripts/pictures.sh [DIR]    write films.jpg, watch.jpg, upload.png and network.png into DIR [default: docs/images]
+#   scripts/pictures.sh [DIR]    write them into DIR [default: docs/images]
 #
 # NSN_NODE selects an existing binary instead of building one.
 set -euo pipefail
