@@ -1,10 +1,23 @@
-/** What `publish()` decides before it asks a node. */
+/** What `publish()` decides without a real node. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { startFaultyRpc } from './publish/faults.js';
 import { load } from './relay.js';
 
 const { publish } = await load('publish/index.ts');
 const { mediaTypeOf } = await load('publish/media-types.ts');
+const { Rpc } = await load('publish/rpc.ts');
+
+test('a long rate limit is waited out at a node that has only refused a call so far', async (context) => {
+    const faults = ['refuse', 'limit', 'limit', 'drop'];
+    const address = await startFaultyRpc(context, '', () => faults.shift());
+    let now = Date.now();
+    context.mock.method(Date, 'now', () => now);
+    const rpc = new Rpc([address], { signal: new AbortController().signal, report: () => (now += 60_000) });
+
+    assert.equal(await rpc.tryCall('system_properties'), undefined);
+    assert.equal(await rpc.call('state_getMetadata'), '0x');
+});
 
 test('the bytes decide the type only on request, or if nothing else names one', () => {
     const detected = 'video/mp4;film=99';

@@ -8,7 +8,7 @@ import { transportsOf, type RpcRequest, type RpcResponse, type Transport } from 
 const TIMEOUT_MS = 30_000;
 const RETRY_MS = 1000;
 
-/** Time in ms for which the first call is repeated. Later calls have no limit, since the film may be paid for. */
+/** Time in ms for which calls are repeated until a node has responded. After that there is no limit, since the film may be paid for. */
 const CONNECT_MS = 20_000;
 
 /** Codes of errors that pass: the node is starting, or its `--rpc-rate-limit` is reached. */
@@ -89,9 +89,9 @@ export class Rpc {
 
         try {
             const { result, error } = await transport.exchange(request, running.signal);
+            this.hasConnected = true;
             if (error) throw new RpcError(error);
 
-            this.hasConnected = true;
             this.transports = [transport, ...this.transports.filter((other) => other !== transport)];
             return result;
         } finally {
