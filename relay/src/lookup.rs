@@ -183,9 +183,7 @@ impl Lookup {
         if self.deny.contains(request.id) {
             return Err(Refusal::Denied);
         }
-        if self.is_removed(ContentId(request.id)).await {
-            return Err(Refusal::NotFound);
-        }
+        self.check_not_removed(ContentId(request.id)).await?;
 
         let found = self.locate(request, fill).await?;
         // Other nodes request without a fill. They need the manifest to tell their viewers why it is refused.
@@ -287,10 +285,10 @@ impl Lookup {
         is_stored && !self.deny.contains(id)
     }
 
-    /// Whether a content is refused because of a removal. A node without a cache serves only its origin anyway.
-    pub(crate) async fn is_removed(&self, id: ContentId) -> bool {
-        let Some(relay) = &self.relay else { return false };
-        relay.removal_filter.refuses(id).await
+    /// See [`RemovalFilter::admit`]. A node without a cache serves only its origin anyway.
+    pub(crate) async fn check_not_removed(&self, id: ContentId) -> Result<(), Refusal> {
+        let Some(relay) = &self.relay else { return Ok(()) };
+        relay.removal_filter.admit(id).await
     }
 
     /// Whether a content was published here, and is served.

@@ -5,6 +5,7 @@ use crate::{
     cache::Cache,
     catalogue::Catalogue,
     content::{BlobId, ContentId, MAX_BLOB_LEN, Manifest},
+    error::Refusal,
     store::{Origin, films::Films},
     sync::lock,
     upstream::Upstream,
@@ -30,6 +31,9 @@ const SWEEP_SEARCHES: usize = 4;
 /// Maximum time of such a search. A page waits 5 s for a manifest, and then shows a player.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Time for which a super-node's last confirmation counts while searches are inconclusive.
+const GRACE: Duration = Duration::from_mins(2);
+
 /// Maximum number of cached verdicts, of about 200 bytes each.
 const MAX_VERDICTS: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 
@@ -37,17 +41,25 @@ const MAX_VERDICTS: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Backing {
     Registration,
-    SuperNode,
+    SuperNode { confirmed_at: Instant },
     Nothing,
 }
 
 impl Backing {
+    /// What is left of it after an inconclusive search.
+    fn unconfirmed(self, now: Instant) -> Self {
+        match self {
+            Self::SuperNode { confirmed_at } if now < confirmed_at + GRACE => self,
+            _ => Self::Nothing,
+        }
+    }
+
     /// Time until it is checked again. Reading the chain is cheap, unlike a search.
     fn max_age(self) -> Duration {
         match self {
             _ if cfg!(test) => Duration::from_millis(50),
             Self::Registration => Duration::from_secs(1),
-            Self::SuperNode => Duration::from_secs(30),
+            Self::SuperNode { .. } => Duration::from_secs(30),
             Self::Nothing => Duration::from_secs(3),
         }
     }
@@ -89,43 +101,49 @@ impl RemovalFilter {
         Self { removals, origin, cache, films, catalogue, upstream, verdicts, searches }
     }
 
-    /// Whether a content was removed, and is neither registered nor published. Waits only for listed contents.
-    pub(crate) async fn refuses(&self, id: ContentId) -> bool {
-        self.removals.contains(id)
-            && !self.origin.as_ref().is_some_and(|origin| origin.is_published(id))
-            && Box::pin(self.backing(id)).await == Backing::Nothing
+    /// Refuses a removed content that is neither registered nor published with [`Refusal::NotFound`], and one that
+    /// cannot be checked now with [`Refusal::Requests`]. Waits only for listed contents.
+    pub(crate) async fn admit(&self, id: ContentId) -> Result<(), Refusal> {
+        let is_served = !self.removals.contains(id)
+            || self.origin.as_ref().is_some_and(|origin| origin.is_published(id))
+            || Box::pin(self.backing(id)).await? != Backing::Nothing;
+        if is_served { Ok(()) } else { Err(Refusal::NotFound) }
     }
 
-    async fn backing(&self, id: ContentId) -> Backing {
+    async fn backing(&self, id: ContentId) -> Result<Backing, Refusal> {
         let slot = Arc::clone(lock(&self.verdicts).get_or_insert(id, Arc::default));
         let mut verdict = slot.lock().await;
-
-        if verdict.is_none_or(|it| it.made_at.elapsed() >= it.backing.max_age())
-            && let Some(backing) = self.check(id).await
-        {
-            *verdict = Some(Verdict { backing, made_at: Instant::now() });
+        if let Some(fresh) = verdict.filter(|it| it.made_at.elapsed() < it.backing.max_age()) {
+            return Ok(fresh.backing);
         }
-        verdict.map_or(Backing::Nothing, |it| it.backing)
+
+        let backing = self.check(id, verdict.map_or(Backing::Nothing, |it| it.backing)).await?;
+        *verdict = Some(Verdict { backing, made_at: Instant::now() });
+        Ok(backing)
     }
 
-    /// Asks the chain, and then the providers; `None` if too many searches are running.
-    async fn check(&self, id: ContentId) -> Option<Backing> {
+    /// Asks the chain, and then the providers. Fails if too many searches are running.
+    async fn check(&self, id: ContentId, earlier: Backing) -> Result<Backing, Refusal> {
         if let Some(catalogue) = &self.catalogue
             && let Ok(Some(registration)) = catalogue.content(id).await
             && registration.is_active()
         {
-            return Some(Backing::Registration);
+            return Ok(Backing::Registration);
         }
 
-        let _permit = self.searches.try_acquire().ok()?;
+        let _permit = self.searches.try_acquire().map_err(|_| Refusal::Requests)?;
         let found = timeout(SEARCH_TIMEOUT, self.upstream.has_publisher(id)).await;
-        Some(if found == Ok(true) { Backing::SuperNode } else { Backing::Nothing })
+        Ok(match found.ok().flatten() {
+            Some(true) => Backing::SuperNode { confirmed_at: Instant::now() },
+            Some(false) => Backing::Nothing,
+            None => earlier.unconfirmed(Instant::now()),
+        })
     }
 
     /// Deletes refused contents from the cache, at intervals and after removals of partners. Never returns.
     pub(crate) async fn sweep(self: Arc<Self>) {
         let evict_if_refused = async |id| {
-            if self.refuses(id).await {
+            if self.admit(id).await == Err(Refusal::NotFound) {
                 self.evict(id).await;
             }
         };
@@ -177,5 +195,20 @@ impl RemovalFilter {
                 );
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recent_confirmation_outlasts_an_inconclusive_search() {
+        let now = Instant::now();
+        let confirmed = Backing::SuperNode { confirmed_at: now };
+
+        assert!(confirmed.unconfirmed(now + GRACE / 2) == confirmed);
+        assert!(confirmed.unconfirmed(now + GRACE) == Backing::Nothing);
+        assert!(Backing::Registration.unconfirmed(now) == Backing::Nothing);
     }
 }

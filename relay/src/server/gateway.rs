@@ -387,12 +387,9 @@ impl GatewayClient {
     /// # Errors
     /// If it was removed, is denied, is barred, or has the shards of a barred one.
     pub async fn screen(&self, film: &crate::store::films::Film) -> Result<(), Refused> {
-        if self.0.shared.lookup.is_removed(film.id).await {
-            return Err(self.refuse(Refusal::NotFound));
-        }
-
-        let screened = self.0.shared.lookup.screen(film.id, &film.manifest).await;
-        screened.map_err(|refusal| self.refuse(refusal))
+        let lookup = &self.0.shared.lookup;
+        lookup.check_not_removed(film.id).await.map_err(|refusal| self.refuse(refusal))?;
+        lookup.screen(film.id, &film.manifest).await.map_err(|refusal| self.refuse(refusal))
     }
 
     /// The index of contents.

@@ -10,14 +10,13 @@ use crate::{
     wire::{ExchangeTimeouts, is_published},
 };
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use std::future::ready;
 
 impl Upstream {
     /// Whether a configured super-node or a provider says that it publishes a content. Returns at the first that does.
-    pub async fn has_publisher(&self, id: ContentId) -> bool {
+    /// `None` if none does, but a lookup has failed or a source is silent.
+    pub async fn has_publisher(&self, id: ContentId) -> Option<bool> {
         let in_scope = |scope| async move {
-            self.has_publisher_among(&self.search.sources(id, scope).await.unwrap_or_default(), id)
-                .await
+            self.has_publisher_among(&self.search.sources(id, scope).await.ok()?, id).await
         };
         any(vec![
             self.has_publisher_among(&self.super_nodes, id).boxed(),
@@ -27,24 +26,32 @@ impl Upstream {
         .await
     }
 
-    async fn has_publisher_among(&self, sources: &[Source], id: ContentId) -> bool {
+    async fn has_publisher_among(&self, sources: &[Source], id: ContentId) -> Option<bool> {
         let answers = sources.iter().map(|source| self.is_publisher(source, id).boxed()).collect();
         any(answers).await
     }
 
-    async fn is_publisher(&self, source: &Source, id: ContentId) -> bool {
-        let Ok(connected) = self.connector.connect(source).await else { return false };
+    async fn is_publisher(&self, source: &Source, id: ContentId) -> Option<bool> {
+        let connected = self.connector.connect(source).await.ok()?;
         let timeouts = ExchangeTimeouts {
             header: self.config.header_timeout,
             stall: self.config.stall_timeout,
         };
 
         let answer = is_published(&connected.link, id, timeouts);
-        self.connector.exchange(&connected.link, answer).await.unwrap_or(false)
+        self.connector.exchange(&connected.link, answer).await.ok()
     }
 }
 
-/// Whether any of these concurrent checks succeeds.
-async fn any(checks: Vec<BoxFuture<'_, bool>>) -> bool {
-    FuturesUnordered::from_iter(checks).any(ready).await
+/// Whether any of these concurrent checks says yes; `None` if none does and one has no result.
+async fn any(checks: Vec<BoxFuture<'_, Option<bool>>>) -> Option<bool> {
+    let mut checks = FuturesUnordered::from_iter(checks);
+    let mut combined = Some(false);
+    while let Some(result) = checks.next().await {
+        if result == Some(true) {
+            return result;
+        }
+        combined = combined.and(result);
+    }
+    combined
 }
