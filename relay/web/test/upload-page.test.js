@@ -51,17 +51,19 @@ test('a Matroska duration follows its scale, and a file that is cut off has none
 
 test('the status of a link follows its publication and the worker', () => {
     const converting = { link: 'a', stage: 'converting', percent: 42 };
-    for (const { state = 'waiting', copies = 0, isRunning = true, activity = null, label, progress } of [
+    for (const { state = 'waiting', copies = 0, title = 'A', converts = true, isRunning = true, activity = null, label, progress } of [
         { label: 'Waiting for the upload worker' },
         { activity: { ...converting, link: 'b' }, label: 'Waiting for the upload worker' },
         { activity: converting, label: 'Converting', progress: 42 },
+        { activity: converting, title: '', label: 'Preparing the film' },
+        { activity: converting, converts: false, label: 'Preparing the film' },
         { activity: { ...converting, stage: 'registering' }, label: 'Registering' },
         { activity: converting, isRunning: false, label: 'The upload worker is not running' },
         { state: 'done', copies: 3, isRunning: false, label: 'Copied to 3 storage nodes' },
         { state: 'done', copies: 1, label: 'Copied to 1 storage node' },
         { state: 'failed', label: 'Not copied to storage nodes' },
     ]) {
-        const status = statusOf({ name: 'a', publication: { state, copies, message: 'a reason' } }, { worker: { is_running: isRunning }, activity });
+        const status = statusOf({ name: 'a', title, publication: { state, copies, message: 'a reason' } }, { worker: { converts, is_running: isRunning }, activity });
         assert.equal(status.label, label);
         assert.equal(status.progress, progress);
         assert.match(status.message, /A reason\.$/);

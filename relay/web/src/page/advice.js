@@ -20,31 +20,38 @@ const PARTS_DROPPED = 'The file had subtitles, a poster or qualities';
 
 /** @type {(facts: Facts, plan: Plan) => Advice} */
 export function advise(facts, { isPrivate, hasConverter, hasSubtitles }) {
-    const isFilmFile = facts.parts.length > 0;
-    const dropsSubtitles = hasSubtitles && !isPrivate && !facts.takesSubtitles;
-    const covered = [...describe(facts.obstacles).flatMap(sentencesOf), ...(dropsSubtitles ? [SUBTITLES_DROPPED] : [])];
-    const warnings = playbackWarnings(facts);
+    const { type, obstacles, parts } = facts;
+    const findings = describe(obstacles);
+    const isFinished = hasQualities(parts) && findings.length === 0 && !hasSubtitles;
+    const isConverted = hasConverter && !isPrivate && !isFinished && type.startsWith('video/') && !obstacles.isDamaged;
+    const dropsSubtitles = hasSubtitles && (isPrivate || !facts.takesSubtitles);
 
-    if (hasConverter && !isPrivate && !isFilmFile && facts.type.startsWith('video/') && !facts.obstacles.isDamaged) {
-        const meanwhile = `Until then, viewers get the file as it is${dropsSubtitles ? ', without subtitles' : ''}.`;
-        return { warnings: [], notes: [`The film will be converted, so that it plays in all browsers and on slow connections. ${meanwhile}`], covered };
-    }
-
+    const warnings = isConverted ? [] : playbackWarnings(facts);
+    const covered = [...findings.flatMap(sentencesOf), ...(dropsSubtitles ? [SUBTITLES_DROPPED] : [])];
     const notes = [];
     if (hasConverter && isPrivate && warnings.length > 0) notes.push('A private film is never converted, since this site cannot read it.');
-    if (isFilmFile && isPrivate) {
-        notes.push('A private film plays only in its first quality.');
-    } else if (isFilmFile && hasSubtitles) {
-        warnings.push('The file contains its own qualities, subtitles or poster. It loses them if you add or keep other subtitles.');
-        covered.push(PARTS_DROPPED);
-    } else if (isFilmFile) {
-        notes.push('The file keeps the qualities, subtitles and poster that it contains.');
+    if (isPrivate && hasQualities(parts)) notes.push('A private film plays only in its first quality.');
+
+    if (isConverted) {
+        const meanwhile = `Until then, viewers get the file as it is${dropsSubtitles ? ', without subtitles' : ''}.`;
+        notes.push(`The film will be converted, so that it plays in all browsers and on slow connections. ${meanwhile}`);
+    } else if (dropsSubtitles) {
+        const reason = isPrivate ? 'this page cannot add them to a private film.' : 'this kind of file cannot take them. MP4 can.';
+        warnings.push(`Viewers will get no subtitles, since ${reason}`);
     }
 
-    if (dropsSubtitles) warnings.push('Viewers will get no subtitles, since this kind of file cannot take them. MP4 can.');
-    if (hasSubtitles && isPrivate) warnings.push('Viewers will not get the subtitles that you chose, since a private film cannot take them.');
+    const isPublicFilmFile = parts.length > 0 && !isPrivate;
+    if (isPublicFilmFile && hasSubtitles) {
+        warnings.push('The file contains its own qualities, subtitles or poster. It loses them if you add or keep other subtitles.');
+        covered.push(PARTS_DROPPED);
+    } else if (isPublicFilmFile) {
+        notes.push('The file keeps the qualities, subtitles and poster that it contains.');
+    }
     return { warnings, notes, covered };
 }
+
+/** @type {(parts: string[]) => boolean} */
+const hasQualities = (parts) => parts.filter((name) => /^quality\.\d+\.m3u8$/.test(name)).length > 1;
 
 /** @type {(facts: Facts) => string[]} */
 function playbackWarnings({ type, obstacles, bitRate, lacksDuration, parts }) {
@@ -52,8 +59,7 @@ function playbackWarnings({ type, obstacles, bitRate, lacksDuration, parts }) {
     if (warnings.length === 0 && !/^(video|audio|image)\/|ogg/.test(type)) warnings.push('This file does not look like a film. Viewers will only be able to download it.');
     if (lacksDuration) warnings.push('The file does not state its length. Viewers will see a wrong length or none, and may be unable to skip ahead.');
 
-    const hasQualities = parts.filter((name) => /^quality\.\d+\.m3u8$/.test(name)).length > 1;
-    if (bitRate > HIGH_BIT_RATE && !hasQualities) {
+    if (bitRate > HIGH_BIT_RATE && !hasQualities(parts)) {
         warnings.push(`The film needs ${Math.round(bitRate / 1e6)} Mbit/s, and will keep pausing on slower connections. Export it in a lower quality if you can.`);
     }
     return warnings;

@@ -160,6 +160,9 @@ function showAdvice(isInspecting) {
     // A screen reader says each change.
     if (part('advice').textContent !== paragraphs.map((it) => it.textContent).join('')) part('advice').replaceChildren(...paragraphs);
     part('advice').ariaBusy = String(isInspecting);
+
+    // On a phone, the advice is out of sight when an option changes it.
+    part('if-warned').hidden = warnings.length === 0;
 }
 
 /**

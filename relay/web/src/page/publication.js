@@ -13,7 +13,7 @@ const STAGES = { converting: 'Converting', registering: 'Registering', copying: 
  * The status of a link; none if the upload worker does not handle it.
  * @type {(link: Link, overview: Pick<Overview, 'worker' | 'activity'>) => Status | undefined}
  */
-export function statusOf({ name, publication }, { worker, activity }) {
+export function statusOf({ name, title, key, publication }, { worker, activity }) {
     if (!publication) return undefined;
     const { state, copies } = publication;
     const message = sentence(publication.message);
@@ -24,6 +24,10 @@ export function statusOf({ name, publication }, { worker, activity }) {
     }
     if (worker?.is_running && activity?.link === name) {
         const { stage } = activity;
+        // The worker reports this stage also for a film that it only fetches and packs.
+        const isConverted = worker.converts && title !== '' && !key;
+        if (stage === 'converting' && !isConverted) return { state: stage, label: 'Preparing the film', message };
+
         return { state: stage, label: STAGES[stage], message, ...(stage !== 'registering' && { progress: activity.percent }) };
     }
     if (state === 'failed') return { state, label: 'Not copied to storage nodes', message };

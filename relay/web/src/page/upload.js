@@ -165,8 +165,14 @@ async function offerToResume() {
     }
 }
 
+function onChoice() {
+    // The last film's link would look like that of the chosen file.
+    part('done').hidden = true;
+    inspectChoice().catch(say);
+}
+
 function addListeners() {
-    part('form').onchange = ({ target }) => (target === part('film') ? inspectChoice().catch(say) : adaptForm());
+    part('form').onchange = ({ target }) => (target === part('film') ? onChoice() : adaptForm());
     // Its `change` would come when the button is pressed, and could move the button away from the pointer.
     part('language').oninput = adaptForm;
     part('form').onsubmit = (event) => {
@@ -185,7 +191,7 @@ function addListeners() {
         if (event.dataTransfer.files.length > 1) return say('drop one film at a time');
 
         field('film').files = event.dataTransfer.files;
-        inspectChoice().catch(say);
+        onChoice();
     });
 
     part('back').onclick = () => editLink(undefined);

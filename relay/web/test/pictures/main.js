@@ -1,7 +1,8 @@
 /** Takes the manual's pictures of a node's pages. scripts/pictures.sh runs it, with the folder for them as its argument. */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
-import { folder, startNode, stopAll } from '../live/network.js';
+import { ffmpeg } from '../browsers/media.js';
+import { folder, start, startNode, stopAll } from '../live/network.js';
 import { control, until } from '../pages/remote.js';
 import { keyFile } from '../publish/network.js';
 import { encode, FILMS } from './films.js';
@@ -14,6 +15,7 @@ const MARGIN_PIXELS = 16;
 const JPEG_QUALITY = 85;
 const MAX_BYTES = 100_000;
 const HEALTH_TIMEOUT_SECONDS = 180;
+const WORKER_TIMEOUT_SECONDS = 300;
 /** Time for which Chromium's player still shows its spinner after loading. */
 const SPINNER_MILLISECONDS = 2000;
 
@@ -44,7 +46,7 @@ async function enrol(node, { account, role }) {
  * @returns {Promise<Node>}
  */
 async function startMembers() {
-    const first = await startNode('Alice', '--super-node --region eu', { settings: 'http.upload.room = "10GiB"' });
+    const first = await startNode('Alice', '--super-node --relay --region eu', { settings: 'http.upload.room = "10GiB"' });
 
     const joining = MEMBERS.map(async (member) => {
         const node = await startNode(member.account, `${member.role} --region ${member.region}`, { join: first });
@@ -139,6 +141,36 @@ async function takeNetwork(page, node) {
     await save(page, 'network.png');
 }
 
+/**
+ * Uploads a film beside an upload worker, and takes the picture when it has its copies.
+ *
+ * @param {Page} page
+ * @param {Node} node
+ * @param {string} file
+ */
+async function takeUploadWorker(page, node, file) {
+    const options = ['--convert', '--copies=2', '--folder=worker', '--key-file', await keyFile(folder, 'Ferdie'), '--rpc', node.rpc];
+    start('worker', process.env.NSN_NODE, ['upload', 'work', ...options]);
+
+    const invitation = await node.command('upload', 'invite', 'club', '--quota', '5GiB');
+    await page.goto(`${node.url}/upload#${invitation.trim().split('#')[1]}`);
+    await until('the upload worker', async () => {
+        await page.reload();
+        await page.waitForSelector('#form', { visible: true });
+        return page.$('#if-registered:not([hidden])');
+    });
+
+    // A short excerpt has an id of its own, and is converted quickly.
+    const excerpt = file.replace(/mp4$/, 'mkv');
+    await ffmpeg(folder, '-i', file, '-t', '4', '-c', 'copy', excerpt);
+    await (await page.$('#film')).uploadFile(excerpt);
+    await page.waitForSelector('#advice[aria-busy=false]');
+    await page.click('#start');
+
+    await until('the copies', () => page.$('#publication[data-state=done]'), WORKER_TIMEOUT_SECONDS);
+    await save(page, 'upload-worker.png', '#start');
+}
+
 const browser = await control('chromium', folder);
 let hasFailed = true;
 try {
@@ -158,6 +190,7 @@ try {
     await takePlayer(page);
     await takeUpload(page, node, files.at(-1));
     await takeNetwork(page, node);
+    await takeUploadWorker(page, node, files[0]);
     hasFailed = false;
 } finally {
     await browser.close();
