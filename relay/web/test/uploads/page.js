@@ -18,7 +18,11 @@ export async function person(context, name, folder) {
     context.after(() => browser.close());
     await browser.resize(360, 740);
 
-    const shows = (pattern) => until(pattern, async () => pattern.exec(await browser.run(() => document.body.innerText)), 60);
+    const shows = (pattern) =>
+        until(pattern, async () => {
+            const text = await browser.run(() => document.body.innerText);
+            return pattern.exec(text) ?? assert.fail(`the page says: ${text}`);
+        });
     const tabTo = (id) =>
         until(`the focus on ${id}`, async () => {
             await browser.press('Tab');
@@ -128,7 +132,8 @@ export async function uploadInBrowser(context, name, { line, token, film, subtit
     await shows(/cannot read the poster/);
     await pick('poster', poster);
     await inspect('version');
-    await start();
+    // The button still has the focus, and Tab would leave the page.
+    await browser.press('Enter');
     await shows(/earlier version/);
 
     const languages = () => browser.run(() => [...document.querySelectorAll('track')].map(({ srclang }) => srclang.toLowerCase()));
