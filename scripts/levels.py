@@ -75,6 +75,7 @@ NAT_LAB = "scripts/natlab scripts/natlab.sh"
 LINES = "scripts/lines scripts/lines.sh scripts/transcripts.py"
 FAULTS = f"{LINES} docs/network.md docs/machines.md"
 WEB = "relay/web scripts/web.sh scripts/media"
+WEB_WITH_NODES = f"{WEB} node/js/test/network.js"
 LIVE = "relay/web scripts/live.sh scripts/media"
 DOCUMENTS = "scripts/documents.py scripts/transcripts.py"
 DAPPS = f"node/js docs/examples docs/dapps.md docs/indexing.md scripts/clients.sh {DOCUMENTS}"
@@ -147,6 +148,7 @@ DEFAULT = Level(
         LOST_FOUNDER,
         Step("a dApp", "scripts/clients.sh short", DAPPS, "--npm", fast=True),
         Step("a browser", "scripts/web.sh short", WEB, "--chromium --npm", untested=f"{CHAIN} {OVERLAY}", fast=True),
+        Step("an upload worker", "scripts/web.sh worker-short", WEB_WITH_NODES, "--chromium --npm", untested=OVERLAY),
         LIVE_STREAM,
         *COMMON,
         Step(
@@ -202,7 +204,16 @@ FULL = Level(
             "--monitoring",
         ),
         Step("clients of dApps", "scripts/clients.sh", DAPPS, "--npm", fast=True),
-        Step("publishing from dApps", "scripts/web.sh publish", f"{WEB} node/js/test/network.js", "--web"),
+        Step("publishing from dApps", "scripts/web.sh publish", WEB_WITH_NODES, "--web"),
+        Step("upload worker", "scripts/web.sh worker", WEB_WITH_NODES, "--chromium --npm"),
+        Step(
+            "ways to publish",
+            "scripts/web.sh ways",
+            f"{WEB_WITH_NODES} docs/reference/ways.md docs/backup.md",
+            "--chromium --browsers --nat --npm",
+            root=True,
+            alone=True,
+        ),
         Step("live streams", "scripts/live.sh", LIVE, "--web", alone=True),
         Step("shows", "scripts/live.sh shows", f"{LIVE} docs/live.md docs/live-server.md", "--web"),
         Step("nodes at home", "scripts/natlab.sh home", NAT_LAB, "--natlab", untested=CHAIN, root=True),

@@ -93,6 +93,11 @@ impl Invitation {
             link.publication = known.publication.clone().or(link.publication);
         }
 
+        // The link may have been removed while this version was under way.
+        for retirement in self.retirements.iter_mut().filter(|it| it.link == link.name) {
+            retirement.is_link_removed = false;
+        }
+
         link.revise(now_ms);
         self.set_link(link);
     }
@@ -122,14 +127,17 @@ impl Invitation {
     /// Notes each finished film that a change has dropped. Nothing else makes the worker retire a film.
     pub(crate) fn record_retirements(&mut self, before: &Self) {
         let kept: HashSet<_> = self.links.iter().flat_map(Link::finished_ids).collect();
+        let mut retirements = Vec::new();
         for link in &before.links {
             let dropped = link.finished_ids().filter(|id| !kept.contains(id));
-            self.retirements.extend(dropped.map(|content_id| Retirement {
+            retirements.extend(dropped.map(|content_id| Retirement {
+                is_link_removed: self.link(&link.name).is_err(),
                 account: link.owner().to_owned(),
                 link: link.name.clone(),
                 content_id,
             }));
         }
+        self.retirements.extend(retirements);
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -71,7 +71,7 @@ impl Link {
     }
 
     /// The films that the worker may have registered for it.
-    pub(crate) fn finished_ids(&self) -> impl Iterator<Item = ContentId> {
+    pub fn finished_ids(&self) -> impl Iterator<Item = ContentId> {
         self.publication.iter().flat_map(|it| &it.films).map(|film| film.content_id)
     }
 

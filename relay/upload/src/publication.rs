@@ -79,6 +79,8 @@ pub struct Retirement {
     pub account: String,
     /// Name of its link, which leaves the chain if it still leads to this film.
     pub link: String,
+    /// Whether the link itself was removed. It then leaves the chain with whichever film it has there.
+    pub is_link_removed: bool,
     /// Its ContentId.
     #[schemars(with = "String")]
     pub content_id: ContentId,
@@ -164,6 +166,13 @@ impl Publication {
         let is_made_of_it =
             |id: &ContentId| self.films.contains(&FinishedFilm { content_id: *id, original_id });
         self.content_id = self.content_id.filter(is_made_of_it);
+    }
+
+    /// Whether the worker may have paid for a film of this original that is not finished yet.
+    pub(crate) fn is_begun(&self, original_id: ContentId) -> bool {
+        self.films.last().is_some_and(|it| {
+            it.original_id == original_id && Some(it.content_id) != self.content_id
+        })
     }
 
     pub(crate) fn has_expired_films(&self, now_ms: u64) -> bool {

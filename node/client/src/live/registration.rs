@@ -7,7 +7,10 @@ use std::{
 
 use nsn_live::film::start_time;
 use nsn_relay::{ContentId, Manifest, offer::LocalContent};
-use nsn_runtime::{AccountId, catalogue::MAX_TITLE};
+use nsn_runtime::{
+    AccountId,
+    catalogue::{COPIES, MAX_TITLE},
+};
 
 use crate::{
     Error,
@@ -65,10 +68,13 @@ impl Registration {
             .await?;
 
         let delivery = offer(&self.node.rpc()?, &content, registered.copies, &mut bar).await?;
-        if let Some(shortfall) = delivery.shortfall {
-            bar.print_line(&shortfall);
+        self.set_link(&registrar, stream, content.id(), bar).await?;
+
+        // The error keeps the recording, since no super-node has it.
+        match delivery.shortfall.filter(|_| delivery.copies < *COPIES.start()) {
+            Some(shortfall) => Err(Error::Argument(shortfall)),
+            None => Ok(content),
         }
-        self.set_link(&registrar, stream, content.id(), bar).await.map(|()| content)
     }
 
     async fn set_link(

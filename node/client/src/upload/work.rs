@@ -176,17 +176,19 @@ impl Worker<'_> {
         let jobs: Vec<Job<'_>> = links.into_iter().map(|link| Job::new(self, link)).collect();
         let is_open = |name: &str| jobs.iter().any(|job| job.name == name);
         retries.retain(|name, _| is_open(name));
-        self.folder.retain(is_open)?;
+        let cleaned = self.folder.retain(is_open);
 
-        let is_due =
-            |job: &&Job<'_>| retries.get(&job.name).is_none_or(|it| it.at <= Instant::now());
-        let Some(job) = jobs.iter().find(is_due) else { return Ok(()) };
-        if Box::pin(job.run()).await.is_err() {
+        // Untried films first, or two that fail slowly would take turns for ever.
+        let due_at = |job: &&Job<'_>| retries.get(&job.name).map(|retry| retry.at);
+        let next = jobs.iter().min_by_key(due_at).filter(|job| due_at(job) <= Some(Instant::now()));
+        if let Some(job) = next
+            && Box::pin(job.run()).await.is_err()
+        {
             let backoff = retries.get(&job.name).map_or(MIN_BACKOFF, |it| it.backoff * 2);
             let backoff = backoff.min(MAX_FILM_BACKOFF);
             retries.insert(job.name.clone(), Retry { backoff, at: Instant::now() + backoff });
         }
-        Ok(())
+        Ok(cleaned?)
     }
 
     /// Prints an event. A closed output does not stop the work.

@@ -39,9 +39,10 @@ documented! {
         #[method(name = "upload_v1_tasks", with_extensions)]
         async fn tasks(&self, worker: Worker) -> RpcResult<Tasks>;
 
-        /// The poster or subtitles of a link, in hexadecimal, for the upload worker. Unsafe.
+        /// The poster or subtitles of a link, in hexadecimal, for the upload worker; null if it has none of
+        /// this name. Unsafe.
         #[method(name = "upload_v1_attachment", with_extensions)]
-        async fn attachment(&self, link: String, name: String) -> RpcResult<String>;
+        async fn attachment(&self, link: String, name: String) -> RpcResult<Option<String>>;
 
         /// Saves what the upload worker has done for a revision of a link, and returns the link. Saves nothing
         /// and returns null if the link is gone, or has another revision. Unsafe.
@@ -104,12 +105,16 @@ impl UploadApiServer for UploadRpc {
         run(&self.0, |uploads| async move { uploads.tasks(worker).await }).await
     }
 
-    async fn attachment(&self, ext: &Extensions, link: String, name: String) -> RpcResult<String> {
+    async fn attachment(
+        &self,
+        ext: &Extensions,
+        link: String,
+        name: String,
+    ) -> RpcResult<Option<String>> {
         check_if_safe(ext)?;
-        run(
-            &self.0,
-            |uploads| async move { uploads.attachment(&link, &name).await.map(hex::encode) },
-        )
+        run(&self.0, |uploads| async move {
+            Ok(uploads.attachment(&link, &name).await?.map(hex::encode))
+        })
         .await
     }
 

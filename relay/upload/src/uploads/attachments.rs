@@ -66,12 +66,12 @@ impl Uploads {
     }
 
     /// The poster or subtitles of a link, for the worker.
-    pub async fn attachment(&self, link: &str, name: &str) -> Result<Vec<u8>, Error> {
+    pub async fn attachment(&self, link: &str, name: &str) -> Result<Option<Vec<u8>>, Error> {
         let _state = self.state().await?;
-        let link = self.link(link).filter(|link| link.attachments.contains_key(name));
-        self.spool
-            .read_link_attachment(&link.ok_or(Error::NotFound("attachment"))?.name, name)
-            .await
+        match self.link(link).filter(|link| link.attachments.contains_key(name)) {
+            Some(link) => self.spool.read_link_attachment(&link.name, name).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     /// Keeps the attachments of a complete upload for the worker. Returns their names and lengths.

@@ -1,5 +1,7 @@
 //! The node's side of the upload worker: the tasks that it gets, and the reports that it makes.
 
+use std::collections::BTreeSet;
+
 use nsn_base::clock::unix_ms;
 use nsn_relay::ContentId;
 use schemars::JsonSchema;
@@ -70,6 +72,20 @@ pub struct Tasks {
     pub descriptions: Vec<Link>,
     /// The films to retire.
     pub retirements: Vec<Retirement>,
+    /// Addresses of the other accounts that have links here. Only their own workers can change those.
+    pub other_accounts: BTreeSet<String>,
+}
+
+/// The place of a waiting film in the order of work. The lowest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// A film that may be paid for must stay among the tasks, or the worker would delete its file.
+    is_new: bool,
+    /// A person waits for a new upload, but not for an adopted one.
+    is_adopted: bool,
+    /// When its invitation last got a film, so that invitations take turns.
+    served_ms: Option<u64>,
+    revision: u64,
 }
 
 /// The file of the worker, so that uploads wait for it across restarts.
@@ -116,23 +132,37 @@ impl State {
     fn tasks(&self, account: &str) -> Tasks {
         let mut films = Vec::new();
         let mut descriptions = Vec::new();
-        for link in self.invitations().flat_map(|it| &it.links) {
-            match link.publication.as_ref().filter(|it| it.account == account) {
-                Some(Publication { state: PublicationState::Waiting, .. }) => films.push(link),
-                Some(Publication {
-                    state: PublicationState::Done, is_described: false, ..
-                }) => descriptions.push(link),
-                _ => {}
+        let mut other_accounts = BTreeSet::new();
+        for invitation in self.invitations() {
+            let served_ms = invitation
+                .links
+                .iter()
+                .flat_map(|it| &it.publication)
+                .map(|it| it.finished_ms)
+                .max();
+
+            for link in &invitation.links {
+                let Some(publication) = &link.publication else { continue };
+                let revision = publication.revision;
+                if publication.account != account {
+                    other_accounts.insert(publication.account.clone());
+                } else if publication.state == PublicationState::Waiting {
+                    let is_new = !publication.is_begun(link.content_id);
+                    films.push((
+                        Rank { is_new, is_adopted: revision == ADOPTED, served_ms, revision },
+                        link,
+                    ));
+                } else if publication.state == PublicationState::Done && !publication.is_described {
+                    descriptions.push(link);
+                }
             }
         }
-        // A person waits for a new upload, but not for an adopted one.
-        films.sort_by_key(|link| {
-            link.publication.as_ref().map(|it| (it.revision == ADOPTED, it.revision))
-        });
+        films.sort_by_key(|(rank, _)| *rank);
 
         let retirements = self.invitations().flat_map(|it| &it.retirements);
         Tasks {
-            films: films.into_iter().take(MAX_TASKS).cloned().collect(),
+            other_accounts,
+            films: films.into_iter().take(MAX_TASKS).map(|(_, link)| link.clone()).collect(),
             descriptions: descriptions.into_iter().take(MAX_TASKS).cloned().collect(),
             retirements: retirements
                 .filter(|it| it.account == account)

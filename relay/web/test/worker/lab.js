@@ -20,7 +20,7 @@ export class Lab {
         const settings = join(this.folder, 'nsn.toml');
         await writeFile(settings, 'http.upload.room = "1GiB"');
         const roles = '--alice --validator --force-authoring --super-node --relay'.split(' ');
-        this.node = await Node.start(this.folder, 'node', [...roles, `--nsn-config=${settings}`]);
+        this.node = await Node.start(this.folder, 'node', [...roles, `--nsn-config=${settings}`], { chain: 'dev-fast' });
         await this.findSite();
 
         const operator = await keyFile(this.folder, 'Dave');
@@ -32,6 +32,14 @@ export class Lab {
     async findSite() {
         this.url = `http://${await until('HTTP', async () => (await this.node.call('relay_v1_status'))?.http?.http)}`;
         await until('a serving node', async () => (await this.get('health')).ok);
+    }
+
+    /** Stops the node, changes its files, and starts it again. */
+    async restartAfter(change) {
+        await this.node.stop();
+        await change();
+        await this.node.restart();
+        await this.findSite();
     }
 
     command = (...args) => nsnNode(...args, `--rpc=http://${this.node.address}`);

@@ -1,7 +1,7 @@
 /** The upload worker beside a real node: `npm run test:worker`. Needs `NSN_NODE`, ffmpeg and bubblewrap. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
-import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
+import { cp, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
@@ -83,7 +83,7 @@ test('a worker that is killed at each step pays nothing twice', async (context) 
     };
 
     const uploader = await lab.invite('killed');
-    const film = await uploader.upload(await makeFilm('killed.mkv', { size: '1280x720', seconds: 12 }));
+    const film = await uploader.upload(await makeFilm('killed.mkv', { seconds: 10 }));
     await worker.event('packing');
     await restart();
     await until('progress', async () => (await uploader.status()).activity?.percent > 0);
@@ -244,6 +244,33 @@ test('a worker does not start without a sandbox, or twice', async (context) => {
     await assert.rejects(run(...command), { code: 1, stderr: /another upload worker/ });
 });
 
+test('a restored backup neither pays again nor undoes a later version', async (context) => {
+    const uploads = join(folder, 'node/uploads');
+    const backUp = (name) => cp(uploads, join(folder, name), { recursive: true });
+    const restore = (name) => lab.restartAfter(() => cp(join(folder, name), uploads, { recursive: true }));
+
+    await (await lab.startWorker(context, [])).kill();
+    const uploader = await lab.invite('restored');
+    const film = await uploader.upload(await makeFilm('draft.mkv'));
+    await backUp('waiting');
+    const worker = await lab.startWorker(context, []);
+    await uploader.finished(film);
+    await backUp('done');
+    await uploader.upload(await makeFilm('final.mkv'), `link=${film.name}`);
+    const { content_id: id } = await uploader.finished(film);
+    const calls = await lab.calls();
+
+    await restore('waiting');
+    assert.equal((await uploader.finished(film)).content_id, id);
+    assert.equal(await lab.calls(), calls);
+
+    await restore('done');
+    assert.equal(await played(film), id);
+    await uploader.remove(film);
+    await worker.event('retired');
+    assert.equal((await lab.registration(id)).state, 'retired');
+});
+
 test('a worker beside an emptied node retires nothing, and still renews', async (context) => {
     const worker = await lab.startWorker(context, ['--weeks=1']);
     const uploader = await lab.invite('lost');
@@ -253,10 +280,7 @@ test('a worker beside an emptied node retires nothing, and still renews', async 
     const statesBefore = await states();
     const calls = await lab.calls();
 
-    await lab.node.stop();
-    await rm(join(folder, 'node/uploads'), { recursive: true });
-    await lab.node.restart();
-    await lab.findSite();
+    await lab.restartAfter(() => rm(join(folder, 'node/uploads'), { recursive: true }));
     const newcomer = await lab.invite('new');
     await until('the worker', async () => (await newcomer.status()).worker?.is_running);
     await sleep(5000);

@@ -3,7 +3,7 @@
 use std::{io, os::unix::net::UnixDatagram};
 
 use nsn_relay::ContentId;
-use nsn_runtime::AccountId;
+use nsn_runtime::{AccountId, Balance};
 use nsn_upload::Link;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -12,6 +12,7 @@ use crate::{
     Error,
     content::{Registrar, link::Change, steps::set_link, wait_for_pool},
     progress::Bar,
+    text::units,
     tx::{Signer, lock_name},
 };
 
@@ -64,6 +65,23 @@ impl<'a> Account<'a> {
 }
 
 impl TurnGuard<'_> {
+    /// Fails unless a payment leaves a reserve for the fees of removals: as much as the deposit of a content.
+    pub(super) async fn require_balance(&self, amount: Balance) -> Result<(), Error> {
+        let Registrar { chain, signer, .. } = &self.registrar;
+        let needed = amount.saturating_add(chain.deposits().content);
+        let (balance, _) = chain.account(signer.account()).await?;
+        if balance >= needed {
+            return Ok(());
+        }
+
+        Err(Error::Argument(format!(
+            "the account needs {} UNIT for this and a reserve, and has {}: send UNIT to {}",
+            units(needed),
+            units(balance),
+            signer.account()
+        )))
+    }
+
     /// Gives the link on the chain this film, and the title and description that the node has.
     pub(super) async fn set_link(&self, link: &Link, id: ContentId) -> Result<(), Error> {
         let change = Change {

@@ -5,6 +5,7 @@ use std::{
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use crate::{Error, disk::free_bytes, text::size};
@@ -47,7 +48,7 @@ impl WorkFolder {
             let entry = entry?;
             let name = entry.file_name();
             if name.to_string_lossy().strip_suffix(JOB_SUFFIX).is_some_and(|job| !is_open(job)) {
-                fs::remove_dir_all(entry.path())?;
+                remove_all(&entry.path())?;
             }
         }
         Ok(())
@@ -57,9 +58,18 @@ impl WorkFolder {
 /// Creates a folder, or empties it.
 pub(super) fn create_empty(path: &Path) -> io::Result<()> {
     if path.exists() {
-        fs::remove_dir_all(path)?;
+        remove_all(path)?;
     }
     create(path)
+}
+
+/// Deletes a folder, also if the sandbox has taken the permissions from a folder in it.
+pub(super) fn remove_all(path: &Path) -> io::Result<()> {
+    fs::remove_dir_all(path).or_else(|_| {
+        // chmod follows no symbolic links within a folder.
+        Command::new("chmod").args(["-R", "u+rwX", "--"]).arg(path).output()?;
+        fs::remove_dir_all(path)
+    })
 }
 
 fn create(path: &Path) -> io::Result<()> {

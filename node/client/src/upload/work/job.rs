@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use nsn_relay::{
-    ContentId,
+    BlobId, ContentId,
     client::ViewError,
     offer::LocalContent,
     wire::{Code, ExchangeError},
@@ -18,16 +18,18 @@ use crate::{
     Error,
     catalogue::{self, Terms},
     content::{
-        Entry, Registrar,
+        Entry, link,
         steps::{FilmBytes, offer, registered_title},
     },
     progress::Bar,
-    text::units,
+    tx::Chain,
 };
 
-/// What the account needs beside the rent of a film, in deposits of a content: one for the film, up to four for
-/// its link, and the rest for the fees of removals.
-const NEEDED_DEPOSITS: Balance = 6;
+/// The deposits for a film and for its link with the longest description, in deposits of a content.
+const MAX_DEPOSITS: Balance = 5;
+
+/// The failure of a film that root has taken down, or that the operator has retired by hand.
+const WITHDRAWN: &str = "The film was withdrawn from the network.";
 
 /// A revision of a link that waits for its finished film.
 pub(super) struct Job<'a> {
@@ -92,6 +94,11 @@ impl<'a> Job<'a> {
     }
 
     async fn publish(&self) -> Result<(), Stop> {
+        if self.adopt_linked_film().await? {
+            self.print("done", "done, since the chain has its film already");
+            return Ok(());
+        }
+
         self.print("packing", "making the film");
         let packed = self.step(Stage::Converting, async |bar| Ok(self.pack(bar).await?)).await?;
 
@@ -119,6 +126,34 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
+    /// Tells the node of a film that the link has on the chain, if the node has forgotten it in a restore. Returns
+    /// whether that film is of this revision or a later one.
+    async fn adopt_linked_film(&self) -> Result<bool, Stop> {
+        let Worker { args, account, node, .. } = self.worker;
+        let chain = Chain::connect(&args.node.rpc_url).await?;
+        let Some(linked) = link::read(&chain, &account.id, &self.link.name).await? else {
+            return Ok(false);
+        };
+
+        let content_id = ContentId(BlobId(linked.target.content));
+        let is_known = self.link.finished_ids().any(|id| id == content_id);
+        let copies = match catalogue::content(&chain, content_id).await? {
+            Some(it) if it.state == State::TakenDown => return Err(Stop::Failed(WITHDRAWN)),
+            Some(it) if it.state == State::Active && !is_known => it.copies,
+            _ => return Ok(false),
+        };
+
+        let manifest = node.manifest(content_id).await.map_err(Stop::Delayed)?;
+        let linked_revision =
+            manifest.media_type().rsplit('.').next().and_then(|it| it.parse().ok());
+        let is_current = linked_revision >= Some(revision(&self.link));
+        let report = match is_current {
+            true => Report::Done { content_id, copies, message: String::new() },
+            false => Report::Registering { content_id },
+        };
+        self.report(report).await.map(|_| is_current)
+    }
+
     /// Pays for a film, unless an earlier attempt has. Returns the number of its copies.
     async fn register(&self, content: &LocalContent, bar: &mut Bar) -> Result<u8, Stop> {
         let turn = self.worker.account.take_turn().await?;
@@ -126,7 +161,7 @@ impl<'a> Job<'a> {
         let known = catalogue::content(&registrar.chain, content.id()).await?;
         match &known {
             Some(it) if matches!(it.state, State::Retired | State::TakenDown) => {
-                return Err(Stop::Failed("The film was withdrawn from the network."));
+                return Err(Stop::Failed(WITHDRAWN));
             }
             Some(it) if it.publisher != self.worker.account.id => {
                 return Err(Stop::Failed(
@@ -134,7 +169,9 @@ impl<'a> Job<'a> {
                 ));
             }
             Some(_) => {}
-            None => self.require_balance(registrar, content.len()).await?,
+            None => {
+                turn.require_balance(self.price(&registrar.chain, content.len()).await?).await?
+            }
         }
 
         // Within the turn, so that a retirement either prevents the payment or follows it.
@@ -151,23 +188,11 @@ impl<'a> Job<'a> {
             .copies)
     }
 
-    /// Fails if the account could not retire films after paying for one of `len` bytes.
-    async fn require_balance(&self, registrar: &Registrar, len: u64) -> Result<(), Error> {
-        let Worker { args, account, .. } = self.worker;
-        let chain = &registrar.chain;
+    /// The most that a film of `len` bytes and its link cost.
+    async fn price(&self, chain: &Chain, len: u64) -> Result<Balance, Error> {
+        let args = self.worker.args;
         let rent = Terms::read(chain).await?.rent(len, args.copies, args.weeks);
-        let needed = rent.saturating_add(chain.deposits().content.saturating_mul(NEEDED_DEPOSITS));
-
-        let (balance, _) = chain.account(&account.id).await?;
-        if balance >= needed {
-            return Ok(());
-        }
-        Err(Error::Argument(format!(
-            "the account needs {} UNIT for this film and a reserve, and has {}: send UNIT to {}",
-            units(needed),
-            units(balance),
-            account.address()
-        )))
+        Ok(rent.saturating_add(chain.deposits().content.saturating_mul(MAX_DEPOSITS)))
     }
 
     async fn set_link(&self, id: ContentId) -> Result<(), Stop> {
@@ -185,11 +210,14 @@ impl<'a> Job<'a> {
         work: impl AsyncFnOnce(&mut Bar) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
         let mut bar = Bar::new("", true);
-        let percent = bar.percent();
+        let latest = bar.percent();
+        let mut percent = 0;
         let mut work = Box::pin(work(&mut bar));
 
         loop {
-            let progress = Report::Progress { stage, percent: *percent.borrow() };
+            // The bar begins again after the first copy.
+            percent = u8::max(percent, *latest.borrow());
+            let progress = Report::Progress { stage, percent };
             // A conversion goes on while the node restarts.
             if matches!(self.report(progress).await, Err(Stop::Outdated)) {
                 return Err(Stop::Outdated);

@@ -1,20 +1,22 @@
 //! The worker's requests to its node.
 
-use std::{io, path::Path};
+use std::path::Path;
 
 use jsonrpsee::rpc_params;
 use nsn_relay::{
-    ContentId, Progress,
+    ContentId, Manifest, Progress,
     client::{Config, PartFile, Viewer},
 };
 use nsn_upload::{Link, Report, Tasks, Worker};
 use tokio::sync::watch;
 
-use super::{Work, folder::require_space};
+use super::Work;
 use crate::{
     Error,
     content::addresses_of,
+    print_remark,
     rpc::{Rpc, answers::Shards},
+    text::escape,
 };
 
 /// The node that takes the uploads.
@@ -36,7 +38,12 @@ impl Node {
 
         let worker = Worker { account, converts: args.convert, takes_all: args.all_uploads };
         let node = Self { rpc, worker };
-        node.tasks().await.map(|_| node)
+        for other in node.tasks().await?.other_accounts {
+            print_remark(escape(&format!(
+                "warning: earlier uploads belong to the account {other}, and only a worker with its key can change, retire or renew them"
+            )));
+        }
+        Ok(node)
     }
 
     pub(super) async fn tasks(&self) -> Result<Tasks, Error> {
@@ -53,27 +60,33 @@ impl Node {
     }
 
     pub(super) async fn attachment(&self, link: &Link, name: &str) -> Result<Vec<u8>, Error> {
-        let digits: String =
+        let digits: Option<String> =
             self.rpc.call("upload_v1_attachment", rpc_params![&link.name, name]).await?;
-        Ok(hex::decode(digits).map_err(io::Error::other)?)
+        let bytes = digits.and_then(|digits| hex::decode(digits).ok());
+        bytes.ok_or_else(|| Error::Argument(format!("the node no longer has {name}")))
     }
 
-    /// Saves a content as a file in an existing folder, and returns its media type.
-    pub(super) async fn download(&self, id: ContentId, path: &Path) -> Result<String, Error> {
+    pub(super) async fn manifest(&self, id: ContentId) -> Result<Manifest, Error> {
+        let viewer = self.viewer().await?;
+        let fetched = Box::pin(viewer.manifest(id)).await;
+        viewer.close().await;
+        Ok(fetched?.0)
+    }
+
+    /// Saves a content as a file.
+    pub(super) async fn download(&self, id: ContentId, path: &Path) -> Result<(), Error> {
+        let file = PartFile::open(path, id)?;
+        let viewer = self.viewer().await?;
+        let downloaded =
+            Box::pin(viewer.download(&file, &watch::Sender::new(Progress::START))).await;
+        viewer.close().await;
+        Ok(downloaded.map(drop)?)
+    }
+
+    async fn viewer(&self) -> Result<Viewer, Error> {
         let address = addresses_of(&self.rpc).await?.first().copied();
         let address = address.ok_or_else(|| Error::Argument("the node serves no shards".into()))?;
-        let viewer = Viewer::connect(address, None, Config::default()).await?;
-
-        let downloading = async {
-            let (manifest, _) = viewer.manifest(id).await?;
-            require_space(&path.with_file_name(""), manifest.total_len())?;
-
-            let progress = watch::Sender::new(Progress::START);
-            Ok(viewer.download(&PartFile::open(path, id)?, &progress).await?.media_type)
-        };
-        let downloaded = Box::pin(downloading).await;
-        viewer.close().await;
-        downloaded
+        Ok(Viewer::connect(address, None, Config::default()).await?)
     }
 }
 

@@ -25,7 +25,7 @@ use tokio::{
 
 use super::{
     POLL_INTERVAL,
-    folder::{create_empty, require_space},
+    folder::{create_empty, remove_all, require_space},
     job::Job,
 };
 use crate::{
@@ -67,7 +67,7 @@ impl Job<'_> {
         create_empty(&self.folder)?;
         let packed = self.write_film(bar).await;
         // A full disk must not keep smaller films waiting.
-        let packed = packed.inspect_err(|_| drop(fs::remove_dir_all(&self.folder)))?;
+        let packed = packed.inspect_err(|_| drop(remove_all(&self.folder)))?;
 
         let film = self.folder.join(FILM);
         spawn_blocking(move || json_file::sync(&film)).await.map_err(io::Error::from)??;
@@ -78,7 +78,10 @@ impl Job<'_> {
     async fn write_film(&self, bar: &mut Bar) -> Result<Packed, Error> {
         let original = self.folder.join(ORIGINAL);
         let film = self.folder.join(FILM);
-        let media_type = self.worker.node.download(self.link.content_id, &original).await?;
+        let manifest = self.worker.node.manifest(self.link.content_id).await?;
+        let media_type = manifest.media_type().to_owned();
+        require_space(&self.folder, manifest.total_len())?;
+        self.worker.node.download(self.link.content_id, &original).await?;
 
         let mut notes = Vec::new();
         let is_playable = !self.link.is_private() && may_be_film(&media_type);
@@ -138,7 +141,7 @@ impl Job<'_> {
         packer.kill().await?;
         // Otherwise a full disk would count as a fault of the film.
         require_space(&self.folder, 0)?;
-        fs::remove_dir_all(scratch)?;
+        remove_all(&scratch)?;
         outcome
     }
 

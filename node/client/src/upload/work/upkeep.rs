@@ -1,6 +1,9 @@
 //! What the worker does for finished films: it retires them, changes their titles, and renews them.
 
+use std::collections::{BTreeSet, HashSet, VecDeque};
+
 use nsn_overview::WARNING_WEEKS;
+use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{RuntimeCall, catalogue::State};
 use nsn_upload::{Report, Retirement};
 use pallet_catalogue::Call;
@@ -22,18 +25,15 @@ impl Worker<'_> {
     /// Retires the films whose removal the node has recorded. A film that the node merely lacks stays, or a lost
     /// disk would delete the copies too.
     pub(super) async fn retire(&self) -> Result<(), Error> {
-        let retirements = self.node.tasks().await?.retirements;
-        if retirements.is_empty() {
+        if self.node.tasks().await?.retirements.is_empty() {
             return Ok(());
         }
 
         let turn = self.account.take_turn().await?;
         let Registrar { chain, signer, .. } = &turn.registrar;
-        let terms = Terms::read(chain).await?;
-        let mut calls = Vec::new();
-        for retirement in &retirements {
-            calls.extend(self.calls_for(retirement, chain, &terms).await?);
-        }
+        // Read again within the turn, since a job may have set a link meanwhile.
+        let retirements = self.node.tasks().await?.retirements;
+        let calls = self.calls_for(&retirements, chain).await?;
         if !calls.is_empty() {
             chain.submit_shared(signer, batch(calls), 0).await?;
         }
@@ -49,52 +49,68 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// The calls that a retirement still needs.
+    /// The calls that these retirements still need, each once.
     async fn calls_for(
         &self,
-        retirement: &Retirement,
+        retirements: &[Retirement],
         chain: &Chain,
-        terms: &Terms,
     ) -> Result<Vec<RuntimeCall>, Error> {
-        let Retirement { link: name, content_id, .. } = retirement;
-        let mut calls = Vec::new();
-
-        let link = link::read(chain, &self.account.id, name).await?;
-        if link.is_some_and(|link| link.target.content == content_id.0.0) {
-            calls.push(Call::set_link { name: name.as_str().into(), target: None }.into());
+        let mut names = BTreeSet::new();
+        let mut ids: HashSet<_> = retirements.iter().map(|it| it.content_id).collect();
+        for retirement in retirements {
+            let Some(link) = link::read(chain, &self.account.id, &retirement.link).await? else {
+                continue;
+            };
+            let linked_id = ContentId(BlobId(link.target.content));
+            if retirement.is_link_removed || linked_id == retirement.content_id {
+                names.insert(link.name);
+                ids.insert(linked_id);
+            }
         }
-        if let Some(content) = catalogue::content(chain, *content_id).await?
-            && content.publisher == self.account.id
-            && terms.is_renewable(&content)
-        {
-            calls.push(Call::retire { number: content.number }.into());
+
+        let terms = Terms::read(chain).await?;
+        let mut calls: Vec<_> =
+            names.into_iter().map(|name| Call::set_link { name, target: None }.into()).collect();
+        for id in ids {
+            if let Some(content) = catalogue::content(chain, id).await?
+                && content.publisher == self.account.id
+                && terms.is_renewable(&content)
+            {
+                calls.push(Call::retire { number: content.number }.into());
+            }
         }
         Ok(calls)
     }
 
-    /// Writes changed titles and descriptions to the chain.
+    /// Writes changed titles and descriptions to the chain. One that fails does not hold up the others.
     pub(super) async fn describe(&self) -> Result<(), Error> {
-        for waiting in self.node.tasks().await?.descriptions {
-            let turn = self.account.take_turn().await?;
-            // Read again within the turn, since a job may have moved the link meanwhile.
-            let links = self.node.tasks().await?.descriptions;
-            let Some(link) = links.iter().find(|link| link.name == waiting.name) else { continue };
-
-            let id = link.played_id();
-            let content = catalogue::content(&turn.registrar.chain, id).await?;
-            if content
-                .is_some_and(|it| it.state == State::Active && it.publisher == self.account.id)
-            {
-                turn.set_link(link, id).await?;
-            }
-
-            let report = Report::Described {
-                title: link.title.clone(),
-                description: link.description.clone(),
-            };
-            self.node.report(link, report).await?;
+        let mut result = Ok(());
+        for link in self.node.tasks().await?.descriptions {
+            result = result.and(self.describe_link(&link.name).await);
         }
-        Ok(())
+        result
+    }
+
+    async fn describe_link(&self, name: &str) -> Result<(), Error> {
+        let turn = self.account.take_turn().await?;
+        let chain = &turn.registrar.chain;
+        let links = self.node.tasks().await?.descriptions;
+        let Some(link) = links.iter().find(|link| link.name == name) else { return Ok(()) };
+
+        // The film stays that of the chain, which may be newer than a restored backup.
+        if let Some(linked) = link::read(chain, &self.account.id, name).await?
+            && let id = ContentId(BlobId(linked.target.content))
+            && let Some(content) = catalogue::content(chain, id).await?
+            && content.state == State::Active
+            && content.publisher == self.account.id
+        {
+            turn.require_balance(0).await?;
+            turn.set_link(link, id).await?;
+        }
+
+        let report =
+            Report::Described { title: link.title.clone(), description: link.description.clone() };
+        self.node.report(link, report).await.map(drop)
     }
 
     /// Renews all films of the account whose rent ends soon, also those that the node does not know any more.
@@ -104,10 +120,21 @@ impl Worker<'_> {
         let renewal =
             BulkRenewal::plan(&chain, &self.account.id, MIN_PAID_WEEKS.min(weeks), weeks).await?;
 
-        for numbers in renewal.batches() {
+        let mut batches: VecDeque<_> = renewal.batches().collect();
+        while let Some(numbers) = batches.pop_front() {
             let turn = self.account.take_turn().await?;
             let Registrar { chain, signer, .. } = &turn.registrar;
             let Some(payment) = renewal.payment(chain, numbers).await? else { continue };
+
+            // A low balance still renews the films that end first.
+            let affordable = turn.require_balance(payment.amount).await;
+            if affordable.is_err() && numbers.len() > 1 {
+                let (sooner, later) = numbers.split_at(numbers.len() / 2);
+                batches.push_front(later);
+                batches.push_front(sooner);
+                continue;
+            }
+            affordable?;
             chain.submit_shared(signer, payment.call, payment.amount).await?;
 
             let films = count(payment.films as u64, "film");
