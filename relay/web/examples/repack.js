@@ -18,6 +18,7 @@ export async function repack(file, onProgress) {
     if (!(await cache.match(keyOf(file)))) await cache.put(keyOf(file), new Response(await convert(file, onProgress)));
 
     const saved = await cache.match(keyOf(file));
+    if (!saved) throw new Error('This browser cannot keep the repacked film.');
     return new File([await saved.blob()], `${file.name.replace(/\.\w+$/, '')}.mp4`);
 }
 
@@ -40,5 +41,6 @@ async function convert(file, onProgress) {
 
     conversion.onProgress = onProgress;
     await conversion.execute();
+    if (!output.target.buffer) throw new Error('The repacked film is empty.');
     return output.target.buffer;
 }

@@ -163,6 +163,7 @@ fn cure(name: &str) -> &'static str {
         "Catalogue.NoRoom" => {
             "; half of the room that storage nodes have for so many copies is promised already: try later, or with fewer copies"
         }
+        "Catalogue.AlreadyLinked" => "; a film has one link, which `nsn-node link list` shows",
         "Catalogue.BadSize" => "; the content is empty or larger than the limit of 64 GiB",
         "Catalogue.BadTime" => "; the paid time would end more than 104 weeks ahead: lower --weeks",
         "Catalogue.NotBound" => "; `nsn-node peer bind` binds the node to the account",

@@ -13,7 +13,7 @@ use std::{
 use clap::Args;
 use nsn_media::{DetectedFilm, Table, check, detect_film};
 use nsn_upload::{POSTER, language_of};
-use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, nice, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -30,6 +30,9 @@ const CONVERTED: &str = "original.converted";
 
 /// Stack of each thread of ffmpeg, in bytes. It counts as memory, and a large machine gets hundreds of threads.
 const STACK_LEN: u64 = 2 << 20;
+
+/// How much lower the priority of a conversion is, so that the node's viewers come first.
+const NICENESS: i32 = 10;
 
 /// Maximum length of a poster or subtitles that are taken from a film file, in bytes.
 const MAX_PART: u64 = 16 << 20;
@@ -91,7 +94,8 @@ impl Pack {
         set(Resource::Data, self.max_memory)?;
         set(Resource::Fsize, self.max_len)?;
         set(Resource::Stack, STACK_LEN)?;
-        Ok(set(Resource::Core, 0)?)
+        set(Resource::Core, 0)?;
+        Ok(nice(NICENESS).map(drop)?)
     }
 
     async fn pack(&self) -> Result<Outcome, Error> {

@@ -15,7 +15,7 @@ async fn commands_take_links_and_keep_their_keys_secret() {
 
     let page = format!("(https://films.example/film/{name}?t=3).");
     assert!(stdout(node.run(&["content", "nodes", &page, "--json"]).await).contains(&film.id));
-    network.sign(PUBLISHER, &format!("link set again --content {name}")).await.unwrap();
+    network.sign(PUBLISHER, &format!("link set talk --title Talk --content {name}")).await.unwrap();
     for command in ["renew --weeks=1", "take-down", "release"] {
         let done = network.sign(Alice, &format!("content {command} {page}")).await.unwrap();
         assert_eq!(done["content_id"], film.id, "{command}");
