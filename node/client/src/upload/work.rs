@@ -101,7 +101,7 @@ pub struct Work {
     max_time: Duration,
 
     /// Maximum memory for the conversion of one film.
-    #[arg(long, value_name = "SIZE", default_value = "4GiB", value_parser = parse_size)]
+    #[arg(long, value_name = "SIZE", default_value = "8GiB", value_parser = parse_size)]
     max_memory: u64,
 
     #[command(flatten)]
