@@ -202,7 +202,9 @@ export class NsnVideo extends Base {
 
     private options(): Options {
         const text = (name: string): string | undefined => this.getAttribute(name) ?? undefined;
-        const relays = (text('relays') ?? this.linkAddress()?.site)?.split(/\s+/).filter(Boolean);
+        // A page that names its node may fill `src` with the text of a user, who must not choose the relay.
+        const site = text('rpc') && !text('link') ? undefined : this.linkAddress()?.site;
+        const relays = (text('relays') ?? site)?.split(/\s+/).filter(Boolean);
         return { relays, rpc: text('rpc'), region: text('region') };
     }
 

@@ -26,7 +26,9 @@ export interface LinkAddress {
 
 /** Reads the address of a film as people paste it, or its end. */
 export function parseLink(text: string): LinkAddress {
-    const [, path = '', key] = /^([^?#]*)[^#]*(?:#(?:.*?&)??k=([\w-]*))?/.exec(text.trim()) ?? [];
+    // Mail programs may encode the mark before a key, which must not reach a relay as part of the name.
+    const pasted = text.trim().replace(/%23k(=|%3D)/i, '#k=');
+    const [, path = '', key] = /^([^?#]*)[^#]*(?:#(?:.*?&)??k=([\w-]*))?/.exec(pasted) ?? [];
     // A bare name is typed, not pasted. Shortening it could name another link.
     const address = path.includes('/') ? path.replace(SUFFIX, '') : path;
 

@@ -17,6 +17,7 @@ test('a pasted link names its site, film and key', () => {
                 }
                 for (const folder of ['private', 'private/embed']) {
                     assert.deepEqual(asLink(`${site}/${folder}/${name}?t=3#k=${KEY}${suffix}`), { site, name, key: KEY });
+                    assert.deepEqual(asLink(`${site}/${folder}/${name}%23k=${KEY}${suffix}`), { site, name, key: KEY });
                 }
             }
         }

@@ -78,6 +78,7 @@ async function inspectFile(file) {
 
     if (!facts) {
         field('film').value = '';
+        inspection = Promise.resolve();
         throw new Error(`“${file.name}” cannot be read: choose it again, or another file`);
     }
     worker = overview.worker;
