@@ -3,6 +3,7 @@
  * Each stage adds cells to the table, and the last test compares them with the manual. main.js runs this file.
  */
 import assert from 'node:assert/strict';
+import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { publish } from '../../dist/publish.js';
@@ -13,7 +14,7 @@ import { connect, laptop } from './hosts.js';
 import { backUp, destroy, emptyCache, first, foundNetwork, invite, keyOf, partner, restart, restore, servers, startWorker, waitForPartners } from './network.js';
 import { checkRemoval, denyAtPartner, removeUploads } from './removals.js';
 import { at, contentAt, frameOf, get, serves, stateOf, tracesOf } from './requests.js';
-import { Column, readTable } from './table.js';
+import { CHANGE_SECONDS, Column, readTable } from './table.js';
 import { watch, withBrowser } from './viewer.js';
 import { until } from './waiting.js';
 import { FEW_WEEKS, parseFilm } from './ways.js';
@@ -58,6 +59,13 @@ test('films come in', { concurrency: true }, (context) =>
     ]));
 
 test('ordinary files play under their first links', (context) => watchFiles(context, first, files));
+
+test('`content get` at the partner takes the link of an upload without the worker', async () => {
+    const { link, id } = columns.find(({ name }) => name === 'invitation').film;
+    const copy = join(laptop.folder, 'copy.mp4');
+    await laptop.nsnNode('content', 'get', at(partner, link), '--output', copy, '--rpc', partner.url);
+    assert.ok((await readFile(copy)).equals((await get(contentAt(first, id))).bytes));
+});
 
 test('both relays restart', async (context) => {
     await Promise.all([restart(first), restart(partner)]);
@@ -105,6 +113,14 @@ test('the restored node knows its invitations and removals', async () => {
     });
 
     for (const [mode] of MODES) assert.deepEqual(await tracesOf(first, removals[mode].alone), []);
+});
+
+test('the original of a barred upload is served no more', async () => {
+    const { original } = columns.find(({ name }) => name === 'invitation with worker').film;
+    for (const host of [first, partner]) {
+        const isRefused = async () => [404, 451].includes((await get(contentAt(host, original))).status);
+        await until(`a refusal of the original by ${host.name}`, isRefused, CHANGE_SECONDS);
+    }
 });
 
 test('each cell of the table in the manual is what another relay answers, and each "no" has a remedy', async () => {

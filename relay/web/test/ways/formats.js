@@ -62,7 +62,7 @@ export async function dropFiles(page, files) {
 
     const progress = await followProgress(page);
     for (const file of files) file.id = await waitForWorker(invitation, file.link);
-    assert.match(progress, /Converting [1-9]\d?\s%[^]*Copied to 3 storage nodes/);
+    assert.match(progress, /Converting\s[1-9]\d?\s%[^]*Copied to 3 storage nodes/);
 
     const rows = () => page.$$eval('#films .publication', (all) => all.map((it) => it.innerText));
     await until('three copies in each row', async () => (await rows()).filter((row) => row.includes('Copied to 3')).length === files.length);

@@ -12,7 +12,7 @@ import { becomes, until } from './waiting.js';
 import { openWays } from './ways.js';
 
 /** Seconds within which viewers see a change, as docs/links.md says, and one more block or two. */
-const CHANGE_SECONDS = 75;
+export const CHANGE_SECONDS = 75;
 
 /** Seconds for a relay to find the storage nodes of a film after its start. */
 const SEARCH_SECONDS = 30;
@@ -163,8 +163,13 @@ export class Column {
         return this.#observe('can be barred by root', async () => {
             const { link, id } = this.film;
             await signed('root', first, 'content', 'take-down', link, ...(this.registration ? [] : ['--unregistered']));
-            const isBarred = async (url) => (await get(url)).status === 451;
-            return becomes(async () => (await isBarred(at(partner, link))) && isBarred(contentAt(partner, id)), CHANGE_SECONDS);
+
+            const answers = async (url, status) => (await get(url)).status === status;
+            // The first node tells its partners nothing about a link of its own that it withholds.
+            const linkStatus = link.includes('/film/-/') ? 404 : 451;
+            const isBarred = async () =>
+                (await answers(contentAt(partner, id), 451)) && (await answers(at(first, link), 451)) && answers(at(partner, link), linkStatus);
+            return becomes(isBarred, CHANGE_SECONDS);
         });
     }
 }
