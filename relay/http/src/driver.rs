@@ -187,7 +187,8 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
         tasks.spawn(shared_url::watch(url, prober()?, problems.clone()));
     }
     if config.partners.is_some() {
-        let client = Arc::new(PartnerClient::new(prober()?, &network));
+        let client =
+            Arc::new(PartnerClient::new(prober()?, network.overview.clone(), network.policy));
         network.links.set_client(Arc::clone(&client));
         let poller = RemovalPoller {
             client: Arc::clone(&client),

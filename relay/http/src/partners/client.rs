@@ -4,7 +4,7 @@ use super::{
     MAX_PARTNERS, MAX_URLS, is_trusted,
     probe::{Prober, Query, resolve},
 };
-use crate::{network::Network, public_url::PublicUrl};
+use crate::public_url::PublicUrl;
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use http::Response;
@@ -31,8 +31,12 @@ pub(crate) struct PartnerClient {
 }
 
 impl PartnerClient {
-    pub(crate) fn new(prober: Prober, network: &Network) -> Self {
-        Self { prober, overview: network.overview.clone(), policy: network.policy }
+    pub(crate) fn new(
+        prober: Prober,
+        overview: watch::Receiver<Arc<Overview>>,
+        policy: AddressPolicy,
+    ) -> Self {
+        Self { prober, overview, policy }
     }
 
     /// At most [`MAX_PARTNERS`] partners, first those that may be asked.

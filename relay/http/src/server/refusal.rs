@@ -24,7 +24,10 @@ use std::{
     convert::Infallible,
     net::IpAddr,
     pin::pin,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 use tokio::{
@@ -76,6 +79,9 @@ impl HandshakeBudget {
 }
 
 /// Answers the first request of a connection, or those that HTTP/2 has sent with it, and closes it.
+///
+/// After a page or a script, an HTTP/2 connection stays open for [`TIMEOUT`]. Chromium does not repeat all requests
+/// that meet a closing connection, and a player without one of its scripts never starts.
 pub(crate) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut builder: auto::Builder<TokioExecutor>,
@@ -84,17 +90,38 @@ pub(crate) async fn serve(
     front: Arc<Front>,
 ) {
     let requested = CancellationToken::new();
+    let finished = CancellationToken::new();
+    let has_page = Arc::new(AtomicBool::new(false));
     let service = service_fn(|request: Request<Incoming>| {
         requested.cancel();
+        let request = request.map(drop);
         let reason = reason.clone();
         let front = Arc::clone(&front);
-        async move { Ok::<_, Infallible>(respond(&request.map(drop), addr, reason, &front).await) }
+        let finished = finished.clone();
+        let has_page = Arc::clone(&has_page);
+
+        async move {
+            let response = respond(&request, addr, reason, &front).await;
+            if response.status().is_success() && matches!(route(request.uri()), Ok(Route::Page(_)))
+            {
+                has_page.store(true, Relaxed);
+            } else if !has_page.load(Relaxed) {
+                finished.cancel();
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     builder.http1().keep_alive(false);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
 
     let waited = timeout(TIMEOUT, requested.run_until_cancelled(connection.as_mut())).await;
-    if matches!(waited, Ok(None)) {
+    if !matches!(waited, Ok(None)) {
+        return;
+    }
+
+    let served = timeout(TIMEOUT, finished.run_until_cancelled(connection.as_mut())).await;
+    let is_closed = matches!(served, Ok(Some(_)));
+    if !is_closed {
         connection.as_mut().graceful_shutdown();
         let _ = timeout(TIMEOUT, connection).await;
     }

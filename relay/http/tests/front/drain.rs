@@ -1,6 +1,11 @@
 //! What present and new viewers get from a node that is busy or drains.
 
 use crate::node::{Node, body, eventually, noise};
+use bytes::Bytes;
+use http::Request;
+use http_body_util::Empty;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use nsn_relay::gateway::{BUSY_LOAD, FULL_LOAD};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
@@ -77,4 +82,27 @@ async fn shared_name_closes_the_port_when_drained() {
         .unwrap()
         .drain_by(Instant::now() + Duration::from_secs(3600));
     assert!(eventually(10, async || !is_open().await).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drained_node_sends_the_scripts_of_a_page_on_one_connection() {
+    let (node, film) = paced(1_000).await;
+    node.relay.drain();
+    let get = |path: &str| {
+        Request::get(format!("http://localhost{path}")).body(Empty::<Bytes>::new()).unwrap()
+    };
+    assert!(eventually(10, async || node.get(&film, &[]).await.status() == 503).await);
+
+    let stream = TcpStream::connect(node.status.http.unwrap()).await.unwrap();
+    let (mut page, connection) =
+        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    let connection = tokio::spawn(connection);
+
+    for (path, status) in
+        [("/web/page/dom.js", 200), (film.as_str(), 503), ("/web/page/relays.js", 200)]
+    {
+        assert_eq!(page.send_request(get(path)).await.unwrap().status(), status, "{path}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(eventually(15, async || connection.is_finished()).await);
 }
