@@ -6,7 +6,7 @@ use nsn_relay::{ContentId, content::PRIVATE_TYPE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Link, NewUpload, Publication, Retirement, text};
+use crate::{Error, FinishedFilm, Link, NewUpload, Publication, Retirement, text};
 
 /// Maximum length of an invitation's name.
 const MAX_NAME: usize = 32;
@@ -112,9 +112,13 @@ impl Invitation {
             return Some(id);
         }
 
-        let mut finished =
-            self.links.iter().flat_map(|it| &it.publication).flat_map(|it| &it.films);
-        finished.find(|it| it.content_id == id || it.original_id == id).map(|it| it.original_id)
+        self.finished_films()
+            .find(|it| it.content_id == id || it.original_id == id)
+            .map(|it| it.original_id)
+    }
+
+    pub(crate) fn finished_films(&self) -> impl Iterator<Item = FinishedFilm> {
+        self.links.iter().flat_map(|it| &it.publication).flat_map(|it| &it.films).copied()
     }
 
     /// Removes an upload, its links, and what the worker has made of it.

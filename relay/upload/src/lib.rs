@@ -8,7 +8,7 @@
 //!
 //! | module | content |
 //! | --- | --- |
-//! | `invitation`, `record` | what is saved of an invitation and of an upload |
+//! | `invitation`, `record`, `worker` | what is saved of an invitation, of an upload and of the upload worker |
 //! | `links` | the links of invitations, as the pages read them |
 //! | `publication` | what the upload worker has made of a link, and still has to do; pure |
 //! | `admission` | whether an upload may begin, and which ones expire; pure |
@@ -33,6 +33,7 @@ mod spool;
 mod tests;
 pub mod text;
 mod uploads;
+mod worker;
 
 pub use config::Config;
 pub use error::Error;
@@ -40,6 +41,5 @@ pub use invitation::{Invitation, UploadedFilm};
 pub use links::{Link, LinkChange, Listing};
 pub use publication::{FinishedFilm, Publication, PublicationState, Report, Retirement, Stage};
 pub use record::{NewUpload, Outcome, POSTER, Record, language_of};
-pub use uploads::{
-    Activity, Body, Catalogue, Deps, Registration, SuperNode, Tasks, Uploads, Worker, WorkerStatus,
-};
+pub use uploads::{Body, Catalogue, Deps, Registration, SuperNode, Tasks, Uploads};
+pub use worker::{Activity, Worker, WorkerStatus};

@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     Error, Record, admission::Records, invitation::SavedInvitation, record::SHARD_LEN,
-    uploads::SavedWorker,
+    worker::SavedWorker,
 };
 
 /// Name of the file with the bytes of an upload.

@@ -9,7 +9,7 @@ mod invitations;
 mod receive;
 mod removal;
 mod store;
-mod worker;
+mod tasks;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -20,11 +20,10 @@ use tokio::sync::{Mutex, MutexGuard, Notify, OnceCell, OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::receive::Bodies;
-pub(crate) use self::worker::SavedWorker;
 pub use self::{
     gateway::{Catalogue, Registration},
     receive::Body,
-    worker::{Activity, Tasks, Worker, WorkerStatus},
+    tasks::Tasks,
 };
 use crate::{
     Config, Error, Invitation, NewUpload, Outcome, Record,
@@ -33,6 +32,7 @@ use crate::{
     links::LinkIndex,
     secret,
     spool::Spool,
+    worker::SavedWorker,
 };
 
 const NO_UPLOAD: Error = Error::NotFound("upload; it may have expired");

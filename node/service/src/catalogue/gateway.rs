@@ -24,6 +24,12 @@ impl nsn_upload::Catalogue for Catalogue {
         })
     }
 
+    fn is_taken_down(&self, id: ContentId) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            matches!(self.registration(id).await, Ok(Some(it)) if it.state == State::TakenDown)
+        })
+    }
+
     fn storage_nodes(&self, id: ContentId) -> BoxFuture<'_, Vec<Recipient>> {
         let recipient = |ContentNode { provider, .. }| Recipient {
             peer_id: provider.peer.to_string(),

@@ -20,6 +20,10 @@ impl Catalogue for TestCatalogue {
         })
     }
 
+    fn is_taken_down(&self, _: ContentId) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
+
     fn storage_nodes(&self, _: ContentId) -> BoxFuture<'_, Vec<Recipient>> {
         Box::pin(async { Vec::new() })
     }

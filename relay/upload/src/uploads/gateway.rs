@@ -33,6 +33,9 @@ pub trait Catalogue: Send + Sync + 'static {
     /// The active registration of a content. Fails with [`Error::NotRegistered`] or [`Error::Busy`].
     fn registration(&self, id: ContentId) -> BoxFuture<'_, Result<Registration, Error>>;
 
+    /// Whether root has taken a registered content down; false if that is not known now.
+    fn is_taken_down(&self, id: ContentId) -> BoxFuture<'_, bool>;
+
     /// The storage nodes of a content in the order of responsibility; none if they are not known now.
     fn storage_nodes(&self, id: ContentId) -> BoxFuture<'_, Vec<Recipient>>;
 

@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use nsn_base::{clock::unix_ms, sync::lock};
 use nsn_relay::ContentId;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{State, Uploads};
-use crate::{Error, Record};
+use crate::{Error, FinishedFilm, Invitation, Record};
 
 /// Time that the removal of a film waits while another one is stored.
 const ORIGIN_WAIT: Duration = Duration::from_secs(10);
+
+/// Interval at which the finished films are checked for takedowns.
+const TAKEDOWN_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Uploads {
     /// Removes a film of the token's invitation, and its links. Returns a sentence if viewers can still get it.
@@ -56,11 +59,7 @@ impl Uploads {
 
     /// Takes a film from an invitation, and from the origin if no other one lists it. The caller has locked the origin.
     pub(super) async fn remove_from(&self, name: &str, id: ContentId) -> Result<(), Error> {
-        let holders = self.state().await?.holders(id);
-        if holders == [name] {
-            self.relay()?.remove_content(id).await.map_err(|error| error.source)?;
-            self.node.on_removed(id);
-        }
+        self.delete_unless_shared(name, id).await?;
 
         let mut state = self.state().await?;
         self.change(&mut state, name, |it| it.invitation.remove_film(id)).await?;
@@ -75,6 +74,56 @@ impl Uploads {
         let ended = ended.map(|(_, upload)| upload).collect();
         drop(state);
         self.discard(ended).await
+    }
+
+    /// Deletes a film from the origin if only this invitation lists it. The caller has locked the origin.
+    async fn delete_unless_shared(&self, name: &str, id: ContentId) -> Result<(), Error> {
+        let holders = self.state().await?.holders(id);
+        if holders == [name] {
+            self.relay()?.remove_content(id).await.map_err(|error| error.source)?;
+            self.node.on_removed(id);
+        }
+        Ok(())
+    }
+
+    /// Removes the originals of the finished films that root takes down, which have other bytes and so are not
+    /// barred. Their links stay, and are refused. Runs until the disk fails.
+    pub(super) async fn follow_takedowns(&self) -> Result<(), Error> {
+        loop {
+            sleep(TAKEDOWN_INTERVAL).await;
+            let names =
+                self.state().await?.names_where(|it| self.denied_films(it).next().is_some());
+            for name in names {
+                match self.remove_taken_down(&name).await {
+                    // The node is stopping, or the invitation has just ended.
+                    Ok(()) | Err(Error::Busy(_) | Error::NotFound(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+    }
+
+    async fn remove_taken_down(&self, name: &str) -> Result<(), Error> {
+        let saved = self.state().await?.invitations.get(name).cloned();
+        let invitation = saved.ok_or(Error::NotFound("invitation"))?.invitation;
+        let denied: Vec<_> = self.denied_films(&invitation).collect();
+
+        for film in denied {
+            // The operator's own denial can be undone, so it deletes nothing.
+            if self.catalogue.is_taken_down(film.content_id).await {
+                let _origin = self.origin.lock().await;
+                self.delete_unless_shared(name, film.original_id).await?;
+                self.unlist(&mut *self.state().await?, name, film.original_id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The finished films of an invitation that this node withholds, and whose originals it still has.
+    fn denied_films(&self, invitation: &Invitation) -> impl Iterator<Item = FinishedFilm> {
+        invitation
+            .finished_films()
+            .filter(|it| self.is_denied(it.content_id) && invitation.has_film(it.original_id))
     }
 
     /// Lists a film under the link of another invitation that has it, once its first uploader has removed it.

@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 impl Uploads {
     /// Runs until it is dropped, or the disk fails.
     pub async fn run(&self) -> Result<(), Error> {
-        tokio::try_join!(self.store_all(), self.deliver_all()).map(drop)
+        tokio::try_join!(self.store_all(), self.deliver_all(), self.follow_takedowns()).map(drop)
     }
 
     /// The uploads that have all their bytes, and no outcome yet.

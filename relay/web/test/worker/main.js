@@ -166,6 +166,19 @@ test('subtitles are added without the film', async (context) => {
     assert.deepEqual(await readdir(join(folder, 'node/uploads/attachments')), []);
 });
 
+test('a takedown removes the original too, and a new poster does not bring the film back', async (context) => {
+    const worker = await lab.startWorker(context, ['--convert']);
+    const uploader = await lab.invite('barred');
+    const film = await uploader.upload(await makeFilm('barred.mkv', { seconds: 1 }));
+    await uploader.finished(film);
+
+    await lab.command('content', 'take-down', film.link, '--key-file', await keyFile(folder, 'Alice'));
+    await until('the removal', async () => (await lab.get(`v1/content/${film.id}`)).status === 404);
+    await uploader.request('PUT', `/links/${film.name}/poster.jpg`, Buffer.from([0xff, 0xd8]));
+    assert.match((await worker.event('failed')).message, /withdrawn/);
+    assert.equal((await lab.get(`film/${film.path}`)).status, 451);
+});
+
 async function makeNoise() {
     await writeFile(join(folder, 'noise.mp4'), Buffer.concat([Buffer.from('\0\0\0\x0cftypisom'), randomBytes(5000)]));
     return join(folder, 'noise.mp4');

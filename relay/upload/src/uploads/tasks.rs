@@ -9,58 +9,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{State, Uploads};
 use crate::{
-    Error, Invitation, Link, NewUpload, Publication, PublicationState, Report, Retirement, Stage,
+    Error, Invitation, Link, NewUpload, Publication, PublicationState, Report, Retirement,
     publication::ADOPTED,
+    worker::{Activity, SavedWorker, Worker, WorkerStatus},
 };
 
 /// Maximum number of tasks of each kind in an answer.
 const MAX_TASKS: usize = 100;
 
-/// Time without a request after which the worker counts as stopped.
-const RUNNING_MS: u64 = 30_000;
-
-/// Time without a request after which new uploads no longer wait for the worker.
-const LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
-
 /// Interval at which the time of its last request is saved.
 const SAVE_INTERVAL_MS: u64 = 3_600_000;
-
-/// What an upload worker says about itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "UploadWorker")]
-pub struct Worker {
-    /// Address of its account.
-    pub account: String,
-    /// Whether it converts films.
-    pub converts: bool,
-    /// Whether it also registers the films of uploaders that have not asked for that.
-    pub takes_all: bool,
-}
-
-/// The worker as the upload page shows it.
-#[derive(Clone, Debug, Serialize)]
-pub struct WorkerStatus {
-    /// Address of its account.
-    pub account: String,
-    /// Whether it converts films.
-    pub converts: bool,
-    /// Whether it has made a request lately.
-    pub is_running: bool,
-    /// What it does now, for any invitation.
-    #[serde(skip)]
-    pub activity: Option<Activity>,
-}
-
-/// What the worker does now.
-#[derive(Clone, Debug, Serialize)]
-pub struct Activity {
-    /// Name of the link.
-    pub link: String,
-    /// The step.
-    pub stage: Stage,
-    /// How much of the step is done.
-    pub percent: u8,
-}
 
 /// What a worker has to do: at most 100 tasks of each kind.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -88,29 +46,9 @@ struct Rank {
     revision: u64,
 }
 
-/// The file of the worker, so that uploads wait for it across restarts.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct SavedWorker {
-    #[serde(flatten)]
-    worker: Worker,
-    /// Time of its last request, in milliseconds since 1970.
-    seen_ms: u64,
-    #[serde(skip)]
-    activity: Option<Activity>,
-}
-
 impl State {
     pub(super) fn worker_status(&self, now_ms: u64) -> Option<WorkerStatus> {
-        let SavedWorker { worker, seen_ms, activity } = self.worker.clone()?;
-        let silence_ms = now_ms.saturating_sub(seen_ms);
-        let is_running = silence_ms < RUNNING_MS;
-
-        (silence_ms < LIFETIME_MS).then(|| WorkerStatus {
-            account: worker.account,
-            converts: worker.converts,
-            is_running,
-            activity: activity.filter(|_| is_running),
-        })
+        self.worker.as_ref()?.status(now_ms)
     }
 
     /// The account with which the worker will register an upload.
