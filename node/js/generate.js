@@ -35,7 +35,7 @@ function codec(schema) {
 /** The method for the option `rpc` of polkadot.js. */
 function definition({ name, description, params, result, 'x-message': message, 'x-unsubscribe': unsubscribe }) {
     const parameters = params.map(({ name, required, schema }) => {
-        return { name, type: codec(schema), isOptional: !required };
+        return { name, type: schema.items ? `Vec<${codec(schema.items)}>` : codec(schema), isOptional: !required };
     });
     const type = codec((message ?? result).schema);
     // polkadot.js puts the section in front of these names.
@@ -46,7 +46,8 @@ function definition({ name, description, params, result, 'x-message': message, '
 /** The method's type in polkadot.js. */
 function signature({ name, params }) {
     const parameters = params.map(({ name, required, schema }) => {
-        const types = typesOf(schema).map((type) => (type === 'integer' ? 'number' : type));
+        const names = { integer: 'number', array: `${schema.items?.type}[]` };
+        const types = typesOf(schema).map((type) => names[type] ?? type);
         return `${name}${required ? '' : '?'}: ${types.join(' | ')}`;
     });
     return `Call<'${name}', [${parameters.join(', ')}]>`;

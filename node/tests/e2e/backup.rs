@@ -110,6 +110,9 @@ async fn use_every_feature(node: &Node, validator: &Node, dir: &Path) -> Handout
     node.wait_providers(&cached.id).await;
     stdout(node.run(&["relay", "pin", &cached.id]).await);
 
+    let removed = node.publish_film("removed.mp4", 2_000).await.id;
+    stdout(node.run(&["content", "remove", &removed]).await);
+
     let denied = node.publish_film("denied.mp4", 1_000).await.id;
     node.call("content_v1_setPicture", rpc_params![&denied, "ffd8"]).await;
     stdout(node.run(&["relay", "deny", &denied]).await);
@@ -133,6 +136,9 @@ async fn observe(node: &Node, handouts: &Handouts) -> BTreeMap<String, Value> {
         let film = until(TIMEOUT, link, plays).await;
         seen.insert(link.clone(), json!(blake3::hash(&film.body).to_string()));
     }
+
+    let removals = curl(&node.url("/v1/removals").await, &[]).await;
+    seen.insert("removals".into(), serde_json::from_slice(&removals.body).unwrap());
 
     for method in ["system_localPeerId", "content_v1_list", "upload_v1_list", "p2p_v1_bans"] {
         seen.insert(method.to_owned(), node.query(method).await);

@@ -207,7 +207,11 @@ fn check_list(list: &Value, released: &Value) {
     assert_eq!(list.len(), released.len());
     for (item, released) in list.iter().zip(released) {
         for (field, value) in released.as_object().unwrap() {
-            assert_eq!(item[field], *value, "{field}");
+            if value[0].is_object() {
+                check_list(&item[field], value);
+            } else {
+                assert_eq!(item[field], *value, "{field}");
+            }
         }
     }
 }
