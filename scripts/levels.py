@@ -74,9 +74,8 @@ OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/
 NAT_LAB = "scripts/natlab scripts/natlab.sh"
 LINES = "scripts/lines scripts/lines.sh scripts/transcripts.py"
 FAULTS = f"{LINES} docs/network.md docs/machines.md"
-WEB = "relay/web scripts/web.sh scripts/media"
-WEB_WITH_NODES = f"{WEB} node/js/test/network.js"
-LIVE = "relay/web scripts/live.sh scripts/media"
+WEB = "relay/web node/js/test/nodes.js scripts/web.sh scripts/media"
+LIVE = "relay/web node/js/test/nodes.js scripts/live.sh scripts/media"
 DOCUMENTS = "scripts/documents.py scripts/transcripts.py"
 DAPPS = f"node/js docs/examples docs/dapps.md docs/indexing.md scripts/clients.sh {DOCUMENTS}"
 BOOK = "scripts/book scripts/book.sh scripts/links.py scripts/setup/tools.sh docs/book.toml docs/SUMMARY.md"
@@ -148,7 +147,7 @@ DEFAULT = Level(
         LOST_FOUNDER,
         Step("a dApp", "scripts/clients.sh short", DAPPS, "--npm", fast=True),
         Step("a browser", "scripts/web.sh short", WEB, "--chromium --npm", untested=f"{CHAIN} {OVERLAY}", fast=True),
-        Step("an upload worker", "scripts/web.sh worker-short", WEB_WITH_NODES, "--chromium --npm", untested=OVERLAY),
+        Step("an upload worker", "scripts/web.sh worker-short", WEB, "--chromium --npm", untested=OVERLAY),
         LIVE_STREAM,
         *COMMON,
         Step(
@@ -204,12 +203,12 @@ FULL = Level(
             "--monitoring",
         ),
         Step("clients of dApps", "scripts/clients.sh", DAPPS, "--npm", fast=True),
-        Step("publishing from dApps", "scripts/web.sh publish", WEB_WITH_NODES, "--web"),
-        Step("upload worker", "scripts/web.sh worker", WEB_WITH_NODES, "--chromium --npm"),
+        Step("publishing from dApps", "scripts/web.sh publish", WEB, "--web"),
+        Step("upload worker", "scripts/web.sh worker", WEB, "--chromium --npm"),
         Step(
             "ways to publish",
             "scripts/web.sh ways",
-            f"{WEB_WITH_NODES} docs/reference/ways.md docs/backup.md",
+            f"{WEB} docs/reference/ways.md docs/backup.md",
             "--chromium --browsers --nat --npm",
             root=True,
             alone=True,

@@ -118,7 +118,7 @@ enter_copy() {
     (cd "$1" && npm_packages)
     copy=$(mktemp -d)
     trap 'rm -rf "$copy"' EXIT
-    git ls-files -z --cached --others --exclude-standard "$1" docs/live-server.md node/js/package.json node/js/test/network.js scripts |
+    git ls-files -z --cached --others --exclude-standard "$1" docs/live-server.md node/js/package.json node/js/test/nodes.js scripts |
         xargs -0 cp --parents -t "$copy"
     ln -s "$PWD/$1/node_modules" "$copy/$1/"
     cd "$copy/$1" || return

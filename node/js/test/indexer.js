@@ -3,14 +3,13 @@
  * The tests share one chain, and each builds on those before it.
  */
 import assert from 'node:assert/strict';
-import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { readFile, writeFile } from 'node:fs/promises';
 import { after, before, describe, test } from 'node:test';
 import { options } from '@nsn/types/polkadot';
 import { ApiPromise, Keyring, WsProvider } from '@polkadot/api';
 import { compactStripLength, hexToU8a } from '@polkadot/util';
 import { cryptoWaitReady } from '@polkadot/util-crypto';
+import { folder } from './nodes.js';
 import { Recipe, readCommands } from './recipe.js';
 
 /** First byte of a general extrinsic of version 5. */
@@ -27,7 +26,7 @@ const alice = keyring.addFromUri('//Alice');
 const bob = keyring.addFromUri('//Bob');
 const dave = keyring.addFromUri('//Dave');
 
-const recipe = new Recipe(await mkdtemp(join(tmpdir(), 'nsn-indexer.')));
+const recipe = new Recipe(folder);
 let api;
 
 const publish = (id) => api.tx.catalogue.publish(`0x${id}`, 1000, 2, 4, 'video/mp4', 'Grüße');
@@ -62,8 +61,8 @@ async function apply(...calls) {
 /** Returns the first audit report up to block `last`, in bytes without the length. */
 async function findReport(last) {
     for (let height = 1; height <= last; height++) {
-        const hash = await recipe.node.call('chain_getBlockHash', [height]);
-        const { block } = await recipe.node.call('chain_getBlock', [hash]);
+        const hash = await recipe.node.call('chain_getBlockHash', height);
+        const { block } = await recipe.node.call('chain_getBlock', hash);
 
         const report = block.extrinsics.find((hex) => api.tx.audits.report.is(api.createType('Extrinsic', hex).method));
         if (report) return compactStripLength(hexToU8a(report))[1];
@@ -88,7 +87,7 @@ async function assertRefused(text, message) {
 describe('the indexer of docs/indexing.md', { timeout: 600_000 }, () => {
     before(async () => {
         await recipe.start();
-        api = await ApiPromise.create({ provider: new WsProvider(`ws://${recipe.node.address}`), ...options });
+        api = await ApiPromise.create({ provider: new WsProvider(recipe.node.ws), ...options });
 
         await recipe.run('Publish a film');
         await recipe.run('Build the indexer');
@@ -98,7 +97,6 @@ describe('the indexer of docs/indexing.md', { timeout: 600_000 }, () => {
     after(async () => {
         await api?.disconnect();
         await recipe.stop();
-        await rm(recipe.folder, { recursive: true, force: true });
     });
 
     test('a block with an audit report does not stop it', async () => {

@@ -5,8 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
-import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
+import { readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { after, test } from 'node:test';
@@ -16,23 +15,22 @@ import openrpc from '@open-rpc/meta-schema';
 import { ApiPromise, Keyring, WsProvider } from '@polkadot/api';
 import { Ajv } from 'ajv';
 import { fill } from './fill.js';
-import { nsnNode, startNetwork, until } from './network.js';
+import { startNetwork } from './network.js';
+import { folder, PROGRAM, run as runProgram, stopAll, until } from './nodes.js';
 
 const EXAMPLES = join(import.meta.dirname, '../../../docs/examples');
 
-const folder = await mkdtemp(join(tmpdir(), 'nsn-clients.'));
-const { origin, relay } = await startNetwork(folder);
-const api = await ApiPromise.create({ provider: new WsProvider(`ws://${origin.address}`), ...options });
+const { origin, relay } = await startNetwork();
+const api = await ApiPromise.create({ provider: new WsProvider(origin.ws), ...options });
 after(async () => {
     await api.disconnect();
-    await Promise.all([origin.stop(), relay.stop()]);
-    await rm(folder, { recursive: true, force: true });
+    stopAll();
 });
 
 const bob = new Keyring({ type: 'sr25519' }).addFromUri('//Bob');
 
 /** Runs a command at the super-node. */
-const command = (...args) => nsnNode(...args, '--rpc-url', `http://${origin.address}`);
+const command = (...args) => origin.command(...args);
 
 /** Publishes a new file on the super-node. Returns its content id. */
 async function publish(name, ...options) {
@@ -50,7 +48,7 @@ async function keyFile(name) {
 
 /** Runs a program at a node. Returns what it prints; fails if it warns of anything. */
 async function run(node, program, ...args) {
-    const env = { ...process.env, NODE: `ws://${node.address}` };
+    const env = { ...process.env, NODE: node.ws };
     const { stdout, stderr } = await promisify(execFile)(program, args, { env, maxBuffer: 1 << 26 });
     assert.equal(stderr, '');
     return stdout;
@@ -60,7 +58,7 @@ const example = (node, name, ...args) => run(node, 'node', join(EXAMPLES, name),
 
 /** Starts the example of js-libp2p with the relay as its only known peer. Returns a function for its next line. */
 async function startPeer(context, genesis, id, file) {
-    const { listen_addrs: addresses, peer_id: peerId } = await relay.waitListening('p2p_v1_status');
+    const { listen_addrs: addresses, peer_id: peerId } = await relay.call('p2p_v1_status');
     const address = `${addresses.find((it) => it.includes('/tcp/'))}/p2p/${peerId}`;
     const program = ['--import', join(import.meta.dirname, 'node20.js'), join(EXAMPLES, 'libp2p/peer.js')];
     const peer = spawn('node', [...program, genesis, address, id, file], { stdio: ['ignore', 'pipe', 'inherit'] });
@@ -73,7 +71,7 @@ async function startPeer(context, genesis, id, file) {
 test('example follow.js prints known and new films, also after a restart', async () => {
     const known = await publish('known.txt');
     await until('the announcement', async () => (await relay.call('content_v1_announced')).length > 0);
-    const env = { ...process.env, NODE: `ws://${relay.address}` };
+    const env = { ...process.env, NODE: relay.ws };
     const follower = spawn('node', [join(EXAMPLES, 'follow.js')], { env, stdio: ['ignore', 'pipe', 'inherit'] });
     const lines = createInterface({ input: follower.stdout })[Symbol.asyncIterator]();
     assert.match((await lines.next()).value, new RegExp(`^${known}, `));
@@ -88,7 +86,7 @@ test('example follow.js prints known and new films, also after a restart', async
 test('js-libp2p fetches a film and exchanges gossip', { timeout: 120_000 }, async (context) => {
     const sample = join(EXAMPLES, '../../scripts/media/sample.mp4');
     const { content_id: id } = JSON.parse(await command('content', 'publish', sample, '--json'));
-    await until('a provider', async () => (await relay.call('content_v1_findProviders', [id]))?.length > 0);
+    await until('a provider', async () => (await relay.call('content_v1_findProviders', id))?.length > 0);
     const payloads = [];
     // polkadot.js resolves a subscription only with its first item.
     const subscribed = api.rpc.p2p.subscribe('tasks', ({ payload }) => payloads.push(payload));
@@ -103,9 +101,9 @@ test('js-libp2p fetches a film and exchanges gossip', { timeout: 120_000 }, asyn
     await until('the message of the peer', () => payloads.includes(hex('hello')));
     context.after(await subscribed);
     // The relay does not sign as gossipsub does, so the peer drops its message.
-    await relay.call('p2p_v1_publish', ['tasks', hex('dropped')]);
+    await relay.call('p2p_v1_publish', 'tasks', hex('dropped'));
     for (const text of ['one', 'two', 'three']) {
-        await origin.call('p2p_v1_publish', ['tasks', hex(text)]);
+        await origin.call('p2p_v1_publish', 'tasks', hex(text));
         assert.equal(await nextLine(), `received "${text}"`);
     }
 });
@@ -208,12 +206,12 @@ test('misspelt parameters are refused by name', async () => {
 
 test('smoldot follows the chain to a finalised block', async () => {
     const file = join(folder, 'chain.json');
-    await nsnNode('export-chain-spec', '--chain=dev', '--raw', '--output', file);
+    (await runProgram(PROGRAM, 'export-chain-spec', '--chain=dev', '--raw', '--output', file)).stdout;
     const bootNodes = (await origin.call('system_localListenAddresses')).filter((address) => address.includes('/ws'));
     await writeFile(file, JSON.stringify({ ...JSON.parse(await readFile(file, 'utf8')), bootNodes }));
 
     const seen = JSON.parse(await run(origin, 'node', join(import.meta.dirname, 'clients/smoldot.js'), file));
-    assert.equal(seen.hash, await origin.call('chain_getBlockHash', [seen.number]));
+    assert.equal(seen.hash, await origin.call('chain_getBlockHash', seen.number));
     assert.equal(seen.stored, seen.number);
     assert.ok(seen.number > 0 && seen.extrinsics > 0);
 });
@@ -229,7 +227,7 @@ test('clients sign, and decode each call and event', async (context) => {
     const hash = await readFile(new URL('../../../runtime/metadata-hash', import.meta.url), 'utf8');
     for (const [client, command] of Object.entries(clients)) {
         await context.test(client, async () => {
-            const printed = await run(origin, ...command, `ws://${origin.address}`, String(blocks), hash);
+            const printed = await run(origin, ...command, origin.ws, String(blocks), hash);
             const decoded = new Set(JSON.parse(printed));
             assert.deepEqual(names.filter((name) => !decoded.has(name)), []);
         });

@@ -4,9 +4,9 @@ import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
 import { cp, readFile, symlink } from 'node:fs/promises';
-import { basename, join, resolve } from 'node:path';
+import { basename, join } from 'node:path';
 import { promisify } from 'node:util';
-import { Node, until } from './network.js';
+import { PROGRAM, startNode, until } from './nodes.js';
 
 const ROOT = join(import.meta.dirname, '../../..');
 const EXAMPLE = 'docs/examples/indexer';
@@ -36,17 +36,15 @@ export class Recipe {
         await symlink(join(ROOT, 'scripts'), join(this.folder, 'scripts'));
 
         const [, chain, options] = /^nsn-node --chain (\S+) --tmp (.*)$/.exec(readCommands('Start a node'));
-        this.node = await Node.start(this.folder, 'node', options.split(' '), { chain });
-        await this.node.waitListening('p2p_v1_status');
-        await this.node.waitListening('relay_v1_status');
+        this.node = await startNode('node', options, { chain });
     }
 
     /** Runs the commands below a heading. Returns what they print. */
     async run(heading, cwd = this.folder) {
-        const wrapper = `nsn-node() { "$NSN_NODE" "$@" --rpc-url http://${this.node.address}; }`;
+        const wrapper = `nsn-node() { "$NSN_NODE" "$@" --rpc-url ${this.node.rpc}; }`;
         const env = {
             ...process.env,
-            NSN_NODE: resolve(process.env.NSN_NODE),
+            NSN_NODE: PROGRAM,
             npm_config_audit: 'false',
             npm_config_prefer_offline: 'true',
         };
@@ -57,7 +55,7 @@ export class Recipe {
 
     /** Starts the indexer. Its messages go to `log`, and `exit` resolves when it has ended. */
     startIndexer() {
-        const [program, ...args] = readCommands('Run it').replace('127.0.0.1:9944', this.node.address).split(' ');
+        const [program, ...args] = readCommands('Run it').replace('127.0.0.1:9944', new URL(this.node.rpc).host).split(' ');
         this.indexer = spawn(program, args, { cwd: this.project, stdio: ['ignore', 'ignore', 'pipe'] });
         this.exit = once(this.indexer, 'close');
 
@@ -72,13 +70,16 @@ export class Recipe {
     }
 
     /** Waits until the index meets a condition, and returns it. Fails if the indexer exits. */
-    waitFor(what, condition) {
-        return until(what, async () => {
-            assert.equal(this.indexer.exitCode, null, this.log);
+    async waitFor(what, condition) {
+        const found = await until(what, async () => {
+            if (this.indexer.exitCode !== null) return true;
 
             const index = existsSync(this.file) && (await this.readIndex());
             return index && condition(index) && index;
         });
+        assert.equal(this.indexer.exitCode, null, this.log);
+
+        return found;
     }
 
     /** Waits until the index includes a block, and returns the index. */

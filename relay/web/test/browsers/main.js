@@ -6,22 +6,18 @@
  */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
-import { mkdtemp, readFile, rm } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { readFile } from 'node:fs/promises';
 import { after, test } from 'node:test';
+import { folder, PROGRAM, startNode } from '../nodes.js';
 import { publish, startRelay } from '../relay.js';
 import { makeCases } from './cases.js';
 import { browsers, open } from './launch.js';
 import { makeFilm, makeLadder, makeParts } from './media.js';
-import { startNode } from './node.js';
 import { startSite } from './site.js';
 
-const folder = await mkdtemp(join(tmpdir(), 'nsn-web.'));
 const running = [];
-after(async () => {
+after(() => {
     for (const one of running) one.kill();
-    await rm(folder, { recursive: true, force: true, maxRetries: 5 });
 });
 
 /** Keeps something that is ended after the tests. */
@@ -37,12 +33,11 @@ const relay = (faults) => keep(startRelay([film], faults));
 
 /** The relay of the film, and a playlist with the relay that has it. */
 async function publishAll() {
-    const program = process.env.NSN_NODE;
-    if (!program) {
+    if (!PROGRAM) {
         const ladder = await makeLadder(folder);
         return [await relay(), { id: ladder.at(-1).id, relay: await keep(startRelay(ladder)) }];
     }
-    const node = await keep(startNode(program, folder));
+    const node = await keep(startNode('node', '--dev --super-node'));
     assert.equal(await node.publish(file), film.id);
     return [node, { id: await node.publish(...(await makeParts(folder))), relay: node, hasParts: true }];
 }

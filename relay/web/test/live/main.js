@@ -13,8 +13,8 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import axeCore from 'axe-core';
 import { browsers } from '../browsers/launch.js';
-import { until } from '../pages/remote.js';
-import { ALICE, folder, run, startNode, startSender, stopAll } from './network.js';
+import { folder, released, run, startNode, stopAll, until } from '../nodes.js';
+import { ALICE, startSender } from './network.js';
 import { openElement, openPage, openPlayer } from './players.js';
 
 const NAME = `<b>"News" & 'more'</b>`;
@@ -46,10 +46,9 @@ async function record(url) {
 
 test('live', async (context) => {
     const players = new Map();
-    let hasFailed = true;
     context.after(async () => {
         await Promise.allSettled([...players.values()].map((player) => player.close()));
-        await stopAll(hasFailed);
+        stopAll();
     });
     /** Each step needs those before it. */
     const step = async (name, body) => {
@@ -72,7 +71,7 @@ test('live', async (context) => {
     ]);
     const to = ['--to', first.address, '--to', second.address];
     let sender = await startSender('sender', near, '--account', 'account.key', '--name', NAME, ...to);
-    const [socket, reported] = [new WebSocket(near.rpc.replace('http', 'ws')), []];
+    const [socket, reported] = [new WebSocket(near.ws), []];
     await once(socket, 'open');
     socket.onmessage = ({ data }) => reported.push(JSON.parse(data).params?.result.event);
     socket.send(JSON.stringify({ jsonrpc: '2.0', id: 1, method: 'live_v1_subscribe' }));
@@ -125,7 +124,7 @@ test('live', async (context) => {
         await until('no encoder', async () => (await sender.log()).includes('encoder disconnected'));
         encoder = sender.encode('320:160');
         await allGoOn('after another picture size');
-        first.child.kill('SIGKILL');
+        first.kill();
         await allGoOn('after the super-node');
     });
 
@@ -167,7 +166,7 @@ test('live', async (context) => {
     for (const version of process.env.NSN_RELEASED ? ['2c9b1cb', '6e46441', 'b303d338', '622e5927'] : []) {
         await step(`${version} keeps and serves the film`, async () => {
             await cp(join(folder, 'second', 'shards'), join(folder, version, 'shards'), { recursive: true });
-            const options = { chain: 'dev', program: join(process.env.NSN_RELEASED, version, 'nsn-node') };
+            const options = { chain: 'dev', program: released(version) };
             const keeper = await startNode(version, '--super-node', options);
             const relay = await startNode(`relay-${version}`, '--relay', { ...options, settings: `[shards.upstream]\nsuper_nodes = ["${keeper.address}"]\n` });
             await far.command('content', 'get', film, '--from', relay.address, '-o', `${version}.mp4`);
@@ -191,5 +190,4 @@ test('live', async (context) => {
         assert.ok((await barred.ended) - barredAt < 1500);
         assert.equal((await fetch(`${second.url}/channel/${ALICE}`)).status, 451);
     });
-    hasFailed = false;
 });

@@ -3,14 +3,13 @@ import assert from 'node:assert/strict';
 import { readdir, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { until } from '../pages/remote.js';
-import { ALICE, folder, startNode, startSender, stopAll } from './network.js';
+import { folder, startNode, stopAll, until } from '../nodes.js';
+import { ALICE, startSender } from './network.js';
 
 const BOB = '5FHneW46xGXgs5mUiveU4sbTyGBzmstUspZC92UhjJM694ty';
 
 test('a film that cannot be registered stops no stream, and the next start registers it', async (context) => {
-    let hasFailed = true;
-    context.after(() => stopAll(hasFailed));
+    context.after(stopAll);
     await writeFile(join(folder, 'bob.key'), '//Bob');
     const node = await startNode('node', '--super-node --rpc-methods=unsafe');
     await node.command('peer', 'bind', '--key-file', 'account.key');
@@ -42,5 +41,4 @@ test('a film that cannot be registered stops no stream, and the next start regis
     const listed = await node.command('content', 'list', '--all', '--json');
     assert.ok(films.length === 2 && films.every((id) => listed.includes(id)), listed);
     assert.deepEqual(await readdir(join(folder, 'live')), []);
-    hasFailed = false;
 });

@@ -1,8 +1,8 @@
 /** One stream from ffmpeg through a super-node and a relay to Chromium, and its film: `scripts/live.sh short`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { until } from '../pages/remote.js';
-import { ALICE, run, startNode, startSender, stopAll } from './network.js';
+import { run, startNode, stopAll, until } from '../nodes.js';
+import { ALICE, startSender } from './network.js';
 import { openElement } from './players.js';
 
 /** Pictures that a player must decode to count as playing. */
@@ -17,8 +17,7 @@ function look() {
 }
 
 test('a stream plays at a relay, and becomes a film', async (context) => {
-    let hasFailed = true;
-    context.after(() => stopAll(hasFailed));
+    context.after(stopAll);
 
     const origin = await startNode('origin', '--super-node', { settings: `shards.live.accept = ["${ALICE}"]` });
     const relay = await startNode('relay', '--relay', { join: origin });
@@ -47,5 +46,4 @@ test('a stream plays at a relay, and becomes a film', async (context) => {
     assert.deepEqual(await sender.ended, [0, null]);
     const [film] = /^[0-9a-f]{64}$/m.exec(await sender.log());
     assert.equal((await plays('the film in the element', film)).verified, true);
-    hasFailed = false;
 });

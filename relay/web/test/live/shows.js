@@ -9,21 +9,20 @@ import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import axeCore from 'axe-core';
-import { freePorts } from '../browsers/node.js';
-import { control, until } from '../pages/remote.js';
-import { ALICE, folder, run, start, startNode, startSender, stopAll } from './network.js';
+import { folder, freePorts, released, run, start, startNode, stopAll, until } from '../nodes.js';
+import { control } from '../pages/remote.js';
+import { ALICE, startSender } from './network.js';
 
 const X264 = '-c:v libx264 -preset ultrafast';
 const LONG = { skip: !process.env.NSN_LONG };
-const RELEASED = process.env.NSN_RELEASED && join(process.env.NSN_RELEASED, 'b303d338', 'nsn-node');
+const RELEASED = released('b303d338');
 
 const words = (text) => text.split(' ').filter(Boolean);
 const ffmpeg = (options) => run('ffmpeg', ...words(`-nostdin -v error -y ${options}`));
 await ffmpeg(`-f lavfi -i testsrc2=s=160x90:r=30 -f lavfi -i anoisesrc=r=48000:seed=1 -t 40 ${X264} -g 30 -c:a aac a.flv`);
 
 const node = await startNode('node', '--super-node');
-let hasFailed = false;
-after(() => stopAll(hasFailed));
+after(stopAll);
 
 const senders = [];
 async function live(...options) {
@@ -34,10 +33,7 @@ async function live(...options) {
 function check(name, options, body) {
     test(name, options, async (context) => {
         context.after(() => senders.forEach((sender) => sender.kill('SIGKILL')));
-        await body(context).catch((error) => {
-            hasFailed = true;
-            throw error;
-        });
+        await body(context);
     });
 }
 
@@ -271,14 +267,13 @@ check('b303d338 gives the same ids, and its recordings open', { skip: !RELEASED 
 });
 
 check('a super-node of b303d338 takes shows', { skip: !RELEASED }, async (context) => {
-    const [port] = await freePorts(1);
-    const old = await startNode('old', `--super-node --http-listen-addr 127.0.0.1:${port}`, { program: RELEASED });
-    context.after(() => old.child.kill('SIGKILL'));
+    const old = await startNode('old', '--super-node', { program: RELEASED });
+    context.after(() => old.kill());
     const sender = await startSender('to old', old, '--account', 'account.key', '--title', 'News');
     senders.push(sender);
     for (const count of [30, 60]) {
         await send(sender, `-frames:v ${count}`);
-        assert.equal((await frames(`http://127.0.0.1:${port}/v1/content/${await endShow(sender)}`)).video.length, count);
+        assert.equal((await frames(`${old.url}/v1/content/${await endShow(sender)}`)).video.length, count);
     }
     await end(sender);
 });
@@ -298,7 +293,7 @@ check('a full disk at the sender splits the show', LONG, async (context) => {
 
 check('a full disk at the super-node holds no stream up', LONG, async (context) => {
     const full = await startNode('full', '--super-node', { settings: "shards.store.reserve = '1000TB'" });
-    context.after(() => full.child.kill('SIGKILL'));
+    context.after(() => full.kill());
     const sender = await startSender('to full', full, '--account', 'account.key', '--folder', 'refused');
     senders.push(sender);
     await send(sender, '-t 3');

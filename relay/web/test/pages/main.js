@@ -6,29 +6,24 @@
  */
 /* global axe, window */
 import assert from 'node:assert/strict';
-import { execFile } from 'node:child_process';
 import { createHash } from 'node:crypto';
-import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
+import { mkdtemp, readdir, readFile, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
-import { promisify } from 'node:util';
 import axeCore from 'axe-core';
 import { answer } from '../../examples/server.js';
 import { browsers } from '../browsers/launch.js';
 import { ffmpeg } from '../browsers/media.js';
-import { startNode } from '../browsers/node.js';
-import { control, until } from './remote.js';
+import { folder, startNode, stopAll, until } from '../nodes.js';
+import { control } from './remote.js';
 import { MARKUP, publishThings } from './things.js';
 
-const folder = await mkdtemp(join(tmpdir(), 'nsn-pages.'));
-const node = await startNode(process.env.NSN_NODE, folder);
+const node = await startNode('node', '--dev --super-node');
 const site = createServer((request, response) => answer(request, response, node.url, request.url.split('?')[1]));
-after(async () => {
-    node.kill();
+after(() => {
+    stopAll();
     site.close().closeAllConnections();
-    await rm(folder, { recursive: true, force: true, maxRetries: 5 });
 });
 const ids = await publishThings(node, folder);
 await new Promise((resolve) => site.listen(0, 'localhost', resolve));
@@ -292,7 +287,7 @@ for (const name of browsers()) {
             const id = await node.publish(join(folder, 'side.mp4'), '--quality', small);
             await open(`embed/${id}?autoplay=1`);
             await state('the file', ({ source, notice, time }) => !source.startsWith('blob:') && !notice && time > 2);
-            await promisify(execFile)(process.env.NSN_NODE, ['content', 'remove', id, '--rpc-url', node.rpc]);
+            await node.command('content', 'remove', id);
         });
 
         await context.test('a slow connection gets the small quality', async () => {

@@ -4,22 +4,10 @@
  */
 import { Buffer } from 'node:buffer';
 import { execFileSync, spawn } from 'node:child_process';
-import { setTimeout as sleep } from 'node:timers/promises';
 import puppeteer from 'puppeteer-core';
-import { freePorts } from '../browsers/node.js';
+import { freePorts, until } from '../nodes.js';
 
 const shell = (command) => execFileSync('sh', ['-c', command], { encoding: 'utf8' }).trim();
-
-/** Waits for a value that is true. The default limit only ends a test that hangs. */
-export async function until(what, condition, seconds = 60) {
-    let failure = '';
-    for (const end = Date.now() + seconds * 1000; Date.now() < end; await sleep(50)) {
-        // Scripts fail while a page is replaced.
-        const value = await condition().catch((error) => void (failure = ` (${error.message})`));
-        if (value) return value;
-    }
-    throw new Error(`not within ${seconds} s: ${what}${failure}`);
-}
 
 async function withPuppeteer(name, downloads) {
     const isChromium = name === 'chromium';
@@ -91,3 +79,5 @@ async function withWebDriver() {
 
 /** Starts a browser, which saves files in the folder `downloads` unless it is WebKit. */
 export const control = (name, downloads) => (name === 'webkit' ? withWebDriver() : withPuppeteer(name, downloads));
+
+export { until };

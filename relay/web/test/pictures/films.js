@@ -1,6 +1,6 @@
 /** Films for the manual's pictures. ffmpeg generates them from formulas, so they contain no third-party footage. */
 import { join } from 'node:path';
-import { folder, run } from '../live/network.js';
+import { folder, run } from '../nodes.js';
 
 /** @typedef {{ title: string, seconds: number, picture: string }} Film `picture` is a filter graph of ffmpeg. */
 

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { ffmpeg } from '../browsers/media.js';
-import { folder, start, startNode, stopAll } from '../live/network.js';
-import { control, until } from '../pages/remote.js';
+import { folder, PROGRAM, start, startNode, stopAll, until } from '../nodes.js';
+import { control } from '../pages/remote.js';
 import { keyFile } from '../publish/network.js';
 import { encode, FILMS } from './films.js';
 
@@ -150,7 +150,7 @@ async function takeNetwork(page, node) {
  */
 async function takeUploadWorker(page, node, file) {
     const options = ['--convert', '--copies=2', '--folder=worker', '--key-file', await keyFile(folder, 'Ferdie'), '--rpc', node.rpc];
-    start('worker', process.env.NSN_NODE, ['upload', 'work', ...options]);
+    start('worker', PROGRAM, ['upload', 'work', ...options]);
 
     const invitation = await node.command('upload', 'invite', 'club', '--quota', '5GiB');
     await page.goto(`${node.url}/upload#${invitation.trim().split('#')[1]}`);
@@ -172,7 +172,6 @@ async function takeUploadWorker(page, node, file) {
 }
 
 const browser = await control('chromium', folder);
-let hasFailed = true;
 try {
     const files = await Promise.all(FILMS.map(encode));
     const node = await startMembers();
@@ -191,8 +190,7 @@ try {
     await takeUpload(page, node, files.at(-1));
     await takeNetwork(page, node);
     await takeUploadWorker(page, node, files[0]);
-    hasFailed = false;
 } finally {
     await browser.close();
-    await stopAll(hasFailed);
+    stopAll();
 }

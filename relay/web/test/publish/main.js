@@ -8,9 +8,8 @@ import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
-import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
+import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
@@ -20,7 +19,7 @@ import { publish } from '../../dist/publish.js';
 import { answer } from '../../examples/server.js';
 import { detectType } from '../../src/upload/detect.js';
 import { CASES, fileOf, withoutLocation } from '../media-cases.js';
-import { until } from '../pages/remote.js';
+import { folder, stopAll, until } from '../nodes.js';
 import { publish as split } from '../relay.js';
 import { run } from '../uploads/clients.js';
 import { person } from '../uploads/page.js';
@@ -39,8 +38,6 @@ const NEWCOMERS = ['Faults', 'Reload', 'Spender', 'Parts', 'Ledger'];
 /** The development chain has no funds for `Poor`. */
 const PUBLISHERS = ['Alice', 'Bob', 'Charlie', 'Dave', 'Poor', ...NEWCOMERS];
 
-const folder = await mkdtemp(join(tmpdir(), 'nsn-publish.'));
-const nodes = [];
 let validator, gateway, storage, options;
 
 const page = async (address) => (await fetch(address)).text();
@@ -76,13 +73,10 @@ async function copies(id) {
 // They wait for blocks most of the time.
 describe('publishing with an account', { concurrency: true, timeout: 600_000 }, () => {
     before(async () => {
-        ({ validator, gateway, storage } = await startNetwork(folder, nodes, PUBLISHERS.map((name) => wallet(name).address)));
+        ({ validator, gateway, storage } = await startNetwork(PUBLISHERS.map((name) => wallet(name).address)));
         options = { gateways: [gateway.url], weeks: 2 };
     });
-    after(async () => {
-        nodes.forEach((node) => node.process.kill('SIGKILL'));
-        await rm(folder, { recursive: true, force: true, maxRetries: 5 });
-    });
+    after(stopAll);
 
     test('a wrong shard and a lost gateway cost one signature', async (context) => {
         const account = wallet('Alice');
@@ -131,10 +125,10 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         const published = await publish(file, account, { ...options, rpc });
         faults.author_submitExtrinsic.push('drop');
         await publish(file, account, { ...options, rpc, title: 'Corrected' });
-        assert.equal((await gateway.call('content_v1_link', [published.id])).title, 'Corrected');
+        assert.equal((await gateway.call('content_v1_link', published.id)).title, 'Corrected');
         assert.deepEqual(Object.values(faults).flat(), []);
 
-        assert.deepEqual(await publish(file, account, { ...options, rpc: await startSocketProxy(context, validator.address) }), published);
+        assert.deepEqual(await publish(file, account, { ...options, rpc: await startSocketProxy(context, new URL(validator.rpc).host) }), published);
         assert.equal(account.signer.count, 2);
     });
 
@@ -150,7 +144,7 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
 
         const [one, other] = await Promise.all([gateway, validator].map(({ url }) => publish(file, { address, signer: { signPayload } }, { gateways: [url], rpc: gateway.url })));
         assert.equal(one.id, other.id);
-        assert.equal(await validator.call('system_accountNextIndex', [address]), 1);
+        assert.equal(await validator.call('system_accountNextIndex', address), 1);
     });
 
     test('a signer of the metadata hash publishes at the front', async () => {
@@ -230,7 +224,7 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         await plays();
         await inspect('wallet');
         assert.equal(account.signer.count, 1);
-        assert.equal((await gateway.call('content_v1_link', [/private\/(.*)#/.exec(link)[1]])).title, '');
+        assert.equal((await gateway.call('content_v1_link', /private\/(.*)#/.exec(link)[1])).title, '');
 
         await gateway.command('content', 'get', link, '-o', join(folder, 'repacked'));
         const probed = await run('ffprobe', '-v', 'error', '-show_entries', 'stream=codec_name:format=format_name', '-of', 'csv', join(folder, 'repacked'));
@@ -272,7 +266,7 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         await shows('весенний');
         await until('the new title', async () => (await found('весенний')).length === 1 && (await found('осенний')).length === 0);
 
-        const second = await publish(randomFile(5000), wallet('Charlie'), { ...options, rpc: `ws://${validator.address}`, link: `${first.link}.` });
+        const second = await publish(randomFile(5000), wallet('Charlie'), { ...options, rpc: validator.ws, link: `${first.link}.` });
         await shows(second.id);
         assert.equal(await createClient().url(`${second.link}&utm_source=x`), `${gateway.url}/v1/content/${second.id}`);
         assert.equal((await (await createClient({ relays: [gateway.url] }).fetch(name)).blob()).size, 5000);
@@ -288,9 +282,9 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
             const refusal = await fetch(`${gateway.url}/${path}/${name}`);
             assert.deepEqual([refusal.status, (await refusal.text()).includes('Лекции')], [451, false]);
         }
-        assert.equal((await gateway.call('content_v1_link', [second.id])).title, '');
+        assert.equal((await gateway.call('content_v1_link', second.id)).title, '');
         await validator.command('link', 'remove', 'lecture', ...key);
-        assert.equal(await validator.call('content_v1_link', [name]), null);
+        assert.equal(await validator.call('content_v1_link', name), null);
     });
 
     test('an invitation removes the location, and each warning is returned once', async () => {
@@ -356,7 +350,7 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
 
         const [, id] = await command(file, '--key-file', key, '--rpc', gateway.url);
         await copies(id);
-        assert.equal((await command(file, '--key-file', key, '--rpc', `ws://${validator.address}`, '--gateway', gateway.url))[1], id);
+        assert.equal((await command(file, '--key-file', key, '--rpc', validator.ws, '--gateway', gateway.url))[1], id);
         const [link, same] = await command(file, '--invitation', invitation);
         assert.equal(same, id);
         assert.match(await page(link), /<h1><bdi>two words</);

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { createDerive, DEV_MINI_SECRET, sr25519, sr25519Derive, ss58Address } from '@polkadot-labs/hdkd-helpers';
 import { TypeRegistry } from '@polkadot/types';
 import { getTxCreator, withMetadataHash } from 'polkadot-api/tx-creator';
-import { Node, nsnNode, until } from '../../../../node/js/test/network.js';
+import { folder, PROGRAM, released, run, startNode, until } from '../nodes.js';
 
 const derive = createDerive({ seed: DEV_MINI_SECRET, curve: sr25519, derive: sr25519Derive });
 
@@ -36,33 +36,17 @@ export async function keyFile(folder, name) {
     return join(folder, `${name}.key`);
 }
 
-/** Starts the nodes, and adds each to `nodes`. The validator is the first gateway. */
-export async function startNetwork(folder, nodes, publishers) {
+/** Starts the nodes. The validator is the first gateway. */
+export async function startNetwork(publishers) {
     // A released program has another chain by this name.
     const chain = join(folder, 'chain.json');
-    await nsnNode('export-chain-spec', '--chain=dev', '--raw', '--output', chain);
+    await run(PROGRAM, 'export-chain-spec', '--chain=dev', '--raw', '--output', chain);
 
-    const start = async (name, options, program) => {
-        const node = await Node.start(folder, name, options, { program, chain });
-        nodes.push(node);
-        node.url = `http://${await until('HTTP', async () => (await node.call('relay_v1_status'))?.http?.http)}`;
-        node.command = (...args) => nsnNode(...args, `--rpc=http://${node.address}`);
-        return node;
-    };
+    const settings = `http.json_rpc = true\nhttp.upload = { room = "100MiB", accounts = ${JSON.stringify(publishers)} }`;
+    const validator = await startNode('validator', '--super-node --relay', { chain, settings });
 
-    const settings = join(folder, 'gateway.toml');
-    await writeFile(settings, `http.json_rpc = true\nhttp.upload = { room = "100MiB", accounts = ${JSON.stringify(publishers)} }`);
-    const asGateway = ['--relay', `--nsn-config=${settings}`];
-    const validator = await start('validator', ['--alice', '--validator', '--force-authoring', '--super-node', ...asGateway]);
-
-    const overlay = await validator.waitListening('p2p_v1_status');
-    const joining = [
-        ...(await validator.call('system_localListenAddresses')).map((address) => `--bootnodes=${address}`),
-        ...overlay.listen_addrs.map((address) => `--overlay-bootnodes=${address}/p2p/${overlay.peer_id}`),
-    ];
     const startStorage = async (operator) => {
-        const released = process.env.NSN_RELEASED && join(process.env.NSN_RELEASED, 'b303d338/nsn-node');
-        const node = await start(operator, ['--super-node', ...joining], released);
+        const node = await startNode(operator, '--super-node', { chain, join: validator, program: released('b303d338') });
         await until('a block', async () => Number((await node.call('chain_getHeader')).number));
         const key = await keyFile(folder, operator);
         await node.command('peer', 'bind', '--key-file', key);
@@ -70,6 +54,9 @@ export async function startNetwork(folder, nodes, publishers) {
         return node;
     };
 
-    const [gateway, ...storage] = await Promise.all([start('gateway', [...asGateway, ...joining]), ...['Dave', 'Eve', 'Ferdie'].map(startStorage)]);
+    const [gateway, ...storage] = await Promise.all([
+        startNode('gateway', '--relay', { chain, join: validator, settings }),
+        ...['Dave', 'Eve', 'Ferdie'].map(startStorage),
+    ]);
     return { validator, gateway, storage };
 }

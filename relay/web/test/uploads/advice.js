@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { browsers } from '../browsers/launch.js';
 import { ffmpeg, SAMPLE } from '../browsers/media.js';
-import { until } from '../pages/remote.js';
+import { until } from '../nodes.js';
 import { bearer } from './clients.js';
 import { HEVC, person } from './page.js';
 

@@ -7,7 +7,7 @@ import { promisify } from 'node:util';
 import Uppy from '@uppy/core';
 import Tus from '@uppy/tus';
 import { Upload } from 'tus-js-client';
-import { until } from '../pages/remote.js';
+import { until } from '../nodes.js';
 
 export const run = async (program, ...args) => (await promisify(execFile)(program, args)).stdout.trim();
 

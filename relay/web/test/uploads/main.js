@@ -6,16 +6,14 @@
 import assert from 'node:assert/strict';
 import { createHash, randomBytes } from 'node:crypto';
 import { once } from 'node:events';
-import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
+import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { request } from 'node:http';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { after, test } from 'node:test';
 import { FileUrlStorage } from 'tus-js-client';
 import { browsers } from '../browsers/launch.js';
-import { startNode } from '../browsers/node.js';
-import { until } from '../pages/remote.js';
+import { folder, startNode, stopAll, until } from '../nodes.js';
 import { testAdvice } from './advice.js';
 import { bearer, clients, outcomeOf, putWithCurl, run, sendWithTus } from './clients.js';
 import { person, uploadInBrowser } from './page.js';
@@ -26,23 +24,18 @@ import { testUplinks } from './uplink.js';
 const SAMPLE = join(import.meta.dirname, '../../../../scripts/media/sample.mp4');
 const TUS = { 'tus-resumable': '1.0.0' };
 
-const folder = await mkdtemp(join(tmpdir(), 'nsn-uploads.'));
 const base = join(folder, 'node');
 const accessLog = join(folder, 'access.log');
-const settings = await save('nsn.toml', `http.upload.room = "1GiB"\nhttp.access_log = true\nshards.server.access_log.file = "${accessLog}"`);
-const start = () => startNode(process.env.NSN_NODE, folder, ['--base-path', base, '--nsn-config', settings]);
-let node = await start();
-after(async () => {
-    node.kill();
-    await rm(folder, { recursive: true, force: true, maxRetries: 5 });
-});
+const settings = `http.upload.room = "1GiB"\nhttp.access_log = true\nshards.server.access_log.file = "${accessLog}"`;
+const node = await startNode('node', '--dev --super-node', { settings });
+after(stopAll);
 
 async function save(name, bytes) {
     await writeFile(join(folder, name), bytes);
     return join(folder, name);
 }
 
-const command = (...args) => run(process.env.NSN_NODE, ...args, '--rpc', node.rpc);
+const command = (...args) => node.command(...args);
 const invite = async (name, room = '1GiB') => (await command('upload', 'invite', name, '--room', room)).split('#')[1];
 const download = async (id) => Buffer.from(await (await fetch(`${node.url}/v1/content/${id}`)).arrayBuffer());
 const remove = (token, id) => fetch(`${node.url}/v1/uploads/films/${id}`, { method: 'DELETE', headers: bearer(token) });
@@ -98,9 +91,8 @@ test('tus-js-client goes on after the node was killed', async (context) => {
     const uploading = clients.tus(line.url, await invite('killed'), await save('killed.webm', bytes), options);
 
     await until('three chunks', async () => offsets.length >= 3);
-    node.kill();
-    await node.exited;
-    node = await start();
+    await node.kill();
+    await node.start();
 
     assert.ok(bytes.equals(await download(await uploading)));
     assert.ok(offsets.every((offset, index) => offset > (offsets[index - 1] ?? 0)), offsets.join());

@@ -5,7 +5,8 @@ import { stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import axeCore from 'axe-core';
 import { ffmpeg } from '../browsers/media.js';
-import { control, until } from '../pages/remote.js';
+import { until } from '../nodes.js';
+import { control } from '../pages/remote.js';
 
 const TITLE = 'Лекция 1/2 <b>о древнем мире</b> и о том, что от него осталось';
 

@@ -7,7 +7,7 @@ import { createServer } from 'node:http';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { browsers } from '../browsers/launch.js';
-import { until } from '../pages/remote.js';
+import { until } from '../nodes.js';
 import { run } from './clients.js';
 import { HEVC, isPlaying, person } from './page.js';
 import { startLine } from './proxies.js';

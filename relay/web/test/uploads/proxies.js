@@ -1,12 +1,10 @@
 /** What stands between a client and the node: a line that can fail, and the proxies of docs/https.md. */
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFile, writeFile } from 'node:fs/promises';
 import { connect, createServer } from 'node:net';
 import { join } from 'node:path';
-import { freePorts } from '../browsers/node.js';
-import { until } from '../pages/remote.js';
+import { freePorts, start, until } from '../nodes.js';
 
 /** A line to the URL that `target` returns. `rate` limits what all its clients send together, in bytes per millisecond. */
 export async function startLine(context, target) {
@@ -71,7 +69,7 @@ export async function startProxy(context, name, nodeUrl, folder) {
     assert.ok(!(await readFile(file, 'utf8')).includes('films.example'));
 
     const env = { PATH: `${process.env.PATH}:/usr/sbin`, XDG_CONFIG_HOME: folder, XDG_DATA_HOME: folder };
-    const proxy = spawn(name, options, { env, stdio: 'ignore' });
+    const proxy = start(name, name, options, { env });
     context.after(() => proxy.kill('SIGKILL'));
 
     const url = `http://127.0.0.1:${port}/films`;

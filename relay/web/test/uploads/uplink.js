@@ -5,11 +5,11 @@ import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdtemp, readFile, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
 import { test } from 'node:test';
 import { build } from 'esbuild';
-import { freePorts, startNode } from '../browsers/node.js';
-import { control, until } from '../pages/remote.js';
+import { freePorts, startNode, until } from '../nodes.js';
+import { control } from '../pages/remote.js';
 import { bearer, idOf, run } from './clients.js';
 import { startLine } from './proxies.js';
 
@@ -38,13 +38,12 @@ async function startHttpsNode(context, parent) {
     await run('openssl', ...NEW_CERTIFICATE.split(' '), '-keyout', key, '-out', certificate);
 
     const [port] = await freePorts(1);
-    const settings = join(folder, 'nsn.toml');
-    await writeFile(settings, `[http]\nupload.room = "1GiB"\nhttps_listen_addr = "127.0.0.1:${port}"\ncertificate = "${certificate}"\nkey = "${key}"`);
-    const node = await startNode(process.env.NSN_NODE, folder, ['--base-path', join(folder, 'node'), '--nsn-config', settings]);
+    const settings = `[http]\nupload.room = "1GiB"\nhttps_listen_addr = "127.0.0.1:${port}"\ncertificate = "${certificate}"\nkey = "${key}"`;
+    const node = await startNode(basename(folder), '--dev --super-node', { settings });
     context.after(() => node.kill());
 
     /** @type {(quota: string) => Promise<string>} */
-    const invite = async (quota) => (await run(process.env.NSN_NODE, 'upload', 'invite', 'guest', '--quota', quota, '--rpc', node.rpc)).split('#')[1];
+    const invite = async (quota) => (await node.command('upload', 'invite', 'guest', '--quota', quota)).split('#')[1];
     return { url: node.url, httpsUrl: `https://127.0.0.1:${port}`, folder, certificate, invite };
 }
 

@@ -1,6 +1,6 @@
 /** Waiting for a network. It polls once a second, because the nodes limit the requests of one address. */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { until as poll } from '../pages/remote.js';
+import { until as poll } from '../nodes.js';
 
 const INTERVAL_MS = 1000;
 

@@ -1,48 +1,34 @@
 /** One node that takes uploads and is a storage node too, its upload workers, and its uploaders. */
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { readFile, writeFile } from 'node:fs/promises';
+import { readFile } from 'node:fs/promises';
 import { basename, join } from 'node:path';
 import { createInterface } from 'node:readline';
-import { Node, nsnNode, until } from '../../../../node/js/test/network.js';
+import { folder, PROGRAM, start, startNode, until } from '../nodes.js';
 import { keyFile, wallet } from '../publish/network.js';
 import { bearer } from '../uploads/clients.js';
 
 export class Lab {
     account = wallet('Bob').address;
 
-    constructor(folder) {
-        this.folder = folder;
-    }
-
     async start() {
-        const settings = join(this.folder, 'nsn.toml');
-        await writeFile(settings, 'http.upload.room = "1GiB"');
-        const roles = '--alice --validator --force-authoring --super-node --relay'.split(' ');
-        this.node = await Node.start(this.folder, 'node', [...roles, `--nsn-config=${settings}`], { chain: 'dev-fast' });
-        await this.findSite();
+        this.node = await startNode('node', '--super-node --relay', { settings: 'http.upload.room = "1GiB"' });
+        this.url = this.node.url;
 
-        const operator = await keyFile(this.folder, 'Dave');
+        const operator = await keyFile(folder, 'Dave');
         await this.command('peer', 'bind', '--key-file', operator);
         await this.command('storage', 'register', '--units=1', '--key-file', operator);
-        this.key = await keyFile(this.folder, 'Bob');
-    }
-
-    async findSite() {
-        this.url = `http://${await until('HTTP', async () => (await this.node.call('relay_v1_status'))?.http?.http)}`;
-        await until('a serving node', async () => (await this.get('health')).ok);
+        this.key = await keyFile(folder, 'Bob');
     }
 
     /** Stops the node, changes its files, and starts it again. */
     async restartAfter(change) {
         await this.node.stop();
         await change();
-        await this.node.restart();
-        await this.findSite();
+        await this.node.start();
     }
 
-    command = (...args) => nsnNode(...args, `--rpc=http://${this.node.address}`);
+    command = (...args) => this.node.command(...args);
     get = (path) => fetch(`${this.url}/${path}`);
     text = async (path) => (await this.get(path)).text();
 
@@ -56,16 +42,16 @@ export class Lab {
     chainLink = async (name) => (await this.list('link', 'list', this.account)).find((it) => it.name === name);
 
     /** The number of calls that the worker's account has signed, with those in the pool. */
-    calls = () => this.node.call('system_accountNextIndex', [this.account]);
+    calls = () => this.node.call('system_accountNextIndex', this.account);
 
     workerArgs(key = this.key) {
-        return ['upload', 'work', '--json', '--key-file', key, '--folder', join(this.folder, 'worker'), `--rpc=http://${this.node.address}`];
+        return ['upload', 'work', '--json', '--key-file', key, '--folder', join(folder, 'worker'), `--rpc=${this.node.rpc}`];
     }
 
     /** Starts a worker that ends with the test. `wrapper` is a command that runs it. */
     async startWorker(context, options, { key, wrapper = [] } = {}) {
-        const [program, ...args] = [...wrapper, process.env.NSN_NODE, ...this.workerArgs(key), ...options];
-        const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'inherit'] });
+        const [program, ...args] = [...wrapper, PROGRAM, ...this.workerArgs(key), ...options];
+        const child = start('worker', program, args, { stdio: ['ignore', 'pipe', 'inherit'] });
         const closed = once(child, 'close');
         const events = [];
         createInterface(child.stdout).on('line', (line) => events.push(JSON.parse(line)));

@@ -2,22 +2,17 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { cp, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { until } from '../../../../node/js/test/network.js';
+import { folder, stopAll, until } from '../nodes.js';
 import { keyFile, wallet } from '../publish/network.js';
 import { run } from '../uploads/clients.js';
 import { Lab } from './lab.js';
 
-const folder = await mkdtemp(join(tmpdir(), 'nsn-worker.'));
-const lab = new Lab(folder);
+const lab = new Lab();
 before(() => lab.start());
-after(async () => {
-    await lab.node?.stop();
-    await rm(folder, { recursive: true, force: true });
-});
+after(stopAll);
 
 /** A film whose codecs no browser plays. */
 async function makeFilm(name, { size = '854x480', seconds = 2 } = {}) {
@@ -206,8 +201,8 @@ test('ffmpeg reaches neither the key, nor other films, nor the node', async (con
         key: `cat ${lab.key}`,
         shards: `ls ${folder}/node`,
         jobs: `ls ${folder}/worker`,
-        network: `: </dev/tcp/${lab.node.address.replace(':', '/')}`,
-        processes: `kill -0 ${lab.node.process.pid}`,
+        network: `: </dev/tcp/127.0.0.1/${lab.node.ports.rpc}`,
+        processes: `kill -0 ${lab.node.child.pid}`,
         writing: 'touch original || touch /file',
         limits: 'ulimit -d unlimited',
     };
