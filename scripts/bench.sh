@@ -228,11 +228,15 @@ run_nat() {
         failed+=(nat.times)
 }
 
-# Runs the benchmark $1 of live streams, which is the scenario $2 of scripts/live.sh.
-run_live() {
+# Runs the benchmark $1 with the command $2..., to which it appends the requested cases.
+run_cases() {
     wanted "$1" || return 0
     build_node
-    scripts/live.sh "$2" ${quick[@]+45} | take_results || failed+=("$1")
+    local name cases=()
+    for name in ${names[@]+"${names[@]}"}; do
+        [[ $name != "$1".* ]] || cases+=("${name#"$1".}")
+    done
+    NSN_ALLOW_MISSES=1 "${@:2}" ${cases[@]+"${cases[@]}"} | take_results || failed+=("$1")
 }
 
 # Runs the requested cases in the lab of lines.
@@ -262,21 +266,20 @@ run_verifier() {
     NSN_BROWSERS=installed node relay/web/test/browsers/speed.js | take_results || failed+=(web.verifier_mb_s)
 }
 
-# Measures the watch page: the benchmark $1 with the script $2.
-run_page() {
-    wanted "$1" || return 0
-    build_node
-    node "relay/web/test/pages/$2.js" | take_results || failed+=("$1")
+# Measures the players of films and live streams.
+run_players() {
+    run_cases web.watch_page node relay/web/test/pages/speed.js
+    run_cases web.adaptation node relay/web/test/pages/adaptation.js ${quick[@]+--runs 1}
+    run_cases web.live_delay scripts/live.sh delay ${quick[@]+--runs 1}
+    run_cases web.recording_start scripts/live.sh recording-start ${quick[@]+--runs 1 --minutes 60}
 }
 
 for each in $groups; do
     [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s,web.watch_page,web.adaptation || build_player
     run_group "$each"
     [ "$each" != web ] || run_verifier
-    [ "$each" != web ] || run_page web.watch_page speed
-    [ "$each" != web ] || run_page web.adaptation adaptation
-    [ "$each" != web ] || run_live web.live_delay delay
-    [ "$each" != relay ] || run_live relay.live_viewers viewers
+    [ "$each" != web ] || run_players
+    [ "$each" != relay ] || run_cases relay.live_viewers scripts/live.sh viewers ${quick[@]+45}
     [ "$each" != nat ] || run_nat
     [ "$each" != line ] || run_lines
 done

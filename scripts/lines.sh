@@ -45,7 +45,7 @@ else
     scripts/setup.sh --natlab ${lines:+--web} >&2
 fi
 [[ $cases != *founding* ]] || scripts/setup.sh --monitoring >&2
-[[ ! ${cases/link.rules/} =~ link|founding ]] || (cd relay/web && npm_packages) >&2
+[[ ! ${cases/link.rules/} =~ link|founding ]] || (cd relay/web && npm_packages && node build.js) >&2
 nsn_env
 if [[ -z ${NSN_NODE:-} || ($lines && -z ${NSN_LINE:-}) ]]; then
     announce_build "nsn-node and nsn-line"

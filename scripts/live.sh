@@ -4,24 +4,51 @@
 #   scripts/live.sh                    Chromium, VLC and mpv play on while each part of the network fails (two minutes)
 #   scripts/live.sh short              a stream through a relay to Chromium, and its film (half a minute)
 #   scripts/live.sh shows              untidy encoders and a hanging super-node end in the right films (one minute)
-#   scripts/live.sh --long             both; also Firefox, full disks, a lost sender, and the registration of films
-#   scripts/live.sh delay [SECONDS]    the delay in all four, at the sender's node, then behind a lossy line [1800 each]
-#   scripts/live.sh viewers [SECONDS]  1,000 viewers at two relays, beside a validator [120]
+#   scripts/live.sh playback           what page and element do for the viewer of a stream
+#   scripts/live.sh recordings         recordings are film files
+#   scripts/live.sh compatibility      VLC, mpv, HLS libraries and the released element play a stream and its recording
+#                                      (two minutes; needs the repository's history)
+#   scripts/live.sh --long             all but `short`; also Firefox, an imitated iPhone, full disks, a lost sender, and
+#                                      the registration of films
 #
-# The last two print their results as JSON, and fail if a target is missed.
+# NSN_BROWSERS names other browsers for these tests, separated by commas: chromium, firefox, iphone.
+#
+# The benchmarks print their results as JSON, and fail if a target is missed:
+#
+#   scripts/live.sh viewers [SECONDS]  1,000 viewers at two relays, beside a validator [120]
+#   scripts/live.sh recording-start [page] [element] [--minutes 240] [--runs 3]
+#                                      the start of a long recording at 2 Mbit/s
+#   scripts/live.sh delay SECONDS      one run of this length, of the cases node, relay, vlc, mpv and firefox
+#   scripts/live.sh delay [CASE ...] [--seconds 45] [--runs 3] [--parallel 4]
+#                                      the cases whose names begin so, four at a time [all, which takes 18 minutes]
+#
+#   node.page, node.element            the delay in Chromium at the sender's node
+#   relay.page, relay.element          the same at a relay behind a round trip of 50 ms and 1 % loss
+#   gaps.page, gaps.element            stalls and speed at 5 Mbit/s, with a gap of 2.5 s every 15 s
+#   far.300ms, far.600ms               the verifying element keeps up at 2 Mbit/s with this round trip
+#   slow.page, slow.element            a viewer with 0.7 Mbit/s gets a message
+#   hls.node, hls.mediamtx             the delay of hls.js with catch-up; the second needs mediamtx in PATH
+#   vlc, mpv, firefox                  their delay, each as .node and .relay
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 
 [ -x "${NSN_NODE:-}" ] || die "NSN_NODE does not name nsn-node" "scripts/test.sh --only 'live streams' builds and names it."
-export NSN_BROWSERS=chromium
+browsers=chromium
 programs=(--web)
 case "${1:-}" in
-    "" | shows | viewers) ;;
+    "" | shows | playback | recordings | compatibility | viewers | recording-start) ;;
     short) programs=(--chromium) ;;
-    --long | delay) NSN_BROWSERS=chromium,firefox programs+=(--browsers) ;;
-    *) die "unknown argument $1" "Usage: scripts/live.sh [short | --long | shows | delay [SECONDS] | viewers [SECONDS]]" ;;
+    delay)
+        programs+=(--browsers)
+        [[ ! ${2:-} =~ ^[0-9]+$ ]] || set -- delay node relay vlc mpv firefox --runs 1 --seconds "${@:2}"
+        ;;
+    --long) browsers=chromium,firefox,iphone ;;
+    *) die "unknown argument $1" "The first lines of scripts/live.sh list the arguments." ;;
 esac
+export NSN_BROWSERS=${NSN_BROWSERS:-$browsers}
+export NSN_REPOSITORY=$PWD
+[[ ! $NSN_BROWSERS =~ firefox|webkit ]] || programs+=(--browsers)
 scripts/setup.sh "${programs[@]}" >&2
 share_files_with_chromium
 ulimit -n "$(ulimit -Hn)"
@@ -29,11 +56,11 @@ ulimit -n "$(ulimit -Hn)"
 enter_copy relay/web
 node build.js >&2
 case "${1:-}" in
-    delay | viewers) node "test/live/$1.js" "${@:2}" ;;
-    short | shows) node --test --test-reporter=spec "test/live/$1.js" ;;
+    delay | viewers | recording-start) node "test/live/$1.js" "${@:2}" ;;
+    short | shows | playback | recordings | compatibility) node --test --test-reporter=spec "test/live/$1.js" ;;
     --long)
         npm run --silent test:live
-        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register}.js
+        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,playback,recordings,compatibility}.js
         ;;
     *) npm run --silent test:live ;;
 esac

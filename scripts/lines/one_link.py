@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import socket
 import time
 from collections import Counter
@@ -73,6 +74,11 @@ class Relays:
 
     def url(self, path: str, number: int = 0) -> str:
         return f"https://{self.nodes[number].host.address}/{path.replace('ID', self.film)}"
+
+    def publish_private(self, options: str = "") -> tuple[str, str]:
+        """Publishes the video as a private film. Returns its id, and the fragment with its key."""
+        published = json.loads(self.source.command(f"content publish {self.video} {options} --private --json"))
+        return published["content_id"], "#" + published["link"].split("#")[1]
 
     def go_live(self) -> None:
         host = self.source.host
@@ -185,9 +191,7 @@ def secrets(lab: Lab) -> list[Result]:
     """A drained relay keeps each page whose fragment has a secret, and a private film plays from its partner."""
     relays = Relays(lab, [RelayPlan("eu", NEAR), RelayPlan("us", Line(20, 80, loss_percent=1))], seconds=30)
     own, partner = relays.nodes
-    published = json.loads(relays.source.command(f"content publish {relays.video} --private --json"))
-    film = published["content_id"]
-    fragment = "#" + published["link"].split("#")[1]
+    film, fragment = relays.publish_private()
     viewer = lab.host()
     own.command("relay drain")
 
@@ -237,28 +241,49 @@ def refused(lab: Lab) -> list[Result]:
     return [*results, start_all("drained")]
 
 
+def open_players(relays: Relays) -> dict[str, Browser]:
+    """Plays films and the live stream from the first relay, in each kind of player."""
+    relays.source.host.run(*f"ffmpeg -i {relays.video} -s 160x90 -preset ultrafast -g 15 small.mp4".split())
+    qualities = relays.source.command(f"content publish {relays.video} --quality small.mp4").split()[-1]
+    private, fragment = relays.publish_private("--quality small.mp4")
+    channel = re.findall('src="(.*)"', relays.source.command(f"channel show {ALICE}"))[0]
+
+    own = relays.nodes[0].host.address
+    pages = {
+        "live": (relays.url(f"channel/{ALICE}"), "page"),
+        "live_element": (f"https://{own}#{channel}", "element"),
+        "element": (f"https://{own}#{qualities}", "element"),
+        "private": (relays.url(f"private/{private}") + fragment, "page"),
+        "stream": (relays.url(f"watch/{qualities}"), "stream"),
+        "frame": (relays.url("embed/ID"), "frame"),
+        "page": (relays.url("watch/ID"), "page"),
+    }
+    browsers = {}
+    for name, (url, mode) in pages.items():
+        browsers[name] = Browser(relays.lab.host(), url, mode)
+        browsers[name].wait_playing(own)
+    return browsers
+
+
 def failure(how: str, lab: Lab) -> list[Result]:
-    """Pages play on at the far relay after the near one has failed."""
+    """Pages, the element and a private film play on at the far relay after the near one has failed."""
     relays = Relays(lab, [RelayPlan("eu", NEAR, PACED), RelayPlan("us", FAR, PACED)])
     own, partner = relays.nodes
     relays.go_live()
-    relays.source.host.run(*f"ffmpeg -i {relays.video} -s 160x90 -preset ultrafast -g 15 small.mp4".split())
-    qualities = relays.source.command(f"content publish {relays.video} --quality small.mp4").split()[-1]
+    browsers = open_players(relays)
 
-    pages = {"page": "watch/ID", "frame": "embed/ID", "stream": f"watch/{qualities}", "live": f"channel/{ALICE}"}
-    browsers = {}
-    for mode, path in pages.items():
-        browsers[mode] = Browser(lab.host(), relays.url(path), mode)
-        browsers[mode].wait_playing(own.host.address)
+    def elsewhere() -> list[str]:
+        return [name for name, browser in browsers.items() if own.host.address not in browser.states()[-1].source]
 
-    sources = [browser.states()[-1].source for browser in browsers.values()]
-    require(all(own.host.address in source for source in sources), f"a page has left a working relay: {sources}")
+    # The element tries other relays while its own is slow.
+    require(all("element" in name for name in elsewhere()), f"a page has left a working relay: {elsewhere()}")
+    until("the elements' return to the near relay", lambda: not elsewhere())
     failed_at = relays.fail(own, how)
     at_once(lambda browser: browser.wait_playing(partner.host.address), list(browsers.values()))
     time.sleep(10)
 
-    jump = max(browser.largest_jump() for mode, browser in browsers.items() if mode != "live")
-    stalls = [Result(mode, it.longest_stall(failed_at), "s of stall", at_most=5) for mode, it in browsers.items()]
+    jump = max(browser.largest_jump() for name, browser in browsers.items() if "live" not in name)
+    stalls = [Result(name, it.longest_stall(failed_at), "s of stall", at_most=5) for name, it in browsers.items()]
 
     relays.fail(partner, "kill")
     until("the message", lambda: "connection was lost" in browsers["page"].states()[-1].notice)

@@ -74,6 +74,7 @@ class Browser:
 
     def __init__(self, host: Host, url: str, mode: str = "page") -> None:
         self.name = f"{mode}-{len(host.processes)}"
+        self.url = url
         self.log = host.start(self.name, "node", str(REPOSITORY / "relay/web/test/pages/viewer.js"), url, mode)
         self.process = host.processes[self.name]
         host.cleanup.callback(self.close)
@@ -91,7 +92,7 @@ class Browser:
         """Waits until the film has advanced for about two seconds, from a source whose address has this text."""
         began = time.time()
         until(
-            f"{self.name} to play from {source or 'any relay'}",
+            f"{self.name} at {self.url} to play from {source or 'any relay'}",
             lambda: len({state.time for state in self.states(began) if source in state.source}) > 20,
             seconds,
         )

@@ -1,70 +1,189 @@
 /**
- * `web.live_delay`: time from the encoder's input to the screen in Chromium, Firefox, VLC and mpv, at the sender's
- * node and at a relay behind a line with a round trip of 50 ms and 1 % loss each way. The argument is the duration
- * at each place in seconds. The readings go to the standard error.
+ * Benchmark `web.live_delay`: time from the input of an encoder without delay to the screen, and how players cope with
+ * bad lines. The stream has 1 Mbit/s. It fails if a figure misses its target. scripts/live.sh lists the cases.
+ *
+ *     node delay.js [CASE ...] [--seconds N] [--runs N] [--parallel PLAYERS]
+ *
+ * Each run has new players. Players that lack CPU time fall behind, so two cores allow only a few at a time.
  */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { until } from '../pages/remote.js';
-import { ALICE, startLine, startNode, startSender, stopAll } from './network.js';
-import { openElement, openPage, openPlayer } from './players.js';
+import { startNode, stopAll, until } from '../nodes.js';
+import { startObserver, summarise } from '../pages/observer.js';
+import { startProxy } from '../pages/proxy.js';
+import { batches, failed, median, NEVER, readArguments, repeat } from '../pages/results.js';
+import { elementSite, librarySite } from '../pages/sites.js';
+import { startClock } from './clock.js';
+import { hasMediaMtx, startMediaMtx } from './mediamtx.js';
+import { ALICE, startLine, startSender } from './network.js';
+import { openPlayer, withClock } from './players.js';
 
-const SECONDS = Number(process.argv[2] ?? 1800);
+/**
+ * @typedef {import('../pages/results.js').Figure} Figure
+ *
+ * @typedef {object} Case
+ * @property {'page' | 'element' | 'hls.js' | 'vlc' | 'mpv'} player
+ * @property {string} [browser] Default: Chromium.
+ * @property {'node' | 'relay' | 'mediamtx'} [place] Default: the sender's node.
+ * @property {import('../pages/proxy.js').Line} [line] The viewer's line.
+ * @property {import('../pages/proxy.js').Rate} [rate] The rate of that line during the measurement.
+ * @property {Partial<Record<keyof UNITS, number>>} targets The figures to report.
+ */
 
-/** Seconds between two readings, and that players get to reach their distance. */
-const INTERVAL = 3;
-const SETTLE = 15;
+/** Seconds between two readings, between the starts of two players, and that players get to reach their distance. */
+const INTERVAL = 1;
+const STAGGER = 1.3;
+const SETTLE = 10;
 
-/** Share of the pictures that a browser may leave out. At a speed above 1, it leaves out some. */
-const MAX_DROPPED = 0.05;
+/**
+ * The figures: median and longest delay, pictures left out, those of `summarise`, and the time until the page says that
+ * the line is too slow. Only for `share`, more is better.
+ */
+const UNITS = { median: 's', longest: 's', dropped: '%', stalls: 'stalls', speed: '% off normal', share: '% of real time', message: 's' };
 
-const players = [];
-const closePlayers = () => Promise.allSettled(players.splice(0).map((player) => player.close()));
+/** At a speed above 1, browsers leave out some pictures. */
+const AT_NODE = { place: 'node', targets: { median: 1.3, longest: 5, dropped: 5 } };
+const AT_RELAY = { place: 'relay', targets: { median: 1.7, longest: 6, dropped: 5 } };
 
-/** Opens the players at a place, and prints their results. `target` is the longest delay allowed, in seconds. */
-async function measure(place, url, target, openers) {
-    await until('the stream', async () => (await fetch(`${url}/v1/live/${ALICE}/head`)).status === 200, 60);
-    for (const [name, open] of Object.entries(openers)) {
-        const player = { bench: `web.live_delay.${place}.${name}`, delays: [], ...(await open(name, url)) };
-        players.push(player);
-        await until(player.bench, async () => (await player.delay()) < 30, 60);
-    }
-    await sleep(SETTLE * 1000);
-    for (const end = Date.now() + SECONDS * 1000; Date.now() < end; await sleep(INTERVAL * 1000)) {
-        for (const { delays, delay } of players) delays.push(Math.min(await delay(), 999));
-        console.error(players.map(({ delays }) => delays.at(-1).toFixed(1)).join(' '));
-    }
-    for (const { bench, delays, dropped, sources } of players) {
-        const sorted = delays.map((delay) => Number(delay.toFixed(1))).sort((one, other) => one - other);
-        const detail = { median: sorted[sorted.length >> 1], late: sorted.filter((delay) => delay > target).length, readings: sorted.length };
-        if (sources) Object.assign(detail, { dropped: await dropped(), reopened: sources.size - 1 });
-        console.log(JSON.stringify({ bench, value: sorted.at(-1), unit: 's', better: 'lower', target, detail }));
-        if (detail.late > 0 || detail.dropped > MAX_DROPPED) process.exitCode = 1;
-    }
-    await closePlayers();
-}
+/** A gap of 2.5 s every 15 s, as on mobile lines. */
+const GAPS = { line: { rtt: 50, mbit: 5 }, rate: (seconds) => (seconds % 15 < 2.5 ? 0 : 5), targets: { stalls: 1, speed: 6 } };
+const SLOW = { line: { rtt: 50, mbit: 0.7 }, targets: { message: 45 } };
 
-let hasFailed = true;
-try {
-    const node = await startNode('node', '--super-node', { chain: 'dev' });
+/** A player that fills its reserve plays a little slower. */
+const KEEPS_UP = { share: 97, longest: 6 };
+
+/** @type {Record<string, Case>} */
+const CASES = {
+    'node.page': { player: 'page', ...AT_NODE },
+    'node.element': { player: 'element', ...AT_NODE },
+    'relay.page': { player: 'page', ...AT_RELAY },
+    'relay.element': { player: 'element', ...AT_RELAY },
+    'gaps.page': { player: 'page', ...GAPS },
+    'gaps.element': { player: 'element', ...GAPS },
+    'far.300ms': { player: 'element', line: { rtt: 300, mbit: 2 }, targets: KEEPS_UP },
+    'far.600ms': { player: 'element', line: { rtt: 600, mbit: 2 }, targets: KEEPS_UP },
+    'slow.page': { player: 'page', ...SLOW },
+    'slow.element': { player: 'element', ...SLOW },
+    'hls.node': { player: 'hls.js', targets: { median: 2.5 } },
+    ...(hasMediaMtx() && { 'hls.mediamtx': { player: 'hls.js', place: 'mediamtx', targets: { median: undefined } } }),
+    'vlc.node': { player: 'vlc', targets: { longest: 5 } },
+    'vlc.relay': { player: 'vlc', place: 'relay', targets: { longest: 6 } },
+    'mpv.node': { player: 'mpv', targets: { longest: 5 } },
+    'mpv.relay': { player: 'mpv', place: 'relay', targets: { longest: 6 } },
+    'firefox.node': { player: 'element', browser: 'firefox', ...AT_NODE },
+    'firefox.relay': { player: 'page', browser: 'firefox', ...AT_RELAY },
+};
+
+const { selected, seconds, runs, parallel } = readArguments(Object.keys(CASES), { seconds: 45, runs: 3, parallel: 4 });
+
+/** Starts a relay behind a line with a round trip of 50 ms and 1 % loss each way. */
+async function startRelay() {
     const line = await startLine(node, 25, 0.01);
     // With this policy, the relay ignores the direct address that the node advertises.
     const settings = `[overlay]\naddress_policy = "global"\n[shards.upstream]\nsuper_nodes = ["${line.address}"]\n`;
-    const relay = await startNode('relay', '--relay', { join: { chainAddress: node.chainAddress }, chain: 'dev', settings });
-    const sender = await startSender('sender', node, '--account', 'account.key');
-    const [, src] = /src="(.*)"/.exec(await node.command('channel', 'show', ALICE));
-    sender.encode();
-    // Each browser has the node's own page at one place, and the verifying element at the other.
-    const page = (name, url) => openPage(name, `${url}/channel/${ALICE}`);
-    const element = (name, url) => openElement(name, src, [url]);
-    const file = (name, url) => openPlayer(name, `${url}/v1/live/${ALICE}.mp4`);
-    // One place after the other: eight players take all of two cores, and fall behind for that reason.
-    await measure('node', node.url, 5, { chromium: page, firefox: element, vlc: file, mpv: file });
-    await measure('relay', relay.url, 6, { chromium: element, firefox: page, vlc: file, mpv: file });
-    const fetched = await relay.metric('nsn_relay_live_fetched_bytes_total');
-    assert.ok(line.received > fetched, 'the relay has avoided the line');
-    hasFailed = false;
-} finally {
-    await closePlayers();
-    await stopAll(hasFailed);
+    const started = await startNode('relay', '--relay', { join: { chainAddress: node.chainAddress }, chain: 'dev', settings });
+    return Object.assign(started, { line });
 }
+
+/** Runs in the page. @type {() => boolean} */
+const saysTooSlow = () => /too slow/.test(document.querySelector('nsn-video')?.shadowRoot.textContent ?? document.body.innerText);
+
+/** The page of a player in a browser, for the stream at `url`. @type {(it: Case, url: string) => string | Promise<string>} */
+function pageOf({ player, place }, url) {
+    if (player === 'page') return `${url}/channel/${ALICE}`;
+    if (player === 'element') return elementSite(channel, [url]);
+    return librarySite(player, place === 'mediamtx' ? url : `${url}/v1/live/${ALICE}.m3u8`, { maxLiveSyncPlaybackRate: 1.5 });
+}
+
+/** Reads the delay of a player for the time of a run. @type {(player: import('./players.js').Player) => Promise<Record<string, number>>} */
+async function readDelays(player) {
+    const delays = [];
+    for (const end = Date.now() + seconds * 1000; Date.now() < end; await sleep(INTERVAL * 1000)) {
+        // A browser has no picture while it seeks, so the last one ages.
+        const delay = await player.delay();
+        delays.push(Number.isFinite(delay) ? delay : (delays.at(-1) ?? 0) + INTERVAL);
+    }
+    return { median: median(delays), longest: Math.max(...delays) };
+}
+
+/** @type {(player: import('./players.js').Player) => Promise<void>} */
+async function settle(player) {
+    await until('a picture of the stream', async () => (await player.delay()) < 30, 60);
+    await sleep(SETTLE * 1000);
+}
+
+/** @type {(it: Case, url: string) => Promise<Record<string, number>>} */
+async function watchInProgram(it, url) {
+    const player = await openPlayer(it.player, `${url}/v1/live/${ALICE}.mp4`);
+    try {
+        await settle(player);
+        return await readDelays(player);
+    } finally {
+        await player.close();
+    }
+}
+
+/** @type {(it: Case, url: string, browser: import('../pages/observer.js').Observer) => Promise<Record<string, number>>} */
+async function watchInBrowser(it, url, browser) {
+    const player = withClock(browser);
+    const line = it.line && (await startProxy(url, it.line));
+    try {
+        await browser.goto(await pageOf(it, line?.url ?? url));
+        if (it.targets.message) {
+            const message = browser.page.waitForFunction(saysTooSlow, { polling: 250, timeout: it.targets.message * 1000 });
+            return { message: await message.then(() => browser.run(() => performance.now() / 1000), () => NEVER) };
+        }
+
+        await settle(player);
+        await browser.takeSamples();
+        if (it.rate) line.setRate(it.rate);
+        const delays = await readDelays(player);
+
+        await browser.checkElement(line?.url ?? url);
+        assert.ok(!(await browser.run(saysTooSlow)), 'the player calls a sufficient line too slow');
+        return { ...delays, ...summarise(await browser.takeSamples()), dropped: 100 * (await player.dropped()) };
+    } finally {
+        await browser.close();
+        line?.close();
+    }
+}
+
+/** The figures of a case. The first has all other values as its detail. @type {(name: string, values: Record<string, number>) => Figure[]} */
+function figuresOf(name, values) {
+    const { targets } = CASES[name];
+    const others = Object.fromEntries(Object.entries(values).filter(([key]) => !(key in targets)));
+    return Object.entries(targets).map(([key, target], at) => ({
+        name: `${name}.${key}`,
+        value: values[key],
+        unit: UNITS[key],
+        [key === 'share' ? 'atLeast' : 'atMost']: target,
+        detail: at === 0 ? others : {},
+    }));
+}
+
+/** Runs cases side by side. @type {(names: string[]) => Promise<Figure[]>} */
+async function measure(names) {
+    // A browser that starts beside a player can stall it, which raises its reserve for minutes.
+    const cases = names.map((name) => CASES[name]);
+    const browsers = await Promise.all(cases.map(({ player, browser = 'chromium' }) => (['vlc', 'mpv'].includes(player) ? undefined : startObserver(browser))));
+
+    const watch = async (it, at) => {
+        await sleep(at * STAGGER * 1000);
+        const url = urls[it.place ?? 'node'];
+        return figuresOf(names[at], await (browsers[at] ? watchInBrowser(it, url, browsers[at]) : watchInProgram(it, url)));
+    };
+    return (await Promise.all(cases.map((it, at) => watch(it, at).catch(failed(names[at]))))).flat();
+}
+
+const places = new Set(selected.map((name) => CASES[name].place));
+const node = await startNode('node', '--super-node', { chain: 'dev' });
+const [relay, sender] = await Promise.all([places.has('relay') && startRelay(), startSender('sender', node, '--account', 'account.key')]);
+const [, channel] = /src="(.*)"/.exec(await node.command('channel', 'show', ALICE));
+startClock(sender.port);
+
+const urls = { node: node.url, relay: relay.url, mediamtx: places.has('mediamtx') && (await startMediaMtx()) };
+await until('the stream', async () => (await fetch(`${(relay || node).url}/v1/live/${ALICE}/head`)).status === 200);
+
+for (const batch of batches(selected, parallel)) await repeat('web.live_delay', runs, () => measure(batch));
+if (relay) assert.ok(relay.line.received > (await relay.metric('nsn_relay_live_fetched_bytes_total')), 'the relay has avoided the line');
+stopAll();

@@ -4,31 +4,30 @@
  */
 /* global window */
 import { mkdtemp, readFile } from 'node:fs/promises';
-import { createServer } from 'node:http';
-import { once } from 'node:events';
 import { join } from 'node:path';
-import { answer } from '../../examples/server.js';
-import { control, until } from '../pages/remote.js';
+import { folder, start, until } from '../nodes.js';
+import { control } from '../pages/remote.js';
+import { elementSite } from '../pages/sites.js';
 import { BITS, delayOf } from './clock.js';
-import { folder, start } from './network.js';
 
-const [WIDTH, HEIGHT] = [320, 180];
+/** @typedef {{ delay: () => Promise<number>, close: () => Promise<void> }} Player Without a picture, the delay is infinite. */
+
+const WIDTH = 320;
+const HEIGHT = 180;
 
 /** Runs in the page. */
 function readClock(bits) {
     const video = document.querySelector('nsn-video')?.video ?? document.querySelector('video');
     if (video.readyState < 2) return undefined;
     window.canvas ??= Object.assign(document.createElement('canvas'), { width: 10 * bits, height: 10 }).getContext('2d', { willReadFrequently: true });
-    window.canvas.drawImage(video, 0, 0, 10 * bits, 100);
     const now = Date.now();
+    window.canvas.drawImage(video, 0, 0, 10 * bits, 100);
     const { data } = window.canvas.getImageData(0, 5, 10 * bits, 1);
     return [now, Array.from({ length: bits }, (_, bit) => data[(10 * bit + 5) * 4 + 1]), video.currentSrc];
 }
 
-/** Opens a page in a browser. */
-export async function openPage(name, url) {
-    const browser = await control(name, folder);
-    await browser.goto(url);
+/** Makes a player of a browser. */
+export function withClock(browser) {
     const sources = new Set();
     const delay = async () => {
         const clock = await browser.run(readClock, BITS);
@@ -43,13 +42,16 @@ export async function openPage(name, url) {
     return { ...browser, delay, dropped, sources };
 }
 
+/** Opens a page in a browser. */
+export async function openPage(name, url) {
+    const browser = await control(name, folder);
+    await browser.goto(url);
+    return withClock(browser);
+}
+
 /** Opens a site with `<nsn-video>` in a browser. The page collects the element's events in `events`. */
 export async function openElement(name, src, relays) {
-    const listen = ['nsn-relay', 'nsn-verified', 'nsn-error'].map((type) => `addEventListener('${type}', (it) => events.push(it.detail), true);`);
-    const change = (text) => text.replace(' controls', ' controls autoplay muted').replace('<body>', `<body><script>events = []; ${listen.join('')}</script>`);
-    const site = createServer((request, response) => answer(request, response, relays.join(' '), src, change)).unref();
-    await once(site.listen(0, 'localhost'), 'listening');
-    return openPage(name, `http://localhost:${site.address().port}/element.html`);
+    return openPage(name, await elementSite(src, relays));
 }
 
 /** Starts VLC or mpv with their default buffers, on a screen of its own. */

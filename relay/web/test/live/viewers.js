@@ -7,8 +7,8 @@ import { stat, readdir } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { until } from '../pages/remote.js';
-import { ALICE, folder, startLine, startNode, startSender, stopAll } from './network.js';
+import { folder, startNode, stopAll, until } from '../nodes.js';
+import { ALICE, startLine, startSender } from './network.js';
 
 const [VIEWERS, SECONDS] = [1000, Number(process.argv[2] ?? 120)];
 
@@ -81,7 +81,6 @@ function watch(url) {
 }
 
 const viewers = [];
-let hasFailed = true;
 try {
     const validator = await startNode('validator', '--super-node', { chain: 'dev' });
     const relays = await Promise.all(['one', 'two'].map((name) => startNode(name, '--relay', { join: validator, chain: 'dev' })));
@@ -124,8 +123,7 @@ try {
     console.log(JSON.stringify({ bench: 'relay.live_viewers', value: stalls, unit: 'stalls', better: 'lower', target: 0, detail }));
     const isOnce = Math.max(...detail.fetched_by_relays) <= 1 && detail.sent_by_sender < 1.2;
     if (stalls + lost + detail.slots_missed > 0 || !isOnce || detail.fewest_parts < SECONDS) process.exitCode = 1;
-    hasFailed = false;
 } finally {
     viewers.forEach(({ socket }) => socket.destroy());
-    await stopAll(hasFailed);
+    stopAll();
 }

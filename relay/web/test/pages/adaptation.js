@@ -1,138 +1,154 @@
 /**
- * Benchmark `web.adaptation`: the watch page of the node in `NSN_NODE` beside hls.js, in Chromium behind a proxy that
- * limits the rate. Prints a line of JSON for each figure, and fails if one misses its target. Takes ten minutes.
+ * Benchmark `web.adaptation`: the watch page of the node in `NSN_NODE`, the element and the page of a private film,
+ * beside hls.js, in Chromium behind a limited line. It fails if a figure misses its target. A run takes four minutes.
+ *
+ *     node adaptation.js [LINE[.PLAYER] ...] [--seconds OF_A_PHASE] [--runs N] [--parallel BROWSERS]
+ *
+ * The scripts of the element and of hls.js come from their site, not over the line.
  */
-/* global addEventListener, setInterval, clearInterval, window */
-import { once } from 'node:events';
-import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises';
-import { connect, createServer } from 'node:net';
-import { tmpdir } from 'node:os';
+import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { ffmpeg } from '../browsers/media.js';
-import { startNode } from '../browsers/node.js';
-import { control, until } from './remote.js';
+import { folder, startNode, stopAll } from '../nodes.js';
+import { startObserver, timeStart } from './observer.js';
+import { startProxy } from './proxy.js';
+import { batches, failed, readArguments, repeat } from './results.js';
+import { elementSite, librarySite } from './sites.js';
 
-/** Round-trip time in ms, and bytes of a packet. */
-const DELAY = 60;
-const PACKET = 1400;
+/**
+ * @typedef {import('./results.js').Figure} Figure
+ * @typedef {{ id: string, privatePath: string }} Film
+ * @typedef {{ start: number, stalls: number, quality: number }} Outcome Seconds, seconds, and the mean kbit/s.
+ */
+
+/** Round-trip time in ms. */
+const RTT = 60;
 
 /** The qualities in kbit/s by their height. Small pictures spare the processors; filler gives them their rates. */
-const QUALITIES = { 216: 4000, 144: 1500, 72: 400 };
+const QUALITIES = { 108: 4000, 72: 1500, 36: 400 };
 
-/** Mbit/s for each 20 s. */
+/** Mbit/s for each phase. */
 const LINES = { slow: [1, 1], medium: [3, 3], dip: [8, 0.8, 8] };
-const PHASE = 20_000;
 
-/** A proxy whose connections share a line with these rates. */
-async function startLine(target, rates) {
-    const flows = [];
-    const server = createServer({ noDelay: true }, (client) => {
-        const origin = connect(Number(new URL(target).port), '127.0.0.1');
-        for (const socket of [client, origin]) socket.on('error', () => undefined);
-        // The handshake takes a round trip, and the server sends on until it learns of the end.
-        const established = sleep(DELAY);
-        client.on('data', (bytes) => established.then(() => sleep(DELAY)).then(() => origin.write(bytes)));
-        client.on('close', () => sleep(DELAY).then(() => origin.destroy()));
-        origin.on('end', () => client.end());
-        flows.push({ client, origin });
-    });
-    await once(server.listen(0, '127.0.0.1'), 'listening');
+/** Ms between the starts of two players, so that they do not compete for CPU time. */
+const STAGGER = 2500;
 
-    const began = performance.now();
-    let before = began;
-    let credit = 0;
-    const timer = setInterval(() => {
-        const now = performance.now();
-        credit = Math.min(credit, 0) + (now - before) * 125 * (rates[Math.floor((now - began) / PHASE)] ?? rates.at(-1));
-        before = now;
-        for (let idle = 0; credit > 0 && idle < flows.length; flows.push(flows.shift())) {
-            const [{ client, origin }] = flows;
-            const packet = origin.destroyed ? null : origin.read(Math.min(PACKET, origin.readableLength));
-            if (packet) client.write(packet);
-            credit -= packet?.length ?? 0;
-            idle = packet ? 0 : idle + 1;
-        }
-    }, 10);
-    server.on('close', () => clearInterval(timer));
-    return Object.assign(server, { url: `http://127.0.0.1:${server.address().port}` });
+/** The page of each player, for a film at a relay. @type {Record<string, (film: Film, url: string) => string | Promise<string>>} */
+const PAGES = {
+    page: ({ id }, url) => `${url}/watch/${id}`,
+    element: ({ id }, url) => elementSite(id, [url]),
+    private: ({ privatePath }, url) => url + privatePath,
+    'hls.js': ({ id }, url) => librarySite('hls.js', `${url}/v1/content/${id}/film.m3u8`),
+    'hls.js, startLevel -1': ({ id }, url) => librarySite('hls.js', `${url}/v1/content/${id}/film.m3u8`, { startLevel: -1 }),
+};
+const PLAYERS = ['page', 'element', 'private'];
+const RIVALS = ['hls.js', 'hls.js, startLevel -1'];
+
+const cases = ['two_hours', ...Object.keys(LINES)].flatMap((line) => PLAYERS.map((player) => `${line}.${player}`));
+const { selected, seconds: phase, runs, parallel } = readArguments(cases, { seconds: 20, runs: 3, parallel: 5 });
+const node = await startNode('node', '--dev --super-node');
+
+/** @type {(line: string) => string[]} */
+const playersOf = (line) => PLAYERS.filter((player) => selected.includes(`${line}.${player}`));
+
+/** @type {(options: string) => Promise<unknown>} */
+const make = (options) => ffmpeg(folder, ...options.split(' '));
+
+/** Publishes a film both in public and in private. @type {(...options: string[]) => Promise<Film>} */
+async function publish(...options) {
+    const [id, printed] = await Promise.all([node.publish(...options), node.command('content', 'publish', ...options, '--private', '--json')]);
+    const { content_id: privateId, link } = JSON.parse(printed);
+    return { id, privatePath: `/private/${privateId}#${link.split('#')[1]}` };
 }
 
-/** Runs in the page: starts its film, and records how it plays. */
-function observe() {
-    window.heights = [];
-    addEventListener('playing', () => (window.started ??= performance.now()), true);
-    setInterval(() => {
-        const video = document.querySelector('video');
-        if (video?.paused) Object.assign(video, { muted: true }).play().catch(() => undefined);
-        if (window.started) window.heights[Math.floor(video.currentTime * 5)] = video.videoHeight;
-    }, 50);
+/** @type {() => Promise<Film>} */
+async function publishTwoHours() {
+    await writeFile(join(folder, 'en.srt'), '1\n00:00:01,000 --> 00:00:04,000\nHello\n');
+    await make('-stream_loop -1 -i short.mp4 -t 7200 -c copy long.mp4');
+    return publish('long.mp4', '--subtitles', 'en=en.srt');
 }
 
-/** Plays a film in the page, or in hls.js with these settings. The line does not carry hls.js itself. */
-async function watch(id, rates, settings, millis = rates.length * PHASE) {
-    const browser = await control('chromium', folder);
-    await browser.goto(`${node.url}/health`);
-    await browser.page.evaluateOnNewDocument(observe);
-    const line = await startLine(node.url, rates);
+/** @type {() => Promise<Film>} */
+async function publishQualities() {
+    for (const [height, rate] of Object.entries(QUALITIES)) {
+        const constant = `-b:v ${rate}k -maxrate ${rate}k -bufsize ${rate / 4}k -qmin 24 -x264-params nal-hrd=cbr`;
+        await make(`-stream_loop -1 -i short.mp4 -t ${6 * phase} -vf scale=-2:${height} -preset ultrafast -g 60 ${constant} -c:a copy ${height}.mp4`);
+    }
+    return publish('108.mp4', '--quality', '72.mp4', '--quality', '36.mp4');
+}
+
+/** @type {(browser: import('./observer.js').Observer, player: string, film: Film, rates: number[]) => Promise<Outcome>} */
+async function watch(browser, player, film, rates) {
+    const line = await startProxy(node.url, { rtt: RTT, mbit: rates[0] });
+    line.setRate((seconds) => rates[Math.floor(seconds / phase)] ?? rates.at(-1));
     try {
-        await browser.goto(`${line.url}/${settings ? 'health' : `watch/${id}`}`);
-        if (settings) {
-            await browser.run(await readFile(new URL(import.meta.resolve('hls.js/dist/hls.min.js')), 'utf8'));
-            const play = (settings, address) => {
-                const hls = new window.Hls(settings);
-                hls.loadSource(address);
-                hls.attachMedia(document.body.appendChild(document.createElement('video')));
-            };
-            await browser.run(play, settings, `/v1/content/${id}/film.m3u8`);
-        }
-        await sleep(millis);
-        const started = await until('the start', () => browser.run(() => window.started), 60);
+        await browser.goto(await PAGES[player](film, line.url));
+        await sleep(rates.length * phase * 1000);
+        const start = await browser.started();
+        await browser.checkElement(line.url);
 
-        const read = () => ({ now: performance.now(), time: document.querySelector('video').currentTime, heights: window.heights.filter(Boolean) });
-        const { now, time, heights } = await browser.run(read);
-        const quality = heights.reduce((sum, height) => sum + QUALITIES[height], 0) / heights.length;
-        return { start: started / 1000, stalls: Math.max(0, (now - started) / 1000 - time), quality };
+        const samples = await browser.takeSamples();
+        const { at, time } = samples.at(-1);
+        // One for each fifth of a second of the film, so that a stall does not count.
+        const shown = new Map(samples.filter(({ height }) => height > 0).map(({ time, height }) => [Math.floor(time * 5), QUALITIES[height]]));
+        const quality = [...shown.values()].reduce((sum, rate) => sum + rate) / shown.size;
+        return { start, stalls: Math.max(0, at - start - time), quality };
     } finally {
         await browser.close();
         line.close();
     }
 }
 
-function report(name, unit, better, value, target, detail) {
-    const rounded = (_, it) => (typeof it === 'number' ? Number(it.toFixed(2)) : it);
-    console.log(JSON.stringify({ bench: `web.adaptation.${name}`, value, unit, better, target, detail }, rounded));
-    if (!(better === 'lower' ? value <= target : value >= target)) process.exitCode = 1;
+/** The figures of a player, with targets from the outcomes of `RIVALS`. @type {(player: string, own: Outcome, rivals: Outcome[]) => Figure[]} */
+function compare(player, own, rivals) {
+    const [plain, measuring] = rivals;
+    const figure = (key) => ({ name: `${player}.${key}`, value: own[key], detail: Object.fromEntries(RIVALS.map((name, at) => [name, rivals[at][key]])) });
+    return [
+        { ...figure('start'), unit: 's', atMost: Math.min(plain.start, measuring.start) },
+        { ...figure('stalls'), unit: 's', atMost: Math.min(plain.stalls, measuring.stalls) + 1 },
+        { ...figure('quality'), unit: 'kbit/s', atLeast: 0.9 * measuring.quality },
+    ];
 }
 
-const folder = await mkdtemp(join(tmpdir(), 'nsn-pages.'));
-const node = await startNode(process.env.NSN_NODE, folder);
-const make = (options) => ffmpeg(folder, ...options.split(' '));
-const file = (name) => join(folder, name);
+/** Plays a film in players and rivals, each on a line of its own. @type {(line: string, film: Film) => Promise<Figure[]>} */
+async function measureLine(line, film) {
+    /** @type {Record<string, Outcome>} */
+    const outcomes = {};
+    for (const batch of batches([...playersOf(line), ...RIVALS], parallel)) {
+        const browsers = await Promise.all(batch.map(() => startObserver('chromium')));
+        const play = async (player, at) => {
+            await sleep(at * STAGGER);
+            outcomes[player] = await watch(browsers[at], player, film, LINES[line]);
+        };
+        await Promise.all(batch.map((player, at) => play(player, at).catch(failed(`${line}.${player}`))));
+    }
+
+    const rivals = RIVALS.map((name) => outcomes[name]);
+    if (rivals.includes(undefined)) return [];
+    return playersOf(line).flatMap((player) => (outcomes[player] ? compare(player, outcomes[player], rivals) : []));
+}
+
+/** @type {(film: Film) => Promise<Figure[]>} */
+async function measureStarts(film) {
+    const startOf = (player) => timeStart(node.url, { rtt: RTT, mbit: 2 }, (url) => PAGES[player](film, url));
+    const detail = { 'hls.js': await startOf('hls.js') };
+
+    const figures = [];
+    for (const player of playersOf('two_hours')) figures.push({ name: `${player}.start`, value: await startOf(player), unit: 's', atMost: 4, detail });
+    return figures;
+}
+
 try {
-    await writeFile(file('en.srt'), '1\n00:00:01,000 --> 00:00:04,000\nHello\n');
     await make('-f lavfi -i testsrc2=s=160x90:r=30 -f lavfi -i sine=r=48000 -t 8 -g 60 -b:v 40k short.mp4');
-    await make('-stream_loop 899 -i short.mp4 -c copy long.mp4');
-    const long = await node.publish(file('long.mp4'), '--subtitles', `en=${file('en.srt')}`);
-    const { start } = await watch(long, [2], undefined, 0);
-    report('two_hours.start', 's', 'lower', start, 4, { 'hls.js': (await watch(long, [2], {}, 0)).start });
-
-    for (const [height, rate] of Object.entries(QUALITIES)) {
-        const constant = `-b:v ${rate}k -maxrate ${rate}k -bufsize ${rate / 4}k -x264-params nal-hrd=cbr`;
-        await make(`-stream_loop 14 -i short.mp4 -vf scale=-2:${height} -preset ultrafast -g 60 ${constant} -c:a copy ${height}.mp4`);
+    if (playersOf('two_hours').length > 0) {
+        const film = await publishTwoHours();
+        await repeat('web.adaptation.two_hours', runs, () => measureStarts(film).catch(failed('two_hours')));
     }
-    const id = await node.publish(file('216.mp4'), '--quality', file('144.mp4'), '--quality', file('72.mp4'));
 
-    for (const [name, rates] of Object.entries(LINES)) {
-        const page = await watch(id, rates);
-        const plain = await watch(id, rates, {});
-        const measuring = await watch(id, rates, { startLevel: -1 });
-        const detail = (figure) => ({ 'hls.js': plain[figure], 'hls.js, startLevel -1': measuring[figure] });
-        report(`${name}.start`, 's', 'lower', page.start, Math.min(plain.start, measuring.start), detail('start'));
-        report(`${name}.stalls`, 's', 'lower', page.stalls, Math.min(plain.stalls, measuring.stalls) + 1, detail('stalls'));
-        report(`${name}.quality`, 'kbit/s', 'higher', page.quality, 0.9 * measuring.quality, detail('quality'));
-    }
+    const lines = Object.keys(LINES).filter((line) => playersOf(line).length > 0);
+    const film = lines.length > 0 && (await publishQualities());
+    for (const line of lines) await repeat(`web.adaptation.${line}`, runs, () => measureLine(line, film));
 } finally {
-    node.kill();
-    await rm(folder, { recursive: true, force: true, maxRetries: 5 });
+    stopAll();
 }

@@ -1,19 +1,26 @@
 /**
  * Benchmark `web.watch_page`: time from opening a page until Chromium has the first picture. The watch page of the
- * node in `NSN_NODE` is compared with nginx and a plain `<video>` of the same file. Prints a line of JSON.
+ * node in `NSN_NODE` is compared with nginx and a plain `<video>` of the same file. It fails if the page is
+ * slower by more than its allowance. A run takes a minute.
+ *
+ *     node speed.js [one_quality] [qualities] [--loads OF_A_RUN] [--runs N]
  */
 /* global addEventListener, window */
-import { spawn } from 'node:child_process';
-import { mkdtemp, rm, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
+import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { ffmpeg, makeFilm } from '../browsers/media.js';
-import { freePorts, startNode } from '../browsers/node.js';
-import { control, until } from './remote.js';
+import { folder, freePorts, start, startNode, stopAll, until } from '../nodes.js';
+import { control } from './remote.js';
+import { median, readArguments, repeat } from './results.js';
 
-const LOADS = 40;
+/** For each case, the options of `content publish`, and the longest time by that of nginx, in ms. */
+const CASES = {
+    one_quality: { options: [], longest: (nginx) => Math.max(1.1 * nginx, nginx + 50) },
+    qualities: { options: ['--quality', 'small.mp4'], longest: (nginx) => nginx + 100 },
+};
 
-const folder = await mkdtemp(join(tmpdir(), 'nsn-pages.'));
+const { selected, loads, runs } = readArguments(Object.keys(CASES), { loads: 15, runs: 3 });
+
 const [port] = await freePorts(1);
 const temporary = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'].map((name) => `${name}_temp_path ${folder};`);
 const server = `server { listen 127.0.0.1:${port}; root ${folder}; types { text/html html; video/mp4 mp4; } }`;
@@ -21,8 +28,8 @@ const http = `http { ${temporary.join('')} access_log off; log_not_found off; se
 await writeFile(join(folder, 'nginx.conf'), `daemon off; master_process off; pid ${folder}/pid; events {} ${http}`);
 await writeFile(join(folder, 'index.html'), '<!doctype html><video src="film.mp4" preload="auto" controls></video>');
 const env = { PATH: `${process.env.PATH}:/usr/sbin` };
-const nginx = spawn('nginx', ['-e', 'stderr', '-c', join(folder, 'nginx.conf')], { env, stdio: 'inherit' });
-const node = await startNode(process.env.NSN_NODE, folder);
+start('nginx', 'nginx', ['-e', 'stderr', '-c', join(folder, 'nginx.conf')], { env });
+const node = await startNode('node', '--dev --super-node');
 const browser = await control('chromium', folder);
 
 /** Milliseconds until the page is painted and has the picture. The browser's process is warm, its cache off. */
@@ -34,29 +41,31 @@ async function load(url) {
     return until('the first picture', () => browser.run(read));
 }
 
+/** Loads the pages in turn. @type {(pages: Record<string, string>) => Promise<import('./results.js').Figure[]>} */
+async function measure(pages) {
+    const times = {};
+    for (let round = 0; round < loads; round++) {
+        for (const [name, url] of Object.entries(pages)) (times[name] ??= []).push(await load(url));
+    }
+
+    const nginx = median(times.nginx);
+    return selected.map((name) => {
+        const page = median(times[name]);
+        const detail = { 'nginx, ms': nginx, 'more than nginx, ms': page - nginx };
+        return { name, value: page / nginx, unit: 'x nginx', atMost: CASES[name].longest(nginx) / nginx, detail };
+    });
+}
+
 try {
     const film = await makeFilm(folder);
     await ffmpeg(folder, '-i', film, '-vf', 'scale=160:90', '-preset', 'ultrafast', '-g', '50', '-an', 'small.mp4');
     await browser.page.setCacheEnabled(false);
     await browser.page.evaluateOnNewDocument(() => addEventListener('loadeddata', () => (window.loaded ??= performance.now()), true));
-    const pages = {
-        nginx: `http://127.0.0.1:${port}/`,
-        'watch page': `${node.url}/watch/${await node.publish(film)}`,
-        'watch page, two qualities': `${node.url}/watch/${await node.publish(film, '--quality', join(folder, 'small.mp4'))}`,
-    };
-    const times = Object.values(pages).map(() => []);
-    for (let round = 0; round < LOADS; round++) {
-        for (const [at, url] of Object.values(pages).entries()) times[at].push(await load(url));
-    }
-    const medians = times.map((all) => Math.round(all.toSorted((one, other) => one - other)[LOADS / 2]));
-    const [plain, ...ours] = medians;
-    const ratio = (ms) => Number((ms / plain).toFixed(2));
-    const result = { bench: 'web.watch_page', value: ratio(Math.max(...ours)), unit: 'x nginx', better: 'lower' };
-    const detail = Object.fromEntries(Object.keys(pages).map((name, at) => [`${name}, ms`, medians[at]]));
-    console.log(JSON.stringify({ ...result, target: ratio(Math.max(plain * 1.1, plain + 50)), detail }));
+
+    const pages = { nginx: `http://127.0.0.1:${port}/` };
+    for (const name of selected) pages[name] = `${node.url}/watch/${await node.publish(film, ...CASES[name].options)}`;
+    await repeat('web.watch_page', runs, () => measure(pages));
 } finally {
     await browser.close();
-    node.kill();
-    nginx.kill();
-    await rm(folder, { recursive: true, force: true, maxRetries: 5 });
+    stopAll();
 }
