@@ -6,7 +6,8 @@ import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 
 rmSync('dist', { recursive: true, force: true });
 const common = { bundle: true, minify: true, target: 'es2022', legalComments: 'none' };
-await build({ ...common, entryPoints: ['src/index.ts'], format: 'esm', outfile: 'dist/nsn-video.js', external: ['./nsn-private.js'] });
+const privateBeside = { name: 'private', setup: ({ onResolve }) => onResolve({ filter: /nsn-private/ }, () => ({ path: './nsn-private.js', external: true })) };
+await build({ ...common, entryPoints: ['src/index.ts'], format: 'esm', outfile: 'dist/nsn-video.js', plugins: [privateBeside] });
 await build({ ...common, entryPoints: ['src/nsn-private.ts'], format: 'esm', outfile: 'dist/nsn-private.js' });
 await build({ ...common, entryPoints: ['src/worker.ts'], format: 'iife', outfile: 'dist/sw.js' });
 

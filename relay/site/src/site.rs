@@ -33,7 +33,7 @@ impl Site {
         let hosts: String = authorities.map(|authority| format!(" https://{authority}")).collect();
         let ancestors = if self.is_frame { "*" } else { "'none'" };
         format!(
-            "default-src 'none'; script-src 'self'; base-uri 'none'; img-src 'self'{hosts}; \
+            "default-src 'none'; script-src 'self'; base-uri 'none'; img-src 'self' blob:{hosts}; \
              media-src 'self' blob:{hosts}; connect-src 'self'{hosts}; form-action 'self'{hosts}; \
              style-src 'sha256-{}'; frame-ancestors {ancestors}",
             *STYLE_HASH

@@ -1,7 +1,7 @@
 /** Ids of contents, and the addresses at which the service worker answers for them. */
 
-import { parseChannel, type Channel } from './head.js';
-import type { Options } from './relays.js';
+import { parseChannel, type Channel } from './loaders/head.js';
+import type { Options } from './relays/directory.js';
 
 const PREFIX = '/nsn/';
 

@@ -2,11 +2,11 @@
 
 import { contentId, workerPath } from './address.js';
 import { asLink, resolveLink } from './link.js';
+import { contentUrl } from './loaders/plain.js';
+import { VerifyingLoader } from './loaders/verifying.js';
 import { control, WORKER } from './playback/control.js';
-import { Reader } from './reader.js';
-import type { Options } from './relays.js';
+import { bestRelay, relaysOf, type Options } from './relays/directory.js';
 import { isFromStart, respond } from './respond.js';
-import { bestRelay, plainUrl } from './source.js';
 
 export interface FetchOptions {
     /** Value of a `Range` header, such as `bytes=0-1023`. */
@@ -40,7 +40,7 @@ export function createClient(given: Options = {}): Client {
     return {
         async url(film) {
             const { id, options } = await findTarget(film, given);
-            return plainUrl(await bestRelay(options), id);
+            return contentUrl(await bestRelay(options), id);
         },
         async playerUrl(film, worker = WORKER) {
             const { id, options } = await findTarget(film, given);
@@ -49,9 +49,9 @@ export function createClient(given: Options = {}): Client {
         },
         async fetch(film, { range = null, signal = new AbortController().signal } = {}) {
             const { id, options } = await findTarget(film, given, signal);
-            const reader = new Reader(options);
-            const manifest = await reader.manifest(id, isFromStart(range), signal);
-            return respond(reader, manifest, range, signal);
+            const loader = new VerifyingLoader(relaysOf(options));
+            const manifest = await loader.manifest(id, isFromStart(range), signal);
+            return respond(loader.content(manifest), range, signal);
         },
     };
 }

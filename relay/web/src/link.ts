@@ -2,7 +2,8 @@
 
 import { parseId } from './address.js';
 import { NsnError } from './error.js';
-import { RelayPool, type Options, type Relay } from './relays.js';
+import { relaysOf, type Options } from './relays/directory.js';
+import type { Relay } from './relays/pool.js';
 
 /** Time for the answer of one relay, in ms, and the number of relays that are asked. */
 const TIMEOUT = 5000;
@@ -47,7 +48,7 @@ export async function resolveLink(name: string, options: Options, signal: AbortS
     let id = parseId(name);
     let error = new NsnError('unreachable', 'no relay answers');
     for (const asked = new Set<Relay>(); id === undefined; ) {
-        const relay = asked.size < MAX_RELAYS && (await RelayPool.of(options).next(asked, signal));
+        const relay = asked.size < MAX_RELAYS && (await relaysOf(options).next(signal, asked));
         if (!relay) throw error;
         asked.add(relay);
 

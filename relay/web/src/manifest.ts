@@ -2,6 +2,7 @@
 
 import { hash } from './blake3.js';
 import { NsnError } from './error.js';
+import { toHex } from './loaders/bytes.js';
 
 export interface Shard {
     /** BLAKE3 hash, 32 bytes. */
@@ -16,10 +17,6 @@ export interface Manifest {
     readonly type: string;
     readonly total: number;
     readonly shards: readonly Shard[];
-}
-
-export function toHex(bytes: Uint8Array): string {
-    return Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join('');
 }
 
 /** Reads a manifest that was received for the content `id`. */

@@ -1,7 +1,7 @@
 /** Lets React's types know the element: `import type {} from 'nsn-video/react'`. */
 
 import type { DetailedHTMLProps, VideoHTMLAttributes } from 'react';
-import type { NsnVideo, VerifiedDetail } from './element.js';
+import type { NsnVideo, VerifiedDetail } from './index.js';
 import type { ErrorDetail, RelayDetail } from './messages.js';
 
 interface NsnVideoAttributes extends VideoHTMLAttributes<NsnVideo> {

@@ -1,9 +1,8 @@
 /** Answers a request for a content with verified bytes, as a web server would. */
 
-import type { Manifest } from './manifest.js';
-import { readPart, whole, type Part } from './parts.js';
+import type { LiveLoader } from './loaders/live.js';
+import type { Readable } from './loaders/parts.js';
 import { parseRange } from './playback/range.js';
-import type { Reader } from './reader.js';
 
 /** Whether a request with this `Range` header begins with the first byte. */
 export function isFromStart(header: string | null): boolean {
@@ -15,14 +14,11 @@ export function isFromStart(header: string | null): boolean {
  * player takes it, and ends the request when the player cancels.
  */
 export function respond(
-    reader: Reader,
-    manifest: Manifest,
+    { type, size: total, read }: Readable,
     range: string | null,
     outer: AbortSignal,
     onError: (error: unknown) => void = () => undefined,
-    part: Part = whole(manifest),
 ): Response {
-    const total = part.spans.reduce((sum, [start, end]) => sum + end - start, 0);
     const wanted = parseRange(range, total);
     if (!wanted) {
         const headers = { 'content-range': `bytes */${String(total)}` };
@@ -44,7 +40,7 @@ export function respond(
     };
     if (outer.aborted) onAbort();
     outer.addEventListener('abort', onAbort, { once: true });
-    const bytes = readPart(reader, manifest, part, wanted, controller.signal);
+    const bytes = read(start, end, controller.signal);
     const body = new ReadableStream<Uint8Array>(
         {
             async pull(stream) {
@@ -67,11 +63,45 @@ export function respond(
     const headers = new Headers({
         'accept-ranges': 'bytes',
         'content-length': String(end - start),
-        'content-type': part.type,
+        'content-type': type,
         // A type that the publisher chose wrongly must not turn into one with scripts.
         'x-content-type-options': 'nosniff',
     });
     if (range === null) return new Response(body, { headers });
     headers.set('content-range', `bytes ${String(start)}-${String(end - 1)}/${String(total)}`);
     return new Response(body, { status: 206, headers });
+}
+
+/** The bytes of a stream as one file. It ends at a gap, after which browsers would play the sound too early for good. */
+async function* endlessFile(loader: LiveLoader, signal: AbortSignal): AsyncGenerator<Uint8Array, void> {
+    const offer = await loader.findAgain(signal);
+    if (!offer) return;
+
+    let next: number | undefined;
+    for await (const { init, bytes, number } of loader.read(offer, signal)) {
+        if (next === undefined) yield init;
+        else if (number !== next) return;
+        yield bytes;
+        next = number + 1;
+    }
+}
+
+/** An endless MP4 response, for a page that may not use a media source, and for released elements. */
+export function respondLive(loader: LiveLoader, range: string | null): Response {
+    // Like relays, so that a player does not join the bytes of two responses.
+    if (range !== null && range !== 'bytes=0-') return new Response(null, { status: 416 });
+
+    const cancelled = new AbortController();
+    const pieces = endlessFile(loader, cancelled.signal);
+    const body = new ReadableStream<Uint8Array>({
+        async pull(controller): Promise<void> {
+            const { value } = await pieces.next();
+            if (value) controller.enqueue(value);
+            else controller.close();
+        },
+        cancel(): void {
+            cancelled.abort();
+        },
+    });
+    return new Response(body, { headers: { 'content-type': 'video/mp4', 'cache-control': 'no-store' } });
 }

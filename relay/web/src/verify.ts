@@ -5,52 +5,13 @@
 
 import { hash, hashParent, leftLength } from './blake3.js';
 import { NsnError } from './error.js';
+import type { ByteReader } from './loaders/bytes.js';
+import type { Octets } from './relays/request.js';
 
 /** Bytes of a group, the unit that is verified on its own. */
 export const GROUP = 16 * 1024;
 
 const CHUNKS_PER_GROUP = 16;
-
-/** Reads exactly as many bytes as asked for from a stream. */
-export class ByteReader {
-    private readonly reader: ReadableStreamDefaultReader<Uint8Array>;
-    private readonly pieces: Uint8Array[] = [];
-    private available = 0;
-
-    constructor(body: ReadableStream<Uint8Array>) {
-        this.reader = body.getReader();
-    }
-
-    /** Ends the request. */
-    async cancel(): Promise<void> {
-        await this.reader.cancel().catch(() => undefined);
-    }
-
-    async read(length: number): Promise<Uint8Array> {
-        while (this.available < length) {
-            const { done, value } = await this.reader.read();
-            if (done) throw new NsnError('unreachable', 'the relay ended its answer early');
-            this.pieces.push(value);
-            this.available += value.length;
-        }
-        this.available -= length;
-        const first = this.pieces[0];
-        if (first && first.length > length) {
-            this.pieces[0] = first.subarray(length);
-            return first.subarray(0, length);
-        }
-        const bytes = new Uint8Array(length);
-        for (let at = 0; at < length; ) {
-            const piece = this.pieces.shift();
-            if (!piece) break;
-            const part = piece.subarray(0, length - at);
-            bytes.set(part, at);
-            at += part.length;
-            if (part.length < piece.length) this.pieces.unshift(piece.subarray(part.length));
-        }
-        return bytes;
-    }
-}
 
 interface Subtree {
     readonly expected: Uint8Array;
@@ -69,30 +30,25 @@ export async function* verifiedGroups(
     total: number,
     from = 0,
     to = Math.ceil(total / GROUP),
-): AsyncGenerator<Uint8Array, void, void> {
+): AsyncGenerator<Octets, void, void> {
     const all = Math.ceil(total / GROUP);
     const pending: Subtree[] = [{ expected: id, first: 0, count: all }];
-    try {
-        for (let node = pending.pop(); node; node = pending.pop()) {
-            const { expected, first, count } = node;
-            if (first >= to || first + count <= from) continue;
-            const isRoot = count === all;
-            if (count === 1) {
-                const group = await bytes.read(Math.min(GROUP, total - first * GROUP));
-                check(hash(group, first * CHUNKS_PER_GROUP, isRoot), expected);
-                yield group;
-                continue;
-            }
-            const children = await bytes.read(64);
-            check(hashParent(children, isRoot), expected);
-            const left = leftLength(count);
-            const [one, other] = [children.slice(0, 32), children.slice(32)];
-            pending.push({ expected: other, first: first + left, count: count - left });
-            pending.push({ expected: one, first, count: left });
+    for (let node = pending.pop(); node; node = pending.pop()) {
+        const { expected, first, count } = node;
+        if (first >= to || first + count <= from) continue;
+        const isRoot = count === all;
+        if (count === 1) {
+            const group = await bytes.read(Math.min(GROUP, total - first * GROUP));
+            check(hash(group, first * CHUNKS_PER_GROUP, isRoot), expected);
+            yield group;
+            continue;
         }
-    } finally {
-        // Also ends the request when the caller wants no more.
-        await bytes.cancel();
+        const children = await bytes.read(64);
+        check(hashParent(children, isRoot), expected);
+        const left = leftLength(count);
+        const [one, other] = [children.slice(0, 32), children.slice(32)];
+        pending.push({ expected: other, first: first + left, count: count - left });
+        pending.push({ expected: one, first, count: left });
     }
 }
 

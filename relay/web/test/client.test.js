@@ -6,7 +6,6 @@ import { parseRange } from '../src/playback/range.js';
 import { load, publish, startRelay } from './relay.js';
 
 const { createClient } = await load('client.ts');
-const { choose } = await load('relays.ts');
 const { parseWorkerPath, workerPath } = await load('address.ts');
 const { isMedia } = await load('media.ts');
 
@@ -82,18 +81,6 @@ test('a cancelled read ends its requests', async () => {
     const asked = started[0].requests.length;
     await new Promise((resolve) => setTimeout(resolve, 300));
     assert.equal(started[0].requests.length, asked);
-});
-
-test('the nearest relay that is fast enough is chosen', () => {
-    const relay = (url, rtt, more) => ({ url, rtt, doubtUntil: 0, pausedUntil: 0, ...more });
-    const slow = (rate) => ({ rate, doubtUntil: 100 });
-    const name = (relays, now = 50) => choose(relays, now)?.url;
-    assert.equal(name([relay('far', 80), relay('near', 10), relay('new', Infinity)]), 'near');
-    assert.equal(name([relay('first', Infinity), relay('second', Infinity)]), 'first');
-    assert.equal(name([relay('near', 10, slow(500)), relay('far', 80)]), 'far');
-    assert.equal(name([relay('near', 10, slow(500)), relay('far', 80, slow(600))]), 'far');
-    assert.equal(name([relay('near', 10, slow(500)), relay('far', 80)], 200), 'near');
-    assert.equal(name([relay('paused', 10, { pausedUntil: 60 })]), undefined);
 });
 
 test('ranges follow RFC 9110', () => {

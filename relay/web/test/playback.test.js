@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { LOOK, pacer } from '../src/playback/live.js';
+import { StallDetector } from '../src/playback/failover.js';
+import { parseFilm, parseMedia } from '../src/playback/playlist.js';
 import { chooseQuality, RateMeter, shouldAbandon } from '../src/playback/quality.js';
 import { resumeWhenStuck } from '../src/playback/stall.js';
 
@@ -25,23 +26,29 @@ for (const state of [{ speed: 0.1 }, { range: [0, 6] }, { range: [30, 60] }, { p
     test(`a player is left alone with ${JSON.stringify(state)}`, (t) => assert.equal(pauses(t, state), 0));
 }
 
-/** Plays a stream for two minutes, from `behind` seconds before its end. Returns the lag then, or that it was opened anew. */
-function follow(behind, speedAt = () => 1) {
-    let now = 0;
-    const buffered = { length: 1, end: () => behind + now / 1000 };
-    const video = { currentTime: 0, playbackRate: 1, buffered, played: { length: 1 }, currentSrc: '' };
-    for (const pace = pacer(video, now); now < 120_000; now += LOOK) {
-        if (!pace(now)) return 'opened anew';
-        video.currentTime += (speedAt(now / 1000) * video.playbackRate * LOOK) / 1000;
-    }
-    return Math.ceil(buffered.end() - video.currentTime);
+/** The times within a minute, in ms, at which a player with these states leaves its relay. */
+function changes(sampleAt) {
+    const detector = new StallDetector(0);
+    const times = Array.from({ length: 600 }, (_, at) => 100 * at);
+    return times.filter((now) => detector.shouldLeave({ isStalled: false, needsData: false, loaded: 0, ...sampleAt(now) }, 2500, now));
 }
 
-test('a stream with rare keyframes is caught up with', () => assert.equal(follow(20), 1));
+test('a relay is left when no data comes, but not while it comes slowly', () => {
+    assert.equal(changes((now) => ({ needsData: now > 10_000 }))[0], 12_500);
+    assert.deepEqual(changes((now) => ({ needsData: true, loaded: Math.floor(now / 2000) })), []);
+});
 
-test('a stream is opened anew only after a long wait', () => {
-    const waiting = (seconds) => (second) => (second > 10 && second < 10 + seconds ? 0 : 1);
-    assert.deepEqual([follow(0.5, waiting(3)), follow(0.5, waiting(9))], [1, 'opened anew']);
+test('frequent stalls lead to one change of the relay, and rare ones to none', () => {
+    assert.equal(changes((now) => ({ isStalled: now % 2000 < 500 })).length, 1);
+    assert.deepEqual(changes((now) => ({ isStalled: now % 10_000 < 500 })), []);
+});
+
+test('a playlist cannot lead out of its film', () => {
+    for (const name of ['https://other.example/a', '//other.example/a', '../a', '..', 'a/../../b', '%2e%2e']) {
+        const film = parseFilm({ path: 'ID/film.m3u8', type: '', text: `#EXT-X-MEDIA:TYPE=SUBTITLES,URI="${name}"\n#EXT-X-STREAM-INF:BANDWIDTH=1\n${name}\n` });
+        const { init } = parseMedia({ path: 'ID/quality.1.m3u8', text: `#EXT-X-MAP:URI="${name}",BYTERANGE="1@0"\n` });
+        for (const { path } of [film.subtitles[0], film.qualities[0], init]) assert.equal(path, 'ID/invalid', name);
+    }
 });
 
 test('peaks of a quality count while the buffer is short', () => {

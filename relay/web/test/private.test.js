@@ -47,6 +47,18 @@ test('ranges return of films that end near a record', async () => {
     }
 });
 
+test('neighbouring ranges load each record once, in any order', async () => {
+    const plain = randomBytes(900_000);
+    const bytes = await inSlices(await encrypted(new Blob([plain])), 1e6);
+    let loaded = 0;
+    const film = await decrypt(bytes.length, (from, to) => ((loaded += to - from), [bytes.subarray(from, to)]), KEY);
+
+    for (const start of [8, 0, 2, 1, 7, 3, 4, 6, 5].map((at) => at * 100_000)) {
+        assert.ok(plain.subarray(start, start + 100_000).equals(await bytesOf(collect(film.read(start, start + 100_000)))));
+    }
+    assert.equal(loaded, bytes.length);
+});
+
 test('each change of the ciphertext fails', async () => {
     const bytes = await inSlices(await encrypted(new Blob([randomBytes(200_000)])), 1e6);
     const record = (index) => bytes.subarray(HEADER + index * RECORD, HEADER + (index + 1) * RECORD);

@@ -1,9 +1,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { ByteReader } from '../src/loaders/bytes.js';
 import { encode, GROUP, hex, load, publish } from './relay.js';
 
 const { hash } = await load('blake3.ts');
-const { ByteReader, verifiedGroups } = await load('verify.ts');
+const { verifiedGroups } = await load('verify.ts');
 const { readManifest } = await load('manifest.ts');
 
 const pattern = (length) => Buffer.from({ length }).map((_, at) => at % 251);
@@ -18,7 +19,8 @@ function stream(bytes, length = 1000) {
             at += length;
         },
     });
-    return new ByteReader(body);
+    const reader = body.getReader();
+    return new ByteReader({ read: async () => (await reader.read()).value });
 }
 
 async function collect(groups) {

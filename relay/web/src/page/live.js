@@ -1,42 +1,25 @@
-/**
- * The player of a channel's page: starts with the stream, opens it again after a failure, stays near its newest
- * picture, and leads to its film.
- */
+/** The controls and messages of a channel's page. */
 
-import { feed, LOOK, needsFeed, pacer, sleep } from '../playback/live.js';
-import { approach, hasPartners, isServing, leave, locate, untilChange } from './relays.js';
+import { LiveLoader } from '../loaders/live.js';
+import { backToLive, LivePlayer, SLOW_LINE } from '../playback/live.js';
+import { setSource } from '../playback/media-source.js';
+import { every } from '../tasks.js';
+import { autoplay, say } from './player.js';
+import { approach, locate, relays } from './relays.js';
 
-/** Milliseconds between two requests for the stream's state: while nothing plays, and while it plays. */
-const POLL = 1500;
-const SLOW_POLL = 5000;
+/** Milliseconds between two requests for the stream's state, and for an answer. */
+const POLL = 5000;
 
-/** Milliseconds without new data after which the relay is checked, and for the channel's state. */
-const SILENT = 1000;
-const TIMEOUT = 10_000;
+const CANNOT_PLAY = 'This browser cannot play live streams. Try another browser, or a player such as VLC.';
 
 const LIVE = 'Live now';
+const ENDED = 'The stream has ended. ';
+const NO_ANSWER = 'The node does not answer';
 
 /**
  * @typedef {{ is_ended: boolean, film: string | null, is_paused?: boolean, viewers: number, title?: string | null, chat?: string | null }} Stream
- * @typedef {{ stream: Stream | null }} Channel
+ * @import { NsnError } from '../error.js'
  */
-
-/**
- * Opens the stream at its newest keyframe. Browsers start it by themselves only without sound.
- * @param {HTMLVideoElement} video
- */
-function open(video) {
-    const source = (/** @type {string} */ extension) =>
-        Object.assign(document.createElement('source'), { src: locate(`${video.dataset.live}.${extension}?at=${Date.now()}`) });
-    video.replaceChildren(source('mp4'), source('m3u8'));
-    if (needsFeed()) void feed(video, source('mp4').src);
-    else video.load();
-    video.play().catch((/** @type {Error} */ error) => {
-        if (error.name !== 'NotAllowedError') return;
-        video.muted = true;
-        video.play().catch(() => undefined);
-    });
-}
 
 /**
  * Shows the state of the channel.
@@ -74,47 +57,36 @@ function addUnmuteButton(video) {
     }
 }
 
-/** Leaves a relay that does not serve. */
-async function checkRelay() {
-    if (hasPartners && !(await isServing())) await leave();
+/** @type {import('../playback/live.js').View['onPace']} */
+function showPace({ behind, isLineSlow }) {
+    Object.assign(document.querySelector('#to-live') ?? {}, { hidden: behind === 0, textContent: backToLive(behind) });
+    say(isLineSlow ? SLOW_LINE : '');
 }
 
-/**
- * Returns when the stream has ended, has failed, or is far behind, and when the relay has changed.
- * @param {HTMLVideoElement} video
- * @param {AbortSignal} signal
- */
-async function play(video, signal) {
-    const relay = untilChange();
-    const pace = pacer(video, performance.now());
-    const ended = new AbortController();
-    void describeUntil(video, ended.signal);
+/** Shows the state of the stream that the player has. @type {(player: LivePlayer) => Promise<void>} */
+async function refresh({ video, signal }) {
+    const answer = await fetch(locate(`${video.dataset.live}.json`), { signal: AbortSignal.timeout(POLL) }).catch(() => undefined);
+    /** @type {Stream | undefined} */
+    const stream = await answer?.json().catch(() => undefined);
+    if (!stream || signal.aborted || video.networkState === video.NETWORK_EMPTY) return;
 
-    let loadedAt = performance.now();
-    video.onprogress = () => (loadedAt = performance.now());
-    do {
-        await sleep(LOOK);
-        // The sender may pause too, which is no reason to change.
-        if (!video.paused && video.currentTime > 0 && performance.now() > loadedAt + SILENT) {
-            await checkRelay();
-            loadedAt = performance.now();
-        }
-    } while (!signal.aborted && !relay.aborted && pace(performance.now()));
-    ended.abort();
+    describeShow(stream.is_ended ? null : stream);
+    if (stream.is_ended) showState(ENDED, stream.film);
 }
 
-/**
- * Keeps the description of a running show up to date until `signal`.
- * @param {HTMLVideoElement} video
- * @param {AbortSignal} signal
- */
-async function describeUntil(video, signal) {
-    while (!signal.aborted) {
-        await sleep(SLOW_POLL);
-        /** @type {Stream | undefined} */
-        const stream = await fetch(locate(`${video.dataset.live}.json`), { signal }).then((it) => it.json()).catch(() => undefined);
-        if (stream && !stream.is_ended) describeShow(stream);
+/** Shows why nothing plays. @type {(player: LivePlayer, error?: NsnError) => void} */
+function showIdle({ video, loader: { head } }, error) {
+    if (video.networkState !== video.NETWORK_EMPTY) setSource(video);
+    if (error?.code === 'bad_request') {
+        showState(LIVE);
+        return say(CANNOT_PLAY);
     }
+
+    say('');
+    describeShow(null);
+    if (error?.isWithheld) showState('This channel is not shown here');
+    else if (error && error.code !== 'not_found') showState(NO_ANSWER);
+    else showState(head?.isEnded ? ENDED : 'Not live now', head?.film);
 }
 
 /**
@@ -123,33 +95,20 @@ async function describeUntil(video, signal) {
  * @param {AbortSignal} signal
  */
 export async function follow(video, signal) {
+    const address = video.dataset.live?.split('/').at(-1) ?? '';
+    const loader = new LiveLoader(relays, { address }, { onOutage: (error) => error?.code !== 'not_found' && showState(error ? NO_ANSWER : LIVE) });
+    /** @type {LivePlayer} */
+    const player = new LivePlayer(video, loader, { start: () => autoplay(video), onPace: showPace, onIdle: (error) => showIdle(player, error) }, signal);
+
     addUnmuteButton(video);
-    let relay = untilChange();
-    const pause = () => (relay.aborted ? 0 : video.currentTime > 0 && !video.ended ? LOOK : POLL);
-    for (void approach(); !signal.aborted; await sleep(pause())) {
-        relay = untilChange();
-        const state = locate(video.dataset.channel ?? '');
-        const answer = await fetch(state, { signal: hasPartners ? AbortSignal.timeout(TIMEOUT) : signal }).catch(() => undefined);
-        if (signal.aborted) return;
-        if (!answer || answer.status >= 500) await checkRelay();
-        /** @type {Channel | undefined} */
-        const channel = await answer?.json().catch(() => undefined);
-        const stream = channel?.stream;
-        describeShow(stream?.is_ended ? null : stream);
-        if (stream && !stream.is_ended) {
-            // The next relay has the same stream, so no time is spent on asking it.
-            do {
-                relay = untilChange();
-                open(video);
-                await play(video, signal);
-                if (!relay.aborted) await checkRelay();
-            } while (relay.aborted && !signal.aborted);
-            continue;
-        }
-        if (video.currentSrc) video.replaceChildren();
-        video.removeAttribute('src');
-        if (video.currentTime > 0) video.load();
-        const reason = answer?.status === 451 ? 'This channel is not shown here' : channel ? 'Not live now' : 'The node does not answer';
-        showState(stream ? 'The stream has ended. ' : reason, stream?.film);
-    }
+    document.querySelector('#to-live')?.addEventListener('click', () => player.returnToLive());
+    video.addEventListener('loadeddata', () => showPace(player.pace));
+    video.addEventListener('loadstart', () => refresh(player));
+    every(POLL, signal, () => video.networkState !== video.NETWORK_EMPTY && refresh(player));
+
+    // The page's own sources are for browsers without scripts.
+    setSource(video);
+    video.preload = 'auto';
+    void approach();
+    while (await player.follow().catch(() => undefined)) showIdle(player);
 }

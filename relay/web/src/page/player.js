@@ -3,6 +3,8 @@
  * `npm run check` in relay/web checks its types.
  */
 
+/** @import { FilmPlayer } from '../playback/film.js' */
+
 /** Seconds that an arrow key skips. A film goes on where it was left, unless that is this near to an end. */
 const SKIP = 5;
 const MARGIN = 15;
@@ -17,9 +19,6 @@ const PICTURE_WAIT = 1000;
 
 /** Removes the listeners of a page when another one takes its place. */
 let page = new AbortController();
-
-/** Changes the relay of the film; unset without partners. @type {Promise<import('./failover.js').Failover | undefined> | undefined} */
-let failover;
 
 const isEmbedded = document.body.classList.contains('embed');
 const isAutoplay = new URLSearchParams(location.search).get('autoplay') === '1';
@@ -68,7 +67,7 @@ function remember(key, value) {
  * Starts a film without a click. It is muted if the browser allows no sound yet.
  * @param {HTMLVideoElement} video
  */
-async function autoplay(video) {
+export async function autoplay(video) {
     try {
         await video.play();
     } catch (error) {
@@ -78,8 +77,8 @@ async function autoplay(video) {
     }
 }
 
-/** @param {HTMLVideoElement} video */
-function addMessages(video) {
+/** @param {HTMLVideoElement} video @param {Promise<FilmPlayer | undefined>} player */
+function addMessages(video, player) {
     const unplayed = [...document.querySelectorAll('[data-codec]')]
         .filter((codec) => !video.canPlayType(`video/mp4; codecs="${codec.getAttribute('data-codec')}"`))
         .map((codec) => codec.textContent.replace('not all browsers play', 'this browser does not play'))
@@ -87,22 +86,20 @@ function addMessages(video) {
     say(unplayed);
     // Browsers report a missing film and an unknown format alike.
     const explain = async () => {
-        if (await (await failover)?.recover()) return;
+        if ((await (await player)?.recover()) || !video.error) return;
         const answer = await fetch(video.src, { headers: { range: 'bytes=0-0' }, cache: 'no-store' }).catch(() => undefined);
         if (!answer || video.error?.code === MediaError.MEDIA_ERR_NETWORK) say('The connection was lost. Reload the page to go on.');
         else if (!answer.ok) say(`The film does not arrive: ${(await answer.text()).trim().slice(0, 100)}.`);
         else if (/AUDIO_RENDERER|AudioError/.test(video.error?.message ?? '')) say('This device gives no sound.');
         else say(unplayed || 'This browser does not play the format of this film, or the file is damaged.');
     };
-    // The error of a stream has no address to ask.
-    const onError = () => (video.src.startsWith('blob:') ? say('This browser cannot decode the film.') : void explain());
-    video.addEventListener('error', onError);
+    video.addEventListener('error', explain);
     video.addEventListener('emptied', () => say(''));
-    if (video.error) onError();
+    if (video.error) void explain();
 }
 
 /** @param {HTMLVideoElement} video */
-function addSubtitles(video) {
+export function addSubtitles(video) {
     const tracks = [...video.querySelectorAll('track')];
     const showing = () => tracks.findIndex(({ track }) => track.mode === 'showing') + 1;
     /** @param {number} chosen */
@@ -179,21 +176,33 @@ function addPosition(video) {
     page.signal.addEventListener('abort', save);
 }
 
-/** @param {HTMLVideoElement} video */
-async function addSources(video) {
-    const { src: file, paused } = video;
-    const isStream = video.dataset.playlist && 'MediaSource' in window;
-    if (!isStream && !document.querySelector('select[name=audio]')) return;
+/**
+ * Loads the player of films, unless the browser needs no help: with one file at one relay.
+ * @param {HTMLVideoElement} video
+ * @returns {Promise<FilmPlayer | undefined>}
+ */
+async function loadPlayer(video) {
+    const { src: file, paused, dataset } = video;
+    const { signal } = page;
+    if (!dataset.playlist && !document.querySelector('select[name=audio], meta[name=partners]')) return undefined;
 
-    // An empty source, so that a click loads nothing of the file while the playlist is read.
-    if (isStream) video.src = URL.createObjectURL(new MediaSource());
-    if (!paused) video.play().catch(() => undefined);
-    const sources = await import('./sources.js').catch(() => void (video.src = file));
-    await sources?.addSources(video, file, { menu, say });
+    // A start must load nothing of the file while the playlist is read.
+    if (dataset.playlist) {
+        video.removeAttribute('src');
+        video.load();
+        if (!paused) video.play().catch(() => undefined);
+    }
+    try {
+        return (await import('./sources.js')).playFilm(video, file, signal);
+    } catch {
+        video.src ||= file;
+        return undefined;
+    }
 }
 
 /** Fills the screen with the page in the layout of a frame. The browser's own button leaves the menus out. */
 function toggleFullscreen() {
+    if (!document.fullscreenEnabled) return undefined;
     return document.fullscreenElement ? document.exitFullscreen() : document.documentElement.requestFullscreen();
 }
 
@@ -257,7 +266,7 @@ function addShareTime(video) {
  * Resolves when the film has its first picture, or should have. What else the page loads would delay it.
  * @param {HTMLVideoElement | null} video
  */
-const firstPicture = (video) =>
+export const firstPicture = (video) =>
     new Promise((resolve) => {
         if (!video || video.readyState >= video.HAVE_CURRENT_DATA) return resolve(undefined);
         video.addEventListener('loadeddata', resolve);
@@ -284,12 +293,7 @@ async function addPlayer(isChosen) {
     // private.js gives it its source and its messages.
     if (video.dataset.private) return addPosition(video);
 
-    void addSources(video);
-    if (document.querySelector('meta[name=partners]')) {
-        const { signal } = page;
-        failover = import('./failover.js').then(({ Failover }) => new Failover(video, signal, say), () => undefined);
-    }
-    addMessages(video);
+    addMessages(video, loadPlayer(video));
     if (isEmbedded) {
         if (isAutoplay) void autoplay(video);
     } else {

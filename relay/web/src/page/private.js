@@ -1,98 +1,37 @@
 /** The page of a private film. The key stays in this script, and relays deliver only ciphertext. */
+import { NsnError } from '../error.js';
+import { DecryptingLoader } from '../loaders/decrypting.js';
+import { PlainLoader } from '../loaders/plain.js';
+import { FilmPlayer } from '../playback/film.js';
 import { keyOf } from '../private/cipher.js';
 import { collect, decrypt } from '../private/decrypt.js';
-import { addressOf, fileName, subtitlesOf } from '../private/playback.js';
-import { keepFragment, part, ROOT, sentence } from './dom.js';
-import { say } from './player.js';
-import { leave, locate } from './relays.js';
-
-/** Bytes of one request, which a browser buffers however slowly they are played. */
-const PIECE = 4 << 20;
-
-/** Milliseconds without a byte after which a request is given up, and before the next one. */
-const STALL_MS = 10_000;
-const RETRY_MS = 1000;
-
-/** Number of failures in a row after which the film ends. */
-const MAX_FAILURES = 30;
-
-/** What the statuses mean that no other attempt changes. */
-const REFUSALS = new Map([
-    [404, 'this film is not online'],
-    [451, 'the operator of this node withholds this film, or it was taken down'],
-]);
+import { fileName } from '../private/playback.js';
+import { create, keepFragment, part, ROOT, sentence } from './dom.js';
+import { addSubtitles, firstPicture, menu, say } from './player.js';
+import { approach, relays } from './relays.js';
+import { explain, showQualities } from './sources.js';
 
 const NO_PICTURE = 'This browser cannot decode the picture of this film. Try another browser, or download it for a player such as VLC.';
 
 const video = /** @type {HTMLVideoElement} */ (document.querySelector('video'));
-const content = `${ROOT}v1/content/${video.dataset.private}`;
+const id = video.dataset.private ?? '';
 const key = keyOf(location.hash);
 const { signal: forever } = new AbortController();
-
-/** Length of the ciphertext, known with its first byte. */
-let size = 0;
 
 /** Why the film has no picture; empty if it has one. It is shown again after an outage. */
 let pictureNotice = '';
 
-class Refusal extends Error {}
-
-/** @type {(error: unknown) => void} */
-const explain = (error) => say(sentence(error instanceof Error ? error.message : String(error)));
-
-/** @type {import('../private/decrypt.js').Read} */
-async function* request(start, end, signal) {
-    const running = new AbortController();
-    signal.addEventListener('abort', () => running.abort(), { signal: running.signal });
-    /** @type {<T>(step: Promise<T>) => Promise<T>} */
-    const inTime = (step) => {
-        const timer = setTimeout(() => running.abort(), STALL_MS);
-        return step.finally(() => clearTimeout(timer));
-    };
-
-    try {
-        const headers = { range: `bytes=${start}-${end - 1}` };
-        const answer = await inTime(fetch(locate(content), { headers, cache: 'no-store', signal: running.signal }));
-        if (REFUSALS.has(answer.status)) throw new Refusal(REFUSALS.get(answer.status));
-        if (answer.status !== 206 || !answer.body) throw new Error(answer.statusText);
-        if (answer.redirected) void leave();
-        size ||= Number(answer.headers.get('content-range')?.split('/')[1]);
-
-        const reader = answer.body.getReader();
-        for (let left = end - start; left > 0; ) {
-            const { value } = await inTime(reader.read());
-            if (!value || value.length > left) throw new Error('the answer has another length');
-            left -= value.length;
-            yield value;
-        }
-        // Aborting an answer before its end would close the connection.
-        await inTime(reader.read());
-    } finally {
-        running.abort();
-    }
+/** Shows why the film does not arrive for now. @type {(error: NsnError | undefined) => void} */
+function onOutage(error) {
+    if (!error) say(pictureNotice);
+    else say(error.code === 'bad_request' ? sentence(error.message) : explain(error));
 }
 
-/**
- * Reads ciphertext, and goes on after a failure, at a partner if there is one.
- * @type {import('../private/decrypt.js').Read}
- */
-async function* read(start, end, signal) {
-    for (let failures = 0; start < end; ) {
-        signal.throwIfAborted();
-        try {
-            for await (const bytes of request(start, Math.min(end, start + PIECE), signal)) {
-                if (failures > 0) say(pictureNotice);
-                failures = 0;
-                start += bytes.length;
-                yield bytes;
-            }
-        } catch (error) {
-            if (error instanceof Refusal || signal.aborted) throw error;
-            if (++failures === MAX_FAILURES) throw new Error('the film does not arrive: reload the page to try again', { cause: error });
-            if (failures > 2) say('The film does not arrive. The page tries again.');
-            await Promise.all([leave(content), new Promise((resolve) => setTimeout(resolve, RETRY_MS))]);
-        }
-    }
+/** Shows why the film has ended. @type {(cause: unknown) => void} */
+function onError(cause) {
+    const error = NsnError.from(cause, 'bad_request');
+    if (error.code === 'unreachable') say('The film does not arrive: reload the page to try again.');
+    else onOutage(error);
 }
 
 /** @param {import('../private/cipher.js').Preface} film */
@@ -133,22 +72,51 @@ async function hasUncommonPicture({ type, size, read }) {
     return !!(found.moov ? found.video : found.container);
 }
 
-async function start() {
-    keepFragment(() => video);
-    for await (const first of read(0, 1, forever)) void first;
-    const film = await decrypt(size, read, key, forever);
-    showTexts(film);
+/** Adds the menus, the poster and the subtitles of a film file. @type {(player: FilmPlayer) => Promise<void>} */
+async function showParts(player) {
+    const { sounds = [], poster } = player.film ?? {};
+    const chosen = player.sound ? sounds.indexOf(player.sound) : 0;
+    menu('audio', sounds.map(({ name }) => name), chosen, (index) => player.choose({ language: sounds[index]?.label ?? '' }));
+    showQualities(player);
 
-    // A failure to decrypt has a better explanation.
-    video.onerror = () => document.querySelector('.notice[hidden]') && say('This browser does not play the format of this film.');
-    video.onloadedmetadata = video.onresize = () => checkPicture(film).catch(explain);
-    video.src = await addressOf(film, `${ROOT}private/worker.js`, forever, explain);
-    const target = video.src.startsWith('blob:') ? { href: video.src, download: fileName(film) } : { href: `${video.src}?download` };
-    Object.assign(document.getElementById('download') ?? {}, target, { hidden: false });
-
-    for (const { lang, label, url } of await subtitlesOf(film, forever)) {
-        video.append(Object.assign(document.createElement('track'), { srclang: lang, label, src: url }));
-    }
+    await firstPicture(video);
+    if (poster) video.poster = await player.loader.address(poster);
+    const subtitles = await player.subtitles();
+    for (const track of video.querySelectorAll('track')) track.remove();
+    video.append(...subtitles.map(({ lang, label, url }) => create('track', { srclang: lang, label, src: url })));
+    addSubtitles(video);
 }
 
-start().catch(explain);
+/** @type {(loader: DecryptingLoader) => Promise<void>} */
+async function offerDownload(loader) {
+    const url = await loader.address(id);
+    const target = url.startsWith('blob:') ? { href: url, download: fileName(loader.film) } : { href: `${url}?download` };
+    Object.assign(document.getElementById('download') ?? {}, target, { hidden: false });
+}
+
+async function start() {
+    keepFragment(() => video);
+    const plain = new PlainLoader(relays, { onOutage });
+    /** @type {import('../loaders/parts.js').Read} */
+    const read = (start, end, ...rest) => plain.read({ path: id, start, end }, ...rest);
+    const film = await decrypt(await plain.size(id, forever), read, key, forever);
+    showTexts(film);
+
+    const loader = new DecryptingLoader(film, { worker: `${ROOT}private/worker.js`, signal: forever, onError, relays });
+    /** @type {FilmPlayer} */
+    const player = new FilmPlayer(video, loader, { onOutage, onMode: () => void showParts(player).catch(onError) }, forever);
+    video.onloadedmetadata = video.onresize = () => checkPicture(film).catch(onError);
+    video.onerror = async () => {
+        // A failure to decrypt has a better explanation.
+        if (!(await player.recover()) && document.querySelector('.notice[hidden]')) say('This browser does not play the format of this film.');
+    };
+    await player.describe(id);
+    await player.start();
+
+    await firstPicture(video);
+    void approach();
+    // Without a service worker, the download is a copy of the whole file, which would take the line from a playlist.
+    if (player.mode === 'file' || ('serviceWorker' in navigator && document.getElementById('download'))) offerDownload(loader).catch(() => undefined);
+}
+
+start().catch(onError);

@@ -1,20 +1,31 @@
 /**
- * The choice of quality and language. A film plays from its playlist if the page names one and the browser can.
- * Otherwise each language is a file of its own.
+ * The menus and messages of a page for the player of films.
+ * @import { NsnError } from '../error.js'
  */
+import { PlainLoader } from '../loaders/plain.js';
+import { FilmPlayer } from '../playback/film.js';
+import { menu, say } from './player.js';
+import { approach, isHome, locate, relays } from './relays.js';
 
-import { locate } from './relays.js';
-import { readStream } from './stream.js';
+/** Why a film does not arrive, for its viewer. @type {(error: NsnError) => string} */
+export function explain({ code, message, isWithheld }) {
+    if (isWithheld) return 'The operator of this node withholds this film, or it was taken down.';
+    if (code === 'not_found') return 'This film is not online.';
+    if (code === 'unreachable') return 'The connection was lost. The film goes on when a relay answers.';
+    return `The film does not arrive: ${message}.`;
+}
 
-/**
- * Gives the subtitles the times of the playlist, which may be a little later than those of the file.
- * @param {HTMLVideoElement} video
- * @param {boolean} isStream
- */
-function retimeSubtitles(video, isStream) {
+/** @type {(player: FilmPlayer) => void} */
+export function showQualities(player) {
+    const labels = player.qualities.map(({ label }) => label);
+    menu('quality', labels.length > 1 ? ['Automatic', ...labels] : [], 0, (index) => player.choose({ quality: index - 1 }));
+}
+
+/** Gives the subtitles the times of the playlist, or those of the file. @type {(player: FilmPlayer) => void} */
+function retimeSubtitles({ video, mode }) {
     for (const track of video.querySelectorAll('track')) {
         const retime = () => {
-            const source = track.src.replace(/(\/subtitles\.[^.]+)(\.hls)?\.vtt$/, isStream ? '$1.hls.vtt' : '$1.vtt');
+            const source = track.src.replace(/(\/subtitles\.[^.]+)(\.hls)?\.vtt$/, mode === 'playlist' ? '$1.hls.vtt' : '$1.vtt');
             if (source !== track.src) track.src = source;
         };
         // Firefox fails a track whose address changes while it loads.
@@ -23,53 +34,56 @@ function retimeSubtitles(video, isStream) {
     }
 }
 
+/** Points subtitles and links to the relay in use. @type {() => void} */
+function moveAddresses() {
+    for (const track of document.querySelectorAll('track')) if (track.readyState !== track.LOADED) track.src = locate(track.src);
+    for (const link of document.querySelectorAll('a')) if (link.search === '?download') link.href = locate(link.href);
+
+    const field = document.querySelector('input[value$=".m3u"]');
+    if (field instanceof HTMLInputElement) field.value = isHome() ? field.defaultValue : locate(field.value);
+}
+
+/** @type {(address: string) => string} */
+const pathOf = (address) => address.replace(/.*v1\/content\//, '');
+
 /**
- * @param {HTMLVideoElement} video
+ * Plays the film of a watch page or a frame.
+ * @param {HTMLVideoElement} video It has begun to load the file, unless the page names a playlist.
  * @param {string} file Address of the film as one file.
- * @param {Pick<typeof import('./player.js'), 'menu' | 'say'>} page
+ * @param {AbortSignal} signal
+ * @returns {FilmPlayer}
  */
-export async function addSources(video, file, { menu, say }) {
-    const sounds = /** @type {HTMLSelectElement | null} */ (document.querySelector('select[name=audio]'));
-    /** Unset while the file plays. @type {Awaited<ReturnType<typeof readStream>> | undefined} */
-    let stream;
-    let quality = -1;
-
-    // Browsers pause a film at an error.
-    let isPlaying = !video.paused;
-    video.addEventListener('play', () => (isPlaying = true));
-    video.addEventListener('pause', () => (isPlaying &&= video.error !== null));
-
-    const playFile = () => {
-        if (!video.isConnected) return;
-        const time = video.currentTime;
-        stream = undefined;
-        menu('quality', [], 0, () => undefined);
-        retimeSubtitles(video, false);
-
-        video.preload = 'metadata';
-        video.src = locate(file);
-        if (time > 0) video.addEventListener('loadedmetadata', () => (video.currentTime = time), { once: true });
-        if (isPlaying) video.play().catch(() => undefined);
+export function playFilm(video, file, signal) {
+    /** @type {(error: NsnError | undefined) => void} */
+    const onOutage = (error) => say(error ? explain(error) : '');
+    const onMode = () => {
+        showQualities(player);
+        retimeSubtitles(player);
     };
-    const open = () => (stream ? stream.open(quality, sounds?.value ?? '').catch(playFile) : playFile());
+    const player = new FilmPlayer(video, new PlainLoader(relays, { onOutage }), { onOutage, onMode }, signal);
+    player.file = pathOf(file);
 
-    sounds?.addEventListener('change', () => {
-        file = file.replace(/([0-9a-f]{64})(\.\w+|\/audio\.[\w.-]+)$/, `$1/audio.${sounds.value}.mp4`);
-        void open();
-    });
+    const sounds = /** @type {HTMLSelectElement | null} */ (document.querySelector('select[name=audio]'));
+    player.language = sounds?.value ?? '';
+    sounds?.addEventListener('change', () => player.choose({ language: sounds.value }));
+
     const { playlist } = video.dataset;
-    if (!playlist || !video.src.startsWith('blob:')) return;
+    if (playlist) {
+        video.preload = 'metadata';
+        player.remote = locate(playlist);
+        // A film with qualities is a film file, so the redirect to its playlist is known.
+        const hasQualities = 'qualities' in video.dataset;
+        void player.playPlaylist(pathOf(hasQualities ? playlist.replace(/\.m3u8$/, '/film.m3u8') : playlist));
+        if (hasQualities) void player.renditions.probe(player.file);
+    } else if (isHome()) {
+        player.setMode('file');
+    } else {
+        void player.playFile();
+    }
 
-    retimeSubtitles(video, true);
-    stream = await readStream(video, playlist, say).catch(() => undefined);
-    if (!video.isConnected) return;
-
-    const labels = stream && stream.qualities.length > 1 ? ['Automatic', ...stream.qualities] : [];
-    menu('quality', labels, 0, (index) => {
-        quality = index - 1;
-        void open();
-    });
-    // Chromium decodes some AAC in a file, but not in fragments.
-    video.addEventListener('error', () => stream && playFile());
-    await open();
+    relays.addEventListener('change', moveAddresses, { signal });
+    if (!isHome()) moveAddresses();
+    if (video.readyState >= video.HAVE_METADATA) void approach();
+    else video.addEventListener('loadedmetadata', approach, { once: true });
+    return player;
 }

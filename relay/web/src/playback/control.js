@@ -5,6 +5,7 @@ const CLAIM = 'nsn-claim';
 
 /** Needs no answer. Firefox stops a worker 30 s after its last event, even in the middle of a response. */
 export const KEEP_ALIVE = 'nsn-keep-alive';
+export const KEEP_ALIVE_MS = 10_000;
 
 /** Default address of the worker. */
 export const WORKER = '/sw.js';

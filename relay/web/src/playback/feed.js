@@ -1,9 +1,12 @@
-/** Plays the renditions of a film with Media Source Extensions. */
+/** Fills a media source with the renditions of a film. */
 
+import { childOf, prefetch, sleep } from '../tasks.js';
+import { append, isFull, spans } from './media-source.js';
 import { nextEstimate, RateMeter, shouldAbandon } from './quality.js';
 
-/** Seconds that are loaded ahead. */
+/** Seconds that are loaded ahead, and while a managed source wants no loading. */
 const AHEAD = 30;
+const AHEAD_AT_REST = 10;
 
 /** Seconds by which the sound may be loaded before the pictures. More would take the line from them. */
 const SOUND_LEAD = 2.5;
@@ -11,28 +14,27 @@ const SOUND_LEAD = 2.5;
 /** Milliseconds between two looks at a buffer that needs nothing. */
 const LOOK = 250;
 
+/** Milliseconds that each failure in a row adds to the pause before the next attempt, and the longest pause. */
+const BACKOFF = 1000;
+const MAX_BACKOFF = 6000;
+
 /** Milliseconds in which browsers skip a small gap themselves. WebKitGTK hangs at a jump while it starts. */
 const GAP_WAIT = 600;
 
 /**
- * @import { Bytes, MediaPlaylist, Rendition, Segment } from './playlist.js'
+ * @import { Octets } from '../relays/request.js'
+ * @import { Source } from './media-source.js'
+ * @import { Rendition, Segment } from './playlist.js'
+ * @import { Renditions } from './renditions.js'
  * @typedef {(rate: number, buffered: number) => Rendition} Choice
+ *
+ * @typedef {object} Playback What the feeds of one media source share.
+ * @property {HTMLVideoElement} video
+ * @property {Source} source
+ * @property {Renditions} renditions
+ * @property {AbortSignal} signal
+ * @property {(error: unknown) => void} onOutage Gets why segments fail, and `undefined` when one arrives again.
  */
-
-/**
- * @typedef {object} Loader The connection to a relay.
- * @property {number} rate Its estimated rate in bit/s.
- * @property {(rendition: Rendition) => Promise<MediaPlaylist>} playlist
- * @property {(bytes: Bytes, signal: AbortSignal) => Promise<Response>} load
- * @property {(error: unknown, failures: number) => Promise<number>} onFailure Returns the pause in ms.
- * @property {() => void} onRecovery
- */
-
-/** @param {EventTarget} target @param {string} type */
-const once = (target, type) => new Promise((resolve) => target.addEventListener(type, resolve, { once: true }));
-
-/** @param {TimeRanges} ranges */
-const spans = (ranges) => Array.from({ length: ranges.length }, (_, at) => ({ start: ranges.start(at), end: ranges.end(at) }));
 
 /** Keeps the buffer of the pictures, or that of the sound, filled. */
 class Feed {
@@ -43,21 +45,30 @@ class Feed {
     /** The rendition whose init segment the buffer has. @type {Rendition | undefined} */
     current;
     isComplete = false;
-    loading = new AbortController();
 
     /**
-     * @param {HTMLVideoElement} video
-     * @param {SourceBuffer} buffer
+     * @param {Playback} playback
      * @param {Choice} choose
-     * @param {Loader} loader
      * @param {Feed} [pictures] The feed that this one of the sound follows.
      */
-    constructor(video, buffer, choose, loader, pictures) {
+    constructor(playback, choose, pictures) {
+        const { video, source, renditions, signal } = playback;
+        this.playback = playback;
         this.video = video;
-        this.buffer = buffer;
+        this.renditions = renditions;
         this.choose = choose;
-        this.loader = loader;
         this.pictures = pictures;
+        this.buffer = source.addSourceBuffer(this.choose(renditions.rate, 0).type);
+        /** Ends the present step, or the pause after it. */
+        this.loading = childOf(signal);
+
+        video.addEventListener('seeking', () => this.restart(), { signal });
+        // A managed source may evict what was not played yet.
+        this.buffer.addEventListener('bufferedchange', (event) => {
+            const { removedRanges } = /** @type {{ removedRanges?: TimeRanges }} */ (event);
+            const loaded = (this.until ?? 0) + (this.offset ?? 0);
+            if (removedRanges && spans(removedRanges).some(({ start, end }) => end > video.currentTime && start < loaded - 0.1)) this.restart();
+        });
     }
 
     /** Goes on at the present time. */
@@ -76,8 +87,8 @@ class Feed {
     goal() {
         const { video, pictures } = this;
         // Until the film is started, its first picture is enough.
-        if (video.paused && video.played.length === 0) return 1;
-        if (!pictures || pictures.isComplete) return AHEAD;
+        if (video.paused && video.played.length === 0 && !video.autoplay) return 1;
+        if (!pictures || pictures.isComplete) return this.playback.source.streaming === false ? AHEAD_AT_REST : AHEAD;
 
         // Pictures may begin later than the sound, so a gap before them counts too.
         const loaded = (pictures.until ?? 0) + (pictures.offset ?? 0) - video.currentTime;
@@ -89,25 +100,19 @@ class Feed {
         return this.choose(rate / this.video.playbackRate, this.buffered());
     }
 
-    /**
-     * Gives bytes to the buffer as they arrive.
-     * @param {Promise<Response>} response
-     * @param {(length: number) => void} [onBytes]
-     */
-    async append(response, onBytes) {
-        const reader = (await response).body?.getReader();
-        for (let read; (read = await reader?.read())?.value; ) {
-            onBytes?.(read.value.length);
-            this.buffer.appendBuffer(read.value);
-            await once(this.buffer, 'updateend');
+    /** Gives bytes to the buffer as they arrive. @type {(pieces: AsyncIterable<Octets>, signal: AbortSignal) => Promise<void>} */
+    async append(pieces, signal) {
+        for await (const bytes of pieces) {
+            signal.throwIfAborted();
+            await append(this.buffer, bytes);
         }
     }
 
     /** Loads the next segment. Returns false if none is needed now. @param {AbortSignal} signal */
     async step(signal) {
-        const { video, buffer, loader } = this;
-        const rendition = this.renditionAt(loader.rate);
-        const { init, segments } = await loader.playlist(rendition);
+        const { video, buffer, renditions } = this;
+        const rendition = this.renditionAt(renditions.rate);
+        const { init, segments } = await renditions.playlist(rendition);
         signal.throwIfAborted();
 
         const until = (this.until ??= video.currentTime + this.buffered() - (this.offset ?? 0));
@@ -116,22 +121,23 @@ class Feed {
         if (!segment || (this.offset !== undefined && until + this.offset > video.currentTime + this.goal())) return false;
 
         const meter = new RateMeter(performance.now());
-        const response = loader.load(segment, signal);
-        response.catch(() => undefined);
-        if (rendition !== this.current) {
-            // WebKitGTK lacks this, and takes the new init segment without it.
-            if (this.current && this.current.type !== rendition.type && 'changeType' in buffer) buffer.changeType(rendition.type);
-            await this.append(loader.load(init, signal));
-            this.current = rendition;
-        }
-        await this.append(response, (length) => {
+        /** @param {number} length */
+        const onTransfer = (length) => {
             meter.add(length, performance.now());
             this.abandonIfLate(rendition, segment, meter);
-            signal.throwIfAborted();
-        });
+        };
+        const index = rendition === this.current ? undefined : prefetch(renditions.loader.read(init, signal));
+        const pieces = prefetch(renditions.loader.read(segment.range, signal, onTransfer));
+        if (index) {
+            // WebKitGTK lacks this, and takes the new init segment without it.
+            if (this.current && this.current.type !== rendition.type && 'changeType' in buffer) buffer.changeType(rendition.type);
+            await this.append(index, signal);
+            this.current = rendition;
+        }
+        await this.append(pieces, signal);
 
         // Segments of sound are too short for a measurement.
-        if (!this.pictures) loader.rate = nextEstimate(loader.rate, meter.mean(performance.now()));
+        if (!this.pictures && meter.bits > 0) renditions.rate = nextEstimate(renditions.rate, meter.mean(performance.now()));
         const [first] = spans(buffer.buffered);
         this.offset ??= first ? first.start - segment.start : 0;
         this.until = segment.end;
@@ -149,63 +155,54 @@ class Feed {
         if (rate === undefined) return;
 
         const other = this.renditionAt(rate);
-        const bits = { missing: 8 * segment.length - meter.bits, instead: other.average * (segment.end - segment.start) };
+        const length = segment.range.end - segment.range.start;
+        const bits = { missing: 8 * length - meter.bits, instead: other.average * (segment.end - segment.start) };
         if (other.peak >= rendition.peak || !shouldAbandon(bits, rate, this.buffered())) return;
-        this.loader.rate = rate;
+        this.renditions.rate = rate;
         this.restart();
     }
 
-    /** @param {MediaSource} source @param {() => void} onStep */
-    async run(source, onStep) {
-        for (let failures = 0; source.readyState !== 'closed' && !this.video.error; ) {
-            const { signal } = this.loading;
+    /** @param {() => void} onStep */
+    async run(onStep) {
+        const { source, signal, onOutage } = this.playback;
+        const isRunning = () => !signal.aborted && source.readyState !== 'closed' && !this.video.error;
+        for (let failures = 0; isRunning(); this.loading = childOf(signal)) {
+            const { loading } = this;
             let pause = LOOK;
             try {
-                if (await this.step(signal)) {
-                    if (failures > 0) this.loader.onRecovery();
+                if (await this.step(loading.signal)) {
+                    if (failures > 1) onOutage(undefined);
                     pause = failures = 0;
                 }
                 onStep();
             } catch (error) {
                 if (source.readyState === 'open') this.buffer.abort();
                 // The browser frees what was played when its buffer is full.
-                const isFull = error instanceof DOMException && error.name === 'QuotaExceededError';
-                pause = signal.aborted || isFull ? 4 * LOOK : await this.loader.onFailure(error, ++failures);
+                const isFailure = isRunning() && !loading.signal.aborted && !isFull(error);
+                if (isFailure && ++failures > 1) onOutage(error);
+                pause = Math.min(BACKOFF * Math.max(1, failures), MAX_BACKOFF);
             }
 
-            if (pause > 0 && !signal.aborted) await once(AbortSignal.any([signal, AbortSignal.timeout(pause)]), 'abort');
-            if (!signal.aborted) continue;
-            this.loading = new AbortController();
-            this.until = undefined;
+            if (pause > 0) await sleep(pause, loading.signal);
+            if (loading.signal.aborted) this.until = undefined;
+            loading.abort();
         }
     }
 }
 
-/** Time at which the next media source begins, while a player loads its first picture. @type {WeakMap<HTMLVideoElement, number>} */
-const pending = new WeakMap();
-
 /**
- * Gives the player a new media source, from its present time on.
- * @param {HTMLVideoElement} video
+ * Begins to fill an open media source. Rejects if the browser or the playlists do not allow that.
+ * @param {Playback} playback
  * @param {Choice[]} choices That of the pictures, and that of a separate sound track.
- * @param {number} start Earliest time to begin at.
- * @param {Loader} loader
+ * @returns {Promise<void>}
  */
-export async function play(video, choices, start, loader) {
-    const [playlist] = await Promise.all(choices.map((choose) => loader.playlist(choose(loader.rate, 0))));
-    const source = new MediaSource();
-    const wasPlaying = !video.paused;
-    pending.set(video, Math.max(pending.get(video) ?? video.currentTime, start));
-    URL.revokeObjectURL(video.src);
-    video.src = URL.createObjectURL(source);
-    video.preload = 'auto';
-    if (wasPlaying) video.play().catch(() => undefined);
-
-    await once(source, 'sourceopen');
-    source.duration = playlist?.segments.at(-1)?.end ?? 0;
+export async function feed(playback, choices) {
+    const { video, source, renditions } = playback;
+    const [playlist] = await Promise.all(choices.map((choose) => renditions.playlist(choose(renditions.rate, 0))));
+    source.duration = playlist?.duration ?? 0;
     /** @type {Feed[]} */
     const feeds = [];
-    for (const choose of choices) feeds.push(new Feed(video, source.addSourceBuffer(choose(loader.rate, 0).type), choose, loader, feeds[0]));
+    for (const choose of choices) feeds.push(new Feed(playback, choose, feeds[0]));
 
     let inGapSince = Infinity;
     const onStep = () => {
@@ -219,19 +216,5 @@ export async function play(video, choices, start, loader) {
         inGapSince = isInGap ? Math.min(inGapSince, performance.now()) : Infinity;
         if (isInGap && performance.now() > inGapSince + GAP_WAIT) video.currentTime = next.start + 0.001;
     };
-    for (const feed of feeds) void feed.run(source, onStep);
-
-    const closed = new AbortController();
-    const restart = () => feeds.forEach((feed) => feed.restart());
-    video.addEventListener('seeking', restart, { signal: closed.signal });
-    source.addEventListener('sourceclose', () => {
-        closed.abort();
-        restart();
-    });
-
-    // WebKitGTK never ends a jump in a stream that has no picture yet.
-    await once(video, 'loadeddata');
-    const time = pending.get(video) ?? 0;
-    pending.delete(video);
-    if (time > video.currentTime) video.currentTime = time;
+    for (const one of feeds) void one.run(onStep);
 }

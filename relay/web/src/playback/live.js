@@ -1,81 +1,187 @@
-/** Plays a live stream near its newest picture, for the node's pages and for `<nsn-video>`. */
+/**
+ * Plays a channel, for the node's pages and for `<nsn-video>`: waits for its stream, and opens that again after a failure.
+ * @import { LiveLoader, Offer } from '../loaders/live.js'
+ *
+ * @typedef {object} View What the viewer sees beside the picture.
+ * @property {(error: NsnError | undefined) => void} onIdle Gets why nothing plays: an error, or none if there is no stream.
+ * @property {(state: { behind: number, isLineSlow: boolean }) => void} onPace Gets each change; `behind` is in seconds.
+ * @property {() => void} [onDirect] Called if the browser plays the stream from a relay itself.
+ * @property {() => unknown} [start] Starts the player for each stream. Without it, that is left to the viewer.
+ * @property {string | undefined} [verified] Address of the verified stream as an endless file.
+ */
+import { NsnError } from '../error.js';
+import { childOf, every, once, prefetch, sleep } from '../tasks.js';
+import { LiveFeed } from './live-feed.js';
+import { attach, hasMediaSource, HLS_TYPE, playsEndlessFiles, setSource, spans } from './media-source.js';
+import { Pacer } from './pacer.js';
 
-/** Seconds of buffer above which it plays 10 % faster, and 25 % faster. */
-const ENOUGH = 0.9;
-const MUCH = 1.8;
-
-/** Seconds by which a player may fall behind before the stream is opened anew. */
-const MAX_LAG = 5.5;
-
-/** Milliseconds between two looks at the buffer, and their number for one decision: the buffer grows in steps. */
-export const LOOK = 250;
-const LOOKS = 8;
+/** Milliseconds between two looks at the player, and before the next attempt after an error. */
+const LOOK = 100;
+const RETRY = 2000;
 
 /** Milliseconds without a new picture after which the stream is opened anew. */
 const STUCK = 15_000;
 
-/** @param {number} millis */
-export const sleep = (millis) => new Promise((resolve) => setTimeout(resolve, millis));
+/** Seconds of data with which any browser should play. */
+const ENOUGH = 3;
 
-/** @param {EventTarget} target @param {string} type */
-const once = (target, type) => new Promise((resolve) => target.addEventListener(type, resolve, { once: true }));
+export const SLOW_LINE = 'Your connection is too slow for this stream.';
 
-/** Whether the browser needs {@link feed}. Firefox drops half of the pictures when it loads a stream itself. */
-export const needsFeed = () => navigator.userAgent.includes('Firefox');
+/** The text of the button that leads back. @type {(behind: number) => string} */
+export const backToLive = (behind) => `Back to live (${behind} s behind)`;
 
-/**
- * Plays an endless MP4 response through a media source.
- * @param {HTMLVideoElement} video
- * @param {string} url
- */
-export async function feed(video, url) {
-    const source = new MediaSource();
-    video.src = URL.createObjectURL(source);
-    await once(source, 'sourceopen');
-    URL.revokeObjectURL(video.src);
+export class LivePlayer {
+    pacer = new Pacer();
+    /** @type {LiveFeed | undefined} */
+    feed;
+    /** Whether a media source has worked here. A site's content security policy may forbid it. */
+    hasFed = false;
+    pace = { behind: 0, isLineSlow: false };
 
-    const buffer = source.addSourceBuffer('video/mp4');
-    const write = async (/** @type {BufferSource} */ piece) => {
-        buffer.appendBuffer(piece);
-        await once(buffer, 'updateend');
-        if (buffer.buffered.length > 0 && video.currentTime < buffer.buffered.start(0)) video.currentTime = buffer.buffered.start(0);
-    };
-    await fetch(url).then(({ body }) => body?.pipeTo(new WritableStream({ write }))).catch(() => undefined);
-    if (source.readyState === 'open') source.endOfStream(video.readyState > 0 ? undefined : 'network');
-}
+    /** @param {HTMLVideoElement} video @param {LiveLoader} loader @param {View} view @param {AbortSignal} signal */
+    constructor(video, loader, view, signal) {
+        this.video = video;
+        this.loader = loader;
+        this.view = view;
+        this.signal = signal;
 
-/**
- * Makes the function that sets the speed of a player, to be called every {@link LOOK} ms with the time in ms.
- * It returns false when the stream has ended, has failed, or is far behind.
- * @param {HTMLVideoElement} video
- * @param {number} movedAt When the stream was opened.
- * @returns {(now: number) => boolean}
- */
-export function pacer(video, movedAt) {
-    /** Seconds of buffer at the last looks. @type {number[]} */
-    let ahead = [];
-    /** The least buffer that opening the stream can give. With rare keyframes it is long. */
-    let best = Infinity;
-    let time = 0;
+        /** Whether the viewer wants it to play. Browsers pause at an error and at the end. */
+        this.isPlaying = !video.paused;
+        video.addEventListener('play', () => (this.isPlaying = true), { signal });
+        video.addEventListener('pause', () => (this.isPlaying &&= video.ended || video.error !== null), { signal });
+    }
 
-    return (now) => {
-        const { buffered, currentTime, paused } = video;
-        if (currentTime !== time || paused) movedAt = now;
-        time = currentTime;
-        if (paused) best = 0;
+    /** Plays the streams of the channel. Resolves with the film of one that it has shown. @type {() => Promise<string>} */
+    async follow() {
+        const { loader, signal } = this;
+        let shown;
+        for (;;) {
+            try {
+                const offer = await loader.find(signal);
+                if (offer && !offer.head.isEnded) {
+                    shown = offer.head.stream;
+                    await this.play(offer);
+                }
 
-        // The viewer has paused. What failed meanwhile is noticed when it goes on.
-        if (paused && !video.ended && video.played.length > 0) return true;
-        if (video.ended || video.error || now > movedAt + STUCK) return false;
-        // Players of HLS keep their own distance.
-        if (paused || buffered.length === 0 || video.currentSrc.includes('.m3u8')) return true;
+                const { head } = loader;
+                if (head?.film && head.stream === shown) return head.film;
+                if (!offer || head?.isEnded) this.idle(undefined);
+                await sleep(LOOK, signal);
+            } catch (error) {
+                signal.throwIfAborted();
+                this.idle(NsnError.from(error));
+                await sleep(RETRY, signal);
+            }
+        }
+    }
 
-        ahead = [buffered.end(buffered.length - 1) - time, ...ahead].slice(0, LOOKS);
-        if (ahead.length < LOOKS) return true;
+    /** @type {() => void} */
+    returnToLive() {
+        this.feed?.returnToLive();
+        this.video.play().catch(() => undefined);
+    }
 
-        const least = Math.min(...ahead);
-        best = Math.min(best, Math.max(...ahead));
-        video.playbackRate = least > MUCH ? 1.25 : least > ENOUGH ? 1.1 : 1;
-        return least < best + MAX_LAG;
-    };
+    /** @type {(error: NsnError | undefined) => void} */
+    idle(error) {
+        this.pacer = new Pacer();
+        this.reportPace();
+        this.view.onIdle(error);
+    }
+
+    /** Plays a stream in the first way that the browser has. @type {(offer: Offer) => Promise<void>} */
+    async play(offer) {
+        const { video, loader, view } = this;
+        if (hasMediaSource) {
+            const hasWorked = await this.attempt((signal) => this.playParts(offer, signal));
+            this.hasFed ||= hasWorked;
+            if (this.hasFed) return;
+        }
+
+        const playlist = video.canPlayType(HLS_TYPE) && loader.address(offer.relay, 'm3u8');
+        const url = playsEndlessFiles ? (view.verified ?? loader.address(offer.relay, 'mp4')) : playlist;
+        if (url && url !== view.verified) view.onDirect?.();
+        // A new address, since browsers would play what they have loaded before.
+        if (url && (await this.attempt((signal) => this.playAddress(`${url}?at=${offer.head.time}`, signal)))) return;
+        throw new NsnError('bad_request', 'this browser cannot play live streams');
+    }
+
+    /**
+     * Runs one way to play until it ends, fails or is stuck. Resolves with false if the browser has failed before any picture.
+     * @type {(play: (signal: AbortSignal) => Promise<void>) => Promise<boolean>}
+     */
+    async attempt(play) {
+        const { video } = this;
+        const running = childOf(this.signal);
+        const { signal } = running;
+        let hasPicture = false;
+        video.addEventListener('loadeddata', () => (hasPicture = true), { signal });
+        video.addEventListener('error', () => running.abort(), { signal });
+        this.watch(running);
+
+        try {
+            const playing = play(signal);
+            if (this.view.start) this.view.start();
+            else if (this.isPlaying) video.play().catch(() => undefined);
+            await playing;
+            return true;
+        } catch (error) {
+            this.signal.throwIfAborted();
+            if (error instanceof NsnError) throw error;
+            return hasPicture;
+        } finally {
+            running.abort();
+            this.feed = undefined;
+            this.reportPace();
+        }
+    }
+
+    /** @type {(offer: Offer, signal: AbortSignal) => Promise<void>} */
+    async playParts(offer, signal) {
+        const { video, loader } = this;
+        const parts = prefetch(loader.read(offer, signal));
+        const remote = loader.relays.arePartners ? loader.address(offer.relay, 'm3u8') : undefined;
+        const source = await attach(video, signal, remote);
+
+        this.feed = new LiveFeed(video, this.pacer, signal);
+        if (await this.feed.run(source, parts, offer.head.end - 1)) {
+            source.endOfStream();
+            if (video.played.length > 0) await once(video, 'ended', signal);
+        } else if (video.paused && !loader.head?.isEnded) {
+            await once(video, 'play', signal);
+        }
+    }
+
+    /** @type {(url: string, signal: AbortSignal) => Promise<void>} */
+    playAddress(url, signal) {
+        setSource(this.video, url);
+        return once(this.video, 'ended', signal);
+    }
+
+    /** Steers the player, and ends an attempt whose picture stands still. @type {(attempt: AbortController) => void} */
+    watch(attempt) {
+        const { video, loader } = this;
+        let time = NaN;
+        let movedAt = 0;
+        every(LOOK, attempt.signal, () => {
+            this.feed?.steer();
+            this.reportPace();
+
+            // The loader deals with missing data.
+            const end = spans(video.buffered).at(-1)?.end ?? 0;
+            const lacksData = this.feed && !loader.head?.isEnded && end < video.currentTime + ENOUGH;
+            if (video.currentTime !== time || video.paused || lacksData) movedAt = performance.now();
+            time = video.currentTime;
+            if (performance.now() > movedAt + STUCK) attempt.abort();
+        });
+    }
+
+    /** @type {() => void} */
+    reportPace() {
+        const behind = this.feed?.behind ?? 0;
+        const { isLineSlow } = this.pacer;
+        if (this.signal.aborted || (behind === this.pace.behind && isLineSlow === this.pace.isLineSlow)) return;
+
+        this.pace = { behind, isLineSlow };
+        this.view.onPace(this.pace);
+    }
 }

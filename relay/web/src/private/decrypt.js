@@ -1,10 +1,13 @@
 /**
  * Reads any range of a private film. Each record is authenticated before any of its bytes is returned.
+ * @import { Read, Readable } from '../loaders/parts.js'
  * @import { Octets, Preface } from './cipher.js'
- * @typedef {(start: number, end: number, signal: AbortSignal) => AsyncIterable<Uint8Array>} Read
- * @typedef {Preface & { size: number, read(start: number, end: number, signal: AbortSignal): AsyncGenerator<Octets, void> }} PrivateFilm
+ * @typedef {Preface & Readable} PrivateFilm
  */
 import { cipherOf, DATA, HEADER, OVERHEAD, PREFACE, RECORD, SALT } from './cipher.js';
+
+/** Number of decrypted records that are kept. Playlists and segments share their first and last record with their neighbours. */
+const KEPT_RECORDS = 16;
 
 /**
  * Regroups bytes into pieces of one length. The last one may be shorter.
@@ -47,28 +50,41 @@ export async function decrypt(size, read, key, signal) {
     const first = await cipher.open(0, head.subarray(HEADER), records === 1);
     const { type = '', title = '', description = '' } = JSON.parse(new TextDecoder().decode(first.subarray(0, PREFACE)));
 
+    const kept = new Map([[0, first]]);
+    /** @type {(index: number, data: Octets) => void} */
+    const keep = (index, data) => {
+        kept.set(index, data);
+        const [oldest = index] = kept.keys();
+        if (kept.size > KEPT_RECORDS) kept.delete(oldest);
+    };
+
     return {
         type: String(type),
         title: String(title),
         description: String(description),
         size: filmSize,
-        async *read(start, end, ownSignal) {
+        async *read(start, end, ownSignal, onTransfer) {
             let index = Math.floor((PREFACE + start) / DATA);
             // A range up to the end includes the last record, which proves that nothing was cut off.
             const limit = end >= filmSize ? records : Math.ceil((PREFACE + end) / DATA);
             /** @type {(data: Octets) => Octets} */
             const wanted = (data) => data.subarray(Math.max(0, PREFACE + start - index * DATA), PREFACE + end - index * DATA);
 
-            if (index === 0) {
-                yield wanted(first);
-                index++;
-            }
+            for (let data; index < limit && (data = kept.get(index)); index++) yield wanted(data);
             if (index >= limit) return;
-            for await (const record of pieces(read(HEADER + index * RECORD, Math.min(size, HEADER + limit * RECORD), ownSignal), RECORD)) {
-                yield wanted(await cipher.open(index, record, index === records - 1));
+
+            const from = index;
+            const last = kept.get(limit - 1);
+            const to = last ? limit - 1 : limit;
+            const ciphertext = read(HEADER + from * RECORD, Math.min(size, HEADER + to * RECORD), ownSignal, onTransfer);
+            for await (const record of pieces(ciphertext, RECORD)) {
+                const data = await cipher.open(index, record, index === records - 1);
+                if (index === from || index === limit - 1) keep(index, data);
+                yield wanted(data);
                 index++;
             }
-            if (index < limit) throw new Error('the film breaks off');
+            if (index < to) throw new Error('the film breaks off');
+            if (last) yield wanted(last);
         },
     };
 }

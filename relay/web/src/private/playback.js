@@ -2,18 +2,12 @@
  * Gives a player the address of a private film: one of the service worker, or else of a copy in memory.
  * @import { PrivateFilm } from './decrypt.js'
  */
-import { control, KEEP_ALIVE } from '../playback/control.js';
+import { control, KEEP_ALIVE, KEEP_ALIVE_MS } from '../playback/control.js';
 import { parseRange } from '../playback/range.js';
 import { collect } from './decrypt.js';
 
 /** Largest film that plays without a service worker, in bytes. */
 const MAX_COPY = 200e6;
-
-/** Maximum bytes of a film file's table and of its subtitles, and the number of these. */
-const MAX_TEXT = 4 << 20;
-const MAX_TRACKS = 32;
-
-const KEEP_ALIVE_MS = 10_000;
 
 /** The extensions that are not part of their media type. @type {Record<string, string>} */
 const EXTENSIONS = { 'video/quicktime': 'mov', 'video/x-matroska': 'mkv', 'video/mp2t': 'ts', 'audio/mpeg': 'mp3' };
@@ -25,7 +19,7 @@ const safeType = ({ type }) => /^(video|audio)\/[\w.-]+(?=;|$)/.exec(type)?.[0] 
 export const fileName = (film) => `${film.title || 'film'}.${/mp4|webm|ogg/.exec(film.type)?.[0] ?? EXTENSIONS[safeType(film)] ?? 'bin'}`;
 
 /** @type {(blob: Blob, signal: AbortSignal) => string} */
-function objectUrl(blob, signal) {
+export function objectUrl(blob, signal) {
     const url = URL.createObjectURL(blob);
     signal.addEventListener('abort', () => URL.revokeObjectURL(url));
     return url;
@@ -82,22 +76,4 @@ export async function addressOf(film, worker, signal, onError) {
     const timer = setInterval(() => workers.controller?.postMessage(KEEP_ALIVE), KEEP_ALIVE_MS);
     signal.addEventListener('abort', () => clearInterval(timer));
     return address;
-}
-
-/**
- * The subtitles of a film file, whose table docs/protocol.md describes.
- * @type {(film: PrivateFilm, signal: AbortSignal) => Promise<{ lang: string, label: string, url: string }[]>}
- */
-export async function subtitlesOf(film, signal) {
-    /** @type {(start: number, length: number) => Promise<Blob>} */
-    const text = (start, length) => collect(film.read(start, start + Math.min(length, MAX_TEXT), signal), 'text/vtt');
-    const tableLength = Number(/;film=(\d+)/.exec(film.type)?.[1]);
-    if (!(tableLength <= film.size)) return [];
-
-    const tracks = [];
-    for (const [name, [start, length]] of Object.entries(JSON.parse(await (await text(film.size - tableLength, tableLength)).text()))) {
-        const lang = /^subtitles\.([^.]+)\.vtt$/.exec(name)?.[1];
-        if (lang && tracks.length < MAX_TRACKS) tracks.push({ lang, label: lang, url: objectUrl(await text(start, length), signal) });
-    }
-    return tracks;
 }

@@ -2,7 +2,7 @@
 
 import { hash } from '../blake3.js';
 import { parseLink } from '../link.js';
-import { toHex } from '../manifest.js';
+import { toHex } from '../loaders/bytes.js';
 import { newKey, PRIVATE_TYPE } from '../private/cipher.js';
 import { encrypt, readPlaintext } from '../private/encrypt.js';
 import { detectType } from '../upload/detect.js';

@@ -2,7 +2,7 @@
 
 import { hash } from '../blake3.js';
 import { parseLink } from '../link.js';
-import { toHex } from '../manifest.js';
+import { toHex } from '../loaders/bytes.js';
 import { hasStatus, request, RequestError, retrying } from '../upload/request.js';
 import { create, stateOf } from '../upload/tus.js';
 import type { Attachment } from './attachments.js';

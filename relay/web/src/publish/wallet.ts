@@ -1,7 +1,7 @@
 /** Publishes with an account. Each step first looks whether it is done, so a repeated call pays nothing twice. */
 
 import { parseLink } from '../link.js';
-import { toHex } from '../manifest.js';
+import { toHex } from '../loaders/bytes.js';
 import { Chain, type LinkTarget } from './chain.js';
 import { check, utf8, type Film, type Job } from './film.js';
 import { askForRoom, deliver, requireConsent } from './gateway.js';

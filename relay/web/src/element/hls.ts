@@ -10,7 +10,7 @@ interface Hls {
 }
 
 /** What the element uses of a running player. */
-export type Player = Pick<Hls, 'audioTracks' | 'setAudioOption' | 'destroy'>;
+export type Player = Pick<Hls, 'audioTracks' | 'setAudioOption'>;
 
 interface Playlist {
     /** Its address after redirects. */
@@ -22,11 +22,6 @@ interface Module {
     readonly default: { new (config: object): Hls; isSupported(): boolean };
 }
 
-/** Whether this browser has what hls.js needs. iPhones have it from iOS 17.1 on. */
-export function hasMediaSource(): boolean {
-    return 'MediaSource' in globalThis || 'ManagedMediaSource' in globalThis;
-}
-
 /**
  * Plays the playlist at `url` with the module at `address`. `lang` is the language of the sound. Browsers
  * that play HLS themselves are trusted with it only if hls.js does not run there: Chromium, for one,
@@ -35,10 +30,11 @@ export function hasMediaSource(): boolean {
 export async function playHls(
     address: string,
     video: HTMLVideoElement,
-    url: string,
-    lang: string | null,
+    { url, lang }: { readonly url: string; readonly lang: string | null },
+    signal: AbortSignal,
 ): Promise<Player | undefined> {
     const { default: Hls } = (await import(new URL(address, location.href).href)) as Module;
+    signal.throwIfAborted();
     if (!Hls.isSupported()) {
         video.src = url;
         return undefined;
@@ -50,6 +46,7 @@ export async function playHls(
         const poster = sessionData?.['com.apple.hls.poster']?.VALUE;
         if (poster !== undefined && !video.getAttribute('poster')) video.poster = new URL(poster, base).href;
     });
+    signal.addEventListener('abort', hls.destroy.bind(hls));
     hls.loadSource(href);
     hls.attachMedia(video);
     return hls;

@@ -1,0 +1,45 @@
+/**
+ * Reading binary responses.
+ * @import { Answer, Octets } from '../relays/request.js'
+ */
+import { NsnError } from '../error.js';
+import { concat } from '../relays/request.js';
+
+/** @type {(bytes: Uint8Array) => string} */
+export const toHex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join('');
+
+/** Reads exactly as many bytes as asked for from a response. */
+export class ByteReader {
+    /** What has arrived and was not read. @type {Octets} */
+    rest = new Uint8Array();
+
+    /** @param {Pick<Answer, 'read'>} answer */
+    constructor(answer) {
+        this.answer = answer;
+    }
+
+    /** Waits for a byte. Returns false at the end of the response. @type {() => Promise<boolean>} */
+    async hasMore() {
+        while (this.rest.length === 0) {
+            const bytes = await this.answer.read();
+            if (!bytes) return false;
+            this.rest = bytes;
+        }
+        return true;
+    }
+
+    /** @type {(length: number) => Promise<Octets>} */
+    async read(length) {
+        const pieces = [];
+        for (let missing = length; missing > 0; ) {
+            if (!(await this.hasMore())) throw new NsnError('unreachable', 'the relay ended its answer early');
+            const piece = this.rest.subarray(0, missing);
+            this.rest = this.rest.subarray(piece.length);
+            if (piece.length === length) return piece;
+
+            pieces.push(piece);
+            missing -= piece.length;
+        }
+        return concat(pieces);
+    }
+}

@@ -1,0 +1,174 @@
+/**
+ * The loader of live streams. It reads an endless response, so no round trip limits it, and goes on with the next part at
+ * another relay when one fails.
+ * @import { Observer } from '../relays/attempts.js'
+ * @import { Relay } from '../relays/pool.js'
+ * @import { Relays } from '../relays/relays.js'
+ * @import { Answer, Octets } from '../relays/request.js'
+ * @import { Part } from './fragments.js'
+ * @import { Channel, Head } from './head.js'
+ *
+ * @typedef {{ relay: Relay, head: Head }} Offer A head, and the relay that has it.
+ * @typedef {Part & { init: Octets }} LivePart
+ */
+import { NsnError } from '../error.js';
+import { Attempts, Reporter } from '../relays/attempts.js';
+import { request } from '../relays/request.js';
+import { childOf, sleep } from '../tasks.js';
+import { ByteReader } from './bytes.js';
+import { readParts } from './fragments.js';
+import { nextHead } from './head.js';
+
+/** Milliseconds without a head after which a stream has ended. */
+const STREAM_TIMEOUT = 120_000;
+
+/** Milliseconds without data after which the relay is checked, and after which the response is given up. */
+const SILENCE = 1000;
+const TIMEOUT = 8000;
+
+/** Milliseconds between two looks at a response, and between two rounds over the relays. */
+const LOOK = 200;
+
+/** Milliseconds of stream that a player should get at once, and how much it may load for that. */
+const MIN_BACKLOG = 900;
+const MAX_BACKLOG = 3000;
+
+/** The number of the key part to begin with; unset if the head has none. @type {(head: Head) => number | undefined} */
+export function startOf({ first, parts }) {
+    let start;
+    let millis = 0;
+    for (const [index, part] of [...parts.entries()].reverse()) {
+        millis += part.millis;
+        if (part.isKey && (start === undefined || millis <= MAX_BACKLOG)) start = first + index;
+        if (part.isKey && millis >= MIN_BACKLOG) break;
+    }
+    return start;
+}
+
+export class LiveLoader {
+    /** The newest head that {@link find} has returned. @type {Head | undefined} */
+    head;
+
+    /** @param {Relays} relays @param {Channel} channel @param {Observer} observer */
+    constructor(relays, channel, observer) {
+        this.relays = relays;
+        this.channel = channel;
+        this.reporter = new Reporter(observer);
+    }
+
+    /** The address of the stream for other players. @type {(relay: Relay, extension: string) => string} */
+    address(relay, extension) {
+        return `${relay.url}/v1/live/${this.channel.address}.${extension}`;
+    }
+
+    /**
+     * Asks one relay after the other for a newer head. Unset if none has one; rejects if none answers.
+     * @type {(signal: AbortSignal) => Promise<Offer | undefined>}
+     */
+    async find(signal) {
+        // An offline channel is not searched at partners, which would have no other answer.
+        const isOneEnough = this.relays.arePartners && this.head?.isEnded !== false;
+        const attempts = new Attempts(this, Infinity, signal);
+        let hasAnswer = false;
+
+        for (let relay; (relay = await this.relays.next(signal, attempts.without)); attempts.without.add(relay)) {
+            try {
+                const head = await nextHead(relay, this.channel, this.head?.time ?? 0, signal);
+                if (head) return { relay, head: (this.head = head) };
+                hasAnswer = true;
+                if (isOneEnough) break;
+            } catch (error) {
+                attempts.fail(relay, error);
+            }
+        }
+        if (!hasAnswer) throw attempts.error ?? new NsnError('unreachable', 'no relay is known');
+        return undefined;
+    }
+
+    /**
+     * The parts of a stream from a recent keyframe to its end. Parts that no relay has are left out.
+     * @type {(first: Offer, signal: AbortSignal) => AsyncGenerator<LivePart, void>}
+     */
+    async *read(first, signal) {
+        const attempts = new Attempts(this, Infinity, signal);
+        let next = startOf(first.head);
+        /** @type {Offer | undefined} */
+        let offer = first;
+
+        for (; offer?.head.stream === first.head.stream && !offer.head.isEnded; offer = await this.findAgain(signal)) {
+            const { relay, head } = offer;
+            const from = next;
+            const connection = childOf(signal);
+            try {
+                for await (const part of this.receive(offer, from, connection.signal)) {
+                    if (part.number < (next ?? 0)) continue;
+                    next = part.number + 1;
+                    attempts.succeed(relay);
+                    this.reporter.reportDelivery(relay);
+                    yield part;
+                    // A much nearer relay was found.
+                    if (this.relays.arePartners && this.relays.pool.current !== relay) break;
+                }
+                if (next === from && head.end > (from ?? Infinity)) throw new NsnError('unreachable', 'the relay does not send the stream');
+            } catch (error) {
+                attempts.fail(relay, error);
+            } finally {
+                connection.abort();
+            }
+        }
+    }
+
+    /** The next head of a stream that has broken off; unset if none comes. @type {(signal: AbortSignal) => Promise<Offer | undefined>} */
+    async findAgain(signal) {
+        for (const end = performance.now() + STREAM_TIMEOUT; performance.now() < end; await sleep(LOOK, signal)) {
+            try {
+                const offer = await this.find(signal);
+                if (offer) return offer;
+            } catch (error) {
+                if (signal.aborted || NsnError.from(error).code === 'not_found') throw error;
+            }
+        }
+        return undefined;
+    }
+
+    /**
+     * The parts of one response.
+     * @param {Offer} offer
+     * @param {number | undefined} from
+     * @param {AbortSignal} signal
+     * @returns {AsyncGenerator<LivePart, void>}
+     */
+    async *receive({ relay, head }, from, signal) {
+        // With `via=1`, a busy relay does not redirect. The heads of a verified stream come from the same relay.
+        const query = new URLSearchParams({ ...(from !== undefined && { from: String(from) }), ...(this.channel.key && { via: '1' }) });
+        const answer = await request(`${this.address(relay, 'mp4')}?${query}`, { signal, timeout: TIMEOUT });
+        void this.watch(relay, answer);
+
+        // Released relays ignore `from`, and begin at their newest keyframe. That is almost always the one in the head.
+        const newestKey = head.parts.map(({ isKey }) => isKey).lastIndexOf(true);
+        const first = Number(answer.headers.get('nsn-first-part') ?? (newestKey < 0 ? head.end : head.first + newestKey));
+        try {
+            const reader = new ByteReader(answer);
+            const init = await reader.read(head.init.length);
+            for await (const part of readParts(reader, first)) yield { ...part, init };
+        } catch (error) {
+            // The sender may pause, which is no fault of the relay.
+            if (!answer.hasTimedOut) throw error;
+        }
+    }
+
+    /** Ends a silent response as soon as its relay is known to be the cause. @type {(relay: Relay, answer: Answer) => Promise<void>} */
+    async watch(relay, answer) {
+        const { controller } = answer;
+        for (let silence = 0; !controller.signal.aborted; ) {
+            const { received } = answer;
+            await sleep(LOOK, controller.signal);
+            silence = answer.received === received ? silence + LOOK : 0;
+            if (silence < SILENCE || !this.relays.hasSeveral) continue;
+
+            silence = 0;
+            const isLost = (await this.relays.isLost(relay)) && answer.received === received;
+            if (isLost) controller.abort(new NsnError('unreachable', 'the relay does not answer'));
+        }
+    }
+}

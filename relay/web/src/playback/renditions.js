@@ -1,0 +1,71 @@
+/**
+ * The renditions of one film at a loader: their playlists, and the rate at which they arrive.
+ * @import { Loader } from '../loaders/plain.js'
+ * @import { MediaPlaylist, Rendition } from './playlist.js'
+ */
+import { childOf } from '../tasks.js';
+import { parseMedia } from './playlist.js';
+import { RateMeter } from './quality.js';
+
+/** Maximum bytes and milliseconds with which the connection is measured before the first segment. */
+const PROBE_LENGTH = 256 * 1024;
+const PROBE_TIME = 300;
+
+/** Rate of a connection that was not measured, in bit/s. */
+const ASSUMED_RATE = 5e6;
+
+export class Renditions {
+    /** The estimated rate of the connection, in bit/s. */
+    rate = ASSUMED_RATE;
+    /** @type {Map<Rendition, Promise<MediaPlaylist>>} */
+    playlists = new Map();
+    /** @type {Promise<void> | undefined} */
+    probing;
+
+    /** @param {Loader} loader @param {AbortSignal} signal */
+    constructor(loader, signal) {
+        this.loader = loader;
+        this.signal = signal;
+    }
+
+    /** @type {(rendition: Rendition) => Promise<MediaPlaylist>} */
+    playlist(rendition) {
+        const known = this.playlists.get(rendition);
+        if (known) return known;
+
+        const playlist = this.loader.playlist(rendition.path, this.signal).then(parseMedia);
+        playlist.catch(() => this.playlists.delete(rendition));
+        this.playlists.set(rendition, playlist);
+        return playlist;
+    }
+
+    /** Measures the connection with the first bytes of a file, once. @type {(path: string) => Promise<void>} */
+    probe(path) {
+        return (this.probing ??= this.measure(path));
+    }
+
+    /** @type {(path: string) => Promise<void>} */
+    async measure(path) {
+        const enough = childOf(this.signal);
+        // The time until the first bytes is mostly the round trip, but a fast connection delivers all with them.
+        const whole = new RateMeter(performance.now());
+        /** @type {RateMeter | undefined} */
+        let rest;
+        /** @param {number} length */
+        const onTransfer = (length) => {
+            const now = performance.now();
+            whole.add(length, now);
+            if (rest) return rest.add(length, now);
+
+            rest = new RateMeter(now);
+            setTimeout(() => enough.abort(), PROBE_TIME);
+        };
+
+        try {
+            for await (const bytes of this.loader.read({ path, start: 0, end: PROBE_LENGTH }, enough.signal, onTransfer)) void bytes;
+        } catch {
+            // The time is up. Any other failure is reported by the first segment.
+        }
+        if (rest) this.rate = Math.max(whole.mean(performance.now()), rest.mean(performance.now()));
+    }
+}
