@@ -3,7 +3,8 @@
 #
 #   scripts/web.sh               in Chromium (two minutes)
 #   scripts/web.sh short         only uploading and watching, in Chromium (half a minute)
-#   scripts/web.sh --long        also in Firefox and WebKitGTK
+#   scripts/web.sh --long        also in Firefox, WebKitGTK and the imitation of an iPhone
+#   scripts/web.sh playback      only films and live streams in each player, in Chromium and that imitation
 #   scripts/web.sh publish       only `publish()`, gateways and links, with five nodes (two minutes)
 #   scripts/web.sh worker        only the upload worker
 #   scripts/web.sh worker-short  only one upload through the upload worker
@@ -12,6 +13,8 @@
 #
 # The films are published with the binary in NSN_NODE, or else come from relays of the tests. With that
 # binary, the browsers also use the node's own pages, and films are uploaded.
+#
+# NSN_BROWSERS chooses other browsers, such as `firefox,webkit,iphone`: with no argument, `--long`, `short` or `playback`.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -22,9 +25,20 @@ case "${1:-}" in
     "" | publish) ;;
     short | worker | worker-short) programs=(--chromium) ;;
     ways) programs=(--chromium --browsers --nat) ;;
-    --long) browsers=chromium,firefox,webkit programs+=(--browsers) ;;
-    *) die "unknown argument $1" "Usage: scripts/web.sh [short | --long | publish | worker | worker-short | ways]" ;;
+    --long) browsers=chromium,firefox,webkit,iphone ;;
+    playback) browsers=chromium,iphone programs=(--chromium) ;;
+    *) die "unknown argument $1" "Usage: scripts/web.sh [short | --long | playback | publish | worker | worker-short | ways]" ;;
 esac
+export NSN_BROWSERS=${NSN_BROWSERS:-$browsers}
+[[ ! $NSN_BROWSERS =~ firefox|webkit ]] || programs+=(--browsers)
+
+require_node() {
+    [ -x "${NSN_NODE:-}" ] || die "NSN_NODE does not name nsn-node" "scripts/test.sh --only '$1' builds and names it."
+}
+
+test_playback() {
+    node --test --test-concurrency=1 --test-reporter=spec test/{pages,live}/playback.js
+}
 
 if [ "${1:-}" = ways ] && ! unshare --net --mount --pid --fork --mount-proc true 2>/dev/null; then
     reason="the test of the ways to publish needs root and network namespaces"
@@ -39,6 +53,13 @@ case "${1:-}" in
     publish | worker)
         enter_copy relay/web
         npm run --silent "test:$1"
+        exit
+        ;;
+    playback)
+        require_node playback
+        enter_copy relay/web
+        node build.js
+        test_playback
         exit
         ;;
     worker-short)
@@ -59,14 +80,18 @@ esac
 cd relay/web
 npm_packages
 if [ "${1:-}" = short ]; then
-    [ -x "${NSN_NODE:-}" ] || die "NSN_NODE does not name nsn-node" "scripts/test.sh --only 'a browser' builds and names it."
-    NSN_BROWSERS=$browsers node_tests test/uploads/main.js \
-        'stock clients get the id of the command, with no proxy' \
-        'refusals come before the body, and leave nothing' \
-        'chromium uploads across an outage and a reload' \
-        'chromium plays a private film of the command'
+    require_node 'a browser'
+    names=('stock clients get the id of the command, with no proxy' 'refusals come before the body, and leave nothing')
+    for browser in ${NSN_BROWSERS//,/ }; do
+        names+=("$browser plays a private film of the command")
+        [ "$browser" = webkit ] || names+=("$browser uploads across an outage and a reload")
+    done
+    node_tests test/uploads/main.js "${names[@]}"
     exit
 fi
-NSN_BROWSERS=$browsers npm run --silent test:browsers
-[[ -z ${NSN_NODE:-} ]] || NSN_BROWSERS=$browsers npm run --silent test:pages
-[[ -z ${NSN_NODE:-} ]] || NSN_BROWSERS=$browsers npm run --silent test:uploads
+
+npm run --silent test:browsers
+[ -n "${NSN_NODE:-}" ] || exit 0
+npm run --silent test:pages
+npm run --silent test:uploads
+[ "${1:-}" != --long ] || test_playback

@@ -206,7 +206,7 @@ test('misspelt parameters are refused by name', async () => {
 
 test('smoldot follows the chain to a finalised block', async () => {
     const file = join(folder, 'chain.json');
-    (await runProgram(PROGRAM, 'export-chain-spec', '--chain=dev', '--raw', '--output', file)).stdout;
+    await runProgram(PROGRAM, 'export-chain-spec', '--chain=dev', '--raw', '--output', file);
     const bootNodes = (await origin.call('system_localListenAddresses')).filter((address) => address.includes('/ws'));
     await writeFile(file, JSON.stringify({ ...JSON.parse(await readFile(file, 'utf8')), bootNodes }));
 

@@ -1,11 +1,13 @@
 /**
  * Starts browsers. `NSN_BROWSERS` names them, separated by commas: `chromium` (the default), `firefox`,
- * `webkit`, or `installed` for those that are on this machine.
+ * `webkit`, `iphone` (see `iphone.js`), or `installed` for the real ones on this machine.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtemp } from 'node:fs/promises';
 import { join } from 'node:path';
+import { control } from '../pages/remote.js';
+import { IPHONES } from './iphone.js';
 
 const CHROMIUM = (
     '--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking ' +
@@ -48,6 +50,12 @@ export function browsers() {
 
 /** Opens a page in a browser, with its profile in `folder`. Returns what ends it. */
 export async function open(name, url, folder) {
+    if (name in IPHONES) {
+        const browser = await control(name, folder);
+        await browser.goto(url);
+        return browser.close;
+    }
+
     const profile = await mkdtemp(join(folder, `${name}.`));
     // A group of its own, since browsers start further processes. `timeout` ends it if this process is killed.
     const command = ['-s', 'KILL', '240', ...BROWSERS[name].open(url, profile)];

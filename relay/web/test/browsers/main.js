@@ -59,7 +59,7 @@ for (const name of browsers()) {
                 });
             }
         } finally {
-            close();
+            await close();
         }
     });
 }

@@ -8,8 +8,9 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { cp, readdir, readFile, writeFile } from 'node:fs/promises';
-import { createServer } from 'node:http';
+import { createServer, get } from 'node:http';
 import { join } from 'node:path';
+import { pipeline } from 'node:stream';
 import { test } from 'node:test';
 import axeCore from 'axe-core';
 import { browsers } from '../browsers/launch.js';
@@ -22,13 +23,22 @@ const NAME = `<b>"News" & 'more'</b>`;
 /** Seconds that anything may take on a busy machine. */
 const PATIENCE = 60;
 
-/** A relay that changes one byte of the next answer whose path matches its `lie`. */
+/** Where a liar changes a piece of a response: in the first entries of a head, and behind the header of a part. */
+const WRONG_BYTE = 200;
+
+/** A relay that changes one byte of the next data whose path matches its `lie`. */
 async function startLiar(relay) {
-    const liar = createServer(async (request, response) => {
-        const answer = await fetch(relay.url + request.url).catch(() => undefined);
-        const bytes = Buffer.from((await answer?.arrayBuffer().catch(() => undefined)) ?? []);
-        if (bytes.length > 200 && liar.lie?.test(request.url)) [bytes[200], liar.lie] = [bytes[200] ^ 1, undefined];
-        response.writeHead(answer?.status ?? 502, Object.fromEntries(answer?.headers ?? [])).end(bytes);
+    const liar = createServer((request, response) => {
+        const forwarded = get(relay.url + request.url, { headers: request.headers }, (answer) => {
+            response.writeHead(answer.statusCode, answer.headers);
+            answer.on('data', (bytes) => {
+                if (bytes.length <= WRONG_BYTE || !liar.lie?.test(request.url)) return;
+                bytes[WRONG_BYTE] ^= 1;
+                liar.lie = undefined;
+            });
+            pipeline(answer, response, () => undefined);
+        });
+        forwarded.on('error', () => response.destroy());
     }).unref();
     await once(liar.listen(0, '127.0.0.1'), 'listening');
     return Object.assign(liar, { url: `http://127.0.0.1:${liar.address().port}` });
@@ -105,7 +115,7 @@ test('live', async (context) => {
     });
 
     await step('a changed byte in a part or a head is refused', async () => {
-        for (const [lie, reason] of [[/\d\.mp4/, /do not match/], [/head/, /has not signed/]]) {
+        for (const [lie, reason] of [[/\.mp4/, /do not match/], [/head/, /has not signed/]]) {
             const { relay } = await element.run(() => events.findLast(({ relay }) => relay));
             liars.find(({ url }) => url === relay).lie = lie;
             const moved = await until('another relay', () => element.run((relay) => events.at(-1).relay !== relay && events.at(-1), relay));
@@ -136,7 +146,9 @@ test('live', async (context) => {
         const bytes = Buffer.from(await (await fetch(`${near.url}/v1/content/${film}`)).arrayBuffer());
         const parts = Buffer.from(recorded.bytes().toString('latin1').replaceAll('\0\0\0\x08free', ''), 'latin1');
         const received = parts.subarray(parts.indexOf('moof') - 4);
-        assert.ok(received.length > 1e6 && bytes.subarray(-received.length).equals(received));
+        const at = bytes.indexOf(received);
+        assert.ok(received.length > 1e6 && at >= 0);
+        assert.ok(!bytes.includes('moof', at + received.length), 'the viewer has missed the last parts');
         await writeFile(join(folder, 'film.mp4'), bytes);
         assert.equal((await run('ffmpeg', ...'-v error -xerror -i film.mp4 -vsync passthrough -enc_time_base -1 -f null -'.split(' '))).stderr, '');
         const { stdout } = await run('ffprobe', ...'-v error -show_entries stream=duration -of csv=p=0 film.mp4'.split(' '));

@@ -51,5 +51,3 @@ export async function startLine(node, delay, loss) {
     await once(front.bind(0, '127.0.0.1'), 'listening');
     return Object.assign(line, { address: `/ip4/127.0.0.1/udp/${front.address().port}/quic-v1/p2p/${node.peer}` });
 }
-
-export { folder, run, start, startNode, stopAll } from '../nodes.js';

@@ -1,4 +1,4 @@
-/** One stream from ffmpeg through a super-node and a relay to Chromium, and its film: `scripts/live.sh short`. */
+/** One stream from ffmpeg through a super-node and a relay to Chromium and an imitated iPhone, and its film: `scripts/live.sh short`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { run, startNode, stopAll, until } from '../nodes.js';
@@ -16,6 +16,13 @@ function look() {
     return { pictures, source: video.currentSrc, verified: element?.verified };
 }
 
+/** @type {(browser: Awaited<ReturnType<typeof openElement>>, what: string, source?: string) => Promise<ReturnType<typeof look>>} */
+const plays = (browser, what, source = '') =>
+    until(what, async () => {
+        const seen = await browser.run(look);
+        return seen.pictures >= PICTURES && seen.source.includes(source) && seen;
+    });
+
 test('a stream plays at a relay, and becomes a film', async (context) => {
     context.after(stopAll);
 
@@ -28,22 +35,25 @@ test('a stream plays at a relay, and becomes a film', async (context) => {
     const browser = await openElement('chromium', src, [relay.url]);
     context.after(() => browser.close());
     const site = browser.page.url();
-    const plays = (what, source = '') =>
-        until(what, async () => {
-            const seen = await browser.run(look);
-            return seen.pictures >= PICTURES && seen.source.includes(source) && seen;
-        });
-    assert.equal((await plays('the stream in the element')).verified, true);
+    assert.equal((await plays(browser, 'the stream in the element')).verified, true);
 
     await browser.goto(`${relay.url}/channel/${ALICE}`);
-    await plays('the stream in the page');
+    await plays(browser, 'the stream in the page');
     const playlist = `${relay.url}/v1/live/${ALICE}.m3u8`;
     assert.equal((await run('ffmpeg', ...`-v error -xerror -i ${playlist} -t 2 -f null -`.split(' '))).stderr, '');
 
     await browser.goto(site);
-    await plays('the stream in the element again');
+    const iphone = await openElement('iphone', src, [relay.url]);
+    context.after(() => iphone.close());
+    const viewers = { Chromium: browser, 'the iPhone': iphone };
+    for (const [name, viewer] of Object.entries(viewers)) {
+        assert.equal((await plays(viewer, `the stream in ${name}`)).verified, true);
+    }
+
     sender.kill('SIGINT');
     assert.deepEqual(await sender.ended, [0, null]);
     const [film] = /^[0-9a-f]{64}$/m.exec(await sender.log());
-    assert.equal((await plays('the film in the element', film)).verified, true);
+    for (const [name, viewer] of Object.entries(viewers)) {
+        assert.equal((await plays(viewer, `the film in ${name}`, film)).verified, true);
+    }
 });

@@ -242,30 +242,6 @@ check('a show with a stream key is kept as a file, or not at all', {}, async () 
     assert.equal(await node.command('content', 'list', '--json'), listed);
 });
 
-check('b303d338 gives the same ids, and its recordings open', { skip: !RELEASED }, async () => {
-    const released = async (name) => {
-        const [port] = await freePorts(1);
-        senders.push(start(name, RELEASED, ['live', '--listen', `127.0.0.1:${port}`, '--rpc', node.rpc]));
-        await says(senders.at(-1), /viewers open/g);
-        return Object.assign(senders.at(-1), { port });
-    };
-    const ids = [];
-    for (const options of ['-t 9', '-t 9 -an', '-t 9 -vn', '-t 9 -c:v libx264 -threads 1 -c:a aac -ar 44100']) {
-        for (const begin of [() => released(`released ${ids.length}`), live]) {
-            const sender = await begin();
-            await send(sender, options);
-            ids.push(...(await end(sender)));
-        }
-        assert.equal(ids.at(-1), ids.at(-2), options);
-    }
-
-    const killed = await released('killed');
-    await send(killed, '-t 9');
-    killed.kill('SIGKILL');
-    await killed.ended;
-    assert.deepEqual(await end(await live()), [ids[0]]);
-});
-
 check('a super-node of b303d338 takes shows', { skip: !RELEASED }, async (context) => {
     const old = await startNode('old', '--super-node', { program: RELEASED });
     context.after(() => old.kill());

@@ -16,8 +16,8 @@ import { answer } from '../../examples/server.js';
 import { browsers } from '../browsers/launch.js';
 import { ffmpeg } from '../browsers/media.js';
 import { folder, startNode, stopAll, until } from '../nodes.js';
-import { control } from './remote.js';
 import { MARKUP, publishThings } from './things.js';
+import { startViewer } from './watching.js';
 
 const node = await startNode('node', '--dev --super-node');
 const site = createServer((request, response) => answer(request, response, node.url, request.url.split('?')[1]));
@@ -35,15 +35,8 @@ const SOUNDS = [MARKUP, 'Song'];
 const UNCOMMON = ['Phone', 'Holiday'];
 const CUE = 'Grüße, I <3 you';
 
-/** Runs in the page: what its player does. */
-function look() {
-    const element = document.querySelector('nsn-video');
-    const video = element?.video ?? document.querySelector('video');
-    const notice = element?.shadowRoot.querySelector('p') ?? document.querySelector('.notice:not([hidden])');
-    const cues = Array.from(video.textTracks).flatMap((track) => (track.mode === 'showing' && track.activeCues ? [...track.activeCues] : []));
-    const { currentTime: time, paused, videoHeight: height, playbackRate: speed, muted, currentSrc: source, poster } = video;
-    return { time, paused, height, speed, muted, source, poster, cue: cues[0]?.getCueAsHTML().textContent, notice: notice?.textContent };
-}
+/** Runs in the page. @param {string} file */
+const hasLoaded = (file) => performance.getEntriesByType('resource').some(({ name }) => name.endsWith(file));
 
 test('the policy allows the style sheet', async () => {
     const page = await fetch(node.url);
@@ -54,38 +47,14 @@ test('the policy allows the style sheet', async () => {
 for (const name of browsers()) {
     test(name, async (context) => {
         const downloads = await mkdtemp(join(folder, 'downloads.'));
-        const browser = await control(name, downloads);
-        context.after(() => browser.close());
+        const { browser, state, plays, choose } = await startViewer(context, name, downloads);
         const open = (path) => browser.goto(`${node.url}/${path}`);
-        const state = async (what, isWanted) => {
-            let seen;
-            return until(what, async () => isWanted((seen = await browser.run(look))) && seen).catch((error) => {
-                throw new Error(`${error.message}: ${JSON.stringify(seen)}`);
-            });
-        };
-        /** Waits until the film has played for a moment from now on. */
-        const plays = async (what) => {
-            const { time } = await state(what, ({ paused }) => !paused);
-            return state(what, (now) => now.time > time + 0.2 && !now.notice);
-        };
         /** Goes on with the key Tab until an element has the focus. */
         const tabTo = (selector) =>
             until(selector, async () => {
                 await browser.press('Tab');
                 return browser.run((selector) => document.activeElement.matches(selector), selector);
             });
-        const choose = (menu, label) =>
-            until(`the menu ${menu}`, () =>
-                browser.run(
-                    (menu, label) => {
-                        const select = document.querySelector(`select[name=${menu}]`);
-                        [...select.options].find(({ text }) => text === label).selected = true;
-                        return select.dispatchEvent(new window.Event('change'));
-                    },
-                    menu,
-                    label,
-                ),
-            );
         const link = (title) => `main a[href*="${ids[title]}"]`;
         await browser.resize(375, 700);
 
@@ -166,8 +135,7 @@ for (const name of browsers()) {
             await choose('quality', '480p');
             await state('the playlist', ({ source, cue }) => source.startsWith('blob:') && cue === CUE);
             await choose('audio', 'Français');
-            const isLoaded = () => performance.getEntriesByType('resource').some(({ name }) => name.endsWith('audio.fr.m3u8'));
-            await until('the other language', () => browser.run(isLoaded));
+            await until('the other language', () => browser.run(hasLoaded, 'audio.fr.m3u8'));
             await plays('the film in the other language');
         });
 
@@ -236,7 +204,7 @@ for (const name of browsers()) {
                 if (title !== 'Train') continue;
                 assert.match(poster, /poster\.jpg$/);
                 await browser.run(() => document.querySelector('nsn-video').setAttribute('audio', 'fr'));
-                await state('the other language', ({ source }) => source.endsWith('/audio.fr.mp4'));
+                await until('the other language', () => browser.run(hasLoaded, 'audio.fr.m3u8'));
                 await plays('the film in the other language');
             }
         });

@@ -1,16 +1,17 @@
 /**
  * Browsers that a test uses with pointer and keys, as people do. They keep their rules about sound that starts by
- * itself. Puppeteer drives Chromium and Firefox, and WebDriver drives WebKitGTK.
+ * itself. Puppeteer drives Chromium, the imitation of an iPhone and Firefox, and WebDriver drives WebKitGTK.
  */
 import { Buffer } from 'node:buffer';
 import { execFileSync, spawn } from 'node:child_process';
 import puppeteer from 'puppeteer-core';
+import { imitate, IPHONES } from '../browsers/iphone.js';
 import { freePorts, until } from '../nodes.js';
 
 const shell = (command) => execFileSync('sh', ['-c', command], { encoding: 'utf8' }).trim();
 
 async function withPuppeteer(name, downloads) {
-    const isChromium = name === 'chromium';
+    const isChromium = name === 'chromium' || name in IPHONES;
     const browser = await puppeteer.launch({
         browser: isChromium ? 'chrome' : 'firefox',
         executablePath: shell(`command -v ${isChromium ? 'chromium' : 'firefox-esr'}`),
@@ -25,6 +26,8 @@ async function withPuppeteer(name, downloads) {
         },
     });
     const page = await browser.newPage();
+    if (name in IPHONES) await imitate(page, name);
+
     return {
         page,
         goto: (url) => page.goto(url, { waitUntil: 'domcontentloaded' }),
@@ -79,5 +82,3 @@ async function withWebDriver() {
 
 /** Starts a browser, which saves files in the folder `downloads` unless it is WebKit. */
 export const control = (name, downloads) => (name === 'webkit' ? withWebDriver() : withPuppeteer(name, downloads));
-
-export { until };

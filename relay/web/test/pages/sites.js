@@ -26,11 +26,14 @@ export const LIBRARIES = {
     },
 };
 
-/** Serves a page until this process ends. Other scripts come from `dist`. @type {(html: string, scripts: Scripts) => Promise<string>} */
-async function serve(html, scripts) {
+/**
+ * Serves a page until this process ends. Other scripts come from `dist`.
+ * @type {(html: string, scripts: Scripts, headers?: Record<string, string>) => Promise<string>}
+ */
+async function serve(html, scripts, headers = {}) {
     const site = createServer(async (request, response) => {
         const name = new URL(request.url, 'http://localhost').pathname.slice(1);
-        if (name === '') return response.setHeader('content-type', 'text/html').end(`<!doctype html><meta charset="utf-8">${html}`);
+        if (name === '') return response.writeHead(200, { 'content-type': 'text/html', ...headers }).end(`<!doctype html><meta charset="utf-8">${html}`);
 
         const script = await readFile(scripts[name] ?? inPackage(`dist/${name}`)).catch(() => undefined);
         response.writeHead(script ? 200 : 404, { 'content-type': 'text/javascript' }).end(script);
@@ -43,14 +46,24 @@ async function serve(html, scripts) {
 export const emptySite = () => serve('', {});
 
 /**
- * A site with the element. Its page collects the details of the element's events in `events`.
- * @type {(src: string, relays: string[], scripts?: Scripts) => Promise<string>}
+ * A site whose element has these attributes. Its page collects the types and details of the element's events in `events`.
+ * @type {(attributes: string, options?: { scripts?: Scripts, headers?: Record<string, string> }) => Promise<string>}
  */
-export function elementSite(src, relays, scripts = {}) {
-    const listen = ['nsn-relay', 'nsn-verified', 'nsn-error'].map((type) => `addEventListener('${type}', (it) => events.push(it.detail), true);`);
+export function siteWith(attributes, { scripts = {}, headers } = {}) {
+    const collect = '({ type, detail }) => events.push({ type, ...detail })';
+    const listen = ['nsn-relay', 'nsn-verified', 'nsn-error'].map((type) => `addEventListener('${type}', ${collect}, true);`);
     const html = `<script>events = []; ${listen.join('')}</script><script type="module" src="/nsn-video.js"></script>
-        <nsn-video src="${src}" relays="${relays.join(' ')}" controls autoplay muted width="320"></nsn-video>`;
-    return serve(html, scripts);
+        <nsn-video ${attributes} controls width="320"></nsn-video>`;
+    return serve(html, scripts, headers);
+}
+
+/** A site whose element starts by itself. @type {(src: string, relays: string[], scripts?: Scripts) => Promise<string>} */
+export const elementSite = (src, relays, scripts) => siteWith(`src="${src}" relays="${relays.join(' ')}" autoplay muted`, { scripts });
+
+/** Such a site whose content security policy forbids media sources. @type {(src: string, relay: string) => Promise<string>} */
+export function siteWithoutBlobs(src, relay) {
+    const policy = `connect-src 'self' ${relay}; media-src 'self' ${relay}; img-src 'self' ${relay}; worker-src 'self'`;
+    return siteWith(`src="${src}" relays="${relay}" autoplay muted`, { headers: { 'content-security-policy': policy } });
 }
 
 /** A site on which a library plays a playlist. @type {(name: keyof LIBRARIES, url: string, settings?: object) => Promise<string>} */

@@ -9,7 +9,7 @@ import { freePorts, start, until } from '../nodes.js';
 /** A line to the URL that `target` returns. `rate` limits what all its clients send together, in bytes per millisecond. */
 export async function startLine(context, target) {
     const sockets = new Set();
-    const line = { rate: Infinity, sent: 0, isCut: false, onData: undefined };
+    const line = { rate: Infinity, sent: 0, received: 0, isCut: false, onData: undefined };
     line.cut = () => {
         line.isCut = true;
         sockets.forEach((socket) => socket.destroy());
@@ -29,6 +29,7 @@ export async function startLine(context, target) {
         sockets.add(client);
         client.on('error', () => undefined).on('close', () => node.destroy());
         node.on('error', () => client.destroy()).pipe(client);
+        node.on('data', (bytes) => (line.received += bytes.length));
         client.on('data', (bytes) => {
             line.sent += bytes.length;
             line.onData?.(bytes);
