@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use jsonrpsee::rpc_params;
-use nsn_runtime::{Balance, BlockNumber};
+use nsn_runtime::{AccountId, Balance, BlockNumber, catalogue::StorageNode};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -231,14 +231,11 @@ impl Enrolment {
     }
 
     async fn register(&self, chain: &Chain, target: Target, units: u32) -> Result<(), Error> {
-        let rpc = chain.rpc();
-        let status: Value =
-            retry(async || rpc.call("storage_v1_status", rpc_params![]).await).await?;
-        if status.get("units") == Some(&units.into()) {
+        if registered_units(chain, &target.key).await? == Some(units) {
             return Ok(());
         }
 
-        let room = rpc.call("storage_v1_room", rpc_params![]).await?;
+        let room = retry(async || chain.rpc().call("storage_v1_room", rpc_params![]).await).await?;
         let note = storage::check_room(units, room, false).map_err(|text| {
             Error::Argument(text.replace("--force", "`storage register --force`"))
         })?;
@@ -283,6 +280,16 @@ impl Enrolment {
             });
         }
     }
+}
+
+/// The capacity of a storage node in units; `None` unless it is registered and not retired. This asks the chain,
+/// since the node's own status lags behind it by some seconds.
+async fn registered_units(chain: &Chain, key: &[u8; 32]) -> Result<Option<u32>, Error> {
+    let Some(binding) = storage::binding_of(chain, key).await? else { return Ok(None) };
+    let page = (binding.index.checked_sub(1), 1_u32);
+    let nodes: Vec<StorageNode<AccountId>> =
+        chain.call_runtime("CatalogueApi_storage_nodes", &page).await?;
+    Ok(nodes.first().filter(|node| node.key == *key && node.until.is_none()).map(|node| node.units))
 }
 
 /// Connects to the node once it has the block `needed`, and blocks would take its calls.
