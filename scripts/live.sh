@@ -4,6 +4,7 @@
 #   scripts/live.sh                    Chromium, VLC and mpv play on while each part of the network fails (two minutes)
 #   scripts/live.sh short              a stream through a relay to Chromium, and its film (half a minute)
 #   scripts/live.sh shows              untidy encoders and a hanging super-node end in the right films (one minute)
+#   scripts/live.sh hls                the playlists follow the rules of HLS (one minute)
 #   scripts/live.sh playback           what page and element do for the viewer of a stream
 #   scripts/live.sh recordings         recordings are film files
 #   scripts/live.sh compatibility      VLC, mpv, HLS libraries and the released element play a stream and its recording
@@ -37,7 +38,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 browsers=chromium
 programs=(--web)
 case "${1:-}" in
-    "" | shows | playback | recordings | compatibility | viewers | recording-start) ;;
+    "" | shows | hls | playback | recordings | compatibility | viewers | recording-start) ;;
     short) programs=(--chromium) ;;
     delay)
         programs+=(--browsers)
@@ -57,10 +58,10 @@ enter_copy relay/web
 node build.js >&2
 case "${1:-}" in
     delay | viewers | recording-start) node "test/live/$1.js" "${@:2}" ;;
-    short | shows | playback | recordings | compatibility) node --test --test-reporter=spec "test/live/$1.js" ;;
+    short | shows | hls | playback | recordings | compatibility) node --test --test-reporter=spec "test/live/$1.js" ;;
     --long)
         npm run --silent test:live
-        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,playback,recordings,compatibility}.js
+        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,hls,playback,recordings,compatibility}.js
         ;;
     *) npm run --silent test:live ;;
 esac

@@ -6,6 +6,9 @@ import { start } from '../nodes.js';
 
 export const BITS = 16;
 
+/** The size of the pictures of `startClock`. */
+export const PICTURE = { width: 160, height: 90 };
+
 const TICKS_PER_SECOND = 100;
 
 /** Filters of ffmpeg that draw the time at which a picture enters the encoder. */
@@ -24,7 +27,7 @@ export const CLOCK = [
  * @type {(port: string) => import('node:child_process').ChildProcess}
  */
 export function startClock(port) {
-    const input = '-nostdin -v warning -re -f lavfi -i testsrc2=s=160x90:r=30[out0];sine=r=48000[out1]';
+    const input = `-nostdin -v warning -re -f lavfi -i testsrc2=s=${PICTURE.width}x${PICTURE.height}:r=30[out0];sine=r=48000[out1]`;
     const video = `-vf ${CLOCK} -c:v libx264 -preset ultrafast -tune zerolatency -threads 1 -g 30 -qmin 24`;
     const rate = '-b:v 936k -maxrate 936k -bufsize 234k -x264-params nal-hrd=cbr';
     const output = `-c:a aac -aac_coder fast -b:a 64k -flush_packets 1 -tcp_nodelay 1 -f flv rtmp://127.0.0.1:${port}/live`;

@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { build } from 'esbuild';
 import { folder, run, startNode, stopAll, until } from '../nodes.js';
 import { elementSite, LIBRARIES, librarySite } from '../pages/sites.js';
-import { startClock } from './clock.js';
+import { PICTURE, startClock } from './clock.js';
 import { ALICE, startSender } from './network.js';
 import { openPage, openPlayer } from './players.js';
 
@@ -91,7 +91,7 @@ async function playInAll(context, url, src) {
     const programs = ['vlc', 'mpv'].flatMap((name) => ['mp4', 'm3u8'].map((extension) => ({ name, extension })));
     const play = ({ name, extension }) =>
         context.test(`${name} with .${extension}`, async () => {
-            const player = await openPlayer(name, `${url}.${extension}`);
+            const player = await openPlayer(name, `${url}.${extension}`, PICTURE);
             await expectPlaying(player).finally(player.close);
         });
     await Promise.all(programs.map(play));

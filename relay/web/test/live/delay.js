@@ -13,7 +13,7 @@ import { startObserver, summarise } from '../pages/observer.js';
 import { startProxy } from '../pages/proxy.js';
 import { batches, failed, median, NEVER, readArguments, repeat } from '../pages/results.js';
 import { elementSite, librarySite } from '../pages/sites.js';
-import { startClock } from './clock.js';
+import { PICTURE, startClock } from './clock.js';
 import { hasMediaMtx, startMediaMtx } from './mediamtx.js';
 import { ALICE, startLine, startSender } from './network.js';
 import { openPlayer, withClock } from './players.js';
@@ -114,7 +114,7 @@ async function settle(player) {
 
 /** @type {(it: Case, url: string) => Promise<Record<string, number>>} */
 async function watchInProgram(it, url) {
-    const player = await openPlayer(it.player, `${url}/v1/live/${ALICE}.mp4`);
+    const player = await openPlayer(it.player, `${url}/v1/live/${ALICE}.mp4`, PICTURE);
     try {
         await settle(player);
         return await readDelays(player);

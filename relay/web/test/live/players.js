@@ -12,9 +12,6 @@ import { BITS, delayOf } from './clock.js';
 
 /** @typedef {{ delay: () => Promise<number>, close: () => Promise<void> }} Player Without a picture, the delay is infinite. */
 
-const WIDTH = 320;
-const HEIGHT = 180;
-
 /** Runs in the page. */
 function readClock(bits) {
     const video = document.querySelector('nsn-video')?.video ?? document.querySelector('video');
@@ -54,25 +51,25 @@ export async function openElement(name, src, relays) {
     return openPage(name, await elementSite(src, relays));
 }
 
-/** Starts VLC or mpv with their default buffers, on a screen of its own. */
-export async function openPlayer(name, url) {
+/** Starts VLC or mpv with their default buffers, on a screen of its own. That needs the picture's size, since VLC does not scale here. */
+export async function openPlayer(name, url, { width, height } = { width: 320, height: 180 }) {
     const screen = await mkdtemp(join(folder, `${name}.`));
     const id = screen.split('/').at(-1);
-    const server = start(`${id}.screen`, 'Xvfb', `-displayfd 1 -ac -nocursor -nolisten tcp -screen 0 ${WIDTH}x${HEIGHT}x24 -fbdir ${screen}`.split(' '));
+    const server = start(`${id}.screen`, 'Xvfb', `-displayfd 1 -ac -nocursor -nolisten tcp -screen 0 ${width}x${height}x24 -fbdir ${screen}`.split(' '));
     const display = await until('a screen', async () => /^\d+$/m.exec(await server.log())[0]);
     // VLC refuses to run as root.
     const user = process.getuid() === 0 ? 'setpriv --reuid=65534 --regid=65534 --clear-groups ' : '';
     const [program, ...options] = {
-        vlc: `${user}vlc -I dummy -V xcb_x11 -A dummy --avcodec-hw=none --no-dbus --no-osd --play-and-exit --width=${WIDTH} --height=${HEIGHT}`,
-        mpv: `mpv --no-config --no-ytdl --load-scripts=no --osc=no --vo=x11 --ao=null --quiet --geometry=${WIDTH}x${HEIGHT}+0+0`,
+        vlc: `${user}vlc -I dummy -V xcb_x11 -A dummy --avcodec-hw=none --no-dbus --no-osd --play-and-exit --width=${width} --height=${height}`,
+        mpv: `mpv --no-config --no-ytdl --load-scripts=no --osc=no --vo=x11 --ao=null --quiet --geometry=${width}x${height}+0+0`,
     }[name].split(' ');
     const player = start(id, program, [...options, url], { env: { PATH: process.env.PATH, HOME: '/nonexistent', DISPLAY: `:${display}` } });
     return {
         ended: player.ended,
         async delay() {
-            // The file ends with four bytes for each pixel.
-            const row = (await readFile(join(screen, 'Xvfb_screen0'))).subarray(-(HEIGHT - 18) * WIDTH * 4);
-            const boxes = Array.from({ length: BITS }, (_, bit) => row[Math.floor(((bit + 0.5) * WIDTH) / BITS) * 4 + 1]);
+            // The file ends with four bytes for each pixel, and the middle of the clock is a tenth from the top.
+            const row = (await readFile(join(screen, 'Xvfb_screen0'))).subarray(-0.9 * height * width * 4);
+            const boxes = Array.from({ length: BITS }, (_, bit) => row[Math.floor(((bit + 0.5) * width) / BITS) * 4 + 1]);
             return player.exitCode === null && row.some((byte) => byte > 0) ? delayOf([Date.now(), boxes]) : Infinity;
         },
         async close() {

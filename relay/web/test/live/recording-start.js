@@ -4,10 +4,16 @@
  *
  *     node recording-start.js [page] [element] [--minutes OF_THE_SHOW] [--runs N]
  *
- * The show has 30 pictures and one keyframe a second, and sound. Only its opening has 1 Mbit/s: the rest affects the
- * start by its numbers of frames and parts, not by their size.
+ * The show has 30 pictures and one keyframe a second, and sound. Only its opening has 1 Mbit/s. At that rate throughout,
+ * the element would load another 40 kB of manifest.
+ *
+ * Sending four hours takes three minutes or more. If `NSN_RECORDING` is the absolute path of a new folder, the recording
+ * is saved there, and later calls play it again.
  */
 import assert from 'node:assert/strict';
+import { existsSync } from 'node:fs';
+import { cp } from 'node:fs/promises';
+import { join } from 'node:path';
 import { ffmpeg } from '../browsers/media.js';
 import { folder, run, startNode, stopAll, until } from '../nodes.js';
 import { timeStart } from '../pages/observer.js';
@@ -28,12 +34,17 @@ const PAGES = {
 };
 
 const { selected, minutes, runs } = readArguments(Object.keys(PAGES), { minutes: 240, runs: 3 });
+
+const saved = process.env.NSN_RECORDING;
+const isSaved = !!saved && existsSync(saved);
+const shards = join(folder, 'node', 'shards');
+if (isSaved) await cp(saved, shards, { recursive: true });
 const node = await startNode('node', '--dev --super-node', { settings: 'shards.live.bytes_per_second = 1_000_000_000' });
 
 /** @type {(options: string) => Promise<unknown>} */
 const encode = (options) => ffmpeg(folder, ...options.split(' '));
 
-/** Sends the show as quickly as the sender takes it. Returns the id of its recording. @type {() => Promise<string>} */
+/** Sends the show as quickly as the sender takes it, and waits for its recording. @type {() => Promise<void>} */
 async function record() {
     const clip = `-f lavfi -i color=s=160x90:r=30 -f lavfi -i anullsrc=r=48000 -t ${OPENING} -preset ultrafast -g 30`;
     await encode(`${clip} -b:v 1M -maxrate 1M -bufsize 250k -x264-params nal-hrd=cbr opening.mp4`);
@@ -48,15 +59,20 @@ async function record() {
 
     sender.kill('SIGINT');
     assert.deepEqual(await sender.ended, [0, null]);
-    return /^[0-9a-f]{64}$/m.exec(await sender.log())[0];
+    console.error(`recorded after ${Math.round(process.uptime())} s`);
+    if (!saved) return;
+
+    await node.stop();
+    await cp(shards, saved, { recursive: true });
+    await node.start();
 }
 
 try {
-    const id = await record();
+    if (!isSaved) await record();
+    const [{ content_id: id }] = await (await fetch(`${node.url}/v1/contents`)).json();
     const { stdout } = await run('ffprobe', ...`-v error -show_entries format=duration -of csv=p=0 ${node.url}/v1/content/${id}`.split(' '));
     const detail = { minutes: Number(stdout) / 60 };
     assert.ok(detail.minutes > 0.99 * minutes, `the recording has only ${detail.minutes} minutes`);
-    console.error(`recorded after ${Math.round(process.uptime())} s`);
 
     for (const name of selected) {
         const measure = async () => [{ name, value: await timeStart(node.url, LINE, (url) => PAGES[name](id, url)), unit: 's', atMost: TARGET, detail }];
