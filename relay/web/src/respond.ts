@@ -100,7 +100,8 @@ export function respondLive(loader: LiveLoader, range: string | null): Response 
             else controller.close();
         },
         cancel(): void {
-            cancelled.abort();
+            // In a task of its own, as above.
+            setTimeout(cancelled.abort.bind(cancelled));
         },
     });
     return new Response(body, { headers: { 'content-type': 'video/mp4', 'cache-control': 'no-store' } });

@@ -143,8 +143,9 @@ export class NsnVideo extends Base {
             await video.play();
         } catch (error) {
             await this.recovery;
-            if (video.paused || video.error || (session && session !== this.session)) throw error;
-            await this.play();
+            const isReplaced = error instanceof DOMException && ['AbortError', 'NotSupportedError'].includes(error.name);
+            if (!isReplaced || video.paused || video.error || (session && session !== this.session)) throw error;
+            await video.play();
         }
     }
 
@@ -214,7 +215,8 @@ export class NsnVideo extends Base {
         } else if (event === 'loadedmetadata' && video.videoWidth === 0 && session?.film?.film?.hasPictures) {
             // Browsers that do not know the codec of the pictures play the sound without an error.
             notices.say('This browser plays only the sound of this film.');
-        } else if ((event === 'timeupdate' || event === 'resize') && video.videoWidth > 0 && !video.error) {
+        } else if (['progress', 'playing', 'resize'].includes(event) && video.videoWidth > 0 && !video.error) {
+            // A relay delivers again.
             notices.say('');
         }
     }

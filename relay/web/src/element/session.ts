@@ -66,6 +66,10 @@ export class Session {
     ) {
         this.id = parseId(request.src) ?? request.src;
         workers()?.addEventListener('message', this.onMessage, { signal });
+        every(KEEP_ALIVE_MS, signal, () => {
+            const usesWorker = this.source && !this.source.plain && !this.live?.hasFed;
+            if (usesWorker && !host.video.paused) workers()?.controller?.postMessage(KEEP_ALIVE);
+        });
     }
 
     async open(): Promise<void> {
@@ -204,13 +208,15 @@ export class Session {
         const { signal } = this;
         const { video, notices } = this.host;
         const relays = relaysOf(this.request.options);
-        const isVerified = key !== undefined && !source.plain;
-        const loader = isVerified ? new VerifyingLiveLoader(relays, { address: id, key }, this.observer(id)) : new LiveLoader(relays, { address: id }, this.observer(id));
+        const observer = this.observer(id);
+        // Only pages with HTTPS can check a signature.
+        const canVerify = key !== undefined && isSecureContext;
+        const loader = canVerify ? new VerifyingLiveLoader(relays, { address: id, key }, observer) : new LiveLoader(relays, { address: id }, observer);
         if (key === undefined && !source.plain) notices.setVerified({ id, verified: false, reason: 'src has no live key' });
         if (!video.getAttribute('poster')) this.showPicture(id, source).catch(() => undefined);
 
         const view: View = {
-            verified: isVerified ? source.address(`${id}/${key}`) : undefined,
+            verified: canVerify && !source.plain ? source.address(`${id}/${key}`) : undefined,
             onPace: notices.showPace,
             onIdle: (error) => {
                 if (error) this.report(error);
@@ -220,9 +226,6 @@ export class Session {
                 if (notices.verified !== false) notices.setVerified({ id, verified: false, reason: 'this browser has no media source' });
             },
         };
-        every(KEEP_ALIVE_MS, signal, () => {
-            if (this.live && !this.live.hasFed) workers()?.controller?.postMessage(KEEP_ALIVE);
-        });
 
         this.live = new LivePlayer(video, loader, view, signal);
         const film = await this.live.follow();

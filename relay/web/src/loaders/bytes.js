@@ -5,6 +5,9 @@
 import { NsnError } from '../error.js';
 import { concat } from '../relays/request.js';
 
+/** Maximum bytes of a blob, and so of anything that is read at once. */
+const MAX_BLOB = 16 << 20;
+
 /** @type {(bytes: Uint8Array) => string} */
 export const toHex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join('');
 
@@ -30,6 +33,8 @@ export class ByteReader {
 
     /** @type {(length: number) => Promise<Octets>} */
     async read(length) {
+        if (!(length >= 0 && length <= MAX_BLOB)) throw new NsnError('corrupt', 'the relay named an invalid length');
+
         const pieces = [];
         for (let missing = length; missing > 0; ) {
             if (!(await this.hasMore())) throw new NsnError('unreachable', 'the relay ended its answer early');

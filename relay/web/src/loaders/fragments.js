@@ -8,9 +8,8 @@ import { NsnError } from '../error.js';
 import { concat } from '../relays/request.js';
 import { toHex } from './bytes.js';
 
-/** Bytes of the header of a box, and maximum bytes of a box. */
+/** Bytes of the header of a box. */
 const HEADER = 8;
-const MAX_BOX = 16 << 20;
 
 /** @type {(bytes: Uint8Array, at: number) => number} */
 const numberAt = (bytes, at) => new DataView(bytes.buffer, bytes.byteOffset, bytes.length).getUint32(at);
@@ -22,7 +21,6 @@ const asText = (bytes) => new TextDecoder('latin1').decode(bytes);
 async function readBox(reader) {
     const header = await reader.read(HEADER);
     const length = numberAt(header, 0);
-    if (length < HEADER || length > MAX_BOX) throw new NsnError('corrupt', 'the relay sent an invalid stream');
     return { type: asText(header.subarray(4)), pieces: [header, await reader.read(length - HEADER)] };
 }
 
@@ -34,8 +32,8 @@ export async function* readParts(reader, first) {
     for (let number = first; await reader.hasMore(); ) {
         const began = performance.now();
         const { type, pieces } = await readBox(reader);
-        // An empty box keeps the connection open while the sender pauses.
-        if (type === 'free' && pieces[1]?.length === 0) continue;
+        // A relay sends this after a long silence. The next head shows whether the sender pauses.
+        if (type === 'free') return;
         if (type !== 'moof') throw new NsnError('corrupt', 'the relay sent an invalid stream');
 
         const bytes = concat([...pieces, ...(await readBox(reader)).pieces]);

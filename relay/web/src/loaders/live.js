@@ -26,6 +26,9 @@ const STREAM_TIMEOUT = 120_000;
 const SILENCE = 1000;
 const TIMEOUT = 8000;
 
+/** Milliseconds within which a part has to arrive, however steadily its bytes do. */
+const PART_TIMEOUT = 20_000;
+
 /** Milliseconds between two looks at a response, and between two rounds over the relays. */
 const LOOK = 200;
 
@@ -74,11 +77,14 @@ export class LiveLoader {
         for (let relay; (relay = await this.relays.next(signal, attempts.without)); attempts.without.add(relay)) {
             try {
                 const head = await nextHead(relay, this.channel, this.head?.time ?? 0, signal);
+                if (head?.isEnded) this.reporter.endOutage();
                 if (head) return { relay, head: (this.head = head) };
                 hasAnswer = true;
+                this.reporter.endOutage();
                 if (isOneEnough) break;
             } catch (error) {
                 attempts.fail(relay, error);
+                if (hasAnswer) this.reporter.endOutage();
             }
         }
         if (!hasAnswer) throw attempts.error ?? new NsnError('unreachable', 'no relay is known');
@@ -99,6 +105,7 @@ export class LiveLoader {
             const { relay, head } = offer;
             const from = next;
             const connection = childOf(signal);
+            const hasChanged = this.relays.watchChange();
             try {
                 for await (const part of this.receive(offer, from, connection.signal)) {
                     if (part.number < (next ?? 0)) continue;
@@ -107,11 +114,13 @@ export class LiveLoader {
                     this.reporter.reportDelivery(relay);
                     yield part;
                     // A much nearer relay was found.
-                    if (this.relays.arePartners && this.relays.pool.current !== relay) break;
+                    if (this.relays.arePartners && hasChanged()) break;
                 }
                 if (next === from && head.end > (from ?? Infinity)) throw new NsnError('unreachable', 'the relay does not send the stream');
             } catch (error) {
                 attempts.fail(relay, error);
+                // A relay with a head must have its stream.
+                if (attempts.without.delete(relay)) void this.relays.fail(relay);
             } finally {
                 connection.abort();
             }
@@ -142,7 +151,8 @@ export class LiveLoader {
         // With `via=1`, a busy relay does not redirect. The heads of a verified stream come from the same relay.
         const query = new URLSearchParams({ ...(from !== undefined && { from: String(from) }), ...(this.channel.key && { via: '1' }) });
         const answer = await request(`${this.address(relay, 'mp4')}?${query}`, { signal, timeout: TIMEOUT });
-        void this.watch(relay, answer);
+        const deadline = { waited: PART_TIMEOUT };
+        void this.watch(relay, answer, deadline);
 
         // Released relays ignore `from`, and begin at their newest keyframe. That is almost always the one in the head.
         const newestKey = head.parts.map(({ isKey }) => isKey).lastIndexOf(true);
@@ -150,19 +160,26 @@ export class LiveLoader {
         try {
             const reader = new ByteReader(answer);
             const init = await reader.read(head.init.length);
-            for await (const part of readParts(reader, first)) yield { ...part, init };
+            for await (const part of readParts(reader, first)) {
+                deadline.waited = answer.waited + PART_TIMEOUT;
+                yield { ...part, init };
+            }
         } catch (error) {
             // The sender may pause, which is no fault of the relay.
             if (!answer.hasTimedOut) throw error;
         }
     }
 
-    /** Ends a silent response as soon as its relay is known to be the cause. @type {(relay: Relay, answer: Answer) => Promise<void>} */
-    async watch(relay, answer) {
+    /**
+     * Ends a response at the deadline of its next part, or as soon as its relay is known to be the cause of a silence.
+     * @type {(relay: Relay, answer: Answer, deadline: { waited: number }) => Promise<void>}
+     */
+    async watch(relay, answer, deadline) {
         const { controller } = answer;
         for (let silence = 0; !controller.signal.aborted; ) {
             const { received } = answer;
             await sleep(LOOK, controller.signal);
+            if (answer.waited > deadline.waited) controller.abort(new NsnError('unreachable', 'the stream arrives too slowly'));
             silence = answer.received === received ? silence + LOOK : 0;
             if (silence < SILENCE || !this.relays.hasSeveral) continue;
 

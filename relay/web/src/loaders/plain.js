@@ -10,7 +10,7 @@
  * @typedef {(length: number) => void} OnTransfer Gets the bytes that cross the line, for the measurement of its rate.
  *
  * @typedef {object} Loader Where a player gets a film. Paths are those below `/v1/content/`.
- * @property {(path: string, signal: AbortSignal) => Promise<Document>} playlist
+ * @property {(path: string, signal: AbortSignal, limit?: number) => Promise<Document>} playlist It need not read more bytes than `limit`.
  * @property {(range: ByteRange, signal: AbortSignal, onTransfer?: OnTransfer) => AsyncGenerator<Octets, void>} read
  * @property {(path: string) => Promise<string>} address An address from which the browser loads a file itself.
  * @property {Relays | undefined} [relays] Its relays, if the player has to leave a slow one.
@@ -29,9 +29,12 @@ const MAX_REQUEST = 4 << 20;
 /** The path at the end of an address. */
 const PATH = /[0-9a-f]{64}(\.\w+|\/[\w.-]+)?(?=$|\?)/;
 
-/** Requests a playlist. Of anything else only the type is read. @type {(url: string, options: RequestOptions) => Promise<Document>} */
-export async function requestPlaylist(url, options) {
-    const answer = await request(url, options);
+/**
+ * Requests a playlist. Of anything else only the type is read.
+ * @type {(url: string, options: RequestOptions, limit: number | undefined) => Promise<Document>}
+ */
+export async function requestPlaylist(url, options, limit) {
+    const answer = await request(url, limit ? { ...options, range: { start: 0, end: limit } } : { ...options, cache: 'default' });
     const type = answer.headers.get('content-type') ?? '';
     const path = PATH.exec(answer.url)?.[0] ?? '';
     if (/mpegurl/i.test(type)) return { path, type, text: new TextDecoder().decode(await answer.bytes(MAX_PLAYLIST)) };
@@ -42,6 +45,8 @@ export async function requestPlaylist(url, options) {
 
 export class PlainLoader {
     isDirect = true;
+    /** Relays that lack the film, while another has it. @type {Set<Relay>} */
+    lacking = new Set();
 
     /** @param {Relays} relays @param {Observer} observer */
     constructor(relays, observer) {
@@ -57,15 +62,20 @@ export class PlainLoader {
 
     /** @type {Loader['address']} */
     async address(path) {
-        const relay = await this.attempts(new AbortController().signal).next();
-        this.reporter.reportDelivery(relay);
+        const relay = await this.relays.next(undefined, this.lacking);
+        if (!relay) throw new NsnError('unreachable', 'no relay is known');
+
+        this.reporter.reportRelay(relay);
         return contentUrl(relay, path);
     }
 
     /** @type {Loader['playlist']} */
-    playlist(path, signal) {
+    async playlist(path, signal, limit) {
         const { pool } = this.relays;
-        return this.attempts(signal).run((relay) => requestPlaylist(contentUrl(relay, path), { signal, timeout: pool.timeout(), cache: 'default' }));
+        const attempts = this.attempts(signal);
+        const playlist = await attempts.run((relay) => requestPlaylist(contentUrl(relay, path), { signal, timeout: pool.timeout() }, limit));
+        this.lacking = attempts.without;
+        return playlist;
     }
 
     /** The length of a file. @type {(path: string, signal: AbortSignal) => Promise<number>} */
@@ -82,6 +92,7 @@ export class PlainLoader {
         const attempts = this.attempts(signal);
         while (start < end) {
             const relay = await attempts.next();
+            const hasChanged = this.relays.watchChange();
             let response;
             try {
                 response = await this.open(relay, { path, start, end: Math.min(end, start + MAX_REQUEST) }, signal);
@@ -95,6 +106,7 @@ export class PlainLoader {
                     this.reporter.reportDelivery(relay);
                     onTransfer?.(bytes.length);
                     yield bytes;
+                    if (hasChanged()) break;
                 }
             } catch (error) {
                 attempts.fail(relay, error);

@@ -30,7 +30,6 @@ export function advise(facts, { isPrivate, hasConverter, hasSubtitles }) {
     const covered = [...findings.flatMap(sentencesOf), ...(dropsSubtitles ? [SUBTITLES_DROPPED] : [])];
     const notes = [];
     if (hasConverter && isPrivate && warnings.length > 0) notes.push('A private film is never converted, since this site cannot read it.');
-    if (isPrivate && hasQualities(parts)) notes.push('A private film plays only in its first quality.');
 
     if (isConverted) {
         const meanwhile = `Until then, viewers get the file as it is${dropsSubtitles ? ', without subtitles' : ''}.`;

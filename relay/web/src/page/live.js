@@ -10,8 +10,6 @@ import { approach, locate, relays } from './relays.js';
 /** Milliseconds between two requests for the stream's state, and for an answer. */
 const POLL = 5000;
 
-const CANNOT_PLAY = 'This browser cannot play live streams. Try another browser, or a player such as VLC.';
-
 const LIVE = 'Live now';
 const ENDED = 'The stream has ended. ';
 const NO_ANSWER = 'The node does not answer';
@@ -79,7 +77,7 @@ function showIdle({ video, loader: { head } }, error) {
     if (video.networkState !== video.NETWORK_EMPTY) setSource(video);
     if (error?.code === 'bad_request') {
         showState(LIVE);
-        return say(CANNOT_PLAY);
+        return say(`${error.message.replace(/^t/, 'T')}. Try another browser, or a player such as VLC.`);
     }
 
     say('');

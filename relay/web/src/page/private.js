@@ -2,6 +2,7 @@
 import { NsnError } from '../error.js';
 import { DecryptingLoader } from '../loaders/decrypting.js';
 import { PlainLoader } from '../loaders/plain.js';
+import { control } from '../playback/control.js';
 import { FilmPlayer } from '../playback/film.js';
 import { keyOf } from '../private/cipher.js';
 import { collect, decrypt } from '../private/decrypt.js';
@@ -10,6 +11,8 @@ import { create, keepFragment, part, ROOT, sentence } from './dom.js';
 import { addSubtitles, firstPicture, menu, say } from './player.js';
 import { approach, relays } from './relays.js';
 import { explain, showQualities } from './sources.js';
+
+const WORKER = `${ROOT}private/worker.js`;
 
 const NO_PICTURE = 'This browser cannot decode the picture of this film. Try another browser, or download it for a player such as VLC.';
 
@@ -87,11 +90,23 @@ async function showParts(player) {
     addSubtitles(video);
 }
 
-/** @type {(loader: DecryptingLoader) => Promise<void>} */
-async function offerDownload(loader) {
-    const url = await loader.address(id);
-    const target = url.startsWith('blob:') ? { href: url, download: fileName(loader.film) } : { href: `${url}?download` };
-    Object.assign(document.getElementById('download') ?? {}, target, { hidden: false });
+/** @type {(loader: DecryptingLoader, isFileOpen: boolean) => Promise<void>} */
+async function offerDownload(loader, isFileOpen) {
+    const link = document.getElementById('download');
+    if (!link) return;
+    const prepare = async () => {
+        const url = await loader.address(id);
+        const target = url.startsWith('blob:') ? { href: url, download: fileName(loader.film) } : { href: `${url}?download` };
+        Object.assign(link, target, { hidden: false, onclick: null });
+    };
+    if (isFileOpen || (await control(WORKER).then(() => true, () => false))) return prepare();
+
+    // Without a service worker, the download is a copy of the whole file, which would take the line from the playlist.
+    Object.assign(link, { href: '', hidden: false });
+    link.onclick = (event) => {
+        event.preventDefault();
+        prepare().then(() => link.click(), onError);
+    };
 }
 
 async function start() {
@@ -102,7 +117,7 @@ async function start() {
     const film = await decrypt(await plain.size(id, forever), read, key, forever);
     showTexts(film);
 
-    const loader = new DecryptingLoader(film, { worker: `${ROOT}private/worker.js`, signal: forever, onError, relays });
+    const loader = new DecryptingLoader(film, { worker: WORKER, signal: forever, onError, relays });
     /** @type {FilmPlayer} */
     const player = new FilmPlayer(video, loader, { onOutage, onMode: () => void showParts(player).catch(onError) }, forever);
     video.onloadedmetadata = video.onresize = () => checkPicture(film).catch(onError);
@@ -115,8 +130,7 @@ async function start() {
 
     await firstPicture(video);
     void approach();
-    // Without a service worker, the download is a copy of the whole file, which would take the line from a playlist.
-    if (player.mode === 'file' || ('serviceWorker' in navigator && document.getElementById('download'))) offerDownload(loader).catch(() => undefined);
+    await offerDownload(loader, player.mode === 'file');
 }
 
 start().catch(onError);

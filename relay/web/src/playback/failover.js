@@ -69,8 +69,6 @@ export class Failover {
         const { video, signal } = player;
         this.player = player;
         this.relays = relays;
-        /** The relay that the player reads. */
-        this.relay = relays.pool.current;
 
         relays.addEventListener('change', () => this.follow(), { signal });
         video.addEventListener('progress', () => this.progressEvents++, { signal });
@@ -83,11 +81,16 @@ export class Failover {
         return this.player.mode === 'file' && !!this.player.loader.isDirect;
     }
 
-    /** @type {() => void} */
+    /** The relay that the player reads. @returns {import('../relays/pool.js').Relay | undefined} */
+    get relay() {
+        const { relays, current } = this.relays.pool;
+        return this.isDirect ? relays.find(({ url }) => this.player.video.src.startsWith(new URL(`${url}/`, document.baseURI).href)) : current;
+    }
+
+    /** Follows a page to a nearer relay. Elements share their relays, and do not follow each other. @type {() => void} */
     follow() {
-        this.relay = this.relays.pool.current;
         this.detector.stalled = 0;
-        if (this.isDirect) void this.player.playFile();
+        if (this.isDirect && this.relays.arePartners && !this.leaving) void this.player.playFile();
     }
 
     /** @type {() => void} */
@@ -135,7 +138,7 @@ export class Failover {
         const search = relays.fail(relay);
         if (await this.isWithheld()) return false;
         this.setLost(!(await search));
-        if (!this.isLost) await relays.next();
+        if (!this.isLost) await (this.isDirect ? this.player.playFile() : relays.next());
         return !this.isLost;
     }
 

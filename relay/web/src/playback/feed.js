@@ -18,6 +18,9 @@ const LOOK = 250;
 const BACKOFF = 1000;
 const MAX_BACKOFF = 6000;
 
+/** Failures in a row after which the film fails. For each of them the loader has tried all relays. */
+const MAX_FAILURES = 3;
+
 /** Milliseconds in which browsers skip a small gap themselves. WebKitGTK hangs at a jump while it starts. */
 const GAP_WAIT = 600;
 
@@ -58,7 +61,8 @@ class Feed {
         this.renditions = renditions;
         this.choose = choose;
         this.pictures = pictures;
-        this.buffer = source.addSourceBuffer(this.choose(renditions.rate, 0).type);
+        this.type = choose(renditions.rate, 0).type;
+        this.buffer = source.addSourceBuffer(this.type);
         /** Ends the present step, or the pause after it. */
         this.loading = childOf(signal);
 
@@ -87,7 +91,8 @@ class Feed {
     goal() {
         const { video, pictures } = this;
         // Until the film is started, its first picture is enough.
-        if (video.paused && video.played.length === 0 && !video.autoplay) return 1;
+        const isWanted = !video.paused || video.played.length > 0 || video.autoplay || video.getAttribute('preload') === 'auto';
+        if (!isWanted) return 1;
         if (!pictures || pictures.isComplete) return this.playback.source.streaming === false ? AHEAD_AT_REST : AHEAD;
 
         // Pictures may begin later than the sound, so a gap before them counts too.
@@ -130,7 +135,8 @@ class Feed {
         const pieces = prefetch(renditions.loader.read(segment.range, signal, onTransfer));
         if (index) {
             // WebKitGTK lacks this, and takes the new init segment without it.
-            if (this.current && this.current.type !== rendition.type && 'changeType' in buffer) buffer.changeType(rendition.type);
+            if (this.type !== rendition.type && 'changeType' in buffer) buffer.changeType((this.type = rendition.type));
+            this.current = undefined;
             await this.append(index, signal);
             this.current = rendition;
         }
@@ -162,6 +168,14 @@ class Feed {
         this.restart();
     }
 
+    /** Makes the player fail. @type {() => void} */
+    giveUp() {
+        const { source } = this.playback;
+        if (source.readyState !== 'open') return;
+        for (const buffer of Array.from(source.sourceBuffers)) buffer.abort();
+        source.endOfStream('network');
+    }
+
     /** @param {() => void} onStep */
     async run(onStep) {
         const { source, signal, onOutage } = this.playback;
@@ -180,6 +194,8 @@ class Feed {
                 // The browser frees what was played when its buffer is full.
                 const isFailure = isRunning() && !loading.signal.aborted && !isFull(error);
                 if (isFailure && ++failures > 1) onOutage(error);
+                // A page waits for its relays. A site with the element expects the error of a `<video>`.
+                if (failures >= MAX_FAILURES && !this.renditions.loader.relays?.arePartners) this.giveUp();
                 pause = Math.min(BACKOFF * Math.max(1, failures), MAX_BACKOFF);
             }
 

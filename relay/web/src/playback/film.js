@@ -10,16 +10,19 @@
  * @property {() => void} onMode Called when the mode is chosen or changes. Qualities and subtitles depend on it.
  */
 import { NsnError } from '../error.js';
-import { childOf, once } from '../tasks.js';
+import { childOf } from '../tasks.js';
 import { Failover } from './failover.js';
 import { feed } from './feed.js';
-import { attach, isSupported, setSource } from './media-source.js';
+import { attach, isSupported, setSource, untilWanted } from './media-source.js';
 import { firstPath, parseFilm } from './playlist.js';
 import { chooseQuality } from './quality.js';
 import { Renditions } from './renditions.js';
 
 /** Seconds of film from which the index of its file delays the start: about a second at 2 Mbit/s. */
 const LONG = 480;
+
+/** Bytes that are requested of a film's playlist. A content without one answers with its file. */
+const MAX_DESCRIPTION = 32 * 1024;
 
 /** Maximum number of subtitles that are offered. */
 const MAX_SUBTITLES = 64;
@@ -74,7 +77,7 @@ export class FilmPlayer {
     /** Reads what a content is. @type {(id: string) => Promise<Film>} */
     async describe(id) {
         this.file = id;
-        const film = parseFilm(await this.loader.playlist(`${id}.m3u8`, this.signal));
+        const film = parseFilm(await this.loader.playlist(`${id}.m3u8`, this.signal, MAX_DESCRIPTION));
         // An older film is a playlist that names other contents.
         if (film.first && !film.isFilmFile) this.file = await this.fileOf(film.first);
         return (this.film = film);
@@ -90,7 +93,7 @@ export class FilmPlayer {
         const [first, second] = this.qualities;
         const only = first && !second ? await this.renditions.playlist(first).catch(() => undefined) : undefined;
         if (second || (only && only.duration > LONG)) void this.playPlaylist();
-        else await this.playFile();
+        else await this.openFile();
     }
 
     /** The subtitles for the present mode. @type {() => Promise<{ lang: string, label: string, url: string }[]>} */
@@ -124,23 +127,23 @@ export class FilmPlayer {
 
         // Chromium decodes some AAC in a file, but not in fragments.
         await this.playFile();
-        return true;
+        return !this.video.error;
     }
 
     /** Lets the browser load the file with the chosen sound, from the present time on. @type {() => Promise<void>} */
-    async playFile() {
+    async openFile() {
         const signal = this.endSource();
         const tag = this.film ? this.film.isFilmFile && this.sound?.label : this.language;
-        const path = tag ? this.file.replace(/[./].*|$/, `/audio.${tag}.mp4`) : this.file;
+        const url = await this.loader.address(tag ? this.file.replace(/[./].*|$/, `/audio.${tag}.mp4`) : this.file);
+        if (signal.aborted) return;
 
-        try {
-            const url = await this.loader.address(path);
-            signal.throwIfAborted();
-            this.replaceSource(() => setSource(this.video, url), 'loadedmetadata', signal);
-            this.setMode('file');
-        } catch (error) {
-            if (!signal.aborted) this.report(error);
-        }
+        this.replaceSource(() => setSource(this.video, url), 'loadedmetadata', signal);
+        this.setMode('file');
+    }
+
+    /** Like {@link openFile}, but it reports a failure to the view. @type {() => Promise<void>} */
+    playFile() {
+        return this.openFile().catch((error) => this.report(error));
     }
 
     /**
@@ -169,7 +172,7 @@ export class FilmPlayer {
 
         this.resumeAt = Math.max(this.resumeAt ?? 0, film.start);
         this.setMode('playlist');
-        if (video.preload === 'none' && video.paused && !video.autoplay) await once(video, 'play', signal);
+        await untilWanted(video, signal);
         if (qualities.length > 1) await renditions.probe(this.file);
 
         /** @type {Choice} */

@@ -10,9 +10,9 @@
  * @property {string | undefined} [verified] Address of the verified stream as an endless file.
  */
 import { NsnError } from '../error.js';
-import { childOf, every, once, prefetch, sleep } from '../tasks.js';
+import { childOf, every, once, sleep } from '../tasks.js';
 import { LiveFeed } from './live-feed.js';
-import { attach, hasMediaSource, HLS_TYPE, playsEndlessFiles, setSource, spans } from './media-source.js';
+import { attach, hasMediaSource, HLS_TYPE, playsEndlessFiles, setSource, spans, untilWanted } from './media-source.js';
 import { Pacer } from './pacer.js';
 
 /** Milliseconds between two looks at the player, and before the next attempt after an error. */
@@ -21,6 +21,12 @@ const RETRY = 2000;
 
 /** Milliseconds without a new picture after which the stream is opened anew. */
 const STUCK = 15_000;
+
+/** Milliseconds after which a head is too old to begin with. */
+const MAX_OFFER_AGE = 2000;
+
+/** Attempts without a picture after which the viewer gets a message. */
+const MAX_FAILURES = 2;
 
 /** Seconds of data with which any browser should play. */
 const ENOUGH = 3;
@@ -34,8 +40,10 @@ export class LivePlayer {
     pacer = new Pacer();
     /** @type {LiveFeed | undefined} */
     feed;
-    /** Whether a media source has worked here. A site's content security policy may forbid it. */
+    /** Whether a media source has opened here. A site's content security policy may forbid it. */
     hasFed = false;
+    /** Attempts in a row that have failed without a picture. */
+    failures = 0;
     pace = { behind: 0, isLineSlow: false };
 
     /** @param {HTMLVideoElement} video @param {LiveLoader} loader @param {View} view @param {AbortSignal} signal */
@@ -93,7 +101,8 @@ export class LivePlayer {
         const { video, loader, view } = this;
         if (hasMediaSource) {
             const hasWorked = await this.attempt((signal) => this.playParts(offer, signal));
-            this.hasFed ||= hasWorked;
+            this.failures = hasWorked ? 0 : this.failures + 1;
+            if (this.hasFed && this.failures >= MAX_FAILURES) throw new NsnError('bad_request', 'this browser cannot decode the stream');
             if (this.hasFed) return;
         }
 
@@ -138,14 +147,24 @@ export class LivePlayer {
     /** @type {(offer: Offer, signal: AbortSignal) => Promise<void>} */
     async playParts(offer, signal) {
         const { video, loader } = this;
-        const parts = prefetch(loader.read(offer, signal));
+        const began = performance.now();
         const remote = loader.relays.arePartners ? loader.address(offer.relay, 'm3u8') : undefined;
-        const source = await attach(video, signal, remote);
+        // The source stays closed while an AirPlay receiver plays the playlist.
+        const source = await Promise.race([attach(video, signal, remote), once(video, 'ended', signal)]);
+        if (!source) return;
+        this.hasFed = true;
+        await untilWanted(video, signal);
 
         this.feed = new LiveFeed(video, this.pacer, signal);
-        if (await this.feed.run(source, parts, offer.head.end - 1)) {
+        // A tab in the background, or a player without preloading, gets here late.
+        const current = performance.now() < began + MAX_OFFER_AGE ? offer : await loader.find(signal);
+        if (!current) return;
+
+        if (await this.feed.run(source, loader.read(current, signal), current.head.end - 1)) {
             source.endOfStream();
             if (video.played.length > 0) await once(video, 'ended', signal);
+        } else if (this.pacer.isTooLate && loader.reporter.relay) {
+            await loader.relays.fail(loader.reporter.relay);
         } else if (video.paused && !loader.head?.isEnded) {
             await once(video, 'play', signal);
         }
@@ -169,7 +188,8 @@ export class LivePlayer {
             // The loader deals with missing data.
             const end = spans(video.buffered).at(-1)?.end ?? 0;
             const lacksData = this.feed && !loader.head?.isEnded && end < video.currentTime + ENOUGH;
-            if (video.currentTime !== time || video.paused || lacksData) movedAt = performance.now();
+            const isPostponed = document.hidden && video.readyState === video.HAVE_NOTHING;
+            if (video.currentTime !== time || video.paused || lacksData || isPostponed) movedAt = performance.now();
             time = video.currentTime;
             if (performance.now() > movedAt + STUCK) attempt.abort();
         });

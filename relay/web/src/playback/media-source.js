@@ -44,19 +44,26 @@ export async function attach(video, signal, remote) {
     signal.addEventListener('abort', () => URL.revokeObjectURL(url));
 
     // WebKit opens a managed source only beside a source for AirPlay, or if AirPlay is off.
-    const isManaged = Kind !== kinds.MediaSource;
-    if (isManaged && remote) {
+    if (kinds.ManagedMediaSource && remote) {
         setSource(video);
         const sources = [{ src: url, type: 'video/mp4' }, { src: remote, type: HLS_TYPE }];
         video.prepend(...sources.map((attributes) => Object.assign(document.createElement('source'), attributes)));
         video.load();
     } else {
-        if (isManaged) video.disableRemotePlayback = true;
+        if (!kinds.MediaSource && !video.disableRemotePlayback) {
+            video.disableRemotePlayback = true;
+            signal.addEventListener('abort', () => (video.disableRemotePlayback = false));
+        }
         setSource(video, url);
     }
 
     await once(source, 'sourceopen', signal);
     return source;
+}
+
+/** Waits for the start of a player that must not load before it. @type {(video: HTMLVideoElement, signal: AbortSignal) => Promise<void>} */
+export async function untilWanted(video, signal) {
+    if (video.getAttribute('preload') === 'none' && video.paused && !video.autoplay) await once(video, 'play', signal);
 }
 
 /** @type {(buffer: SourceBuffer, bytes: BufferSource) => Promise<unknown>} */

@@ -32,9 +32,19 @@ export class Reporter {
 
     /** @type {(relay: Relay) => void} */
     reportDelivery(relay) {
+        this.endOutage();
+        this.reportRelay(relay);
+    }
+
+    /** @type {() => void} */
+    endOutage() {
         if (this.isOutage) this.observer.onOutage?.(undefined);
         this.isOutage = false;
         this.failingSince = Infinity;
+    }
+
+    /** @type {(relay: Relay) => void} */
+    reportRelay(relay) {
         if (relay === this.relay) return;
 
         this.relay = relay;

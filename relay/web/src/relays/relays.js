@@ -60,6 +60,8 @@ export class Relays extends EventTarget {
             signal?.throwIfAborted();
             const relay = pool.choose(without, performance.now());
             if (!relay) continue;
+            // What one reader misses at the current relay does not move the others.
+            if (pool.current && without.has(pool.current)) return relay;
 
             const isChange = relay !== pool.current;
             pool.current = relay;
@@ -67,6 +69,13 @@ export class Relays extends EventTarget {
             return relay;
         }
         return undefined;
+    }
+
+    /** Makes a function that says whether another relay has become the current one since now. @type {() => () => boolean} */
+    watchChange() {
+        const { pool } = this;
+        const before = pool.current;
+        return () => pool.current !== undefined && pool.current !== before;
     }
 
     /**
