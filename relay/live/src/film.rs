@@ -1,18 +1,26 @@
 //! The film of a stream: an index, then the init segment and the parts as they were sent.
 //!
+//! It has two forms. The film file ends with playlists and a table, and its shards join several parts, so players
+//! load little before they start. The plain form has a shard for each part; it is all that version 0.2.0 knows.
 //! Sender and super-node get the same id from the same parts.
 
 use bytes::Bytes;
 use chrono::{DateTime, Local};
-use nsn_media::RecordingIndex;
+use nsn_media::{FilmEnds, RecordingFile, RecordingIndex};
 use nsn_shard::{
-    content::{BlobId, Manifest, ManifestError, manifest::ShardEntry},
+    content::{BlobId, ContentId, Manifest, ManifestError, manifest::ShardEntry},
     live::{entry_of, film_type},
 };
 use std::collections::HashMap;
 
-/// Length of the shards of the index in bytes.
+/// Length of the shards of index and playlists in bytes.
 const INDEX_SHARD: usize = 1024 * 1024;
+
+/// Average distance between two cuts of joined parts in bytes: what a verifying player requests at once.
+const JOINED_SHARD: u32 = 2 * 1024 * 1024;
+
+/// Maximum length of a shard of several parts in bytes.
+const MAX_JOINED_SHARD: usize = 2 * JOINED_SHARD as usize;
 
 /// Why parts make no film.
 #[derive(Debug, thiserror::Error)]
@@ -27,10 +35,53 @@ pub enum FilmError {
 
 /// A film whose parts are elsewhere.
 pub struct Film {
-    /// Its manifest.
-    pub manifest: Manifest,
-    /// The encoded manifest, and the shards that are no parts.
+    /// The manifest of its plain form.
+    pub plain: Manifest,
+    /// `None` if a part is damaged, or if the parts would not play well as segments.
+    pub file: Option<FilmFile>,
+    /// The encoded manifests, and the shards that contain no parts.
     pub blobs: HashMap<BlobId, Bytes>,
+}
+
+/// A film as a film file.
+pub struct FilmFile {
+    /// The manifest that is published.
+    pub manifest: Manifest,
+    /// The same bytes with a shard for each part.
+    pub pieces: Manifest,
+}
+
+/// The ids of the manifests of a [`Film`].
+#[derive(Clone, Copy, Debug)]
+pub struct FilmIds {
+    pub(crate) plain: ContentId,
+    pub(crate) file: Option<FileIds>,
+}
+
+/// The ids of the manifests of a [`FilmFile`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FileIds {
+    pub(crate) content: ContentId,
+    pub(crate) pieces: ContentId,
+}
+
+impl Film {
+    /// The manifest of its film file, or else the plain one.
+    pub fn manifest(&self) -> &Manifest {
+        self.file.as_ref().map_or(&self.plain, |file| &file.manifest)
+    }
+
+    /// The bytes of [`Self::manifest`], as parts and [blobs](Self::blobs).
+    pub fn pieces(&self) -> &Manifest {
+        self.file.as_ref().map_or(&self.plain, |file| &file.pieces)
+    }
+
+    /// What a sender offers.
+    pub fn ids(&self) -> FilmIds {
+        let ids =
+            |file: &FilmFile| FileIds { content: file.manifest.id(), pieces: file.pieces.id() };
+        FilmIds { plain: self.plain.id(), file: self.file.as_ref().map(ids) }
+    }
 }
 
 /// Collects the parts of a film.
@@ -38,6 +89,8 @@ pub struct FilmBuilder {
     init_segment: Bytes,
     index: RecordingIndex,
     parts: Vec<ShardEntry>,
+    /// `None` if there will be no film file.
+    joiner: Option<Joiner>,
 }
 
 impl FilmBuilder {
@@ -46,16 +99,28 @@ impl FilmBuilder {
     /// # Errors
     /// If that is damaged.
     pub fn new(init_segment: Bytes) -> Result<Self, FilmError> {
-        Ok(Self { index: RecordingIndex::new(&init_segment)?, init_segment, parts: Vec::new() })
+        let index = RecordingIndex::new(&init_segment)?;
+        Ok(Self { index, init_segment, parts: Vec::new(), joiner: Some(Joiner::default()) })
     }
 
-    /// Adds a part, of which `start` has at least the first box.
+    /// Sets whether it makes a film file beside the plain form, as it does by default.
+    pub fn with_film_file(self, is_wanted: bool) -> Self {
+        Self { joiner: self.joiner.filter(|_| is_wanted), ..self }
+    }
+
+    /// Adds a part.
     ///
     /// # Errors
-    /// If it is damaged.
-    pub fn add(&mut self, part: ShardEntry, start: &[u8]) -> Result<(), FilmError> {
-        self.index.add(start, part.len)?;
+    /// If its first box is damaged.
+    pub fn add(&mut self, part: ShardEntry, bytes: &[u8]) -> Result<(), FilmError> {
+        self.index.add(bytes)?;
         self.parts.push(part);
+
+        // After damage on the sender's disk, the plain form can still use the super-node's copy of the part.
+        self.joiner.take_if(|_| entry_of(bytes) != part);
+        if let Some(joiner) = &mut self.joiner {
+            joiner.add(part, bytes);
+        }
         Ok(())
     }
 
@@ -64,18 +129,89 @@ impl FilmBuilder {
     /// # Errors
     /// See [`FilmError`].
     pub fn finish(self, address: &str) -> Result<Film, FilmError> {
-        let media_type = film_type(self.index.has_video(), address);
-        let index = Bytes::from(self.index.finish()?);
-        let mut blobs: Vec<_> =
-            index.chunks(INDEX_SHARD).map(|shard| index.slice_ref(shard)).collect();
-        blobs.push(self.init_segment);
+        let has_video = self.index.has_video();
+        let RecordingFile { index, film } = self.index.finish()?;
+        let mut blobs = Blobs::default();
+        let init_segment = [blobs.add(self.init_segment)];
 
-        let shards = blobs.iter().map(|blob| entry_of(blob)).chain(self.parts).collect();
+        let shards = [&blobs.add_shards(index)[..], &init_segment, &self.parts].concat();
+        let plain = blobs.add_manifest(film_type(has_video, None, address), shards)?;
+        let Some((FilmEnds { index, tail, table_len }, joiner)) = film.zip(self.joiner) else {
+            return Ok(Film { plain, file: None, blobs: blobs.0 });
+        };
+
+        let index = blobs.add_shards(index);
+        let tail = blobs.add_shards(tail);
+        let mut manifest_with = |middle: &[ShardEntry]| {
+            let shards = [&index[..], &init_segment, middle, &tail].concat();
+            blobs.add_manifest(film_type(has_video, Some(table_len), address), shards)
+        };
+        let file = FilmFile {
+            manifest: manifest_with(&joiner.finish())?,
+            pieces: manifest_with(&self.parts)?,
+        };
+        Ok(Film { plain, file: Some(file), blobs: blobs.0 })
+    }
+}
+
+/// Joins parts to shards.
+#[derive(Default)]
+struct Joiner {
+    shards: Vec<ShardEntry>,
+    /// The parts after these shards.
+    pending: Vec<u8>,
+}
+
+impl Joiner {
+    fn add(&mut self, part: ShardEntry, bytes: &[u8]) {
+        if self.pending.len() + bytes.len() > MAX_JOINED_SHARD {
+            self.cut();
+        }
+        self.pending.extend_from_slice(bytes);
+
+        // Content-defined cuts: the film of a super-node that has missed parts shares most shards with the whole one.
+        let hash = BlobId::from(part.id).0.first_chunk().copied().map_or(0, u32::from_le_bytes);
+        if hash % JOINED_SHARD < part.len {
+            self.cut();
+        }
+    }
+
+    fn cut(&mut self) {
+        if !self.pending.is_empty() {
+            self.shards.push(entry_of(&self.pending));
+            self.pending.clear();
+        }
+    }
+
+    fn finish(mut self) -> Vec<ShardEntry> {
+        self.cut();
+        self.shards
+    }
+}
+
+/// The blobs that a film adds to its parts.
+#[derive(Default)]
+struct Blobs(HashMap<BlobId, Bytes>);
+
+impl Blobs {
+    fn add(&mut self, blob: Bytes) -> ShardEntry {
+        let entry = entry_of(&blob);
+        self.0.insert(entry.id.into(), blob);
+        entry
+    }
+
+    fn add_shards(&mut self, bytes: Vec<u8>) -> Vec<ShardEntry> {
+        bytes.chunks(INDEX_SHARD).map(|shard| self.add(Bytes::copy_from_slice(shard))).collect()
+    }
+
+    fn add_manifest(
+        &mut self,
+        media_type: String,
+        shards: Vec<ShardEntry>,
+    ) -> Result<Manifest, ManifestError> {
         let manifest = Manifest::new(media_type, shards)?;
-        blobs.push(manifest.encode().into());
-
-        let blobs = blobs.into_iter().map(|blob| (BlobId::of(&blob), blob)).collect();
-        Ok(Film { manifest, blobs })
+        self.add(manifest.encode().into());
+        Ok(manifest)
     }
 }
 

@@ -7,7 +7,7 @@ mod notices;
 use notices::Notices;
 use nsn_media::{
     frame::Frame,
-    segmenter::{Output, Part, Previous, SegmentError, Segmenter},
+    segmenter::{Output, Part, Previous, SegmentError, Segmenter, TimeShift},
 };
 use nsn_shard::live::STREAM_TIMEOUT;
 use std::{
@@ -79,6 +79,8 @@ pub struct Recorder {
     /// Of the connected encoder.
     segmenter: Option<Segmenter>,
     init_segment: Vec<u8>,
+    /// From the times of the segmenter to those of the running stream.
+    shift: TimeShift,
     notices: Notices,
     running: Option<Running>,
     /// Whether the next keyframe begins another stream.
@@ -107,6 +109,7 @@ impl Recorder {
         self.on_tick(now);
         let previous = self.running.as_ref().map(|running| running.tracks.clone());
         self.segmenter = Some(Segmenter::new(previous));
+        self.shift = TimeShift::default();
     }
 
     /// It has sent a frame.
@@ -190,7 +193,7 @@ impl Recorder {
         self.actions.extend(self.notices.lines(false, now).into_iter().map(Action::Print));
     }
 
-    fn append(&mut self, part: Part, now: Instant) {
+    fn append(&mut self, mut part: Part, now: Instant) {
         let percent =
             |running: &Running| (running.parts * 100 / MAX_PARTS).max(running.len * 100 / MAX_LEN);
         let percent_full = self.running.as_ref().map_or(0, percent);
@@ -200,9 +203,13 @@ impl Recorder {
 
         let running = self.running.get_or_insert_with(|| {
             self.actions.push_back(Action::Begin(self.init_segment.clone()));
+            self.shift = TimeShift::to_zero(&self.init_segment, &part);
             let tracks = Previous { init_segment: self.init_segment.clone(), end: part.end };
             Running { tracks, parts: 0, len: 0, ends_at: now }
         });
+        self.shift.apply(&mut part);
+        part.renumber(running.parts + 1);
+
         running.tracks.end = part.end;
         running.parts += 1;
         running.len += part.bytes.len() as u64;

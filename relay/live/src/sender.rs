@@ -1,9 +1,13 @@
 //! What a sender shows its super-node: the head of the running stream, and beside it one film.
 //!
+//! Nodes without the request `FilmFile` get the plain form of a film.
 //! Nodes without the request `Film` fetch a film when a head names it, and take no further head meanwhile.
 //! They get films only between two streams.
 
-use crate::Now;
+use crate::{
+    Now,
+    film::{FileIds, FilmIds},
+};
 use bytes::Bytes;
 use libp2p::identity::ed25519::Keypair;
 use nsn_shard::{
@@ -57,6 +61,7 @@ pub struct Node {
     /// Time of the newest head that it has with its parts, and when it said so.
     after: u64,
     asked_at: Instant,
+    lacks_film_file_request: bool,
     lacks_film_request: bool,
     /// Whether it is busy with a film although a stream has begun.
     is_blocked: bool,
@@ -65,9 +70,10 @@ pub struct Node {
 struct OfferedFilm {
     /// The last head of its stream.
     head: Head,
-    id: ContentId,
+    ids: FilmIds,
     title: Option<String>,
-    is_stored: bool,
+    /// The form that the super-node has stored.
+    stored: Option<ContentId>,
     retry_at: Option<Instant>,
 }
 
@@ -99,8 +105,8 @@ impl Sender {
     }
 
     /// Offers the film of the stream with this last head.
-    pub fn offer_film(&mut self, head: Head, id: ContentId, title: Option<String>) {
-        self.film = Some(OfferedFilm { head, id, title, is_stored: false, retry_at: None });
+    pub fn offer_film(&mut self, head: Head, ids: FilmIds, title: Option<String>) {
+        self.film = Some(OfferedFilm { head, ids, title, stored: None, retry_at: None });
         self.show_film();
     }
 
@@ -122,6 +128,7 @@ impl Sender {
             rate,
             after: 0,
             asked_at: now,
+            lacks_film_file_request: false,
             lacks_film_request: false,
             is_blocked: false,
         });
@@ -143,8 +150,8 @@ impl Sender {
         }
 
         let is_confirmed = self.names_film() && self.is_head_delivered();
-        if let Some(film) = &mut self.film {
-            film.is_stored |= is_confirmed;
+        if let Some(film) = self.film.as_mut().filter(|_| is_confirmed) {
+            film.stored.get_or_insert(film.ids.plain);
         }
         self.show_film();
     }
@@ -168,30 +175,42 @@ impl Sender {
     /// The request for the film, if one is due.
     pub fn film_request(&self, now: Instant) -> Option<Request> {
         let film = self.film.as_ref()?;
-        let is_due = !film.is_stored && film.retry_at.is_none_or(|time| now >= time);
-        (is_due && !self.node?.lacks_film_request).then(|| Request::Film {
-            channel: film.head.channel,
-            stream: film.head.stream,
-            content: film.id,
-            title: film.title.clone(),
+        let node = self.node.filter(|node| !node.lacks_film_request)?;
+        if film.stored.is_some() || film.retry_at.is_some_and(|time| now < time) {
+            return None;
+        }
+
+        let Head { channel, stream, .. } = film.head;
+        let title = film.title.clone();
+        Some(match film.ids.file.filter(|_| !node.lacks_film_file_request) {
+            Some(FileIds { content, pieces }) => {
+                Request::FilmFile { channel, stream, content, pieces, title }
+            }
+            None => Request::Film { channel, stream, content: film.ids.plain, title },
         })
     }
 
     /// Takes the answer to that request; `None` if the super-node does not know it.
     pub fn on_film_status(&mut self, id: ContentId, status: Option<&FilmStatus>, now: Instant) {
-        let Some(film) = self.film.as_mut().filter(|film| film.id == id) else { return };
+        let Some((film, node)) = self.film.as_mut().zip(self.node.as_mut()) else { return };
+        let is_file = film.ids.file.is_some_and(|file| file.content == id);
+        if !is_file && id != film.ids.plain {
+            return;
+        }
+
         match status {
             Some(FilmStatus::Fetching) => {}
-            Some(FilmStatus::Stored) => film.is_stored = true,
+            Some(FilmStatus::Stored) => film.stored = Some(id),
             Some(FilmStatus::Failed(_)) => film.retry_at = Some(now + RETRY_PAUSE),
-            None => self.node.iter_mut().for_each(|node| node.lacks_film_request = true),
+            None if is_file => node.lacks_film_file_request = true,
+            None => node.lacks_film_request = true,
         }
         self.show_film();
     }
 
-    /// Whether the super-node has the offered film.
-    pub fn is_film_stored(&self) -> bool {
-        self.film.as_ref().is_some_and(|film| film.is_stored)
+    /// The id under which the super-node has the offered film, once it does.
+    pub fn stored_film(&self) -> Option<ContentId> {
+        self.film.as_ref()?.stored
     }
 
     /// Whether viewers still lack the last head of an ended stream.
@@ -218,10 +237,10 @@ impl Sender {
             return;
         }
 
-        let is_named = film.is_stored || self.node.is_some_and(|node| node.lacks_film_request);
+        let is_named = self.node.is_some_and(|node| node.lacks_film_request);
         self.replace_head(Head {
             is_ended: true,
-            film: is_named.then_some(film.id),
+            film: film.stored.or(is_named.then_some(film.ids.plain)),
             ..film.head.clone()
         });
     }
@@ -237,7 +256,7 @@ impl Sender {
         self.head
             .as_ref()
             .zip(self.film.as_ref())
-            .is_some_and(|(head, film)| head.film == Some(film.id))
+            .is_some_and(|(head, film)| head.film == Some(film.stored.unwrap_or(film.ids.plain)))
     }
 
     fn is_head_delivered(&self) -> bool {

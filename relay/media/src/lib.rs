@@ -35,7 +35,7 @@ pub use mp4::{
     faststart::index_to_front,
     input::Input,
     location::{Patch, location_patches},
-    recording::RecordingIndex,
+    recording::{FilmEnds, RecordingFile, RecordingIndex},
 };
 pub use package::{Film, FilmFile, Loss};
 pub use probe::{Probe, UncommonCodec, probe};

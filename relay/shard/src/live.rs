@@ -40,15 +40,25 @@ pub fn live_id(account: &[u8; 32]) -> BlobId {
     BlobId(blake3::derive_key("nsn live 1", account))
 }
 
-/// Media type of the film of a stream. It names the channel by the `address` of its account.
-pub fn film_type(has_video: bool, address: &str) -> String {
-    format!("{}/mp4;channel={address}", if has_video { "video" } else { "audio" })
+/// Media type of the film of a stream. It names the length of the table if that is a film file, and the channel
+/// by the `address` of its account. The address comes last, since released relays take all that follows for it.
+pub fn film_type(has_video: bool, table_len: Option<usize>, address: &str) -> String {
+    let kind = if has_video { "video" } else { "audio" };
+    let table = table_len.map(|len| format!(";film={len}")).unwrap_or_default();
+    format!("{kind}/mp4{table};channel={address}")
+}
+
+/// Whether this is a [`film_type`] of the channel with this address.
+pub fn is_film_type(media_type: &str, address: &str) -> bool {
+    let table_len =
+        media_type.split(';').find_map(|field| field.strip_prefix("film=")?.parse().ok());
+    media_type == film_type(media_type.starts_with("video/"), table_len, address)
 }
 
 /// A part of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PartEntry {
-    /// Its id and length. In the stream's film it is a shard.
+    /// Its id and length.
     pub shard: ShardEntry,
     /// Duration in milliseconds.
     pub millis: u16,
@@ -81,7 +91,7 @@ pub struct Head {
     pub film: Option<ContentId>,
 }
 
-/// The answer to a [`Film`](crate::wire::Request::Film) request.
+/// The answer to a [`Film`](crate::wire::Request::Film) or `FilmFile` request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum FilmStatus {
     /// The super-node is fetching it.
@@ -177,6 +187,21 @@ pub fn entry_of(blob: &[u8]) -> ShardEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn film_type_names_only_its_own_channel() {
+        for valid in ["video/mp4;channel=A", "audio/mp4;film=70;channel=A"] {
+            assert!(is_film_type(valid, "A") && !is_film_type(valid, "B"), "{valid}");
+        }
+        for invalid in [
+            "text/html;channel=A",
+            "video/mp4;channel=A;film=70",
+            "video/mp4;film=x;channel=A",
+            "video/mp4;film=70;channel=B;channel=A",
+        ] {
+            assert!(!is_film_type(invalid, "A"), "{invalid}");
+        }
+    }
 
     #[test]
     fn any_changed_byte_or_wrong_time_is_refused() {

@@ -1,9 +1,9 @@
 //! The films of a channel at its super-node.
 //!
-//! Parts are stored while the stream runs, so that the sender only has to add the index. If it never returns
-//! and its show has asked for a film, this node makes one of what it has.
+//! Parts are stored while the stream runs, so that the sender only has to add the index and the playlists.
+//! If it never returns and its show has asked for a film, this node makes one of what it has.
 
-use super::{FilmStatus, Head, Live, Window, channel::SharedChannel, film_type};
+use super::{FilmStatus, Head, Live, Window, channel::SharedChannel, is_film_type};
 use crate::{
     catalogue::Channel,
     content::{ContentId, Manifest, manifest::ShardEntry},
@@ -14,14 +14,14 @@ use crate::{
 };
 use bytes::Bytes;
 use nsn_live::{
-    film::{FilmBuilder, start_time},
+    film::{FilmBuilder, FilmFile, start_time},
     show::{Show, parse_title},
 };
 use std::{
     collections::VecDeque,
     future::ready,
     io,
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tokio::{sync::Mutex as AsyncMutex, task::spawn_blocking, time::sleep};
@@ -45,6 +45,8 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct FilmRequest {
     pub(crate) stream: u64,
     pub(crate) content: ContentId,
+    /// The manifest of the pieces from which its shards are joined; `None` if the sender serves the shards.
+    pub(crate) pieces: Option<ContentId>,
     pub(crate) title: Option<String>,
 }
 
@@ -172,7 +174,7 @@ impl Archive {
         head: &Head,
     ) -> Result<(), Error> {
         let Some(content) = head.film else { return Ok(()) };
-        let request = FilmRequest { stream: head.stream, content, title: None };
+        let request = FilmRequest { stream: head.stream, content, pieces: None, title: None };
         self.fetch_film(live, channel, link, request).await
     }
 
@@ -182,16 +184,14 @@ impl Archive {
         live: &Live,
         channel: &Channel,
         link: &Link,
-        FilmRequest { stream, content, title }: FilmRequest,
+        FilmRequest { stream, content, pieces, title }: FilmRequest,
     ) -> Result<(), Error> {
         let origin = live.deps.origin.as_ref().ok_or("this is no super-node")?;
         if !origin.holds_content(content) {
-            let manifest = get_blob(link, content.into(), false, MANIFEST_TIMEOUTS).await?;
-            let manifest = Manifest::decode(&manifest.verified(MANIFEST_TIMEOUTS.stall).await?)?;
+            let manifest = fetch_manifest(link, content).await?;
 
             // Pages list a film under the channel that its type names.
-            let types = [true, false].map(|has_video| film_type(has_video, &channel.address));
-            if !types.iter().any(|allowed| allowed == manifest.media_type()) {
+            if !is_film_type(manifest.media_type(), &channel.address) {
                 return Err("the film has another media type than that of a stream".into());
             }
 
@@ -199,7 +199,13 @@ impl Archive {
             let fetch = |entry| async move {
                 live.request_blob(link, entry).await.map_err(io::Error::other)
             };
-            Recording::publish(origin, &manifest, name, fetch).await?;
+            match pieces {
+                Some(pieces) => {
+                    let file = FilmFile { manifest, pieces: fetch_manifest(link, pieces).await? };
+                    self.publish_file(origin, stream, &file, name, fetch).await?;
+                }
+                None => Recording::publish(origin, &manifest, name, fetch).await?,
+            }
             tracing::info!(target: "nsn::shards", channel = channel.address, %content, "film of a live stream stored");
             live.deps.published.notify_one();
         }
@@ -208,9 +214,37 @@ impl Archive {
         Ok(())
     }
 
+    /// Joins the parts of a stream to the shards of its film file, and publishes that.
+    async fn publish_file<F: Future<Output = io::Result<Bytes>>>(
+        &self,
+        origin: &Arc<Origin>,
+        stream: u64,
+        file: &FilmFile,
+        name: String,
+        fetch: impl Fn(ShardEntry) -> F,
+    ) -> Result<(), Error> {
+        // Joining can take minutes, during which the next stream needs the lock.
+        let mut stored = self.take(stream).await;
+        let mut empty = Recording::new(origin);
+        let recording = stored.as_mut().map_or(&mut empty, |stored| &mut stored.recording);
+
+        let published = match recording.join(&file.manifest, &file.pieces, &fetch).await {
+            Ok(()) => Recording::publish(origin, &file.manifest, name, &fetch).await,
+            failed => failed,
+        };
+
+        empty.discard().await;
+        if let Some(stored) = stored {
+            // A head that was under way may have added the stream again.
+            self.discard(stream).await;
+            self.streams.lock().await.push_front(stored);
+        }
+        Ok(published?)
+    }
+
     /// Makes a film of the oldest stream if its show has asked for one, and deletes its parts otherwise.
     async fn rescue(&self, live: &Live, origin: &Origin, channel: &Channel) {
-        let Some(stored) = self.streams.lock().await.pop_front() else { return };
+        let Some(mut stored) = self.streams.lock().await.pop_front() else { return };
         if stored.show.film == Some(true) && !stored.playable.is_empty() {
             match stored.publish(origin, channel).await {
                 Ok(content) => {
@@ -226,13 +260,14 @@ impl Archive {
         stored.recording.discard().await;
     }
 
-    async fn discard(&self, stream: u64) {
+    async fn take(&self, stream: u64) -> Option<StoredStream> {
         let mut streams = self.streams.lock().await;
-        let at = streams.iter().position(|stored| stored.head.stream == stream);
-        let removed = at.and_then(|at| streams.remove(at));
-        drop(streams);
+        let at = streams.iter().position(|stored| stored.head.stream == stream)?;
+        streams.remove(at)
+    }
 
-        if let Some(stored) = removed {
+    async fn discard(&self, stream: u64) {
+        if let Some(stored) = self.take(stream).await {
             stored.recording.discard().await;
         }
     }
@@ -260,8 +295,9 @@ impl StoredStream {
         Ok(())
     }
 
-    async fn publish(&self, origin: &Origin, channel: &Channel) -> Result<ContentId, Error> {
-        let mut builder = FilmBuilder::new(self.init_segment.clone())?;
+    async fn publish(&mut self, origin: &Origin, channel: &Channel) -> Result<ContentId, Error> {
+        let mut builder =
+            FilmBuilder::new(self.init_segment.clone())?.with_film_file(self.show.film_file);
         for part in &self.playable {
             let bytes = origin.read(part.id.into()).await?.ok_or("a part is missing")?;
             builder.add(*part, &bytes)?;
@@ -275,9 +311,15 @@ impl StoredStream {
         let fetch = |entry: ShardEntry| {
             ready(film.blobs.get(&entry.id.into()).cloned().ok_or(io::ErrorKind::NotFound.into()))
         };
-        Recording::publish(origin, &film.manifest, name, fetch).await?;
-        Ok(film.manifest.id())
+        self.recording.join(film.manifest(), film.pieces(), fetch).await?;
+        Recording::publish(origin, film.manifest(), name, fetch).await?;
+        Ok(film.manifest().id())
     }
+}
+
+async fn fetch_manifest(link: &Link, id: ContentId) -> Result<Manifest, Error> {
+    let pending = get_blob(link, id.into(), false, MANIFEST_TIMEOUTS).await?;
+    Ok(Manifest::decode(&pending.verified(MANIFEST_TIMEOUTS.stall).await?)?)
 }
 
 fn film_name(channel: &Channel, title: Option<&str>, stream: u64) -> String {

@@ -208,10 +208,14 @@ impl RequestHandler {
                 Ok(self.send_small((unix_ms(), rate).encode().into()).await)
             }
             wire::Request::Film { channel, stream, content, title } => {
-                let connection = self.connection.as_ref().ok_or(Refusal::NotFound)?;
-                let film = FilmRequest { stream, content, title };
-                let status = self.shared.lookup.live.request_film(&channel, film, connection)?;
-                Ok(self.send_small(status.encode().into()).await)
+                let status =
+                    self.film(&channel, FilmRequest { stream, content, pieces: None, title })?;
+                Ok(self.send_small(status).await)
+            }
+            wire::Request::FilmFile { channel, stream, content, pieces, title } => {
+                let status = self
+                    .film(&channel, FilmRequest { stream, content, pieces: Some(pieces), title })?;
+                Ok(self.send_small(status).await)
             }
             wire::Request::Status => {
                 let status = ServiceStatus {
@@ -223,6 +227,12 @@ impl RequestHandler {
                 Ok(self.send_small(Bytes::from(status.encode())).await)
             }
         }
+    }
+
+    /// The body of the response to a sender that wants its film stored.
+    fn film(&self, channel: &[u8; 32], film: FilmRequest) -> Result<Bytes, Refusal> {
+        let connection = self.connection.as_ref().ok_or(Refusal::NotFound)?;
+        Ok(self.shared.lookup.live.request_film(channel, film, connection)?.encode().into())
     }
 
     /// Accepts a content that the client offers. The request lasts until the content was fetched, so

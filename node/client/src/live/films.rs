@@ -9,10 +9,7 @@ use std::{
 };
 
 use nsn_base::sync::lock;
-use nsn_live::{
-    film::{FilmBuilder, start_time},
-    sender::Sender,
-};
+use nsn_live::film::{Film, FilmBuilder, start_time};
 use nsn_relay::{ContentId, Manifest, live::Head};
 use serde_json::json;
 use tokio::{
@@ -34,6 +31,9 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval at which a full disk is checked for room.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Number of parts that one blocking task reads. The command cannot end while such a task runs.
+const PARTS_AT_ONCE: usize = 64;
 
 /// Name of the film that is converted, in the folder of its recording.
 const UNCONVERTED: &str = "recording.mp4";
@@ -89,10 +89,9 @@ impl Films {
             Error::Argument(text)
         };
         let stream = ended.head.stream;
-        let manifest =
-            self.blocking(move |outbox| make_film(outbox, stream)).await.map_err(fail)?;
+        let film = self.make_film(stream).await.map_err(fail)?;
         if ended.show.film == FilmMode::Publish {
-            return self.publish(ended, &manifest).await;
+            return self.publish(ended, &film).await;
         }
 
         // A later start without --register-title keeps the film instead.
@@ -100,28 +99,63 @@ impl Films {
             self.registration.as_ref().filter(|_| ended.show.film == FilmMode::Convert)
         {
             let file = ended.folder.join(UNCONVERTED);
-            self.write(&file, manifest).await.map_err(fail)?;
+            self.write(&file, film.plain).await.map_err(fail)?;
 
             let converting = registration.convert(stream, &file, &self.outbox.key.account);
             let film = Box::pin(converting).await.inspect_err(print_postponement)?;
             return self.print_film(film.id(), film.len());
         }
 
-        let total_len = manifest.total_len();
-        let id = manifest.id().to_string();
+        let total_len = film.manifest().total_len();
+        let id = film.manifest().id().to_string();
         let file = ended.folder.with_file_name(format!("{} {id:.8}.mp4", start_time(stream)));
-        self.write(&file, manifest).await.map_err(fail)?;
+        self.write(&file, film.pieces().clone()).await.map_err(fail)?;
         let file = file.display().to_string();
         self.node
             .print(json!({ "event": "kept", "file": file, "total_len": total_len }), escape(&file))
     }
 
-    async fn publish(&self, ended: &Ended, manifest: &Manifest) -> Result<(), Error> {
-        let id = manifest.id();
+    /// Makes the film of a recording, and moves its blobs to that.
+    async fn make_film(&self, stream: u64) -> io::Result<Film> {
+        let (mut builder, parts) = {
+            let recordings = lock(&self.outbox.recordings);
+            let recording = recordings.get(&stream).ok_or(io::ErrorKind::NotFound)?;
+            let builder =
+                FilmBuilder::new(recording.init_segment.clone()).map_err(io::Error::other)?;
+            (builder.with_film_file(recording.is_film_file()), recording.parts())
+        };
+
+        for batch in parts.chunks(PARTS_AT_ONCE) {
+            let batch = batch.to_vec();
+            let adding = self.blocking(move |outbox| {
+                for part in batch {
+                    builder
+                        .add(part, &outbox.locate(part.id.into())?.read()?)
+                        .map_err(io::Error::other)?;
+                }
+                Ok(builder)
+            });
+            builder = adding.await?;
+        }
+
+        let address = self.outbox.key.account.to_string();
+        let mut film =
+            spawn_blocking(move || builder.finish(&address)).await?.map_err(io::Error::other)?;
+        if let Some(recording) = lock(&self.outbox.recordings).get_mut(&stream) {
+            recording.other_blobs.extend(film.blobs.drain());
+        }
+        Ok(film)
+    }
+
+    async fn publish(&self, ended: &Ended, film: &Film) -> Result<(), Error> {
+        let ids = film.ids();
         let title = ended.show.title.clone();
-        self.outbox.sender.send_modify(|sender| sender.offer_film(ended.head.clone(), id, title));
-        self.outbox.wait_for(Sender::is_film_stored).await;
-        self.print_film(id, manifest.total_len())?;
+        self.outbox.sender.send_modify(|sender| sender.offer_film(ended.head.clone(), ids, title));
+        self.outbox.wait_for(|sender| sender.stored_film().is_some()).await;
+
+        let stored = self.outbox.sender.borrow().stored_film();
+        let manifest = if stored == Some(film.plain.id()) { &film.plain } else { film.manifest() };
+        self.print_film(manifest.id(), manifest.total_len())?;
 
         let Some(registration) = &self.registration else { return Ok(()) };
         Box::pin(registration.register(ended.head.stream, manifest))
@@ -173,24 +207,4 @@ impl Films {
 
 fn print_postponement(error: &Error) {
     print_remark(escape(&format!("{error}; the next start registers this film")));
-}
-
-/// Makes the film of a recording, and adds its blobs to that.
-fn make_film(outbox: &Outbox, stream: u64) -> io::Result<Manifest> {
-    let recordings = lock(&outbox.recordings);
-    let recording = recordings.get(&stream).ok_or(io::ErrorKind::NotFound)?;
-    let mut builder = FilmBuilder::new(recording.init_segment.clone()).map_err(io::Error::other)?;
-    let parts = recording.parts();
-    drop(recordings);
-
-    for part in parts {
-        let moof = outbox.locate(part.id.into())?.read_first_box()?;
-        builder.add(part, &moof).map_err(io::Error::other)?;
-    }
-    let film = builder.finish(&outbox.key.account.to_string()).map_err(io::Error::other)?;
-
-    if let Some(recording) = lock(&outbox.recordings).get_mut(&stream) {
-        recording.other_blobs.extend(film.blobs);
-    }
-    Ok(film.manifest)
 }

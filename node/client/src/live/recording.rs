@@ -68,20 +68,10 @@ pub(super) enum Location {
 
 impl Location {
     pub(super) fn read(&self) -> io::Result<Bytes> {
-        self.read_start(u32::MAX)
-    }
-
-    /// Reads at least the first box.
-    pub(super) fn read_first_box(&self) -> io::Result<Bytes> {
-        let header = self.read_start(4)?;
-        self.read_start(header.first_chunk().map_or(0, |len| u32::from_be_bytes(*len)))
-    }
-
-    fn read_start(&self, max_len: u32) -> io::Result<Bytes> {
         match self {
             Self::Memory(bytes) => Ok(bytes.clone()),
             Self::Disk { file, offset, len } => {
-                let mut bytes = vec![0; max_len.min(*len) as usize];
+                let mut bytes = vec![0; *len as usize];
                 file.read_exact_at(&mut bytes, *offset).map(|()| bytes.into())
             }
         }
@@ -289,6 +279,11 @@ impl Recording {
             self.unwritten.pop_front();
         }
         Ok(())
+    }
+
+    /// Whether it becomes a film file. One that version 0.2.0 began keeps the plain form, and so its id.
+    pub(super) fn is_film_file(&self) -> bool {
+        self.show.as_ref().is_some_and(|show| show.public().film_file)
     }
 
     /// Its length in bytes.

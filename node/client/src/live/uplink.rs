@@ -136,7 +136,8 @@ impl Uplink {
                 let node = address.socket;
                 return Err(match connection.close_reason() {
                     Some((Code::Limited, _)) => Failure::Replaced,
-                    Some((_, reason)) => {
+                    Some((code, reason)) => {
+                        let reason = describe_close(code, &reason);
                         Failure::Refused(format!("{node} has closed the connection: {reason}"))
                     }
                     None => Failure::Unreachable(format!("{node}: {error}")),
@@ -149,7 +150,9 @@ impl Uplink {
 
     async fn request(&mut self, connection: &ReverseConnection) -> Result<(), ExchangeError> {
         let request = self.outbox.sender.borrow().film_request(Instant::now());
-        let Some(request @ Request::Film { content, .. }) = request else {
+        let Some(request @ (Request::Film { content, .. } | Request::FilmFile { content, .. })) =
+            request
+        else {
             return connection.request(&Request::Status).await.map(drop);
         };
 
@@ -235,5 +238,23 @@ impl Uplink {
         print_remark(escape(line));
         self.printed.push(Printed { kind, at: Instant::now() });
         true
+    }
+}
+
+/// Why a node has closed a connection, in words. With some codes, the reason is a binary list of other relays.
+fn describe_close(code: Code, reason: &str) -> &str {
+    let is_text = !reason.is_empty() && !reason.contains(char::is_control);
+    if is_text { reason } else { code.words() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn close_without_a_text_is_named_by_its_code() {
+        assert_eq!(describe_close(Code::ShuttingDown, "\0\0\0\0\0"), "shutting down");
+        assert_eq!(describe_close(Code::Busy, ""), "busy");
+        assert_eq!(describe_close(Code::Internal, "the disk is full"), "the disk is full");
     }
 }

@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod films;
 mod playlists;
 mod shows;
 mod tree;

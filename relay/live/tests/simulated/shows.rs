@@ -35,6 +35,25 @@ fn show_outlasts_its_encoder_by_two_minutes() {
 }
 
 #[test]
+fn super_node_gets_the_newest_form_that_it_knows() {
+    for (lacks_film_file_request, lacks_film_request) in
+        [(false, false), (true, false), (true, true)]
+    {
+        let mut world = World::new(1);
+        world.lacks_film_file_request = lacks_film_file_request;
+        world.lacks_film_request = lacks_film_request;
+        world.run(5);
+        end_show(&mut world);
+
+        let film = &world.offered_films[0];
+        let file = &film.file.as_ref().unwrap().manifest;
+        let expected = if lacks_film_file_request { film.plain.id() } else { file.id() };
+        assert_eq!(world.films, [expected]);
+        assert_eq!(world.window(1).head.film, Some(expected));
+    }
+}
+
+#[test]
 fn shows_are_recorded_without_a_super_node() {
     let mut world = World::new(0);
     world.nodes[SUPER_NODE].fault = Some(Fault::Silent);

@@ -5,7 +5,7 @@ use libp2p::{PeerId, identity::ed25519::Keypair};
 use nsn_live::{
     Now,
     audience::{Applicant, Audience},
-    film::FilmBuilder,
+    film::{Film, FilmBuilder},
     follower::{Follower, LeaveReason, Received, Step},
     health::Health,
     parents::Parents,
@@ -84,9 +84,12 @@ pub(crate) struct World {
     /// Whether the frame with this stamp is a keyframe.
     pub(crate) is_key: Box<dyn Fn(u32) -> bool>,
     pub(crate) frame_len: usize,
+    pub(crate) lacks_film_file_request: bool,
     pub(crate) lacks_film_request: bool,
     pub(crate) recording: Option<Recording>,
     pub(crate) printed: Vec<String>,
+    /// What the sender has offered.
+    pub(crate) offered_films: Vec<Film>,
     /// What the super-node has stored.
     pub(crate) films: Vec<ContentId>,
     /// The next stamp of the connected encoder.
@@ -136,9 +139,11 @@ impl World {
             key,
             is_key: Box::new(|stamp| stamp % 1000 == 0),
             frame_len: 100,
+            lacks_film_file_request: false,
             lacks_film_request: false,
             recording: None,
             printed: Vec::new(),
+            offered_films: Vec::new(),
             films: Vec::new(),
             stamp: None,
             ended: VecDeque::new(),
@@ -246,8 +251,9 @@ impl World {
     fn send(&mut self) {
         let now = self.now.instant;
         let sender = &mut self.sender;
-        if let Some(stream) =
-            self.offered.take_if(|stream| sender.is_film_stored() && !sender.is_announcing(*stream))
+        if let Some(stream) = self
+            .offered
+            .take_if(|stream| sender.stored_film().is_some() && !sender.is_announcing(*stream))
         {
             sender.release(stream);
         }
@@ -255,7 +261,9 @@ impl World {
             && let Some(Recording { head, film }) = self.ended.pop_front()
         {
             self.offered = Some(head.stream);
-            sender.offer_film(head, film.finish("A").unwrap().manifest.id(), None);
+            let film = film.finish("A").unwrap();
+            sender.offer_film(head, film.ids(), None);
+            self.offered_films.push(film);
         }
 
         let node = &mut self.nodes[SUPER_NODE];
@@ -271,9 +279,11 @@ impl World {
             node.step_since = now;
         }
 
-        if let Some(Request::Film { content, .. }) = sender.film_request(now) {
+        let request = sender.film_request(now);
+        let is_file = matches!(request, Some(Request::FilmFile { .. }));
+        if let Some(Request::Film { content, .. } | Request::FilmFile { content, .. }) = request {
             let status = match node.fault {
-                _ if self.lacks_film_request => None,
+                _ if self.lacks_film_request || (is_file && self.lacks_film_file_request) => None,
                 Some(Fault::DiskFull) => Some(FilmStatus::Failed("full".into())),
                 _ => Some(FilmStatus::Stored),
             };

@@ -197,6 +197,19 @@ mod tests {
         check(film(Some("A".into())), "004c 08 ID 0500000000000000 ID 01 04 41");
     }
 
+    #[test]
+    fn request_for_a_film_file_keeps_its_layout() {
+        let content = ContentId(BlobId([7; 32]));
+        let request = Request::FilmFile {
+            channel: [7; 32],
+            stream: 5,
+            content,
+            pieces: content,
+            title: None,
+        };
+        check(request, "006a 0c ID 0500000000000000 ID ID 00");
+    }
+
     /// Requests of all kinds.
     fn request() -> impl Strategy<Value = Request> {
         let id = || any::<[u8; 32]>().prop_map(BlobId);

@@ -121,6 +121,20 @@ pub enum Request {
         /// Ids of the contents.
         contents: Vec<ContentId>,
     },
+    /// Like `Film`, for a film file whose shards the super-node joins from the parts that it has stored.
+    #[codec(index = 12)]
+    FilmFile {
+        /// As in `Film`.
+        channel: [u8; 32],
+        /// As in `Film`.
+        stream: u64,
+        /// As in `Film`.
+        content: ContentId,
+        /// Id of a manifest of the same bytes, in which each part is a shard. The sender serves only these pieces.
+        pieces: ContentId,
+        /// As in `Film`.
+        title: Option<String>,
+    },
 }
 
 /// Priority of a request among those of one viewer. An overloaded service refuses lower priorities
