@@ -46,7 +46,7 @@ pub(crate) enum Route {
 /// What follows the address in a path of a live stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LivePath {
-    /// `.mp4`: the init segment, and all parts from the newest keyframe on.
+    /// `.mp4[?from=PART]`: the init segment, and all parts from that one or the newest keyframe on.
     Endless,
     /// `.m3u8`: the master playlist.
     Master,
@@ -54,7 +54,7 @@ pub(crate) enum LivePath {
     Status,
     /// `/head[?after=TIME]`: the first signed head after that time.
     Head { after: u64 },
-    /// `/STREAM/live.m3u8`: the media playlist.
+    /// `/STREAM/live.m3u8[?_HLS_msn=SEGMENT[&_HLS_part=INDEX]]`: the media playlist. `?parts=0` omits its parts.
     Playlist { stream: u64 },
     /// `/STREAM/init.mp4`.
     InitSegment { stream: u64 },

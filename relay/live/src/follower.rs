@@ -7,7 +7,6 @@ use crate::{
     window::{Window, starts},
 };
 use bytes::Bytes;
-use nsn_media::segmenter::codecs;
 use nsn_pacing::DebtBucket;
 use nsn_shard::{
     content::manifest::ShardEntry,
@@ -28,7 +27,7 @@ const MIN_HEAD_COST: u32 = 64 * 1024;
 const MAX_FIRST_FETCH: Duration = Duration::from_millis(500);
 const MAX_CATCH_UPS: u8 = 3;
 
-/// Bytes of an init segment that are read for its show and codecs. Ours have under 2 KiB.
+/// Bytes of an init segment that are read for its show. Ours have under 2 KiB.
 const MAX_INIT_SEGMENT: usize = 16 * 1024;
 
 /// Why a node leaves its parent.
@@ -183,14 +182,19 @@ impl Follower {
         }
 
         let init_segment = init_segment.get(..MAX_INIT_SEGMENT).unwrap_or(init_segment);
+        let show = Show::split(init_segment).1;
         let start = starts.front().copied().unwrap_or(head.first);
         let earlier = self.window.take().filter(|window| window.head.stream == head.stream);
         let unchanged = earlier.as_ref().filter(|window| window.head.end() == head.end());
         self.window = Some(Arc::new(Window {
             delay: Duration::from_millis(now.unix_ms.saturating_sub(head.time)),
-            show: Show::split(init_segment).1,
-            codecs: codecs(init_segment),
-            playlist: Playlist::new(earlier.as_ref().map(|window| &window.playlist), &head, start),
+            playlist: Playlist::new(
+                earlier.as_ref().map(|window| &window.playlist),
+                &head,
+                start,
+                &show,
+            ),
+            show,
             advanced_ms: unchanged.map_or(now.unix_ms, |window| window.advanced_ms),
             head,
             signed,

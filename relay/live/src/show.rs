@@ -24,6 +24,14 @@ pub struct Show {
     /// Whether the stream becomes a public film even if its sender never returns. `None` leaves the film to the
     /// sender.
     pub film: Option<bool>,
+    /// The sender's promise for low-latency HLS: the maximum duration of its parts, in milliseconds. Without one,
+    /// the show has the same bytes as in version 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part_target: Option<u16>,
+    /// Whether the sender makes a [film file](crate::film) of it. A super-node that has lost the sender makes the
+    /// same form, so that both get the same id.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub film_file: bool,
 }
 
 impl Show {
@@ -40,11 +48,11 @@ impl Show {
             // It follows `ftyp` and `moov`.
             let rest = skip_box(skip_box(init_segment)?).filter(|rest| rest.len() <= MAX_LEN)?;
             let json = rest.get(size_of::<u32>()..)?.strip_prefix(MARK)?;
-            let Self { title, chat, film } = serde_json::from_slice(json).ok()?;
+            let show: Self = serde_json::from_slice(json).ok()?;
 
-            let title = title.and_then(|text| parse_title(&text).ok());
-            let chat = chat.and_then(|text| parse_chat(&text).ok());
-            Some((init_segment.strip_suffix(rest)?, Self { title, chat, film }))
+            let title = show.title.and_then(|text| parse_title(&text).ok());
+            let chat = show.chat.and_then(|text| parse_chat(&text).ok());
+            Some((init_segment.strip_suffix(rest)?, Self { title, chat, ..show }))
         };
         found().unwrap_or((init_segment, Self::default()))
     }
@@ -113,9 +121,21 @@ mod tests {
     #[test]
     fn show_is_split_from_its_init_segment() {
         let chat = Some("https://chat.example/#/a".into());
-        let show = Show { title: Some("я".repeat(MAX_TITLE)), chat, film: Some(true) };
+        let show = Show {
+            title: Some("я".repeat(MAX_TITLE)),
+            chat,
+            film: Some(true),
+            part_target: Some(600),
+            film_file: true,
+        };
         assert_eq!(Show::split(&show.append_to(INIT_SEGMENT)), (INIT_SEGMENT, show));
         assert_eq!(Show::split(INIT_SEGMENT), (INIT_SEGMENT, Show::default()));
+    }
+
+    #[test]
+    fn show_without_a_promise_keeps_its_bytes() {
+        let shown = Show::default().append_to(INIT_SEGMENT);
+        assert!(shown.ends_with(br#"{"title":null,"chat":null,"film":null}"#));
     }
 
     #[test]
@@ -128,7 +148,8 @@ mod tests {
             "https://a\\b",
             "https://a/\n",
         ] {
-            let show = Show { title: Some("a\x1b[2J".into()), chat: Some(chat.into()), film: None };
+            let show =
+                Show { title: Some("a\x1b[2J".into()), chat: Some(chat.into()), ..Show::default() };
             assert_eq!(Show::split(&show.append_to(INIT_SEGMENT)).1, Show::default(), "{chat}");
         }
     }

@@ -27,7 +27,7 @@ pub struct StreamStatus {
     pub delay_ms: u64,
     /// Number of steps from the sender: 1 for its super-node.
     pub depth: u8,
-    /// Viewers here, and those that the following relays report. Viewers of HLS are not counted.
+    /// Viewers here, and those that the following relays report.
     pub viewers: u32,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{hls::Playlist, show::Show};
 use bytes::Bytes;
-use nsn_shard::live::Head;
+use nsn_shard::live::{Head, MAX_PARTS};
 use std::time::Duration;
 
 /// Depth from which a node takes no followers, since each step adds delay.
@@ -32,8 +32,6 @@ pub struct Window {
     pub delay: Duration,
     /// What the sender says about the stream.
     pub show: Show,
-    /// The `codecs` parameter of its tracks.
-    pub codecs: Option<String>,
     /// The same parts as HLS.
     pub playlist: Playlist,
     /// When the newest part arrived, in milliseconds since 1970.
@@ -44,6 +42,12 @@ impl Window {
     /// Number of the part at which a new viewer begins.
     pub fn newest_key(&self) -> Option<u32> {
         key_before(&self.head, 0).filter(|number| *number >= self.start)
+    }
+
+    /// Whether a viewer can go on at this part: it is held, or still to come within the length of a head.
+    pub fn can_resume_at(&self, number: u32) -> bool {
+        let max_ahead = if self.head.is_ended { 0 } else { MAX_PARTS };
+        number >= self.start && number.saturating_sub(self.head.end()) as usize <= max_ahead
     }
 
     /// Whether other nodes may follow this one.

@@ -9,14 +9,18 @@
 //! becomes silence, and surplus audio delays the video. Whatever is changed or left out is a [`Notice`].
 
 mod clock;
+mod description;
 mod format;
 mod muxer;
 mod queue;
 mod section;
+mod shift;
 #[cfg(test)]
 mod tests;
 
+pub use description::Description;
 pub use format::{Format, codecs};
+pub use shift::TimeShift;
 
 use crate::{
     Error,
@@ -26,7 +30,18 @@ use crate::{
 use clock::{Clock, MAX_LAG, Timed};
 use queue::Queued;
 use section::Section;
-use std::mem::take;
+use std::{mem::take, ops::Range};
+
+/// Maximum duration of a part in milliseconds. Viewers are later by as much. Only a longer video frame without
+/// audio exceeds it. It is the part target of HLS, so it must never change.
+pub const PART_TARGET: u16 = 600;
+
+/// Minimum duration of a part in milliseconds, unless it is full, or a keyframe or the end follows. HLS demands
+/// 85 % of the target.
+pub const MIN_PART: u16 = 510;
+
+/// Position of the sequence number in a part: after the headers of `moof` and `mfhd`.
+const SEQUENCE_NUMBER: Range<usize> = 20..24;
 
 /// Milliseconds for which the start waits for a track that the encoder has announced.
 const ANNOUNCED_WAIT: i64 = 10_000;
@@ -67,6 +82,16 @@ pub struct Part {
     pub is_key: bool,
     /// Where the next part begins.
     pub end: TrackPositions,
+}
+
+impl Part {
+    /// Sets its sequence number, which counts the parts of a stream from 1.
+    pub fn renumber(&mut self, number: u64) {
+        self.end.number = u32::try_from(number).unwrap_or(u32::MAX);
+        if let Some(field) = self.bytes.get_mut(SEQUENCE_NUMBER) {
+            field.copy_from_slice(&self.end.number.to_be_bytes());
+        }
+    }
 }
 
 /// Something that was changed or left out.

@@ -1,11 +1,18 @@
 //! The state of a channel that its task shares with viewers and followers.
 
 use super::{HEAD_WAIT, StreamStatus, Window, archive::Archive};
-use crate::{catalogue::Channel, error::Refusal, quota::Slot, store::Blob, sync::lock};
+use crate::{
+    catalogue::Channel,
+    error::Refusal,
+    quota::{ClientId, Slot},
+    store::Blob,
+    sync::lock,
+};
 use nsn_base::clock::unix_ms;
-use nsn_live::{audience::Audience, follower::Follower};
+use nsn_live::{audience::Audience, follower::Follower, hls::Description};
 use quinn::Connection;
 use std::{
+    hash::Hash,
     sync::{Arc, Mutex},
     time::Instant,
 };
@@ -27,7 +34,7 @@ pub(super) struct SharedChannel {
 pub(super) struct State {
     pub(super) channel: Arc<Channel>,
     pub(super) follower: Follower,
-    /// Keeps the blobs of the window in memory.
+    /// Keeps the blobs of the window in memory. The first is the init segment.
     pub(super) blobs: Vec<Arc<Blob>>,
     /// Why this node no longer carries the channel.
     pub(super) refusal: Option<Refusal>,
@@ -88,16 +95,36 @@ impl SharedChannel {
     }
 }
 
-/// A request that plays a channel or waits for it. The channel is carried until this is dropped.
+/// A request for a channel, which is carried until this is dropped. By itself it does not count as a viewer.
 pub struct Viewer {
     shared: Arc<SharedChannel>,
+    client: ClientId,
+    is_counted: bool,
     _slot: Slot,
 }
 
 impl Viewer {
-    pub(super) fn new(shared: Arc<SharedChannel>, slot: Slot) -> Self {
-        lock(&shared.audience).join();
-        Self { shared, _slot: slot }
+    pub(super) fn new(shared: Arc<SharedChannel>, client: ClientId, slot: Slot) -> Self {
+        lock(&shared.audience).begin_request();
+        Self { shared, client, is_counted: false, _slot: slot }
+    }
+
+    /// Counts it as a viewer until it is dropped.
+    pub fn count_while_open(&mut self) {
+        if !std::mem::replace(&mut self.is_counted, true) {
+            lock(&self.shared.audience).join();
+        }
+    }
+
+    /// Counts its player as a viewer for some seconds. `player` distinguishes those at one address.
+    pub fn count_poll(&self, player: impl Hash) {
+        lock(&self.shared.audience).on_poll(self.client, player, Instant::now());
+    }
+
+    /// The tracks of the stream.
+    pub fn description(&self) -> Description {
+        let blobs = self.shared.state.borrow().blobs.clone();
+        Description::read(blobs.iter().map(|blob| -> &[u8] { blob.bytes() }))
     }
 
     /// What this node holds of the stream; `None` without one.
@@ -105,10 +132,9 @@ impl Viewer {
         self.shared.window()
     }
 
-    /// The status of that stream, without this viewer.
+    /// The status of that stream.
     pub fn status(&self) -> Option<StreamStatus> {
-        let status = self.shared.status()?;
-        Some(StreamStatus { viewers: status.viewers.saturating_sub(1), ..status })
+        self.shared.status()
     }
 
     /// The window as soon as its head is later than the time `after`; `None` after [`HEAD_WAIT`].
@@ -122,6 +148,10 @@ impl Viewer {
 
 impl Drop for Viewer {
     fn drop(&mut self) {
-        lock(&self.shared.audience).leave(Instant::now());
+        let mut audience = lock(&self.shared.audience);
+        audience.end_request(Instant::now());
+        if self.is_counted {
+            audience.leave();
+        }
     }
 }

@@ -18,6 +18,7 @@ pub(crate) use archive::FilmRequest;
 pub use channel::Viewer;
 pub(crate) use nsn_live::audience::Applicant;
 pub use nsn_live::{
+    hls,
     status::{Event, StreamStatus},
     window::Window,
 };
@@ -215,7 +216,7 @@ impl Live {
         self.find(account.ok_or(Refusal::NotFound)?).await
     }
 
-    /// Adds a viewer to a channel, and begins to carry it. `max` is the limit of requests of one client.
+    /// Adds a request to a channel, and begins to carry it. `max` is the limit of requests of one client.
     pub(crate) async fn join(
         self: &Arc<Self>,
         address: &str,
@@ -233,7 +234,7 @@ impl Live {
         {
             return Err(self.full(Refusal::Channels));
         }
-        Ok(Viewer::new(self.carry(&mut channels, channel), slot))
+        Ok(Viewer::new(self.carry(&mut channels, channel), client, slot))
     }
 
     /// Lets the sender at the other end of `connection` replace an earlier one. `peer` must be the channel's

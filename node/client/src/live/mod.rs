@@ -49,6 +49,10 @@ use crate::{
 /// Time for the node at --rpc to name its pages.
 const SITE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The last line of the greeting. Without this option, x264 holds frames back for about a second.
+const ENCODER_ADVICE: &str = "for the shortest delay, tune x264 for zerolatency (OBS: Settings, Output, Advanced, \
+                              Tune; ffmpeg: -tune zerolatency)";
+
 /// `nsn-node live`.
 #[derive(Debug, Args)]
 pub struct Command {
@@ -163,7 +167,8 @@ impl Command {
         if let Some(key) = file_key {
             greeting += &format!("its stream key is {key}; as one address: {server}/{key}\n");
         }
-        greeting += &format!("viewers open {site}/channel/{}", outbox.key.account);
+        greeting += &format!("viewers open {site}/channel/{}\n", outbox.key.account);
+        greeting += ENCODER_ADVICE;
         self.stream(inputs, uplink, films, &greeting).await
     }
 

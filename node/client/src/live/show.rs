@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use nsn_live::show::{Show, parse_chat, parse_title};
+use nsn_media::segmenter::PART_TARGET;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
@@ -17,6 +18,15 @@ pub(super) struct ShowArgs {
     /// What to do with the recording when a stream ends.
     #[arg(long, value_name = "WHAT", value_enum, default_value_t)]
     pub(super) film: FilmMode,
+
+    /// See [`Show::part_target`]. A stream that an earlier version began goes on without it.
+    #[arg(skip = Some(PART_TARGET))]
+    part_target: Option<u16>,
+
+    /// See [`Show::film_file`]. Earlier versions have not stored it.
+    #[arg(skip = true)]
+    #[serde(default)]
+    film_file: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -40,9 +50,39 @@ impl ShowArgs {
         Self { film: FilmMode::Keep, ..Self::default() }
     }
 
+    /// Whether the user has chosen the same for both.
+    pub(super) fn has_same_options(&self, other: &Self) -> bool {
+        *self == Self { part_target: self.part_target, film_file: self.film_file, ..other.clone() }
+    }
+
     /// What nodes learn of it.
     pub(super) fn public(&self) -> Show {
         let film = Some(self.film == FilmMode::Publish);
-        Show { title: self.title.clone(), chat: self.chat.clone(), film }
+        Show {
+            title: self.title.clone(),
+            chat: self.chat.clone(),
+            film,
+            part_target: self.part_target,
+            film_file: self.film_file,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Command, FromArgMatches as _};
+
+    #[test]
+    fn show_of_an_earlier_version_goes_on_without_a_promise() {
+        let matches = ShowArgs::augment_args(Command::new("live")).get_matches_from(["live"]);
+        let new = ShowArgs::from_arg_matches(&matches).unwrap();
+        assert_eq!(new.public().part_target, Some(PART_TARGET));
+
+        let stored: ShowArgs =
+            serde_json::from_str(r#"{"title":null,"chat":null,"film":"publish"}"#).unwrap();
+        assert_eq!(stored.public().part_target, None);
+        assert!(stored.has_same_options(&new));
+        assert!(!ShowArgs::unknown().has_same_options(&new));
     }
 }

@@ -97,7 +97,7 @@ impl Studio {
     fn resume(&mut self, mut recording: Recording) {
         print_remark(format_args!("found {} of an earlier stream", size(recording.len())));
         let stream = recording.head.stream;
-        let is_same_show = recording.show.clone().unwrap_or_default() == self.show;
+        let is_same_show = recording.show.clone().unwrap_or_default().has_same_options(&self.show);
         match recording.running().filter(|_| stream == self.stream && is_same_show) {
             Some(running) => {
                 self.recorder = Recorder::new(Some(running));

@@ -10,31 +10,49 @@ use crate::{
         failure::Failure,
         json,
         stream::{BlobReader, Pieces, streamed},
+        text,
     },
-    route::LivePath,
+    route::{LivePath, query},
 };
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header::RANGE};
+use http::{
+    HeaderName, HeaderValue, Request, Response, StatusCode,
+    header::{ACCESS_CONTROL_EXPOSE_HEADERS, CONTENT_LENGTH, RANGE, USER_AGENT},
+};
 use nsn_relay::{
     Refusal,
     content::manifest::ShardEntry,
     gateway::GatewayClient,
-    live::{Viewer, Window},
+    live::{
+        Viewer, Window,
+        hls::{Directives, Playlist, RELOAD_TIMEOUT},
+    },
 };
 use std::{
+    borrow::Cow,
     collections::VecDeque,
     sync::Arc,
     time::{Duration, Instant},
 };
+use tokio::time::timeout;
 
 /// Time for which a player waits for a stream, which this node may have to find first.
 const FIND_TIME: Duration = Duration::from_secs(8);
+
+/// Time for which the multivariant playlist of a new stream waits for its second segment.
+const VARIANT_WAIT: Duration = Duration::from_secs(3);
 
 /// Time without a part after which an empty `free` box is sent. mpv and nginx end silent connections.
 const MAX_SILENCE: Duration = Duration::from_secs(9);
 const FREE_BOX: Bytes = Bytes::from_static(b"\0\0\0\x08free");
 
 const PLAYLIST_TYPE: &str = "application/vnd.apple.mpegurl";
+
+/// Number of the first part in an endless response.
+const NSN_FIRST_PART: HeaderName = HeaderName::from_static("nsn-first-part");
+
+/// The id that Apple's players send with all requests of one playback.
+const PLAYBACK_SESSION: HeaderName = HeaderName::from_static("x-playback-session-id");
 
 /// Answers a request below `/v1/live/ADDRESS`.
 pub(crate) async fn answer<B>(
@@ -49,33 +67,23 @@ pub(crate) async fn answer<B>(
     if path == LivePath::Endless && range.is_some_and(|range| range != "bytes=0-") {
         return Err(Failure::Range(0));
     }
+
     let gateway = client.gateway.clone();
     let watch = Watch { viewer: gateway.watch(address).await.map_err(Failure::Refused)?, gateway };
-    let (mut reader, caching) = match path {
-        LivePath::Head { after } => {
-            let window = watch.after(after).await?;
-            let signed = window.as_ref().map(|window| window.signed.clone());
-            let mut response =
-                document("application/octet-stream", "no-store", signed.unwrap_or_default());
-            *response.status_mut() =
-                if window.is_some() { StatusCode::OK } else { StatusCode::NO_CONTENT };
-            return Ok(response);
-        }
+    if matches!(path, LivePath::Playlist { .. } | LivePath::Parts { .. }) {
+        watch
+            .viewer
+            .count_poll([USER_AGENT, PLAYBACK_SESSION].map(|name| request.headers().get(name)));
+    }
+
+    let reader = match path {
+        LivePath::Head { after } => return head(&watch, after).await,
         LivePath::Status => return Ok(json(&watch.viewer.status().ok_or(Failure::NotLive)?)),
-        LivePath::Master => {
-            let window = watch.find(|it| !it.head.is_ended).await?;
-            let text =
-                window.playlist.multivariant(address, &window.head, window.codecs.as_deref());
-            return Ok(document(PLAYLIST_TYPE, "no-store", text));
-        }
-        LivePath::Playlist { stream } => {
-            let window =
-                watch.find(|it| it.head.stream == stream && !it.playlist.is_empty()).await?;
-            return Ok(document(PLAYLIST_TYPE, "no-store", window.playlist.media()));
-        }
+        LivePath::Master => return multivariant_playlist(&watch, address).await,
+        LivePath::Playlist { stream } => return media_playlist(&watch, request, stream).await,
         LivePath::InitSegment { stream } => {
             let window = watch.find(|it| it.head.stream == stream).await?;
-            (Reader::new(watch, [window.head.init_segment].into(), None), "max-age=60")
+            Reader::new(watch, [window.head.init_segment].into(), None)
         }
         LivePath::Parts { stream, first, end } => {
             let window = watch.find(|it| it.head.stream == stream && it.head.end() >= end).await?;
@@ -83,28 +91,94 @@ pub(crate) async fn answer<B>(
                 return Err(Failure::NoPart);
             }
             let parts = window.head.parts_from(first).take_while(|(number, _)| *number < end);
-            (Reader::new(watch, parts.map(|(_, part)| part.shard).collect(), None), "max-age=60")
+            Reader::new(watch, parts.map(|(_, part)| part.shard).collect(), None)
         }
         LivePath::Endless => {
-            let window = watch.find(|it| !it.head.is_ended).await?;
-            let position = Some(Position { stream: window.head.stream, next: window.newest_key() });
-            (Reader::new(watch, [window.head.init_segment].into(), position), "no-store")
+            let from = query(request.uri(), "from").and_then(|number| number.parse().ok());
+            Reader::endless(watch, from).await?
         }
     };
-    let length = reader
-        .position
-        .is_none()
-        .then(|| reader.blobs.iter().map(|it| u64::from(it.len)).sum::<u64>());
+    Ok(media_response(reader, client, entry))
+}
+
+async fn head(watch: &Watch, after: u64) -> Result<Response<ResponseBody>, Failure> {
+    let signed = watch.after(after).await?.map(|window| window.signed.clone());
+    let status = if signed.is_some() { StatusCode::OK } else { StatusCode::NO_CONTENT };
+
+    let mut response = document("application/octet-stream", "no-store", signed.unwrap_or_default());
+    *response.status_mut() = status;
+    Ok(response)
+}
+
+async fn multivariant_playlist(
+    watch: &Watch,
+    address: &str,
+) -> Result<Response<ResponseBody>, Failure> {
+    let window = watch.find(|it| !it.head.is_ended).await?;
+    let longer = timeout(VARIANT_WAIT, watch.find(|it| it.playlist.can_choose_variant()));
+    let window = longer.await.unwrap_or(Ok(window))?;
+
+    let playlist = window.playlist.multivariant(address, &window.head, &watch.viewer.description());
+    Ok(document(PLAYLIST_TYPE, "no-store", playlist))
+}
+
+/// The media playlist, as soon as it has the segment or part that the query names.
+async fn media_playlist<B>(
+    watch: &Watch,
+    request: &Request<B>,
+    stream: u64,
+) -> Result<Response<ResponseBody>, Failure> {
+    let is_listed = |window: &Window| window.head.stream == stream && !window.playlist.is_empty();
+    watch.find(is_listed).await?;
+
+    let uri = request.uri();
+    let directives = Directives { segment: query(uri, "_HLS_msn"), part: query(uri, "_HLS_part") };
+    let unblocked =
+        watch.find(|it| is_listed(it) && it.playlist.satisfies(&directives) != Ok(false));
+    let Ok(window) = timeout(RELOAD_TIMEOUT, unblocked).await else {
+        return Ok(text(StatusCode::SERVICE_UNAVAILABLE, "the stream has paused; try again soon"));
+    };
+    let window = window?;
+    if let Err(error) = window.playlist.satisfies(&directives) {
+        return Ok(text(StatusCode::BAD_REQUEST, &error.to_string()));
+    }
+
+    Ok(document(PLAYLIST_TYPE, "no-store", adapt(&window.playlist, request).media()))
+}
+
+/// The form of a playlist that suits a request.
+fn adapt<'a, B>(playlist: &'a Playlist, request: &Request<B>) -> Cow<'a, Playlist> {
+    let mut playlist = Cow::Borrowed(playlist);
+    if query(request.uri(), "parts").is_some_and(|value| value == "0") {
+        playlist = Cow::Owned(playlist.without_parts());
+    }
+
+    // VLC begins up to 15 s before the end, so each further segment would add to its delay.
+    let agent = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok());
+    if agent.is_some_and(|agent| agent.contains("LibVLC")) {
+        playlist = Cow::Owned(playlist.shortened());
+    }
+    playlist
+}
+
+fn media_response(mut reader: Reader, client: &Client, entry: &LogEntry) -> Response<ResponseBody> {
+    let is_finite = reader.position.is_none();
+    let length = is_finite.then(|| reader.blobs.iter().map(|it| u64::from(it.len)).sum::<u64>());
     let client = &client.for_response(length);
     reader.watch.gateway = client.gateway.clone();
 
-    let mut response = document("video/mp4", caching, "");
+    let mut response = document("video/mp4", if is_finite { "max-age=60" } else { "no-store" }, "");
     let headers = response.headers_mut();
-    headers.extend(length.map(|length| (http::header::CONTENT_LENGTH, length.into())));
+    headers.extend(length.map(|length| (CONTENT_LENGTH, length.into())));
     // nginx would hold the end of each part back until its buffer is full.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    if let Some(Position { next: Some(first), .. }) = reader.position {
+        headers.insert(NSN_FIRST_PART, first.into());
+        headers.append(ACCESS_CONTROL_EXPOSE_HEADERS, NSN_FIRST_PART.into());
+    }
+
     *response.body_mut() = streamed(reader, length, client, entry.clone());
-    Ok(response)
+    response
 }
 
 /// A viewer of a channel, and the client that reads its parts.
@@ -125,7 +199,8 @@ impl Watch {
 
     /// The first window that `is_wanted` accepts.
     async fn find(&self, is_wanted: impl Fn(&Window) -> bool) -> Result<Arc<Window>, Failure> {
-        let (began, mut time) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut time = 0;
         while began.elapsed() < FIND_TIME {
             match self.after(time).await? {
                 Some(window) if is_wanted(&window) => return Ok(window),
@@ -155,6 +230,17 @@ struct Reader {
 impl Reader {
     fn new(watch: Watch, blobs: VecDeque<ShardEntry>, position: Option<Position>) -> Self {
         Self { watch, blobs, position, current: BlobReader::new(VecDeque::new()) }
+    }
+
+    /// Reads the stream from the part `from` on if that is possible, and otherwise from its newest keyframe.
+    async fn endless(mut watch: Watch, from: Option<u32>) -> Result<Self, Failure> {
+        let resumed = |window: &Window| from.filter(|number| window.can_resume_at(*number));
+        let window = watch.find(|it| !it.head.is_ended || resumed(it).is_some()).await?;
+        watch.viewer.count_while_open();
+
+        let next = resumed(&window).or_else(|| window.newest_key());
+        let position = Position { stream: window.head.stream, next };
+        Ok(Self::new(watch, [window.head.init_segment].into(), Some(position)))
     }
 }
 

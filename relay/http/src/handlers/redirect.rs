@@ -145,6 +145,10 @@ fn movable(request: &Request<()>) -> Option<Movable> {
             (Subject::Film(FilmRef::Id(id)), is_whole && part.is_none_or(|name| name == PLAYLIST))
         }
         Route::Live(_, LivePath::Head { .. }) => return None,
+        // A partner may number the segments differently.
+        Route::Live(_, LivePath::Playlist { .. }) if query(request.uri(), "_HLS_msn").is_some() => {
+            return None;
+        }
         Route::Live(address, path) => {
             (Subject::Channel(address), matches!(path, LivePath::Endless | LivePath::Master))
         }
@@ -191,9 +195,14 @@ mod tests {
 
     #[test]
     fn requests_for_this_node_stay() {
-        for path in
-            ["/health", "/v1/relays", "/v1/shard/ID", "/web/player.js", "/watch/ID?t=3&via=1"]
-        {
+        for path in [
+            "/health",
+            "/v1/relays",
+            "/v1/shard/ID",
+            "/web/player.js",
+            "/watch/ID?t=3&via=1",
+            "/v1/live/5F/1/live.m3u8?_HLS_msn=7",
+        ] {
             assert_eq!(is_start(path, &[]), None, "{path}");
         }
         assert_eq!(is_start("/v1/content/ID", &[("cache-control", "only-if-cached")]), None);

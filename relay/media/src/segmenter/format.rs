@@ -19,7 +19,7 @@ pub(super) const VIDEO_TRACK: u32 = 1;
 pub(super) const AUDIO_TRACK: u32 = 2;
 
 /// Video times are in milliseconds, like those of RTMP.
-const VIDEO_TIMESCALE: u32 = 1000;
+pub(super) const VIDEO_TIMESCALE: u32 = 1000;
 
 /// Size for an encoder that names none. Decoders take the true one from the parameter sets.
 const DEFAULT_SIZE: (u16, u16) = (1280, 720);
@@ -112,7 +112,7 @@ pub fn codecs(init_segment: &[u8]) -> Option<String> {
     (1..=2).contains(&parameters.len()).then(|| parameters.join(","))
 }
 
-fn movie_of(init_segment: &[u8]) -> Movie {
+pub(super) fn movie_of(init_segment: &[u8]) -> Movie {
     Movie::parse(find(init_segment, &[b"moov"]).unwrap_or_default())
 }
 

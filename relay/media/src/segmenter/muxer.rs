@@ -1,4 +1,7 @@
 //! Joins sorted frames to parts. Times are milliseconds of the stream unless they are called samples.
+//!
+//! A part ends at the first video frame after [`MIN_PART`]. If that comes after [`PART_TARGET`], the part ends
+//! at the target, and its last frame lasts into the next parts: browsers take a gap between frames for a break.
 
 use super::{
     Notice, Output, Part, TrackPositions,
@@ -11,11 +14,11 @@ use crate::{
     mp4::write::{RunSample, TrackRun, fragment_header, narrow},
 };
 
-/// Duration of a part, unless a keyframe comes earlier. Viewers are later by as much.
-const PART: i64 = 600;
+const PART_TARGET: i64 = super::PART_TARGET as i64;
+const MIN_PART: i64 = super::MIN_PART as i64;
 
-/// Duration at which a part ends although the video has paused. It still fits into a segment of HLS.
-const MAX_PART: i64 = 2300;
+/// Time for which a part waits for the next video frame, which determines the duration of its last one.
+const MAX_FRAME_WAIT: i64 = 2300;
 
 /// Minimum time between two keyframes that begin parts.
 const MIN_GOP: i64 = 500;
@@ -64,6 +67,18 @@ impl Pending {
             RunSample { duration: config.frame_len, len, is_sync: true, composition_offset: 0 };
         self.push(sample, data);
         Ok(())
+    }
+
+    /// Removes the last `count` samples, and returns them.
+    fn split_off(&mut self, count: usize) -> Self {
+        let samples = self.run.samples.split_off(self.run.samples.len().saturating_sub(count));
+        let len: usize = samples.iter().map(|sample| sample.len as usize).sum();
+        let data = self.data.split_off(self.data.len() - len);
+
+        let end = self.end;
+        self.end -= samples.iter().map(|sample| u64::from(sample.duration)).sum::<u64>();
+        let run = TrackRun { track_id: self.run.track_id, start: self.end, samples };
+        Self { run, data, last_start: self.last_start, end }
     }
 
     /// Lets the last sample last until `time`. If it is in an earlier part, this leaves a gap, which the
@@ -154,8 +169,10 @@ impl Muxer {
         if is_new_gop {
             self.gop_start = time;
         }
-        if is_new_gop || time >= self.part_start + PART || self.is_full() {
-            self.cut(time, out)?;
+        if is_new_gop || self.is_full() {
+            self.flush(time, out)?;
+        } else {
+            self.cut_due_parts(time, out)?;
         }
 
         self.video.push(sample, &frame.data);
@@ -165,12 +182,15 @@ impl Muxer {
     pub(super) fn push_audio(&mut self, data: &[u8], out: &mut Vec<Output>) -> Result<(), Error> {
         // The video ends the parts, unless it has paused.
         let time = self.audio_end(0);
-        let limit = if self.video.is_empty() { PART } else { MAX_PART };
-        if self.pending_audio() >= limit || self.is_full() {
+        let limit = if self.video.is_empty() { PART_TARGET } else { MAX_FRAME_WAIT };
+        if self.audio_end(1) - self.part_start > limit || self.is_full() {
             if !self.video.is_empty() {
                 self.video.end_at(time);
             }
-            self.cut(time, out)?;
+            self.cut_due_parts(time, out)?;
+        }
+        if self.is_full() {
+            self.flush(time, out)?;
         }
 
         self.format.audio.as_ref().map_or(Ok(()), |aac| self.audio.push_audio(aac, data))
@@ -195,12 +215,50 @@ impl Muxer {
         Ok(())
     }
 
-    /// Makes a part that ends at `time` of all pending samples.
-    pub(super) fn cut(&mut self, time: i64, out: &mut Vec<Output>) -> Result<(), Error> {
-        if self.video.is_empty() && self.audio.is_empty() {
-            return Ok(());
+    /// Makes parts of all pending samples, which end at `time`.
+    pub(super) fn flush(&mut self, time: i64, out: &mut Vec<Output>) -> Result<(), Error> {
+        while !self.is_empty() {
+            self.cut(time, out)?;
+        }
+        Ok(())
+    }
+
+    /// Makes parts of the pending samples, which end at `time`, until too little is left for one.
+    fn cut_due_parts(&mut self, time: i64, out: &mut Vec<Output>) -> Result<(), Error> {
+        while !self.is_empty() && time >= self.part_start + MIN_PART {
+            self.cut(time, out)?;
+        }
+        Ok(())
+    }
+
+    /// Makes one part, which ends at `time` or at the target. Audio after the target stays pending.
+    fn cut(&mut self, time: i64, out: &mut Vec<Output>) -> Result<(), Error> {
+        let target = self.part_start + PART_TARGET;
+        if time <= target {
+            return self.write_part(time, out);
         }
 
+        // Without audio, there is nothing to make further parts of while a long frame lasts.
+        let later = self.audio.split_off(self.audio_frames_from(target));
+        let last_frame = self.video.run.samples.last().map_or(0, |frame| i64::from(frame.duration));
+        let is_overlong =
+            later.is_empty() && (last_frame > PART_TARGET || time >= target + MIN_PART);
+
+        self.write_part(if is_overlong { time } else { target }, out)?;
+        self.audio = later;
+        Ok(())
+    }
+
+    /// Number of pending audio frames that begin at `time` or later. The first never counts, so no part is empty.
+    fn audio_frames_from(&self, time: i64) -> usize {
+        let Some(aac) = &self.format.audio else { return 0 };
+        let start =
+            |index: u64| aac.millis(self.audio.run.start + index * u64::from(aac.frame_len));
+        (1..self.audio.run.samples.len() as u64).filter(|index| start(*index) >= time).count()
+    }
+
+    /// Makes a part that ends at `time` of all pending samples.
+    fn write_part(&mut self, time: i64, out: &mut Vec<Output>) -> Result<(), Error> {
         self.number = self.number.wrapping_add(1);
         let first_frame = self.video.run.samples.first();
         let is_key = first_frame.map_or(self.format.video.is_none(), |frame| frame.is_sync);
@@ -218,14 +276,8 @@ impl Muxer {
         Ok(())
     }
 
-    /// Duration of the present part by its audio.
-    fn pending_audio(&self) -> i64 {
-        match (&self.format.video, &self.format.audio) {
-            (None, Some(aac)) => {
-                aac.millis(self.audio.run.samples.len() as u64 * u64::from(aac.frame_len))
-            }
-            _ => self.audio_end(0) - self.part_start,
-        }
+    const fn is_empty(&self) -> bool {
+        self.video.is_empty() && self.audio.is_empty()
     }
 
     const fn is_full(&self) -> bool {

@@ -85,7 +85,7 @@ impl Section {
     /// Passes all frames on, and ends the last part.
     pub(super) fn finish(mut self, out: &mut Vec<Output>) -> Result<(), Error> {
         while self.step(false, out)? {}
-        self.muxer.map_or(Ok(()), |mut muxer| muxer.cut(muxer.end(), out))
+        self.muxer.map_or(Ok(()), |mut muxer| muxer.flush(muxer.end(), out))
     }
 
     /// Passes one frame on. Returns whether there was one.

@@ -1,5 +1,8 @@
 use super::*;
-use crate::{Input, RecordingIndex};
+use crate::{
+    Input, RecordingIndex,
+    mp4::boxes::{Boxes, find},
+};
 use proptest::{prelude::*, test_runner::RngSeed};
 use std::{io::Cursor, ops::Range};
 
@@ -98,16 +101,38 @@ struct Recording {
     parts: Vec<Part>,
 }
 
+fn assert_is_one_numbered_fragment(part: &Part) {
+    let kinds: Vec<_> = Boxes(&part.bytes).map(|child| child.kind).collect();
+    assert_eq!(kinds, [*b"moof", *b"mdat"]);
+
+    let header = find(&part.bytes, &[b"moof", b"mfhd"]).unwrap();
+    assert_eq!(header, u64::from(part.end.number).to_be_bytes());
+}
+
 impl Recording {
+    fn assert_parts_suit_hls(&self) {
+        let parts: Vec<_> = self.parts.iter().map(|part| (part.millis, part.is_key)).collect();
+        assert!(self.parts.iter().all(|part| part.millis <= PART_TARGET), "{parts:?}");
+        assert!(
+            self.parts.windows(2).all(|pair| pair[0].millis >= MIN_PART || pair[1].is_key),
+            "{parts:?}"
+        );
+    }
+
+    fn description(&self) -> Description {
+        let parts = self.parts.iter().map(|part| &part.bytes[..]);
+        Description::read([&self.init_segment[..]].into_iter().chain(parts))
+    }
+
     /// The video or audio frames of its film, without silence and copies.
     fn played(&self, is_video: bool) -> Vec<Played> {
         let mut index = RecordingIndex::new(&self.init_segment).unwrap();
         let mut bytes = self.init_segment.clone();
         for part in &self.parts {
-            index.add(&part.bytes, part.bytes.len().try_into().unwrap()).unwrap();
+            index.add(&part.bytes).unwrap();
             bytes.extend(&part.bytes);
         }
-        let film = [index.finish().unwrap(), bytes].concat();
+        let film = [index.finish().unwrap().index, bytes].concat();
 
         let input = Input::read(&mut Cursor::new(&film), 0).unwrap();
         let mut played: Vec<Played> = Vec::new();
@@ -175,6 +200,7 @@ impl Studio {
         for recording in &self.recordings {
             assert!(recording.parts[0].is_key);
             assert!(recording.parts.iter().zip(1..).all(|(part, n)| part.end.number == n));
+            recording.parts.iter().for_each(assert_is_one_numbered_fragment);
             kept += recording.played(true).len() + recording.played(false).len();
         }
         let reported = self.count(Notice::Priming) + self.count(Notice::Undecodable);
@@ -268,6 +294,33 @@ fn any_frames() -> impl Strategy<Value = Vec<Frame>> {
     })
 }
 
+/// The frames of an encoder whose video repeats these intervals, and ends well before its audio.
+fn paced_frames(intervals: &[u32], aac: Option<Vec<u8>>) -> Vec<Frame> {
+    let has_video = !intervals.is_empty();
+    let mut frames =
+        vec![Frame::Metadata { size: Some((640, 360)), has_video, has_audio: aac.is_some() }];
+    frames.extend(has_video.then(|| Frame::VideoConfig(AVC.into())));
+
+    let mut stamp = 0;
+    for (interval, n) in intervals.iter().cycle().zip(0..) {
+        let data = [&i64::from(stamp).to_be_bytes()[..], &[MARK]].concat();
+        frames.push(Frame::Video { stamp, composition_offset: 0, is_key: n % 50 == 0, data });
+        stamp += interval;
+        if i64::from(stamp) >= LENGTH / 2 {
+            break;
+        }
+    }
+
+    let tidy = aac.into_iter().flat_map(|aac| Encoder { aac, ..Encoder::tidy() }.frames());
+    frames
+        .extend(tidy.filter(|frame| matches!(frame, Frame::AudioConfig(_) | Frame::Audio { .. })));
+    frames.sort_by_key(|frame| match frame {
+        Frame::Video { stamp, .. } | Frame::Audio { stamp, .. } => Some(*stamp),
+        _ => None,
+    });
+    frames
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -277,6 +330,28 @@ proptest! {
         studio.assert_nothing_is_lost_silently();
         prop_assert_eq!(studio.count(Notice::Undecodable), 0);
         prop_assert!(studio.skew() <= 100, "{} ms for {:?}", studio.skew(), encoder);
+    }
+
+    #[test]
+    fn parts_keep_their_target_at_any_frame_rate(
+        aac in prop::option::of(any_aac()),
+        intervals in prop::collection::vec(prop_oneof![8..120_u32, 8..=600_u32, 8..6000_u32], 1..5),
+    ) {
+        let longest = if aac.is_some() { u32::MAX } else { PART_TARGET.into() };
+        let intervals: Vec<_> = intervals.into_iter().map(|millis| millis.min(longest)).collect();
+        let studio = Studio::of(paced_frames(&intervals, aac));
+        studio.assert_nothing_is_lost_silently();
+
+        let recording = &studio.recordings[0];
+        recording.assert_parts_suit_hls();
+        prop_assert!(recording.played(true).iter().all(|frame| frame.time == frame.captured));
+    }
+
+    #[test]
+    fn audio_alone_keeps_the_target(aac in any_aac()) {
+        let studio = Studio::of(paced_frames(&[], Some(aac)));
+        studio.assert_nothing_is_lost_silently();
+        studio.recordings[0].assert_parts_suit_hls();
     }
 
     #[test]
@@ -291,7 +366,7 @@ proptest! {
 fn tidy_encoder_is_not_corrected() {
     let studio = Studio::of(Encoder::tidy().frames());
     let parts = studio.recordings[0].parts.iter().map(|part| (part.millis, part.is_key));
-    assert_eq!(parts.take(58).collect::<Vec<_>>(), [(600, true), (400, false)].repeat(29));
+    assert_eq!(parts.take(58).collect::<Vec<_>>(), [(520, true), (480, false)].repeat(29));
     assert_eq!(studio.notices, []);
     assert_eq!(codecs(&studio.recordings[0].init_segment).unwrap(), "avc1.64001e,mp4a.40.2");
 }
@@ -317,7 +392,7 @@ fn still_screen_counts_once() {
     assert!(recording.played(true).iter().all(|frame| frame.time == frame.captured));
 
     let durations = recording.parts.iter().map(|part| i64::from(part.millis));
-    assert!(durations.clone().all(|millis| millis < 2500));
+    recording.assert_parts_suit_hls();
     assert!((durations.sum::<i64>() - LENGTH).abs() < 50);
 }
 
@@ -346,4 +421,35 @@ fn next_connection_continues_unless_its_audio_differs() {
 fn audio_without_known_silence_is_refused() {
     let low_delay = Frame::AudioConfig(vec![0xb9, 0x90, 0x00]);
     assert!(matches!(Segmenter::default().push(low_delay), Err(SegmentError::AudioConfig)));
+}
+
+#[test]
+fn long_frames_without_audio_state_their_duration() {
+    let studio = Studio::of(paced_frames(&[1000], None));
+    let durations = studio.recordings[0].parts.iter().map(|part| part.millis);
+    assert_eq!(durations.collect::<Vec<_>>(), [1000; 15]);
+}
+
+#[test]
+fn renumbered_part_has_the_new_number_in_its_header() {
+    let mut part = Studio::of(Encoder::tidy().frames()).recordings[0].parts[9].clone();
+    part.renumber(1);
+    assert_eq!(part.end.number, 1);
+    assert_is_one_numbered_fragment(&part);
+}
+
+#[test]
+fn description_has_the_size_and_rate_of_the_video() {
+    let describe = |intervals: &[u32]| {
+        Studio::of(paced_frames(intervals, Some(STEREO.into()))).recordings[0].description()
+    };
+    assert_eq!(describe(&[40]).size, Some((640, 360)));
+    assert_eq!(describe(&[33, 33, 34]).frame_rate, Some(30));
+    assert_eq!(describe(&[17, 16, 17]).frame_rate, Some(60));
+    assert_eq!(describe(&[1000]).frame_rate, Some(1));
+    assert_eq!(
+        describe(&[]),
+        Description { codecs: Some("mp4a.40.2".into()), ..Description::default() }
+    );
+    assert_eq!(Description::read([&b"damaged"[..]; 2]), Description::default());
 }
