@@ -22,6 +22,7 @@ mod mp3;
 mod mp4;
 mod package;
 mod probe;
+mod recording;
 pub mod rtmp;
 #[cfg(test)]
 mod samples;
@@ -35,10 +36,10 @@ pub use mp4::{
     faststart::index_to_front,
     input::Input,
     location::{Patch, location_patches},
-    recording::{FilmEnds, RecordingFile, RecordingIndex},
 };
 pub use package::{Film, FilmFile, Loss};
 pub use probe::{Probe, UncommonCodec, probe};
+pub use recording::{FilmEnds, RecordingFile, RecordingIndex};
 pub use table::Table;
 
 /// A part of a rearranged file.

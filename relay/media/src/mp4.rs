@@ -9,6 +9,5 @@ pub(crate) mod input;
 pub(crate) mod location;
 pub(crate) mod movie;
 mod quicktime;
-pub(crate) mod recording;
 pub(crate) mod sample_entry;
 pub(crate) mod write;

@@ -19,7 +19,7 @@ use std::{
 };
 
 /// Maximum number of pictures and sound frames in a file: more than a day with three sound tracks.
-pub(super) const MAX_SAMPLES: usize = 20_000_000;
+pub(crate) const MAX_SAMPLES: usize = 20_000_000;
 
 /// Number of sound frames that a decoder needs before the first one that is heard: 80 ms of Opus.
 const PREROLL: usize = 4;
@@ -127,7 +127,7 @@ impl Input {
     }
 
     /// Leaves out what is not played. Fails unless all samples are within the `file_len` bytes.
-    pub(super) fn trimmed(mut self, file_len: u64) -> Result<Self, Error> {
+    pub(crate) fn trimmed(mut self, file_len: u64) -> Result<Self, Error> {
         for Stream { samples, edit, .. } in &mut self.streams {
             if samples.iter().any(|sample| sample.end() > file_len) {
                 return Err(Error::Damaged);
@@ -183,7 +183,7 @@ impl Input {
     }
 
     /// Reads a payload of `moov`.
-    pub(super) fn of_index(moov: &[u8], file: usize, max_samples: usize) -> Result<Self, Error> {
+    pub(crate) fn of_index(moov: &[u8], file: usize, max_samples: usize) -> Result<Self, Error> {
         let has_chapter_track =
             Boxes(moov).any(|it| find(it.payload, &[b"tref", b"chap"]).is_some());
         let has_chapters = has_chapter_track || find(moov, &[b"udta", b"chpl"]).is_some();
@@ -230,7 +230,7 @@ impl Input {
 
     /// Adds the samples in a payload of `moof`, whose box begins at `start`. `extends` is the payload of
     /// `mvex`.
-    pub(super) fn add_fragment(&mut self, moof: &[u8], start: u64, extends: &[u8]) -> Option<()> {
+    pub(crate) fn add_fragment(&mut self, moof: &[u8], start: u64, extends: &[u8]) -> Option<()> {
         // Unless a track names a position, its data follows that of the one before.
         let mut position = start;
         for part in Boxes(moof).filter(|child| child.kind == *b"traf").map(|child| child.payload) {
@@ -267,7 +267,7 @@ impl Input {
     }
 
     /// Moves a recording whose fragments count from an earlier time to 0. Its edit lists state no end.
-    pub(super) fn begin_at_zero(&mut self) {
+    pub(crate) fn begin_at_zero(&mut self) {
         let starts =
             self.streams.iter().filter_map(|it| Some(it.micros(it.samples.first()?.start)));
         let begin = starts.min().unwrap_or(0).max(0);

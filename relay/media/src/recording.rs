@@ -1,13 +1,13 @@
 //! Makes an ordinary MP4 file of a recorded live stream, and a film file of that. No part is changed.
 
-use super::{
-    boxes::find,
-    fragment::{Fragment, Rendition},
-    index::head,
-    input::{Input, Sample, Stream},
-};
 use crate::{
     Error, hls,
+    mp4::{
+        boxes::find,
+        fragment::{Fragment, Rendition},
+        index::head,
+        input::{Input, MAX_SAMPLES, Sample, Stream},
+    },
     table::{PLAYLIST, Table},
 };
 use std::time::Duration;
@@ -61,7 +61,7 @@ impl RecordingIndex {
         let moov = find(init_segment, &[b"moov"]).ok_or(Error::Damaged)?;
         let extends = find(moov, &[b"mvex"]).ok_or(Error::Damaged)?.into();
         Ok(Self {
-            input: Input::of_index(moov, 0, super::input::MAX_SAMPLES)?,
+            input: Input::of_index(moov, 0, MAX_SAMPLES)?,
             extends,
             len: init_segment.len() as u64,
             part_starts: Vec::new(),
