@@ -6,16 +6,15 @@ import { startProxy } from './proxy.js';
 import { control } from './remote.js';
 import { emptySite } from './sites.js';
 
-/** Seconds without progress that count as a stall, and by which a jump differs from the time that has passed. */
+/** Seconds without progress that count as a stall. */
 const MIN_STALL = 0.15;
-const MIN_JUMP = 0.3;
 
 /** Browsers draw without a GPU here, so a small window saves CPU time. */
 const WINDOW = [240, 240];
 
 /**
  * The state of a player, `at` seconds after its page was opened.
- * @typedef {{ at: number, time: number, speed: number, height: number }} Sample
+ * @typedef {{ at: number, time: number, speed: number, height: number, hasJumped: boolean }} Sample
  * @typedef {Awaited<ReturnType<typeof startObserver>>} Observer
  */
 
@@ -23,6 +22,9 @@ const WINDOW = [240, 240];
 function observe() {
     const onPlaying = () => (window.started ??= performance.now() / 1000);
     addEventListener('playing', onPlaying, true);
+
+    let hasJumped = false;
+    for (const type of ['seeking', 'emptied']) addEventListener(type, () => (hasJumped = true), true);
 
     window.samples = [];
     setInterval(() => {
@@ -37,7 +39,10 @@ function observe() {
         }
         // Drawing the controls takes more CPU time than the film.
         video.controls &&= false;
-        window.samples.push({ at: performance.now() / 1000, time: video.currentTime, speed: video.playbackRate, height: video.videoHeight });
+
+        const { currentTime: time, playbackRate: speed, videoHeight: height, seeking } = video;
+        window.samples.push({ at: performance.now() / 1000, time, speed, height, hasJumped: hasJumped || seeking });
+        hasJumped = false;
     }, 50);
 }
 
@@ -97,12 +102,12 @@ export function summarise(samples) {
     const pauses = [0];
     let played = 0;
     let jumps = 0;
-    for (const [index, { at, time }] of samples.slice(1).entries()) {
+    for (const [index, { at, time, hasJumped }] of samples.slice(1).entries()) {
         const passed = at - samples[index].at;
         const advance = time - samples[index].time;
         pauses.push(advance === 0 ? pauses.pop() + passed : 0);
-        if (advance < -MIN_JUMP || advance > passed + MIN_JUMP) jumps++;
-        else played += advance;
+        if (!hasJumped) played += advance;
+        else if (!samples[index].hasJumped) jumps++;
     }
 
     const stalls = pauses.filter((seconds) => seconds >= MIN_STALL);
