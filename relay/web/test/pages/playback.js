@@ -118,7 +118,7 @@ async function survivesEviction(viewer, { url }) {
     await browser.goto(url);
     await state('a source', ({ source }) => source);
     await viewer.play();
-    await viewer.plays('the film');
+    assert.match((await viewer.plays('the film')).source, /^blob:/);
 
     // A hole in front, what has been played, and the end of a source that has ended.
     await has(2, 12);

@@ -23,7 +23,7 @@ function look() {
         buffered: Array.from(video.buffered, (_, at) => ({ start: video.buffered.start(at), end: video.buffered.end(at) })),
         cue: cues[0]?.getCueAsHTML().textContent,
         notice: notice?.textContent,
-        toLive: toLive?.offsetWidth ? toLive.textContent : undefined,
+        toLive: toLive?.offsetWidth ? toLive.textContent : '',
         verified: element?.verified,
         relay: window.events?.findLast(({ type }) => type === 'nsn-relay')?.relay,
         errors: window.events?.filter(({ type }) => type === 'nsn-error') ?? [],
