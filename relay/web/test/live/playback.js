@@ -127,8 +127,6 @@ for (const name of browsers()) {
             await playsLive(viewer, 'the stream');
         });
 
-        // WebKitGTK has no HLS, and the player gives no endless response to WebKit.
-        if (name === 'webkit') return;
 
         await context.test('a site that forbids blob: plays the stream', async () => {
             await browser.goto(await siteWithoutBlobs(src, node.url));

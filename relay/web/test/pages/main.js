@@ -122,9 +122,13 @@ for (const name of browsers()) {
         });
 
         await context.test('quality and sound change while the film plays', async () => {
-            await open('');
-            await browser.click(link('Late sound'));
-            await state('the best quality', ({ height, time }) => height === 360 && time > 1);
+            // A busy node leaves the other films out.
+            await until('a page with other films', async () => {
+                await open('');
+                await browser.click(link('Late sound'));
+                await state('the best quality', ({ height, time }) => height === 360 && time > 1);
+                return browser.run((selector) => document.querySelector(selector) !== null, link('Train'));
+            });
             await choose('quality', '90p');
             await choose('subtitles', 'Deutsch');
             await state('the small quality', ({ height, cue, time }) => height === 90 && cue === CUE && time > 1);
