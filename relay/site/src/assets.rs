@@ -1,6 +1,7 @@
-//! The files below `/web/`. They are served as `relay/web/src` has them, so Cargo needs no Node.js.
+//! The files below `/web/`. They come from `relay/web/src` without a compiler, so Cargo needs no Node.js.
 
-use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
+use crate::bundle;
+use std::{borrow::Cow, sync::LazyLock};
 
 /// The style sheet. It is part of each page, since browsers paint nothing until a linked one has arrived.
 pub(crate) const STYLE: &str = include_str!("../../web/src/page/style.css");
@@ -78,6 +79,12 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "upload/tus.js",
 ];
 
+/// The script that each page runs.
+const MAIN_SCRIPT: &str = "page/player.js";
+
+/// The scripts that are served together with their imports, since a viewer waits for them.
+const BUNDLED: [&str; 3] = ["page/live.js", "page/private.js", "page/sources.js"];
+
 /// A file of the pages.
 pub struct Asset {
     /// Value of `Content-Type`.
@@ -95,38 +102,21 @@ pub fn find(path: &str) -> Option<Asset> {
         "stream.js" => "export * from './playback/film.js';\n".into(),
         "page/stream.js" => "export * from '../playback/film.js';\n".into(),
         "page/failover.js" => "export * from '../playback/failover.js';\n".into(),
-        _ => SCRIPTS.iter().find(|(known, _)| *known == path)?.1.into(),
+        _ => bundle(path).or_else(|| source(path))?.into(),
     };
     Some(Asset { media_type: "text/javascript; charset=utf-8", text })
 }
 
-/// A script and all that it imports, directly or not. A page names them in advance, since browsers would find
-/// them one round trip after the other.
-pub(crate) fn with_imports(entry: &'static str) -> Vec<&'static str> {
-    static IMPORTS: LazyLock<HashMap<&str, Vec<&str>>> = LazyLock::new(|| {
-        let known = |path: String| SCRIPTS.iter().map(|(it, _)| *it).find(|it| *it == path);
-        let of = |path, text| imports(path, text).filter_map(known).collect();
-        SCRIPTS.iter().map(|&(path, text)| (path, of(path, text))).collect()
-    });
-
-    let mut found = Vec::new();
-    let mut pending = vec![entry];
-    while let Some(path) = pending.pop() {
-        if !found.contains(&path) {
-            found.push(path);
-            pending.extend(IMPORTS.get(path).into_iter().flatten());
-        }
-    }
-    found
+/// The script at a path, as it is written.
+fn source(path: &str) -> Option<&'static str> {
+    SCRIPTS.iter().find(|(known, _)| *known == path).map(|(_, text)| *text)
 }
 
-/// The paths that the script at `path` imports. Scripts lie at most one folder deep.
-fn imports(path: &str, text: &str) -> impl Iterator<Item = String> {
-    let folder = path.trim_end_matches(|c| c != '/');
-    text.lines().filter_map(move |line| {
-        let name = line.strip_prefix("import ")?.split('\'').nth(1)?;
-        Some(name.strip_prefix("../").map_or_else(|| name.replacen("./", folder, 1), str::to_owned))
-    })
+/// The script at a path with its imports, if it is one of [`BUNDLED`].
+fn bundle(path: &str) -> Option<&'static str> {
+    static BUNDLES: LazyLock<[Option<String>; BUNDLED.len()]> =
+        LazyLock::new(|| BUNDLED.map(|entry| bundle::link(entry, MAIN_SCRIPT, source)));
+    BUNDLES.get(BUNDLED.iter().position(|entry| *entry == path)?)?.as_deref()
 }
 
 #[cfg(test)]
@@ -134,12 +124,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_import_is_served() {
-        for (path, text) in SCRIPTS {
-            for import in imports(path, text) {
-                assert!(find(&import).is_some(), "{path} imports {import}");
-            }
+    fn players_import_only_the_main_script() {
+        for entry in BUNDLED {
+            let imports = bundle(entry).unwrap().lines().filter(|line| line.starts_with("import "));
+            assert!(imports.eq(["import * as $main from '../page/player.js';"]), "{entry}");
         }
-        assert!(with_imports("page/live.js").contains(&"relays/pool.js"));
     }
 }

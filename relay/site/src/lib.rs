@@ -5,6 +5,7 @@
 //! without a script.
 
 pub mod assets;
+mod bundle;
 mod card;
 mod channel;
 mod facts;

@@ -43,6 +43,14 @@ test('a relay that has failed comes before one that does not answer', () => {
     assert.equal(use(500), 'own');
 });
 
+test('relays that have all failed take turns', () => {
+    const { pool, use } = poolOf({ near: 10, far: 80 });
+    for (const [round, expected] of ['near', 'far', 'near', 'far'].entries()) {
+        assert.equal(use(5000 * round), expected);
+        pool.recordFailure(pool.current, 5000 * round);
+    }
+});
+
 test('a slow line ends at the near relay, and a slow relay is left', () => {
     for (const [rateOfFar, expected] of [[120, 'near'], [300, 'far']]) {
         const { pool, use, near, far } = poolOf({ near: 10, far: 80 });

@@ -148,8 +148,11 @@ export class LiveLoader {
      * @returns {AsyncGenerator<LivePart, void>}
      */
     async *receive({ relay, head }, from, signal) {
-        // With `via=1`, a busy relay does not redirect. The heads of a verified stream come from the same relay.
-        const query = new URLSearchParams({ ...(from !== undefined && { from: String(from) }), ...(this.channel.key && { via: '1' }) });
+        const query = new URLSearchParams({ stream: String(head.stream) });
+        if (from !== undefined) query.set('from', String(from));
+        // With this, a busy relay does not redirect. A verified stream has to come from the relay of its heads.
+        if (this.channel.key) query.set('via', '1');
+
         const answer = await request(`${this.address(relay, 'mp4')}?${query}`, { signal, timeout: TIMEOUT });
         const deadline = { waited: PART_TIMEOUT };
         void this.watch(relay, answer, deadline);

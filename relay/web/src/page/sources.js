@@ -71,10 +71,8 @@ export function playFilm(video, file, signal) {
     if (playlist) {
         video.preload = 'metadata';
         player.remote = locate(playlist);
-        // A film with qualities is a film file, so the redirect to its playlist is known.
-        const hasQualities = 'qualities' in video.dataset;
-        void player.playPlaylist(pathOf(hasQualities ? playlist.replace(/\.m3u8$/, '/film.m3u8') : playlist));
-        if (hasQualities) void player.renditions.probe(player.file);
+        void player.playPlaylist(pathOf(playlist));
+        if ('qualities' in video.dataset) void player.renditions.probe(player.file);
     } else if (isHome()) {
         player.setMode('file');
     } else {

@@ -191,6 +191,8 @@ class Feed {
                 onStep();
             } catch (error) {
                 if (source.readyState === 'open') this.buffer.abort();
+                // After that, WebKitGTK drops all segments until it gets an init segment.
+                this.current = undefined;
                 // The browser frees what was played when its buffer is full.
                 const isFailure = isRunning() && !loading.signal.aborted && !isFull(error);
                 if (isFailure && ++failures > 1) onOutage(error);

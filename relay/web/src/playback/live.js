@@ -107,7 +107,7 @@ export class LivePlayer {
         }
 
         const playlist = video.canPlayType(HLS_TYPE) && loader.address(offer.relay, 'm3u8');
-        const url = playsEndlessFiles ? (view.verified ?? loader.address(offer.relay, 'mp4')) : playlist;
+        const url = playsEndlessFiles(video) ? (view.verified ?? loader.address(offer.relay, 'mp4')) : playlist;
         if (url && url !== view.verified) view.onDirect?.();
         // A new address, since browsers would play what they have loaded before.
         if (url && (await this.attempt((signal) => this.playAddress(`${url}?at=${offer.head.time}`, signal)))) return;

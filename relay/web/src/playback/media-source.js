@@ -11,8 +11,11 @@ const Kind = kinds.MediaSource ?? kinds.ManagedMediaSource;
 
 export const hasMediaSource = Kind !== undefined;
 
-/** Whether the browser plays a file without a length. Apple's do not; they have a managed source or none. */
-export const playsEndlessFiles = hasMediaSource && !kinds.ManagedMediaSource;
+/**
+ * Whether the browser plays a file without a length. Apple's do not; they have HLS, and a managed source or none.
+ * @type {(video: HTMLVideoElement) => boolean}
+ */
+export const playsEndlessFiles = (video) => hasMediaSource && !(kinds.ManagedMediaSource && video.canPlayType(HLS_TYPE));
 
 /** @type {(type: string) => boolean} */
 export const isSupported = (type) => Kind?.isTypeSupported(type) ?? false;

@@ -60,6 +60,8 @@ function isBetter(one, other, now) {
     if (Number.isFinite(one.rtt) !== Number.isFinite(other.rtt)) return one.rtt < other.rtt;
     if (isFaster(one, other, now)) return true;
     if (isFaster(other, one, now)) return false;
+    // Relays that have all failed take turns.
+    if (one.rateAt(now) === 0) return one.doubtUntil < other.doubtUntil;
     return one.isBusy === other.isBusy ? one.rtt < other.rtt : other.isBusy;
 }
 
