@@ -56,6 +56,22 @@ pub struct FilmFile {
 pub struct FilmIds {
     pub(crate) plain: ContentId,
     pub(crate) file: Option<FileIds>,
+    /// Whether a super-node has stored the film file, which rules out the plain form.
+    pub(crate) is_file_chosen: bool,
+}
+
+impl FilmIds {
+    /// Keeps to the form that a super-node has stored, so that the recording has one id. Ignores an unknown id.
+    pub fn choose(&mut self, stored: ContentId) {
+        self.is_file_chosen |= self.is_file(stored);
+        if stored == self.plain {
+            self.file = None;
+        }
+    }
+
+    pub(crate) fn is_file(&self, id: ContentId) -> bool {
+        self.file.is_some_and(|file| file.content == id)
+    }
 }
 
 /// The ids of the manifests of a [`FilmFile`].
@@ -80,7 +96,7 @@ impl Film {
     pub fn ids(&self) -> FilmIds {
         let ids =
             |file: &FilmFile| FileIds { content: file.manifest.id(), pieces: file.pieces.id() };
-        FilmIds { plain: self.plain.id(), file: self.file.as_ref().map(ids) }
+        FilmIds { plain: self.plain.id(), file: self.file.as_ref().map(ids), is_file_chosen: false }
     }
 }
 
@@ -108,12 +124,17 @@ impl FilmBuilder {
         Self { joiner: self.joiner.filter(|_| is_wanted), ..self }
     }
 
-    /// Adds a part.
+    /// Whether it still makes a film file. The plain form needs only the first box of each part.
+    pub const fn needs_whole_parts(&self) -> bool {
+        self.joiner.is_some()
+    }
+
+    /// Adds a part. If `bytes` are only its first box, there will be no film file.
     ///
     /// # Errors
     /// If its first box is damaged.
     pub fn add(&mut self, part: ShardEntry, bytes: &[u8]) -> Result<(), FilmError> {
-        self.index.add(bytes)?;
+        self.index.add(bytes, part.len.into())?;
         self.parts.push(part);
 
         // After damage on the sender's disk, the plain form can still use the super-node's copy of the part.

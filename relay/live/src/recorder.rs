@@ -208,7 +208,6 @@ impl Recorder {
             Running { tracks, parts: 0, len: 0, ends_at: now }
         });
         self.shift.apply(&mut part);
-        part.renumber(running.parts + 1);
 
         running.tracks.end = part.end;
         running.parts += 1;

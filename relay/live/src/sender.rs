@@ -1,6 +1,6 @@
 //! What a sender shows its super-node: the head of the running stream, and beside it one film.
 //!
-//! Nodes without the request `FilmFile` get the plain form of a film.
+//! Nodes without the request `FilmFile`, or without the disk space for it, get the plain form of a film.
 //! Nodes without the request `Film` fetch a film when a head names it, and take no further head meanwhile.
 //! They get films only between two streams.
 
@@ -25,6 +25,9 @@ const MAX_BACKLOG: Duration = Duration::from_secs(10);
 
 /// Pause after a film was refused.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Number of failures of a film file after which the plain form is tried once. That needs less disk space.
+const FILE_ATTEMPTS: u8 = 2;
 
 /// A head without parts and time.
 pub const fn first_head(channel: [u8; 32], stream: u64, init_segment: ShardEntry) -> Head {
@@ -61,6 +64,8 @@ pub struct Node {
     /// Time of the newest head that it has with its parts, and when it said so.
     after: u64,
     asked_at: Instant,
+    /// The last film that it has reported as stored.
+    stored: Option<ContentId>,
     lacks_film_file_request: bool,
     lacks_film_request: bool,
     /// Whether it is busy with a film although a stream has begun.
@@ -72,9 +77,23 @@ struct OfferedFilm {
     head: Head,
     ids: FilmIds,
     title: Option<String>,
-    /// The form that the super-node has stored.
+    /// The form that a super-node has stored.
     stored: Option<ContentId>,
+    /// Failures of the film file since the plain form was tried.
+    file_failures: u8,
     retry_at: Option<Instant>,
+}
+
+impl OfferedFilm {
+    /// The id that a head names to this node. A node fetches a named film, which works only for the plain form.
+    fn id_for(&self, node: Option<Node>) -> Option<ContentId> {
+        if self.ids.is_file_chosen {
+            return node?.stored.filter(|id| self.stored == Some(*id));
+        }
+
+        let is_named = self.stored.is_some() || node?.lacks_film_request;
+        is_named.then_some(self.ids.plain)
+    }
 }
 
 /// The sender of a channel.
@@ -106,7 +125,8 @@ impl Sender {
 
     /// Offers the film of the stream with this last head.
     pub fn offer_film(&mut self, head: Head, ids: FilmIds, title: Option<String>) {
-        self.film = Some(OfferedFilm { head, ids, title, stored: None, retry_at: None });
+        self.film =
+            Some(OfferedFilm { head, ids, title, stored: None, file_failures: 0, retry_at: None });
         self.show_film();
     }
 
@@ -128,6 +148,7 @@ impl Sender {
             rate,
             after: 0,
             asked_at: now,
+            stored: None,
             lacks_film_file_request: false,
             lacks_film_request: false,
             is_blocked: false,
@@ -175,17 +196,19 @@ impl Sender {
     /// The request for the film, if one is due.
     pub fn film_request(&self, now: Instant) -> Option<Request> {
         let film = self.film.as_ref()?;
-        let node = self.node.filter(|node| !node.lacks_film_request)?;
-        if film.stored.is_some() || film.retry_at.is_some_and(|time| now < time) {
+        let node = self.node?;
+        if film.id_for(self.node).is_some() || film.retry_at.is_some_and(|time| now < time) {
             return None;
         }
 
         let Head { channel, stream, .. } = film.head;
         let title = film.title.clone();
-        Some(match film.ids.file.filter(|_| !node.lacks_film_file_request) {
+        let is_file_due = film.ids.is_file_chosen || film.file_failures < FILE_ATTEMPTS;
+        Some(match film.ids.file.filter(|_| is_file_due && !node.lacks_film_file_request) {
             Some(FileIds { content, pieces }) => {
                 Request::FilmFile { channel, stream, content, pieces, title }
             }
+            None if film.ids.is_file_chosen => return None,
             None => Request::Film { channel, stream, content: film.ids.plain, title },
         })
     }
@@ -193,24 +216,36 @@ impl Sender {
     /// Takes the answer to that request; `None` if the super-node does not know it.
     pub fn on_film_status(&mut self, id: ContentId, status: Option<&FilmStatus>, now: Instant) {
         let Some((film, node)) = self.film.as_mut().zip(self.node.as_mut()) else { return };
-        let is_file = film.ids.file.is_some_and(|file| file.content == id);
+        let is_file = film.ids.is_file(id);
         if !is_file && id != film.ids.plain {
             return;
         }
 
         match status {
             Some(FilmStatus::Fetching) => {}
-            Some(FilmStatus::Stored) => film.stored = Some(id),
-            Some(FilmStatus::Failed(_)) => film.retry_at = Some(now + RETRY_PAUSE),
+            Some(FilmStatus::Stored) => {
+                film.ids.choose(id);
+                film.stored = Some(id);
+                node.stored = Some(id);
+            }
+            Some(FilmStatus::Failed(_)) => {
+                film.file_failures = if is_file { film.file_failures.saturating_add(1) } else { 0 };
+                film.retry_at = Some(now + RETRY_PAUSE);
+            }
             None if is_file => node.lacks_film_file_request = true,
             None => node.lacks_film_request = true,
         }
         self.show_film();
     }
 
-    /// The id under which the super-node has the offered film, once it does.
+    /// The id under which a super-node has the offered film, once one does.
     pub fn stored_film(&self) -> Option<ContentId> {
-        self.film.as_ref()?.stored
+        let film = self.film.as_ref()?;
+
+        // An earlier run has stored the film file elsewhere. Waiting for this node would hold up all later films.
+        let is_elsewhere =
+            film.ids.is_file_chosen && self.node.is_some_and(|node| node.lacks_film_file_request);
+        film.stored.or(film.ids.file.filter(|_| is_elsewhere).map(|file| file.content))
     }
 
     /// Whether viewers still lack the last head of an ended stream.
@@ -237,10 +272,9 @@ impl Sender {
             return;
         }
 
-        let is_named = self.node.is_some_and(|node| node.lacks_film_request);
         self.replace_head(Head {
             is_ended: true,
-            film: film.stored.or(is_named.then_some(film.ids.plain)),
+            film: film.id_for(self.node),
             ..film.head.clone()
         });
     }

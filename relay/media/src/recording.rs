@@ -16,6 +16,9 @@ use std::time::Duration;
 /// advises.
 const MIN_SEGMENT: i64 = 5_500_000;
 
+/// Maximum duration of a segment. Many players load a whole one before they start.
+const MAX_SEGMENT: Duration = Duration::from_secs(30);
+
 /// Maximum gap in the first track of a film file, in microseconds. Players of segments jump over a gap, and so
 /// lose the sound during a still screen. In the index, the picture before it stays.
 const MAX_GAP: i64 = 2_000_000;
@@ -74,11 +77,11 @@ impl RecordingIndex {
         self.input.has_video()
     }
 
-    /// Adds a part.
+    /// Adds a part of `len` bytes, of which `part` needs to have only the first box.
     ///
     /// # Errors
     /// If the part is damaged, or earlier than the last one.
-    pub fn add(&mut self, part: &[u8]) -> Result<(), Error> {
+    pub fn add(&mut self, part: &[u8], len: u64) -> Result<(), Error> {
         let earlier = &self.main()?.samples;
         let count = earlier.len();
         let end = earlier.last().map_or(0, decoded_until);
@@ -86,7 +89,7 @@ impl RecordingIndex {
         let moof = find(part, &[b"moof"]).ok_or(Error::Damaged)?;
         self.input.add_fragment(moof, self.len, &self.extends).ok_or(Error::Damaged)?;
         self.part_starts.push(self.len);
-        self.len += part.len() as u64;
+        self.len += len;
 
         let main = self.main()?;
         let gap =
@@ -102,14 +105,22 @@ impl RecordingIndex {
     pub fn finish(mut self) -> Result<RecordingFile, Error> {
         // A media source waits for each track that the init segment names.
         let has_empty_track = self.input.streams.iter().any(|stream| stream.samples.is_empty());
+        let begins_with_key = self.main()?.samples.first().is_some_and(|first| first.is_sync);
         self.input.begin_at_zero();
         self.input = self.input.trimmed(self.len)?;
 
         // The length of the index does not depend on the positions in it.
         let index = self.index(self.index(0)?.len() as u64)?;
-        let film =
-            if self.has_gap || has_empty_track { None } else { Some(self.film_ends(&index)?) };
+        let is_film = begins_with_key && !has_empty_track && self.suits_segments(self.main()?);
+        let film = if is_film { Some(self.film_ends(&index)?) } else { None };
         Ok(RecordingFile { index, film })
+    }
+
+    /// Whether the first track has no gap up to the end of the recording, and enough keyframes.
+    fn suits_segments(&self, main: &Stream) -> bool {
+        !self.has_gap
+            && self.end() - end_of(main) <= MAX_GAP
+            && self.segments(main, 0).iter().all(|segment| segment.duration <= MAX_SEGMENT)
     }
 
     /// The video track, or else the sound.
@@ -186,9 +197,13 @@ impl RecordingIndex {
 
     /// Time in microseconds at which the longest track ends.
     fn end(&self) -> i64 {
-        let end = |stream: &Stream| stream.micros(stream.samples.last().map_or(0, decoded_until));
-        self.input.streams.iter().map(end).max().unwrap_or(0)
+        self.input.streams.iter().map(end_of).max().unwrap_or(0)
     }
+}
+
+/// Time in microseconds at which a track ends.
+fn end_of(stream: &Stream) -> i64 {
+    stream.micros(stream.samples.last().map_or(0, decoded_until))
 }
 
 /// Time at which the sample after this one is due, in units of the track.

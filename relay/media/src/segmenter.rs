@@ -30,7 +30,7 @@ use crate::{
 use clock::{Clock, MAX_LAG, Timed};
 use queue::Queued;
 use section::Section;
-use std::{mem::take, ops::Range};
+use std::mem::take;
 
 /// Maximum duration of a part in milliseconds. Viewers are later by as much. Only a longer video frame without
 /// audio exceeds it. It is the part target of HLS, so it must never change.
@@ -39,9 +39,6 @@ pub const PART_TARGET: u16 = 600;
 /// Minimum duration of a part in milliseconds, unless it is full, or a keyframe or the end follows. HLS demands
 /// 85 % of the target.
 pub const MIN_PART: u16 = 510;
-
-/// Position of the sequence number in a part: after the headers of `moof` and `mfhd`.
-const SEQUENCE_NUMBER: Range<usize> = 20..24;
 
 /// Milliseconds for which the start waits for a track that the encoder has announced.
 const ANNOUNCED_WAIT: i64 = 10_000;
@@ -82,16 +79,6 @@ pub struct Part {
     pub is_key: bool,
     /// Where the next part begins.
     pub end: TrackPositions,
-}
-
-impl Part {
-    /// Sets its sequence number, which counts the parts of a stream from 1.
-    pub fn renumber(&mut self, number: u64) {
-        self.end.number = u32::try_from(number).unwrap_or(u32::MAX);
-        if let Some(field) = self.bytes.get_mut(SEQUENCE_NUMBER) {
-            field.copy_from_slice(&self.end.number.to_be_bytes());
-        }
-    }
 }
 
 /// Something that was changed or left out.

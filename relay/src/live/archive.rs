@@ -14,14 +14,14 @@ use crate::{
 };
 use bytes::Bytes;
 use nsn_live::{
-    film::{FilmBuilder, FilmFile, start_time},
+    film::{Film, FilmBuilder, FilmFile, start_time},
     show::{Show, parse_title},
 };
 use std::{
     collections::VecDeque,
     future::ready,
     io,
-    sync::{Arc, Mutex},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 use tokio::{sync::Mutex as AsyncMutex, task::spawn_blocking, time::sleep};
@@ -201,8 +201,8 @@ impl Archive {
             };
             match pieces {
                 Some(pieces) => {
-                    let file = FilmFile { manifest, pieces: fetch_manifest(link, pieces).await? };
-                    self.publish_file(origin, stream, &file, name, fetch).await?;
+                    let pieces = fetch_manifest(link, pieces).await?;
+                    Recording::publish_joined(origin, &manifest, &pieces, name, fetch).await?;
                 }
                 None => Recording::publish(origin, &manifest, name, fetch).await?,
             }
@@ -214,37 +214,9 @@ impl Archive {
         Ok(())
     }
 
-    /// Joins the parts of a stream to the shards of its film file, and publishes that.
-    async fn publish_file<F: Future<Output = io::Result<Bytes>>>(
-        &self,
-        origin: &Arc<Origin>,
-        stream: u64,
-        file: &FilmFile,
-        name: String,
-        fetch: impl Fn(ShardEntry) -> F,
-    ) -> Result<(), Error> {
-        // Joining can take minutes, during which the next stream needs the lock.
-        let mut stored = self.take(stream).await;
-        let mut empty = Recording::new(origin);
-        let recording = stored.as_mut().map_or(&mut empty, |stored| &mut stored.recording);
-
-        let published = match recording.join(&file.manifest, &file.pieces, &fetch).await {
-            Ok(()) => Recording::publish(origin, &file.manifest, name, &fetch).await,
-            failed => failed,
-        };
-
-        empty.discard().await;
-        if let Some(stored) = stored {
-            // A head that was under way may have added the stream again.
-            self.discard(stream).await;
-            self.streams.lock().await.push_front(stored);
-        }
-        Ok(published?)
-    }
-
     /// Makes a film of the oldest stream if its show has asked for one, and deletes its parts otherwise.
     async fn rescue(&self, live: &Live, origin: &Origin, channel: &Channel) {
-        let Some(mut stored) = self.streams.lock().await.pop_front() else { return };
+        let Some(stored) = self.streams.lock().await.pop_front() else { return };
         if stored.show.film == Some(true) && !stored.playable.is_empty() {
             match stored.publish(origin, channel).await {
                 Ok(content) => {
@@ -295,15 +267,19 @@ impl StoredStream {
         Ok(())
     }
 
-    async fn publish(&mut self, origin: &Origin, channel: &Channel) -> Result<ContentId, Error> {
+    async fn make_film(&self, origin: &Origin, address: String) -> Result<Film, Error> {
         let mut builder =
             FilmBuilder::new(self.init_segment.clone())?.with_film_file(self.show.film_file);
-        for part in &self.playable {
+        for &part in &self.playable {
             let bytes = origin.read(part.id.into()).await?.ok_or("a part is missing")?;
-            builder.add(*part, &bytes)?;
+            builder = spawn_blocking(move || builder.add(part, &bytes).map(|()| builder)).await??;
         }
-        let address = channel.address.clone();
-        let film = spawn_blocking(move || builder.finish(&address)).await??;
+        Ok(spawn_blocking(move || builder.finish(&address)).await??)
+    }
+
+    /// Publishes the film file, or else the plain form, which needs disk space only for its index.
+    async fn publish(&self, origin: &Origin, channel: &Channel) -> Result<ContentId, Error> {
+        let film = self.make_film(origin, channel.address.clone()).await?;
 
         let is_whole = self.head.is_ended && self.playable.len() == self.head.end() as usize;
         let name = film_name(channel, self.show.title.as_deref(), self.head.stream);
@@ -311,9 +287,18 @@ impl StoredStream {
         let fetch = |entry: ShardEntry| {
             ready(film.blobs.get(&entry.id.into()).cloned().ok_or(io::ErrorKind::NotFound.into()))
         };
-        self.recording.join(film.manifest(), film.pieces(), fetch).await?;
-        Recording::publish(origin, film.manifest(), name, fetch).await?;
-        Ok(film.manifest().id())
+
+        if let Some(FilmFile { manifest, pieces }) = &film.file {
+            match Recording::publish_joined(origin, manifest, pieces, name.clone(), fetch).await {
+                Ok(()) => return Ok(manifest.id()),
+                Err(error) => {
+                    tracing::warn!(target: "nsn::shards", channel = channel.address, %error, "the film of a live stream gets no playlists");
+                }
+            }
+        }
+
+        Recording::publish(origin, &film.plain, name, fetch).await?;
+        Ok(film.plain.id())
     }
 }
 

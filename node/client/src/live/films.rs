@@ -8,9 +8,9 @@ use std::{
     time::Duration,
 };
 
-use nsn_base::sync::lock;
+use nsn_base::{json_file, sync::lock};
 use nsn_live::film::{Film, FilmBuilder, start_time};
-use nsn_relay::{ContentId, Manifest, live::Head};
+use nsn_relay::{ContentId, Manifest, content::manifest::ShardEntry, live::Head};
 use serde_json::json;
 use tokio::{
     sync::mpsc,
@@ -21,6 +21,7 @@ use tokio::{
 use super::{
     free_bytes,
     outbox::Outbox,
+    recording::FILM_ID_FILE,
     registration::Registration,
     show::{FilmMode, ShowArgs},
 };
@@ -34,6 +35,9 @@ const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of parts that one blocking task reads. The command cannot end while such a task runs.
 const PARTS_AT_ONCE: usize = 64;
+
+/// Bytes that may wait in memory for a full disk while a film file is made. The plain form frees the disk sooner.
+const MAX_WAITING: u64 = 32 * 1024 * 1024;
 
 /// Name of the film that is converted, in the folder of its recording.
 const UNCONVERTED: &str = "recording.mp4";
@@ -89,15 +93,20 @@ impl Films {
             Error::Argument(text)
         };
         let stream = ended.head.stream;
-        let film = self.make_film(stream).await.map_err(fail)?;
-        if ended.show.film == FilmMode::Publish {
-            return self.publish(ended, &film).await;
-        }
+        let stored: Option<ContentId> =
+            json_file::read_or_quarantine(&ended.folder.join(FILM_ID_FILE));
 
         // A later start without --register-title keeps the film instead.
-        if let Some(registration) =
-            self.registration.as_ref().filter(|_| ended.show.film == FilmMode::Convert)
-        {
+        let converter = self.registration.as_ref().filter(|_| ended.show.film == FilmMode::Convert);
+        let wants_file = || {
+            converter.is_none() && (stored.is_some() || self.outbox.unwritten_len() <= MAX_WAITING)
+        };
+        let film = self.make_film(stream, wants_file).await.map_err(fail)?;
+        if ended.show.film == FilmMode::Publish {
+            return self.publish(ended, &film, stored).await;
+        }
+
+        if let Some(registration) = converter {
             let file = ended.folder.join(UNCONVERTED);
             self.write(&file, film.plain).await.map_err(fail)?;
 
@@ -115,8 +124,8 @@ impl Films {
             .print(json!({ "event": "kept", "file": file, "total_len": total_len }), escape(&file))
     }
 
-    /// Makes the film of a recording, and moves its blobs to that.
-    async fn make_film(&self, stream: u64) -> io::Result<Film> {
+    /// Makes the film of a recording, and moves its blobs to that. It has no film file once `wants_file` is false.
+    async fn make_film(&self, stream: u64, wants_file: impl Fn() -> bool) -> io::Result<Film> {
         let (mut builder, parts) = {
             let recordings = lock(&self.outbox.recordings);
             let recording = recordings.get(&stream).ok_or(io::ErrorKind::NotFound)?;
@@ -126,12 +135,11 @@ impl Films {
         };
 
         for batch in parts.chunks(PARTS_AT_ONCE) {
+            builder = builder.with_film_file(wants_file());
             let batch = batch.to_vec();
             let adding = self.blocking(move |outbox| {
                 for part in batch {
-                    builder
-                        .add(part, &outbox.locate(part.id.into())?.read()?)
-                        .map_err(io::Error::other)?;
+                    add_part(&mut builder, outbox, part)?;
                 }
                 Ok(builder)
             });
@@ -147,15 +155,30 @@ impl Films {
         Ok(film)
     }
 
-    async fn publish(&self, ended: &Ended, film: &Film) -> Result<(), Error> {
-        let ids = film.ids();
+    /// Has a super-node store the film, and registers it. `earlier` is the id that an earlier run has got.
+    async fn publish(
+        &self,
+        ended: &Ended,
+        film: &Film,
+        earlier: Option<ContentId>,
+    ) -> Result<(), Error> {
+        let mut ids = film.ids();
+        if let Some(id) = earlier {
+            ids.choose(id);
+        }
+
         let title = ended.show.title.clone();
         self.outbox.sender.send_modify(|sender| sender.offer_film(ended.head.clone(), ids, title));
         self.outbox.wait_for(|sender| sender.stored_film().is_some()).await;
 
         let stored = self.outbox.sender.borrow().stored_film();
         let manifest = if stored == Some(film.plain.id()) { &film.plain } else { film.manifest() };
-        self.print_film(manifest.id(), manifest.total_len())?;
+        let id = manifest.id();
+
+        // A failure is ignored, since a full disk is only freed by going on.
+        let path = ended.folder.join(FILM_ID_FILE);
+        let _ = spawn_blocking(move || json_file::write(&path, &id)).await;
+        self.print_film(id, manifest.total_len())?;
 
         let Some(registration) = &self.registration else { return Ok(()) };
         Box::pin(registration.register(ended.head.stream, manifest))
@@ -191,7 +214,7 @@ impl Films {
             }
 
             fs::rename(partial, &path)?;
-            nsn_base::json_file::sync(&path)
+            json_file::sync(&path)
         })
         .await
     }
@@ -203,6 +226,16 @@ impl Films {
         let outbox = Arc::clone(&self.outbox);
         spawn_blocking(move || work(&outbox)).await?
     }
+}
+
+/// Adds a part to a film. If only its first box is readable, the plain form uses the super-node's copy.
+fn add_part(builder: &mut FilmBuilder, outbox: &Outbox, part: ShardEntry) -> io::Result<()> {
+    let location = outbox.locate(part.id.into())?;
+    let bytes = match builder.needs_whole_parts().then(|| location.read()) {
+        Some(Ok(bytes)) => bytes,
+        Some(Err(_)) | None => location.read_first_box()?,
+    };
+    builder.add(part, &bytes).map_err(io::Error::other)
 }
 
 fn print_postponement(error: &Error) {

@@ -6,6 +6,7 @@
 //! - `list`: an entry of 55 bytes for each of them, appended after it.
 //! - `show.json`: the [`ShowArgs`].
 //! - `ended`: empty; no encoder continues the stream.
+//! - `film.json`: the id of its film, once a super-node has stored that.
 //!
 //! What a full disk does not take waits in memory.
 
@@ -39,6 +40,7 @@ const DATA_FILE: &str = "stream.mp4";
 const LIST_FILE: &str = "list";
 const SHOW_FILE: &str = "show.json";
 const ENDED_FILE: &str = "ended";
+pub(super) const FILM_ID_FILE: &str = "film.json";
 
 /// An entry of the list, in SCALE.
 #[derive(Clone, Copy, Encode, Decode)]
@@ -68,10 +70,20 @@ pub(super) enum Location {
 
 impl Location {
     pub(super) fn read(&self) -> io::Result<Bytes> {
+        self.read_start(u32::MAX)
+    }
+
+    /// Reads at least the first box.
+    pub(super) fn read_first_box(&self) -> io::Result<Bytes> {
+        let header = self.read_start(4)?;
+        self.read_start(header.first_chunk().map_or(0, |len| u32::from_be_bytes(*len)))
+    }
+
+    fn read_start(&self, max_len: u32) -> io::Result<Bytes> {
         match self {
             Self::Memory(bytes) => Ok(bytes.clone()),
             Self::Disk { file, offset, len } => {
-                let mut bytes = vec![0; *len as usize];
+                let mut bytes = vec![0; max_len.min(*len) as usize];
                 file.read_exact_at(&mut bytes, *offset).map(|()| bytes.into())
             }
         }

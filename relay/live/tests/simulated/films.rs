@@ -1,12 +1,26 @@
 //! The two forms of a stream's film.
 
+use libp2p::identity::ed25519::Keypair;
 use nsn_live::{
-    film::{Film, FilmBuilder},
+    Now,
+    film::{Film, FilmBuilder, FilmIds},
+    follower::Received,
     recorder::{Action, Recorder},
+    sender::{Sender, first_head},
 };
 use nsn_media::{Table, frame::Frame, segmenter::Part};
-use nsn_shard::{content::manifest::ShardEntry, live::entry_of};
-use std::{iter::from_fn, time::Instant};
+use nsn_shard::{
+    content::{ContentId, manifest::ShardEntry},
+    live::{FilmStatus, entry_of},
+    wire::Request,
+};
+use std::{
+    iter::from_fn,
+    time::{Duration, Instant},
+};
+
+const ACCOUNT: [u8; 32] = [1; 32];
+const VIDEO_CONFIG: &[u8] = b"\x01\x64\0\x1e\xff\xe1\0\x01a\x01\0\x01b";
 
 struct Stream {
     init_segment: Vec<u8>,
@@ -20,7 +34,7 @@ fn record(ends: &[u32], frame_len: usize) -> Vec<Stream> {
     let mut recorder = Recorder::default();
     recorder.on_connected(now);
     recorder.on_frame(Frame::Metadata { size: None, has_video: true, has_audio: false }, now);
-    recorder.on_frame(Frame::VideoConfig(b"\x01\x64\0\x1e\xff\xe1\0\x01a\x01\0\x01b".into()), now);
+    recorder.on_frame(Frame::VideoConfig(VIDEO_CONFIG.into()), now);
     for stamp in (0..ends.last().unwrap() * 1000).step_by(40) {
         if ends.iter().any(|end| end * 1000 == stamp) {
             recorder.end_stream(now);
@@ -32,7 +46,34 @@ fn record(ends: &[u32], frame_len: usize) -> Vec<Stream> {
         );
     }
     recorder.on_disconnected(now);
+    streams_of(&mut recorder)
+}
 
+/// A stream with 40 s of sound. The arguments are in seconds.
+fn record_with_sound(pictures_end: u32, key_interval: u32) -> Stream {
+    let now = Instant::now();
+    let mut recorder = Recorder::default();
+    recorder.on_connected(now);
+    recorder.on_frame(Frame::Metadata { size: None, has_video: true, has_audio: true }, now);
+    recorder.on_frame(Frame::VideoConfig(VIDEO_CONFIG.into()), now);
+
+    // AAC at 32 kHz has a frame every 32 ms.
+    recorder.on_frame(Frame::AudioConfig(vec![0x12, 0x90]), now);
+    for stamp in 0..40_000 {
+        if stamp % 40 == 0 && stamp < pictures_end * 1000 {
+            let is_key = stamp % (key_interval * 1000) == 0;
+            let data = vec![1; 100];
+            recorder.on_frame(Frame::Video { stamp, composition_offset: 0, is_key, data }, now);
+        }
+        if stamp % 32 == 0 {
+            recorder.on_frame(Frame::Audio { stamp, data: vec![1; 10] }, now);
+        }
+    }
+    recorder.on_disconnected(now);
+    streams_of(&mut recorder).remove(0)
+}
+
+fn streams_of(recorder: &mut Recorder) -> Vec<Stream> {
     let mut streams = Vec::new();
     for action in from_fn(|| recorder.poll_action()) {
         match action {
@@ -116,7 +157,11 @@ fn shards_join_parts_and_most_outlast_a_missed_one() {
 #[test]
 fn next_stream_of_an_encoder_begins_at_zero() {
     let streams = record(&[10, 20], 100);
-    assert_eq!(streams[1].parts[..8], streams[0].parts[..8]);
+    for (next, first) in streams[1].parts[..8].iter().zip(&streams[0].parts) {
+        // The sequence number, which goes on, ends at byte 24.
+        assert_eq!(next.bytes[24..], first.bytes[24..]);
+        assert_eq!(next.end.video, first.end.video);
+    }
     assert!(streams[1].film().file.is_some());
 }
 
@@ -139,4 +184,122 @@ fn damaged_picture_leaves_the_plain_form() {
         builder.add(entry_of(&part.bytes), &damaged).unwrap();
     }
     assert_eq!(*builder.finish("A").unwrap().manifest(), stream.film().plain);
+}
+
+#[test]
+fn first_boxes_suffice_for_the_plain_form() {
+    let stream = record(&[2], 100).remove(0);
+    let mut builder = FilmBuilder::new(stream.init_segment.clone().into()).unwrap();
+    for part in &stream.parts {
+        let len = u32::from_be_bytes(*part.bytes.first_chunk().unwrap());
+        builder.add(entry_of(&part.bytes), &part.bytes[..len as usize]).unwrap();
+    }
+    assert_eq!(*builder.finish("A").unwrap().manifest(), stream.film().plain);
+}
+
+#[test]
+fn still_screen_at_the_end_leaves_the_plain_form() {
+    assert!(record_with_sound(39, 2).film().file.is_some());
+    assert!(record_with_sound(35, 2).film().file.is_none());
+}
+
+#[test]
+fn rare_keyframes_leave_the_plain_form() {
+    assert!(record_with_sound(40, 29).film().file.is_some());
+    assert!(record_with_sound(40, 31).film().file.is_none());
+}
+
+#[test]
+fn start_without_a_keyframe_leaves_the_plain_form() {
+    let mut stream = record(&[20], 100).remove(0);
+    stream.parts.remove(0);
+    assert!(stream.film().file.is_none());
+}
+
+/// A sender with a film, as its super-node sees it.
+struct Offer {
+    sender: Sender,
+    live_key: [u8; 32],
+    now: Now,
+}
+
+impl Offer {
+    fn new(ids: FilmIds) -> Self {
+        let key = Keypair::generate();
+        let now = Now { instant: Instant::now(), unix_ms: 1 << 40 };
+        let mut offer = Self { live_key: key.public().to_bytes(), sender: Sender::new(key), now };
+        offer.sender.offer_film(first_head(ACCOUNT, now.unix_ms, entry_of(b"init")), ids, None);
+        offer.change_node();
+        offer
+    }
+
+    fn change_node(&mut self) {
+        self.sender.on_disconnected();
+        self.sender.on_connected(1_250_000, self.now.instant);
+    }
+
+    /// Answers the next request, and returns the id in it.
+    fn answer(&mut self, status: Option<&FilmStatus>) -> Option<ContentId> {
+        self.now.instant += Duration::from_secs(5);
+        let request = self.sender.film_request(self.now.instant)?;
+        let (Request::Film { content, .. } | Request::FilmFile { content, .. }) = request else {
+            return None;
+        };
+        self.sender.on_film_status(content, status, self.now.instant);
+        Some(content)
+    }
+
+    fn film_in_head(&mut self) -> Option<ContentId> {
+        let answer = self.sender.follow_answer(self.now);
+        Received::verify(answer, &ACCOUNT, Some(self.live_key), 0, self.now.unix_ms)
+            .unwrap()
+            .head
+            .film
+    }
+}
+
+#[test]
+fn head_names_a_film_file_only_to_a_node_that_has_it() {
+    let film = record(&[2], 100)[0].film();
+    let file = Some(film.file.as_ref().unwrap().manifest.id());
+    let mut offer = Offer::new(film.ids());
+
+    for status in [Some(&FilmStatus::Stored), None, Some(&FilmStatus::Stored)] {
+        assert_eq!(offer.film_in_head(), None);
+        assert_eq!(offer.answer(status), file);
+        assert_eq!(offer.answer(status), None);
+        assert_eq!(offer.film_in_head(), status.and(file));
+
+        offer.change_node();
+        assert_eq!(offer.sender.stored_film(), file);
+    }
+}
+
+#[test]
+fn full_node_is_offered_both_forms_in_turn() {
+    let film = record(&[2], 100)[0].film();
+    let file = film.file.as_ref().unwrap().manifest.id();
+    let mut offer = Offer::new(film.ids());
+
+    for id in [file, file, film.plain.id(), file, file] {
+        assert_eq!(offer.answer(Some(&FilmStatus::Failed("full".into()))), Some(id));
+    }
+    offer.answer(Some(&FilmStatus::Stored));
+    assert_eq!(offer.film_in_head(), Some(film.plain.id()));
+}
+
+#[test]
+fn form_of_an_earlier_run_stays() {
+    let film = record(&[2], 100)[0].film();
+    for (id, last) in [(film.plain.id(), Some(&FilmStatus::Stored)), (film.manifest().id(), None)] {
+        let mut ids = film.ids();
+        ids.choose(id);
+        let mut offer = Offer::new(ids);
+
+        for _ in 0..4 {
+            assert_eq!(offer.answer(Some(&FilmStatus::Failed("full".into()))), Some(id));
+        }
+        offer.answer(last);
+        assert_eq!(offer.sender.stored_film(), Some(id));
+    }
 }

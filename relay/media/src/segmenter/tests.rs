@@ -129,7 +129,7 @@ impl Recording {
         let mut index = RecordingIndex::new(&self.init_segment).unwrap();
         let mut bytes = self.init_segment.clone();
         for part in &self.parts {
-            index.add(&part.bytes).unwrap();
+            index.add(&part.bytes, part.bytes.len() as u64).unwrap();
             bytes.extend(&part.bytes);
         }
         let film = [index.finish().unwrap().index, bytes].concat();
@@ -428,14 +428,6 @@ fn long_frames_without_audio_state_their_duration() {
     let studio = Studio::of(paced_frames(&[1000], None));
     let durations = studio.recordings[0].parts.iter().map(|part| part.millis);
     assert_eq!(durations.collect::<Vec<_>>(), [1000; 15]);
-}
-
-#[test]
-fn renumbered_part_has_the_new_number_in_its_header() {
-    let mut part = Studio::of(Encoder::tidy().frames()).recordings[0].parts[9].clone();
-    part.renumber(1);
-    assert_eq!(part.end.number, 1);
-    assert_is_one_numbered_fragment(&part);
 }
 
 #[test]
