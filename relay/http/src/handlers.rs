@@ -79,6 +79,7 @@ impl Front {
             failure_response(&failure)
         });
         let urgency = match response.status() {
+            _ if response.extensions().get::<live::SenderPause>().is_some() => None,
             StatusCode::SERVICE_UNAVAILABLE => Some(Urgency::Full),
             StatusCode::BAD_GATEWAY => Some(Urgency::NoSource),
             _ => None,

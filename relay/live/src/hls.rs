@@ -123,7 +123,14 @@ impl Playlist {
     }
 
     const fn empty(open: Segment, is_low_latency: bool) -> Self {
-        Self { complete: VecDeque::new(), open, is_ended: false, is_low_latency, last_dependent: None, peak_rate: 0 }
+        Self {
+            complete: VecDeque::new(),
+            open,
+            is_ended: false,
+            is_low_latency,
+            last_dependent: None,
+            peak_rate: 0,
+        }
     }
 
     fn add(&mut self, part: &PartEntry) {

@@ -54,6 +54,10 @@ const NSN_FIRST_PART: HeaderName = HeaderName::from_static("nsn-first-part");
 /// The id that Apple's players send with all requests of one playback.
 const PLAYBACK_SESSION: HeaderName = HeaderName::from_static("x-playback-session-id");
 
+/// Marks a refusal that a partner would give too.
+#[derive(Clone)]
+pub(crate) struct SenderPause;
+
 /// Answers a request below `/v1/live/ADDRESS`.
 pub(crate) async fn answer<B>(
     client: &Client,
@@ -70,32 +74,30 @@ pub(crate) async fn answer<B>(
 
     let gateway = client.gateway.clone();
     let watch = Watch { viewer: gateway.watch(address).await.map_err(Failure::Refused)?, gateway };
-    if matches!(path, LivePath::Playlist { .. } | LivePath::Parts { .. }) {
-        watch
-            .viewer
-            .count_poll([USER_AGENT, PLAYBACK_SESSION].map(|name| request.headers().get(name)));
-    }
-
     let reader = match path {
         LivePath::Head { after } => return head(&watch, after).await,
         LivePath::Status => return Ok(json(&watch.viewer.status().ok_or(Failure::NotLive)?)),
         LivePath::Master => return multivariant_playlist(&watch, address).await,
         LivePath::Playlist { stream } => return media_playlist(&watch, request, stream).await,
         LivePath::InitSegment { stream } => {
-            let window = watch.find(|it| it.head.stream == stream).await?;
+            let window = watch.find_of(stream, |_| true).await?;
             Reader::new(watch, [window.head.init_segment].into(), None)
         }
         LivePath::Parts { stream, first, end } => {
-            let window = watch.find(|it| it.head.stream == stream && it.head.end() >= end).await?;
-            if !(window.start..end).contains(&first) {
+            let window =
+                watch.find_of(stream, |it| it.head.end() >= end || it.head.is_ended).await?;
+            if end > window.head.end() || !(window.start..end).contains(&first) {
                 return Err(Failure::NoPart);
             }
+
+            watch.count_poll(request);
             let parts = window.head.parts_from(first).take_while(|(number, _)| *number < end);
             Reader::new(watch, parts.map(|(_, part)| part.shard).collect(), None)
         }
         LivePath::Endless => {
             let from = query(request.uri(), "from").and_then(|number| number.parse().ok());
-            Reader::endless(watch, from).await?
+            let stream = query(request.uri(), "stream").and_then(|id| id.parse().ok());
+            Reader::endless(watch, stream, from).await?
         }
     };
     Ok(media_response(reader, client, entry))
@@ -128,15 +130,19 @@ async fn media_playlist<B>(
     request: &Request<B>,
     stream: u64,
 ) -> Result<Response<ResponseBody>, Failure> {
-    let is_listed = |window: &Window| window.head.stream == stream && !window.playlist.is_empty();
-    watch.find(is_listed).await?;
+    let is_listed = |window: &Window| !window.playlist.is_empty();
+    watch.find_of(stream, is_listed).await?;
+    watch.count_poll(request);
 
     let uri = request.uri();
     let directives = Directives { segment: query(uri, "_HLS_msn"), part: query(uri, "_HLS_part") };
-    let unblocked =
-        watch.find(|it| is_listed(it) && it.playlist.satisfies(&directives) != Ok(false));
+    let unblocked = watch
+        .find_of(stream, |it| is_listed(it) && it.playlist.satisfies(&directives) != Ok(false));
     let Ok(window) = timeout(RELOAD_TIMEOUT, unblocked).await else {
-        return Ok(text(StatusCode::SERVICE_UNAVAILABLE, "the stream has paused; try again soon"));
+        let mut response =
+            text(StatusCode::SERVICE_UNAVAILABLE, "the stream has paused; try again soon");
+        response.extensions_mut().insert(SenderPause);
+        return Ok(response);
     };
     let window = window?;
     if let Err(error) = window.playlist.satisfies(&directives) {
@@ -197,6 +203,24 @@ impl Watch {
             .map_err(|it| ReadError::Refused(self.gateway.refuse(it)))
     }
 
+    /// Counts the player that has sent this request as a viewer.
+    fn count_poll<B>(&self, request: &Request<B>) {
+        self.viewer
+            .count_poll([USER_AGENT, PLAYBACK_SESSION].map(|name| request.headers().get(name)));
+    }
+
+    /// Like [`Self::find`], for one stream. It fails as soon as a later one has begun.
+    async fn find_of(
+        &self,
+        stream: u64,
+        is_wanted: impl Fn(&Window) -> bool,
+    ) -> Result<Arc<Window>, Failure> {
+        let window = self
+            .find(|it| it.head.stream > stream || (it.head.stream == stream && is_wanted(it)))
+            .await?;
+        if window.head.stream == stream { Ok(window) } else { Err(Failure::NotLive) }
+    }
+
     /// The first window that `is_wanted` accepts.
     async fn find(&self, is_wanted: impl Fn(&Window) -> bool) -> Result<Arc<Window>, Failure> {
         let began = Instant::now();
@@ -233,9 +257,17 @@ impl Reader {
     }
 
     /// Reads the stream from the part `from` on if that is possible, and otherwise from its newest keyframe.
-    async fn endless(mut watch: Watch, from: Option<u32>) -> Result<Self, Failure> {
+    async fn endless(
+        mut watch: Watch,
+        stream: Option<u64>,
+        from: Option<u32>,
+    ) -> Result<Self, Failure> {
         let resumed = |window: &Window| from.filter(|number| window.can_resume_at(*number));
-        let window = watch.find(|it| !it.head.is_ended || resumed(it).is_some()).await?;
+        let has_parts = |window: &Window| !window.head.is_ended || resumed(window).is_some();
+        let window = match stream {
+            Some(stream) => watch.find_of(stream, has_parts).await?,
+            None => watch.find(has_parts).await?,
+        };
         watch.viewer.count_while_open();
 
         let next = resumed(&window).or_else(|| window.newest_key());

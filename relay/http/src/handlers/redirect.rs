@@ -99,12 +99,11 @@ impl Front {
 
         let partner = partners.choose((&subject, SourcePrefix::from_ip(viewer)), urgency)?;
         let path = request.uri().path().trim_start_matches('/');
-        let query = request.uri().query().map(|query| format!("{query}&")).unwrap_or_default();
+        let query = query_at_partner(request.uri().query().unwrap_or_default());
         // Browsers keep a fragment unless the new address has one. This drops a key behind the wrong path.
         let is_player = matches!(route(request.uri()), Ok(Route::Page(Page::Player { .. })));
         let fragment = if is_player { "#" } else { "" };
-        let location =
-            HeaderValue::try_from(format!("{partner}/{path}?{query}{VIA}=1{fragment}")).ok()?;
+        let location = HeaderValue::try_from(format!("{partner}/{path}?{query}{fragment}")).ok()?;
 
         let mut response =
             text(StatusCode::TEMPORARY_REDIRECT, &format!("{partner} serves it now"));
@@ -112,6 +111,12 @@ impl Front {
         self.metrics.redirects_total.inc();
         Some(response)
     }
+}
+
+/// The query of a redirect. It lacks the directives of HLS, since a partner may number the segments differently.
+fn query_at_partner(query: &str) -> String {
+    let kept = query.split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("_HLS_"));
+    kept.flat_map(|pair| [pair, "&"]).chain([VIA, "=1"]).collect()
 }
 
 /// Fails unless this node would show the subject, and any relay can find it.
@@ -145,10 +150,6 @@ fn movable(request: &Request<()>) -> Option<Movable> {
             (Subject::Film(FilmRef::Id(id)), is_whole && part.is_none_or(|name| name == PLAYLIST))
         }
         Route::Live(_, LivePath::Head { .. }) => return None,
-        // A partner may number the segments differently.
-        Route::Live(_, LivePath::Playlist { .. }) if query(request.uri(), "_HLS_msn").is_some() => {
-            return None;
-        }
         Route::Live(address, path) => {
             (Subject::Channel(address), matches!(path, LivePath::Endless | LivePath::Master))
         }
@@ -178,6 +179,13 @@ mod tests {
     }
 
     #[test]
+    fn blocking_reload_moves_without_its_directives() {
+        assert_eq!(is_start("/v1/live/5F/1/live.m3u8?_HLS_msn=7", &[]), Some(false));
+        assert_eq!(query_at_partner("_HLS_msn=7&parts=0&_HLS_part=1"), "parts=0&via=1");
+        assert_eq!(query_at_partner(""), "via=1");
+    }
+
+    #[test]
     fn seeks_and_segments_are_no_starts() {
         for path in [
             "/watch/ID",
@@ -195,14 +203,9 @@ mod tests {
 
     #[test]
     fn requests_for_this_node_stay() {
-        for path in [
-            "/health",
-            "/v1/relays",
-            "/v1/shard/ID",
-            "/web/player.js",
-            "/watch/ID?t=3&via=1",
-            "/v1/live/5F/1/live.m3u8?_HLS_msn=7",
-        ] {
+        for path in
+            ["/health", "/v1/relays", "/v1/shard/ID", "/web/player.js", "/watch/ID?t=3&via=1"]
+        {
             assert_eq!(is_start(path, &[]), None, "{path}");
         }
         assert_eq!(is_start("/v1/content/ID", &[("cache-control", "only-if-cached")]), None);

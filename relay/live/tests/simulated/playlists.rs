@@ -156,7 +156,10 @@ fn check_encoder(keyframes: Vec<u32>, part_target: Option<u16>) {
 
         let millis: u64 = segments.iter().map(|segment| segment.millis).sum();
         assert!(segments[0].first == 0 || (millis >= 6000 && segments.len() >= 6), "Apple 8.11");
-        assert!(world.now.unix_ms.abs_diff(newest.unix_ms + newest.millis) <= 3000, "RFC 6.2.1, Apple 8.5");
+        assert!(
+            world.now.unix_ms.abs_diff(newest.unix_ms + newest.millis) <= 3000,
+            "RFC 6.2.1, Apple 8.5"
+        );
 
         let variants = stream.playlist().multivariant("A", &window.head, &Description::default());
         let parts =
@@ -244,7 +247,11 @@ fn shortened_playlist_has_three_target_durations() {
 fn new_players_get_parts_only_while_segments_begin_with_keyframes() {
     let offers_parts = |stream: &Stream| {
         let text = stream.playlist().multivariant("A", &stream.head, &Description::default());
-        assert_ne!(text.contains("INDEPENDENT-SEGMENTS"), text.ends_with("?parts=0\n"), "Apple 9.12");
+        assert_ne!(
+            text.contains("INDEPENDENT-SEGMENTS"),
+            text.ends_with("?parts=0\n"),
+            "Apple 9.12"
+        );
         text.ends_with("live.m3u8\n")
     };
 

@@ -92,6 +92,7 @@ test('the endless response begins at a part that is held or due', async () => {
     const others = await Promise.all(['', 'from=x', 'from=-1', `from=${number + 1000}`].map(firstPart));
     const next = await nextPart();
     assert.ok(others.every((first) => first >= number && first < next.number), String(others));
+    assert.equal((await fetch(`${node.url}/v1/live/${ALICE}.mp4?from=${number}&stream=1`)).status, 404);
 });
 
 test('a reload and the hinted part wait for that part', async () => {
