@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { StallDetector } from '../src/playback/failover.js';
 import { parseFilm, parseMedia } from '../src/playback/playlist.js';
-import { chooseQuality, RateMeter, shouldAbandon } from '../src/playback/quality.js';
+import { chooseQuality, Probe, RateMeter, shouldAbandon } from '../src/playback/quality.js';
 import { resumeWhenStuck } from '../src/playback/stall.js';
 
 /** How often a film of 60 s is paused within ten seconds in which it advances at `speed`. */
@@ -69,4 +69,11 @@ test('the recent rate forgets a fast beginning', () => {
     assert.equal(meter.recent(100), undefined);
     for (let now = 200; now <= 1000; now += 100) meter.add(1000, now);
     assert.equal(meter.recent(1000), 80_000);
+});
+
+test('a probe counts neither the round trip nor an incomplete group', () => {
+    const probe = new Probe(0);
+    assert.equal(probe.rate(500), undefined);
+    for (const now of [600, 710, 820]) probe.add(13_750, now);
+    assert.equal(Math.round(probe.rate(900) / 1e4), 100);
 });

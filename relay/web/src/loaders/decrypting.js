@@ -32,6 +32,7 @@ export class DecryptingLoader {
         this.film = film;
         this.options = options;
         this.relays = options.relays;
+        this.rate = film.rate;
     }
 
     /** @type {(path: string) => Promise<Readable | undefined>} */

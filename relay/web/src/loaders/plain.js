@@ -14,6 +14,7 @@
  * @property {(range: ByteRange, signal: AbortSignal, onTransfer?: OnTransfer) => AsyncGenerator<Octets, void>} read
  * @property {(path: string) => Promise<string>} address An address from which the browser loads a file itself.
  * @property {Relays | undefined} [relays] Its relays, if the player has to leave a slow one.
+ * @property {number | undefined} [rate] The rate of the connection in bit/s, if it has measured that already.
  * @property {boolean} [isDirect] Whether its addresses name a relay. The player then also has to leave one that fails.
  */
 import { NsnError } from '../error.js';

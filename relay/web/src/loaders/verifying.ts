@@ -1,6 +1,7 @@
 /** Reads a content from relays, verifies it, and goes on at the next relay when one fails. */
 
 import { readManifest, type Manifest, type Shard } from '../manifest.js';
+import { Probe } from '../playback/quality.js';
 import { Attempts, PLAY_PATIENCE, Reporter, START_PATIENCE, type Observer } from '../relays/attempts.js';
 import type { Relay } from '../relays/pool.js';
 import type { Relays } from '../relays/relays.js';
@@ -16,6 +17,9 @@ import type { Readable } from './parts.js';
  * of it for nothing when the viewer seeks.
  */
 const PIECE = 128;
+
+/** Milliseconds that an answer is assumed to take at least. The first one may come from the browser's cache. */
+const MIN_LATENCY = 100;
 
 /** Manifests that are kept; each has some 200 bytes for a megabyte of film. */
 const MAX_MANIFESTS = 50;
@@ -60,6 +64,12 @@ function* pieces(manifest: Manifest, start: number, end: number): Generator<Piec
     }
 }
 
+/** The bytes that arrive while a relay answers a request. */
+function bytesPerRoundTrip({ began, first, bits, duration }: Probe): number {
+    const latency = Math.max(MIN_LATENCY, (first?.at ?? began) - began);
+    return ((bits / 8) * latency) / Math.max(duration, latency);
+}
+
 export class VerifyingLoader {
     readonly reporter: Reporter;
     /** The first groups of the content, which come with its manifest. */
@@ -102,7 +112,10 @@ export class VerifyingLoader {
         return { type: manifest.type, size: manifest.total, read: (...range) => this.read(manifest, ...range) };
     }
 
-    /** The next piece is requested when half of one is read, so that the player does not wait for a round trip between them. */
+    /**
+     * The next piece is requested about a round trip before one ends, so that the player does not wait between them. An earlier
+     * request would take the line from the bytes that are needed first.
+     */
     private async *read(manifest: Manifest, start: number, end: number, signal: AbortSignal, onTransfer?: OnTransfer): AsyncGenerator<Octets, void> {
         const reading = childOf(signal);
         const rest = pieces(manifest, start, end);
@@ -111,15 +124,17 @@ export class VerifyingLoader {
             return done === true ? undefined : { ...value, groups: prefetch(this.groups(value, reading.signal)) };
         };
 
+        const probe = new Probe(performance.now());
         try {
             for (let piece = open(); piece; ) {
                 let next: OpenPiece | undefined;
                 let at = piece.shard.offset + piece.from * GROUP;
-                const half = at + ((piece.to - piece.from) * GROUP) / 2;
+                const lastGroupAt = piece.shard.offset + (piece.to - 1) * GROUP;
                 for await (const { bytes, relay } of piece.groups) {
                     this.reporter.reportDelivery(relay);
                     onTransfer?.(bytes.length);
-                    if (at >= half) next ??= open();
+                    probe.add(bytes.length, performance.now());
+                    if (lastGroupAt - at <= bytesPerRoundTrip(probe)) next ??= open();
                     yield bytes.subarray(Math.max(0, start - at), Math.min(bytes.length, end - at));
                     at += bytes.length;
                 }

@@ -318,7 +318,7 @@ async function addPlayer(isChosen) {
 async function openFilm(address) {
     // A partner's page has its own scripts and partners.
     const html = await fetch(address, { redirect: 'error' }).then((answer) => answer.text(), () => '');
-    const { title, head, body } = new DOMParser().parseFromString(html, 'text/html');
+    const { title, body } = new DOMParser().parseFromString(html, 'text/html');
     if (!body.classList.contains('watch')) return location.assign(address);
     page.abort();
     page = new AbortController();
@@ -329,7 +329,6 @@ async function openFilm(address) {
     history.pushState(null, '', address);
     shown = location.pathname;
     document.title = title;
-    document.head.append(...head.querySelectorAll('[rel=modulepreload]'));
     document.body.className = body.className;
     document.body.innerHTML = body.innerHTML;
     scrollTo(0, 0);

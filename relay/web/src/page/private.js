@@ -114,7 +114,7 @@ async function start() {
     const plain = new PlainLoader(relays, { onOutage });
     /** @type {import('../loaders/parts.js').Read} */
     const read = (start, end, ...rest) => plain.read({ path: id, start, end }, ...rest);
-    const film = await decrypt(await plain.size(id, forever), read, key, forever);
+    const film = await decrypt(plain.size(id, forever), read, key, forever);
     showTexts(film);
 
     const loader = new DecryptingLoader(film, { worker: WORKER, signal: forever, onError, relays });

@@ -48,6 +48,8 @@ class Feed {
     /** The rendition whose init segment the buffer has. @type {Rendition | undefined} */
     current;
     isComplete = false;
+    /** Measures the connection during a segment of pictures. The sound shares that, so its bytes count too. */
+    meter = new RateMeter(0);
 
     /**
      * @param {Playback} playback
@@ -125,11 +127,13 @@ class Feed {
         this.isComplete = !segment;
         if (!segment || (this.offset !== undefined && until + this.offset > video.currentTime + this.goal())) return false;
 
-        const meter = new RateMeter(performance.now());
+        const meter = (this.meter = new RateMeter(performance.now()));
+        let received = 0;
         /** @param {number} length */
         const onTransfer = (length) => {
-            meter.add(length, performance.now());
-            this.abandonIfLate(rendition, segment, meter);
+            received += length;
+            (this.pictures ?? this).meter.add(length, performance.now());
+            if (!this.pictures) this.abandonIfLate(rendition, segment, received);
         };
         const index = rendition === this.current ? undefined : prefetch(renditions.loader.read(init, signal));
         const pieces = prefetch(renditions.loader.read(segment.range, signal, onTransfer));
@@ -143,7 +147,7 @@ class Feed {
         await this.append(pieces, signal);
 
         // Segments of sound are too short for a measurement.
-        if (!this.pictures && meter.bits > 0) renditions.rate = nextEstimate(renditions.rate, meter.mean(performance.now()));
+        if (!this.pictures && received > 0) renditions.rate = nextEstimate(renditions.rate, meter.mean(performance.now()));
         const [first] = spans(buffer.buffered);
         this.offset ??= first ? first.start - segment.start : 0;
         this.until = segment.end;
@@ -154,15 +158,15 @@ class Feed {
      * Changes to a smaller quality before the buffer runs empty.
      * @param {Rendition} rendition
      * @param {Segment} segment
-     * @param {RateMeter} meter
+     * @param {number} received Bytes of it so far.
      */
-    abandonIfLate(rendition, segment, meter) {
-        const rate = meter.recent(performance.now());
+    abandonIfLate(rendition, segment, received) {
+        const rate = this.meter.recent(performance.now());
         if (rate === undefined) return;
 
         const other = this.renditionAt(rate);
         const length = segment.range.end - segment.range.start;
-        const bits = { missing: 8 * length - meter.bits, instead: other.average * (segment.end - segment.start) };
+        const bits = { missing: 8 * (length - received), instead: other.average * (segment.end - segment.start) };
         if (other.peak >= rendition.peak || !shouldAbandon(bits, rate, this.buffered())) return;
         this.renditions.rate = rate;
         this.restart();

@@ -72,3 +72,38 @@ export class RateMeter {
         return first && first.at <= now - WINDOW ? (1000 * (this.bits - first.bits)) / (now - first.at) : undefined;
     }
 }
+
+/** Milliseconds of arriving data that suffice for a first estimate. */
+export const PROBE_TIME = 300;
+
+/** Measures a connection with one short response. Times are milliseconds. */
+export class Probe {
+    bits = 0;
+    /** The first arrival. The time before it is mostly the round trip. @type {{ at: number, bits: number } | undefined} */
+    first;
+    /** Time from the first arrival to the last one. */
+    duration = 0;
+
+    /** @param {number} began Time of the request. */
+    constructor(began) {
+        this.began = began;
+    }
+
+    /** @type {(bytes: number, now: number) => void} */
+    add(bytes, now) {
+        this.bits += 8 * bytes;
+        this.first ??= { at: now, bits: this.bits };
+        this.duration = now - this.first.at;
+    }
+
+    /** In bit/s; unset without data. @type {(now: number) => number | undefined} */
+    rate(now) {
+        const { first, bits } = this;
+        if (!first) return undefined;
+
+        // Verified bytes arrive in groups, so the time after the last one counts only if it is long.
+        const duration = Math.max(this.duration, (now - first.at) / 2);
+        // A fast connection delivers all at once.
+        return 1000 * Math.max((bits - first.bits) / (duration + 1), bits / (now - this.began + 1));
+    }
+}

@@ -5,11 +5,10 @@
  */
 import { childOf } from '../tasks.js';
 import { parseMedia } from './playlist.js';
-import { RateMeter } from './quality.js';
+import { Probe, PROBE_TIME } from './quality.js';
 
-/** Maximum bytes and milliseconds with which the connection is measured before the first segment. */
+/** Maximum bytes with which the connection is measured before the first segment. */
 const PROBE_LENGTH = 256 * 1024;
-const PROBE_TIME = 300;
 
 /** Rate of a connection that was not measured, in bit/s. */
 const ASSUMED_RATE = 5e6;
@@ -46,19 +45,14 @@ export class Renditions {
 
     /** @type {(path: string) => Promise<void>} */
     async measure(path) {
+        if (this.loader.rate) return void (this.rate = this.loader.rate);
+
         const enough = childOf(this.signal);
-        // The time until the first bytes is mostly the round trip, but a fast connection delivers all with them.
-        const whole = new RateMeter(performance.now());
-        /** @type {RateMeter | undefined} */
-        let rest;
+        const probe = new Probe(performance.now());
         /** @param {number} length */
         const onTransfer = (length) => {
-            const now = performance.now();
-            whole.add(length, now);
-            if (rest) return rest.add(length, now);
-
-            rest = new RateMeter(now);
-            setTimeout(() => enough.abort(), PROBE_TIME);
+            if (!probe.first) setTimeout(() => enough.abort(), PROBE_TIME);
+            probe.add(length, performance.now());
         };
 
         try {
@@ -66,6 +60,6 @@ export class Renditions {
         } catch {
             // The time is up. Any other failure is reported by the first segment.
         }
-        if (rest) this.rate = Math.max(whole.mean(performance.now()), rest.mean(performance.now()));
+        this.rate = probe.rate(performance.now()) ?? this.rate;
     }
 }

@@ -2,8 +2,9 @@
  * Reads any range of a private film. Each record is authenticated before any of its bytes is returned.
  * @import { Read, Readable } from '../loaders/parts.js'
  * @import { Octets, Preface } from './cipher.js'
- * @typedef {Preface & Readable} PrivateFilm
+ * @typedef {Preface & Readable & { rate: number | undefined }} PrivateFilm It has the connection's rate if that is slow.
  */
+import { Probe, PROBE_TIME } from '../playback/quality.js';
 import { cipherOf, DATA, HEADER, OVERHEAD, PREFACE, RECORD, SALT } from './cipher.js';
 
 /** Number of decrypted records that are kept. Playlists and segments share their first and last record with their neighbours. */
@@ -39,11 +40,17 @@ export async function collect(chunks, type = '') {
 }
 
 /**
- * Opens the `size` bytes of ciphertext that `read` delivers.
- * @type {(size: number, read: Read, key: string, signal: AbortSignal) => Promise<PrivateFilm>}
+ * Opens the ciphertext that `read` delivers. Its `total` length may arrive beside the first record.
+ * @type {(total: number | Promise<number>, read: Read, key: string, signal: AbortSignal) => Promise<PrivateFilm>}
  */
-export async function decrypt(size, read, key, signal) {
-    const head = new Uint8Array(await (await collect(read(0, Math.min(size, HEADER + RECORD), signal))).arrayBuffer());
+export async function decrypt(total, read, key, signal) {
+    // On a slow connection, the first record takes long enough to spare the player a measurement.
+    const probe = new Probe(performance.now());
+    const reading = collect(read(0, HEADER + RECORD, signal, (length) => probe.add(length, performance.now())));
+    const [size, beginning] = await Promise.all([total, reading]);
+    const rate = probe.duration >= PROBE_TIME ? probe.rate(performance.now()) : undefined;
+
+    const head = new Uint8Array(await beginning.arrayBuffer());
     const cipher = await cipherOf(key, head.slice(0, SALT));
     const records = Math.ceil((size - HEADER) / RECORD);
     const filmSize = size - HEADER - records * OVERHEAD - PREFACE;
@@ -63,6 +70,7 @@ export async function decrypt(size, read, key, signal) {
         title: String(title),
         description: String(description),
         size: filmSize,
+        rate,
         async *read(start, end, ownSignal, onTransfer) {
             let index = Math.floor((PREFACE + start) / DATA);
             // A range up to the end includes the last record, which proves that nothing was cut off.
