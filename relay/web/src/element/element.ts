@@ -269,7 +269,7 @@ export class NsnVideo extends Base {
             `:host{display:inline-block;position:relative;${size.join('')}}:host([hidden]){display:none}` +
                 'video{display:block;width:100%;height:100%}p:empty{display:none}' +
                 'p{position:absolute;inset:0 0 auto;margin:0;padding:1em;background:#000;color:#fff;text-align:center}' +
-                'button{position:absolute;top:1em;right:1em;padding:.5em 1em;border:0;border-radius:.4em;background:#c4170c;color:#fff;font:inherit}',
+                'button{position:absolute;top:.5em;right:.5em;padding:.3em .6em;border:0;border-radius:.4em;background:#c4170c;color:#fff;font:inherit}',
         );
     }
 }

@@ -14,6 +14,9 @@ const MAX_UNSTARTED = 12;
 const NEAR_END = 0.5;
 const JUMP_ERROR = 0.05;
 
+/** WebKitGTK turns the sound on when the speed changes, and then pauses a player that has started by itself. It only jumps. */
+const canChangeSpeed = () => !(navigator.vendor.startsWith('Apple') && navigator.platform.startsWith('Linux'));
+
 const now = () => performance.now() / 1000;
 
 export class LiveFeed {
@@ -103,7 +106,7 @@ export class LiveFeed {
         }
 
         // A speed that the viewer has chosen stays until the pacer needs another one.
-        if (pacer.speed !== this.speed) video.playbackRate = this.speed = pacer.speed;
+        if (pacer.speed !== this.speed && canChangeSpeed()) video.playbackRate = this.speed = pacer.speed;
     }
 
     /** @type {(time: number) => void} */

@@ -92,7 +92,9 @@ export async function makeCases(bytes, node, relay, playlist) {
             check(report, relays) {
                 isVerified(report);
                 assert.equal(report.sha256, sha256);
-                changes(report, relays);
+                // The first relay is never named if its first group is the wrong one.
+                assert.ok(relays[0].requests.some((path) => path.startsWith('/v1/shard/')));
+                assert.equal(report.events.findLast(({ type }) => type === 'nsn-relay').relay, relays[1].url);
             },
         },
         {

@@ -64,7 +64,12 @@ async function nextShow(options) {
 }
 
 /** Seconds by which the picture is late. There is none during a jump. @param {Viewer['browser']} browser */
-const delayOf = (browser) => until('a picture', () => withClock(browser).delay().then((delay) => Number.isFinite(delay) && delay));
+async function delayOf(browser) {
+    const read = () => until('a picture', () => withClock(browser).delay().then((delay) => Number.isFinite(delay) && delay));
+    // WebKitGTK may draw the picture of the reading before.
+    await read();
+    return read();
+}
 
 /** Asserts that it plays near live at once, and not after catching up. @type {(viewer: Viewer, what: string) => ReturnType<Viewer['look']>} */
 async function playsLive({ browser, plays }, what) {
@@ -126,7 +131,6 @@ for (const name of browsers()) {
             await viewer.play();
             await playsLive(viewer, 'the stream');
         });
-
 
         await context.test('a site that forbids blob: plays the stream', async () => {
             await browser.goto(await siteWithoutBlobs(src, node.url));

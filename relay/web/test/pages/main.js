@@ -7,7 +7,7 @@
 /* global axe, window */
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
-import { mkdtemp, readdir, readFile, writeFile } from 'node:fs/promises';
+import { mkdtemp, readFile, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
@@ -219,8 +219,8 @@ for (const name of browsers()) {
         await context.test('another file is downloaded at the first click', async () => {
             await open('');
             await browser.click(link('Programme'));
-            await until('the download', async () => (await readdir(downloads)).includes('Programme.pdf'));
-            assert.match(await readFile(join(downloads, 'Programme.pdf'), 'utf8'), /^%PDF/);
+            // Firefox creates the file before it has its bytes.
+            await until('the download', async () => (await readFile(join(downloads, 'Programme.pdf'), 'utf8')).startsWith('%PDF'));
         });
 
         if (name !== 'chromium') return;

@@ -35,6 +35,9 @@ async function serve(html, scripts, headers = {}) {
         const name = new URL(request.url, 'http://localhost').pathname.slice(1);
         if (name === '') return response.writeHead(200, { 'content-type': 'text/html', ...headers }).end(`<!doctype html><meta charset="utf-8">${html}`);
 
+        // A request for the worker gets here if the browser has not passed it on.
+        if (name.includes('/')) return response.writeHead(404).end();
+
         const script = await readFile(scripts[name] ?? inPackage(`dist/${name}`)).catch(() => undefined);
         response.writeHead(script ? 200 : 404, { 'content-type': 'text/javascript' }).end(script);
     });
