@@ -43,6 +43,13 @@ function moveAddresses() {
     if (field instanceof HTMLInputElement) field.value = isHome() ? field.defaultValue : locate(field.value);
 }
 
+/** Bit/s at which this script has arrived, its round trip included; 0 if it came from the cache. @type {() => number} */
+function rateOfThisScript() {
+    const [timing] = /** @type {PerformanceResourceTiming[]} */ (performance.getEntriesByName(import.meta.url));
+    // Browsers round these times to 1 ms.
+    return timing?.transferSize ? (8000 * timing.transferSize) / (timing.responseEnd - timing.requestStart + 1) : 0;
+}
+
 /** @type {(address: string) => string} */
 const pathOf = (address) => address.replace(/.*v1\/content\//, '');
 
@@ -71,8 +78,8 @@ export function playFilm(video, file, signal) {
     if (playlist) {
         video.preload = 'metadata';
         player.remote = locate(playlist);
+        if (isHome()) player.renditions.leastRate = rateOfThisScript();
         void player.playPlaylist(pathOf(playlist));
-        if ('qualities' in video.dataset) void player.renditions.probe(player.file);
     } else if (isHome()) {
         player.setMode('file');
     } else {

@@ -232,8 +232,10 @@ export async function feed(playback, choices) {
         if (source.readyState === 'open' && feeds.every((it) => it.isComplete && !it.buffer.updating)) source.endOfStream();
 
         // Tracks need not begin together, and browsers wait for what one of them does not have.
-        const isLoaded = feeds.every(({ until = -Infinity, offset = 0 }) => until + offset > now);
-        const next = spans(video.buffered).find(({ end }) => end > now);
+        const ends = feeds.map(({ until = -Infinity, offset = 0 }) => until + offset);
+        const isLoaded = Math.min(...ends) > now;
+        // What lies beyond was loaded before a jump back.
+        const next = spans(video.buffered).find(({ start, end }) => end > now && start < Math.max(...ends));
         const isInGap = isLoaded && !video.paused && next && next.start > now && video.readyState < video.HAVE_FUTURE_DATA;
         inGapSince = isInGap ? Math.min(inGapSince, performance.now()) : Infinity;
         if (isInGap && performance.now() > inGapSince + GAP_WAIT) video.currentTime = next.start + 0.001;

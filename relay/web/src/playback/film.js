@@ -173,7 +173,7 @@ export class FilmPlayer {
         this.resumeAt = Math.max(this.resumeAt ?? 0, film.start);
         this.setMode('playlist');
         await untilWanted(video, signal);
-        if (qualities.length > 1) await renditions.probe(this.file);
+        if (qualities.length > 1) await renditions.probe(this.file, qualities);
 
         /** @type {Choice} */
         const pictures = (rate, buffered) => qualities[this.quality] ?? chooseQuality(qualities, rate, buffered);

@@ -5,7 +5,7 @@
  */
 import { childOf } from '../tasks.js';
 import { parseMedia } from './playlist.js';
-import { Probe, PROBE_TIME } from './quality.js';
+import { chooseQuality, Probe, PROBE_TIME } from './quality.js';
 
 /** Maximum bytes with which the connection is measured before the first segment. */
 const PROBE_LENGTH = 256 * 1024;
@@ -16,6 +16,8 @@ const ASSUMED_RATE = 5e6;
 export class Renditions {
     /** The estimated rate of the connection, in bit/s. */
     rate = ASSUMED_RATE;
+    /** A rate that the connection is known to reach. */
+    leastRate = 0;
     /** @type {Map<Rendition, Promise<MediaPlaylist>>} */
     playlists = new Map();
     /** @type {Promise<void> | undefined} */
@@ -38,13 +40,17 @@ export class Renditions {
         return playlist;
     }
 
-    /** Measures the connection with the first bytes of a file, once. @type {(path: string) => Promise<void>} */
-    probe(path) {
-        return (this.probing ??= this.measure(path));
+    /**
+     * Measures the connection with the first bytes of a file, once, unless it is known to carry the best quality.
+     * @type {(path: string, qualities: Rendition[]) => Promise<void>}
+     */
+    probe(path, qualities) {
+        return (this.probing ??= this.measure(path, qualities));
     }
 
-    /** @type {(path: string) => Promise<void>} */
-    async measure(path) {
+    /** @type {(path: string, qualities: Rendition[]) => Promise<void>} */
+    async measure(path, qualities) {
+        if (chooseQuality(qualities, this.leastRate, 0) === qualities[0]) return void (this.rate = this.leastRate);
         if (this.loader.rate) return void (this.rate = this.loader.rate);
 
         const enough = childOf(this.signal);

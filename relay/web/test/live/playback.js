@@ -68,6 +68,7 @@ async function delayOf(browser) {
     const read = () => until('a picture', () => withClock(browser).delay().then((delay) => Number.isFinite(delay) && delay));
     // WebKitGTK may draw the picture of the reading before.
     await read();
+    await sleep(200);
     return read();
 }
 

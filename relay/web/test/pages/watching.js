@@ -75,7 +75,7 @@ export async function startViewer(context, name, downloads = folder) {
 
     /** Waits until it has played for some seconds from now on. @type {(what: string, seconds?: number) => Promise<State>} */
     const plays = async (what, seconds = 0.2) => {
-        const { time } = await state(what, ({ paused, seeking, buffered }) => !paused && !seeking && buffered.length > 0);
+        const { time } = await state(what, ({ paused, seeking, buffered, time }) => !paused && !seeking && (buffered.length > 0 || time > 0));
         return state(what, (now) => now.time > time + seconds && !now.seeking && !now.notice);
     };
 
