@@ -9,7 +9,7 @@
 #   scripts/live.sh recordings         recordings are film files
 #   scripts/live.sh compatibility      VLC, mpv, HLS libraries and the released element play a stream and its recording
 #                                      (two minutes; needs the repository's history)
-#   scripts/live.sh --long             all but `short`; also Firefox, an imitated iPhone, full disks, a lost sender, and
+#   scripts/live.sh --long             all but `short` and `playback`; also Firefox, an imitated iPhone, full disks, a lost sender, and
 #                                      the registration of films
 #
 # NSN_BROWSERS names other browsers for these tests, separated by commas: chromium, firefox, iphone.
@@ -61,7 +61,7 @@ case "${1:-}" in
     short | shows | hls | playback | recordings | compatibility) node --test --test-reporter=spec "test/live/$1.js" ;;
     --long)
         npm run --silent test:live
-        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,hls,playback,recordings,compatibility}.js
+        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,hls,recordings,compatibility}.js
         ;;
     *) npm run --silent test:live ;;
 esac
