@@ -46,9 +46,8 @@ export async function* verifiedGroups(
         const children = await bytes.read(64);
         check(hashParent(children, isRoot), expected);
         const left = leftLength(count);
-        const [one, other] = [children.slice(0, 32), children.slice(32)];
-        pending.push({ expected: other, first: first + left, count: count - left });
-        pending.push({ expected: one, first, count: left });
+        pending.push({ expected: children.slice(32), first: first + left, count: count - left });
+        pending.push({ expected: children.slice(0, 32), first, count: left });
     }
 }
 

@@ -98,6 +98,11 @@ export class Pool {
         return isFaster(best, current, now) || (!best.isBusy && isMuchNearer(best, current)) ? best : current;
     }
 
+    /** Whether any relay could be much nearer than the current one. @type {() => boolean} */
+    canApproach() {
+        return (this.current?.rtt ?? 0) > MIN_GAIN;
+    }
+
     /** Time without data after which a request fails. @type {() => number} */
     timeout() {
         const least = this.relays.length > 1 ? 0 : ONLY_RELAY_TIMEOUT;

@@ -18,6 +18,10 @@ const HANDICAP = 500;
 /** Milliseconds by which a silent relay is asked before the others, and for which it is awaited after them. */
 const HEAD_START = 300;
 
+/** Measurements of a relay's distance, and the milliseconds between them. A page that is still starting measures too much. */
+const SAMPLES = 4;
+const SAMPLE_INTERVAL = 600;
+
 /** Milliseconds between two looks at relays that are all in their backoff. */
 const LOOK = 100;
 
@@ -97,11 +101,17 @@ export class Relays extends EventTarget {
     /** Measures all relays on open connections, and changes to one that is much nearer. @type {() => Promise<void>} */
     async approach() {
         const { relays, current } = this.pool;
+        const present = current && ping(current).then(() => ping(current));
         /** @type {(relay: Relay) => Promise<void>} */
-        const measure = (relay) => ping(relay).then(() => ping(relay));
-        const present = current && measure(current);
-        const others = relays.filter((relay) => relay !== current);
-        await Promise.allSettled([present, ...others.map((relay) => Promise.all([present, measure(relay)]).then(() => this.next()))]);
+        const measure = async (relay) => {
+            await Promise.all([present, ping(relay)]);
+            for (let sample = 0; sample < SAMPLES && this.pool.canApproach(); sample++) {
+                await ping(relay);
+                await this.next();
+                await sleep(SAMPLE_INTERVAL);
+            }
+        };
+        await Promise.allSettled([present, ...relays.filter((relay) => relay !== current).map(measure)]);
     }
 
     /**

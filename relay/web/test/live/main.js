@@ -81,7 +81,8 @@ test('live', async (context) => {
     ]);
     const to = ['--to', first.address, '--to', second.address];
     let sender = await startSender('sender', near, '--account', 'account.key', '--name', NAME, ...to);
-    const [socket, reported] = [new WebSocket(near.ws), []];
+    const socket = new WebSocket(near.ws);
+    const reported = [];
     await once(socket, 'open');
     socket.onmessage = ({ data }) => reported.push(JSON.parse(data).params?.result.event);
     socket.send(JSON.stringify({ jsonrpc: '2.0', id: 1, method: 'live_v1_subscribe' }));
