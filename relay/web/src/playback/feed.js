@@ -47,6 +47,8 @@ class Feed {
     offset;
     /** The rendition whose init segment the buffer has. @type {Rendition | undefined} */
     current;
+    /** Time in the playlist at which the last requested segment begins. */
+    lastStart = 0;
     isComplete = false;
     /** Measures the connection during a segment of pictures. The sound shares that, so its bytes count too. */
     meter = new RateMeter(0);
@@ -115,6 +117,20 @@ class Feed {
         }
     }
 
+    /** Makes the buffer forget an incomplete segment, and its position in the film. It keeps its media. */
+    resetParser() {
+        if (this.playback.source.readyState === 'open') this.buffer.abort();
+        // After that, WebKitGTK drops all segments until it gets an init segment.
+        this.current = undefined;
+    }
+
+    /** Prepares the buffer for an earlier segment. WebKitGTK drops sound that lies before the first segment since the last reset. */
+    rewind() {
+        // This opens the source again, which a reset needs.
+        if (this.playback.source.readyState === 'ended') this.buffer.timestampOffset = 0;
+        this.resetParser();
+    }
+
     /** Loads the next segment. Returns false if none is needed now. @param {AbortSignal} signal */
     async step(signal) {
         const { video, buffer, renditions } = this;
@@ -126,6 +142,9 @@ class Feed {
         const segment = segments.find(({ end }) => end > until + 0.01);
         this.isComplete = !segment;
         if (!segment || (this.offset !== undefined && until + this.offset > video.currentTime + this.goal())) return false;
+
+        if (segment.start < this.lastStart) this.rewind();
+        this.lastStart = segment.start;
 
         const meter = (this.meter = new RateMeter(performance.now()));
         let received = 0;
@@ -194,9 +213,7 @@ class Feed {
                 }
                 onStep();
             } catch (error) {
-                if (source.readyState === 'open') this.buffer.abort();
-                // After that, WebKitGTK drops all segments until it gets an init segment.
-                this.current = undefined;
+                this.resetParser();
                 // The browser frees what was played when its buffer is full.
                 const isFailure = isRunning() && !loading.signal.aborted && !isFull(error);
                 if (isFailure && ++failures > 1) onOutage(error);
