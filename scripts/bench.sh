@@ -5,7 +5,7 @@
 #   scripts/bench.sh [GROUP] [NAME ...] [--quick] [--compare FILE]
 #   scripts/bench.sh --check [NAME ...]
 #
-#   GROUP           chain, overlay, dht, relay, web, keep, nat, line, or all [default: all]
+#   GROUP           chain, overlay, dht, relay, web, keep, nat, line, scale, or all [default: all]
 #   NAME            run only the benchmarks whose names begin with it, such as chain.feed
 #   --quick         run smaller benchmarks, under two minutes per group
 #   --compare FILE  compare the results with the output of an earlier run, on standard error
@@ -17,6 +17,7 @@
 # web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
 # (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
 # and address changes run one kind of NAT. line needs root too, and takes an hour with --quick.
+# scale (scripts/scale.sh) needs root, FUSE and loop devices.
 #
 # A missed target is not an error. Exit status 1 means that a benchmark could not run or that --check found
 # a worse result, 2 that no benchmark matches. docs/benchmarks.md explains the results.
@@ -36,7 +37,8 @@ keep="nsn-placement:placement:keep.assign,keep.churn pallet-catalogue:year:keep.
     nsn-load:keep:keep.announce,keep.slots_missed"
 nat="nsn-testnet:nat:nat.leak,nat.dial100_s"
 line=
-groups="chain overlay dht relay web keep nat line"
+scale=
+groups="chain overlay dht relay web keep nat line scale"
 
 # Cells of the NAT matrix that --quick runs, with and without STUN, of 81. They are in one row,
 # which shares its super-node.
@@ -57,7 +59,7 @@ check=
 # With the features of the whole workspace, so that all groups share one build of the dependencies.
 build=(--workspace --release)
 [ $# -eq 0 ] || case "$1" in
-    chain | overlay | dht | relay | web | keep | nat | line | all)
+    chain | overlay | dht | relay | web | keep | nat | line | scale | all)
         group=$1
         shift
         ;;
@@ -75,7 +77,7 @@ while [ $# -gt 0 ]; do
             usage
             exit
             ;;
-        chain.* | overlay.* | dht.* | relay.* | web.* | keep.* | nat.* | line.*) names+=("$1") ;;
+        chain.* | overlay.* | dht.* | relay.* | web.* | keep.* | nat.* | line.* | scale.*) names+=("$1") ;;
         *)
             say "unknown benchmark or option: $1"
             usage >&2
@@ -282,6 +284,7 @@ for each in $groups; do
     [ "$each" != relay ] || run_cases relay.live_viewers scripts/live.sh viewers ${quick[@]+45}
     [ "$each" != nat ] || run_nat
     [ "$each" != line ] || run_lines
+    [ "$each" != scale ] || run_cases scale scripts/scale.sh ${quick[@]+"${quick[@]}"}
 done
 
 worse=

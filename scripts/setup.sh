@@ -15,6 +15,7 @@
 #   --browsers     Firefox and WebKitGTK
 #   --nat          what makes the NATs of scripts/natlab.sh
 #   --natlab       those of --nat, routers with UPnP, Caddy and Pebble for ACME, and strace, faketime and locales for faults
+#   --scale        nginx, and FUSE and the tools of ext4 for the model disk of scripts/scale.sh
 #   --zombienet    Node.js and zombienet
 #   --monitoring   Prometheus and Alertmanager
 #   --book         mdBook, which scripts/book.sh builds the manual with
@@ -55,7 +56,7 @@ while [ $# -gt 0 ]; do
     case "$1" in
         --check) check=yes ;;
         --build) unset 'wanted[runner]' ;;
-        --tests | --npm | --chromium | --web | --browsers | --nat | --natlab) wanted[${1#--}]=yes ;;
+        --tests | --npm | --chromium | --web | --browsers | --nat | --natlab | --scale) wanted[${1#--}]=yes ;;
         --zombienet | --monitoring | --book | --package | --lint | --deny) wanted[${1#--}]=yes ;;
         --wasm-libs)
             [ $# -ge 2 ] || die "--wasm-libs needs a folder" "$(usage)"
