@@ -20,13 +20,15 @@ from scale import clients
 from scale.sparse import blob_id, blob_path
 from scale.stores import FOLDERS, Store, fill, random_film
 
-# More than `store.open_files`, so that each request opens a file.
-FILMS = 320
+FILMS = 64
+# With so few films, these settings make each request open a file, as it does in a large library.
+SETTINGS = "shards.cache.memory = 0\nshards.store.open_files = 8\n"
 # Small films saturate the disk with seeks, which cost no CPU time.
 FILM_BYTES = 96 * 1024
 # Four times `store.parallel`.
 VIEWERS = 32
 PAUSE_SECONDS = 0.005
+ROUND_SECONDS = 5
 # The share of the time from which the disk counts as saturated.
 SATURATED = 0.7
 TARGET_RATIO = 2
@@ -75,9 +77,9 @@ def saturating(films: list[Film]) -> Iterator[None]:
 
 
 def time_hits(films: Iterator[Film], link: Link) -> list[float]:
-    """The milliseconds of one hit after the other, for five seconds."""
+    """The milliseconds of one hit after the other, for one round."""
     times = []
-    end = time.monotonic() + 5
+    end = time.monotonic() + ROUND_SECONDS
     with clients.connect(link) as connection:
         while time.monotonic() < end:
             times.append(next(films).read_cold(connection))
@@ -106,8 +108,7 @@ def hits(lab: Lab) -> list[Result]:
     node.stop()
     # The page cache keeps what is not written yet.
     node.host.run("sync", *(film.shard for film in cached))
-    # So few films would all be in the memory tier.
-    store.configure("shards.cache.memory = 0")
+    store.configure(SETTINGS)
     store.start_cold()
     # The first request for a film also loads its manifest.
     with clients.connect(cached[0].link) as connection:

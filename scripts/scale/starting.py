@@ -21,6 +21,8 @@ FILM_MIB = 12
 # How much later than with an empty store the first byte may come.
 TARGET_DELAY_SECONDS = 5
 SAMPLE_SECONDS = 0.02
+# The time in which the allocator returns what a start has freed. `--quick` does not wait, and reports no memory.
+SETTLE_SECONDS = 20
 MB = 10**6
 TB = 10**12
 
@@ -81,8 +83,7 @@ def start(lab: Lab, store: Store, link: Link) -> Start:
 
             disk.head.is_slow = False
             store.wait_for_index()
-            # The allocator takes its time to return free memory.
-            time.sleep(1 if lab.is_quick else 15)
+            time.sleep(0 if lab.is_quick else SETTLE_SECONDS)
     return Start(first_byte, film, index, is_film_before_index, samples[-1], max(samples))
 
 
@@ -108,9 +109,15 @@ def times(name: str, large: Start, empty: Start) -> list[Result]:
     ]
 
 
-def memory(name: str, shards: int, large: int, empty: int) -> Result:
-    per_tb = (large - empty) / MB / (shards * MIB / TB)
-    return Result(name, per_tb, "MB/TB", detail={"mb": large / MB, "empty_mb": empty / MB})
+def memory(name: str, shards: int, large: Start, empty: Start) -> list[Result]:
+    """The peak is given as a whole, since that of a small index is hidden by the rest of the start."""
+    tb = shards * MIB / TB
+    steady = {"mb": large.steady / MB, "empty_mb": empty.steady / MB}
+    peak = {"empty_mb": empty.peak / MB, "at_most_mb_per_tb": (large.peak - empty.steady) / MB / tb}
+    return [
+        Result(f"{name}.memory", (large.steady - empty.steady) / MB / tb, "MB/TB", detail=steady),
+        Result(f"{name}.peak_memory", large.peak / MB, "MB", detail=peak),
+    ]
 
 
 def starts(place: str, lab: Lab) -> list[Result]:
@@ -124,6 +131,6 @@ def starts(place: str, lab: Lab) -> list[Result]:
         for ending, large in restart(lab, store, link, shards).items():
             name = f"{shards}.{ending}"
             results += times(name, large, empty[ending])
-            results.append(memory(f"{name}.steady_memory", shards, large.steady, empty[ending].steady))
-            results.append(memory(f"{name}.peak_memory", shards, large.peak, empty[ending].peak))
+            if not lab.is_quick:
+                results += memory(name, shards, large, empty[ending])
     return results
