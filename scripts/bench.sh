@@ -254,6 +254,14 @@ run_lines() {
         ${cases[@]+"${cases[@]}"} ${quick[@]+"${quick[@]}"} | take_results || failed+=(line)
 }
 
+# Runs the requested cases of a large server.
+run_scale() {
+    wanted scale. || return 0
+    NSN_LOAD=${NSN_LOAD:-$(build_program nsn-load)}
+    export NSN_LOAD
+    run_cases scale scripts/scale.sh ${quick[@]+"${quick[@]}"}
+}
+
 # Builds the web player, which the browsers of the benchmarks load.
 build_player() {
     scripts/setup.sh --web
@@ -284,7 +292,7 @@ for each in $groups; do
     [ "$each" != relay ] || run_cases relay.live_viewers scripts/live.sh viewers ${quick[@]+45}
     [ "$each" != nat ] || run_nat
     [ "$each" != line ] || run_lines
-    [ "$each" != scale ] || run_cases scale scripts/scale.sh ${quick[@]+"${quick[@]}"}
+    [ "$each" != scale ] || run_scale
 done
 
 worse=

@@ -10,7 +10,8 @@
 #   --keep FOLDER  copy the logs and metrics there
 #   --trace        with --keep, also list each measured access of the model disk, and what is stored at its place
 #
-# NSN_NODE selects the program nsn-node instead of building it. Needs root and Linux with FUSE and loop devices. The lab
+# NSN_NODE and NSN_LOAD select the programs nsn-node and nsn-load instead of building them, and NSN_CGROUP the control
+# group below which the case small_machine makes its own. Needs root and Linux with FUSE and loop devices. The lab
 # has no connection to other networks. docs/benchmarks.md describes the method.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -37,7 +38,8 @@ if [ -z "${NSN_NODE:-}" ]; then
     cargo build --workspace --all-targets --locked
 fi
 NSN_NODE=$(realpath "${NSN_NODE:-$CARGO_TARGET_DIR/debug/nsn-node}")
-export NSN_NODE
+NSN_LOAD=$(realpath -m "${NSN_LOAD:-$CARGO_TARGET_DIR/debug/nsn-load}")
+export NSN_NODE NSN_LOAD
 ulimit -n "$(ulimit -Hn)"
 
 # Ends the lab's first process, which unmounts the model disks while their servers still answer.
