@@ -4,6 +4,7 @@
 //! connections to a peer. So a node with a new public address would get no block until the kernels of its
 //! peers give up, which takes 15 minutes. sc-network offers neither its sockets nor a way to close a
 //! connection, so they are found among the file descriptors of the process. Only Linux lists these.
+//! That search also meets every viewer's socket, so it is rare, and the checks read only what it has found.
 //!
 //! Received data counts, not acknowledgements: a proxy, or the kernel of a frozen peer, still sends those.
 
@@ -13,7 +14,7 @@ use std::{
     net::{Shutdown, SocketAddr},
     os::fd::{BorrowedFd, RawFd},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nsn_base::tcp_info;
@@ -23,8 +24,15 @@ use socket2::{SockRef, Socket};
 /// Time without data after which a connection is dead. litep2p pings every 5 s, libp2p every 15 s.
 const MAX_SILENCE: Duration = Duration::from_secs(22);
 
-/// Interval of the checks. Each takes up to two system calls for a descriptor that is in use.
+/// Interval of the checks.
 const INTERVAL: Duration = Duration::from_secs(3);
+
+/// Shortest pause between two searches. It finds a new connection before that can count as dead.
+const MIN_SEARCH_PAUSE: Duration = Duration::from_secs(15);
+
+/// Pause after a search for each open descriptor, which limits searches to 200 descriptors a second. With
+/// 20,000 of them, a new connection is checked after 100 s at most.
+const PAUSE_PER_DESCRIPTOR: Duration = Duration::from_millis(5);
 
 /// The TCP ports on which this process listens.
 struct Ports {
@@ -33,6 +41,7 @@ struct Ports {
 }
 
 /// What distinguishes the TCP connections of this process.
+#[derive(PartialEq, Eq)]
 struct Connection {
     local_port: u16,
     remote: SocketAddr,
@@ -61,51 +70,90 @@ impl Connection {
     }
 }
 
-/// Closes dead connections as long as the node runs. Blocks its thread during a check.
-pub(super) async fn run(network: Arc<dyn NetworkService>) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-
-        let addresses = network.listen_addresses();
-        let parts = addresses.iter().flat_map(|address| address.iter());
-        let ports = parts.filter_map(|part| match part {
-            Protocol::Tcp(port) => Some(port),
-            _ => None,
-        });
-        if let Err(error) = close_silent(ports.collect()) {
-            tracing::debug!(target: "nsn::services", %error, "cannot check the connections of the block network");
-        }
-    }
+/// A connection of the block network, and the descriptor that it had at the last search.
+struct WatchedSocket {
+    fd: RawFd,
+    connection: Connection,
 }
 
-/// Closes the silent connections of the block network, which listens on these ports.
-fn close_silent(block_network: HashSet<u16>) -> io::Result<()> {
-    let is_silent = |socket: &Socket| {
-        let silence = tcp_info::read(socket).and_then(|info| tcp_info::since_last_data(&info));
-        silence.is_some_and(|silence| silence >= MAX_SILENCE)
-    };
-    let descriptors: Vec<RawFd> = fs::read_dir("/proc/self/fd")?
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .collect();
-    let all = descriptors.iter().filter_map(|fd| inspect(*fd, listen_port)).collect();
-    let ports = Ports { block_network, all };
-
-    let dead = |socket: &Socket| {
-        let connection = is_silent(socket).then(|| Connection::of(socket))??;
-        connection.is_of_block_network(&ports).then_some(connection)
-    };
-    for fd in descriptors {
-        let duplicate = inspect(fd, |socket| dead(socket).and_then(|_| socket.try_clone().ok()));
+impl WatchedSocket {
+    fn close_if_silent(&self, max_silence: Duration) -> io::Result<()> {
+        let is_dead = |socket: &Socket| {
+            let silence = tcp_info::read(socket).and_then(|info| tcp_info::since_last_data(&info));
+            silence.is_some_and(|silence| silence >= max_silence)
+                && Connection::of(socket).is_some_and(|it| it == self.connection)
+        };
+        let duplicate =
+            inspect(self.fd, |socket| is_dead(socket).then(|| socket.try_clone().ok())?);
         // The number may have been reused meanwhile, so only the check of the duplicate counts.
-        let Some(socket) = duplicate else { continue };
-        let Some(Connection { remote, .. }) = dead(&socket) else { continue };
+        let Some(socket) = duplicate.filter(is_dead) else { return Ok(()) };
 
         // Without a reset, the kernel would keep the pair of ports, which the next dial needs.
         socket.set_linger(Some(Duration::ZERO))?;
         socket.shutdown(Shutdown::Both)?;
+        let remote = self.connection.remote;
         tracing::info!(target: "nsn::services", %remote, "closed a silent connection of the block network");
+        Ok(())
     }
-    Ok(())
+}
+
+/// Closes dead connections as long as the node runs. Blocks its thread during a search.
+pub(super) async fn run(network: Arc<dyn NetworkService>) {
+    let mut watched = Vec::new();
+    let mut next_search = Instant::now();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+
+        if Instant::now() >= next_search {
+            match open_descriptors() {
+                Ok(descriptors) => {
+                    watched = search(&descriptors, tcp_ports(&*network));
+                    next_search = Instant::now() + search_pause(descriptors.len());
+                }
+                Err(error) => {
+                    tracing::debug!(target: "nsn::services", %error, "cannot list the connections of the block network");
+                }
+            }
+        }
+
+        for socket in &watched {
+            if let Err(error) = socket.close_if_silent(MAX_SILENCE) {
+                tracing::debug!(target: "nsn::services", %error, "cannot close a connection of the block network");
+            }
+        }
+    }
+}
+
+fn tcp_ports(network: &dyn NetworkService) -> HashSet<u16> {
+    let addresses = network.listen_addresses();
+    let parts = addresses.iter().flat_map(|address| address.iter());
+    let ports = parts.filter_map(|part| match part {
+        Protocol::Tcp(port) => Some(port),
+        _ => None,
+    });
+    ports.collect()
+}
+
+fn open_descriptors() -> io::Result<Vec<RawFd>> {
+    let entries = fs::read_dir("/proc/self/fd")?;
+    Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect())
+}
+
+/// Finds the connections of the block network, which listens on these ports.
+fn search(descriptors: &[RawFd], block_network: HashSet<u16>) -> Vec<WatchedSocket> {
+    let all = descriptors.iter().filter_map(|fd| inspect(*fd, listen_port)).collect();
+    let ports = Ports { block_network, all };
+
+    descriptors
+        .iter()
+        .filter_map(|&fd| Some(WatchedSocket { fd, connection: inspect(fd, Connection::of)? }))
+        .filter(|socket| socket.connection.is_of_block_network(&ports))
+        .collect()
+}
+
+fn search_pause(descriptors: usize) -> Duration {
+    let descriptors = u32::try_from(descriptors).unwrap_or(u32::MAX);
+    MIN_SEARCH_PAUSE.max(PAUSE_PER_DESCRIPTOR * descriptors)
 }
 
 /// Reads properties of a descriptor that another part of the process owns.
@@ -128,6 +176,67 @@ fn local_port(socket: &Socket) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::{
+        io::Write,
+        net::{TcpListener, TcpStream},
+        os::fd::AsRawFd,
+    };
+
+    /// A listener with one connection.
+    struct Service {
+        listener: TcpListener,
+        accepted: TcpStream,
+        _client: TcpStream,
+    }
+
+    impl Service {
+        fn new() -> Self {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let (accepted, _) = listener.accept().unwrap();
+            accepted.set_nodelay(true).unwrap();
+            Self { listener, accepted, _client: client }
+        }
+
+        fn descriptors(&self) -> [RawFd; 2] {
+            [self.listener.as_raw_fd(), self.accepted.as_raw_fd()]
+        }
+
+        fn is_connected(&self) -> bool {
+            (&self.accepted).write_all(b"ping").is_ok()
+        }
+    }
+
+    #[test]
+    fn only_a_silent_connection_of_the_block_network_is_closed() {
+        let blocks = Service::new();
+        let http = Service::new();
+        let port = blocks.listener.local_addr().unwrap().port();
+        let watched = search(&[blocks.descriptors(), http.descriptors()].concat(), [port].into());
+        assert_eq!(watched.len(), 1, "viewers are not checked");
+
+        watched[0].close_if_silent(MAX_SILENCE).unwrap();
+        assert!(blocks.is_connected());
+        watched[0].close_if_silent(Duration::ZERO).unwrap();
+        assert!(!blocks.is_connected());
+    }
+
+    #[test]
+    fn viewer_with_a_reused_descriptor_stays_connected() {
+        let blocks = Service::new();
+        let http = Service::new();
+        let connection = inspect(blocks.accepted.as_raw_fd(), Connection::of).unwrap();
+
+        let outdated = WatchedSocket { fd: http.accepted.as_raw_fd(), connection };
+        outdated.close_if_silent(Duration::ZERO).unwrap();
+        assert!(http.is_connected());
+    }
+
+    #[test]
+    fn more_descriptors_make_searches_rarer() {
+        assert!(search_pause(3000) + INTERVAL < MAX_SILENCE);
+        assert_eq!(search_pause(40_000), 10 * search_pause(4000));
+    }
 
     #[test]
     fn connections_of_other_services_are_left_alone() {
