@@ -10,6 +10,7 @@
 
 use std::{
     collections::VecDeque,
+    iter::successors,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -146,36 +147,35 @@ impl Announcer {
         uploads: Option<&nsn_upload::Uploads>,
         interval: Duration,
     ) {
+        let is_upload = |id| uploads.is_some_and(|uploads| uploads.listing(id).is_some());
         let mut last = None;
         loop {
             tokio::time::sleep(interval).await;
             // A relay that drains refuses new viewers, so it announces nothing.
             let serving = relay.current().filter(|relay| relay.local_addr().is_some());
-            let mut contents = serving.map(|relay| relay.contents()).unwrap_or_default();
-            contents
-                .retain(|it| uploads.and_then(|uploads| uploads.listing(it.content_id)).is_none());
-            if let Some(next) = next_in_rotation(&contents, last) {
-                last = Some(next.content_id);
-                let (id, total_len, shards) = (next.content_id, next.total_len, next.shards);
+            let following = |after| serving.as_ref()?.contents_after(after, 1).pop();
+
+            if let Some(next) = next_in_rotation(last, following, is_upload) {
+                let PublishedContent { content_id: id, total_len, shards, .. } = next;
+                last = Some(id);
                 self.announce(Announced { id, total_len, shards }).await;
             }
         }
     }
 }
 
-/// The content that follows `last` in the order of ids, or the first one after the end. Contents
-/// without an intact shard are skipped.
+/// The content that follows `last` in the order of ids, or the first one after the end. Uploads and
+/// contents without an intact shard are skipped. `following` reads the content after an id, or the first.
 fn next_in_rotation(
-    contents: &[PublishedContent],
     last: Option<ContentId>,
-) -> Option<&PublishedContent> {
-    let served = || contents.iter().filter(|content| content.damaged_shards < content.shards);
-    let after = last.and_then(|last| served().filter(|next| next.content_id > last).min_by_key(id));
-    after.or_else(|| served().min_by_key(id))
-}
-
-fn id(content: &&PublishedContent) -> ContentId {
-    content.content_id
+    following: impl Fn(Option<ContentId>) -> Option<PublishedContent>,
+    is_upload: impl Fn(ContentId) -> bool,
+) -> Option<PublishedContent> {
+    let first_after = |start| {
+        successors(following(start), |it| following(Some(it.content_id)))
+            .find(|it| it.damaged_shards < it.shards && !is_upload(it.content_id))
+    };
+    last.and_then(|last| first_after(Some(last))).or_else(|| first_after(None))
 }
 
 #[cfg(test)]
@@ -194,12 +194,36 @@ mod tests {
         }
     }
 
+    fn following(contents: &[PublishedContent], id: Option<ContentId>) -> Option<PublishedContent> {
+        contents.iter().find(|it| Some(it.content_id) > id).cloned()
+    }
+
     #[test]
-    fn lost_contents_are_not_announced() {
-        let contents = [PublishedContent { damaged_shards: 1, ..content(1) }, content(2)];
-        let next = next_in_rotation(&contents, Some(content(2).content_id));
-        assert_eq!(next, Some(&contents[1]));
-        assert_eq!(next_in_rotation(&contents[..1], None), None);
+    fn lost_contents_and_uploads_are_not_announced() {
+        let contents =
+            [PublishedContent { damaged_shards: 1, ..content(1) }, content(2), content(3)];
+        let last = Some(content(2).content_id);
+        let is_upload = |id| id == content(3).content_id;
+
+        assert_eq!(
+            next_in_rotation(last, |id| following(&contents, id), is_upload),
+            Some(content(2))
+        );
+        assert_eq!(next_in_rotation(None, |id| following(&contents[..1], id), is_upload), None);
+    }
+
+    #[test]
+    fn rotation_reads_few_of_many_contents() {
+        let contents: Vec<_> = (0..=u8::MAX).map(content).collect();
+        let reads = std::cell::Cell::new(0);
+        let counting = |id| {
+            reads.set(reads.get() + 1);
+            following(&contents, id)
+        };
+
+        let next = next_in_rotation(Some(content(100).content_id), counting, |_| false);
+        assert_eq!(next, Some(content(101)));
+        assert!(reads.get() <= 2, "{reads:?}");
     }
 
     #[tokio::test]
@@ -225,7 +249,8 @@ mod tests {
         let mut contents = vec![content(1), content(4), content(9)];
         let mut last = None;
         let mut advance = |contents: &[PublishedContent]| {
-            last = next_in_rotation(contents, last).map(|next| next.content_id);
+            let next = next_in_rotation(last, |id| following(contents, id), |_| false);
+            last = next.map(|next| next.content_id);
             last.map(|id| id.0.0[0])
         };
         assert_eq!([advance(&contents), advance(&contents)], [Some(1), Some(4)]);

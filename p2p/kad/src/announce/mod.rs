@@ -5,6 +5,7 @@
 //! 760 among 10,000.
 
 mod config;
+mod deadlines;
 mod metrics;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use crate::{
     token_bucket::{TokenBucket, TokenRate},
 };
 pub use config::{Config, SweepCounts, SweepStatus};
+use deadlines::Deadlines;
 pub(crate) use metrics::AnnounceMetrics;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -101,6 +103,8 @@ pub struct Announcer {
     entries: HashMap<Key, Entry>,
     /// The keys outside of rounds by due time: those never announced, and the others.
     queues: [BTreeSet<(Instant, Point, Key)>; 2],
+    /// `wanted_at` of all entries.
+    deadlines: Deadlines,
     /// Numbers of keys by class, and of those never announced.
     counts: [usize; 2],
     unannounced: usize,
@@ -132,6 +136,7 @@ impl Announcer {
             config: config.clone(),
             entries: HashMap::new(),
             queues: Default::default(),
+            deadlines: Deadlines::default(),
             counts: [0; 2],
             unannounced: 0,
             earlier: HashMap::new(),
@@ -179,6 +184,7 @@ impl Announcer {
             let (point, announced_ms) = (Point::of_key(&key), left.and(earlier));
             let entry = Entry { class, point, due: None, wanted_at, announced_ms, failures: 0 };
             self.entries.insert(key, entry);
+            self.deadlines.insert(wanted_at);
             self.schedule(key, Some(wanted_at));
         }
         let entry = self.entries.get_mut(&key).and_then(|entry| {
@@ -192,6 +198,7 @@ impl Announcer {
     pub fn stop_providing(&mut self, key: &Key) -> bool {
         self.schedule(*key, None);
         let Some(entry) = self.entries.remove(key) else { return false };
+        self.deadlines.remove(entry.wanted_at);
         *of_class(&mut self.counts, entry.class) -= 1;
         self.unannounced -= usize::from(entry.announced_ms.is_none());
         true
@@ -310,7 +317,9 @@ impl Announcer {
             let Some(entry) = self.entries.get_mut(&key) else { continue };
             self.unannounced -= usize::from(entry.announced_ms.replace(now_ms).is_none());
             let due = now + self.config.renew_after;
-            (entry.failures, entry.wanted_at) = (0, due);
+            entry.failures = 0;
+            self.deadlines.remove(std::mem::replace(&mut entry.wanted_at, due));
+            self.deadlines.insert(due);
             self.schedule(key, Some(due));
             self.done.announced += 1;
         }
@@ -341,7 +350,7 @@ impl Announcer {
         let k = u32::try_from(self.config.replication).unwrap_or(u32::MAX);
         let accepted = if is_bound { BOUND_RATE } else { UNBOUND_RATE };
         self.rate = TokenRate::per_second(accepted.min(self.config.sweep.rate / k), BURST);
-        let wanted_at = self.entries.values().map(|entry| entry.wanted_at).min();
+        let wanted_at = self.deadlines.earliest();
         self.lag = wanted_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
 
         let addresses: BTreeSet<Multiaddr> = addresses.iter().cloned().collect();

@@ -175,7 +175,7 @@ fn restart_and_suspension_repeat_what_is_due() {
 }
 
 proptest! {
-    /// In any order of calls, the limits and counts hold, and each key is announced in the end.
+    /// In any order of calls, the limits, counts and deadlines hold, and each key is announced in the end.
     #[test]
     fn no_key_is_lost(ops in prop::collection::vec((0u8..6, 0u32..8, any::<bool>()), 0..100)) {
         let mut world = World::new(3, 0);
@@ -193,6 +193,8 @@ proptest! {
             }
             let SweepStatus { kept, cached, .. } = world.announcer.status();
             prop_assert!(kept <= 4 && cached <= 2 && kept + cached == world.announcer.entries.len());
+            let earliest = world.announcer.entries.values().map(|entry| entry.wanted_at).min();
+            prop_assert_eq!(world.announcer.deadlines.earliest(), earliest);
         }
         world.announcer.on_closest(&[], false, world.now);
         pending.into_iter().for_each(|id| world.announcer.on_sent(id, false, world.clocks()));
