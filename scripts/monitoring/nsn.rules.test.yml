@@ -16,6 +16,7 @@ tests:
       - { series: 'nsn_problem{kind="no_shard_address", instance="a"}', values: "1 1 0x57 stale _ 0x240" }
       # A small machine with the kernel's defaults, whose cache has taken all of the disk but 1 GiB.
       - { series: 'nsn_problem{kind="socket_buffer", instance="a"}', values: "1x59 stale _ 1x240" }
+      - { series: 'nsn_problem{kind="bbr_missing", instance="a"}', values: "1x59 stale _ 1x240" }
       - { series: 'nsn_problem{kind="memory_limit", instance="a"}', values: "1x59 stale _ 1x240" }
       - { series: 'nsn_disk_free_bytes{instance="a"}', values: "1e9x59 stale _ 1e9x240" }
       - { series: 'nsn_disk_size_bytes{instance="a"}', values: "20e9x59 stale _ 20e9x240" }

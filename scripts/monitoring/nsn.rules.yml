@@ -276,11 +276,11 @@ groups:
           description: Run `nsn-node doctor` on the node; it names the reason.
           runbook_url: file:///usr/share/doc/nsn-node/docs/monitoring.md#nsnscorefallen
 
-      # Any other problem that the node reports. `socket_buffer` and `memory_limit` are left out: they only cost
-      # speed, and last for ever on small machines and in containers.
+      # Any other problem that the node reports. `socket_buffer`, `bbr_missing` and `memory_limit` are left out:
+      # they only cost speed, and last for ever on small machines and in containers.
       - alert: NsnProblem
         expr: |
-          max_over_time(nsn_problem{kind!~"finality_stalled|no_block_production|session_keys_.*|clock_wrong|content_damaged|disk_low|disk_full|storage_full|relay_not_listed|certificate_expire.|validator_removed|storage_node_dropped|socket_buffer|memory_limit|traffic_cap|responses_broken|source_slow|copies_missing|score_fallen|.*_failed"}[3m]) == 1
+          max_over_time(nsn_problem{kind!~"finality_stalled|no_block_production|session_keys_.*|clock_wrong|content_damaged|disk_low|disk_full|storage_full|relay_not_listed|certificate_expire.|validator_removed|storage_node_dropped|socket_buffer|bbr_missing|memory_limit|traffic_cap|responses_broken|source_slow|copies_missing|score_fallen|.*_failed"}[3m]) == 1
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -17,6 +17,7 @@ use crate::{
     },
     server::{
         self,
+        congestion::BbrSelector,
         listener::{Listener, SharedPort, bind, https_port_cure},
     },
     tls::{self, CertificateFiles, Certificates, acme},
@@ -227,9 +228,10 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
     let abort = CancellationToken::new();
     let serve = {
         let (stop, abort) = (shutdown.clone(), abort.clone());
+        let bbr = Arc::new(BbrSelector::new(problems.clone()));
         move |listener, tls| {
             let (front, stop, abort) = (Arc::clone(&front), stop.clone(), abort.clone());
-            server::serve(listener, tls, front, config.idle_timeout, stop, abort)
+            server::serve(listener, tls, front, Arc::clone(&bbr), config.idle_timeout, stop, abort)
         }
     };
     serving.spawn(serve(Listener::Open(plain), None));

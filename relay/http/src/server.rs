@@ -1,5 +1,6 @@
 //! Accepts HTTP connections, over TCP or TLS, and serves their requests.
 
+pub(crate) mod congestion;
 mod joined;
 pub(crate) mod listener;
 mod refusal;
@@ -12,6 +13,7 @@ use crate::{
     },
     handlers::Front,
     server::{
+        congestion::BbrSelector,
         joined::joined,
         listener::Listener,
         refusal::{HandshakeBudget, Reason},
@@ -42,6 +44,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
+    sync::Notify,
     task::JoinSet,
     time::{interval, timeout},
 };
@@ -90,6 +93,7 @@ struct Server {
     /// `None` for plain HTTP.
     tls: Option<Arc<ServerConfig>>,
     front: Arc<Front>,
+    bbr: Arc<BbrSelector>,
     refused_handshakes: HandshakeBudget,
     idle_timeout: Duration,
     stop: CancellationToken,
@@ -101,13 +105,14 @@ pub(crate) async fn serve(
     mut listener: Listener,
     tls: Option<Arc<ServerConfig>>,
     front: Arc<Front>,
+    bbr: Arc<BbrSelector>,
     idle_timeout: Duration,
     stop: CancellationToken,
     abort: CancellationToken,
 ) {
     let pending = FairPool::new(MAX_PENDING);
     let refused_handshakes = HandshakeBudget::new();
-    let server = Arc::new(Server { tls, front, refused_handshakes, idle_timeout, stop });
+    let server = Arc::new(Server { tls, front, bbr, refused_handshakes, idle_timeout, stop });
     let Server { tls, front, stop, .. } = &*server;
 
     let mut connections = JoinSet::new();
@@ -150,12 +155,8 @@ async fn serve_connection(stream: TcpStream, addr: IpAddr, handshake: Permit, se
     // until a third of that was read.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT);
-    // CUBIC carries less than 2 Mbit/s at 100 ms and 1 % loss. The system's choice stays if the kernel
-    // lacks BBR or does not permit it, and on loopback, where pacing only costs CPU time.
-    #[cfg(target_os = "linux")]
-    if !addr.to_canonical().is_loopback() {
-        let _ = socket2::SockRef::from(&stream).set_tcp_congestion(b"bbr");
-    }
+    server.bbr.apply(&stream, addr, &server.front.proxies);
+
     let stream = Socket::new(stream);
     let front = Arc::clone(&server.front);
     let Some(tls) = server.tls.clone() else {
@@ -295,6 +296,7 @@ async fn serve_requests(
 ) {
     let front = Arc::clone(&server.front);
     let running = TaskTracker::new();
+    let requested = Arc::new(Notify::new());
     let stats = client.send_buffer.clone().into_stats();
     let _watched = front.gateway.borrow().as_ref().map(|it| it.uplink().watch(client.addr, stats));
     let stall_watch = client.stall_watch.clone();
@@ -303,9 +305,11 @@ async fn serve_requests(
     let metrics = front.metrics.clone();
     let service = service_fn({
         let running = running.clone();
+        let requested = Arc::clone(&requested);
         move |request: hyper::Request<Incoming>| {
             let (front, client) = (Arc::clone(&front), client.clone());
             let token = running.token();
+            requested.notify_one();
             async move {
                 let response = front.respond(client, request).await;
                 // The body holds the token, so that the request counts until its last byte. Unlike
@@ -323,7 +327,9 @@ async fn serve_requests(
     let builder = server.builder(version);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
-    let (mut checks, mut last_active) = (interval(CHECK_INTERVAL), Instant::now());
+    let mut checks = interval(CHECK_INTERVAL);
+    let mut last_active = Instant::now();
+    let mut is_idle = false;
     let mut closing_since = None;
     // The connection belongs to this run of the shard service. A client that kept it open would be
     // refused for as long, also when the service has started again.
@@ -368,7 +374,16 @@ async fn serve_requests(
                 } else if closing_since.is_none() && now - last_active >= server.idle_timeout {
                     closing_since = Some(now);
                     connection.as_mut().graceful_shutdown();
+                } else if closing_since.is_none() {
+                    // Nothing can stall before the next request, and most connections of a relay are idle.
+                    is_idle = true;
+                    checks.reset_after(server.idle_timeout.saturating_sub(last_active.elapsed()));
                 }
+            }
+            () = requested.notified(), if is_idle => {
+                is_idle = false;
+                last_active = Instant::now();
+                checks.reset();
             }
             () = &mut ending, if closing_since.is_none() => {
                 closing_since = Some(Instant::now());

@@ -3,15 +3,20 @@
 //! A response that reads ahead of its client holds memory for as long as a film plays. So each one
 //! reads its next piece when the system's send buffer has room for it, and then passes it on at once.
 
-use nsn_base::tcp_info::{self, TcpInfo};
+use nsn_base::{
+    sync::lock,
+    tcp_info::{self, TcpInfo},
+};
 use nsn_relay::gateway::PathStats;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::{
     io::{self, IoSlice},
     net::Shutdown,
     pin::Pin,
-    sync::Arc,
-    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -23,16 +28,27 @@ use tokio::{
 /// What a viewer with unread data adds to a round trip: its timer of 40 ms, and its pauses in reading.
 const ACK_DELAY: Duration = Duration::from_millis(50);
 
+/// Offsets of `tcpi_unacked` and `tcpi_notsent_bytes`.
+const UNACKNOWLEDGED: usize = 24;
+const UNSENT: usize = 144;
+
+/// What a [`Socket`] shares with its [`SendBuffer`].
+struct Shared {
+    stream: TcpStream,
+    /// A reading with an empty send buffer, which holds until the next write.
+    idle_stats: Mutex<Option<PathStats>>,
+}
+
 /// A TCP connection.
-pub(crate) struct Socket(Arc<TcpStream>);
+pub(crate) struct Socket(Arc<Shared>);
 
 /// The send buffer of a [`Socket`].
 #[derive(Clone)]
-pub(crate) struct SendBuffer(Arc<TcpStream>);
+pub(crate) struct SendBuffer(Arc<Shared>);
 
 impl Socket {
     pub(crate) fn new(stream: TcpStream) -> Self {
-        Self(Arc::new(stream))
+        Self(Arc::new(Shared { stream, idle_stats: Mutex::default() }))
     }
 
     pub(crate) fn send_buffer(&self) -> SendBuffer {
@@ -41,10 +57,22 @@ impl Socket {
 }
 
 impl SendBuffer {
-    /// Reads what the system knows of the connection.
+    /// Reads what the system knows of the connection. An idle one takes no system call, since the governor
+    /// reads all connections twice a second.
     pub(crate) fn into_stats(self) -> impl Fn() -> Option<PathStats> {
         let largest_window = AtomicU32::new(0);
-        move || path_stats(&tcp_info::read(&self.0)?, &largest_window)
+        move || {
+            let mut idle_stats = lock(&self.0.idle_stats);
+            if idle_stats.is_some() {
+                return *idle_stats;
+            }
+
+            let info = tcp_info::read(&self.0.stream)?;
+            let stats = path_stats(&info, &largest_window);
+            let is_empty = field(&info, UNACKNOWLEDGED)? == 0 && field(&info, UNSENT)? == 0;
+            *idle_stats = stats.filter(|_| is_empty);
+            stats
+        }
     }
 
     /// Waits until the buffer has room, or the connection has failed, which the next write reports.
@@ -52,21 +80,25 @@ impl SendBuffer {
         // tokio learns from a failed write that the buffer is full. It has to be known before the next
         // piece is read, so this asks the system.
         let check = || {
-            let mut socket = [PollFd::new(&self.0, PollFlags::OUT)];
+            let mut socket = [PollFd::new(&self.0.stream, PollFlags::OUT)];
             match poll(&mut socket, Some(&Timespec::default()))? {
                 0 => Err(io::ErrorKind::WouldBlock.into()),
                 _ => Ok(()),
             }
         };
         // An error of `poll` itself is no reason to wait.
-        let _ = self.0.async_io(Interest::WRITABLE, check).await;
+        let _ = self.0.stream.async_io(Interest::WRITABLE, check).await;
     }
+}
+
+fn field(info: &TcpInfo, offset: usize) -> Option<u32> {
+    Some(u32::from_ne_bytes(*info.get(offset..)?.first_chunk()?))
 }
 
 /// Interprets a reading. A player with a full buffer leaves data unread, which shrinks its window. Its
 /// system then delays acknowledgements, which must not count as a queue in the uplink.
 fn path_stats(info: &TcpInfo, largest_window: &AtomicU32) -> Option<PathStats> {
-    let field = |offset| Some(u32::from_ne_bytes(*info.get(offset..)?.first_chunk()?));
+    let field = |offset| field(info, offset);
     // `tcpi_rtt`, `tcpi_min_rtt`, `tcpi_bytes_acked` and `tcpi_snd_wnd`.
     let [rtt, min_rtt] = [field(68)?, field(148)?].map(|it| Duration::from_micros(it.into()));
     let (acknowledged, window) = (u64::from_ne_bytes(*info[120..].first_chunk()?), field(228)?);
@@ -84,8 +116,8 @@ impl AsyncRead for Socket {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         loop {
-            ready!(self.0.poll_read_ready(cx))?;
-            match self.0.try_read(into.initialize_unfilled()) {
+            ready!(self.0.stream.poll_read_ready(cx))?;
+            match self.0.stream.try_read(into.initialize_unfilled()) {
                 Ok(read) => {
                     into.advance(read);
                     return Poll::Ready(Ok(()));
@@ -112,10 +144,13 @@ impl AsyncWrite for Socket {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         loop {
-            ready!(self.0.poll_write_ready(cx))?;
-            match self.0.try_write_vectored(parts) {
+            ready!(self.0.stream.poll_write_ready(cx))?;
+            match self.0.stream.try_write_vectored(parts) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                written => return Poll::Ready(written),
+                written => {
+                    *lock(&self.0.idle_stats) = None;
+                    return Poll::Ready(written);
+                }
             }
         }
     }
@@ -129,7 +164,7 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(socket2::SockRef::from(&*self.0).shutdown(Shutdown::Write))
+        Poll::Ready(socket2::SockRef::from(&self.0.stream).shutdown(Shutdown::Write))
     }
 }
 
@@ -150,6 +185,30 @@ mod tests {
             info[228..].copy_from_slice(&window.to_ne_bytes());
             assert_eq!(path_stats(&info, &largest_window).unwrap().rtt.as_millis(), rtt_ms);
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn reading_is_kept_only_while_the_send_buffer_is_empty() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut socket = Socket::new(listener.accept().await.unwrap().0);
+        let buffer = socket.send_buffer();
+        let read = buffer.clone().into_stats();
+        let kept_reading = || read().and(*lock(&buffer.0.idle_stats));
+        let before = kept_reading().unwrap();
+
+        let sent = socket.write(&vec![7; 16 << 20]).await.unwrap();
+        assert_eq!(kept_reading(), None, "the client has not read yet");
+
+        client.read_exact(&mut vec![0; sent]).await.unwrap();
+        let acknowledged = async {
+            while kept_reading().is_none() {
+                tokio::time::sleep(ACK_DELAY).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(10), acknowledged).await.unwrap();
+        assert_eq!(read().unwrap().acknowledged - before.acknowledged, sent as u64);
     }
 
     #[tokio::test]

@@ -202,6 +202,21 @@ async fn connections_without_a_request_are_closed() {
 }
 
 #[tokio::test]
+async fn short_requests_postpone_the_idle_timeout() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut http, _) = tls::settings(dir.path());
+    http.idle_timeout = Duration::from_secs(3);
+    let node = Node::with(nsn_relay::Config::default(), http).await;
+
+    let mut requests = connect_http2(&node).await;
+    for _ in 0..3 {
+        sleep(Duration::from_millis(1300)).await;
+        body(requests.send_request(request("a", "b")).await.unwrap()).await;
+    }
+    assert!(eventually(15, async || requests.is_closed()).await);
+}
+
+#[tokio::test]
 async fn handshake_beyond_the_limit_preempts_another() {
     // Each connection has two descriptors here.
     let mut limit = getrlimit(Resource::Nofile);
