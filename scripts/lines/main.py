@@ -18,6 +18,7 @@ import certificates
 import fetching
 import first_node
 import founding
+import last_mile
 import one_link
 import sending
 import uploads
@@ -50,6 +51,7 @@ CASES: dict[str, Callable[[Lab], list[Result]]] = {
     "outage": fetching.outage,
     "slow": fetching.slow,
     "viewer": fetching.viewer,
+    "last_mile.bbr": last_mile.bbr,
     **{f"neighbour.queue{it.queue_ms}ms": partial(fetching.neighbour, it) for it in SHARED},
     "publish.500kbit": partial(sending.publish, Line(0.5, 100), 9),
     "publish.2mbit": partial(sending.publish, Line(2, 100), 24),
@@ -65,6 +67,7 @@ CASES: dict[str, Callable[[Lab], list[Result]]] = {
 
 # Cases that show whether something works, so one run is enough.
 SCENARIOS: dict[str, Callable[[Lab], list[Result]]] = {
+    "last_mile.cubic": last_mile.cubic,
     "link.rules": one_link.rules,
     "link.refused": one_link.refused,
     "link.secrets": one_link.secrets,
