@@ -12,6 +12,7 @@ mod tests;
 use std::{
     future::ready,
     net::SocketAddr,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -21,7 +22,7 @@ use futures::{
     stream,
 };
 use libp2p::{Multiaddr, PeerId};
-use nsn_base::address::quic_socket;
+use nsn_base::{address::quic_socket, sync::lock};
 use nsn_chain_view::ChainView;
 use nsn_p2p::{
     AddressPolicy, Overlay,
@@ -79,6 +80,9 @@ pub(crate) struct Directory {
     /// Maximum numbers of permanent and of cached keys.
     max_keys: (usize, usize),
     announcements: Announcements,
+    /// The last complete list of records, at most `max_keys`. It stays in effect while a restarted shard service
+    /// loads its index. Across a restart of the node, the overlay remembers what it has announced.
+    last_complete: Arc<Mutex<Vec<(ProviderRecord, ProvideClass)>>>,
 }
 
 impl Directory {
@@ -92,7 +96,15 @@ impl Directory {
         max_keys: (usize, usize),
         announcements: Announcements,
     ) -> Self {
-        Self { config, overlay, chain, policy, max_keys, announcements }
+        Self {
+            config,
+            overlay,
+            chain,
+            policy,
+            max_keys,
+            announcements,
+            last_complete: Arc::default(),
+        }
     }
 
     /// Finds at most `limit` providers of a content, with their service records.
@@ -227,6 +239,25 @@ impl Directory {
         Ok(sources)
     }
 
+    /// Provides these records, and no others.
+    async fn provide_list(
+        &self,
+        records: Vec<(ProviderRecord, ProvideClass)>,
+    ) -> Result<(), DirectoryError> {
+        let listed = |(record, class)| match class {
+            ProvideClass::Kept => (key(record), dht::ProvideClass::Kept),
+            ProvideClass::Cached => (key(record), dht::ProvideClass::Cached),
+        };
+
+        // An overlay that starts later gets the next list.
+        let Some(overlay) = self.overlay.current() else { return Ok(()) };
+        overlay
+            .dht
+            .provide_list(records.into_iter().map(listed).collect())
+            .await
+            .map_err(lookup_error)
+    }
+
     /// The addresses of a service record that the address policy allows.
     fn allowed_addrs(&self, record: &ServiceRecord) -> Vec<Multiaddr> {
         record.shard_addrs.iter().filter(|addr| self.policy.allows(addr)).cloned().collect()
@@ -277,19 +308,16 @@ impl nsn_relay::Directory for Directory {
         &self,
         records: Vec<(ProviderRecord, ProvideClass)>,
     ) -> BoxFuture<'_, Result<(), DirectoryError>> {
-        let listed = |(record, class)| match class {
-            ProvideClass::Kept => (key(record), dht::ProvideClass::Kept),
-            ProvideClass::Cached => (key(record), dht::ProvideClass::Cached),
-        };
-        Box::pin(async move {
-            // An overlay that starts later gets the next list.
-            let Some(overlay) = self.overlay.current() else { return Ok(()) };
-            overlay
-                .dht
-                .provide_list(records.into_iter().map(listed).collect())
-                .await
-                .map_err(lookup_error)
-        })
+        lock(&self.last_complete).clone_from(&records);
+        Box::pin(self.provide_list(records))
+    }
+
+    fn provide_partial(
+        &self,
+        mut records: Vec<(ProviderRecord, ProvideClass)>,
+    ) -> BoxFuture<'_, Result<(), DirectoryError>> {
+        records.extend_from_slice(&lock(&self.last_complete));
+        Box::pin(self.provide_list(records))
     }
 
     fn max_records(&self, class: ProvideClass) -> usize {

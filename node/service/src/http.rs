@@ -116,6 +116,19 @@ impl NodeCatalogue {
 }
 
 impl Catalogue for NodeCatalogue {
+    fn is_listed(&self) -> bool {
+        self.relay.current().is_some_and(|relay| relay.is_listed())
+    }
+
+    fn discover(&self, id: ContentId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(relay) = self.relay.current() {
+                // If the disk fails, the request for the content itself reports that.
+                let _ = relay.discover(id.into()).await;
+            }
+        })
+    }
+
     fn contents(&self) -> Vec<ListedContent> {
         let contents = self.relay.current().map(|relay| relay.contents()).unwrap_or_default();
         contents.into_iter().map(ListedContent::from).collect()

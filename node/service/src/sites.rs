@@ -21,6 +21,11 @@ impl Handles {
     /// The HTTPS site for the link of a content.
     pub(crate) async fn film_site(&self, id: ContentId) -> Option<String> {
         let service = self.relay.current();
+        if let Some(service) = &service {
+            // If the disk fails, another site is the better choice.
+            let _ = service.discover(id.into()).await;
+        }
+
         let is_home =
             service.as_ref().is_some_and(|it| it.is_published(id) || it.status().relay.is_some());
         let stored = service.and_then(|it| it.content_info(id));

@@ -4,6 +4,7 @@ mod clock;
 mod network;
 mod power_failure;
 mod slow_disk;
+mod slow_index;
 mod users;
 
 pub(crate) use clock::Clock;

@@ -147,6 +147,16 @@ pub struct ListedRelay {
 
 /// The node's knowledge of contents and relays.
 pub trait Catalogue: Send + Sync + 'static {
+    /// Whether the node knows all its stored contents. For a while after a start it knows only some.
+    fn is_listed(&self) -> bool {
+        true
+    }
+
+    /// Looks for a content on the disk, so that the other methods are right about it before [`Self::is_listed`].
+    fn discover(&self, _: ContentId) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// All contents that were published on this node.
     fn contents(&self) -> Vec<ListedContent>;
 

@@ -22,7 +22,7 @@ use crate::{
         failure::{Failure, failure_response},
         json, preflight, text,
     },
-    route::{Page, Route, route, upload_path},
+    route::{ChannelForm, Page, Route, route, upload_path},
 };
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::{Body, Incoming};
@@ -129,6 +129,14 @@ impl Front {
         }
 
         match route {
+            // Programs would take a film that these lists lack for a removed one.
+            Route::Contents
+            | Route::Registered { .. }
+            | Route::Page(Page::Feed | Page::Channel(_, ChannelForm::Feed))
+                if !self.pages.cards.catalogue.is_listed() =>
+            {
+                Err(Failure::Indexing)
+            }
             Route::Content(id, part) => {
                 self.content(client, request, id, part.as_deref(), entry).await
             }

@@ -200,17 +200,20 @@ pub(crate) struct Library {
 struct OwnEntries {
     newest_first: Vec<Arc<Entry>>,
     by_id: HashMap<ContentId, Arc<Entry>>,
+    /// [`Catalogue::is_listed`] when they were read.
+    is_complete: bool,
 }
 
 impl OwnEntries {
     fn read(catalogue: &dyn Catalogue) -> Self {
+        let is_complete = catalogue.is_listed();
         let entries =
             catalogue.contents().into_iter().filter_map(|it| Entry::of_content(it, catalogue));
         let mut newest_first: Vec<_> = entries.map(Arc::new).collect();
         newest_first.sort_by_key(|entry| Reverse(entry.listed_ms));
 
         let by_id = newest_first.iter().map(|entry| (entry.id, Arc::clone(entry))).collect();
-        Self { newest_first, by_id }
+        Self { newest_first, by_id, is_complete }
     }
 
     /// A registration as it is listed beside these; `None` if it is not, or one of these stands for it.
@@ -233,6 +236,7 @@ impl Library {
 
     /// A content as it was published here, or else by its registration, or else as this node keeps it.
     pub(crate) async fn entry(&self, id: ContentId) -> Option<Entry> {
+        self.catalogue.discover(id).await;
         let registered = self.available(Registrations::Ids(vec![id])).await.pop();
         let stored =
             self.catalogue.content(id).and_then(|it| Entry::of_content(it, &*self.catalogue));
@@ -353,6 +357,7 @@ impl Library {
     /// Reads what was published here, unless that was done within `max_age`.
     async fn own_entries(self: Arc<Self>, max_age: Duration) -> Arc<OwnEntries> {
         let mut cached = self.own.lock().await;
+        cached.take_if(|(_, own)| !own.is_complete && self.catalogue.is_listed());
         if let Some((_, own)) = cached.as_ref().filter(|(made_at, _)| made_at.elapsed() < max_age) {
             return Arc::clone(own);
         }

@@ -16,6 +16,8 @@ pub struct ListPage<'a> {
     pub publisher: Option<&'a str>,
     /// Whether it is the front page.
     pub is_first: bool,
+    /// Whether the node knows all its stored films.
+    pub is_complete: bool,
     /// The running shows.
     pub shows: &'a [Show],
     /// The contents, newest first.

@@ -47,6 +47,7 @@ fn empty_list(site: &Site) -> ListPage<'_> {
         search: "",
         publisher: None,
         is_first: true,
+        is_complete: true,
         shows: &[],
         cards: &[],
         next: None,

@@ -130,9 +130,9 @@ impl Archive {
         }
     }
 
-    /// Stores the new parts of a window. What fails here is fetched again for the film.
+    /// Stores the new parts of a window. What fails or is skipped here is fetched again for the film.
     pub(super) async fn store_parts(&self, live: &Live, Window { head, start, show, .. }: &Window) {
-        let is_wanted = head.film.is_none() && show.film != Some(false);
+        let is_wanted = head.film.is_none() && show.film != Some(false) && !live.is_indexing();
         let Some(origin) = live.deps.origin.as_ref().filter(|_| is_wanted) else { return };
         let Some(init_segment) = live.blob(head.init_segment.id.into()) else { return };
 

@@ -196,6 +196,11 @@ impl Live {
         relayed.count() < self.config.channels
     }
 
+    /// Whether the origin is loading its index. A write would wait for that, and hold up the stream.
+    fn is_indexing(&self) -> bool {
+        self.deps.origin.as_ref().is_some_and(|origin| !origin.is_indexed())
+    }
+
     /// The streams that this node carries.
     pub fn streams(&self) -> Vec<StreamStatus> {
         let shared: Vec<_> = lock(&self.channels).values().cloned().collect();
@@ -280,6 +285,11 @@ impl Live {
             != Some(connection.stable_id())
         {
             return Err(Refusal::NotFound);
+        }
+
+        // The sender keeps the film and asks again. After failures it would fall back to the plain form.
+        if self.is_indexing() {
+            return Ok(FilmStatus::Fetching);
         }
         Ok(shared.archive.request(request, Link::Quic(connection.clone())))
     }

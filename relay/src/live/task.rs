@@ -134,6 +134,9 @@ impl ChannelTask {
                 Ok(received) => received,
                 Err(error) => break (Code::Ok, error.to_string()),
             };
+            if received.head.film.is_some() && !self.wait_for_index(connection).await {
+                break (Code::Ok, "the node is loading its index".to_owned());
+            }
             // The sender takes the next request as proof that the film of a head is stored.
             if let Err(error) =
                 archive.fetch_film_of(&self.live, &channel, &link, &received.head).await
@@ -150,6 +153,17 @@ impl ChannelTask {
 
         tracing::info!(target: "nsn::shards", channel = channel.address, %reason, "sender of a live stream disconnected");
         connection.close(code.into(), reason.as_bytes());
+    }
+
+    /// Waits until the origin can store a film. Returns false if the connection or the channel is closed before.
+    async fn wait_for_index(&self, sender: &Connection) -> bool {
+        let Some(origin) = &self.live.deps.origin else { return true };
+        tokio::select! {
+            () = origin.indexed() => {}
+            _ = sender.closed() => {}
+            () = self.shared.closed.cancelled() => {}
+        }
+        origin.is_indexed()
     }
 
     fn after(&self) -> u64 {

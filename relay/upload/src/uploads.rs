@@ -315,4 +315,10 @@ impl Uploads {
         let relay = self.node.relay().filter(|relay| relay.gateway().borrow().is_some());
         relay.ok_or(Error::Busy("the node is starting or stopping"))
     }
+
+    /// The shard service, if it can store and delete films now.
+    fn indexed_relay(&self) -> Result<Relay, Error> {
+        let relay = self.relay()?;
+        relay.is_origin_indexed().then_some(relay).ok_or(Error::Busy("the node is loading its index"))
+    }
 }

@@ -78,6 +78,15 @@ pub trait Directory: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
+    /// Like [`Self::provide`], for a list that is incomplete since an index is loading. A directory that outlives
+    /// the shard service keeps the records of the last complete list too.
+    fn provide_partial(
+        &self,
+        records: Vec<(ProviderRecord, ProvideClass)>,
+    ) -> BoxFuture<'_, Result<(), DirectoryError>> {
+        self.provide(records)
+    }
+
     /// Maximum number of records of a class.
     fn max_records(&self, _class: ProvideClass) -> usize {
         10_000

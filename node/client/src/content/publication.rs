@@ -10,7 +10,7 @@ use crate::{
     Error,
     api::PublishResult,
     progress::{Bar, REFRESH},
-    rpc::Rpc,
+    rpc::{Rpc, answers::Shards},
 };
 
 /// Interval of attempts while the node's publication limit is reached.
@@ -49,11 +49,19 @@ pub(super) async fn show_progress(rpc: &Rpc, name: &str, bar: &mut Bar) -> Infal
         // A failed request is ignored: the publication returns the error.
         match rpc.request("content_v1_publishProgress", rpc_params![name]).await {
             Ok(Some(Progress { stage: Stage::Starting, .. }) | None) => {
-                bar.wait("waiting for other publications");
+                bar.wait(reason_to_wait(rpc).await);
             }
             Ok(Some(progress)) => bar.set(stage(progress.stage), progress.done, progress.total),
             Err(_) => {}
         }
+    }
+}
+
+/// Why a publication has not begun.
+async fn reason_to_wait(rpc: &Rpc) -> &'static str {
+    match rpc.request("relay_v1_status", rpc_params![]).await {
+        Ok(Shards { indexing: true, .. }) => "waiting for the node, which is loading its index",
+        _ => "waiting for other publications",
     }
 }
 

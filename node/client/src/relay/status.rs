@@ -61,6 +61,13 @@ fn describe(service: &Shards, advertised: Option<&[String]>) -> Vec<String> {
     let Shards { phase, region, viewers, bytes_served, origin, relay, traffic, denied, .. } =
         service;
     let mut lines = vec![format!("state      {phase}, as {}", service.roles())];
+    if service.indexing {
+        lines.push(
+            "index      loading: publishing waits, and the stored sizes below are incomplete"
+                .to_owned(),
+        );
+    }
+
     let has =
         |prefix| advertised.is_some_and(|all| all.iter().any(|addr| addr.starts_with(prefix)));
     let has_https = service.http.as_ref().is_some_and(|it| {

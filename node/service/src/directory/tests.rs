@@ -53,6 +53,33 @@ fn only_finalised_penalties_exclude_a_source() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn partial_list_keeps_the_last_complete_one() {
+    use nsn_relay::Directory as _;
+
+    let identity = Identity::from_secret([1; 32]).unwrap();
+    let node =
+        Node::start(nsn_testnet::config(), identity, nsn_testnet::GENESIS, &Default::default())
+            .unwrap();
+    let slot = ServiceSlot::empty();
+    slot.set(Some(node.overlay.clone()));
+    let directory =
+        Directory::with_defaults(slot, view_of([0; 32], Default::default(), Default::default()));
+    let record = |n| (ProviderRecord::Content(ContentId(BlobId([n; 32]))), ProvideClass::Kept);
+    // Without peers, all provided keys stay unannounced.
+    let provided = async || node.overlay.dht.status().await.unwrap().unannounced;
+
+    directory.provide(vec![record(1), record(2)]).await.unwrap();
+    directory.provide_partial(vec![record(2), record(3)]).await.unwrap();
+    assert_eq!(provided().await, 3);
+    directory.provide_partial(Vec::new()).await.unwrap();
+    assert_eq!(provided().await, 2);
+    directory.provide(vec![record(1)]).await.unwrap();
+    assert_eq!(provided().await, 1);
+
+    node.stop().await.unwrap().unwrap();
+}
+
 /// A viewer takes "no provider" for the end of its search, and an error for a reason to retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn fresh_node_never_denies_a_provided_blob() {

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::registrations::{publisher_page, storage_node};
-use super::{bad_argument, failed, openrpc::documented, page_limit, service_down};
+use super::{bad_argument, failed, listed_origin, openrpc::documented, page_limit, service_down};
 use crate::{handles::Handles, publish};
 
 /// Maximum number of providers in one answer.
@@ -254,7 +254,10 @@ impl ContentApiServer for Content {
         if jpeg.len() > 1024 * 1024 || !jpeg.starts_with(&[0xff, 0xd8]) {
             return Err(bad_argument("the picture is no JPEG file of up to 1 MiB"));
         }
-        let stored = super::origin(&self.services)?.content_info(id);
+
+        let origin = super::origin(&self.services)?;
+        origin.discover(id.into()).await.map_err(failed)?;
+        let stored = origin.content_info(id);
         stored.ok_or_else(|| bad_argument("this node has not stored the content"))?;
         self.services.publisher.set_picture(id, &jpeg).await.map_err(failed)
     }
@@ -307,7 +310,8 @@ impl ContentApiServer for Content {
     ) -> RpcResult<Vec<StoredContent>> {
         let after = after.map(|id| id.parse::<ContentId>()).transpose().map_err(bad_argument)?;
         let limit = page_limit(limit, DEFAULT_PAGE, MAX_PAGE).map_err(bad_argument)?;
-        Ok(super::origin(&self.services)?
+        let origin = listed_origin(&self.services).await?;
+        Ok(origin
             .contents_after(after, limit)
             .into_iter()
             .map(|content| StoredContent {

@@ -27,15 +27,21 @@ mod safety;
 pub mod storage;
 pub mod upload;
 
+use std::time::Duration;
+
 use jsonrpsee::{
     RpcModule,
     core::RegisterMethodError,
     types::{ErrorObject, ErrorObjectOwned},
 };
 use nsn_primitives::api::code;
+use tokio::time::timeout;
 
 pub(crate) use self::safety::deny_unsafe;
 use crate::handles::Handles;
+
+/// Time that a call waits for a starting shard service, which loads the index of small stores before it serves.
+const START_WAIT: Duration = Duration::from_secs(5);
 
 /// The error for a call to a `service` that is not running. `options` are the command line options
 /// that enable the service. `failure` is the reason of its last failure, from
@@ -72,6 +78,33 @@ fn cache(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
     let slot = &services.relay;
     let service = slot.current().filter(|service| service.status().relay.is_some());
     service.ok_or_else(|| service_down("cache", "with --relay", slot.failure()))
+}
+
+/// Like [`origin`], but fails until it knows all its contents.
+async fn listed_origin(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
+    if_loaded(origin(services)?, nsn_relay::Relay::is_listed).await
+}
+
+/// Like [`origin`], but fails until it knows all its blobs.
+async fn indexed_origin(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
+    if_loaded(origin(services)?, nsn_relay::Relay::is_origin_indexed).await
+}
+
+/// Like [`cache`], but fails until it knows all its blobs.
+async fn indexed_cache(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
+    if_loaded(cache(services)?, nsn_relay::Relay::is_cache_indexed).await
+}
+
+/// The service, or the error that its index is loading. That can take hours, so calls do not wait for it.
+async fn if_loaded(service: nsn_relay::Relay, is_loaded: fn(&nsn_relay::Relay) -> bool) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
+    let _ = timeout(START_WAIT, service.ready()).await;
+    Some(service).filter(is_loaded).ok_or_else(still_indexing)
+}
+
+fn still_indexing() -> ErrorObjectOwned {
+    let message = "the node is still starting, and is loading its index of stored films: try again later \
+                   (`nsn-node relay status` shows whether it is done)";
+    ErrorObject::owned(code::SERVICE_DOWN, message, None::<()>)
 }
 
 /// The error for a call that failed.

@@ -11,7 +11,7 @@ use jsonrpsee::{Extensions, core::RpcResult, proc_macros::rpc};
 use libp2p::multiaddr::Protocol;
 use nsn_base::address::{ip_of, quic_addr};
 use nsn_p2p::peers;
-use nsn_primitives::api::Relay;
+use nsn_primitives::{api::Relay, limits::Limits};
 use nsn_relay::{BlobId, DenyError, DenyStatus, gateway, traffic};
 use sc_rpc_api::check_if_safe;
 use schemars::JsonSchema;
@@ -19,7 +19,8 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use super::{
-    bad_argument, cache, failed, openrpc::documented, page_limit, service_down, shard_service,
+    bad_argument, failed, indexed_cache, openrpc::documented, page_limit, service_down,
+    shard_service,
 };
 use crate::{handles::Handles, region::find};
 
@@ -44,6 +45,8 @@ pub struct Status {
     pub traffic: traffic::Status,
     /// What the operator denies.
     pub denied: DenyStatus,
+    /// Whether the index of the origin or the cache is still loading. Their figures are too low until then.
+    pub indexing: bool,
     /// Status of the shard service.
     #[serde(flatten)]
     pub service: nsn_relay::Status,
@@ -77,6 +80,11 @@ documented! {
         /// Status of the shard service: addresses, region, cache, origin, viewers, fills.
         #[method(name = "relay_v1_status")]
         async fn status(&self) -> RpcResult<Status>;
+
+        /// How many viewers and bytes this node can carry, and which limits bind first. Unsafe, since it
+        /// describes the machine.
+        #[method(name = "relay_v1_limits", with_extensions)]
+        async fn limits(&self) -> RpcResult<Limits>;
 
         /// Finds the reachable relays of `region` that are bound to an account with sufficient
         /// reputation, in order of preference. The default region is that of this node; `limit` is
@@ -207,9 +215,16 @@ impl RelayApiServer for RelayRpc {
         });
         let http = Some(self.services.http.borrow().clone()).filter(|http| http.http.is_some());
         let traffic = self.services.traffic.borrow().clone();
+        let indexing = !relay.is_indexed();
         // After the region, so that the measurements include those that it was chosen by.
         let (denied, service) = (relay.deny_status(), relay.status());
-        Ok(Status { listen_addrs, region, http, traffic, denied, service })
+        Ok(Status { listen_addrs, region, http, traffic, denied, indexing, service })
+    }
+
+    async fn limits(&self, ext: &Extensions) -> RpcResult<Limits> {
+        check_if_safe(ext)?;
+        shard_service(&self.services)?;
+        Ok(Limits::clone(&self.services.limits))
     }
 
     async fn find(&self, region: Option<String>, limit: Option<u32>) -> RpcResult<Vec<Relay>> {
@@ -246,22 +261,23 @@ impl RelayApiServer for RelayRpc {
         if check_if_safe(ext).is_err() {
             sources.iter_mut().for_each(|source| source.addresses.clear());
         }
+        relay.discover(id).await.map_err(failed)?;
         Ok(Explanation { blob: relay.explain(id), sources })
     }
 
     async fn pin(&self, ext: &Extensions, blob: String) -> RpcResult<()> {
         check_if_safe(ext)?;
-        cache(&self.services)?.pin(blob_id(&blob)?).await.map_err(failed)
+        indexed_cache(&self.services).await?.pin(blob_id(&blob)?).await.map_err(failed)
     }
 
     async fn unpin(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {
         check_if_safe(ext)?;
-        Ok(cache(&self.services)?.unpin(blob_id(&blob)?).await)
+        Ok(indexed_cache(&self.services).await?.unpin(blob_id(&blob)?).await)
     }
 
     async fn purge(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {
         check_if_safe(ext)?;
-        let purged = cache(&self.services)?.purge(blob_id(&blob)?).await;
+        let purged = indexed_cache(&self.services).await?.purge(blob_id(&blob)?).await;
         let message = "removed from the cache, but its file cannot be deleted and will be found again at the next start";
         purged.map_err(|error| failed(format!("{message}: {error}")))
     }

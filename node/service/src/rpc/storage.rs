@@ -4,7 +4,7 @@ use jsonrpsee::{core::RpcResult, proc_macros::rpc};
 use nsn_chain_view::BlockRef;
 use nsn_relay::StorageStatus;
 
-use super::{failed, openrpc::documented};
+use super::{failed, indexed_origin, listed_origin, openrpc::documented};
 use crate::{catalogue::ReadError, handles::Handles};
 
 documented! {
@@ -38,7 +38,7 @@ impl Storage {
 #[jsonrpsee::core::async_trait]
 impl StorageApiServer for Storage {
     async fn status(&self) -> RpcResult<Option<StorageStatus>> {
-        let status = super::origin(&self.services)?.storage_status();
+        let status = listed_origin(&self.services).await?.storage_status();
         if status.is_none() && self.services.catalogue.nodes().block == BlockRef::NONE {
             return Err(failed(ReadError::Outdated));
         }
@@ -46,6 +46,6 @@ impl StorageApiServer for Storage {
     }
 
     async fn room(&self) -> RpcResult<u64> {
-        super::origin(&self.services)?.storage_room().await.map_err(failed)
+        indexed_origin(&self.services).await?.storage_room().await.map_err(failed)
     }
 }

@@ -144,13 +144,23 @@ impl Pages {
     async fn list(&self, site: &Site, gateway: &GatewayClient, selection: &Selection) -> Answer {
         let is_first = *selection == Selection::default();
         let shows = if is_first { shows(gateway).await } else { Vec::new() };
+        let is_complete = self.cards.catalogue.is_listed();
         let CardList { cards, next } = self.cards.list(gateway, selection).await;
 
         let search = selection.search.trim();
         let publisher = selection.publisher.as_deref();
         html(
             site,
-            &ListPage { site, search, publisher, is_first, shows: &shows, cards: &cards, next },
+            &ListPage {
+                site,
+                search,
+                publisher,
+                is_first,
+                is_complete,
+                shows: &shows,
+                cards: &cards,
+                next,
+            },
         )
     }
 

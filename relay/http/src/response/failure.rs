@@ -18,6 +18,9 @@ use nsn_relay::{
 /// Code of the shard protocol for a refusal, such as `not_found`.
 const NSN_CODE: HeaderName = HeaderName::from_static("nsn-code");
 
+/// Time after which a list should be requested again while the index is loading, in seconds.
+const INDEXING_RETRY: u32 = 10;
+
 /// Why a request gets no content.
 pub(crate) enum Failure {
     /// There is no such path.
@@ -34,6 +37,8 @@ pub(crate) enum Failure {
     NoPart,
     /// The channel has no stream now, or another one.
     NotLive,
+    /// A list would be incomplete, since the node is loading its index.
+    Indexing,
     /// No range is within the content, whose length this is.
     Range(u64),
     /// Something that should not happen.
@@ -74,6 +79,9 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
         Failure::Range(_) => {
             (StatusCode::RANGE_NOT_SATISFIABLE, "the range is not within the content")
         }
+        Failure::Indexing => {
+            (StatusCode::SERVICE_UNAVAILABLE, "this node is loading its index; try again soon")
+        }
         Failure::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal error"),
         Failure::Refused(refused) => refusal_status(refused.refusal),
     };
@@ -83,6 +91,7 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
             Code::NotFound
         }
         Failure::Range(_) => Code::Range,
+        Failure::Indexing => Code::Busy,
         Failure::Internal => Code::Internal,
         Failure::Refused(refused) => refused.refusal.code(),
     };
@@ -99,6 +108,9 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
             if let Ok(value) = HeaderValue::from_str(&format!("bytes */{total}")) {
                 headers.insert(CONTENT_RANGE, value);
             }
+        }
+        Failure::Indexing => {
+            headers.insert(RETRY_AFTER, INDEXING_RETRY.into());
         }
         Failure::Refused(Refused { retry_after: Some(wait), .. }) => {
             headers.insert(RETRY_AFTER, wait.as_secs().max(1).into());

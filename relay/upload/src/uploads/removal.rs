@@ -80,7 +80,7 @@ impl Uploads {
     async fn delete_unless_shared(&self, name: &str, id: ContentId) -> Result<(), Error> {
         let holders = self.state().await?.holders(id);
         if holders == [name] {
-            self.relay()?.remove_content(id).await.map_err(|error| error.source)?;
+            self.indexed_relay()?.remove_content(id).await.map_err(|error| error.source)?;
             self.node.on_removed(id);
         }
         Ok(())
@@ -95,7 +95,7 @@ impl Uploads {
                 self.state().await?.names_where(|it| self.denied_films(it).next().is_some());
             for name in names {
                 match self.remove_taken_down(&name).await {
-                    // The node is stopping, or the invitation has just ended.
+                    // The node is starting or stopping, or the invitation has just ended.
                     Ok(()) | Err(Error::Busy(_) | Error::NotFound(_)) => {}
                     Err(error) => return Err(error),
                 }
@@ -143,7 +143,12 @@ impl Uploads {
         name: &str,
         id: ContentId,
     ) -> Result<Option<&'static str>, Error> {
-        let is_stored = self.relay().is_ok_and(|relay| relay.content_info(id).is_some());
+        let is_stored = match self.relay() {
+            Ok(relay) => {
+                relay.discover(id.into()).await.is_ok() && relay.content_info(id).is_some()
+            }
+            Err(_) => false,
+        };
         if is_stored || self.catalogue.registration(id).await.is_ok() {
             return Ok(Some(
                 "Your link is removed, but the film stays online, since somebody else has published the same file.",

@@ -69,7 +69,7 @@ impl Uploads {
     }
 
     async fn store(&self, upload: &Upload, record: &Record) -> Result<Outcome, Error> {
-        let relay = self.relay()?;
+        let relay = self.indexed_relay()?;
         let folder = self.spool.folder(&upload.id);
         let copy = record.clone();
         let mut prepared = self.spool.run(move || prepare(&folder, &copy)).await?;

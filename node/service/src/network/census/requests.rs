@@ -106,7 +106,8 @@ impl Requests {
         let ids: Vec<_> = rows.iter().map(|row| ContentId(BlobId(row.content.id))).collect();
         if peer == self.node.identity.peer_id() {
             let gateway = self.node.relay.current()?.gateway().borrow().clone()?;
-            return Some(Inventory {
+            // Like another node that is busy, it gives no answer before it knows its contents.
+            return gateway.is_listed().then(|| Inventory {
                 shares: ids.iter().map(|id| gateway.kept(*id)).collect(),
                 ..Inventory::default()
             });
