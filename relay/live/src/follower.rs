@@ -194,6 +194,7 @@ impl Follower {
                 start,
                 &show,
             ),
+            playlist_text: Default::default(),
             show,
             advanced_ms: unchanged.map_or(now.unix_ms, |window| window.advanced_ms),
             head,

@@ -3,7 +3,7 @@
 use crate::{hls::Playlist, show::Show};
 use bytes::Bytes;
 use nsn_shard::live::{Head, MAX_PARTS};
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
 /// Depth from which a node takes no followers, since each step adds delay.
 const MAX_DEPTH: u8 = 4;
@@ -34,11 +34,18 @@ pub struct Window {
     pub show: Show,
     /// The same parts as HLS.
     pub playlist: Playlist,
+    /// The text of `playlist`, once a viewer has requested it.
+    pub(crate) playlist_text: OnceLock<Bytes>,
     /// When the newest part arrived, in milliseconds since 1970.
     pub(crate) advanced_ms: u64,
 }
 
 impl Window {
+    /// The media playlist. It is formatted once for all viewers.
+    pub fn media_playlist(&self) -> Bytes {
+        self.playlist_text.get_or_init(|| self.playlist.media().into()).clone()
+    }
+
     /// Number of the part at which a new viewer begins.
     pub fn newest_key(&self) -> Option<u32> {
         key_before(&self.head, 0).filter(|number| *number >= self.start)

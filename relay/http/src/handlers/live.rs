@@ -149,7 +149,11 @@ async fn media_playlist<B>(
         return Ok(text(StatusCode::BAD_REQUEST, &error.to_string()));
     }
 
-    Ok(document(PLAYLIST_TYPE, "no-store", adapt(&window.playlist, request).media()))
+    let playlist = match adapt(&window.playlist, request) {
+        Cow::Borrowed(_) => window.media_playlist(),
+        Cow::Owned(adapted) => adapted.media().into(),
+    };
+    Ok(document(PLAYLIST_TYPE, "no-store", playlist))
 }
 
 /// The form of a playlist that suits a request.
