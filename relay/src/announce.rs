@@ -4,6 +4,8 @@
 //! The list has the live channels, the contents whose manifests are in the origin, then the shards of published
 //! contents, then the cached blobs that were used last. So a directory that is too small has the
 //! contents, through which relays find the shards too.
+//!
+//! While an index loads, the list has what is known so far, and withdraws nothing that is stored.
 
 use crate::{
     cache::Cache,
@@ -13,6 +15,7 @@ use crate::{
     live::Live,
     metrics::Metrics,
     store::Origin,
+    stores::Stores,
 };
 use nsn_base::{
     Problems,
@@ -44,13 +47,32 @@ const CACHED_PER_SECOND: u32 = 10;
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// Announces each shard of a published content, besides the content. Only relays that do not
-    /// look up contents need that. Default: true.
+    /// look up contents need that. Unless this key or `overlay.dht.max_kept` is set, shards are
+    /// announced only up to 100,000 keys. Default: true.
     pub shards: bool,
+    /// Number of records beyond which shards are left out without a warning. No setting: the node
+    /// derives it.
+    #[serde(skip)]
+    pub shards_up_to: Option<usize>,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { shards: true }
+        Self { shards: true, shards_up_to: None }
+    }
+}
+
+impl Config {
+    /// The records for a directory with `max` free keys, and one more if that is too few. `list` is
+    /// [`Origin::records`].
+    fn records<T>(&self, max: usize, list: impl Fn(bool, usize) -> Vec<T>) -> Vec<T> {
+        let Some(quota) = self.shards_up_to.filter(|_| self.shards) else {
+            return list(self.shards, max.saturating_add(1));
+        };
+
+        let quota = quota.min(max);
+        let contents = list(false, max.saturating_add(1));
+        if contents.len() < quota { list(true, quota) } else { contents }
     }
 }
 
@@ -77,17 +99,20 @@ impl Announcer {
         stop.run_until_cancelled(self.announce()).await;
         self.problems.clear(PROBLEM);
         if drained.is_cancelled() {
-            self.provide(Vec::new()).await;
+            self.provide(Vec::new(), true).await;
         }
     }
 
     async fn announce(&self) {
         let mut cached = CachedBlobs::default();
         loop {
+            let is_complete =
+                Stores { origin: self.origin.as_deref(), cache: self.cache.as_deref() }
+                    .is_indexed();
             let live = |id| (ProviderRecord::Shard(ShardId(id)), ProvideClass::Kept);
             let mut records: Vec<_> = self.live.provided().into_iter().map(live).collect();
             records.extend(self.origin_records(records.len()));
-            if let Some(cache) = &self.cache {
+            if let Some(cache) = self.cache.as_ref().filter(|cache| cache.is_indexed()) {
                 let max = self.directory.max_records(ProvideClass::Cached);
                 let is_served = |id| {
                     let is_published =
@@ -102,7 +127,7 @@ impl Announcer {
             }
             let stored = self.origin.as_ref().map_or(0, |origin| origin.status().blobs);
             let blobs = u32::try_from(stored + cached.listed.len()).unwrap_or(u32::MAX);
-            self.provide(records).await;
+            self.provide(records, is_complete).await;
             let pause = MAX_PAUSE.min(MIN_PAUSE + PAUSE_PER_BLOB * blobs);
             sleep(pause / 100).await;
             let _ = tokio::time::timeout(pause, self.published.notified()).await;
@@ -113,7 +138,7 @@ impl Announcer {
     fn origin_records(&self, used: usize) -> Vec<(ProviderRecord, ProvideClass)> {
         let Some(origin) = &self.origin else { return Vec::new() };
         let max = self.directory.max_records(ProvideClass::Kept).saturating_sub(used);
-        let mut records = origin.records(self.config.shards, max.saturating_add(1));
+        let mut records = self.config.records(max, |shards, limit| origin.records(shards, limit));
         match records.len() > max {
             true => self.problems.report(
                 PROBLEM,
@@ -121,7 +146,7 @@ impl Announcer {
                     "the directory announces at most {max} of this node's contents and shards; \
                      relays find the other shards through their contents only"
                 ),
-                "raise overlay.dht.max_kept, or set shards.announce.shards to false",
+                "remove or raise overlay.dht.max_kept, or set shards.announce.shards to false",
             ),
             false => self.problems.clear(PROBLEM),
         }
@@ -135,9 +160,13 @@ impl Announcer {
     }
 
     /// Hands the directory a list. After a failure the next list makes up for it.
-    async fn provide(&self, records: Vec<(ProviderRecord, ProvideClass)>) {
+    async fn provide(&self, records: Vec<(ProviderRecord, ProvideClass)>, is_complete: bool) {
         let operation = if records.is_empty() { "stop_providing" } else { "provide" };
-        if let Err(error) = self.directory.provide(records).await {
+        let providing = match is_complete {
+            true => self.directory.provide(records),
+            false => self.directory.provide_partial(records),
+        };
+        if let Err(error) = providing.await {
             self.metrics.upstream.directory_failures_total.with_label_values(&[operation]).inc();
             tracing::debug!(target: "nsn::shards", %error, "cannot announce stored blobs");
         }
@@ -174,6 +203,19 @@ impl CachedBlobs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_contents_exceed_the_quota_of_shards() {
+        let listed = |shards_up_to, contents: usize| {
+            let list = |has_shards, limit: usize| {
+                vec![(); limit.min(if has_shards { 100 * contents } else { contents })]
+            };
+            Config { shards: true, shards_up_to }.records(50, list).len()
+        };
+        assert_eq!([1, 30, 60].map(|contents| listed(Some(10), contents)), [10, 30, 51]);
+        assert_eq!(listed(Some(60), 1), 50);
+        assert_eq!(listed(None, 1), 51);
+    }
 
     #[test]
     fn cached_blobs_change_at_a_limited_rate() {

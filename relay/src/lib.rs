@@ -78,7 +78,6 @@ mod ended;
 mod error;
 pub mod fill;
 mod handle;
-mod host_memory;
 mod keep;
 pub mod live;
 mod lookup;
@@ -92,6 +91,7 @@ mod removals;
 mod repair;
 mod reputation;
 pub mod server;
+mod stores;
 #[cfg(test)]
 mod tests;
 pub mod traffic;
@@ -196,19 +196,19 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         catalogue,
         misbehaviour,
     } = deps;
-    // Reads how much memory this node may use; creates no files.
-    let config = host_memory::fit(config, &problems);
     if origin_dir.is_none() && cache_dir.is_none() {
         return Err(BuildError::NoRole);
     }
     let tls = transport::server_config(&identity, &config.server.endpoint())?;
-    let disk = DiskExecutor::new(config.store.parallel, metrics.store.clone());
-    let files = |root| BlobStore::new(root, &config.store, disk.clone());
+    // Each store has its own queue, so that a slow disk of one does not hold up the other.
+    let queue = || DiskExecutor::new(config.store.parallel, metrics.store.clone());
+    let disk = queue();
+    let files = |root, queue| BlobStore::new(root, &config.store, queue);
     let chain = catalogue.as_ref().map_or([0; 32], |catalogue| catalogue.chain());
-    let origin =
-        origin_dir.map(|dir| Arc::new(Origin::new(files(dir), &config.store).for_chain(chain)));
+    let origin = origin_dir
+        .map(|dir| Arc::new(Origin::new(files(dir, disk.clone()), &config.store).for_chain(chain)));
     let cache = cache_dir.map(|dir| {
-        let cache = Cache::new(files(dir), &config.cache, metrics.store.clone());
+        let cache = Cache::new(files(dir, queue()), &config.cache, metrics.store.clone());
         Arc::new(cache.with_problems(problems.clone()))
     });
     let (fills, fill_runner) = fill::build(&config.fill);
@@ -253,8 +253,9 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         drain: drain.clone(),
     };
     let relay = Relay { shared: Arc::new(shared) };
+    let films = store::films::Films::new(origin.clone(), cache.clone());
     let driver = Driver {
-        films: Arc::new(store::films::Films::new(origin.clone(), cache.clone())),
+        films: Arc::new(films.for_connections(config.server.max_connections)),
         relay: relay.clone(),
         config,
         identity,

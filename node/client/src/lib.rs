@@ -27,6 +27,7 @@ pub mod doctor;
 pub mod exit;
 #[cfg(test)]
 mod fake_node;
+mod limits;
 mod live;
 pub mod network;
 pub mod node_key;

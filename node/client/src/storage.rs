@@ -6,10 +6,13 @@ pub(crate) mod status;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
-use jsonrpsee::rpc_params;
+use jsonrpsee::{core::ClientError, rpc_params};
 use libp2p::PeerId;
 use nsn_p2p::identity::key_of;
-use nsn_primitives::parse_size;
+use nsn_primitives::{
+    limits::{Ceiling, Limits},
+    parse_size,
+};
 use nsn_runtime::{
     BlockNumber, Runtime, RuntimeCall,
     catalogue::{MAX_UNITS, UNIT_BYTES},
@@ -19,7 +22,9 @@ use sp_core::crypto::Ss58Codec as _;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Error, catalogue,
+    Error,
+    api::code,
+    catalogue, limits,
     rpc::{
         ClientArgs, Rpc,
         answers::{Overlay, Shards},
@@ -130,9 +135,23 @@ impl Register {
         let Target { peer, key } = target(session.chain.rpc(), None).await?;
         let rpc = session.chain.rpc();
         check_super_node(rpc).await?;
-        // Nodes of earlier versions do not name their room.
-        if let Ok(room) = rpc.request("storage_v1_room", rpc_params![]).await
-            && let Some(note) = check_room(units, room, self.force).map_err(Error::Argument)?
+        match rpc.request("storage_v1_room", rpc_params![]).await {
+            Ok(room) => {
+                if let Some(note) = check_room(units, room, self.force).map_err(Error::Argument)? {
+                    session.remark(&note);
+                }
+            }
+            // The node is loading its index.
+            Err(ClientError::Call(refusal))
+                if refusal.code() == code::SERVICE_DOWN && !self.force =>
+            {
+                return Err(Error::Refused(refusal.message().to_owned()));
+            }
+            // Nodes of earlier versions do not name their capacity.
+            Err(_) => {}
+        }
+        if let Ok(limits) = rpc.request::<Limits>("relay_v1_limits", rpc_params![]).await
+            && let Some(note) = limits.stored_bytes.and_then(|ceiling| check_index(units, &ceiling))
         {
             session.remark(&note);
         }
@@ -195,6 +214,20 @@ pub(super) fn check_room(units: u32, room: u64, force: bool) -> Result<Option<St
             most * (UNIT_BYTES >> 30)
         )),
     }
+}
+
+/// Returns a note if the index of the node's origin is too small for `units`.
+fn check_index(units: u32, ceiling: &Ceiling) -> Option<String> {
+    let offered = UNIT_BYTES.saturating_mul(units.into());
+    (ceiling.is_bound_by_index() && ceiling.value < offered).then(|| {
+        format!(
+            "note: the node can store only about {} of {}, limited by {}: {}",
+            size(ceiling.value),
+            size(offered),
+            limits::name(ceiling),
+            limits::cure(ceiling),
+        )
+    })
 }
 
 async fn retire(peer: Option<PeerId>, sign: &SignArgs) -> Result<(), Error> {
@@ -314,6 +347,14 @@ mod tests {
         check(json!({ "origin": { "contents": 0 } })).await.unwrap();
         let error = check(json!({ "origin": null })).await.unwrap_err().to_string();
         assert!(error.contains("--super-node"), "{error}");
+    }
+
+    #[test]
+    fn capacity_beyond_the_index_gets_a_note() {
+        let ceiling = |limit: &str| Ceiling { value: UNIT_BYTES, limit: limit.into(), possible: 0 };
+        assert!(check_index(2, &ceiling("memory")).unwrap().contains("more memory"));
+        assert_eq!(check_index(1, &ceiling("memory")), None);
+        assert_eq!(check_index(2, &ceiling("disk")), None);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod inbox;
+pub mod limits;
 pub mod site;
 mod size;
 

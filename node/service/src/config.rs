@@ -27,6 +27,9 @@ pub use self::{
 };
 pub use nsn_primitives::parse_size;
 
+use self::file::SettingsFile;
+use crate::limits::ExplicitKeys;
+
 /// What happens to the node when a service of the video network fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -164,7 +167,8 @@ pub struct PanicInjection {
 /// The settings in effect, and the test options of the command line.
 #[derive(Clone, Debug)]
 pub struct EffectiveSettings {
-    /// Settings from the command line, the file and the defaults.
+    /// Settings from the command line, the file and the defaults. Limits that are not set have their
+    /// fixed defaults here, and are adapted to the machine when the services start.
     pub settings: Settings,
     /// The service that panics (`--test-panic`).
     pub fault: Option<PanicInjection>,
@@ -172,6 +176,8 @@ pub struct EffectiveSettings {
     pub misbehaviour: Option<Misbehaviour>,
     /// The options from which they follow, to read the file again.
     pub(crate) args: Args,
+    /// The settings that the file names.
+    pub(crate) keys: ExplicitKeys,
 }
 
 impl EffectiveSettings {
@@ -181,12 +187,12 @@ impl EffectiveSettings {
     /// # Errors
     /// If the file cannot be read, a value is out of range, or two settings contradict each other.
     pub fn resolve(args: &Args) -> Result<Self, Error> {
-        let mut settings = match &args.nsn_config {
-            None => Settings::default(),
+        let SettingsFile { mut settings, keys } = match &args.nsn_config {
+            None => SettingsFile::default(),
             Some(path) => {
-                let mut settings = file::read(path)?;
-                settings.resolve_relative_paths(path);
-                settings
+                let mut file = file::read(path)?;
+                file.settings.resolve_relative_paths(path);
+                file
             }
         };
         settings.super_node |= args.super_node;
@@ -210,7 +216,24 @@ impl EffectiveSettings {
             Args { test_corrupt: true, .. } => Some(Misbehaviour::Corrupt),
             _ => None,
         };
-        Ok(Self { settings, fault: args.test_panic.clone(), misbehaviour, args: args.clone() })
+        Ok(Self {
+            settings,
+            fault: args.test_panic.clone(),
+            misbehaviour,
+            args: args.clone(),
+            keys,
+        })
+    }
+
+    /// Keeps a limit, such as `shards.server.max_connections`, from following the machine. Needed only
+    /// for one that has its fixed default, since any other value in [`Self::settings`] counts as set.
+    pub fn keep_limit(&mut self, path: &str) {
+        self.keys.0.insert(path.to_owned());
+    }
+
+    /// The settings that the operator or the host has set.
+    pub(crate) fn explicit_keys(&self) -> ExplicitKeys {
+        self.keys.clone().with_changes(&self.settings)
     }
 
     /// Adjusts the settings to the chain, and checks them.
@@ -278,7 +301,7 @@ impl EffectiveSettings {
     /// # Errors
     /// Never for settings that were resolved.
     pub fn to_toml(&self, all: bool) -> Result<String, Error> {
-        describe::to_toml(&self.settings, all)
+        describe::to_toml_with(&self.settings, all, &self.keys)
     }
 
     /// The settings as JSON.
@@ -407,6 +430,13 @@ mod tests {
             let again = with_file(&text, Args::default()).unwrap();
             assert_eq!(again.to_json().unwrap(), effective.to_json().unwrap());
         }
+    }
+
+    #[test]
+    fn expert_limit_is_printed_only_if_it_is_set() {
+        let effective = with_file("shards.live.waiting = 8192", Args::default()).unwrap();
+        let text = effective.to_toml(false).unwrap();
+        assert!(text.contains("\nwaiting = 8192\n") && !text.contains("\nviewer_table"), "{text}");
     }
 
     #[test]

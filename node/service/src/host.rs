@@ -124,7 +124,7 @@ impl Prepared {
     ) -> Result<Services, Error> {
         let Self { mut settings, protocol, is_temporary, .. } = self;
         let (reloader, live) =
-            Reloader::new(settings.args.clone(), config, settings.settings.clone())?;
+            Reloader::new(settings.clone(), config)?;
 
         let overlay = &mut settings.settings.overlay;
         overlay

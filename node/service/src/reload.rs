@@ -6,6 +6,7 @@ use tokio::{signal::unix::Signal, sync::watch};
 
 use crate::{
     config::{Args, ChainDefaults, EffectiveSettings, Error, Settings},
+    limits::ExplicitKeys,
     live_settings::LiveSettings,
 };
 
@@ -18,21 +19,22 @@ pub(crate) struct Reloader {
     mdns: bool,
     /// The settings in effect.
     running: Settings,
+    /// The settings that the file named at the start.
+    keys: ExplicitKeys,
     live: watch::Sender<LiveSettings>,
 }
 
 impl Reloader {
-    /// `args` are the options of the command line, and `running` the settings that follow from
-    /// them now. The receiver gets later values of the live settings.
+    /// `settings` are those of the start. The receiver gets later values of the live settings.
     pub(crate) fn new(
-        args: Args,
+        settings: EffectiveSettings,
         config: &Configuration,
-        running: Settings,
     ) -> Result<(Self, watch::Receiver<LiveSettings>), Error> {
+        let EffectiveSettings { settings: running, args, keys, .. } = settings;
         let chain = ChainDefaults::of(&*config.chain_spec)?;
         let mdns = crate::config::has_mdns(config);
         let (live, changes) = watch::channel(LiveSettings::of(&running));
-        Ok((Self { args, chain, mdns, running, live }, changes))
+        Ok((Self { args, chain, mdns, running, keys, live }, changes))
     }
 
     /// Reads the settings again on each `signal`. Never returns.
@@ -52,14 +54,18 @@ impl Reloader {
     }
 
     fn update(&mut self, read: Result<EffectiveSettings, Error>) {
-        let new = match read {
-            Ok(new) => new.settings,
+        let EffectiveSettings { settings: new, keys, .. } = match read {
+            Ok(new) => new,
             Err(error) => {
                 tracing::error!(target: "nsn::services", "settings read again on SIGHUP and not changed: {error}");
                 return;
             }
         };
-        let changed = changed_keys(&self.running, &new);
+        let mut changed = changed_keys(&self.running, &new);
+        changed.extend(self.keys.differences(&keys));
+        changed.sort();
+        changed.dedup();
+
         let (applied, later): (Vec<String>, Vec<String>) =
             changed.into_iter().partition(|key| LiveSettings::KEYS.contains(&key.as_str()));
         if applied.is_empty() && later.is_empty() {
@@ -125,7 +131,7 @@ mod tests {
         let (live, applied) = watch::channel(LiveSettings::of(&running));
         let before = running.shards.cache.capacity;
         let chain = sc_service::ChainType::Live.into();
-        let mut reloader = Reloader { args: args.clone(), chain, mdns: false, running, live };
+        let mut reloader = Reloader { args: args.clone(), chain, mdns: false, running, keys: ExplicitKeys::default(), live };
 
         let text = "[shards]\nserver.bytes_per_second = 5\ncache.capacity = 12345678901\n";
         fs::write(&file, text).unwrap();

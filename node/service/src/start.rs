@@ -48,6 +48,7 @@ use crate::{
     first_peers::{AddressProtocol, FirstPeers},
     handles::Handles,
     http,
+    limits::{self, Machine},
     live_settings::LiveSettings,
     network, overlay,
     public_rpc::PublicRpc,
@@ -123,7 +124,8 @@ pub(crate) fn start(
     protocol: AddressProtocol,
     is_temporary: bool,
 ) -> Result<Running, BoxError> {
-    let config::EffectiveSettings { settings, fault, misbehaviour, .. } = settings;
+    let explicit = settings.explicit_keys();
+    let config::EffectiveSettings { mut settings, fault, misbehaviour, .. } = settings;
     let ChainHandles { client, problems, .. } = chain;
     let base_path = node_config.base_path.path();
     // A restarted validator cannot start before this process has ended, and misses its blocks until
@@ -141,6 +143,11 @@ pub(crate) fn start(
     let partner_accounts = settings.partner_accounts()?;
     let secret = network_secret(&node_config.network)?;
     let (view, view_driver) = nsn_chain_view::prepare(reputation, metrics.chain_view);
+
+    let origin_dir = base_path.join("shards");
+    let cache_dir = base_path.join("relay");
+    let machine = Machine::of_node(&origin_dir, &cache_dir, is_validator);
+    let limits = limits::apply(&mut settings, &explicit, &machine, problems);
 
     let overlay_config =
         nsn_p2p::Config { dir: Some(base_path.join("overlay")), ..settings.overlay.clone() };
@@ -236,6 +243,7 @@ pub(crate) fn start(
         partner_links: nsn_http::PartnerLinks::default(),
         http: http_status.subscribe(),
         http_config: Arc::new(settings.http.clone()),
+        limits: Arc::new(limits),
         traffic: traffic.subscribe(),
         overview: overview.subscribe(),
         announcements,
@@ -309,8 +317,8 @@ pub(crate) fn start(
         let relay = relay::Service {
             config: shard_config,
             secret,
-            origin_dir: settings.super_node.then(|| base_path.join("shards")),
-            cache_dir: settings.relay.then(|| base_path.join("relay")),
+            origin_dir: settings.super_node.then_some(origin_dir),
+            cache_dir: settings.relay.then_some(cache_dir),
             region: settings.region.clone(),
             directory: node.directory.clone(),
             catalogue: node.catalogue.clone(),

@@ -69,9 +69,12 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
             error
         })?;
 
-    let has_sync_mode =
-        matches.value_source("sync") == Some(clap::parser::ValueSource::CommandLine);
-    Ok(Cli { has_sync_mode, ..Cli::from_arg_matches(&matches)? })
+    let is_given = |id| matches.value_source(id) == Some(clap::parser::ValueSource::CommandLine);
+    Ok(Cli {
+        has_sync_mode: is_given("sync"),
+        has_trie_cache_size: is_given("trie_cache_size"),
+        ..Cli::from_arg_matches(&matches)?
+    })
 }
 
 /// The command line with its complete help.

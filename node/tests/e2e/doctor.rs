@@ -32,6 +32,17 @@ fn expect<'a>(report: &'a Value, check: &str, verdict: &str, text: &str) -> &'a 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_the_limits_that_bind() {
+    let settings = "shards.cache.max_entries = 20\nshards.server.max_connections = 100";
+    let node = Node::start(&Setup::dev(&["--relay"]).with_settings(settings));
+    node.shard_addr().await;
+
+    let report = json(&examine(&node.rpc_url, &["--json"]).await);
+    expect(&report, "cache_limit", "warning", "20.00 MiB (limited by shards.cache.max_entries");
+    expect(&report, "viewer_limit", "ok", "90 viewers (limited by shards.server.max_connections");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn doctor_reports_a_running_relay() {
     let origin = origin();
     let relay = start_relay(&origin, &[]).await;

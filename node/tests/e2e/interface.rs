@@ -400,6 +400,7 @@ async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
         ("p2p_v1_status", rpc_params![]),
         ("relay_v1_explain", rpc_params![content]),
         ("relay_v1_find", rpc_params!["eu"]),
+        ("relay_v1_limits", rpc_params![]),
         ("relay_v1_served", rpc_params![]),
         ("relay_v1_status", rpc_params![]),
         ("storage_v1_status", rpc_params![]),

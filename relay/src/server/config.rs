@@ -8,7 +8,7 @@ use crate::{
     transport::{Quic, ServerSettings},
     wire::GROUP_LEN,
 };
-use nsn_base::host::has_ipv6;
+use nsn_base::{host::has_ipv6, token_bucket::TokenRate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -34,14 +34,27 @@ pub struct Config {
     pub sockets: usize,
     /// Maximum open connections. Each holds at most 64 KiB of unread requests. Default: 4,096.
     pub max_connections: u32,
+    /// Maximum of connections and requests together, since each may need a file descriptor. No setting:
+    /// the node derives it.
+    #[serde(skip)]
+    pub descriptors: Option<usize>,
     /// Maximum open connections per client address (IPv6: per /64); 0 for no limit. Default: 64,
     /// which applies once half of `max_connections` are open, since many viewers may share an
     /// address; any other value always applies.
     pub connections_per_source: u32,
+    /// Replaces the default of `connections_per_source` while connections are not scarce; 0 for no
+    /// limit. No setting: the node derives it.
+    #[serde(skip)]
+    pub relaxed_per_source: u32,
     /// Maximum new connections per second, which is also the burst; 0 for no limit. Default: 100,
     /// and 1,000 while the scheduling delay is below `late_at_most`, so that all viewers can return
-    /// after a restart; any other value always applies.
+    /// after a restart; any other value always applies. If this key is not set and
+    /// `max_connections` is above 4,096, that is the burst, and the rate grows with the cores.
     pub connections_per_second: u32,
+    /// Replaces the default of `connections_per_second` while the CPU is not overloaded. No setting: the
+    /// node derives it.
+    #[serde(skip)]
+    pub relaxed_rate: Option<TokenRate>,
     /// Maximum new connections per second from one client address (IPv6: one /64), which is also
     /// the burst; 0 for no limit. Default: 10, and 100 while the scheduling delay is below
     /// `late_at_most`; any other value always applies.
@@ -58,8 +71,7 @@ pub struct Config {
     /// 8,192 of about 8 KiB each, 64 MiB in total.
     pub max_requests: usize,
     /// Maximum concurrent requests per client address (IPv6: per /64), and a sixteenth of that once
-    /// half of `max_requests` are in use; 0 for no limit. Default: 2,048, a quarter of
-    /// `max_requests`.
+    /// half of `max_requests` are in use; 0 for no limit. Default: 2,048.
     pub requests_per_source: u32,
     /// Maximum rate of response bodies to all viewers together, in bytes per second; 0 for no
     /// limit. When it is reached, viewers share it fairly. They share a full uplink without this
@@ -168,8 +180,11 @@ impl Default for Config {
             free_port_if_taken: false,
             sockets: default_sockets(),
             max_connections: 4096,
+            descriptors: None,
             connections_per_source: ConnectionLimits::DEFAULT.per_source,
             connections_per_second: ConnectionLimits::DEFAULT.per_second,
+            relaxed_rate: None,
+            relaxed_per_source: 0,
             connections_per_second_per_source: ConnectionLimits::DEFAULT.per_second_per_source,
             source_table: 10_000,
             handshakes_unproven: 32,
@@ -237,6 +252,7 @@ impl Config {
         ConnectionLimits {
             per_source: self.connections_per_source,
             per_second: self.connections_per_second,
+            relaxed_rate: self.relaxed_rate,
             per_second_per_source: self.connections_per_second_per_source,
         }
     }

@@ -37,8 +37,7 @@ const MAX_IN_FLIGHT_WAIT: Duration = Duration::from_millis(400);
 impl Shared {
     /// A slot for a request from this address.
     pub(super) fn admit_request(&self, ip: IpAddr) -> Result<Slot, Refusal> {
-        let max = self.requests.client_limit(self.config.requests_per_source);
-        self.requests.take(ClientId::at(ip), max)
+        self.admission.admit_request(ip, self.config.requests_per_source)
     }
 }
 

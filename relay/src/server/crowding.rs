@@ -25,7 +25,7 @@ pub(super) async fn watch(shared: Arc<Shared>, problems: Problems) {
     let mut checks = interval(CHECK_INTERVAL);
     loop {
         checks.tick().await;
-        match shared.requests.busiest() {
+        match shared.admission.requests.busiest() {
             Some((ClientId::Address(addr), requests, total)) if is_crowded(requests, total) => {
                 problems.report(
                     PROBLEM,

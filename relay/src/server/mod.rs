@@ -41,6 +41,7 @@ mod substreams;
 mod viewer;
 
 pub use access::{AccessLogConfig, LogFormat, LogLines};
+pub use admission::SPARE_DESCRIPTORS_DIVISOR;
 pub use config::Config;
 #[doc(hidden)]
 pub use listen::listen;
@@ -54,7 +55,6 @@ use crate::{
     overlay::Overlay,
     pacing::{Pacer, Rates, UplinkPacer},
     prefetch::{PrefetchHandle, Pressure},
-    quota::Slots,
     reputation::ViewerReputation,
     sync::lock,
     transport::Listeners,
@@ -132,8 +132,6 @@ struct Shared {
     handshakes: Arc<AtomicU32>,
     scheduling_delay: SchedulingDelay,
     load: load::LoadState,
-    /// Running requests.
-    requests: Slots,
     /// At most `server.viewer_table`, about 1 MB.
     served: Mutex<ServedViewers>,
     /// Number of running requests; the drain waits for 0.
@@ -279,7 +277,6 @@ impl Server {
             arrivals: Arrivals::default(),
             storage,
             misbehaviour,
-            requests: Slots::new(config.max_requests, Refusal::Requests, Refusal::SourceRequests),
             served: Mutex::new(ServedViewers::new(config.viewer_table)),
             admission: Admission::new(&config),
             config,

@@ -18,7 +18,7 @@ impl Shared {
         let committed =
             |pacer: &Pacer, rate| shed::committed_percent(pacer.busy(), least_share, rate);
         Utilization {
-            requests: shed::percent(to_u64(self.requests.used()), to_u64(max_requests)),
+            requests: shed::percent(to_u64(self.admission.requests.used()), to_u64(max_requests)),
             memory: self.lookup.memory.used_percent(),
             fills: self.lookup.relay.as_ref().map_or(0, |relay| relay.fills.taken_percent()),
             bandwidth: committed(&self.pacer, self.pacer.total_rate())
@@ -27,10 +27,10 @@ impl Shared {
                 nanos(self.scheduling_delay.get()),
                 nanos(late_at_most),
             ),
-            connections: shed::percent(
+            connections: if self.admission.has_few_descriptors() { 100 } else { shed::percent(
                 self.viewers().saturating_sub(1).into(),
                 self.config.max_connections.into(),
-            ),
+            ) },
         }
     }
 

@@ -125,7 +125,7 @@ impl Substreams {
     fn admit(&self, peer: PeerId, shared: &Shared) -> Result<(Slot, Slot), Refusal> {
         let client = ClientId::OverlayPeer(peer);
         let substream = self.slots.take(client, self.max_per_peer)?;
-        Ok((substream, shared.requests.take(client, 0)?))
+        Ok((substream, shared.admission.requests.take(client, 0)?))
     }
 
     fn viewer(&mut self, peer: PeerId, shared: &Shared) -> Arc<ViewerState> {

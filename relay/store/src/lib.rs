@@ -7,10 +7,12 @@
 //! operations run on blocking threads, with a limit on their number ([`DiskExecutor`]), except
 //! reads of open blobs from the page cache.
 
+mod batch;
 mod blob;
 mod blob_dir;
 mod blob_store;
 pub mod cache;
+mod check_schedule;
 #[cfg(test)]
 mod crash;
 mod disk;
@@ -33,6 +35,7 @@ use nsn_base::sync;
 #[cfg(test)]
 use nsn_shard::testing::noise;
 
+pub use batch::Batch;
 pub use blob::Blob;
 #[doc(hidden)]
 pub use blob_dir::{Faults, Step, before_each_change};
@@ -56,31 +59,31 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Maximum number of parallel disk operations. Each holds at most one blob, so the default uses
-    /// up to 128 MiB of memory. Default: 8.
+    /// Maximum number of parallel disk operations of each store. Each holds at most one blob, of up to
+    /// 16 MiB. Default: 8.
     pub parallel: usize,
-    /// Files that each store keeps open after reading, with their hashes. The default needs 256
-    /// file descriptors, and 1 MiB of memory for shards of 1 MiB or 16 MiB for the largest.
+    /// Files that each store keeps open after reading, with their hashes. Each needs a file
+    /// descriptor, and 4 KiB of memory for each MiB of its length.
     /// Default: 256.
     pub open_files: usize,
     /// Damaged files that the cache keeps in its `quarantine` folder for inspection; further ones
     /// are deleted. The default needs up to 256 MiB of disk. The origin keeps all of its damaged
     /// files, and after the next start takes back those that are intact. Default: 16.
     pub quarantine: usize,
-    /// Maximum number of blobs in the origin; a file that would exceed it is not published. The
-    /// default allows about 1 TB with shards of 1 MiB, and uses about 100 MB of memory. Default:
+    /// Maximum number of blobs in the origin; a file that would exceed it is not published. A
+    /// million hold about 1 TB with shards of 1 MiB, and use about 100 MB of memory. Default:
     /// 1,000,000.
     pub origin_blobs: usize,
-    /// Maximum number of contents in the origin; beyond it, nothing is published. The default uses up
-    /// to 50 MB of memory. Default: 100,000.
+    /// Maximum number of contents in the origin; beyond it, nothing is published. Each uses up
+    /// to 500 bytes of memory. Default: 100,000.
     pub origin_contents: usize,
     /// Disk space that origin and cache leave free, in bytes. The chain's database needs it: the
     /// node ends when less than 64 MiB are free, and does not start before there is more. Must be
     /// less than `cache.free_headroom`, or a cache that fills the disk cannot replace anything.
     /// Default: 512 MiB.
     pub reserve: u64,
-    /// Age from which reading a file updates its modification time. The cache restores its order of
-    /// use from these times after a restart. Default: 1 hour.
+    /// Age from which reading a cached file updates its modification time. The cache restores its
+    /// order of use from these times after a restart. Default: 1 hour.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub touch_after: Duration,

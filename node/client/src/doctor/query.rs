@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jsonrpsee::{core::ClientError, rpc_params};
 use nsn_base::clock::unix_ms;
+use nsn_primitives::limits::Limits;
 use nsn_runtime::catalogue::Earnings;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -66,6 +67,8 @@ pub(super) struct Answers {
     pub(super) breakers: RpcAnswer<Vec<Breaker>>,
     /// `relay_v1_status`.
     pub(super) shards: RpcAnswer<Shards>,
+    /// `relay_v1_limits`. Older nodes lack it.
+    pub(super) limits: RpcAnswer<Limits>,
     /// `node_v1_problems`. Older nodes lack it.
     pub(super) problems: RpcAnswer<Vec<Problem>>,
     /// The first page of `network_v1_status`. Older nodes lack it.
@@ -107,8 +110,11 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         call(rpc, "relay_v1_status"),
         call(rpc, "node_v1_problems"),
     );
-    let (network, roles) =
-        tokio::join!(call(rpc, "network_v1_status"), call(rpc, "system_nodeRoles"));
+    let (network, roles, limits) = tokio::join!(
+        call(rpc, "network_v1_status"),
+        call(rpc, "system_nodeRoles"),
+        call(rpc, "relay_v1_limits")
+    );
     let slot_ms = slot_ms.ok();
     let answers = Answers {
         chain_type,
@@ -120,6 +126,7 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         nat,
         breakers,
         shards,
+        limits,
         problems,
         network,
         roles,

@@ -233,6 +233,7 @@ pub(crate) struct Shards {
     pub(crate) relay: Option<Relay>,
     pub(crate) traffic: Option<traffic::Status>,
     pub(crate) denied: Option<Denied>,
+    pub(crate) indexing: bool,
     pub(crate) http: Option<Http>,
 }
 
@@ -317,4 +318,6 @@ pub(crate) struct Cache {
     pub(crate) bytes: u64,
     pub(crate) capacity: u64,
     pub(crate) pinned_bytes: u64,
+    /// Number of blobs.
+    pub(crate) entries: u64,
 }

@@ -1,6 +1,7 @@
 //! Formats settings with their descriptions, for `nsn-node config` and `docs/settings.md`.
 
 use super::{Error, Settings, schema::tables};
+use crate::limits::{ExplicitKeys, LIMITS, Machine, derive, is_limit};
 
 /// Paths of the settings that operators need, one in each line. All others are expert settings.
 const OPERATOR: &str = include_str!("operator.txt");
@@ -18,9 +19,27 @@ are in [Settings](settings.md).
 /// Formats settings as TOML, with their descriptions as comments. Expert settings are left out
 /// while they have their defaults, unless `all` is true.
 pub fn to_toml(settings: &Settings, all: bool) -> Result<String, Error> {
+    to_toml_with(settings, all, &ExplicitKeys::default())
+}
+
+/// Like [`to_toml`], but keeps each limit in `explicit`, which would follow the machine if it were left out.
+pub(super) fn to_toml_with(
+    settings: &Settings,
+    all: bool,
+    explicit: &ExplicitKeys,
+) -> Result<String, Error> {
+    let is_needed = |path: &str| !is_expert(path) || (is_limit(path) && explicit.contains(path));
+    let all_explicit = explicit.clone().with_changes(settings);
+    let derived = derive(settings, &all_explicit, &Machine::before_start());
+    let derived_note = |path: &str| {
+        let limit = LIMITS.iter().find(|it| it.path == path && !all_explicit.contains(path));
+        let value = limit.filter(|it| (it.read)(&derived) != (it.read)(settings)).map(|it| (it.read)(&derived));
+        value.map(|value| format!("# Without the next line, on this machine: {value}.\n")).unwrap_or_default()
+    };
+
     let mut blocks = Vec::new();
     for mut table in tables(settings)? {
-        table.settings.retain(|setting| all || !is_expert(&setting.path) || !setting.is_default);
+        table.settings.retain(|setting| all || is_needed(&setting.path) || !setting.is_default);
         let retired = crate::retired::settings().filter(|(path, ..)| all && *path == table.path);
         let retired: String = retired.map(|(_, key, value)| format!("{key} = {value}\n")).collect();
         if table.settings.is_empty() && retired.is_empty() {
@@ -29,7 +48,7 @@ pub fn to_toml(settings: &Settings, all: bool) -> Result<String, Error> {
         let header =
             if table.path.is_empty() { String::new() } else { format!("[{}]\n", table.path) };
         blocks.push(comment(&table.description) + &header);
-        blocks.extend(table.settings.iter().map(|s| comment(&s.description) + &s.toml));
+        blocks.extend(table.settings.iter().map(|s| comment(&s.description) + &derived_note(&s.path) + &s.toml));
         if !retired.is_empty() {
             blocks.push(comment("Retired: accepted, without effect.") + &retired);
         }
@@ -66,7 +85,7 @@ fn comment(text: &str) -> String {
 }
 
 /// Whether only experts need the setting at `path`.
-fn is_expert(path: &str) -> bool {
+pub(super) fn is_expert(path: &str) -> bool {
     !OPERATOR.lines().any(|operator| operator == path)
 }
 

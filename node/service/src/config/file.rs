@@ -12,9 +12,17 @@ use super::{
     parse_size,
     schema::{join, tables},
 };
+use crate::limits::ExplicitKeys;
+
+/// The contents of a settings file.
+#[derive(Default)]
+pub(super) struct SettingsFile {
+    pub(super) settings: Settings,
+    pub(super) keys: ExplicitKeys,
+}
 
 /// Reads the file of `--nsn-config`.
-pub(super) fn read(path: &Path) -> Result<Settings, Error> {
+pub(super) fn read(path: &Path) -> Result<SettingsFile, Error> {
     let failed = |reason: String| Error(format!("--nsn-config {}: {reason}", path.display()));
     let bytes = fs::read(path).map_err(|error| failed(error.to_string()))?;
     let settings = text_file::decode(&bytes).map_err(|error| error.to_string()).and_then(|text| {
@@ -28,7 +36,10 @@ pub(super) fn read(path: &Path) -> Result<Settings, Error> {
                     "warning: these settings have no effect any more: {retired}"
                 );
             }
-            Settings::deserialize(Deserializer::from(file))
+
+            let paths = entries(file.get_ref(), "").into_iter().map(|entry| entry.path);
+            let keys = ExplicitKeys(paths.collect());
+            Ok(SettingsFile { settings: Settings::deserialize(Deserializer::from(file))?, keys })
         });
         settings.map_err(|error| explain(&text, &error))
     });
@@ -118,7 +129,7 @@ capacity = \"20GiB\"
     fn read_bytes(bytes: &[u8]) -> Result<Settings, Error> {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), bytes).unwrap();
-        read(file.path())
+        read(file.path()).map(|file| file.settings)
     }
 
     fn utf16(bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {

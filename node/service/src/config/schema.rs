@@ -7,6 +7,11 @@ use schemars::generate::SchemaSettings;
 use serde_json::Value;
 
 use super::{Error, Settings};
+use crate::limits::is_limit;
+
+/// End of the description of each setting that follows the machine.
+const LIMIT_NOTE: &str =
+    "\nThe default is adapted to the machine, unless the settings file has this key.";
 
 /// A table of the settings file, without its subtables.
 pub(super) struct Table {
@@ -71,8 +76,8 @@ fn add_table(
                 subtables.push((path, schema, values, defaults));
             }
             (value, default) => settings.push(Setting {
+                description: description(schema) + if is_limit(&path) { LIMIT_NOTE } else { "" },
                 path,
-                description: description(schema),
                 toml: match value {
                     Some(value) => toml::to_string_pretty(&BTreeMap::from([(key, value)]))
                         .map_err(Error::print)?,

@@ -22,7 +22,7 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub resize_every: Duration,
-    /// Maximum number of cached blobs. The default uses about 150 MB of memory for the index.
+    /// Maximum number of cached blobs. Each uses about 150 bytes of memory for the index.
     /// Default: 1,000,000.
     pub max_entries: usize,
     /// Eviction policy. `frequency` keeps the most requested blobs, `lru` the most recently used
@@ -43,7 +43,8 @@ pub struct Config {
     /// Maximum number of pinned blobs. Default: 10,000.
     pub max_pins: usize,
     /// Rate at which cached and published files are verified, in bytes per second, for each of the
-    /// two. The default needs one hour for 28 GiB. 0 disables it. Default: 8 MiB.
+    /// two. At the default, a pass takes 1.4 days for each TB; it goes on after a restart.
+    /// 0 disables it. Default: 8 MiB.
     pub scrub_rate: u64,
     /// Minimum time from the start of one verification pass to the next. Default: 24 h.
     #[serde(with = "humantime_serde")]

@@ -3,6 +3,7 @@
 mod chain;
 mod families;
 mod films;
+mod limits;
 pub(super) mod local;
 mod network;
 mod overlay;
@@ -55,6 +56,9 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
         findings.push(unavailable("reachability", &answers.nat));
     }
     findings.extend(shards::findings(&answers.shards, &node, overlay.is_some()));
+    if let (Some(limits), Some(shards)) = (answers.limits.received(), answers.shards.received()) {
+        findings.extend(limits::findings(limits, shards));
+    }
     findings.extend(answers.network.received().and_then(network::reputation));
     findings.extend(films::findings(answers));
     let problems = answers.problems.received();

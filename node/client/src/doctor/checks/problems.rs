@@ -46,7 +46,9 @@ fn check(kind: &str) -> &str {
 /// How severe a kind of problem is. Kinds that are not known here count as problems.
 pub(super) fn verdict(kind: &str, is_relay: bool) -> Verdict {
     match kind {
-        "directory_full" | "memory_limit" | "metrics_port" | "socket_buffer" => Verdict::Warning,
+        "bbr_missing" | "directory_full" | "memory_limit" | "metrics_port" | "socket_buffer" => {
+            Verdict::Warning
+        }
         // Another node may be the cause.
         "copies_missing" | "score_fallen" | "shared_url" => Verdict::Warning,
         // Nodes also reach a super-node through the overlay. Viewers of a relay cannot.

@@ -32,6 +32,7 @@ pub(super) fn findings(
         other => return vec![unavailable("shard_service", other)],
     };
     let mut findings = vec![service(shards)];
+    findings.extend(shards.indexing.then(index));
     findings.extend(address(shards, node));
     if let Some(relay) = &shards.relay {
         findings.push(cache(relay));
@@ -81,6 +82,11 @@ fn service(shards: &Shards) -> Finding {
         "contents": shards.origin.as_ref().map(|origin| origin.contents),
         "origin_bytes": shards.origin.as_ref().map(|origin| origin.bytes),
     }))
+}
+
+fn index() -> Finding {
+    let says = "The node is loading its index of stored films. It serves them meanwhile, but publishing waits, nothing new is stored, and the stored sizes in this report are incomplete.";
+    Finding::new("store_index", Verdict::Note, says)
 }
 
 /// `None` if an address of the shard service is advertised, or none has to be yet. Older nodes do not

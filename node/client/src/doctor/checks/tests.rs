@@ -1,5 +1,6 @@
 //! Tests of each finding, and a property test with arbitrary answers.
 
+mod limits;
 mod nat;
 mod turn;
 
@@ -88,6 +89,7 @@ fn parse_answers(from: &Value) -> Answers {
         nat: one(from, "nat"),
         breakers: one(from, "breakers"),
         shards: one(from, "shards"),
+        limits: one(from, "limits"),
         problems: one(from, "problems"),
         network: one(from, "network"),
         roles: one(from, "roles"),
