@@ -99,6 +99,13 @@ impl DenyList {
         self.rules().accounts().contains(account)
     }
 
+    /// See [`Relay::set_withheld`](crate::Relay::set_withheld).
+    pub(crate) fn set_withheld(&self, contents: &[ContentId]) {
+        if self.rules_mut().set_withheld(contents.iter().copied().collect()) {
+            self.0.changed.notify_one();
+        }
+    }
+
     pub(crate) fn status(&self) -> DenyStatus {
         self.rules().status()
     }

@@ -1,4 +1,4 @@
-//! Lifecycle of the shard service: open the stores, listen, serve, drain.
+//! Lifecycle of the shard service: lock the stores, listen, serve while their indexes load, drain.
 //!
 //! The driver owns all tasks: the server with its connections and requests, the fills, the
 //! announcer, the publisher and the maintenance of the stores. They end in the order of their
@@ -9,6 +9,7 @@ use crate::{
     announce::Announcer,
     cache::{self, Cache},
     catalogue::Catalogue,
+    content::Manifest,
     deny::{self, DenyList, DenyRunner},
     directory::Directory,
     ended,
@@ -28,7 +29,7 @@ use crate::{
     repair::Repairer,
     reputation::ViewerReputation,
     server::{self, Server, gateway::Gateway},
-    store::{DiskExecutor, FolderLock, Origin, films::Films, presence},
+    store::{DiskExecutor, Origin, films::Films, presence},
     transport,
     upstream::{Connector, MemoryBudget, Siblings, Upstream, search::Search},
 };
@@ -43,7 +44,7 @@ use std::{
 use tokio::{
     sync::{Notify, mpsc, watch},
     task::{AbortHandle, JoinSet},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -51,6 +52,10 @@ use tokio_util::sync::CancellationToken;
 /// this process keep its port for three of their timeouts, a fraction of a second for most.
 const PORT_TIMEOUT: Duration = Duration::from_secs(3);
 const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Time for which the start waits for the indexes. It suffices for most stores, whose nodes then have all functions
+/// from their first answer on.
+const INDEX_WAIT: Duration = Duration::from_secs(2);
 
 /// Runs the shard service. Created by [`build`](crate::build).
 pub struct Driver {
@@ -158,19 +163,32 @@ impl Driver {
     async fn serve(self, shutdown: CancellationToken) -> Result<(), RunError> {
         let phase = self.phase.clone();
         let drain = self.drain.clone();
+        let relay = self.relay.clone();
+        let stores = relay.stores();
+
         // The folder locks are kept to the end, so that no other process uses the folders
         // meanwhile.
-        let (_locks, upstream, mut subsystems) = tokio::select! {
+        let Some(locks) = shutdown.run_until_cancelled(stores.lock()).await else { return Ok(()) };
+        let _locks = locks?;
+
+        let mut loading = Box::pin(stores.load_indexes()).fuse();
+        let (upstream, mut subsystems) = tokio::select! {
             started = self.start() => started?,
+            Err(error) = &mut loading => return Err(error.into()),
             () = shutdown.cancelled() => return Ok(()),
         };
         let result = tokio::select! {
             () = shutdown.cancelled() => Ok(()),
             () = drain.cancelled() => Ok(()),
+            Err(error) = &mut loading => Err(error.into()),
             failed = subsystems.failed() => Err(failed),
         };
+
         phase.send_replace(Phase::Draining);
-        subsystems.drain().await;
+        tokio::select! {
+            () = subsystems.drain() => {}
+            Err(error) = &mut loading => return Err(error.into()),
+        }
         upstream.close().await;
         drop(upstream);
         if result.is_ok() && !shutdown.is_cancelled() {
@@ -179,29 +197,23 @@ impl Driver {
                 "shard service is drained and serves nothing"
             );
             phase.send_replace(Phase::Drained);
-            shutdown.cancelled().await;
+            // The contents of a drained node can be listed and removed, which needs the index.
+            tokio::select! {
+                () = shutdown.cancelled() => {}
+                Err(error) = loading => return Err(error.into()),
+            }
         }
         result
     }
 
-    async fn start(self) -> Result<(Vec<FolderLock>, Arc<Upstream>, RunningSubsystems), RunError> {
-        let mut locks = Vec::new();
-        if let Some(origin) = &self.origin {
-            locks.push(origin.open().await?);
-            let status = origin.status();
+    async fn start(self) -> Result<(Arc<Upstream>, RunningSubsystems), RunError> {
+        if timeout(INDEX_WAIT, self.relay.stores().indexed()).await.is_err() {
             tracing::info!(
-                target: "nsn::shards", contents = status.contents, bytes = status.bytes,
-                "origin opened"
+                target: "nsn::shards",
+                "serving while the index of the stored files loads; until then, publishing waits and nothing new is stored"
             );
         }
-        if let Some(cache) = &self.cache {
-            locks.push(cache.open().await?);
-            let status = cache.status();
-            tracing::info!(
-                target: "nsn::shards", bytes = status.bytes, capacity = status.capacity,
-                "cache opened"
-            );
-        }
+
         let listeners = self.listen().await?;
         let listen_addr = listeners.local_addr().map_err(RunError::Socket)?;
         let upstream = self.upstream()?;
@@ -219,9 +231,11 @@ impl Driver {
         let files =
             deny::open_files(own_list, self.config.deny_list.clone(), &self.deny, &self.problems);
         self.deny.load_index().await;
+        let denied = self.deny.load_stored(self.relay.stores()).await;
         self.relay.shared.removals.load().await;
 
-        let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector, to_parents, files);
+        let subsystems =
+            self.spawn(listeners, Arc::clone(&upstream), connector, to_parents, files, denied);
         tracing::info!(target: "nsn::shards", addr = %listen_addr, "shard service is listening");
         match misbehaviour {
             Some(crate::Misbehaviour::Withhold) => tracing::warn!(
@@ -235,7 +249,7 @@ impl Driver {
             None => {}
         }
         phase.send_replace(Phase::Serving { listen_addr });
-        Ok((locks, upstream, subsystems))
+        Ok((upstream, subsystems))
     }
 
     async fn listen(&self) -> Result<transport::Listeners, RunError> {
@@ -291,6 +305,7 @@ impl Driver {
         connector: Option<Connector>,
         to_parents: Option<Connector>,
         files: Vec<deny::ListFile>,
+        denied: Vec<Manifest>,
     ) -> RunningSubsystems {
         let mut tasks = JoinSet::new();
         let stop_server = CancellationToken::new();
@@ -427,7 +442,7 @@ impl Driver {
                 overlay: self.overlay.clone(),
                 problems: self.problems.clone(),
             };
-            let running = runner.run(stop_rest.clone());
+            let running = runner.run(denied, stop_rest.clone());
             tasks.spawn(running.map(|()| Subsystem::DenyList));
         }
         let memory = MemoryBudget::new(config.server.body_memory);

@@ -497,6 +497,7 @@ impl Drop for FillGuard {
 async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, unread: usize) {
     let partial = Arc::clone(&active.job.partial);
     let id = partial.id();
+    deps.cache.discover(id).await;
     // The request may have missed the cache just before the previous fill of this blob completed.
     if deps.cache.len_of(id).is_some()
         && let Some(whole) = deps.cache.whole(id).await
@@ -538,9 +539,13 @@ async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, unread: usi
     drop(reservation);
     match written {
         Ok(()) => {}
-        // Not failures: other blobs are requested more often, which the cache counts, or the
-        // operator has purged the blob.
-        Err(AdmitError::Refused { refused: AdmitRefusal::Unwanted, .. } | AdmitError::Purged) => {}
+        // Not failures: other blobs are requested more often, which the cache counts, the
+        // operator has purged the blob, or the node has just started.
+        Err(
+            AdmitError::Refused { refused: AdmitRefusal::Unwanted, .. }
+            | AdmitError::Purged
+            | AdmitError::Indexing,
+        ) => {}
         Err(error) => {
             if inc_and_should_log(&deps.metrics.cache_write_failures_total) {
                 tracing::warn!(

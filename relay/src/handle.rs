@@ -16,6 +16,7 @@ use crate::{
     removals::Removals,
     server::gateway::Gateway,
     store::{Origin, OriginStatus, PublishedContent, RemoveError, RemovedContent},
+    stores::Stores,
     upstream::{SiblingRelay, Siblings, SourceView, Upstream},
 };
 use libp2p::PeerId;
@@ -179,6 +180,59 @@ impl Relay {
         }
     }
 
+    pub(crate) fn stores(&self) -> Stores<'_> {
+        Stores { origin: self.shared.origin.as_deref(), cache: self.shared.cache.as_deref() }
+    }
+
+    /// Whether all contents of the origin are known. Until then, which takes minutes after the start of a large node,
+    /// the methods that return contents know only some: see [`Self::discover`].
+    pub fn is_listed(&self) -> bool {
+        self.stores().is_listed()
+    }
+
+    /// Whether the indexes of origin and cache are complete. Until then, which may take hours, the sizes in
+    /// [`Self::status`] are too small, and that store neither adds nor deletes anything.
+    pub fn is_indexed(&self) -> bool {
+        self.stores().is_indexed()
+    }
+
+    /// Like [`Self::is_indexed`], for the origin alone.
+    pub fn is_origin_indexed(&self) -> bool {
+        self.stores().origin.is_none_or(Origin::is_indexed)
+    }
+
+    /// Like [`Self::is_indexed`], for the cache alone.
+    pub fn is_cache_indexed(&self) -> bool {
+        self.stores().cache.is_none_or(Cache::is_indexed)
+    }
+
+    /// Waits until [`Self::is_listed`], or until the service has stopped.
+    pub async fn listed(&self) {
+        self.while_loading(self.stores().listed()).await;
+    }
+
+    /// Waits until [`Self::is_indexed`], or until the service has stopped.
+    pub async fn indexed(&self) {
+        self.while_loading(self.stores().indexed()).await;
+    }
+
+    async fn while_loading(&self, loaded: impl Future<Output = ()>) {
+        let mut phase = self.phase();
+        tokio::select! {
+            () = loaded => {}
+            _ = phase.wait_for(|phase| matches!(phase, Phase::Stopped { .. })) => {}
+        }
+    }
+
+    /// Makes the blob or content with this id known to the other methods, if it is stored. Costs a few seeks while an
+    /// index loads, and nothing afterwards.
+    ///
+    /// # Errors
+    /// If the origin's disk fails.
+    pub async fn discover(&self, id: BlobId) -> io::Result<()> {
+        self.stores().discover(id).await
+    }
+
     /// The listen address with the actual port; `None` while the service is not listening.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         match &*self.shared.phase.borrow() {
@@ -282,7 +336,7 @@ impl Relay {
     /// removal as [`Self::record_removal`] does.
     ///
     /// # Errors
-    /// If the disk fails or the service does not run.
+    /// If the disk fails, the service does not run, or the origin's index is still loading.
     pub async fn remove_content(
         &self,
         id: ContentId,
@@ -291,6 +345,13 @@ impl Relay {
         if matches!(&*self.shared.phase.borrow(), Phase::Starting | Phase::Stopped { .. }) {
             let source = io::Error::other("the shard service is not running");
             return Err(RemoveError { id, source });
+        }
+        if !origin.is_indexed() {
+            let text = "the index of the stored files is still loading; try again later, or use `relay deny` meanwhile";
+            return Err(RemoveError {
+                id,
+                source: io::Error::new(io::ErrorKind::ResourceBusy, text),
+            });
         }
 
         // The entry comes first, so that no cache can stand in for the origin meanwhile or after a crash.
@@ -389,6 +450,12 @@ impl Relay {
         self.shared.deny.add(entry, reason).await
     }
 
+    /// Denies stored contents that have to be deleted, but cannot be while the index loads. Replaces those of the
+    /// previous call, and saves nothing.
+    pub fn set_withheld(&self, contents: &[ContentId]) {
+        self.shared.deny.set_withheld(contents);
+    }
+
     /// What the operator denies.
     pub fn deny_status(&self) -> DenyStatus {
         self.shared.deny.status()
@@ -402,6 +469,7 @@ impl Relay {
     /// Manifest of a content that this node keeps; `None` if it is missing or damaged.
     pub async fn manifest(&self, id: ContentId) -> Option<Manifest> {
         let origin = self.shared.origin.as_ref()?;
+        origin.discover_content(id).await.ok()?;
         origin.content(id)?;
         origin.manifest(id).await
     }

@@ -4,6 +4,7 @@
 //! Readers of a blob in memory or in a fill share one reservation, since they read the same bytes;
 //! a reader of a file reserves what it reads of it. When memory is scarce, per-client quotas apply.
 
+mod discovery;
 mod screening;
 
 use crate::{
@@ -324,6 +325,18 @@ impl Lookup {
         self.origin.as_deref().filter(|origin| !origin.is_resting(id))
     }
 
+    /// The shard that follows the requested one in its film, unless the request only probes that.
+    fn next_shard(&self, request: LookupRequest<'_>) -> Option<BlobId> {
+        let plays = request.playback.map_or(request.range.is_none(), |it| it.shards_ahead > 0);
+        if !plays {
+            return None;
+        }
+
+        // A manifest has the position 0, and pages read many of them.
+        let (film, position) = self.films.find(request.id).filter(|(_, position)| *position > 0)?;
+        film.shards_from(position).first().map(|shard| shard.id.into())
+    }
+
     async fn in_origin(&self, request: LookupRequest<'_>) -> Result<Option<LookupHit>, Refusal> {
         let id = request.id;
         let Some(origin) = self.origin_of(id) else { return Ok(None) };
@@ -339,7 +352,8 @@ impl Lookup {
             .reserve(request.client, None, reserved_len, self.memory.reserve(reserved_len))
             .await?;
         // The failure may be a passing one, and after "not found" the viewer would go elsewhere.
-        let stored = origin.stored(id).await.map_err(|_| Refusal::Internal)?;
+        let stored =
+            origin.stored(id, self.next_shard(request)).await.map_err(|_| Refusal::Internal)?;
         Ok(stored.map(|stored| LookupHit {
             body: Body::File(stored),
             source: ServedFrom::Disk,
@@ -368,7 +382,9 @@ impl Lookup {
         } else {
             self.reserve(client, None, reserved_len, self.memory.reserve(reserved_len)).await?
         };
-        let Some(hit) = relay.cache.find(id).await else { return Ok(None) };
+        let Some(hit) = relay.cache.find_with_next(id, self.next_shard(request)).await else {
+            return Ok(None);
+        };
         let (body, source) = match hit {
             Hit::Memory(whole) => (Body::Memory(whole), ServedFrom::Memory),
             Hit::Loaded(whole) => {

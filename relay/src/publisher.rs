@@ -87,10 +87,14 @@ impl Publisher {
     async fn publish(self, job: PublishJob, turns: Arc<Semaphore>) {
         let PublishJob { request, progress, reply, _slot } = job;
         let cancel = request.cancel.clone();
+        let turn = async {
+            self.origin.indexed().await;
+            turns.acquire().await
+        };
         let result = tokio::select! {
             biased;
             () = cancel.cancelled() => Err(PublishError::Cancelled),
-            turn = turns.acquire() => turn.map_err(|_| PublishError::Stopped),
+            turn = turn => turn.map_err(|_| PublishError::Stopped),
         };
         let result = match result {
             Ok(_turn) => self.store(request, &progress).await,
@@ -133,7 +137,8 @@ mod tests {
         let store = store::Config::default();
         let files = BlobStore::new(root.path().join("shards"), &store, disk.clone());
         let origin = Arc::new(Origin::new(files, &store));
-        let _lock = origin.open().await.unwrap();
+        let _lock = origin.lock().await.unwrap();
+        origin.load_index().await.unwrap();
         let config = publish::Config { publishes: 1, ..publish::Config::default() };
         let publisher =
             Publisher { origin: Arc::clone(&origin), disk, published: Arc::default(), config };

@@ -1,4 +1,4 @@
-//! Keeps the origin's contents complete: checks them daily, and repairs what is damaged.
+//! Keeps the origin's contents complete: checks them periodically, and repairs what is damaged.
 //!
 //! A missing, damaged or unreadable blob is taken from its file, if that is intact again, from this node's
 //! cache, or from another node that has it. Until then its content is reported as damaged.
@@ -10,13 +10,13 @@ use crate::{
     upstream::{Demand, PartialBlob, Upstream},
 };
 use bytes::Bytes;
-use nsn_base::{Problems, clock::unix_ms};
+use nsn_base::Problems;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Kind of the problem that is reported while contents are damaged.
@@ -75,30 +75,19 @@ impl Repairer {
         for outcome in ["restored", "fetched", "failed"] {
             self.metrics.origin_repairs_total.with_label_values(&[outcome]);
         }
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = self.check() => {}
-            () = self.maintain() => {}
-        }
+        let work = async {
+            self.origin.indexed().await;
+            tokio::join!(self.check(), self.maintain())
+        };
+        stop.run_until_cancelled(Box::pin(work)).await;
+
         // What is wrong now may be repaired while the service does not run.
         self.problems.clear(PROBLEM);
     }
 
     async fn check(&self) {
-        if self.check_rate == 0 {
-            return std::future::pending().await;
-        }
-        // Starts with a different subfolder each time, so that all of them are verified even if the
-        // service restarts often.
-        let [first, ..] = unix_ms().to_le_bytes();
-        loop {
-            let next = Instant::now() + self.check_every;
-            for folder in 0..=u8::MAX {
-                let folder = first.wrapping_add(folder);
-                self.origin.check_folder(folder, self.check_rate).await;
-            }
-            self.metrics.origin_checks_total.inc();
-            sleep_until(next).await;
+        if self.check_rate > 0 {
+            self.origin.check_periodically(self.check_rate, self.check_every).await;
         }
     }
 

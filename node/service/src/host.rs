@@ -123,8 +123,7 @@ impl Prepared {
         reputation: Box<dyn nsn_chain_view::Chain>,
     ) -> Result<Services, Error> {
         let Self { mut settings, protocol, is_temporary, .. } = self;
-        let (reloader, live) =
-            Reloader::new(settings.clone(), config)?;
+        let (reloader, live) = Reloader::new(settings.clone(), config)?;
 
         let overlay = &mut settings.settings.overlay;
         overlay

@@ -131,7 +131,14 @@ mod tests {
         let (live, applied) = watch::channel(LiveSettings::of(&running));
         let before = running.shards.cache.capacity;
         let chain = sc_service::ChainType::Live.into();
-        let mut reloader = Reloader { args: args.clone(), chain, mdns: false, running, keys: ExplicitKeys::default(), live };
+        let mut reloader = Reloader {
+            args: args.clone(),
+            chain,
+            mdns: false,
+            running,
+            keys: ExplicitKeys::default(),
+            live,
+        };
 
         let text = "[shards]\nserver.bytes_per_second = 5\ncache.capacity = 12345678901\n";
         fs::write(&file, text).unwrap();

@@ -117,8 +117,6 @@ impl World {
                 let in_folder = |id: &String| format!("{}/{id}", &id[..2]);
                 expected.extend([format!("contents/{}", film.id), in_folder(&film.id)]);
                 expected.extend(film.shards.iter().map(in_folder));
-                expected
-                    .extend(film.shards.iter().map(|id| format!("outboards/{}", in_folder(id))));
             }
         }
         let shards = self.setup.base.join("shards");

@@ -38,6 +38,8 @@ pub(super) struct Rules {
     listed: Entries,
     /// Contents that denied accounts have registered.
     registered: HashMap<ContentId, Account>,
+    /// Stored contents that are denied until they can be deleted.
+    withheld: HashSet<ContentId>,
     takedowns: Arc<Takedowns>,
     /// Barred contents that an incomplete index lacks.
     unindexed: HashSet<ContentId>,
@@ -99,7 +101,9 @@ impl Rules {
     }
 
     fn is_denied(&self, id: ContentId) -> bool {
-        self.listed.contents.contains(&id) || self.registered.contains_key(&id)
+        self.listed.contents.contains(&id)
+            || self.registered.contains_key(&id)
+            || self.withheld.contains(&id)
     }
 
     fn reason(&self, id: ContentId) -> Option<Reason> {
@@ -155,6 +159,16 @@ impl Rules {
         has_grown
     }
 
+    /// Replaces the withheld contents. Returns whether they have changed.
+    pub(super) fn set_withheld(&mut self, contents: HashSet<ContentId>) -> bool {
+        let has_changed = self.withheld != contents;
+        if has_changed {
+            self.withheld = contents;
+            self.recount();
+        }
+        has_changed
+    }
+
     pub(super) fn set_takedowns(&mut self, takedowns: Arc<Takedowns>) {
         // Once the index knows a takedown, it also reports its lifting.
         self.unindexed.retain(|id| takedowns.is_incomplete && !takedowns.barred.contains(id));
@@ -204,7 +218,7 @@ impl Rules {
         let of_root = spared.iter().chain(barred).chain(&self.unindexed).filter(is_wanted);
 
         let is_unresolved = |id: &&ContentId| !self.is_resolved(**id);
-        let listed = self.listed.contents.iter().filter(is_unresolved);
+        let listed = self.listed.contents.iter().chain(&self.withheld).filter(is_unresolved);
         let unsaved = of_root.filter(|id| is_unresolved(id) || !self.saved.contains(*id));
         listed.chain(unsaved).chain(self.registered.keys().filter(is_unresolved)).copied().collect()
     }
@@ -319,5 +333,21 @@ mod tests {
 
         rules.set_takedowns(takedowns(&[], &[own]));
         assert_eq!((refused_shards(&rules), barred(&rules)), (vec![], [false; 4]));
+    }
+
+    #[test]
+    fn withheld_content_is_refused_until_it_is_released() {
+        let shard = BlobId([1; 32]);
+        let manifest = manifest(&[1]);
+        let id = manifest.id();
+
+        let mut rules = Rules::new(false);
+        assert!(rules.set_withheld([id].into()));
+        assert_eq!(rules.unresolved(), [id]);
+        rules.resolve(id, &manifest);
+        assert!(rules.refuses(id.into()) && rules.refuses(shard));
+
+        assert!(rules.set_withheld(HashSet::new()));
+        assert!(!rules.refuses(id.into()) && !rules.refuses(shard));
     }
 }

@@ -6,10 +6,11 @@ use super::{
 };
 use crate::{
     cache::Cache,
-    content::{BlobId, ContentId, MAX_BLOB_LEN, Manifest},
+    content::{BlobId, ContentId, Manifest},
     fill::{Fills, PrefetchResult},
     overlay::Overlay,
     store::Origin,
+    stores::Stores,
 };
 use futures::{StreamExt, stream};
 use nsn_base::Problems;
@@ -104,11 +105,27 @@ fn apply(files: &[ListFile], list: &DenyList) {
     tracing::info!(target: "nsn::shards", contents, accounts, "deny list read");
 }
 
+impl DenyList {
+    /// Denies the shards of the contents whose manifests are stored here, and returns those manifests. The start waits
+    /// for this, which costs a seek or two for each denied content while the indexes load.
+    pub(crate) async fn load_stored(&self, stores: Stores<'_>) -> Vec<Manifest> {
+        let unresolved = self.rules().unresolved();
+        let mut manifests = Vec::new();
+        for id in unresolved {
+            if let Some(manifest) = stores.manifest(id).await {
+                self.rules_mut().resolve(id, &manifest);
+                manifests.push(manifest);
+            }
+        }
+        manifests
+    }
+}
+
 impl DenyRunner {
     /// Runs until `stop`. To search manifests that no node has takes hours if there are thousands. So
     /// meanwhile the files are read, and new entries whose manifests are stored here have their effect
-    /// at once.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    /// at once. `denied` is the result of [`DenyList::load_stored`].
+    pub(crate) async fn run(mut self, denied: Vec<Manifest>, stop: CancellationToken) {
         let mut files = std::mem::take(&mut self.files);
         let (changed, missing) = (&self.list.0.changed, Notify::new());
         let reading = async {
@@ -121,6 +138,9 @@ impl DenyRunner {
             }
         };
         let resolving = async {
+            for manifest in denied {
+                self.deny_shards(manifest.id(), &manifest).await;
+            }
             loop {
                 self.resolve_stored().await;
                 missing.notify_one();
@@ -204,16 +224,12 @@ impl DenyRunner {
     }
 
     async fn stored_manifest(&self, id: ContentId) -> Option<Manifest> {
-        if let Some(origin) = &self.origin
-            && let Some(manifest) = origin.manifest(id).await
-        {
-            return Some(manifest);
+        let cache = self.relay.as_ref().map(|(cache, _)| &**cache);
+        let stores = Stores { origin: self.origin.as_deref(), cache };
+        match stores.manifest(id).await {
+            Some(manifest) => Some(manifest),
+            None => self.list.barred_manifest(id).await,
         }
-        if let Some(manifest) = self.list.barred_manifest(id).await {
-            return Some(manifest);
-        }
-        let (cache, _) = self.relay.as_ref()?;
-        cache.manifest(id.into(), MAX_BLOB_LEN).await.flatten()
     }
 
     /// The manifest of a content: from this node's stores, or from another node.

@@ -292,7 +292,7 @@ async fn view(cache: &Cache, fills: &Fills, blob: &Blob) {
 }
 
 /// A cache whose disk operations yield, and its files.
-fn cache(root: &Path, metrics: &store::Metrics) -> (Cache, BlobStore) {
+fn cache(root: &Path, metrics: &store::Metrics) -> Cache {
     // The files are in memory, so no disk space has to stay free.
     let config = store::Config { reserve: 0, ..store::Config::default() };
     let files = BlobStore::new(root.to_owned(), &config, DiskExecutor::stepping(metrics.clone()));
@@ -305,7 +305,7 @@ fn cache(root: &Path, metrics: &store::Metrics) -> (Cache, BlobStore) {
         writers: 2,
         ..cache::Config::default()
     };
-    (Cache::new(files.clone(), &config, metrics.clone()), files)
+    Cache::new(files, &config, metrics.clone())
 }
 
 /// A folder in memory, where syncing is free, if there is one.
@@ -322,7 +322,7 @@ fn cached_blobs_were_fetched_once() {
         let _clock = runtime.enter();
         let root = tempfile::tempdir_in(memory_folder()).unwrap();
         let metrics = Metrics::unregistered();
-        let (cache, files) = cache(root.path(), &metrics.store);
+        let cache = cache(root.path(), &metrics.store);
         let (fills, runner) = build(&Config::default());
         let deps = Arc::new(Deps {
             upstream: Arc::new(Sources {
@@ -336,8 +336,7 @@ fn cached_blobs_were_fetched_once() {
         });
         let _stepping = SteppingGuard::new(shuttle::thread::yield_now);
         block_on(async {
-            // Opening the cache itself would sort its files on another thread.
-            let (_, _lock) = files.open().await.unwrap();
+            let _lock = deps.cache.open_empty().await.unwrap();
             let stop = CancellationToken::new();
             let runner_deps = Arc::clone(&deps);
             let running = spawn(run(runner, stop.clone(), move |active| {

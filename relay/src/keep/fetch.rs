@@ -9,10 +9,10 @@ use crate::{
     catalogue::RegisteredContent,
     content::{ContentId, Manifest, extension_of, manifest::ShardEntry, media_type_of},
     placement::plan::Stored,
-    store::{OriginError, ReplicaFetch},
+    store::{Batch, OriginError, ReplicaFetch},
     sync::lock,
     transport::OFFERED_STREAMS,
-    upstream::{Link, search::Scope},
+    upstream::{Link, Reservation, search::Scope},
     wire::{Code, ExchangeError},
 };
 use bytes::Bytes;
@@ -25,7 +25,10 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 /// Shards requested at a time for one content: at first, and at most, which is half of what a client that
 /// offers it permits.
@@ -35,6 +38,9 @@ const MAX_PARALLEL: usize = OFFERED_STREAMS as usize / 2;
 /// Time for a shard below which one more is requested at a time, and above which one less. On a slow
 /// line, further requests would only wait.
 const SHARD_TIME: Duration = Duration::from_secs(8);
+
+/// Time for which a shard waits for others, to be written with them. At the default rate it fills a batch.
+const BATCH_WAIT: Duration = Duration::from_millis(500);
 
 /// Failures in a row after which a source is not asked any more in this fetch.
 const MAX_FAILURES: u8 = 3;
@@ -109,6 +115,13 @@ impl Wanted {
             Self::Shard(shard) => u32::try_from(bytes.len()) == Ok(shard.len),
         }
     }
+}
+
+/// A shard that has arrived, and waits to be written.
+struct ArrivedShard {
+    shard: ShardEntry,
+    bytes: Bytes,
+    memory: Reservation,
 }
 
 /// How a source is used in this fetch.
@@ -189,13 +202,19 @@ impl Sources<'_> {
         Manifest::decode(&bytes).ok()
     }
 
-    /// Fetches and stores the missing shards in their order, as many at a time as the line needs.
-    async fn shards(&self, replica: &ReplicaFetch) -> Result<(), OriginError> {
-        let timed = |shard| async move {
-            let began = Instant::now();
-            self.shard(replica, shard).await.map(|()| began.elapsed())
+    /// Fetches the missing shards for at most `turn`, and stores them.
+    async fn shards(&self, replica: &ReplicaFetch, turn: Duration) -> Result<(), OriginError> {
+        let (arrived, queue) = mpsc::channel(MAX_PARALLEL);
+        let fetching = async {
+            let _ = timeout(turn, self.fetch_shards(replica.missing(), arrived)).await;
+            Ok(())
         };
-        let mut missing = replica.missing().iter();
+        tokio::try_join!(fetching, self.store_shards(replica, queue)).map(drop)
+    }
+
+    /// Fetches shards in their order, as many at a time as the line needs.
+    async fn fetch_shards(&self, missing: &[ShardEntry], arrived: mpsc::Sender<ArrivedShard>) {
+        let mut missing = missing.iter();
         let mut running = FuturesUnordered::new();
         let least = self.holders.len().clamp(MIN_PARALLEL, MAX_PARALLEL);
         let mut parallel = least;
@@ -204,22 +223,52 @@ impl Sources<'_> {
             while running.len() < parallel
                 && let Some(shard) = missing.next()
             {
-                running.push(timed(*shard));
+                running.push(self.fetch_shard(*shard, &arrived));
             }
-            let Some(took) = running.next().await else { return Ok(()) };
-            let wanted = if took? < SHARD_TIME { parallel + 1 } else { parallel - 1 };
+            let Some(took) = running.next().await else { return };
+            let wanted = if took < SHARD_TIME { parallel + 1 } else { parallel - 1 };
             parallel = wanted.clamp(least, MAX_PARALLEL);
         }
     }
 
-    /// Fetches and stores a shard, if a source has it.
-    async fn shard(&self, replica: &ReplicaFetch, shard: ShardEntry) -> Result<(), OriginError> {
-        let _memory = self.shared.memory.reserve(shard.len).await;
-        // The other shards may be found elsewhere.
-        let Some(bytes) = self.blob(Wanted::Shard(shard)).await else { return Ok(()) };
-        replica.put(shard, bytes).await?;
-        self.stored.fetch_add(1, Ordering::Relaxed);
-        self.shared.metrics.storage_fetched_bytes_total.inc_by(shard.len.into());
+    /// Fetches a shard, if a source has it. Returns how long that took.
+    async fn fetch_shard(
+        &self,
+        shard: ShardEntry,
+        arrived: &mpsc::Sender<ArrivedShard>,
+    ) -> Duration {
+        let began = Instant::now();
+        let memory = self.shared.memory.reserve(shard.len).await;
+        if let Some(bytes) = self.blob(Wanted::Shard(shard)).await {
+            // Fails only after an error of the disk, which ends the fetch.
+            let _ = arrived.send(ArrivedShard { shard, bytes, memory }).await;
+        }
+        began.elapsed()
+    }
+
+    /// Stores the shards of `queue` in batches, until it is closed.
+    async fn store_shards(
+        &self,
+        replica: &ReplicaFetch,
+        mut queue: mpsc::Receiver<ArrivedShard>,
+    ) -> Result<(), OriginError> {
+        while let Some(first) = queue.recv().await {
+            let mut batch = Batch::of(first.shard.id.into(), first.bytes);
+            let mut reservations = vec![first.memory];
+            let gathering = async {
+                while !batch.is_full()
+                    && let Some(next) = queue.recv().await
+                {
+                    batch.push(next.shard.id.into(), next.bytes);
+                    reservations.push(next.memory);
+                }
+            };
+            let _ = timeout(BATCH_WAIT, gathering).await;
+
+            replica.put(&batch).await?;
+            self.stored.fetch_add(reservations.len(), Ordering::Relaxed);
+            self.shared.metrics.storage_fetched_bytes_total.inc_by(batch.total_len() as u64);
+        }
         Ok(())
     }
 }
@@ -301,9 +350,7 @@ impl Shared {
         let replica = self.begin(content, manifest).await?;
         let is_offered = !self.offers.connections(content.id).is_empty();
         let turn = if is_offered { Duration::MAX } else { TURN };
-        if let Ok(result) = timeout(turn, sources.shards(&replica)).await {
-            result?;
-        }
+        sources.shards(&replica, turn).await?;
         let is_whole = replica.finish().await.map_err(OriginError::from)?;
         if is_whole { Ok(()) } else { Err(FetchFailure::NoSource) }
     }

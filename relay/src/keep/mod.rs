@@ -260,6 +260,10 @@ impl StorageNode {
         if !view.placement.nodes_of(content.number, copies).contains(&local.index) {
             return Err(Refusal::NotAssigned);
         }
+        if !shared.origin.is_indexed() {
+            return Err(Refusal::Offers);
+        }
+
         let mut manifest = None;
         if shared.origin.stored_share(id) < u8::MAX {
             manifest = match shared.origin.manifest(id).await {

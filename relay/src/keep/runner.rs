@@ -105,6 +105,7 @@ impl Runner {
     }
 
     async fn work(&mut self, peers: &Arc<Peers>) {
+        self.shared.origin.listed().await;
         let replicas = self.shared.origin.replicas().into_iter();
         self.unchecked = replicas.map(|it| ((it.number, it.id), it)).collect();
         let mut changes = self.shared.catalogue.index().changes();
@@ -112,13 +113,19 @@ impl Runner {
         refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.follow_chain().await;
-            self.start_checks(peers);
-            self.start_fetches(peers);
+            // Before that, it only lets ended contents rest, and reports its status.
+            let is_indexed = self.shared.origin.is_indexed();
+            if is_indexed {
+                self.start_checks(peers);
+                self.start_fetches(peers);
+            }
+
             let due = lock(&self.shared.state).plan.next_due().map(|due| self.clock.at(due));
-            let due = due.filter(|_| self.checks.len() < MAX_CHECKS);
+            let due = due.filter(|_| is_indexed && self.checks.len() < MAX_CHECKS);
             let list = Some(self.next_list).filter(|_| !self.follows(&self.view.borrow()));
             tokio::select! {
                 () = next_view(&mut self.view) => {}
+                () = self.shared.origin.indexed(), if !is_indexed => {}
                 Some(Ok(checked)) = self.checks.join_next() => self.record_check(checked),
                 Some(Ok((number, fetched))) = self.fetches.join_next() => {
                     self.record_fetch(number, &fetched);

@@ -105,9 +105,15 @@ impl RemovalFilter {
     /// cannot be checked now with [`Refusal::Requests`]. Waits only for listed contents.
     pub(crate) async fn admit(&self, id: ContentId) -> Result<(), Refusal> {
         let is_served = !self.removals.contains(id)
-            || self.origin.as_ref().is_some_and(|origin| origin.is_published(id))
+            || Box::pin(self.is_published(id)).await?
             || Box::pin(self.backing(id)).await? != Backing::Nothing;
         if is_served { Ok(()) } else { Err(Refusal::NotFound) }
+    }
+
+    async fn is_published(&self, id: ContentId) -> Result<bool, Refusal> {
+        let Some(origin) = &self.origin else { return Ok(false) };
+        origin.discover_content(id).await.map_err(|_| Refusal::Internal)?;
+        Ok(origin.is_published(id))
     }
 
     async fn backing(&self, id: ContentId) -> Result<Backing, Refusal> {
@@ -177,6 +183,11 @@ impl RemovalFilter {
     /// Deletes a content from the cache, except for the shards that another known content has.
     pub(crate) async fn evict(&self, id: ContentId) {
         lock(&self.verdicts).pop(&id);
+        // A later sweep deletes it, when the cache knows its shards.
+        if !self.cache.is_indexed() {
+            return;
+        }
+
         self.films.scan_cache().await;
         let manifest = self.manifest(id).await;
         self.films.forget(id);

@@ -174,7 +174,8 @@ impl Admission {
 
     /// Whether only the descriptors for running players are left.
     pub(super) fn has_few_descriptors(&self) -> bool {
-        self.descriptors.is_some_and(|max| self.used_descriptors() > max - max / SPARE_DESCRIPTORS_DIVISOR)
+        self.descriptors
+            .is_some_and(|max| self.used_descriptors() > max - max / SPARE_DESCRIPTORS_DIVISOR)
     }
 
     fn used_descriptors(&self) -> usize {

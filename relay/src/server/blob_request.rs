@@ -42,6 +42,8 @@ impl Shared {
         playback: Option<&Playback>,
     ) -> Result<LookupHit, Refusal> {
         let BlobRequest { id, range, fill, priority, file_buffer_len, .. } = request;
+        self.lookup.discover(id).await?;
+
         let is_prefetch = priority == Priority::Prefetch;
         tracing::debug!(
             target: "nsn::shards",
@@ -72,7 +74,9 @@ impl Shared {
             viewer.set_served();
             self.remember(viewer.peer);
         }
-        if let Some(prefetcher) = &self.prefetcher {
+        if let Some(prefetcher) = &self.prefetcher
+            && !self.lookup.is_in_unindexed_origin(id)
+        {
             // A prefetch, or the request of another relay, does not mean that a viewer plays this
             // blob.
             let until_closed = || ReadAhead { left: viewer.left.clone(), ..ReadAhead::default() };

@@ -206,7 +206,12 @@ impl Gateway {
         self.0.lookup.relay.as_ref().map(|relay| Arc::clone(&relay.removal_filter))
     }
 
-    /// What this service answers to [`Kept`](crate::wire::Request::Kept).
+    /// See [`Relay::is_listed`](crate::Relay::is_listed).
+    pub fn is_listed(&self) -> bool {
+        self.0.lookup.stores().is_listed()
+    }
+
+    /// What this service answers to [`Kept`](crate::wire::Request::Kept), once it [is listed](Self::is_listed).
     pub fn kept(&self, id: crate::ContentId) -> u8 {
         self.0.lookup.stored_share(id)
     }
@@ -375,6 +380,14 @@ impl GatewayClient {
     /// Counts a refusal, and adds when and where to retry.
     pub fn refuse(&self, refusal: Refusal) -> Refused {
         Refused::new(&self.0.shared, refusal)
+    }
+
+    /// Looks for blobs on the disks while an index loads, so that [`Gateway::holds`] is right about them.
+    ///
+    /// # Errors
+    /// If that takes too long, or a disk fails.
+    pub async fn discover(&self, ids: &[BlobId]) -> Result<(), Refused> {
+        self.0.shared.lookup.discover_blobs(ids).await.map_err(|refusal| self.refuse(refusal))
     }
 
     /// Whether a manifest or shard is known to be denied or barred.

@@ -27,10 +27,14 @@ impl Shared {
                 nanos(self.scheduling_delay.get()),
                 nanos(late_at_most),
             ),
-            connections: if self.admission.has_few_descriptors() { 100 } else { shed::percent(
-                self.viewers().saturating_sub(1).into(),
-                self.config.max_connections.into(),
-            ) },
+            connections: if self.admission.has_few_descriptors() {
+                100
+            } else {
+                shed::percent(
+                    self.viewers().saturating_sub(1).into(),
+                    self.config.max_connections.into(),
+                )
+            },
         }
     }
 

@@ -162,6 +162,7 @@ impl RequestHandler {
                 if ids.len() > MAX_HAS {
                     return Err(Refusal::TooManyIds);
                 }
+                self.shared.lookup.discover_blobs(&ids).await?;
                 let holds = |id: &BlobId| u8::from(self.shared.lookup.holds(*id));
                 let body: Bytes = ids.iter().map(holds).collect();
                 Ok(self.send_small(body).await)
@@ -170,6 +171,7 @@ impl RequestHandler {
                 if contents.len() > MAX_HAS {
                     return Err(Refusal::TooManyIds);
                 }
+                self.shared.lookup.discover_contents(&contents).await?;
                 let share = |id: &ContentId| self.shared.lookup.stored_share(*id);
                 let body: Bytes = contents.iter().map(share).collect();
                 Ok(self.send_small(body).await)
@@ -178,6 +180,7 @@ impl RequestHandler {
                 if contents.len() > MAX_HAS {
                     return Err(Refusal::TooManyIds);
                 }
+                self.shared.lookup.discover_contents(&contents).await?;
                 let is_published = |id: &ContentId| u8::from(self.shared.lookup.is_published(*id));
                 let body: Bytes = contents.iter().map(is_published).collect();
                 Ok(self.send_small(body).await)

@@ -7,7 +7,7 @@ use crate::{
 use bytes::Bytes;
 
 /// A complete, verified blob in memory.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Blob {
     bytes: Bytes,
     outboard: Outboard,

@@ -3,27 +3,30 @@
 mod metadata;
 mod quarantine;
 mod scan;
+mod writing;
 
 pub(super) use metadata::MetadataFiles;
 pub(super) use quarantine::RestoreReport;
+pub(super) use scan::KnownLen;
 
 use super::{
     FolderLock, OpenStoreError,
     blob_store::{Damage, ReadError},
     open_blob::OpenBlob,
-    page_cache::{PageCacheReader, Piece},
+    page_cache::{self, PageCacheReader, Piece},
 };
 use crate::{
-    content::{BlobId, MAX_BLOB_LEN},
+    content::{BlobId, MAX_BLOB_LEN, Manifest},
     sync::lock,
-    wire::{Outboard, nodes_len},
+    wire::{GROUP_LEN, Outboard, nodes_len},
 };
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
 use scan::id_of;
 use std::{
     fs, io,
-    io::{Read, Write},
+    io::Read,
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, OnceLock,
@@ -35,6 +38,10 @@ use std::{
 const TMP: &str = "tmp";
 const QUARANTINE: &str = "quarantine";
 const OUTBOARDS: &str = "outboards";
+
+/// Maximum length of a blob that has no outboard file, and is read and hashed as a whole when it is opened. A spinning
+/// disk reads about this much in the time of the seek to another file.
+pub(super) const MAX_SHORT_LEN: u32 = 2 * 1024 * 1024;
 
 /// A file operation: one that changes the disk, or a read. Tests fail or kill the process at each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,9 +82,9 @@ pub(super) struct BlobDir {
     /// Disk space that stays free, in bytes.
     pub(super) reserve: u64,
     touch_after: Duration,
-    /// Whether damaged files are deleted once the quarantine is full. Only the cache does so, since
-    /// it can fetch its blobs again: the origin's copy may be the only one.
-    pub(super) deletes_damaged: AtomicBool,
+    /// Whether this is the cache, which can fetch its blobs again. It deletes damaged files once the quarantine is
+    /// full, whereas the origin's copy may be the only one.
+    pub(super) is_cache: AtomicBool,
     /// How often a damaged file was taken out of the folder.
     quarantines: AtomicU64,
     /// Counter for unique names under `tmp`. Other processes are kept out by the lock.
@@ -93,7 +100,7 @@ impl BlobDir {
             quarantine: config.quarantine,
             reserve: config.reserve,
             touch_after: config.touch_after,
-            deletes_damaged: AtomicBool::new(false),
+            is_cache: AtomicBool::new(false),
             quarantines: AtomicU64::new(0),
             next: AtomicU64::new(0),
             page_cache: PageCacheReader::default(),
@@ -150,93 +157,6 @@ impl BlobDir {
         Ok(FolderLock(file))
     }
 
-    /// Writes a blob and then its outboard, which is computed if it is not given. Fails if less
-    /// than `reserve` bytes of the disk would stay free.
-    ///
-    /// The blob is synced. The outboard is not: it is derived from the blob and checked against the
-    /// id at each read, so one that a power failure damaged is computed again.
-    pub(super) fn put(
-        &self,
-        id: BlobId,
-        bytes: &[u8],
-        outboard: Option<Outboard>,
-    ) -> io::Result<()> {
-        self.check_free_space(bytes.len())?;
-        self.write(&self.blob_path(id), bytes, true)?;
-        if let Some(outboard) = outboard.or_else(|| Outboard::from_blob(bytes)) {
-            self.put_outboard(id, &outboard);
-        }
-        Ok(())
-    }
-
-    /// Best effort: without the outboard, the next open hashes the blob again.
-    fn put_outboard(&self, id: BlobId, outboard: &Outboard) {
-        if !outboard.nodes().is_empty()
-            && let Err(error) = self.write(&self.outboard_path(id), outboard.nodes(), false)
-        {
-            tracing::debug!(target: "nsn::shards", blob = %id, %error, "cannot write an outboard");
-        }
-    }
-
-    /// Writes a file completely or not at all. Unless `durable`, a power failure may leave a
-    /// damaged file under its name.
-    pub(super) fn write(&self, path: &Path, bytes: &[u8], durable: bool) -> io::Result<()> {
-        let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        if !folder.is_dir() {
-            self.step(Step::MakeFolder)?;
-            fs::create_dir_all(folder)?;
-            self.sync_folder(&self.root)?;
-        }
-        let tmp = self.tmp().join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
-        let result = (|| {
-            let mut file = fs::OpenOptions::new().write(true).create_new(true).open(&tmp)?;
-            self.step(Step::Write)?;
-            file.write_all(bytes)?;
-            if durable {
-                self.step(Step::Sync)?;
-                file.sync_all()?;
-            }
-            self.step(Step::Rename)?;
-            fs::rename(&tmp, path)?;
-            if durable { self.sync_folder(folder) } else { Ok(()) }
-        })();
-        if result.is_err() {
-            let _ = fs::remove_file(&tmp);
-        }
-        result
-    }
-
-    /// Writes a file without a name, which the system deletes when it is closed.
-    pub(super) fn write_temporary(&self, bytes: &[u8]) -> io::Result<fs::File> {
-        self.check_free_space(bytes.len())?;
-        let path = self.tmp().join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
-        let mut file =
-            fs::OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
-        fs::remove_file(&path)?;
-
-        self.step(Step::Write)?;
-        file.write_all(bytes)?;
-        Ok(file)
-    }
-
-    /// Fails if less than `reserve` bytes of the disk would stay free after writing `len` bytes.
-    pub(super) fn check_free_space(&self, len: usize) -> io::Result<()> {
-        let len = u64::try_from(len).unwrap_or(u64::MAX);
-        if self.free_space()? >= self.reserve.saturating_add(len) {
-            return Ok(());
-        }
-        let message = format!(
-            "less than {} MiB of the disk would stay free, which the chain needs (shards.store.reserve)",
-            self.reserve >> 20
-        );
-        Err(io::Error::new(io::ErrorKind::StorageFull, message))
-    }
-
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        self.step(Step::SyncFolder)?;
-        fs::File::open(folder)?.sync_all()
-    }
-
     /// Deletes a blob, then its outboard. In this order an interruption leaves at most an outboard,
     /// which has no effect without its blob.
     pub(super) fn remove(&self, id: BlobId) -> io::Result<()> {
@@ -269,48 +189,84 @@ impl BlobDir {
     /// Length of a blob, taken from its file instead of the index. Reads and verifies the whole
     /// file.
     pub(super) fn verified_len(&self, id: BlobId) -> Result<u32, ReadError> {
-        let metadata = if_found(fs::symlink_metadata(self.blob_path(id)))?;
-        let len = metadata.filter(fs::Metadata::is_file).as_ref().and_then(blob_len);
-        let len = len.ok_or(ReadError::Missing)?;
+        let len = self.blob_file(id)?.ok_or(ReadError::Missing)?.len;
         self.read(id, len).map(|_| len)
     }
 
-    /// Opens a blob of `len` bytes with its outboard. If the outboard is missing or damaged, it is
-    /// computed from the whole blob, which verifies the blob too. A blob of one group has no
-    /// outboard and is always verified here, so that damage is found before a response begins.
+    /// Decodes a blob of `len` bytes as a manifest; `None` if it is none. Reads only the first group of other blobs.
+    pub(super) fn manifest(&self, id: BlobId, len: u32) -> Result<Option<Manifest>, ReadError> {
+        let (file, _) = self.open_unused(id, len)?;
+        if len > GROUP_LEN
+            && !Manifest::has_manifest_prefix(&self.read_at(&file, 0, GROUP_LEN as usize)?, len)
+        {
+            return Ok(None);
+        }
+        Ok(Manifest::decode(&self.read_all(&file, id, len)?).ok())
+    }
+
+    /// Opens a blob of `len` bytes with its outboard. That of a short blob, and a missing or damaged one, is computed.
+    /// This verifies the blob before a response begins, and brings it into the page cache with one access of the disk.
+    /// `next` is the blob that the reader will probably open after it.
     pub(super) fn open(
         self: Arc<Self>,
         id: BlobId,
         len: u32,
+        next: Option<BlobId>,
         disk: super::DiskExecutor,
         place: &'static str,
     ) -> Result<OpenBlob, ReadError> {
         let quarantines = self.quarantines();
         let file = self.open_file(id, len)?;
-        let outboard = match self.read_outboard(id, len) {
-            Some(outboard) => outboard,
-            None => {
-                let bytes = self.read_all(&file, id, len)?;
-                // The bytes match the id already, so a different root is a memory error and not
-                // damage of the file.
-                let outboard = Outboard::from_blob(&bytes)
-                    .filter(|computed| computed.root() == id)
-                    .ok_or_else(|| io::Error::other("two hashes of the same bytes differ"))?;
-                self.put_outboard(id, &outboard);
-                outboard
-            }
-        };
-        Ok(OpenBlob::new(file, outboard, self, disk, place, quarantines))
+        if let Some(outboard) = self.read_outboard(id, len) {
+            return Ok(OpenBlob::new(file, outboard, self, disk, place, quarantines));
+        }
+
+        if let Some(next) = next {
+            self.read_ahead(&file, len, next);
+        }
+        let outboard = self.compute_outboard(&file, id, len)?;
+        self.put_outboard(&outboard);
+        Ok(OpenBlob::new(file, outboard, self, disk, place, quarantines).just_verified())
+    }
+
+    /// Has the kernel load a file of `len` bytes and, if that needs the disk, also the beginning of the `next` blob. The
+    /// shards of a film were written one after the other, so one seek usually serves both.
+    fn read_ahead(&self, file: &fs::File, len: u32, next: BlobId) {
+        if !page_cache::load(file, len)
+            && let Ok(next) = open_for_reading(&self.blob_path(next))
+        {
+            page_cache::load_window(&next, 0);
+        }
+    }
+
+    fn compute_outboard(
+        &self,
+        file: &fs::File,
+        id: BlobId,
+        len: u32,
+    ) -> Result<Outboard, ReadError> {
+        let matching = |bytes: &[u8]| Outboard::from_blob(bytes).filter(|it| it.root() == id);
+        let bytes = self.read_unverified(file, id, len)?;
+        if let Some(outboard) = matching(&bytes) {
+            return Ok(outboard);
+        }
+
+        let again =
+            self.read_again(file, id)?.ok_or_else(|| self.quarantine(id, file, Damage::Hash))?;
+        // These bytes match the id, so a different root is a memory error and not damage of the file.
+        Ok(matching(&again)
+            .ok_or_else(|| io::Error::other("two hashes of the same bytes differ"))?)
     }
 
     fn read_outboard(&self, id: BlobId, len: u32) -> Option<Outboard> {
-        let expected = nodes_len(len);
-        if expected == 0 {
+        if len <= MAX_SHORT_LEN {
             return None;
         }
+
+        let expected = nodes_len(len);
         self.step(Step::Read).ok()?;
         let mut nodes = Vec::with_capacity(usize::try_from(expected).ok()?);
-        let file = fs::File::open(self.outboard_path(id)).ok()?;
+        let file = open_for_reading(&self.outboard_path(id)).ok()?;
         file.take(u64::from(expected) + 1).read_to_end(&mut nodes).ok()?;
         Outboard::checked(id, len, nodes.into())
     }
@@ -318,21 +274,21 @@ impl BlobDir {
     /// Opens a blob of `len` bytes, and marks it as used.
     fn open_file(&self, id: BlobId, len: u32) -> Result<fs::File, ReadError> {
         let (file, metadata) = self.open_unused(id, len)?;
-        self.touch(&file, &metadata);
+        if self.is_cache.load(Ordering::Relaxed) {
+            self.touch(&file, &metadata);
+        }
         Ok(file)
     }
 
     fn open_unused(&self, id: BlobId, len: u32) -> Result<(fs::File, fs::Metadata), ReadError> {
         self.step(Step::Read)?;
-        let file = if_found(fs::File::open(self.blob_path(id)))?.ok_or(ReadError::Missing)?;
+        let file = if_found(open_for_reading(&self.blob_path(id)))?.ok_or(ReadError::Missing)?;
         let metadata = file.metadata()?;
         if metadata.len() != u64::from(len) {
             let damage = Damage::Length { expected: len, found: metadata.len() };
             // The expected length may be the wrong one: a truncated file was listed at startup, and
             // the operator has restored it since.
-            if !self.deletes_damaged.load(Ordering::Relaxed)
-                && self.read_from_disk(&file, id)?.is_some()
-            {
+            if !self.is_cache.load(Ordering::Relaxed) && self.read_from_disk(&file, id)?.is_some() {
                 return Err(ReadError::Corrupt(damage));
             }
             return Err(self.quarantine(id, &file, damage));
@@ -342,16 +298,20 @@ impl BlobDir {
 
     /// Reads and verifies a whole blob of `len` bytes.
     fn read_all(&self, file: &fs::File, id: BlobId, len: u32) -> Result<Bytes, ReadError> {
-        let bytes = self.read_at(file, 0, len as usize).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => {
-                self.quarantine(id, file, Damage::Length { expected: len, found: 0 })
-            }
-            _ => error.into(),
-        })?;
+        let bytes = self.read_unverified(file, id, len)?;
         if BlobId::of(&bytes) == id {
             return Ok(Bytes::from(bytes));
         }
         self.read_again(file, id)?.ok_or_else(|| self.quarantine(id, file, Damage::Hash))
+    }
+
+    fn read_unverified(&self, file: &fs::File, id: BlobId, len: u32) -> Result<Vec<u8>, ReadError> {
+        self.read_at(file, 0, len as usize).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => {
+                self.quarantine(id, file, Damage::Length { expected: len, found: 0 })
+            }
+            _ => error.into(),
+        })
     }
 
     /// Repeats a read whose bytes did not match the id: bad RAM or a failing controller returns
@@ -430,6 +390,14 @@ fn two_levels(root: &Path, id: BlobId) -> PathBuf {
     let name = id.to_string();
     let folder: String = name.chars().take(2).collect();
     root.join(folder).join(name)
+}
+
+/// Opens a file without updating its access time, which would cost a write. Only a file's owner may do that.
+fn open_for_reading(path: &Path) -> io::Result<fs::File> {
+    match fs::File::options().read(true).custom_flags(libc::O_NOATIME).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => fs::File::open(path),
+        opened => opened,
+    }
 }
 
 /// Drops a file from the page cache. Best effort: on failure, the next read may be served from there.

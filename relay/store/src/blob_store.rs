@@ -5,13 +5,14 @@
 //! ROOT/tmp/                   files being written; emptied at start
 //! ROOT/quarantine/            damaged files, named by blob id
 //! ROOT/ab/abcd...             a blob, named by its id, in a subfolder of its first two digits
-//! ROOT/outboards/ab/abcd...   its outboard, unless it has only one group
+//! ROOT/outboards/ab/abcd...   its outboard, if the blob is longer than 2 MiB
+//! ROOT/checked                progress of the periodic check
 //! ROOT/contents/abcd...       a content of the origin, named by its id
 //! ROOT/publishing/...         blobs written by an unfinished publication
 //! ```
 //!
-//! A blob is written to `tmp`, synced, renamed, and its folder is synced, so a file under its final
-//! name is complete even after a crash. Reads verify the bytes, by group or as a whole, so damage
+//! The origin syncs a blob before it gets its final name, so such a file is complete even after a power failure. The
+//! cache syncs later, since it can fetch a blob again. Reads verify the bytes, by group or as a whole, so damage
 //! is found before anything is served. Only groups that many viewers read from the page cache are
 //! verified once a minute instead of each time.
 //!
@@ -22,12 +23,18 @@
 
 use super::{
     DiskExecutor,
-    blob_dir::{BlobDir, MetadataFiles, RestoreReport},
+    batch::NewBlob,
+    blob_dir::{BlobDir, KnownLen, MetadataFiles, RestoreReport},
     inc_and_should_log,
     open_blob::{self, OpenBlob},
 };
-use crate::{content::BlobId, sync::lock, wire::Outboard};
+use crate::{
+    Batch, Blob,
+    content::{BlobId, Manifest},
+    sync::lock,
+};
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use lru::LruCache;
 use std::{
     collections::HashSet,
@@ -37,6 +44,12 @@ use std::{
     sync::{Arc, Mutex, atomic::Ordering},
     time::SystemTime,
 };
+use tokio::{sync::MutexGuard, task::spawn_blocking};
+use tokio_util::sync::CancellationToken;
+
+/// Number of subfolders that are scanned at a time. Viewers use the disk meanwhile, and each of their reads waits for
+/// one of each scan.
+const PARALLEL_SCANS: usize = 2;
 
 /// Number of locks that serialise disk changes per blob. The low bits of its id select the lock.
 const STRIPES: usize = 16;
@@ -141,7 +154,7 @@ pub enum Damage {
 }
 
 impl BlobStore {
-    /// A store in the folder `root`. Does not access the disk before [`Self::open`].
+    /// A store in the folder `root`. Does not access the disk before it is locked.
     pub fn new(root: PathBuf, config: &super::Config, disk: DiskExecutor) -> Self {
         let open =
             LruCache::sparse(NonZeroUsize::new(config.open_files).unwrap_or(NonZeroUsize::MIN));
@@ -158,7 +171,7 @@ impl BlobStore {
     /// The same store for the cache: metrics count it as such, and damaged files are deleted once
     /// the quarantine is full.
     pub(crate) fn for_cache(self) -> Self {
-        self.folder.deletes_damaged.store(true, Ordering::Relaxed);
+        self.folder.is_cache.store(true, Ordering::Relaxed);
         Self { place: "cache", ..self }
     }
 
@@ -167,28 +180,49 @@ impl BlobStore {
         *lock(&self.folder.faults) = faults;
     }
 
-    /// Creates the folder if needed, locks it, deletes what interrupted writes left, and lists the
-    /// blobs in no particular order. Other files are ignored.
-    ///
-    /// # Errors
-    /// See [`OpenStoreError`].
-    pub async fn open(&self) -> Result<(Vec<BlobFile>, FolderLock), OpenStoreError> {
-        let folder_lock = self.lock().await?;
-        Ok((self.scan(|_| None).await?, folder_lock))
-    }
-
-    /// Creates and locks the folder: the first half of [`Self::open`].
+    /// Creates the folder if needed, locks it, and deletes what interrupted writes left.
     pub(crate) async fn lock(&self) -> Result<FolderLock, OpenStoreError> {
         self.run(|folder| Ok(folder.lock())).await.map_err(|source| self.unusable(source))?
     }
 
-    /// Lists the blobs: the second half of [`Self::open`]. If the length of a blob is `known`, only
-    /// its name is read; a wrong length is detected when the blob is read.
+    /// Lists the blobs, and passes those of each subfolder to `found`. If the length of a blob is `known`, only its name
+    /// is read; a wrong length is detected when the blob is read. Takes no place in the queue of disk operations.
     pub(crate) async fn scan(
         &self,
-        known: impl Fn(&BlobId) -> Option<u32> + Send + Sync + 'static,
-    ) -> Result<Vec<BlobFile>, OpenStoreError> {
-        self.run(move |folder| folder.scan(&known)).await.map_err(|source| self.unusable(source))
+        known: Arc<KnownLen>,
+        mut found: impl FnMut(Vec<BlobFile>),
+    ) -> Result<(), OpenStoreError> {
+        let stop = CancellationToken::new();
+        let _stop_on_drop = stop.clone().drop_guard();
+        let scan = |prefix: String| {
+            let folder = Arc::clone(&self.folder);
+            let known = Arc::clone(&known);
+            let stop = stop.clone();
+            spawn_blocking(move || folder.scan(&prefix, &*known, &stop))
+        };
+
+        let prefixes =
+            self.run(BlobDir::subfolders).await.map_err(|source| self.unusable(source))?;
+        let mut scans = stream::iter(prefixes).map(scan).buffer_unordered(PARALLEL_SCANS);
+        while let Some(files) = scans.next().await {
+            found(
+                files
+                    .map_err(io::Error::other)
+                    .flatten()
+                    .map_err(|source| self.unusable(source))?,
+            );
+        }
+        Ok(())
+    }
+
+    /// The file of one blob, if there is one. Its bytes are not read.
+    pub(crate) async fn blob_file(&self, id: BlobId) -> io::Result<Option<BlobFile>> {
+        self.run(move |folder| folder.blob_file(id)).await
+    }
+
+    /// Reports in the metrics whether the index of this store is loading.
+    pub(crate) fn set_indexing(&self, is_indexing: bool) {
+        self.metrics().store_indexing.with_label_values(&[self.place]).set(is_indexing.into());
     }
 
     /// Moves quarantined files that hash to their names back to their original paths. Reads the
@@ -204,10 +238,20 @@ impl BlobStore {
     }
 
     /// Waits for the lock that the owner of the store holds while it changes a blob's file and entry.
-    pub(crate) async fn lock_blob(&self, id: BlobId) -> tokio::sync::MutexGuard<'_, ()> {
-        let [low, ..] = id.0;
+    pub(crate) async fn lock_blob(&self, id: BlobId) -> MutexGuard<'_, ()> {
         let [first, ..] = &*self.stripes;
-        self.stripes.get(usize::from(low) % STRIPES).unwrap_or(first).lock().await
+        self.stripes.get(stripe_of(id)).unwrap_or(first).lock().await
+    }
+
+    /// Waits for the locks of all blobs of a batch. They are taken in a fixed order, so that two batches cannot deadlock.
+    pub(crate) async fn lock_batch(&self, batch: &Batch) -> Vec<MutexGuard<'_, ()>> {
+        let mut guards = Vec::new();
+        for (index, stripe) in self.stripes.iter().enumerate() {
+            if batch.blobs().iter().any(|blob| stripe_of(blob.id) == index) {
+                guards.push(stripe.lock().await);
+            }
+        }
+        guards
     }
 
     /// The folder.
@@ -233,19 +277,28 @@ impl BlobStore {
         self.disk.run(move || work(&folder)).await?
     }
 
-    /// Writes a blob and its outboard, which is computed if it is not given. Replaces an existing
-    /// file. The caller guarantees that `bytes` hash to `id`.
-    ///
-    /// # Errors
-    /// If the disk fails or is full. No partial file is left behind, but the complete file remains if
-    /// only the sync of its folder fails.
-    pub async fn put(
+    /// Writes and syncs blobs, and replaces existing files. After a failure some of them may be there, but none in part.
+    pub(crate) async fn put_all(&self, blobs: Vec<NewBlob>) -> io::Result<()> {
+        self.record_write_error(self.run(move |folder| folder.put_all(&blobs)).await)
+    }
+
+    /// Writes a blob that a power failure may lose or damage until [`Self::sync_blobs`].
+    pub(crate) async fn put_unsynced(&self, blob: Blob) -> io::Result<()> {
+        self.record_write_error(self.run(move |folder| folder.put_unsynced(&blob)).await)
+    }
+
+    /// Syncs those of these blobs that still have files.
+    pub(crate) async fn sync_blobs(&self, ids: Vec<BlobId>) -> io::Result<()> {
+        self.record_write_error(self.run(move |folder| folder.sync_blobs(&ids)).await)
+    }
+
+    /// Decodes a blob of `len` bytes as a manifest; `None` if it is none. Reads only the first group of other blobs.
+    pub(crate) async fn manifest(
         &self,
         id: BlobId,
-        bytes: Bytes,
-        outboard: Option<Outboard>,
-    ) -> io::Result<()> {
-        self.record_write_error(self.run(move |folder| folder.put(id, &bytes, outboard)).await)
+        len: u32,
+    ) -> Result<Option<Manifest>, ReadError> {
+        self.record_read_error(id, self.run(move |folder| folder.manifest(id, len)).await)
     }
 
     /// Reads and verifies a whole blob of `len` bytes.
@@ -269,18 +322,31 @@ impl BlobStore {
     /// # Errors
     /// See [`ReadError`]. A damaged file has been moved to the quarantine.
     pub(crate) async fn open_blob(&self, id: BlobId, len: u32) -> Result<Arc<OpenBlob>, ReadError> {
+        self.open_with_next(id, len, None).await
+    }
+
+    /// Like [`Self::open_blob`]. If the blob is read from the disk, the `next` one is loaded into the page cache with it.
+    pub(crate) async fn open_with_next(
+        &self,
+        id: BlobId,
+        len: u32,
+        next: Option<BlobId>,
+    ) -> Result<Arc<OpenBlob>, ReadError> {
         if let Some(blob) = self.still_open(id, len) {
             return Ok(blob);
         }
-        let (folder, disk, place) = (Arc::clone(&self.folder), self.disk.clone(), self.place);
-        let opened = self.disk.run(move || folder.open(id, len, disk, place)).await;
+
+        let folder = Arc::clone(&self.folder);
+        let disk = self.disk.clone();
+        let place = self.place;
+        let opened = self.disk.run(move || folder.open(id, len, next, disk, place)).await;
         let blob = Arc::new(self.record_read_error(id, opened.map_err(ReadError::Io).flatten())?);
         lock(&self.open).put(id, Arc::clone(&blob));
         Ok(blob)
     }
 
     /// Writes a blob to a file that exists only as long as it is open.
-    pub(crate) async fn put_temporary(&self, blob: &super::Blob) -> io::Result<Arc<OpenBlob>> {
+    pub(crate) async fn put_temporary(&self, blob: &Blob) -> io::Result<Arc<OpenBlob>> {
         let bytes = blob.bytes().clone();
         let file = self.run(move |folder| folder.write_temporary(&bytes)).await?;
 
@@ -372,16 +438,22 @@ impl BlobStore {
     /// Writes a metadata file, `ROOT/NAME`, as safely as a blob.
     pub(crate) async fn write_metadata(&self, name: String, bytes: Vec<u8>) -> io::Result<()> {
         let path = self.folder.root.join(name);
-        self.record_write_error(self.run(move |folder| folder.write(&path, &bytes, true)).await)
+        self.record_write_error(self.run(move |folder| folder.write(path, &bytes)).await)
     }
 
     /// Reads at most `max_len` bytes of a metadata file; `None` if it does not exist.
     pub(crate) async fn read_metadata(
         &self,
-        name: &'static str,
+        name: &str,
         max_len: u64,
     ) -> io::Result<Option<Vec<u8>>> {
-        self.run(move |folder| folder.read_metadata(name, max_len)).await
+        let name = name.to_owned();
+        self.run(move |folder| folder.read_metadata(&name, max_len)).await
+    }
+
+    /// Names of the files in `ROOT/FOLDER`, in the order in which a disk reads them fastest.
+    pub(super) async fn metadata_names(&self, folder: &'static str) -> io::Result<Vec<String>> {
+        self.run(move |dir| dir.metadata_names(folder)).await
     }
 
     /// Names and contents of the files in `ROOT/FOLDER`, `max_len` bytes of each.
@@ -392,6 +464,11 @@ impl BlobStore {
     ) -> io::Result<MetadataFiles> {
         self.run(move |dir| dir.list_metadata(folder, max_len)).await
     }
+}
+
+fn stripe_of(id: BlobId) -> usize {
+    let [low, ..] = id.0;
+    usize::from(low) % STRIPES
 }
 
 #[cfg(test)]
@@ -433,7 +510,7 @@ mod tests {
             assert!(matches!(error, ReadError::Corrupt(found) if found == damage), "{error}");
             assert!(matches!(files.read(id, len).await, Err(ReadError::Missing)));
             assert_eq!(quarantined(), 1);
-            files.put(id, bytes.clone(), None).await.unwrap();
+            files.put(id, bytes.clone()).await.unwrap();
             assert_eq!(files.read(id, len).await.unwrap(), bytes);
         }
     }
@@ -448,7 +525,7 @@ mod tests {
         fs::write(folder.join(id.to_string()), "in another folder").unwrap();
         fs::write(folder.join(format!("{}AB", "ab".repeat(31))), "upper case").unwrap();
         fs::write(world.path("README"), "mine").unwrap();
-        assert_eq!(world.files.scan(|_| None).await.unwrap(), []);
+        assert_eq!(world.files.list(Arc::new(|_| None)).await, []);
         assert!(folder.join("note.txt").exists());
     }
 
@@ -457,7 +534,7 @@ mod tests {
         let world = World::new().await;
         let path = world.file("file", b"").path;
         let files = BlobStore::new(path.clone(), &Config::default(), world.disk.clone());
-        let error = files.open().await.unwrap_err().to_string();
+        let error = files.lock().await.unwrap_err().to_string();
         assert!(error.contains("cannot use the data directory"), "{error}");
         assert!(error.contains(&path.display().to_string()), "{error}");
         assert!(!error.contains('\n'), "{error}");
@@ -469,12 +546,12 @@ mod tests {
         let files =
             BlobStore::new(world.root.join("other"), &Config::default(), world.disk.clone());
         let lock = files.lock().await.unwrap();
-        let error = files.open().await.unwrap_err();
+        let error = files.lock().await.unwrap_err();
         assert!(matches!(error, OpenStoreError::InUse { .. }), "{error}");
         // As in a process that is being started.
         let _copy = lock.0.try_clone().unwrap();
         drop(lock);
-        files.open().await.unwrap();
+        files.lock().await.unwrap();
     }
 
     #[tokio::test]
@@ -488,6 +565,8 @@ mod tests {
         files.verify(id, len).await.unwrap();
         assert_eq!(modified(), old, "a check is no use");
         files.read(id, len).await.unwrap();
+        assert_eq!(modified(), old, "the origin needs no order of use");
+        files.clone().for_cache().read(id, len).await.unwrap();
         assert!(modified() > old);
     }
 }

@@ -13,7 +13,7 @@ use std::{fs, path::Path};
 /// Files that are not the origin's.
 const FOREIGN: [&str; 3] = ["ab/note.txt", "publishing/README", "contents/README"];
 
-/// Bytes per shard: three groups, so that each has an outboard.
+/// Bytes per shard: three groups.
 const SHARD: u32 = 40_000;
 /// Bytes per content: two full shards and a shorter one.
 const FILM: usize = 90_000;

@@ -24,8 +24,12 @@ use std::{
 };
 use tokio::sync::OnceCell;
 
-/// Maximum number of shards in the index: 640 GiB of films in shards of 1 MiB, which take about 80 MB.
+/// Maximum number of shards in the index of a small node: 640 GiB of films in shards of 1 MiB, which take about 80 MB.
 const MAX_SHARDS: usize = 655_360;
+
+/// Maximum number of shards in the index of a large node, for each connection that it admits: a film of 1 GiB for every
+/// sixth one, which takes 20 KB for each.
+const SHARDS_PER_CONNECTION: usize = 160;
 
 /// Number of shards that take as much memory as a film without its shards.
 const FILM_COST: usize = 4;
@@ -34,7 +38,7 @@ const FILM_COST: usize = 4;
 const MAX_OTHERS: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 
 /// Stored blobs that are looked through for manifests; in a cache the most recently used ones.
-const MAX_SCANNED: usize = 100_000;
+pub(crate) const MAX_SCANNED: usize = 100_000;
 
 /// Concurrent reads of manifests from the cache.
 const CACHE_READS: usize = 4;
@@ -82,6 +86,8 @@ pub struct Films {
     cache: Option<Arc<Cache>>,
     /// Set when the manifests in the cache were learned.
     scanned: OnceCell<()>,
+    /// The same, while the cache loads its index.
+    scanned_early: OnceCell<()>,
 }
 
 struct Index {
@@ -117,7 +123,21 @@ impl Films {
             max_cost: MAX_SHARDS,
             learned: 0,
         };
-        Self { index: Mutex::new(index), origin, cache, scanned: OnceCell::new() }
+        Self {
+            index: Mutex::new(index),
+            origin,
+            cache,
+            scanned: OnceCell::new(),
+            scanned_early: OnceCell::new(),
+        }
+    }
+
+    /// The same index, large enough for the films that are watched over this many connections.
+    #[must_use]
+    pub fn for_connections(self, connections: u32) -> Self {
+        lock(&self.index).max_cost =
+            MAX_SHARDS.max(SHARDS_PER_CONNECTION.saturating_mul(connections as usize));
+        self
     }
 
     /// Adds a content, and drops the least recently used ones if necessary.
@@ -221,10 +241,12 @@ impl Films {
         self.find(id).map(|(film, _)| film.id)
     }
 
-    /// Learns the manifests in the cache, once: viewers that continue after a restart request none.
+    /// Learns the manifests in the cache: viewers that continue after a restart request none. Does so once while the
+    /// cache loads its index, for those that its snapshot names, and once afterwards.
     pub async fn scan_cache(&self) {
         let Some(cache) = &self.cache else { return };
-        self.scanned.get_or_init(|| self.learn_some(cached_manifests(cache))).await;
+        let scanned = if cache.is_indexed() { &self.scanned } else { &self.scanned_early };
+        scanned.get_or_init(|| self.learn_some(cached_manifests(cache))).await;
     }
 
     /// Learns the manifests of published contents.
@@ -234,7 +256,7 @@ impl Films {
         self.learn_some(contents.filter_map(|content| origin.manifest(content.content_id))).await;
     }
 
-    /// Learns manifests until half of the index is full.
+    /// Learns manifests up to half of [`MAX_SHARDS`].
     async fn learn_some(&self, manifests: impl Stream<Item = Manifest>) {
         let mut manifests = pin!(manifests);
         while lock(&self.index).cost < MAX_SHARDS / 2 {

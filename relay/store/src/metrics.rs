@@ -46,6 +46,8 @@ pub struct Metrics {
     pub cache_size_bytes: Gauge<U64>,
     /// Bytes in the disk cache in percent of its capacity.
     pub cache_utilization_percent: Gauge<F64>,
+    /// 1 while the index of a store is loading, by `place`: `origin` or `cache`.
+    pub store_indexing: GaugeVec<U64>,
     /// Time that disk operations wait for their turn.
     pub disk_wait_seconds: Histogram,
     /// Damaged blobs by `place`: `origin`, `cache` or `upstream`.
@@ -105,6 +107,11 @@ impl Metrics {
             cache_utilization_percent: make.gauge(
                 "cache_utilization_percent",
                 "Bytes in the disk cache in percent of its capacity",
+            )?,
+            store_indexing: make.gauges(
+                "store_indexing",
+                "1 while the index of a store is loading",
+                "place",
             )?,
             disk_wait_seconds: make
                 .histogram("disk_wait_seconds", "Time that disk operations wait in the queue")?,

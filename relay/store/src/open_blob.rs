@@ -8,7 +8,7 @@ use super::{
     page_cache::{self, GROUPS_PER_PIECE},
 };
 use crate::{
-    content::{BlobId, Manifest},
+    content::BlobId,
     sync::lock,
     wire::{GROUP_LEN, Outboard, group_count},
 };
@@ -34,7 +34,7 @@ const VERIFIED_FOR: Duration = Duration::from_secs(60);
 /// An open blob file with its outboard in memory (0.4 % of its length, 64 KiB at most).
 ///
 /// It stays readable to the end if the blob is evicted, since the system frees a deleted file when
-/// it is closed. Only the groups that are read are verified.
+/// it is closed. Of a long blob, only the groups that are read are verified.
 pub struct OpenBlob {
     file: fs::File,
     outboard: Outboard,
@@ -89,6 +89,12 @@ impl OpenBlob {
             modified,
             quarantines,
         }
+    }
+
+    /// The same blob, after all of it was read and verified a moment ago.
+    pub(super) fn just_verified(self) -> Self {
+        lock(&self.verified).insert(0, group_count(self.len()));
+        self
     }
 
     /// The blob's id.
@@ -189,14 +195,6 @@ impl OpenBlob {
         Ok(whole.freeze())
     }
 
-    /// Decodes the blob as a manifest; `None` if it is none. Reads only the first group of other blobs.
-    pub(crate) async fn manifest(self: &Arc<Self>) -> Result<Option<Manifest>, ReadError> {
-        if !Manifest::has_manifest_prefix(&self.groups(0, 1).await?, self.len()) {
-            return Ok(None);
-        }
-        Ok(Manifest::decode(&self.whole().await?).ok())
-    }
-
     fn read(&self, first: u32, end: u32) -> Result<Bytes, ReadError> {
         let end = end.min(group_count(self.len())).min(first.saturating_add(MAX_GROUPS_PER_READ));
         if first >= end {
@@ -205,6 +203,10 @@ impl OpenBlob {
         let start = u64::from(first) * u64::from(GROUP_LEN);
         let end = (u64::from(end) * u64::from(GROUP_LEN)).min(u64::from(self.len()));
         let len = usize::try_from(end.saturating_sub(start)).map_err(io::Error::other)?;
+        if !self.is_cached.load(Ordering::Relaxed) {
+            page_cache::load_window(&self.file, start);
+        }
+
         let result = match self.folder.read_at(&self.file, start, len) {
             Ok(bytes) if self.outboard.first_invalid_group(first, &bytes).is_none() => {
                 if end == u64::from(self.len()) {

@@ -9,6 +9,8 @@
 //! [`Origin::remove_replica`]. A damaged file moves to the quarantine; its content stays listed,
 //! with the number of damaged shards, until the shard was restored by hand or [fetched from another
 //! node](Origin::put) (`care`).
+//!
+//! After a start, the origin serves while it loads its index (`startup`).
 
 mod care;
 mod drafts;
@@ -16,6 +18,7 @@ mod index;
 mod recording;
 mod replicas;
 mod room;
+mod startup;
 #[cfg(test)]
 mod tests;
 
@@ -26,15 +29,15 @@ pub(crate) use index::Room;
 pub use recording::Recording;
 pub use replicas::{Replica, ReplicaFetch};
 
-use super::{BlobStore, FolderLock, OpenBlob, OpenStoreError, ReadError};
+use super::{Batch, BlobStore, OpenBlob, ReadError, batch::NewBlob};
 use crate::{
     content::{BlobId, ContentId, Manifest, ProviderRecord, ShardId, manifest::ShardEntry},
     sync::lock,
 };
 use bytes::Bytes;
-use codec::{Decode, DecodeAll, Encode};
+use codec::{Decode, Encode};
 use index::{Content, Index};
-use replicas::{ReplicaRecord, Reservations};
+use replicas::Reservations;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
@@ -42,15 +45,12 @@ use std::{
     ops::Bound::{Excluded, Unbounded},
     sync::{Arc, Mutex},
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
 const CONTENTS: &str = "contents";
 
 /// Maximum length of a content's name, in bytes.
 pub const MAX_NAME: usize = 255;
-
-/// Maximum size of a metadata file, in bytes. With the longest name and media type it is smaller.
-const MAX_RECORD: u64 = 512;
 
 /// Name of a content whose metadata file was damaged.
 const UNNAMED: &str = "unnamed";
@@ -69,6 +69,10 @@ pub struct Origin {
     reservations: tokio::sync::Mutex<Reservations>,
     /// Signals that a blob was lost or restored.
     damage_changed: Notify,
+    /// Set when the records of all contents are read.
+    listed: SetOnce<()>,
+    /// Set when the index is complete.
+    indexed: SetOnce<()>,
 }
 
 /// Content of the file `contents/<ContentId>`, in SCALE.
@@ -161,7 +165,7 @@ fn concerns_file(error: &io::Error) -> bool {
 }
 
 impl Origin {
-    /// An origin that stores its blobs in `files`. Does not access the disk before [`Self::open`].
+    /// An origin that stores its blobs in `files`. Does not access the disk before [`Self::lock`].
     pub fn new(files: BlobStore, config: &super::Config) -> Self {
         Self {
             files,
@@ -172,6 +176,8 @@ impl Origin {
             listing: tokio::sync::Mutex::default(),
             reservations: tokio::sync::Mutex::default(),
             damage_changed: Notify::new(),
+            listed: SetOnce::new(),
+            indexed: SetOnce::new(),
         }
     }
 
@@ -181,100 +187,10 @@ impl Origin {
         Self { chain, ..self }
     }
 
-    /// Lists blobs and contents, and removes what unfinished publications left. Logs a warning for
-    /// each damaged content. The quarantine is not checked here, but by
-    /// [`Self::restore_quarantined`].
-    ///
-    /// # Errors
-    /// See [`OpenStoreError`].
-    pub async fn open(&self) -> Result<FolderLock, OpenStoreError> {
-        let folder_lock = self.files.lock().await?;
-        let found = self.files.scan(|_| None).await?;
-        {
-            let mut state = lock(&self.state);
-            *state = Index::default();
-            for file in &found {
-                state.insert(file.id, file.len);
-            }
-        }
-        if found.len() > self.max_blobs {
-            tracing::warn!(
-                target: "nsn::shards", blobs = found.len(), limit = self.max_blobs,
-                "the origin has more blobs than shards.store.origin_blobs: raise it to publish more"
-            );
-        }
-        let mut replicas = self.read_replicas().await;
-        match self.files.list_metadata(CONTENTS, MAX_RECORD).await {
-            Ok(records) => {
-                for (name, bytes) in records {
-                    if let Ok(id) = name.parse() {
-                        self.admit_record(id, bytes, replicas.remove(&id)).await;
-                    }
-                }
-                // Marks without a content, which an interrupted change left. If removing one fails, the
-                // next start tries again.
-                for id in replicas.into_keys() {
-                    let _ = self.mark_replica(id, None).await;
-                }
-                lock(&self.state).is_listed = true;
-            }
-            Err(error) => {
-                tracing::warn!(target: "nsn::shards", %error, "cannot list the published contents");
-            }
-        }
-        self.remove_leftovers().await;
-        Ok(folder_lock)
-    }
-
-    async fn admit_record(
-        &self,
-        id: ContentId,
-        bytes: io::Result<Vec<u8>>,
-        replica: Option<ReplicaRecord>,
-    ) {
-        let decoded = bytes.ok().and_then(|bytes| ContentRecord::decode_all(&mut &*bytes).ok());
-        let is_rebuilt = decoded.is_none();
-        if is_rebuilt {
-            tracing::warn!(
-                target: "nsn::shards", content = %id,
-                "metadata of a content is corrupt: its name is lost; publish the file again"
-            );
-        }
-        let record = decoded.unwrap_or_else(|| ContentRecord {
-            version: 1,
-            name: UNNAMED.to_owned(),
-            ..ContentRecord::default()
-        });
-        let name = record.name.clone();
-        let content = Content { record, is_rebuilt, is_counted: false, damaged: 0, replica };
-        let is_partial = content.is_partial();
-        lock(&self.state).contents.insert(id, content);
-        let missing = match self.manifest(id).await {
-            Some(manifest) => self.count_missing(id, &manifest).len(),
-            // It is fetched again.
-            None if is_partial => return self.forget_partial(id).await,
-            None => {
-                tracing::warn!(
-                    target: "nsn::shards", content = %id, ?name,
-                    "manifest of a content is missing or damaged"
-                );
-                return;
-            }
-        };
-        if missing > 0 && !is_partial {
-            tracing::warn!(
-                target: "nsn::shards", content = %id, ?name, missing,
-                "shards of a content are missing"
-            );
-        }
-    }
-
     /// Manifest of a content; `None` if it is missing, damaged, or cannot be read now.
     pub async fn manifest(&self, id: ContentId) -> Option<Manifest> {
-        let len = self.len_of(id.into())?;
-        // Not through `stored`, since reading all manifests would close the shards in use.
-        let read = self.files.read(id.into(), len).await;
-        let bytes = self.mark_lost(id.into(), read).ok().flatten()?;
+        self.discover(id.into()).await.ok()?;
+        let bytes = self.read(id.into()).await.ok()??;
         let manifest = Manifest::decode(&bytes);
         if let Err(error) = &manifest {
             tracing::warn!(
@@ -319,18 +235,23 @@ impl Origin {
     /// # Errors
     /// If the disk failed. The blob may count as lost then too.
     pub async fn read(&self, id: BlobId) -> io::Result<Option<Bytes>> {
-        let Some(stored) = self.stored(id).await? else { return Ok(None) };
-        let read = stored.whole().await;
+        let Some(len) = self.len_of(id) else { return Ok(None) };
+        let read = self.files.read(id, len).await;
         self.mark_lost(id, read)
     }
 
-    /// Opens a blob for reading by group. `None` as for [`Self::read`].
+    /// Opens a blob for reading by group. `None` as for [`Self::read`]. If it is read from the disk, the `next` one is
+    /// loaded into the page cache with it.
     ///
     /// # Errors
     /// If the disk failed.
-    pub async fn stored(&self, id: BlobId) -> io::Result<Option<Arc<OpenBlob>>> {
+    pub async fn stored(
+        &self,
+        id: BlobId,
+        next: Option<BlobId>,
+    ) -> io::Result<Option<Arc<OpenBlob>>> {
         let Some(len) = self.len_of(id) else { return Ok(None) };
-        let opened = self.files.open_blob(id, len).await;
+        let opened = self.files.open_with_next(id, len, next).await;
         self.mark_lost(id, opened)
     }
 
@@ -361,20 +282,32 @@ impl Origin {
     /// # Errors
     /// If the disk fails or is full.
     pub async fn put(&self, id: BlobId, bytes: Bytes) -> Result<(), OriginError> {
-        let _stripe = self.files.lock_blob(id).await;
-        self.write(id, bytes).await
+        self.put_all(&Batch::of(id, bytes)).await
     }
 
-    /// The caller must hold the lock of the blob's stripe.
-    async fn write(&self, id: BlobId, bytes: Bytes) -> Result<(), OriginError> {
-        // Reading a stored blob costs less than writing it, and detects damage. A blob that cannot
-        // be read is written again.
-        if matches!(self.read(id).await, Ok(Some(_))) {
+    async fn put_all(&self, batch: &Batch) -> Result<(), OriginError> {
+        self.indexed().await;
+        let _stripes = self.files.lock_batch(batch).await;
+        self.write(batch).await
+    }
+
+    /// The caller must hold the locks of the batch.
+    async fn write(&self, batch: &Batch) -> Result<(), OriginError> {
+        let mut missing: Vec<NewBlob> = Vec::new();
+        for blob in batch.blobs() {
+            let is_repeated = missing.iter().any(|other| other.id == blob.id);
+            // Reading a stored blob costs less than writing it, and detects damage. A blob that cannot
+            // be read is written again.
+            if !is_repeated && !matches!(self.read(blob.id).await, Ok(Some(_))) {
+                missing.push(blob.clone());
+            }
+        }
+        if missing.is_empty() {
             return Ok(());
         }
-        let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        self.files.put(id, bytes, None).await?;
-        self.admit(id, len);
+
+        self.files.put_all(missing.clone()).await?;
+        missing.iter().for_each(|blob| self.admit(blob.id, blob.len()));
         Ok(())
     }
 
@@ -434,14 +367,23 @@ impl Origin {
     }
 
     /// At most `limit` provider records: first the contents, then the other blobs if `shards` is
-    /// set, each ordered by id.
+    /// set and the index is complete, each ordered by id.
     pub fn records(&self, shards: bool, limit: usize) -> Vec<ProviderRecord> {
-        let state = lock(&self.state);
-        let contents = state.contents.keys().copied();
-        let contents = contents.filter(|id| state.holds_content(*id) && !state.is_resting(id.0));
-        let shards = shards.then(|| state.shards()).into_iter().flatten();
-        let shards = shards.map(ShardId).map(ProviderRecord::Shard);
-        contents.map(ProviderRecord::Content).chain(shards).take(limit).collect()
+        let mut records: Vec<_> = {
+            let state = lock(&self.state);
+            let contents = state.contents.keys().copied();
+            let served = contents.filter(|id| state.holds_content(*id) && !state.is_resting(id.0));
+            served.map(ProviderRecord::Content).take(limit).collect()
+        };
+
+        if shards && self.is_indexed() {
+            for folder in 0..=u8::MAX {
+                let state = lock(&self.state);
+                let shards = state.shards(folder).map(ShardId).map(ProviderRecord::Shard);
+                records.extend(shards.take(limit - records.len()));
+            }
+        }
+        records
     }
 
     /// Number and size of the stored contents and blobs.

@@ -4,11 +4,15 @@
 //! full. So callers on an async thread read only what is probably there.
 
 use crate::{sync::lock, wire::GROUP_LEN};
-use rustix::io::{ReadWriteFlags, preadv2};
+use rustix::{
+    fs::{Advice, fadvise},
+    io::{ReadWriteFlags, preadv2},
+};
 use std::{
     fs,
     io::IoSliceMut,
     mem,
+    num::NonZeroU64,
     sync::{Arc, Mutex},
 };
 
@@ -16,6 +20,10 @@ use std::{
 /// connection sends before other tasks run.
 pub(super) const GROUPS_PER_PIECE: u32 = 8;
 const PIECE_LEN: usize = (GROUPS_PER_PIECE * GROUP_LEN) as usize;
+
+/// Length of the aligned parts in which a file is loaded from the disk. The kernel's own read-ahead is 128 KiB by
+/// default, with which a spinning disk spends nine tenths of its time on seeks.
+const WINDOW_LEN: u64 = 1024 * 1024;
 
 /// Maximum number of unused buffers that are kept: 1 MiB.
 const MAX_UNUSED: usize = 8;
@@ -50,6 +58,22 @@ impl PageCacheReader {
 /// Whether the beginning of a file is in the page cache. If not, the kernel begins to read it.
 pub(super) fn has_beginning(file: &fs::File) -> bool {
     read(file, 0, &mut [0])
+}
+
+/// Has the kernel load a whole file of `len` bytes. Returns whether its end is there already. It may block.
+pub(super) fn load(file: &fs::File, len: u32) -> bool {
+    let len = u64::from(len);
+    for window in 0..len.div_ceil(WINDOW_LEN) {
+        load_window(file, window * WINDOW_LEN);
+    }
+    read(file, len.saturating_sub(1), &mut [0])
+}
+
+/// Has the kernel load a file from `offset` to the end of that window, with one access of the disk. It may block.
+pub(super) fn load_window(file: &fs::File, offset: u64) {
+    // After a failure, the kernel's read-ahead loads it.
+    let _ =
+        fadvise(file, offset, NonZeroU64::new(WINDOW_LEN - offset % WINDOW_LEN), Advice::WillNeed);
 }
 
 /// Fills `into` from the page cache. `false` if that is not possible.

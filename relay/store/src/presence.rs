@@ -23,6 +23,11 @@ fn is_missing(was_missing: bool, earlier: usize, present: usize) -> bool {
 
 /// Reports missing contents of `origin` until `stop`.
 pub async fn watch(origin: Arc<Origin>, problems: Problems, stop: CancellationToken) {
+    stop.run_until_cancelled(origin.listed()).await;
+    if !origin.is_listed() {
+        return;
+    }
+
     let folder = origin.folder().to_owned();
     let file = folder.with_extension("json");
     let (folder, mut was_missing) = (folder.display(), true);

@@ -10,7 +10,7 @@ mod tests;
 pub use local::{LocalContent, ReadAt};
 
 use crate::{
-    DiskExecutor, Draft, MAX_NAME, Origin, OriginError, PublishedContent, Room,
+    Batch, DiskExecutor, Draft, MAX_NAME, Origin, OriginError, PublishedContent, Room,
     content::{
         BlobId, ContentId, Manifest, ManifestError, Progress, ShardId, Stage,
         manifest::{ShardEntry, max_encoded_len},
@@ -18,12 +18,12 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::future::join_all;
 use nsn_base::clock::unix_ms;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use source::SourceFile;
-use std::{future::ready, io, path::PathBuf, sync::Arc};
+use std::{io, mem, path::PathBuf, sync::Arc};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -34,8 +34,8 @@ pub struct Config {
     /// Length of a shard in bytes, from 64 KiB to 16 MiB; the last one of a content may be shorter.
     /// Default: 1 MiB.
     pub shard_len: u32,
-    /// Number of shards that are read, hashed and written in parallel, per publication. Each is
-    /// held in memory: 4 MiB at the defaults, 64 MiB with the longest shards. Default: 4.
+    /// Number of shards that are read and hashed in parallel, per publication. They are held in
+    /// memory, beside up to 16 MiB that wait to be written together. Default: 4.
     pub parallel: usize,
     /// Maximum number of parallel publications. Up to 1,024 more wait for their turn; further ones
     /// are refused. Default: 2.
@@ -255,7 +255,7 @@ impl Publication<'_> {
         };
         let manifest = Manifest::new(media_type, parts)?;
         let content_id = manifest.id();
-        self.origin.add(draft, content_id.into(), Bytes::from(manifest.encode())).await?;
+        self.origin.add(draft, Batch::of(content_id.into(), manifest.encode().into())).await?;
         if self.cancel.is_cancelled() {
             return Err(PublishError::Cancelled);
         }
@@ -286,44 +286,33 @@ impl Publication<'_> {
             .is_ok_and(|it| self.origin.holds_content(it.id()))
     }
 
-    /// Reads all shards, a few at a time, and adds them to `draft`. After a failure no other shard
-    /// begins, and those that have begun are completed, so that no disk operation is left running.
+    /// Reads all shards, a few at a time, and adds them to `draft` in batches. A failure leaves no disk operation running.
     async fn read_all(&self, draft: Option<&Draft>) -> Result<Vec<ShardEntry>, PublishError> {
         let stage = if draft.is_some() { Stage::Storing } else { Stage::Checking };
         self.progress.send_replace(Progress { stage, done: 0, total: self.file.len() });
-        let stop = self.cancel.child_token();
-        let mut shards = stream::iter(0..self.file.count())
-            .take_while(|_| ready(!stop.is_cancelled()))
-            .map(|index| self.read_into(draft, index))
-            .buffered(self.parallel);
+
+        let count = self.file.count();
         let mut parts = Vec::new();
-        let mut result = Ok(());
-        while let Some(shard) = shards.next().await {
-            match shard {
-                Ok(part) => {
-                    self.progress.send_modify(|progress| progress.done += u64::from(part.len));
-                    parts.push(part);
+        let mut batch = Batch::default();
+        for first in (0..count).step_by(self.parallel) {
+            if self.cancel.is_cancelled() {
+                return Err(PublishError::Cancelled);
+            }
+
+            let reads = (first..count).take(self.parallel).map(|index| self.read(index));
+            for shard in join_all(reads).await {
+                let (part, bytes) = shard?;
+                parts.push(part);
+                if let Some(draft) = draft {
+                    batch.push(part.id.into(), bytes);
+                    if batch.is_full() || parts.len() as u64 == count {
+                        self.origin.add(draft, mem::take(&mut batch)).await?;
+                    }
                 }
-                Err(error) => {
-                    stop.cancel();
-                    result = result.and(Err(error));
-                }
+                self.progress.send_modify(|progress| progress.done += u64::from(part.len));
             }
         }
-        result?;
-        if self.cancel.is_cancelled() { Err(PublishError::Cancelled) } else { Ok(parts) }
-    }
-
-    async fn read_into(
-        &self,
-        draft: Option<&Draft>,
-        index: u64,
-    ) -> Result<ShardEntry, PublishError> {
-        let (part, bytes) = self.read(index).await?;
-        if let Some(draft) = draft {
-            self.origin.add(draft, part.id.into(), bytes).await?;
-        }
-        Ok(part)
+        Ok(parts)
     }
 
     async fn read(&self, index: u64) -> Result<(ShardEntry, Bytes), PublishError> {

@@ -1,7 +1,9 @@
 //! Fixtures of the tests: blobs, and an origin with its folder.
 
 use crate::{
-    Blob, BlobStore, Config, DiskExecutor, FolderLock, Metrics, Origin,
+    Blob, BlobFile, BlobStore, Config, DiskExecutor, FolderLock, Metrics, Origin,
+    batch::NewBlob,
+    blob_dir::KnownLen,
     content::{BlobId, ContentId, Manifest, Progress, ShardId},
     noise::noise,
     publish::{self, PublishError, PublishRequest, Published},
@@ -18,7 +20,15 @@ use tokio::sync::watch;
 
 /// A pseudo-random blob.
 pub(crate) fn sample(len: usize, seed: u64) -> Arc<Blob> {
-    let bytes = noise(len, seed);
+    blob_of(noise(len, seed))
+}
+
+/// A blob that repeats one byte, which is never zero. It is made much faster than a pseudo-random one.
+pub(crate) fn repeated(len: usize, seed: u8) -> Arc<Blob> {
+    blob_of(vec![seed + 1; len])
+}
+
+fn blob_of(bytes: Vec<u8>) -> Arc<Blob> {
     let outboard = Outboard::from_blob(&bytes).unwrap();
     Arc::new(Blob::new(outboard.root(), bytes.into(), outboard).unwrap())
 }
@@ -31,6 +41,18 @@ pub(crate) fn blob_path(folder: &Path, id: BlobId) -> PathBuf {
 
 pub(crate) fn set_modified(file: &Path, time: SystemTime) {
     fs::File::options().write(true).open(file).unwrap().set_modified(time).unwrap();
+}
+
+impl BlobStore {
+    pub(crate) async fn put(&self, id: BlobId, bytes: bytes::Bytes) -> std::io::Result<()> {
+        self.put_all(vec![NewBlob { id, bytes }]).await
+    }
+
+    pub(crate) async fn list(&self, known: Arc<KnownLen>) -> Vec<BlobFile> {
+        let mut found = Vec::new();
+        self.scan(known, |files| found.extend(files)).await.unwrap();
+        found
+    }
 }
 
 /// An open origin in the folder `ROOT/shards`.
@@ -59,10 +81,16 @@ impl World {
 
     /// Opens the origin for the chain whose hash repeats this byte. It publishes shards of 1,000 bytes.
     pub(crate) async fn open(root: &Path, config: Config, chain: u8) -> Self {
+        let world = Self::unindexed(root, config, chain).await;
+        world.origin.load_index().await.unwrap();
+        world
+    }
+
+    async fn unindexed(root: &Path, config: Config, chain: u8) -> Self {
         let disk = DiskExecutor::new(4, Metrics::unregistered());
         let files = BlobStore::new(root.join("shards"), &config, disk.clone());
         let origin = Arc::new(Origin::new(files.clone(), &config).for_chain([chain; 32]));
-        let lock = Some(origin.open().await.unwrap());
+        let lock = Some(origin.lock().await.unwrap());
         let publishing = publish::Config { shard_len: 1000, ..Default::default() };
         let (root, progress) = (root.to_owned(), watch::Sender::new(Progress::START));
         Self { root, disk, files, origin, publishing, progress, config, lock, temporary: None }
@@ -73,8 +101,13 @@ impl World {
     }
 
     pub(crate) async fn restart_on(&mut self, chain: u8) {
+        self.restart_unindexed(chain).await;
+        self.origin.load_index().await.unwrap();
+    }
+
+    pub(crate) async fn restart_unindexed(&mut self, chain: u8) {
         self.lock = None;
-        let world = Self::open(&self.root, self.config.clone(), chain).await;
+        let world = Self::unindexed(&self.root, self.config.clone(), chain).await;
         *self = Self { temporary: self.temporary.take(), ..world };
     }
 

@@ -18,6 +18,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+/// Length of a blob that has an outboard file, and is verified group by group.
+const LONG: usize = blob_dir::MAX_SHORT_LEN as usize + 1;
+
 /// Reads the groups `first..end`, in as many reads as that takes.
 async fn read_groups(stored: &Arc<OpenBlob>, first: u32, end: u32) -> Vec<u8> {
     let (mut read, mut next) = (Vec::new(), first);
@@ -33,7 +36,7 @@ impl World {
     /// Writes a pseudo-random blob. Returns its id, bytes and length.
     pub(crate) async fn put(&self, len: usize, seed: u64) -> (BlobId, Bytes, u32) {
         let blob = sample(len, seed);
-        self.files.put(blob.id(), blob.bytes().clone(), None).await.unwrap();
+        self.files.put(blob.id(), blob.bytes().clone()).await.unwrap();
         (blob.id(), blob.bytes().clone(), blob.len())
     }
 
@@ -95,14 +98,14 @@ async fn damage_in_a_read_group_quarantines_the_file() {
     let world = World::new().await;
     // A single group is read by a disk thread, eight are read from the page cache.
     for (corrupt, (first, end)) in (0..).zip([(30, 31), (23, 31), (30, 64)]) {
-        let (id, bytes, len) = world.put(1 << 20, 50 + corrupt).await;
+        let (id, bytes, len) = world.put(LONG, 50 + corrupt).await;
         let stored = world.files.open_blob(id, len).await.unwrap();
         let mut damaged = bytes.to_vec();
         damaged[500_000] ^= 1;
         fs::write(world.blob_path(id), &damaged).unwrap();
         // Byte 500,000 is in group 30.
         assert!(read_groups(&stored, 0, 16).await == bytes[..16 * 16384]);
-        assert!(read_groups(&stored, 31, 64).await == bytes[31 * 16384..]);
+        assert!(read_groups(&stored, 31, 64).await == bytes[31 * 16384..1 << 20]);
         assert_eq!(world.corrupt(), corrupt);
         let error = stored.groups(first, end).await.unwrap_err();
         assert!(matches!(error, ReadError::Corrupt(Damage::Hash)), "{error}");
@@ -127,8 +130,7 @@ async fn changed_file_is_verified_again() {
     damaged[500_000] ^= 1;
     fs::write(world.blob_path(id), &damaged).unwrap();
     set_modified(&world.blob_path(id), SystemTime::now() + Duration::from_secs(1));
-    let stored = world.files.open_blob(id, len).await.unwrap();
-    let error = stored.groups(24, 32).await.unwrap_err();
+    let error = world.files.open_blob(id, len).await.unwrap_err();
     assert!(matches!(error, ReadError::Corrupt(Damage::Hash)), "{error}");
 }
 
@@ -216,24 +218,22 @@ async fn truncating_an_open_file_is_detected() {
 #[tokio::test]
 async fn rewritten_file_is_not_quarantined() {
     let world = World::new().await;
-    let (id, bytes, len) = world.put(100_000, 4).await;
+    let (id, bytes, len) = world.put(LONG, 4).await;
     let old = world.files.open_blob(id, len).await.unwrap();
-    fs::write(world.blob_path(id), vec![0; 100_000]).unwrap();
-    world.files.put(id, bytes.clone(), None).await.unwrap();
+    fs::write(world.blob_path(id), vec![0; LONG]).unwrap();
+    world.files.put(id, bytes.clone()).await.unwrap();
     assert!(old.groups(0, 7).await.is_err(), "this one is still the damaged one");
     assert_eq!(world.files.read(id, len).await.unwrap(), bytes);
     let new = world.files.open_blob(id, len).await.unwrap();
-    assert_eq!(new.groups(0, 7).await.unwrap(), bytes);
+    assert_eq!(new.whole().await.unwrap(), bytes);
 }
 
 #[tokio::test]
 async fn file_that_another_reader_has_quarantined_is_not_reused() {
     let world = World::with(Config { open_files: 1, ..Config::default() }).await;
-    let (id, _, len) = world.put(100_000, 4).await;
-    let (other, _, _) = world.put(100_000, 5).await;
-    // The first opening saves the outboard, so that later ones do not read the whole file.
-    world.files.open_blob(id, len).await.unwrap();
-    fs::write(world.blob_path(id), vec![0; 100_000]).unwrap();
+    let (id, _, len) = world.put(LONG, 4).await;
+    let (other, _, _) = world.put(LONG, 5).await;
+    fs::write(world.blob_path(id), vec![0; LONG]).unwrap();
 
     // Each reader gets a descriptor of its own, as when both open the blob at the same time.
     let first = world.files.open_blob(id, len).await.unwrap();
@@ -248,10 +248,10 @@ async fn file_that_another_reader_has_quarantined_is_not_reused() {
 #[tokio::test]
 async fn open_blob_survives_deletion() {
     let world = World::new().await;
-    let (id, bytes, len) = world.put(100_000, 5).await;
+    let (id, bytes, len) = world.put(LONG, 5).await;
     let stored = world.files.open_blob(id, len).await.unwrap();
     world.files.remove(id).await.unwrap();
-    assert_eq!(stored.groups(0, 7).await.unwrap(), bytes);
+    assert_eq!(stored.whole().await.unwrap(), bytes);
     assert!(matches!(world.files.open_blob(id, len).await, Err(ReadError::Missing)));
     assert!(!world.outboard_path(id).exists());
 }
@@ -259,16 +259,16 @@ async fn open_blob_survives_deletion() {
 #[tokio::test]
 async fn damaged_outboard_is_computed_again() {
     let mut world = World::new().await;
-    let (id, bytes, len) = world.put(100_000, 6).await;
+    let (id, bytes, len) = world.put(LONG, 6).await;
     // Older versions wrote no outboards.
     fs::remove_file(world.outboard_path(id)).unwrap();
-    for damage in [None, Some(vec![1; 6 * 64]), Some(Vec::new()), Some(vec![1; 7 * 64])] {
+    for damage in [None, Some(vec![1; 128 * 64]), Some(Vec::new()), Some(vec![1; 129 * 64])] {
         if let Some(damaged) = damage {
             fs::write(world.outboard_path(id), damaged).unwrap();
         }
         world.restart().await;
         let stored = world.files.open_blob(id, len).await.unwrap();
-        assert_eq!(stored.groups(0, 7).await.unwrap(), bytes);
+        assert_eq!(stored.whole().await.unwrap(), bytes);
         assert_eq!(&fs::read(world.outboard_path(id)).unwrap(), stored.outboard().nodes());
         assert_eq!(world.corrupt(), 0);
     }
@@ -277,16 +277,16 @@ async fn damaged_outboard_is_computed_again() {
 #[tokio::test]
 async fn damaged_blob_without_outboard_is_never_opened() {
     let world = World::new().await;
-    for len in [10, 100_000] {
+    for len in [10, 100_000, LONG] {
         let (id, _, len) = world.put(len, 7).await;
         fs::write(world.blob_path(id), vec![0; len as usize]).unwrap();
-        // A blob of one group has none.
+        // A short blob has none.
         let _ = fs::remove_file(world.outboard_path(id));
         let error = world.files.open_blob(id, len).await.unwrap_err();
         assert!(matches!(error, ReadError::Corrupt(Damage::Hash)), "{error}");
         assert!(!world.blob_path(id).exists());
     }
-    assert_eq!(world.corrupt(), 2);
+    assert_eq!(world.corrupt(), 3);
 }
 
 #[tokio::test]
@@ -316,13 +316,13 @@ async fn failing_disk_is_counted_and_leaves_no_files() {
             true => Err(io::ErrorKind::StorageFull.into()),
             false => Ok(()),
         })));
-        let error = world.files.put(id, bytes.clone(), None).await.unwrap_err();
+        let error = world.files.put(id, bytes.clone()).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{step:?}");
         assert_eq!(world.failed()[1], failed + 1, "{step:?}");
         assert_eq!(fs::read_dir(world.path("tmp")).unwrap().count(), 0, "{step:?}");
     }
     world.files.set_faults(None);
-    world.files.put(id, bytes.clone(), None).await.unwrap();
+    world.files.put(id, bytes.clone()).await.unwrap();
     let stored = world.files.open_blob(id, len).await.unwrap();
     world.files.set_faults(Some(Arc::new(|at| match at {
         Step::Read => Err(io::Error::other("on purpose")),
@@ -340,7 +340,7 @@ async fn reserved_disk_space_stays_free() {
     let world = World::with(Config { reserve: u64::MAX / 2, ..Config::default() }).await;
     let blob = sample(1000, 12);
     let id = blob.id();
-    let error = world.files.put(id, blob.bytes().clone(), None).await.unwrap_err();
+    let error = world.files.put(id, blob.bytes().clone()).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert!(error.to_string().contains("shards.store.reserve"), "{error}");
     assert_eq!(world.failed(), [0, 1]);
@@ -354,11 +354,32 @@ async fn scan_skips_metadata_of_known_blobs() {
     let (unknown, _, other_len) = world.put(2000, 10).await;
     let gone = sample(3000, 11).id();
     let lens = HashMap::from([(known, 77), (gone, 3000)]);
-    let mut found = world.files.scan(move |id| lens.get(id).copied()).await.unwrap();
+    let mut found = world.files.list(Arc::new(move |id| lens.get(id).copied())).await;
     found.sort_by_key(|file| file.used.is_some());
     let found: Vec<_> = found.iter().map(|file| (file.id, file.len, file.used.is_some())).collect();
     // The length 77 is taken from the caller; reading detects that it is wrong.
     assert_eq!(found, [(known, 77, false), (unknown, other_len, true)]);
     let read = world.files.read(known, 77).await;
     assert!(matches!(read, Err(ReadError::Corrupt(Damage::Length { expected: 77, found: 1000 }))));
+}
+
+#[tokio::test]
+async fn batch_is_synced_before_any_blob_has_its_name() {
+    let world = World::new().await;
+    let steps = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&steps);
+    world.files.set_faults(Some(Arc::new(move |step| {
+        recorded.lock().unwrap().push(step);
+        Ok(())
+    })));
+
+    let blobs = (0..5).map(|seed| sample(100_000, seed));
+    let blobs = blobs.map(|blob| batch::NewBlob { id: blob.id(), bytes: blob.bytes().clone() });
+    world.files.put_all(blobs.collect()).await.unwrap();
+
+    let mut steps = steps.lock().unwrap();
+    steps.retain(|step| *step != Step::MakeFolder);
+    steps.dedup();
+    assert_eq!(*steps, [Step::Write, Step::Sync, Step::Rename, Step::SyncFolder]);
+    assert!(!world.path("outboards").exists());
 }

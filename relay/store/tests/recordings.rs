@@ -31,7 +31,8 @@ async fn record(parts: &[u8], config: &Config) -> Node {
     let disk = DiskExecutor::new(4, Metrics::new(&MetricFactory::new(None)).unwrap());
     let files = BlobStore::new(folder.path().join("shards"), config, disk);
     let origin = Arc::new(Origin::new(files, config));
-    let lock = origin.open().await.unwrap();
+    let lock = origin.lock().await.unwrap();
+    origin.load_index().await.unwrap();
 
     let recording = Recording::new(&origin);
     for part in parts.chunks(PART) {

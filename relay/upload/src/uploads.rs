@@ -319,6 +319,9 @@ impl Uploads {
     /// The shard service, if it can store and delete films now.
     fn indexed_relay(&self) -> Result<Relay, Error> {
         let relay = self.relay()?;
-        relay.is_origin_indexed().then_some(relay).ok_or(Error::Busy("the node is loading its index"))
+        relay
+            .is_origin_indexed()
+            .then_some(relay)
+            .ok_or(Error::Busy("the node is loading its index"))
     }
 }

@@ -33,8 +33,12 @@ pub(super) fn to_toml_with(
     let derived = derive(settings, &all_explicit, &Machine::before_start());
     let derived_note = |path: &str| {
         let limit = LIMITS.iter().find(|it| it.path == path && !all_explicit.contains(path));
-        let value = limit.filter(|it| (it.read)(&derived) != (it.read)(settings)).map(|it| (it.read)(&derived));
-        value.map(|value| format!("# Without the next line, on this machine: {value}.\n")).unwrap_or_default()
+        let value = limit
+            .filter(|it| (it.read)(&derived) != (it.read)(settings))
+            .map(|it| (it.read)(&derived));
+        value
+            .map(|value| format!("# Without the next line, on this machine: {value}.\n"))
+            .unwrap_or_default()
     };
 
     let mut blocks = Vec::new();
@@ -48,7 +52,12 @@ pub(super) fn to_toml_with(
         let header =
             if table.path.is_empty() { String::new() } else { format!("[{}]\n", table.path) };
         blocks.push(comment(&table.description) + &header);
-        blocks.extend(table.settings.iter().map(|s| comment(&s.description) + &derived_note(&s.path) + &s.toml));
+        blocks.extend(
+            table
+                .settings
+                .iter()
+                .map(|s| comment(&s.description) + &derived_note(&s.path) + &s.toml),
+        );
         if !retired.is_empty() {
             blocks.push(comment("Retired: accepted, without effect.") + &retired);
         }

@@ -261,7 +261,8 @@ impl Plan<'_> {
 
     /// Each content needs a key. Shards get no further ones, since only old relays look them up.
     fn size_directory(&mut self) {
-        if !self.explicit.contains(DIRECTORY_KEYS.path) && !self.explicit.contains(ANNOUNCE_SHARDS) {
+        if !self.explicit.contains(DIRECTORY_KEYS.path) && !self.explicit.contains(ANNOUNCE_SHARDS)
+        {
             self.settings.shards.announce.shards_up_to = Some(self.defaults.overlay.dht.max_kept);
         }
 

@@ -70,7 +70,8 @@ impl ExplicitKeys {
 
     /// The settings that only one of the two has, as far as that has an effect.
     pub(crate) fn differences(&self, other: &Self) -> Vec<String> {
-        let has_effect = |path: &str| is_limit(path) || [CONNECTION_RATE, ANNOUNCE_SHARDS].contains(&path);
+        let has_effect =
+            |path: &str| is_limit(path) || [CONNECTION_RATE, ANNOUNCE_SHARDS].contains(&path);
         self.0.symmetric_difference(&other.0).filter(|path| has_effect(path)).cloned().collect()
     }
 

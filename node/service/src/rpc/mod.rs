@@ -96,7 +96,10 @@ async fn indexed_cache(services: &Handles) -> Result<nsn_relay::Relay, ErrorObje
 }
 
 /// The service, or the error that its index is loading. That can take hours, so calls do not wait for it.
-async fn if_loaded(service: nsn_relay::Relay, is_loaded: fn(&nsn_relay::Relay) -> bool) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
+async fn if_loaded(
+    service: nsn_relay::Relay,
+    is_loaded: fn(&nsn_relay::Relay) -> bool,
+) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
     let _ = timeout(START_WAIT, service.ready()).await;
     Some(service).filter(is_loaded).ok_or_else(still_indexing)
 }

@@ -135,7 +135,7 @@ impl Front {
             Requested::Unsatisfiable => return Err(Failure::Range(total)),
         };
         let ranges = select(&ranges, &range);
-        if only_if_cached && !ranges.iter().all(|range| self.is_stored(&film, range)) {
+        if only_if_cached && !Box::pin(self.is_stored(client, &film, &ranges)).await? {
             return Err(Failure::NotCached);
         }
 
@@ -188,11 +188,18 @@ impl Front {
         Ok(response)
     }
 
-    fn is_stored(&self, film: &Film, range: &Range<u64>) -> bool {
+    async fn is_stored(
+        &self,
+        client: &Client,
+        film: &Film,
+        ranges: &[Range<u64>],
+    ) -> Result<bool, Failure> {
+        let shards: Vec<BlobId> =
+            ranges.iter().flat_map(|range| film.parts(range.clone())).map(|(id, _)| id).collect();
+        client.gateway.discover(&shards).await.map_err(Failure::Refused)?;
+
         let gateway = self.gateway.borrow();
-        gateway
-            .as_ref()
-            .is_some_and(|gateway| film.parts(range.clone()).all(|(id, _)| gateway.holds(id)))
+        Ok(gateway.as_ref().is_some_and(|gateway| shards.iter().all(|id| gateway.holds(*id))))
     }
 
     /// The name under which a content is saved: its title, or else the beginning of its id.

@@ -121,7 +121,8 @@ async fn open(root: &Path, entries: u32) -> Result<(f64, usize), Failure> {
     let files = BlobStore::new(root.to_owned(), &store::Config::default(), disk);
     let cache = Cache::new(files, &cache::Config::default(), metrics);
     let started = Instant::now();
-    let _lock = cache.open().await?;
+    let _lock = cache.lock().await?;
+    cache.load_index().await?;
     let took = started.elapsed().as_secs_f64() * 1000.0;
     for n in 0..entries {
         let id = BlobId::of(&n.to_le_bytes());

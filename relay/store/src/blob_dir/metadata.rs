@@ -1,9 +1,10 @@
 //! Small files beside the blobs.
 
-use super::{BlobDir, Step, entries, if_found};
+use super::{BlobDir, Step, entries, if_found, open_for_reading};
 use std::{
     fs, io,
     io::{Read, Write},
+    os::unix::fs::DirEntryExt,
     path::Path,
 };
 
@@ -19,26 +20,33 @@ impl BlobDir {
     /// Names and contents of the files in `ROOT/FOLDER`, `max_len` bytes of each. A file that cannot
     /// be read does not hide the others.
     pub(crate) fn list_metadata(&self, folder: &str, max_len: u64) -> io::Result<MetadataFiles> {
+        let read = |name: String| {
+            let bytes = read_start(&self.root.join(folder).join(&name), max_len);
+            (name, bytes)
+        };
+        Ok(self.metadata_names(folder)?.into_iter().map(read).collect())
+    }
+
+    /// Names of the files in `ROOT/FOLDER`, in the order of their inodes, in which a disk reads them fastest.
+    pub(crate) fn metadata_names(&self, folder: &str) -> io::Result<Vec<String>> {
         let mut files = Vec::new();
         for entry in entries(&self.root.join(folder))? {
             let entry = entry?;
             if let Ok(name) = entry.file_name().into_string()
                 && entry.file_type()?.is_file()
             {
-                files.push((name, read_start(&entry.path(), max_len)));
+                files.push((entry.ino(), name));
             }
         }
-        Ok(files)
+
+        files.sort_unstable();
+        Ok(files.into_iter().map(|(_, name)| name).collect())
     }
 
     /// Appends to a metadata file, which is created if needed. Not synced.
     pub(crate) fn append_metadata(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.root.join(name);
-        let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        if !folder.is_dir() {
-            self.step(Step::MakeFolder)?;
-            fs::create_dir_all(folder)?;
-        }
+        self.make_folder_of(&path)?;
         self.step(Step::Write)?;
         fs::OpenOptions::new().append(true).create(true).open(path)?.write_all(bytes)
     }
@@ -56,6 +64,6 @@ impl BlobDir {
 
 fn read_start(path: &Path, max_len: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    fs::File::open(path)?.take(max_len).read_to_end(&mut bytes)?;
+    open_for_reading(path)?.take(max_len).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

@@ -53,7 +53,7 @@ impl BlobDir {
             return Ok("already replaced");
         }
         let quarantine = self.root.join(QUARANTINE);
-        if !self.deletes_damaged.load(Ordering::Relaxed) {
+        if !self.is_cache.load(Ordering::Relaxed) {
             fs::create_dir_all(&quarantine)?;
             self.step(Step::Rename)?;
             // A concurrent reader of the same file may have moved it already.

@@ -2,20 +2,18 @@
 
 use super::{BlobDir, OUTBOARDS, blob_len, entries, if_found};
 use crate::{BlobFile, content::BlobId};
-use std::{collections::HashSet, fs, io, num::NonZero, thread, time::SystemTime};
+use std::{
+    collections::HashSet, fs, io, os::unix::fs::DirEntryExt, sync::atomic::Ordering,
+    time::SystemTime,
+};
+use tokio_util::sync::CancellationToken;
 
-/// Maximum number of threads of the startup scan. It uses one per core, up to as many as a disk
-/// serves in parallel.
-const SCANNERS: usize = 8;
+/// The length of a blob, if it is known without the metadata of its file.
+pub(crate) type KnownLen = dyn Fn(&BlobId) -> Option<u32> + Send + Sync;
 
 impl BlobDir {
-    /// The blob files, in no particular order. For blobs whose length is `known`, only the file
-    /// name is read, since reading the metadata takes most of the time. Several threads share the
-    /// subfolders: the rest of the time is spent in the system, per name.
-    pub(crate) fn scan(
-        &self,
-        known: &(dyn Fn(&BlobId) -> Option<u32> + Sync),
-    ) -> io::Result<Vec<BlobFile>> {
+    /// Names of the subfolders with blobs.
+    pub(crate) fn subfolders(&self) -> io::Result<Vec<String>> {
         let mut prefixes = Vec::new();
         for folder in fs::read_dir(&self.root)? {
             let folder = folder?;
@@ -25,44 +23,59 @@ impl BlobDir {
                 prefixes.push(prefix.to_owned());
             }
         }
-        let threads = thread::available_parallelism().map_or(1, NonZero::get).min(SCANNERS);
-        let chunk_len = prefixes.len().div_ceil(threads).max(1);
-        let mut found = Vec::new();
-        thread::scope(|scope| {
-            let scan = |prefixes: &[String]| {
-                let mut found = Vec::new();
-                prefixes.iter().try_for_each(|prefix| self.scan_one(prefix, known, &mut found))?;
-                Ok(found)
-            };
-            let running: Vec<_> =
-                prefixes.chunks(chunk_len).map(|part| scope.spawn(move || scan(part))).collect();
-            for part in running {
-                let result =
-                    part.join().unwrap_or_else(|_| Err(io::Error::other("a scan panicked")));
-                found.extend(result?);
-            }
-            Ok(found)
-        })
+        Ok(prefixes)
     }
 
-    fn scan_one(
+    /// The blob files of a subfolder, in no particular order. Of blobs whose length is `known`, only the name is read.
+    /// This takes minutes in a large store, so it fails early after `stop`.
+    pub(crate) fn scan(
         &self,
         prefix: &str,
-        known: &(dyn Fn(&BlobId) -> Option<u32> + Sync),
-        found: &mut Vec<BlobFile>,
-    ) -> io::Result<()> {
+        known: &KnownLen,
+        stop: &CancellationToken,
+    ) -> io::Result<Vec<BlobFile>> {
+        let check_stop =
+            || if stop.is_cancelled() { Err(io::ErrorKind::Interrupted) } else { Ok(()) };
+        let mut found = Vec::new();
+        let mut unknown = Vec::new();
         for file in fs::read_dir(self.root.join(prefix))? {
+            check_stop()?;
             let file = file?;
             let name = file.file_name();
             let Some(id) = name.to_str().and_then(|name| id_of(name, prefix)) else { continue };
             match known(&id) {
                 Some(len) if file.file_type()?.is_file() => {
-                    found.push(BlobFile { id, len, used: None });
+                    found.push(BlobFile { id, len, used: None })
                 }
-                _ => found.extend(blob_file(&file, id)?),
+                _ => unknown.push((id, file)),
             }
         }
-        Ok(())
+
+        // In this order a disk reads the inodes in one sweep.
+        unknown.sort_unstable_by_key(|(_, file)| file.ino());
+        for (id, file) in unknown {
+            check_stop()?;
+            let Some(metadata) = if_found(file.metadata())? else { continue };
+            found.extend(blob_file(id, &metadata));
+
+            // A power failure leaves such files in the cache, whose check deletes them.
+            if metadata.is_file()
+                && blob_len(&metadata).is_none()
+                && !self.is_cache.load(Ordering::Relaxed)
+            {
+                tracing::warn!(
+                    target: "nsn::shards", path = %file.path().display(), len = metadata.len(),
+                    "ignoring a file whose length is impossible for a blob"
+                );
+            }
+        }
+        Ok(found)
+    }
+
+    /// The file of one blob, if there is one.
+    pub(crate) fn blob_file(&self, id: BlobId) -> io::Result<Option<BlobFile>> {
+        let metadata = if_found(fs::symlink_metadata(self.blob_path(id)))?;
+        Ok(metadata.and_then(|metadata| blob_file(id, &metadata)))
     }
 
     /// Ids of the blobs and outboards in one of the 256 subfolders: a few thousand of 32 bytes in a
@@ -98,19 +111,8 @@ pub(super) fn id_of(name: &str, prefix: &str) -> Option<BlobId> {
     Some(BlobId(id))
 }
 
-/// Id, length and modification time of a blob file; `None` if its length is impossible for a blob.
-fn blob_file(file: &fs::DirEntry, id: BlobId) -> io::Result<Option<BlobFile>> {
-    let Some(metadata) = if_found(file.metadata())?.filter(fs::Metadata::is_file) else {
-        return Ok(None);
-    };
-    let used = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
-    let len = blob_len(&metadata);
-    // A file system can truncate a file in a crash.
-    if len.is_none() {
-        tracing::warn!(
-            target: "nsn::shards", path = %file.path().display(), len = metadata.len(),
-            "ignoring a file whose length is impossible for a blob"
-        );
-    }
-    Ok(len.map(|len| BlobFile { id, len, used: Some(used) }))
+/// `None` if it is no regular file, or its length is impossible for a blob.
+fn blob_file(id: BlobId, metadata: &fs::Metadata) -> Option<BlobFile> {
+    let len = blob_len(metadata).filter(|_| metadata.is_file())?;
+    Some(BlobFile { id, len, used: Some(metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH)) })
 }

@@ -5,22 +5,22 @@ use super::{tests::config, *};
 use crate::{
     FolderLock,
     killing::{Child, killed_at},
-    testing::{blob_path, sample},
+    testing::{blob_path, repeated},
 };
 use std::{fs, path::Path};
 
-/// Bytes per blob: three groups, so that each has an outboard.
-const LEN: usize = 40_000;
+/// Bytes per blob: so many that each has an outboard.
+const LEN: usize = crate::blob_dir::MAX_SHORT_LEN as usize + 1;
 /// Number of blobs that fit into the cache.
 const FIT: u64 = 4;
 
 async fn open(folder: &Path) -> (Arc<Cache>, FolderLock) {
-    let config = Config { capacity: FIT * (LEN as u64 + 128), ..config() };
+    let config = Config { capacity: FIT * policy::cost(LEN.try_into().unwrap()), ..config() };
     tests::open(&folder.join("relay"), &config).await
 }
 
 fn blob(n: u64) -> Arc<Blob> {
-    sample(LEN, n)
+    repeated(LEN, n.try_into().unwrap())
 }
 
 #[tokio::test]

@@ -24,6 +24,11 @@ impl Cache {
     /// are quarantined and removed from the index. If the disk fails to read a blob, that is
     /// counted, and a miss for now.
     pub async fn find(&self, id: BlobId) -> Option<Hit> {
+        self.find_with_next(id, None).await
+    }
+
+    /// Like [`Self::find`]. If the blob is read from the disk, the `next` one is loaded into the page cache with it.
+    pub async fn find_with_next(&self, id: BlobId, next: Option<BlobId>) -> Option<Hit> {
         let now = now();
         let touched = lock(&self.index).touch(id, now);
         if let TouchResult::Expired(len) = touched {
@@ -38,7 +43,7 @@ impl Cache {
             return Some(Hit::Memory(whole));
         }
         let TouchResult::Hit(len) = touched else { return None };
-        let file = match self.files.open_blob(id, len).await {
+        let file = match self.files.open_with_next(id, len, next).await {
             Ok(file) => file,
             // A read error says nothing about the blob.
             Err(ReadError::Io(_)) => return None,
@@ -54,8 +59,11 @@ impl Cache {
         let _reservation = DiskReservation { cache: self, len };
         // Otherwise the memory tier could return it to the disk as a new blob.
         self.drop_from_memory(id);
-        self.delete(id).await;
-        self.metrics.cache_expired_total.inc();
+        // Before that, it may turn out to be pinned.
+        if self.is_indexed() {
+            self.delete(id).await;
+            self.metrics.cache_expired_total.inc();
+        }
     }
 
     /// Opens the file of a blob that was looked up before; `None` if it is only in memory.
@@ -129,11 +137,12 @@ impl Cache {
                 whole.len() <= max_len && Manifest::has_manifest_prefix(whole.bytes(), whole.len());
             return Some(may_be_manifest.then(|| Manifest::decode(whole.bytes()).ok()).flatten());
         }
+        self.discover(id).await;
         let len = lock(&self.index).len_of(id)?;
         if len > max_len {
             return Some(None);
         }
-        self.files.open_blob(id, len).await.ok()?.manifest().await.ok()
+        self.files.manifest(id, len).await.ok()
     }
 
     /// Looks up a blob, marks it as used, and reads all of it. `None` as for [`Self::find`].

@@ -249,6 +249,11 @@ impl Index {
         self.policy.restore(entries);
     }
 
+    /// Adds a blob that was found on the disk while the complete index loads. Nothing is evicted for it.
+    pub(super) fn insert_found(&mut self, id: BlobId, len: u32, since: u32) {
+        self.policy.insert(id, Entry { len, since, why: AdmitReason::Found });
+    }
+
     /// Removes a blob and logs the reason. Returns its length; the space is reserved until
     /// [`Self::release`], when its file is deleted.
     pub(super) fn forget(&mut self, id: BlobId, event: AbsenceReason, now: u32) -> Option<u32> {
@@ -346,7 +351,7 @@ impl Index {
 
     /// All blobs in eviction order, with id, entry, whether it was used since it was cached, and the
     /// number of requests.
-    pub(super) fn entries(&self) -> impl Iterator<Item = (BlobId, &Entry, bool, u8)> {
+    pub(super) fn entries(&self) -> impl DoubleEndedIterator<Item = (BlobId, &Entry, bool, u8)> {
         let others = self.policy.entries.iter();
         let others = others.map(|(id, entry, hot)| (id, entry, hot, self.policy.frequency(id)));
         others.chain(self.pinned.iter().map(|(id, entry, _)| (id, entry, true, 0)))

@@ -79,8 +79,7 @@ fn in_any_order(policy: PolicyKind, memory: u64) {
         let cache = Arc::new(cache(root.path(), policy, 2 * ON_DISK, memory));
         let _stepping = SteppingGuard::new(shuttle::thread::yield_now);
         block_on(async {
-            // The index is not built, since the sorting needs other threads.
-            let _lock = cache.files.open().await.unwrap();
+            let _lock = cache.open_empty().await.unwrap();
             for task in tasks(&cache) {
                 task.await.unwrap();
             }

@@ -21,7 +21,8 @@
 //! # After a restart
 //!
 //! The files in the folder determine what is cached. A snapshot of the index restores the eviction
-//! order and saves reading the metadata of every file (`snapshot`).
+//! order and saves reading the metadata of every file (`snapshot`). The cache serves while it loads
+//! its index (`startup`).
 //!
 //! # Maintenance
 //!
@@ -42,11 +43,12 @@ mod memory;
 mod pins;
 mod policy;
 pub mod runner;
-pub(crate) mod scrub;
+mod scrub;
 mod segmented;
 mod size;
 mod snapshot;
 mod startup;
+mod syncing;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -74,7 +76,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{OwnedSemaphorePermit, Semaphore, SetOnce, mpsc},
     time::timeout,
 };
 use writes::{PendingWrite, PendingWrites};
@@ -112,6 +114,12 @@ pub struct Cache {
     promotion_queue: Mutex<Option<mpsc::Receiver<BlobId>>>,
     /// Blobs to delete, because the cache was too large at startup: 32 MB for a million.
     surplus: Mutex<Vec<BlobId>>,
+    /// Set when the index is complete, under its lock.
+    indexed: SetOnce<()>,
+    /// Blobs that were purged before that. It is locked after `index`.
+    purged_early: Mutex<HashSet<BlobId>>,
+    /// Blobs that were written since the last sync.
+    unsynced: Mutex<Vec<BlobId>>,
     problems: Problems,
 }
 
@@ -154,25 +162,22 @@ pub enum AdmitError {
     /// An operator purged the blob before it was written.
     #[error("purged before it was written")]
     Purged,
+    /// The index is still loading, so the free capacity is unknown.
+    #[error("the index of the cache is still loading")]
+    Indexing,
 }
 
 impl Cache {
-    /// A cache in `files`. Does not access the disk before [`Self::open`].
+    /// A cache in `files`. Does not access the disk before [`Self::lock`].
     pub fn new(files: BlobStore, config: &Config, metrics: Metrics) -> Self {
-        let ttl = u32::try_from(config.ttl.as_secs()).unwrap_or(u32::MAX);
-        let bounds = Bounds {
-            capacity: config.capacity,
-            entries: config.max_entries,
-            pinned: percent_of(config.capacity, config.pinned_percent),
-            ttl,
-        };
+        let bounds = bounds_of(config);
         let (promotions, promotion_queue) = mpsc::channel(PROMOTIONS);
         Self {
             files: files.for_cache(),
             metrics,
             config: config.clone(),
             index: Mutex::new(Index::new(bounds, config.policy, rand::random())),
-            memory: Mutex::new(MemoryTier::new(config.memory, config.memory_blob, ttl)),
+            memory: Mutex::new(MemoryTier::new(config.memory, config.memory_blob, bounds.ttl)),
             loading: Mutex::default(),
             writers: Arc::new(Semaphore::new(config.writers.max(1))),
             failing: AtomicBool::new(false),
@@ -182,6 +187,9 @@ impl Cache {
             promotions,
             promotion_queue: Mutex::new(Some(promotion_queue)),
             surplus: Mutex::default(),
+            indexed: SetOnce::new(),
+            purged_early: Mutex::default(),
+            unsynced: Mutex::default(),
             problems: Problems::default(),
         }
     }
@@ -204,7 +212,7 @@ impl Cache {
 
     /// Whether a blob of `len` bytes would be admitted to disk after one more request.
     pub fn would_admit_to_disk(&self, id: BlobId, len: u32) -> bool {
-        lock(&self.index).would_admit(id, len)
+        self.is_indexed() && lock(&self.index).would_admit(id, len)
     }
 
     /// Whether the memory tier accepts blobs of `len` bytes.
@@ -277,7 +285,12 @@ impl Cache {
         write: &PendingWrite<'_>,
         since: u32,
     ) -> Result<(), AdmitError> {
-        let (id, len) = (whole.id(), whole.len());
+        if !self.is_indexed() {
+            return Err(AdmitError::Indexing);
+        }
+
+        let id = whole.id();
+        let len = whole.len();
         let Ok(_permit) = timeout(self.config.write_wait, self.writers.acquire()).await else {
             return Err(AdmitError::Backlog(self.config.write_wait));
         };
@@ -296,25 +309,26 @@ impl Cache {
         };
         let reservation = DiskReservation { cache: self, len };
         self.delete_evicted(&evicted).await;
-        let _stripe = self.files.lock_blob(id).await;
+        let stripe = self.files.lock_blob(id).await;
         // A later purge waits for this lock, and then finds the blob in the index.
         if write.is_purged() {
             return Err(AdmitError::Purged);
         }
-        let writing = self.files.put(id, whole.bytes().clone(), Some(whole.outboard().clone()));
-        match writing.await {
-            Ok(()) => {
-                reservation.commit(id, since, !evicted.is_empty());
-                self.problems.clear(DISK_FULL);
-                self.problems.clear(DISK_FAILED);
-                Ok(())
-            }
-            Err(error) => {
-                self.failing.store(true, Ordering::Relaxed);
-                self.report_disk(&error).await;
-                Err(AdmitError::Io(error))
-            }
+        let written = async {
+            self.files.put_unsynced(whole.clone()).await?;
+            reservation.commit(id, since, !evicted.is_empty());
+            drop(stripe);
+            self.sync_when_due(id).await
+        };
+        if let Err(error) = written.await {
+            self.failing.store(true, Ordering::Relaxed);
+            self.report_disk(&error).await;
+            return Err(AdmitError::Io(error));
         }
+
+        self.problems.clear(DISK_FULL);
+        self.problems.clear(DISK_FAILED);
+        Ok(())
     }
 
     async fn report_disk(&self, error: &io::Error) {
@@ -437,6 +451,15 @@ impl Drop for DiskReservation<'_> {
         let mut index = lock(&self.cache.index);
         index.release(self.len);
         self.cache.publish_size(&index);
+    }
+}
+
+fn bounds_of(config: &Config) -> Bounds {
+    Bounds {
+        capacity: config.capacity,
+        entries: config.max_entries,
+        pinned: percent_of(config.capacity, config.pinned_percent),
+        ttl: u32::try_from(config.ttl.as_secs()).unwrap_or(u32::MAX),
     }
 }
 

@@ -8,11 +8,12 @@ use std::{collections::HashSet, io};
 const FILE: &str = "pins";
 
 impl Cache {
-    /// Protects a blob from eviction and expiry, also across restarts.
+    /// Protects a blob from eviction and expiry, also across restarts. Waits until the index is complete.
     ///
     /// # Errors
     /// See [`PinError`].
     pub async fn pin(&self, id: BlobId) -> Result<(), PinError> {
+        self.indexed().await;
         let _guard = self.pins_lock.lock().await;
         let pins = {
             let mut index = lock(&self.index);
@@ -24,11 +25,14 @@ impl Cache {
             self.publish_size(&index);
             index.pins()
         };
-        self.write_pins(pins).await.map_err(|error| PinError::Disk(error.kind()))
+        let failed = |error: io::Error| PinError::Disk(error.kind());
+        self.files.sync_blobs(vec![id]).await.map_err(failed)?;
+        self.write_pins(pins).await.map_err(failed)
     }
 
     /// Removes a pin, and returns whether there was one.
     pub async fn unpin(&self, id: BlobId) -> bool {
+        self.indexed().await;
         let _guard = self.pins_lock.lock().await;
         let pins = {
             let mut index = lock(&self.index);
@@ -61,13 +65,13 @@ impl Cache {
         }
     }
 
-    async fn write_pins(&self, pins: Vec<BlobId>) -> io::Result<()> {
+    pub(super) async fn write_pins(&self, pins: Vec<BlobId>) -> io::Result<()> {
         let bytes = pins.iter().flat_map(|id| id.0).collect();
         self.files.write_metadata(FILE.to_owned(), bytes).await
     }
 
     /// Removes a blob from memory and disk, pinned or not, and cancels its pending writes. Returns
-    /// whether it was cached.
+    /// whether it was cached. While the index loads, the blob is only hidden, and its file is deleted afterwards.
     ///
     /// # Errors
     /// If the file cannot be deleted. The blob is still not served until the node restarts.
@@ -75,10 +79,16 @@ impl Cache {
         self.writes.purge(id);
         // Waits for a running write, after which the blob is in the index.
         let _stripe = self.files.lock_blob(id).await;
-        self.unpin(id).await;
+        let is_deferred = self.defer_purge(id);
+        if !is_deferred {
+            self.unpin(id).await;
+        }
+
         let reservation = self.forget(id, AbsenceReason::Purged);
         let in_memory = self.drop_from_memory(id);
-        self.files.remove(id).await?;
+        if !is_deferred {
+            self.files.remove(id).await?;
+        }
         Ok(reservation.is_some() || in_memory)
     }
 }

@@ -1,12 +1,9 @@
 //! Background maintenance of the cache.
 
-use super::{Cache, Config, memory::MemoryEntry, now};
-use crate::{content::BlobId, sync::lock};
+use super::{Cache, Config, memory::MemoryEntry};
+use crate::{check_schedule::CheckSchedule, content::BlobId, sync::lock};
 use std::sync::Arc;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep, sleep_until},
-};
+use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 /// Scrubs the cache, adjusts its capacity, saves snapshots, and promotes blobs from memory to disk.
@@ -22,8 +19,13 @@ impl Runner {
         Self { cache, config: config.clone() }
     }
 
-    /// Runs until `stop`, and then saves a last snapshot.
+    /// Runs from when the index is complete until `stop`, and then saves a last snapshot.
     pub async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.cache.indexed()).await;
+        if !self.cache.is_indexed() {
+            return;
+        }
+
         let promotions = lock(&self.cache.promotion_queue).take();
         tokio::select! {
             () = stop.cancelled() => {}
@@ -39,16 +41,13 @@ impl Runner {
         if self.config.scrub_rate == 0 {
             return std::future::pending().await;
         }
-        // Starts with a different subfolder each time, so that all of them are verified even if the
-        // service restarts often.
-        let [first, ..] = now().to_le_bytes();
+
+        let mut schedule = CheckSchedule::load(&self.cache.files, self.config.scrub_every).await;
         loop {
-            let next = Instant::now() + self.config.scrub_every;
-            for folder in 0..=u8::MAX {
-                self.cache.scrub(first.wrapping_add(folder), self.config.scrub_rate).await;
+            self.cache.scrub(schedule.next_folder().await, self.config.scrub_rate).await;
+            if schedule.finish_folder().await {
+                self.cache.metrics.scrub_passes_total.inc();
             }
-            self.cache.metrics.scrub_passes_total.inc();
-            sleep_until(next).await;
         }
     }
 

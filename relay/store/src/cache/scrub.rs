@@ -1,14 +1,8 @@
 //! Verifies the files on disk, to find damage before a request does.
 
 use super::{AbsenceReason, Cache, now};
-use crate::{ReadError, content::BlobId, sync::lock};
-use std::{collections::HashSet, time::Duration};
-
-/// Pause after reading `len` bytes to limit the rate to `rate` bytes per second.
-pub(crate) fn pause(len: u32, rate: u64) -> Duration {
-    let nanos = u128::from(len) * 1_000_000_000 / u128::from(rate.max(1));
-    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-}
+use crate::{ReadError, check_schedule::pause, content::BlobId, sync::lock};
+use std::collections::HashSet;
 
 impl Cache {
     /// Verifies all blobs of a subfolder, at most `rate` bytes per second, and deletes orphaned
@@ -57,17 +51,5 @@ impl Cache {
         if self.len_on_disk(id).is_none() && self.files.remove(id).await.is_ok() {
             self.metrics.scrub_strays_total.inc();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_limits_the_rate() {
-        assert_eq!(pause(1 << 20, 8 << 20), Duration::from_millis(125));
-        assert_eq!(pause(0, 1), Duration::ZERO);
-        assert_eq!(pause(u32::MAX, 0).as_secs(), 4_294_967_295);
     }
 }

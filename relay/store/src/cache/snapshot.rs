@@ -18,6 +18,9 @@ use std::{
 /// File name in the cache's folder.
 pub(super) const FILE: &str = "index";
 
+/// Maximum number of records that are written. Requests wait while the index is encoded: 0.2 s for this many.
+const MAX_RECORDS: u32 = if cfg!(test) { 2000 } else { 1_000_000 };
+
 const MAGIC: &[u8; 8] = b"nsnidx\x00\x02";
 const HASH_LEN: usize = 32;
 const ID_LEN: usize = 32;
@@ -34,7 +37,7 @@ pub(super) struct Snapshot(Bytes);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SnapshotEntry {
     pub(super) len: u32,
-    since: u32,
+    pub(super) since: u32,
     /// Position in the eviction order.
     position: u32,
     hot: bool,
@@ -46,13 +49,37 @@ impl Snapshot {
     pub(super) fn get(&self, id: &BlobId) -> Option<SnapshotEntry> {
         let (records, _) = self.0.as_chunks::<RECORD>();
         let at = records.binary_search_by(|record| id_of(record).cmp(&Some(&id.0))).ok()?;
-        let (_, rest) = records.get(at)?.split_first_chunk::<ID_LEN>()?;
+        SnapshotEntry::decode(records.get(at)?)
+    }
+
+    /// The `count` blobs that would be evicted last, ordered by id.
+    pub(super) fn most_valuable(
+        &self,
+        count: usize,
+    ) -> impl Iterator<Item = (BlobId, SnapshotEntry)> {
+        let (records, _) = self.0.as_chunks::<RECORD>();
+        let last = records
+            .iter()
+            .filter_map(SnapshotEntry::decode)
+            .map(|entry| entry.position)
+            .max()
+            .unwrap_or(0);
+        let all = records
+            .iter()
+            .filter_map(|record| Some((BlobId(*id_of(record)?), SnapshotEntry::decode(record)?)));
+        all.filter(move |(_, entry)| ((last - entry.position) as usize) < count)
+    }
+}
+
+impl SnapshotEntry {
+    fn decode(record: &[u8; RECORD]) -> Option<Self> {
+        let (_, rest) = record.split_first_chunk::<ID_LEN>()?;
         let (len, rest) = rest.split_first_chunk::<4>()?;
         let (since, rest) = rest.split_first_chunk::<4>()?;
         let (position, rest) = rest.split_first_chunk::<4>()?;
         let [hot, frequency] = *rest else { return None };
         let [len, since, position] = [len, since, position].map(|bytes| u32::from_le_bytes(*bytes));
-        Some(SnapshotEntry { len, since, position, hot: hot == 1, frequency })
+        Some(Self { len, since, position, hot: hot == 1, frequency })
     }
 }
 
@@ -66,12 +93,17 @@ pub(super) fn max_len(entries: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// Encodes the index in eviction order. The index is locked meanwhile: about 0.2 s for a million
-/// entries. `shift`: seconds to add to the entries' times, because the clock was set since.
+/// Encodes the index. Of one that is too large, it has the blobs that were used again and would be evicted last; the
+/// next start orders the others by the times of their files. `shift`: seconds to add to the entries' times, because the
+/// clock was set since.
 pub(super) fn encode(index: &Index, shift: i64) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(MAGIC.len() + index.len() * RECORD + HASH_LEN);
+    let count = u32::try_from(index.len()).unwrap_or(u32::MAX);
+    let entries = index.entries().rev().take_while(|(_, _, hot, _)| *hot || count <= MAX_RECORDS);
+    let positions = (0..count.min(MAX_RECORDS)).rev();
+
+    let mut bytes = Vec::with_capacity(MAGIC.len() + positions.len() * RECORD + HASH_LEN);
     bytes.extend_from_slice(MAGIC);
-    for (position, (id, entry, hot, frequency)) in (0..=u32::MAX).zip(index.entries()) {
+    for (position, (id, entry, hot, frequency)) in positions.zip(entries) {
         bytes.extend_from_slice(&id.0);
         let since = u32::try_from(i64::from(entry.since).saturating_add(shift).max(0));
         for number in [entry.len, since.unwrap_or(u32::MAX), position] {
@@ -189,6 +221,7 @@ mod tests {
         let found = [0, 2, 3, 4, 5].map(|n| BlobFile { id: id(n), len: 10, used: None });
         let order = order(found.into(), &snapshot, &HashSet::new());
         assert_eq!(order.iter().map(|entry| entry.id).collect::<Vec<_>>(), [2, 3, 4, 5, 0].map(id));
+        assert!(snapshot.most_valuable(2).map(|(id, _)| id).eq([0, 5].map(id)));
         let last = order.last().unwrap();
         assert_eq!((last.hot, last.frequency, last.entry.since), (true, 2, 77));
     }
@@ -218,6 +251,18 @@ mod tests {
             let snapshot = decode(seal(encode(&index(), shift))).unwrap();
             assert_eq!(snapshot.get(&id(1)).unwrap().since, since);
         }
+    }
+
+    #[test]
+    fn snapshot_of_a_large_index_has_only_blobs_that_were_used_again() {
+        let mut index = index();
+        for n in 0..MAX_RECORDS {
+            index.insert_found(BlobId::of(&n.to_le_bytes()), 10, 77);
+        }
+
+        let snapshot = decode(seal(encode(&index, 0))).unwrap();
+        assert_eq!(snapshot.0.len(), RECORD);
+        assert!(snapshot.get(&id(0)).unwrap().hot);
     }
 
     #[test]

@@ -1,40 +1,167 @@
-//! Builds the index at startup, and saves its snapshot.
+//! Loads the cache's index while it serves, and saves its snapshot.
+//!
+//! Until the index is complete, it has little more than the blobs that requests have [discovered](Cache::discover). The size of the
+//! cache is unknown meanwhile, so no blob is written or deleted.
 
 use super::{
-    Cache, now,
+    AbsenceReason, Cache, Config, Index, bounds_of, now,
     segmented::Size,
     snapshot::{self, RestoredEntry, Snapshot},
 };
-use crate::{FolderLock, OpenStoreError, content::BlobId, sync::lock};
-use std::{collections::HashSet, io, time::SystemTime};
+use crate::{
+    FolderLock, OpenStoreError,
+    content::BlobId,
+    films::{MAX_SCANNED, ROUND_LEN},
+    sync::lock,
+};
+use std::{collections::HashSet, io, mem, sync::Arc, time::SystemTime};
+
+/// The files of a cache, divided by whether they fit.
+struct LoadedIndex {
+    index: Index,
+    surplus: Vec<BlobId>,
+}
+
+impl LoadedIndex {
+    /// Indexes the blobs that fit, from the end of the eviction order.
+    fn new(config: &Config, order: &[RestoredEntry], pins: &HashSet<BlobId>) -> Self {
+        let mut used = 0_u64;
+        let fits = |restored: &&RestoredEntry| {
+            used = used.saturating_add(restored.entry.size());
+            used <= config.capacity
+        };
+        let fitting = order.iter().rev().take(config.max_entries).take_while(fits).count();
+        let (surplus, fitting) = order.split_at(order.len() - fitting);
+
+        let mut index = Index::new(bounds_of(config), config.policy, rand::random());
+        index.restore(fitting);
+        pins.iter().for_each(|pin| index.restore_pin(*pin));
+        Self { index, surplus: surplus.iter().map(|restored| restored.id).collect() }
+    }
+}
 
 impl Cache {
-    /// Lists the cached blobs in eviction order. Surplus blobs are only marked;
-    /// [`Self::evict_surplus`] deletes them, since that takes minutes if the capacity was reduced
-    /// to a tenth.
+    /// Creates the folder if needed, and locks it. The cache can serve from now on.
     ///
     /// # Errors
     /// See [`OpenStoreError`].
-    pub async fn open(&self) -> Result<FolderLock, OpenStoreError> {
-        let folder_lock = self.files.lock().await?;
+    pub async fn lock(&self) -> Result<FolderLock, OpenStoreError> {
+        self.files.set_indexing(true);
+        self.publish_size(&lock(&self.index));
+        self.files.lock().await
+    }
+
+    /// Locks a new folder, whose index needs no loading. For tests that can use no other thread.
+    ///
+    /// # Errors
+    /// See [`OpenStoreError`].
+    #[doc(hidden)]
+    pub async fn open_empty(&self) -> Result<FolderLock, OpenStoreError> {
+        let _ = self.indexed.set(());
+        self.files.lock().await
+    }
+
+    /// Lists the blobs of a locked cache in eviction order. Surplus blobs are only marked, and the runner deletes them,
+    /// since that takes minutes if the capacity was reduced to a tenth.
+    ///
+    /// # Errors
+    /// See [`OpenStoreError`].
+    pub async fn load_index(&self) -> Result<(), OpenStoreError> {
         let snapshot = self.read_snapshot().await;
+        // The films of viewers who continue are found through the manifests among these.
+        for (id, entry) in snapshot.most_valuable(MAX_SCANNED) {
+            if !entry.len.is_multiple_of(ROUND_LEN) {
+                self.insert_early(id, entry.len, entry.since);
+            }
+        }
+
         let previous = snapshot.clone();
-        let found = self.files.scan(move |id| previous.get(id).map(|entry| entry.len)).await?;
+        let known = Arc::new(move |id: &BlobId| previous.get(id).map(|entry| entry.len));
+        let mut found = Vec::new();
+        self.files.scan(known, |files| found.extend(files)).await?;
+
         let pins = self.pinned().await;
-        // Sorting a million entries would block the runtime.
-        let sorting =
-            tokio::task::spawn_blocking(move || (snapshot::order(found, &snapshot, &pins), pins));
-        let sorted = sorting.await;
-        let (order, pins) = sorted.map_err(|error| self.files.unusable(io::Error::other(error)))?;
-        let surplus = self.index_found(&order, &pins);
-        if !surplus.is_empty() {
+        let config = self.config.clone();
+        let build =
+            move || LoadedIndex::new(&config, &snapshot::order(found, &snapshot, &pins), &pins);
+        let loaded = tokio::task::spawn_blocking(build).await;
+        let loaded = loaded.map_err(|error| self.files.unusable(io::Error::other(error)))?;
+        if !loaded.surplus.is_empty() {
             tracing::info!(
-                target: "nsn::shards", blobs = surplus.len(),
+                target: "nsn::shards", blobs = loaded.surplus.len(),
                 "cache exceeds its capacity: evicting blobs"
             );
         }
+
+        let _guard = self.pins_lock.lock().await;
+        if let Some(pins) = self.install(loaded) {
+            // A failed write is counted; the pins return with the next restart.
+            let _ = self.write_pins(pins).await;
+        }
+        self.files.set_indexing(false);
+        Ok(())
+    }
+
+    /// Puts the complete index into use, without the blobs that were purged meanwhile. Returns the pins if that has
+    /// changed them.
+    fn install(
+        &self,
+        LoadedIndex { index: complete, mut surplus }: LoadedIndex,
+    ) -> Option<Vec<BlobId>> {
+        let mut index = lock(&self.index);
+        *index = complete;
+
+        let mut has_unpinned = false;
+        for id in mem::take(&mut *lock(&self.purged_early)) {
+            has_unpinned |= index.unpin(id);
+            if let Some(len) = index.forget(id, AbsenceReason::Purged, now()) {
+                index.release(len);
+                surplus.push(id);
+            }
+        }
+
         *lock(&self.surplus) = surplus;
-        Ok(folder_lock)
+        self.publish_size(&index);
+        let _ = self.indexed.set(());
+        has_unpinned.then(|| index.pins())
+    }
+
+    /// Whether the index is complete.
+    pub fn is_indexed(&self) -> bool {
+        self.indexed.initialized()
+    }
+
+    /// Waits until the index is complete.
+    pub async fn indexed(&self) {
+        self.indexed.wait().await;
+    }
+
+    /// Adds a blob to an incomplete index, if it is on the disk. If the disk fails, the blob is a miss.
+    pub async fn discover(&self, id: BlobId) {
+        if self.is_indexed() || self.len_of(id).is_some() {
+            return;
+        }
+
+        let Ok(Some(file)) = self.files.blob_file(id).await else { return };
+        self.insert_early(id, file.len, file.used.map_or_else(now, snapshot::seconds));
+    }
+
+    fn insert_early(&self, id: BlobId, len: u32, since: u32) {
+        let mut index = lock(&self.index);
+        if !self.is_indexed() && !lock(&self.purged_early).contains(&id) {
+            index.insert_found(id, len, since);
+        }
+    }
+
+    /// Notes a blob to be purged when the index is complete. Returns false if it is complete already.
+    pub(super) fn defer_purge(&self, id: BlobId) -> bool {
+        let _index = lock(&self.index);
+        if self.is_indexed() {
+            return false;
+        }
+
+        lock(&self.purged_early).insert(id);
+        true
     }
 
     /// Deletes the surplus found at startup, and then adjusts the capacity to the free disk space.
@@ -67,32 +194,11 @@ impl Cache {
         })
     }
 
-    /// Adds the blobs that fit to the index, from the end of the eviction order, and returns the
-    /// others.
-    fn index_found(&self, order: &[RestoredEntry], pins: &HashSet<BlobId>) -> Vec<BlobId> {
-        let mut index = lock(&self.index);
-        let (mut free_bytes, mut free_entries) = (index.capacity(), self.config.max_entries);
-        let fits = |restored: &&RestoredEntry| {
-            let cost = restored.entry.size();
-            let fits = cost <= free_bytes && free_entries > 0;
-            if fits {
-                (free_bytes, free_entries) = (free_bytes - cost, free_entries - 1);
-            }
-            fits
-        };
-        let fitting = order.iter().rev().take_while(fits).count();
-        let (surplus, fitting) = order.split_at(order.len() - fitting);
-        index.restore(fitting);
-        for pin in pins {
-            index.restore_pin(*pin);
-        }
-        self.publish_size(&index);
-        surplus.iter().map(|restored| restored.id).collect()
-    }
-
-    /// Saves the snapshot, unless surplus files still exist: the next start would consider them
-    /// new.
+    /// Syncs the last blobs. Then saves the snapshot, unless surplus files still exist: the next start would consider
+    /// them new.
     pub async fn save(&self) {
+        // The store counts a failure.
+        let _ = self.sync().await;
         if !lock(&self.surplus).is_empty() {
             return;
         }

@@ -28,13 +28,18 @@ fn large(n: u64) -> Arc<Blob> {
     sample(100_000, n)
 }
 
-/// Opens a cache and evicts its surplus.
-pub(super) async fn open(root: &Path, config: &Config) -> (Arc<Cache>, FolderLock) {
+fn unopened(root: &Path, config: &Config) -> Cache {
     let metrics = Metrics::unregistered();
     let disk = DiskExecutor::new(4, metrics.clone());
     let files = BlobStore::new(root.to_owned(), &crate::Config::default(), disk);
-    let cache = Cache::new(files, config, metrics);
-    let lock = cache.open().await.unwrap();
+    Cache::new(files, config, metrics)
+}
+
+/// Opens a cache and evicts its surplus.
+pub(super) async fn open(root: &Path, config: &Config) -> (Arc<Cache>, FolderLock) {
+    let cache = unopened(root, config);
+    let lock = cache.lock().await.unwrap();
+    cache.load_index().await.unwrap();
     cache.evict_surplus().await;
     (Arc::new(cache), lock)
 }
@@ -256,8 +261,9 @@ async fn purge_cancels_a_pending_write() {
 #[tokio::test]
 async fn damaged_group_makes_the_next_lookup_miss() {
     let cache = TestCache::new(config()).await;
-    let id = cache.add(large(1)).await;
-    let mut damaged = large(1).bytes().to_vec();
+    let long = sample(crate::blob_dir::MAX_SHORT_LEN as usize + 1, 1);
+    let mut damaged = long.bytes().to_vec();
+    let id = cache.add(long).await;
     damaged[99_999] ^= 1;
     fs::write(cache.file(id), damaged).unwrap();
     let Some(Hit::File(stored)) = cache.find(id).await else { panic!() };
@@ -493,7 +499,11 @@ async fn runner_scrubs_and_resizes_the_cache() {
     };
     timeout(Duration::from_secs(20), all).await.unwrap();
     // There is a pause after each blob but the last.
-    assert!(began.elapsed() >= 7 * scrub::pause(1000, RATE), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() >= 7 * crate::check_schedule::pause(1000, RATE),
+        "{:?}",
+        began.elapsed()
+    );
     assert_eq!(cache.status().entries, 0);
     stop.cancel();
     runner.await.unwrap();
@@ -507,4 +517,34 @@ async fn pin_and_purge_report_disk_errors() {
     assert_eq!(cache.pin(id).await, Err(PinError::Disk(io::ErrorKind::ReadOnlyFilesystem)));
     assert_eq!(cache.purge(id).await.unwrap_err().kind(), io::ErrorKind::ReadOnlyFilesystem);
     assert_eq!(cache.read(id).await, None, "it is not served, even though the file remains");
+}
+
+#[tokio::test]
+async fn cache_serves_before_it_is_indexed_and_changes_nothing() {
+    let earlier = TestCache::new(config()).await;
+    earlier.add_all(0..3).await;
+    earlier.pin(blob(1).id()).await.unwrap();
+    drop(earlier.lock);
+    let cache = Arc::new(unopened(earlier.root.path(), &config()));
+    let lock = cache.lock().await.unwrap();
+    let cache = TestCache { cache, lock, root: earlier.root };
+
+    cache.purge(blob(1).id()).await.unwrap();
+    for (n, is_served) in [(0, true), (1, false), (3, false)] {
+        cache.discover(blob(n).id()).await;
+        assert_eq!(cache.serves(blob(n)).await, is_served, "blob {n}");
+    }
+    assert!(matches!(cache.admit(blob(3)).await, Err(AdmitError::Indexing)));
+    assert_eq!(on_disk(&cache), 3000);
+
+    // A stop must not replace the snapshot with a partial one.
+    let (stop, running) = cache.run();
+    stop.cancel();
+    running.await.unwrap();
+    assert!(!cache.root.path().join(snapshot::FILE).exists());
+
+    cache.load_index().await.unwrap();
+    cache.evict_surplus().await;
+    assert_eq!((on_disk(&cache), cache.status().entries), (2000, 2));
+    assert!(cache.serves(blob(2)).await && cache.pinned().await.is_empty());
 }

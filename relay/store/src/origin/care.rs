@@ -2,13 +2,14 @@
 
 use super::{CONTENTS, Origin};
 use crate::{
-    cache::scrub,
+    check_schedule::{CheckSchedule, pause},
     content::{BlobId, ContentId},
     sync::lock,
 };
 use std::{
     io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 use tokio::task::spawn_blocking;
 
@@ -124,24 +125,26 @@ impl Origin {
         !matches!(verified, Ok(Some(()))) && self.len_of(id).is_none()
     }
 
-    /// Verifies all blobs in one of the 256 subfolders on the disk, at most `rate` bytes per second.
-    pub async fn check_folder(&self, folder: u8, rate: u64) {
-        let names = match self.files.names(folder).await {
-            Ok(names) => names,
-            Err(error) => {
-                tracing::warn!(
-                    target: "nsn::shards", %error,
-                    "check of the origin cannot list a folder"
-                );
-                return;
+    /// Verifies all blobs on the disk, at most `rate` bytes per second and once in each `interval`. Never returns.
+    pub async fn check_periodically(&self, rate: u64, interval: Duration) {
+        let mut schedule = CheckSchedule::load(&self.files, interval).await;
+        loop {
+            self.check_folder(schedule.next_folder().await, rate).await;
+            if schedule.finish_folder().await {
+                self.files.metrics().origin_checks_total.inc();
             }
-        };
-        let metrics = self.files.metrics();
-        for id in names {
-            let Some(len) = self.len_of(id) else { continue };
-            metrics.origin_checked_bytes_total.inc_by(len.into());
+        }
+    }
+
+    /// Verifies the blobs of one of the 256 subfolders. They are taken from the index, so deleted files are noticed too.
+    pub(super) async fn check_folder(&self, folder: u8, rate: u64) {
+        let ids = lock(&self.state).stored_in(folder);
+        for id in ids {
+            // Otherwise all blobs of a disk that is unmounted for a while would count as lost.
+            let Some(len) = self.len_of(id).filter(|_| self.is_present()) else { continue };
+            self.files.metrics().origin_checked_bytes_total.inc_by(len.into());
             self.check_blob(id).await;
-            tokio::time::sleep(scrub::pause(len, rate)).await;
+            tokio::time::sleep(pause(len, rate)).await;
         }
     }
 }

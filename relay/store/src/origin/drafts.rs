@@ -16,10 +16,10 @@ use super::{
     replicas::ReplicaRecord,
 };
 use crate::{
+    Batch,
     content::{BlobId, ContentId, Manifest, manifest::MAX_SHARDS},
     sync::lock,
 };
-use bytes::Bytes;
 use codec::Encode;
 use std::{collections::BTreeSet, io, sync::Mutex};
 
@@ -68,14 +68,22 @@ pub struct RemovedContent {
 
 /// Why a content could not be removed.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "cannot remove content {id}: {source}; if it is not listed any more, the rest is deleted at the next start"
-)]
+#[error("cannot remove content {id}: {source}{}", self.advice())]
 pub struct RemoveError {
     /// The content.
     pub id: ContentId,
     /// The cause.
     pub source: io::Error,
+}
+
+impl RemoveError {
+    fn advice(&self) -> &'static str {
+        match self.source.kind() {
+            // The removal has not begun.
+            io::ErrorKind::ResourceBusy => "",
+            _ => "; if it is not listed any more, the rest is deleted at the next start",
+        }
+    }
 }
 
 impl Origin {
@@ -88,30 +96,28 @@ impl Origin {
         Ok(Draft::new(room))
     }
 
-    /// Stores a blob for a publication.
-    pub(crate) async fn add(
-        &self,
-        draft: &Draft,
-        id: BlobId,
-        bytes: Bytes,
-    ) -> Result<(), OriginError> {
-        let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        let _stripe = self.files.lock_blob(id).await;
-        let is_unclaimed = lock(&self.state).is_unclaimed(id);
-        if is_unclaimed {
-            lock(&draft.state).written.push(id);
-            self.files.append_metadata(draft.journal.clone(), id.0.to_vec()).await?;
+    /// Stores blobs for a publication.
+    pub(crate) async fn add(&self, draft: &Draft, batch: Batch) -> Result<(), OriginError> {
+        let _stripes = self.files.lock_batch(&batch).await;
+        let mut unclaimed: Vec<BlobId> = batch.blobs().iter().map(|blob| blob.id).collect();
+        unclaimed.retain(|id| lock(&self.state).is_unclaimed(*id));
+        if !unclaimed.is_empty() {
+            lock(&draft.state).written.extend(&unclaimed);
+            let ids = unclaimed.iter().flat_map(|id| id.0).collect();
+            self.files.append_metadata(draft.journal.clone(), ids).await?;
         }
-        self.write(id, bytes).await?;
+
+        self.write(&batch).await?;
+
         let mut state = lock(&self.state);
-        state.add_use(id, len);
-        if is_unclaimed {
-            state.set_draft(id, true);
-        }
         let mut draft = lock(&draft.state);
-        draft.used.push(id);
-        let taken = draft.promised.take(Room::of_blob(len.into()));
-        state.promised.take(taken);
+        for blob in batch.blobs() {
+            state.add_use(blob.id, blob.len());
+            draft.used.push(blob.id);
+            let taken = draft.promised.take(Room::of_blob(blob.len().into()));
+            state.promised.take(taken);
+        }
+        unclaimed.into_iter().for_each(|id| state.set_draft(id, true));
         Ok(())
     }
 
@@ -306,6 +312,7 @@ impl Origin {
         is_removed: impl Fn(&Content) -> bool,
     ) -> Result<Option<RemovedContent>, RemoveError> {
         let failed = |source| RemoveError { id, source };
+        self.indexed().await;
         let _listing = self.listing.lock().await;
         let content = lock(&self.state).contents.get(&id).cloned();
         let Some(content) = content.filter(is_removed) else { return Ok(None) };
@@ -378,7 +385,9 @@ impl Origin {
         }
         let ids = shards.iter().map(|part| BlobId::from(part.id));
         let missing: BTreeSet<_> = ids.filter(|id| state.len_of(*id).is_none()).collect();
-        if let Some(content) = state.contents.get_mut(&id) {
+        if state.is_scanned
+            && let Some(content) = state.contents.get_mut(&id)
+        {
             content.damaged = u32::try_from(missing.len()).unwrap_or(u32::MAX);
         }
         missing

@@ -73,6 +73,10 @@ struct Blob {
 }
 
 impl Blob {
+    fn is_unused(&self) -> bool {
+        self.uses == 0 && self.is_stored && !self.is_draft
+    }
+
     fn is_resting(&self) -> bool {
         self.resting > 0 && self.resting >= self.uses
     }
@@ -116,7 +120,11 @@ pub(super) struct Index {
     /// Room reserved for running publications that is not used yet.
     pub(super) promised: Room,
     /// Whether all metadata files could be listed.
-    pub(super) is_listed: bool,
+    pub(super) has_all_contents: bool,
+    /// Whether all blob files were listed. Until then, a blob that is not stored according to the index may be.
+    pub(super) is_scanned: bool,
+    /// Whether the uses in all readable manifests were counted.
+    pub(super) are_uses_counted: bool,
 }
 
 impl Index {
@@ -146,6 +154,29 @@ impl Index {
     /// Length of a stored blob.
     pub(super) fn len_of(&self, id: BlobId) -> Option<u32> {
         self.blobs.get(&id).filter(|blob| blob.is_stored).map(|blob| blob.len)
+    }
+
+    /// Whether only the disk can tell if a blob is stored.
+    pub(super) fn is_unknown(&self, id: BlobId) -> bool {
+        !self.is_scanned && self.len_of(id).is_none()
+    }
+
+    /// Whether the manifest of a listed content is stored, or was not looked for yet.
+    pub(super) fn has_manifest(&self, id: ContentId) -> bool {
+        self.blobs.get(&id.0).map_or(!self.is_scanned, |blob| blob.is_stored)
+    }
+
+    /// The blobs whose ids begin with this byte. A walk over all blobs releases the lock between two subfolders, since
+    /// it takes 10 ms for each million.
+    fn in_folder(&self, folder: u8) -> impl Iterator<Item = (BlobId, &Blob)> {
+        let bound =
+            |rest: u8| BlobId(std::array::from_fn(|at| if at == 0 { folder } else { rest }));
+        self.blobs.range(bound(0)..=bound(u8::MAX)).map(|(id, blob)| (*id, blob))
+    }
+
+    /// The stored blobs of a subfolder.
+    pub(super) fn stored_in(&self, folder: u8) -> Vec<BlobId> {
+        self.in_folder(folder).filter(|(_, blob)| blob.is_stored).map(|(id, _)| id).collect()
     }
 
     /// Whether a blob is known, but its file is missing or damaged.
@@ -213,6 +244,10 @@ impl Index {
 
     /// Whether only resting replicas use a blob.
     pub(super) fn is_resting(&self, id: BlobId) -> bool {
+        if !self.are_uses_counted {
+            // Another content may turn out to use a shard.
+            return self.resting.contains_key(&ContentId(id));
+        }
         self.blobs.get(&id).is_some_and(Blob::is_resting)
     }
 
@@ -223,12 +258,14 @@ impl Index {
         ids
     }
 
-    /// The room that unused blobs and resting replicas take.
-    pub(super) fn reclaimable(&self) -> Room {
-        let mut room = Room { contents: self.resting.len(), ..Room::default() };
-        let resting = self.blobs.values().filter(|blob| blob.is_stored && blob.is_resting());
-        let lens = self.unused().map(|(_, len)| len).chain(resting.map(|blob| blob.len));
-        lens.for_each(|len| room += Room::of_blob(len.into()));
+    /// The room that unused blobs and those of resting replicas take in a subfolder.
+    pub(super) fn reclaimable(&self, folder: u8) -> Room {
+        let mut room = Room::default();
+        for (_, blob) in self.in_folder(folder) {
+            if blob.is_unused() || (blob.is_stored && blob.is_resting()) {
+                room += Room::of_blob(blob.len.into());
+            }
+        }
         room
     }
 
@@ -259,29 +296,30 @@ impl Index {
         }
     }
 
-    /// Stored blobs that neither a content nor a running publication uses, with their lengths.
-    pub(super) fn unused(&self) -> impl Iterator<Item = (BlobId, u32)> + '_ {
-        let is_unused = |blob: &Blob| blob.uses == 0 && blob.is_stored && !blob.is_draft;
-        self.blobs.iter().filter(move |(_, blob)| is_unused(blob)).map(|(id, blob)| (*id, blob.len))
+    /// Stored blobs of a subfolder that neither a content nor a running publication uses, with their lengths.
+    pub(super) fn unused(&self, folder: u8) -> Vec<(BlobId, u32)> {
+        self.in_folder(folder)
+            .filter(|(_, blob)| blob.is_unused())
+            .map(|(id, blob)| (id, blob.len))
+            .collect()
     }
 
     /// Whether it is certain which blobs no content uses: all contents are listed, and all of their
     /// manifests were read.
     pub(super) fn knows_all_uses(&self) -> bool {
-        self.is_listed && self.contents.values().all(|content| content.is_counted)
+        self.has_all_contents && self.contents.values().all(|content| content.is_counted)
     }
 
     /// Whether a content is listed, was stored completely, and has its manifest.
     pub(super) fn holds_content(&self, id: ContentId) -> bool {
-        self.contents.get(&id).is_some_and(|content| !content.is_partial())
-            && self.len_of(id.into()).is_some()
+        self.contents.get(&id).is_some_and(|content| !content.is_partial()) && self.has_manifest(id)
     }
 
     /// A content as the operator sees it.
     pub(super) fn view(&self, id: ContentId, content: &Content) -> PublishedContent {
         let Content { record, damaged, .. } = content;
         // Without the manifest no shard can be found.
-        let has_manifest = self.len_of(id.into()).is_some();
+        let has_manifest = self.has_manifest(id);
         PublishedContent {
             content_id: id,
             name: record.name.clone(),
@@ -304,10 +342,9 @@ impl Index {
         is_own && !self.contents.contains_key(&ContentId(id))
     }
 
-    /// The shards that are announced.
-    pub(super) fn shards(&self) -> impl Iterator<Item = BlobId> + '_ {
-        let blobs = self.blobs.iter();
-        blobs.filter(|(id, blob)| self.is_shard(**id, blob)).map(|(id, _)| *id)
+    /// The shards of a subfolder that are announced.
+    pub(super) fn shards(&self, folder: u8) -> impl Iterator<Item = BlobId> {
+        self.in_folder(folder).filter(|(id, blob)| self.is_shard(*id, blob)).map(|(id, _)| id)
     }
 
     /// Number of stored blobs.

@@ -2,7 +2,7 @@
 
 use super::{Draft, Origin, OriginError, PublishedContent, Room};
 use crate::{
-    MAX_NAME,
+    Batch, MAX_NAME,
     content::{
         BlobId, Manifest,
         manifest::{ShardEntry, max_encoded_len},
@@ -12,7 +12,7 @@ use crate::{
 use bytes::Bytes;
 use nsn_base::clock::unix_ms;
 use nsn_shard::live::entry_of;
-use std::{collections::HashMap, io, sync::Arc};
+use std::{collections::HashMap, io, mem, sync::Arc};
 use tokio::task::spawn_blocking;
 
 /// The parts of a running stream: an unfinished publication that grows. It must be discarded, also after its
@@ -36,7 +36,7 @@ impl Recording {
         let room = Room::of_blob(bytes.len() as u64);
         self.origin.reserve(room).await?;
         lock(&self.draft.state).promised += room;
-        self.origin.add(&self.draft, id, bytes).await
+        self.origin.add(&self.draft, Batch::of(id, bytes)).await
     }
 
     /// Deletes the parts that no content uses.
@@ -72,11 +72,16 @@ impl Recording {
         };
         let draft = origin.begin(room).await?;
         let listed = async {
+            let mut batch = Batch::default();
             for shard in manifest.shards() {
-                let bytes = read_or_fetch(origin, *shard, &fetch).await?;
-                origin.add(&draft, shard.id.into(), bytes).await?;
+                batch.push(shard.id.into(), read_or_fetch(origin, *shard, &fetch).await?);
+                if batch.is_full() {
+                    origin.add(&draft, mem::take(&mut batch)).await?;
+                }
             }
-            origin.add(&draft, content.content_id.into(), manifest.encode().into()).await?;
+
+            batch.push(content.content_id.into(), manifest.encode().into());
+            origin.add(&draft, batch).await?;
             origin.list(&draft, content, None).await
         };
         if let Err(error) = listed.await {

@@ -18,16 +18,16 @@ use super::{
     RemovedContent, Room,
 };
 use crate::{
+    Batch,
     content::{
         BlobId, ContentId, Manifest,
         manifest::{ShardEntry, max_encoded_len},
     },
     sync::lock,
 };
-use bytes::Bytes;
 use codec::{Decode, Encode};
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{HashMap, HashSet},
     io,
     sync::{Arc, Mutex, Weak},
     time::Instant,
@@ -122,21 +122,23 @@ impl ReplicaFetch {
         &self.missing
     }
 
-    /// Stores a missing shard.
+    /// Stores missing shards.
     ///
     /// # Errors
     /// If the disk fails or is full, or if the content was removed meanwhile.
-    pub async fn put(&self, shard: ShardEntry, bytes: Bytes) -> Result<(), OriginError> {
+    pub async fn put(&self, shards: &Batch) -> Result<(), OriginError> {
         if !lock(&self.origin.state).contents.contains_key(&self.id) {
             let text = "the content was removed while it was fetched";
             return Err(io::Error::new(io::ErrorKind::NotFound, text).into());
         }
-        self.origin.put(shard.id.into(), bytes).await?;
-        let taken = lock(&self.reservation.room).take(Room::of_blob(shard.len.into()));
-        self.origin.release(taken);
-        let mut state = lock(&self.origin.state);
-        if let Some(content) = state.contents.get_mut(&self.id) {
-            content.damaged = content.damaged.saturating_sub(1);
+        self.origin.put_all(shards).await?;
+
+        for shard in shards.blobs() {
+            let taken = lock(&self.reservation.room).take(Room::of_blob(shard.len().into()));
+            self.origin.release(taken);
+            if let Some(content) = lock(&self.origin.state).contents.get_mut(&self.id) {
+                content.damaged = content.damaged.saturating_sub(1);
+            }
         }
         Ok(())
     }
@@ -174,6 +176,7 @@ impl Origin {
         name: String,
         manifest: Manifest,
     ) -> Result<ReplicaFetch, OriginError> {
+        self.indexed().await;
         // Held to the end, so that a content is listed only once.
         let mut reservations = self.reservations.lock().await;
 
@@ -234,7 +237,7 @@ impl Origin {
             damaged_shards: shards,
         };
         let listed = async {
-            self.add(&draft, content_id.into(), Bytes::from(manifest.encode())).await?;
+            self.add(&draft, Batch::of(content_id.into(), manifest.encode().into())).await?;
             {
                 let mut state = lock(&self.state);
                 let mut draft = lock(&draft.state);
@@ -368,7 +371,7 @@ impl Origin {
     pub fn stored_share(&self, id: ContentId) -> u8 {
         let state = lock(&self.state);
         let Some(content) = state.contents.get(&id) else { return 0 };
-        if state.len_of(id.into()).is_none() {
+        if !state.has_manifest(id) {
             return 0;
         }
         if content.damaged == 0 && !content.is_partial() {
@@ -404,20 +407,24 @@ impl Origin {
         }
     }
 
-    /// The marks of all replicas. A damaged one is ignored, so that nothing is deleted by mistake.
-    pub(super) async fn read_replicas(&self) -> BTreeMap<ContentId, ReplicaRecord> {
-        let marks = self.files.list_metadata(REPLICAS, MAX_RECORD).await;
-        let marks = marks.unwrap_or_else(|error| {
-            tracing::warn!(
-                target: "nsn::shards", %error,
-                "cannot list the contents kept for the network: they stay on the disk for good"
-            );
-            Vec::new()
-        });
-        let decode = |(name, bytes): (String, io::Result<Vec<u8>>)| {
-            Some((name.parse().ok()?, ReplicaRecord::decode(&bytes.ok()?)?))
-        };
-        marks.into_iter().filter_map(decode).collect()
+    /// The mark of a replica. A damaged one is ignored, so that nothing is deleted by mistake.
+    pub(super) async fn read_mark(&self, id: ContentId) -> io::Result<Option<ReplicaRecord>> {
+        let bytes = self.files.read_metadata(&format!("{REPLICAS}/{id}"), MAX_RECORD).await?;
+        Ok(bytes.and_then(|bytes| ReplicaRecord::decode(&bytes)))
+    }
+
+    /// Removes marks without a content, which an interrupted change left. After a failure the next start tries again.
+    pub(super) async fn remove_stray_marks(&self) {
+        if !lock(&self.state).has_all_contents {
+            return;
+        }
+
+        for name in self.files.metadata_names(REPLICAS).await.unwrap_or_default() {
+            let Ok(id) = name.parse::<ContentId>() else { continue };
+            if !lock(&self.state).contents.contains_key(&id) {
+                let _ = self.mark_replica(id, None).await;
+            }
+        }
     }
 
     /// Forgets a partial replica whose manifest is lost. Its shards are deleted when the room is

@@ -14,12 +14,12 @@ impl Origin {
     }
 
     /// Reserves room for a publication. If there is too little, blobs that nothing uses are deleted, and
-    /// then resting replicas, provided that they suffice.
+    /// then resting replicas, provided that they suffice. Waits until the index is complete.
     pub(super) async fn reserve(&self, needed: Room) -> Result<(), OriginError> {
+        self.indexed().await;
         if let Err(error) = self.check(needed, Room::default()).await {
-            let reclaimable = lock(&self.state).reclaimable();
             // Otherwise nothing would be gained by deleting them.
-            self.check(needed, reclaimable).await.map_err(|_| error)?;
+            self.check(needed, self.reclaimable()).await.map_err(|_| error)?;
             self.delete_all_unused().await?;
             let mut resting = lock(&self.state).resting().into_iter();
             while let Err(error) = self.check(needed, Room::default()).await {
@@ -31,6 +31,15 @@ impl Origin {
         }
         lock(&self.state).promised += needed;
         Ok(())
+    }
+
+    /// The room that unused blobs and resting replicas take.
+    fn reclaimable(&self) -> Room {
+        let mut room = Room { contents: lock(&self.state).resting().len(), ..Room::default() };
+        for folder in 0..=u8::MAX {
+            room += lock(&self.state).reclaimable(folder);
+        }
+        room
     }
 
     /// Checks whether `needed` fits, if `extra` became free.
@@ -59,18 +68,15 @@ impl Origin {
     /// Deletes the blobs that nothing uses. Older versions left them when publishing failed. They
     /// stay if they may belong to a content whose metadata is damaged or gone.
     async fn delete_all_unused(&self) -> Result<(), OriginError> {
-        let unused: Vec<_> = {
-            let state = lock(&self.state);
-            if !state.knows_all_uses() || state.unused().next().is_none() {
-                return Ok(());
-            }
-            state.unused().collect()
-        };
+        let unused: Vec<_> =
+            (0..=u8::MAX).flat_map(|folder| lock(&self.state).unused(folder)).collect();
+        if unused.is_empty() || !lock(&self.state).knows_all_uses() {
+            return Ok(());
+        }
+
         let mut kept = BTreeSet::new();
         for (id, len) in &unused {
-            if let Ok(blob) = self.files.open_blob(*id, *len).await
-                && let Ok(Some(manifest)) = blob.manifest().await
-            {
+            if let Ok(Some(manifest)) = self.files.manifest(*id, *len).await {
                 kept.insert(*id);
                 kept.extend(manifest.shards().iter().map(|part| part.id.0));
             }

@@ -113,7 +113,7 @@ async fn fetch(origin: &Arc<Origin>, limit: usize) -> Result<bool, OriginError> 
     let fetch = origin.begin_replica(7, "Film".into(), manifest).await?;
     for part in fetch.missing().to_vec().into_iter().take(limit) {
         let (_, bytes) = shards.iter().find(|(other, _)| *other == part).unwrap();
-        fetch.put(part, bytes.clone()).await?;
+        fetch.put(&Batch::of(part.id.into(), bytes.clone())).await?;
     }
     Ok(fetch.finish().await?)
 }
@@ -249,4 +249,57 @@ async fn replica_belongs_to_one_chain() {
     world.restart_on(1).await;
     assert_eq!(world.origin.replicas(), [replica]);
     assert!(world.origin.remove_replica(id).await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn origin_serves_before_it_is_indexed_and_changes_nothing() {
+    let mut world = World::new().await;
+    let bytes = noise(3000, 20);
+    let (id, shards) = world.publish("mine.mp4", &bytes).await;
+    fetch(&world.origin, 2).await.unwrap();
+    let status = world.origin.status();
+    world.restart_unindexed(0).await;
+    let origin = &world.origin;
+
+    let partial = film().0.id();
+    let absent = ContentId(BlobId([1; 32]));
+    for content in [id, partial, absent] {
+        origin.discover_content(content).await.unwrap();
+    }
+    assert_eq!([id, partial, absent].map(|it| origin.stored_share(it)), [255, 1, 0]);
+    assert_eq!(origin.content(id).unwrap().damaged_shards, 0);
+
+    assert!(origin.manifest(id).await.is_some());
+    for shard in shards {
+        origin.discover(shard.into()).await.unwrap();
+    }
+    assert_eq!(world.read(id).await.1, bytes);
+
+    let changes = async { tokio::join!(origin.remove_content(id), world.publish("new", b"new")) };
+    let mut changes = Box::pin(changes);
+    let waited = tokio::time::timeout(std::time::Duration::from_millis(200), &mut changes).await;
+    assert!(waited.is_err());
+
+    origin.load_index().await.unwrap();
+    assert_eq!(origin.status(), status);
+    assert_eq!(changes.await.0.unwrap().unwrap().shards, 3);
+    assert_eq!(origin.contents()[0].name, "new");
+}
+
+#[tokio::test]
+async fn replica_that_rests_before_the_index_is_complete_hides_no_shared_shard() {
+    let mut world = World::new().await;
+    fetch(&world.origin, 9).await.unwrap();
+    let (manifest, shards) = film();
+    world.publish("beginning", &shards[0].1).await;
+    world.restart_unindexed(0).await;
+
+    let blobs = [manifest.id().into(), shards[0].0.id.into(), shards[1].0.id.into()];
+    assert!(world.origin.rest_replica(manifest.id()).await);
+    assert_eq!(blobs.map(|id| world.origin.is_resting(id)), [true, false, false]);
+    assert_eq!(world.origin.stored_share(manifest.id()), 255);
+
+    world.origin.load_index().await.unwrap();
+    assert_eq!(blobs.map(|id| world.origin.is_resting(id)), [true, false, true]);
+    assert_eq!(world.origin.damage().await, []);
 }

@@ -87,36 +87,50 @@ impl Uploads {
     }
 
     /// Removes the originals of the finished films that root takes down, which have other bytes and so are not
-    /// barred. Their links stay, and are refused. Runs until the disk fails.
+    /// barred. Their links stay, and are refused. While the index loads, the originals are withheld instead.
+    /// Runs until the disk fails.
     pub(super) async fn follow_takedowns(&self) -> Result<(), Error> {
         loop {
             sleep(TAKEDOWN_INTERVAL).await;
             let names =
                 self.state().await?.names_where(|it| self.denied_films(it).next().is_some());
+
+            let mut postponed = Vec::new();
             for name in names {
                 match self.remove_taken_down(&name).await {
-                    // The node is starting or stopping, or the invitation has just ended.
-                    Ok(()) | Err(Error::Busy(_) | Error::NotFound(_)) => {}
+                    Ok(originals) => postponed.extend(originals),
+                    // The invitation has just ended.
+                    Err(Error::NotFound(_)) => {}
                     Err(error) => return Err(error),
                 }
+            }
+            if let Ok(relay) = self.relay() {
+                relay.set_withheld(&postponed);
             }
         }
     }
 
-    async fn remove_taken_down(&self, name: &str) -> Result<(), Error> {
+    /// Returns the originals that cannot be deleted now.
+    async fn remove_taken_down(&self, name: &str) -> Result<Vec<ContentId>, Error> {
         let saved = self.state().await?.invitations.get(name).cloned();
         let invitation = saved.ok_or(Error::NotFound("invitation"))?.invitation;
         let denied: Vec<_> = self.denied_films(&invitation).collect();
 
+        let mut postponed = Vec::new();
         for film in denied {
             // The operator's own denial can be undone, so it deletes nothing.
             if self.catalogue.is_taken_down(film.content_id).await {
                 let _origin = self.origin.lock().await;
-                self.delete_unless_shared(name, film.original_id).await?;
-                self.unlist(&mut *self.state().await?, name, film.original_id).await?;
+                match self.delete_unless_shared(name, film.original_id).await {
+                    Ok(()) => {
+                        self.unlist(&mut *self.state().await?, name, film.original_id).await?
+                    }
+                    Err(Error::Busy(_)) => postponed.push(film.original_id),
+                    Err(error) => return Err(error),
+                }
             }
         }
-        Ok(())
+        Ok(postponed)
     }
 
     /// The finished films of an invitation that this node withholds, and whose originals it still has.
