@@ -73,6 +73,7 @@ OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/
 # Inputs that several steps share.
 NAT_LAB = "scripts/natlab scripts/natlab.sh"
 LINES = "scripts/lines scripts/lines.sh scripts/transcripts.py"
+SCALE = f"{LINES} scripts/scale scripts/scale.sh"
 FAULTS = f"{LINES} docs/network.md docs/machines.md"
 WEB = "relay/web node/js/test/nodes.js scripts/web.sh scripts/media"
 LIVE = "relay/web node/js/test/nodes.js scripts/live.sh scripts/media"
@@ -228,6 +229,7 @@ FULL = Level(
             root=True,
             alone=True,
         ),
+        Step("power failures", "scripts/scale.sh power --check", SCALE, "--scale", untested=CHAIN, root=True),
         Step("redirects", f"{WITH_LINE} scripts/lines.sh link.rules --check", LINES, "--natlab --web", root=True),
         Step(
             "pictures",

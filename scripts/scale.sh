@@ -12,7 +12,7 @@
 #
 # NSN_NODE and NSN_LOAD select the programs nsn-node and nsn-load instead of building them, and NSN_CGROUP the control
 # group below which the case small_machine makes its own. Needs root and Linux with FUSE and loop devices. The lab
-# has no connection to other networks. docs/benchmarks.md describes the method.
+# has no connection to other networks. docs/design/scale.md describes the method.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh

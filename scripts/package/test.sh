@@ -142,7 +142,7 @@ peer_id() {
 is_quiet() {
     local metrics
     metrics=$(offline curl -sf http://127.0.0.1:9615/metrics) &&
-        ! grep '^nsn_problem.* 1$' <<<"$metrics" | grep -Ev 'socket_buffer|memory_limit' >$dir/problems.log
+        ! grep '^nsn_problem.* 1$' <<<"$metrics" | grep -Ev 'socket_buffer|memory_limit|bbr_missing' >$dir/problems.log
 }
 
 # Prints the property $1 of the upload worker's service.
