@@ -30,6 +30,9 @@ PARALLEL = 8
 # Seconds after which an idle viewer's next request is due. A relay closes its connection after 60 s.
 KEEP_ALIVE_SECONDS = 35
 
+# Seconds in which all idle viewers have to connect.
+CONNECT_SECONDS = 120
+
 # Seconds in which all players start.
 RAMP_SECONDS = 10
 
@@ -94,6 +97,8 @@ class IdleViewers:
         self.beginning = beginning
         self.tls = ssl.create_default_context(cafile=host.folder / "cert.pem")
         self.tls.set_alpn_protocols(["h2"])
+        # With X25519, a handshake costs OpenSSL several times as much on some processors.
+        self.tls.set_ecdh_curve("prime256v1")
 
         self.connections: set[Connection] = set()
         self.refused: Counter[str] = Counter()
@@ -105,7 +110,9 @@ class IdleViewers:
             connection.socket.close()
 
     def connect(self, count: int) -> None:
+        deadline = time.monotonic() + CONNECT_SECONDS
         for first in range(0, count, PER_SECOND):
+            require(time.monotonic() < deadline, f"only {first} viewers in {CONNECT_SECONDS} s; use an idle machine")
             self.refused += self.run_paced(self.open, range(first, min(count, first + PER_SECOND)))
             self.request_again()
 

@@ -94,8 +94,8 @@ def viewers(lab: Lab) -> list[Result]:
     idle_cpu = measure_cpu(relay, size.idle_seconds)
     connected = read_usage(relay)
 
-    idle.request_again()
     players = Players(host, [film], size.players, FILM_MBIT, size.play_seconds)
+    idle.request_again()
     players.wait_until_started()
     # The last players fill their buffers.
     time.sleep(2)

@@ -35,7 +35,7 @@ class Size:
 
 # Each film is played to its end. At full size, they exceed both the memory and the disk cache.
 FULL = Size(registrations=20_000, players=200, films=80, film_mib=16, cache_mib=1024, seconds=60)
-QUICK = Size(registrations=2000, players=20, films=20, film_mib=4, cache_mib=64, seconds=10)
+QUICK = Size(registrations=2000, players=10, films=5, film_mib=4, cache_mib=16, seconds=10)
 
 
 class CappedNode(Node):
@@ -74,7 +74,7 @@ class MemoryPeaks:
 
 
 def private_host(lab: Lab) -> Host:
-    """A host with a private address, which no node paces. The delay of shared cores would look like a full uplink."""
+    """A host with a private address, which no node paces. The case has no uplink to share."""
     host = lab.host()
     private = f"10.{lab.count}.0.1"
     host.ip(f"address add {private} dev eth0")
