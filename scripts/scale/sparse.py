@@ -34,6 +34,14 @@ def put(store: Path, path: str, data: bytes, size: int) -> None:
     os.rename(temporary, path)
 
 
+def make_folder(store: Path, name: str) -> None:
+    """Creates a missing folder by way of `tmp`, as a node does."""
+    if not (store / name).exists():
+        temporary = store / "tmp/sparse"
+        temporary.mkdir()
+        temporary.rename(store / name)
+
+
 def add_film(store: Path, has_record: bool) -> None:
     shards = [os.urandom(32) for _ in range(SHARDS_PER_FILM)]
     for shard in shards:
@@ -54,10 +62,10 @@ def add_film(store: Path, has_record: bool) -> None:
 
 def add_films(store: Path, shards: int, has_records: bool) -> None:
     """Adds films with so many shards in all. An origin lists its films in records, and a cache does not."""
-    for folder in range(256):
-        (store / f"{folder:02x}").mkdir(exist_ok=True)
+    for number in range(256):
+        make_folder(store, f"{number:02x}")
     if has_records:
-        (store / "contents").mkdir(exist_ok=True)
+        make_folder(store, "contents")
 
     for _ in range(shards // SHARDS_PER_FILM):
         add_film(store, has_records)
