@@ -8,6 +8,7 @@ pub mod describe;
 pub mod directory;
 mod explain;
 mod file;
+pub(crate) mod limits;
 mod parse;
 mod schema;
 
@@ -27,8 +28,7 @@ pub use self::{
 };
 pub use nsn_primitives::parse_size;
 
-use self::file::SettingsFile;
-use crate::limits::ExplicitKeys;
+use self::{file::SettingsFile, limits::ExplicitKeys};
 
 /// What happens to the node when a service of the video network fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]

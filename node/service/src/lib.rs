@@ -60,7 +60,6 @@ mod host;
 mod http;
 mod https_addr;
 mod https_ports;
-mod limits;
 mod listen;
 mod live_settings;
 mod network;
@@ -82,7 +81,7 @@ mod test_view;
 mod wiring;
 
 pub use chain::{HostApi, HostClient};
+pub use config::limits::available_memory;
 pub use config::{Args, EffectiveSettings};
 pub use host::{Host, Prepared, Services, prepare};
-pub use limits::available_memory;
 pub use nsn_base::Problems;

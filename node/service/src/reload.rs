@@ -5,8 +5,8 @@ use serde_json::Value;
 use tokio::{signal::unix::Signal, sync::watch};
 
 use crate::{
+    config::limits::ExplicitKeys,
     config::{Args, ChainDefaults, EffectiveSettings, Error, Settings},
-    limits::ExplicitKeys,
     live_settings::LiveSettings,
 };
 

@@ -5,7 +5,7 @@ use crate::{
     body::Body,
     content::{BlobId, ContentId, Manifest},
     error::Refusal,
-    store::films::ROUND_LEN,
+    store::ROUND_LEN,
     wire::group_count,
 };
 

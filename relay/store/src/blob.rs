@@ -6,6 +6,9 @@ use crate::{
 };
 use bytes::Bytes;
 
+/// Length of which shards usually are a multiple, and manifests hardly ever.
+pub const ROUND_LEN: u32 = 4096;
+
 /// A complete, verified blob in memory.
 #[derive(Clone, Debug)]
 pub struct Blob {

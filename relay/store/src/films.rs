@@ -4,8 +4,8 @@
 //! index has the manifests that were used last, and reads others from the stores.
 
 use crate::{
-    Origin,
-    cache::Cache,
+    Origin, ROUND_LEN,
+    cache::{Cache, MAX_SCANNED},
     content::{BlobId, ContentId, MAX_BLOB_LEN, Manifest, manifest::ShardEntry},
     sync::lock,
 };
@@ -37,14 +37,8 @@ const FILM_COST: usize = 4;
 /// Blobs known not to be manifests: 16,384 of about 100 bytes, 1.6 MB.
 const MAX_OTHERS: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 
-/// Stored blobs that are looked through for manifests; in a cache the most recently used ones.
-pub(crate) const MAX_SCANNED: usize = 100_000;
-
 /// Concurrent reads of manifests from the cache.
 const CACHE_READS: usize = 4;
-
-/// Length of which shards usually are a multiple, and manifests hardly ever.
-pub const ROUND_LEN: u32 = 4096;
 
 /// A content in the index.
 #[derive(Debug)]

@@ -36,7 +36,7 @@ use nsn_base::sync;
 use nsn_shard::testing::noise;
 
 pub use batch::Batch;
-pub use blob::Blob;
+pub use blob::{Blob, ROUND_LEN};
 #[doc(hidden)]
 pub use blob_dir::{Faults, Step, before_each_change};
 pub use blob_store::{BlobFile, BlobStore, Damage, FolderLock, OpenStoreError, ReadError};

@@ -1,7 +1,7 @@
 //! Formats settings with their descriptions, for `nsn-node config` and `docs/settings.md`.
 
+use super::limits::{ExplicitKeys, LIMITS, Machine, derive, is_limit};
 use super::{Error, Settings, schema::tables};
-use crate::limits::{ExplicitKeys, LIMITS, Machine, derive, is_limit};
 
 /// Paths of the settings that operators need, one in each line. All others are expert settings.
 const OPERATOR: &str = include_str!("operator.txt");

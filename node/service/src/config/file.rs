@@ -6,13 +6,13 @@ use nsn_base::text_file;
 use serde::Deserialize as _;
 use toml::de::{DeTable, DeValue, Deserializer};
 
+use super::limits::ExplicitKeys;
 use super::{
     Error, Settings,
     explain::explain,
     parse_size,
     schema::{join, tables},
 };
-use crate::limits::ExplicitKeys;
 
 /// The contents of a settings file.
 #[derive(Default)]

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
 
+use super::limits::is_limit;
 use super::{Error, Settings};
-use crate::limits::is_limit;
 
 /// End of the description of each setting that follows the machine.
 const LIMIT_NOTE: &str =

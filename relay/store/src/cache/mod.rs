@@ -92,6 +92,9 @@ const PROBE_LEN: usize = 4096;
 /// Maximum number of blobs that wait to be promoted from memory to disk. Further ones are skipped.
 const PROMOTIONS: usize = 64;
 
+/// Stored blobs that are looked through for manifests; in a cache the most recently used ones.
+pub(crate) const MAX_SCANNED: usize = 100_000;
+
 /// The cache of a relay.
 pub struct Cache {
     files: BlobStore,

@@ -4,16 +4,11 @@
 //! cache is unknown meanwhile, so no blob is written or deleted.
 
 use super::{
-    AbsenceReason, Cache, Config, Index, bounds_of, now,
+    AbsenceReason, Cache, Config, Index, MAX_SCANNED, bounds_of, now,
     segmented::Size,
     snapshot::{self, RestoredEntry, Snapshot},
 };
-use crate::{
-    FolderLock, OpenStoreError,
-    content::BlobId,
-    films::{MAX_SCANNED, ROUND_LEN},
-    sync::lock,
-};
+use crate::{FolderLock, OpenStoreError, ROUND_LEN, content::BlobId, sync::lock};
 use std::{collections::HashSet, io, mem, sync::Arc, time::SystemTime};
 
 /// The files of a cache, divided by whether they fit.

@@ -48,7 +48,7 @@ fn large_server_carries_15_000_viewers() {
 
 #[test]
 fn package_carries_20_000_players_and_20_tb_in_each_store() {
-    let unit = include_str!("../../../../scripts/package/debian/nsn-node.service");
+    let unit = include_str!("../../../../../scripts/package/debian/nsn-node.service");
     let descriptors = unit.lines().find_map(|line| line.strip_prefix("LimitNOFILE=")).unwrap();
     let machine = Machine { descriptors: descriptors.parse().unwrap(), ..SERVER };
 
