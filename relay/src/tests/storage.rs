@@ -247,7 +247,8 @@ async fn restarted_node_continues_its_fetch() {
     publish(&chain, &nodes, &film).await;
     let (home, identity) = (tempfile::tempdir().unwrap(), Keypair::generate_ed25519());
     let mut settings = config();
-    settings.keep.bytes_per_second = 4 * 1024 * 1024;
+    // So slow that the film is written in several batches.
+    settings.keep.bytes_per_second = 1024 * 1024;
     let start = || {
         let options =
             Options { chain: Some(&chain), identity: Some(identity.clone()), ..Options::default() };

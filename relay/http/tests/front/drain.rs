@@ -88,10 +88,11 @@ async fn shared_name_closes_the_port_when_drained() {
 async fn drained_node_sends_the_scripts_of_a_page_on_one_connection() {
     let (node, film) = paced(1_000).await;
     node.relay.drain();
+    node.relay.phase().wait_for(|phase| *phase == nsn_relay::Phase::Drained).await.unwrap();
     let get = |path: &str| {
         Request::get(format!("http://localhost{path}")).body(Empty::<Bytes>::new()).unwrap()
     };
-    assert!(eventually(10, async || node.get(&film, &[]).await.status() == 503).await);
+    assert_eq!(node.get(&film, &[]).await.status(), 503);
 
     let stream = TcpStream::connect(node.status.http.unwrap()).await.unwrap();
     let (mut page, connection) =
