@@ -27,6 +27,7 @@ use super::{
     blob_dir::{BlobDir, KnownLen, MetadataFiles, RestoreReport},
     inc_and_should_log,
     open_blob::{self, OpenBlob},
+    shortage::retry_on_shortage,
 };
 use crate::{
     Batch, Blob,
@@ -198,19 +199,17 @@ impl BlobStore {
             let folder = Arc::clone(&self.folder);
             let known = Arc::clone(&known);
             let stop = stop.clone();
-            spawn_blocking(move || folder.scan(&prefix, &*known, &stop))
+            let scanning = spawn_blocking(move || folder.scan(&prefix, &*known, &stop));
+            async { scanning.await.map_err(io::Error::other).flatten() }
         };
+        let scan = &scan;
 
-        let prefixes =
-            self.run(BlobDir::subfolders).await.map_err(|source| self.unusable(source))?;
-        let mut scans = stream::iter(prefixes).map(scan).buffer_unordered(PARALLEL_SCANS);
+        let prefixes = retry_on_shortage(|| self.run(BlobDir::subfolders)).await;
+        let mut scans = stream::iter(prefixes.map_err(|source| self.unusable(source))?)
+            .map(|prefix| retry_on_shortage(move || scan(prefix.clone())))
+            .buffer_unordered(PARALLEL_SCANS);
         while let Some(files) = scans.next().await {
-            found(
-                files
-                    .map_err(io::Error::other)
-                    .flatten()
-                    .map_err(|source| self.unusable(source))?,
-            );
+            found(files.map_err(|source| self.unusable(source))?);
         }
         Ok(())
     }

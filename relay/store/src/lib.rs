@@ -25,6 +25,7 @@ mod origin;
 mod page_cache;
 pub mod presence;
 pub mod publish;
+mod shortage;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

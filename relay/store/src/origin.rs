@@ -32,6 +32,7 @@ pub use replicas::{Replica, ReplicaFetch};
 use super::{Batch, BlobStore, OpenBlob, ReadError, batch::NewBlob};
 use crate::{
     content::{BlobId, ContentId, Manifest, ProviderRecord, ShardId, manifest::ShardEntry},
+    shortage::is_shortage,
     sync::lock,
 };
 use bytes::Bytes;
@@ -159,9 +160,7 @@ pub enum OriginError {
 
 /// Whether a failed read says something about the file, and not that the process is short of something.
 fn concerns_file(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    let shortages = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::INTR];
-    Errno::from_io_error(error).is_some_and(|errno| !shortages.contains(&errno))
+    error.raw_os_error().is_some() && !is_shortage(error)
 }
 
 impl Origin {
@@ -189,8 +188,12 @@ impl Origin {
 
     /// Manifest of a content; `None` if it is missing, damaged, or cannot be read now.
     pub async fn manifest(&self, id: ContentId) -> Option<Manifest> {
-        self.discover(id.into()).await.ok()?;
-        let bytes = self.read(id.into()).await.ok()??;
+        self.read_manifest(id).await.ok()?
+    }
+
+    async fn read_manifest(&self, id: ContentId) -> io::Result<Option<Manifest>> {
+        self.discover(id.into()).await?;
+        let Some(bytes) = self.read(id.into()).await? else { return Ok(None) };
         let manifest = Manifest::decode(&bytes);
         if let Err(error) = &manifest {
             tracing::warn!(
@@ -198,7 +201,7 @@ impl Origin {
                 "manifest of a content is invalid"
             );
         }
-        manifest.ok()
+        Ok(manifest.ok())
     }
 
     /// Length of a stored blob.

@@ -12,6 +12,7 @@ use super::{CONTENTS, Content, ContentRecord, Origin, UNNAMED, replicas::Replica
 use crate::{
     BlobFile, FolderLock, OpenStoreError,
     content::{BlobId, ContentId},
+    shortage::retry_on_shortage,
     sync::lock,
 };
 use codec::DecodeAll;
@@ -109,7 +110,9 @@ impl Origin {
 
     /// Reads the records of all contents, and returns their ids.
     async fn list_contents(&self) -> Vec<ContentId> {
-        let ids: Vec<ContentId> = match self.files.metadata_names(CONTENTS).await {
+        let ids: Vec<ContentId> = match retry_on_shortage(|| self.files.metadata_names(CONTENTS))
+            .await
+        {
             Ok(names) => names.iter().filter_map(|name| name.parse().ok()).collect(),
             Err(error) => {
                 tracing::warn!(target: "nsn::shards", %error, "cannot list the published contents");
@@ -118,8 +121,8 @@ impl Origin {
         };
 
         for &id in &ids {
-            let record = self.read_record(id).await.ok().flatten();
-            let mark = self.read_mark(id).await.unwrap_or_else(|error| {
+            let record = retry_on_shortage(|| self.read_record(id)).await.ok().flatten();
+            let mark = retry_on_shortage(|| self.read_mark(id)).await.unwrap_or_else(|error| {
                 tracing::warn!(
                     target: "nsn::shards", content = %id, %error,
                     "cannot read whether a content is kept for the network: it counts as published here"
@@ -186,8 +189,8 @@ impl Origin {
     async fn count_uses(&self, id: ContentId) {
         let Some(content) = lock(&self.state).contents.get(&id).cloned() else { return };
         let name = &content.record.name;
-        let missing =
-            self.manifest(id).await.map(|manifest| self.count_missing(id, &manifest).len());
+        let manifest = retry_on_shortage(|| self.read_manifest(id)).await.ok().flatten();
+        let missing = manifest.map(|manifest| self.count_missing(id, &manifest).len());
 
         match missing {
             // It is fetched again.
