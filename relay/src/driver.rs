@@ -321,6 +321,7 @@ impl Driver {
             super_nodes: upstream.configured().to_vec(),
             local_peer: self.identity.public().to_peer_id(),
             origin: self.origin.clone(),
+            cache: self.cache.clone(),
             deny: self.deny.clone(),
             published: Arc::clone(&published),
             metrics: self.metrics.clone(),

@@ -152,8 +152,8 @@ impl Front {
             Route::Relays { region, with_others } => {
                 Ok(self.relays(client.addr, region, with_others).await)
             }
-            Route::Live(address, path) => {
-                Box::pin(live::answer(client, request, &address, path, entry)).await
+            Route::Live { address, quality, path } => {
+                Box::pin(live::answer(client, request, &address, quality, path, entry)).await
             }
             Route::Health => Ok(self.health()),
             Route::Link(name, extension) => self.link(&name, extension.as_deref()).await,

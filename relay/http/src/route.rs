@@ -2,7 +2,7 @@
 
 use crate::library::Selection;
 use http::Uri;
-use nsn_relay::{BlobId, ContentId, gateway::Target};
+use nsn_relay::{BlobId, ContentId, gateway::Target, live::Position};
 use nsn_site::{LinkName, MaxSize};
 use std::ops::RangeInclusive;
 
@@ -29,8 +29,8 @@ pub(crate) enum Route {
     Registered { before: Option<u32> },
     /// `/v1/relays[?region=NAME][&others=1]`: relays of a region, and of the other regions, as JSON.
     Relays { region: Option<String>, with_others: bool },
-    /// `/v1/live/ADDRESS…`: the stream of the channel whose account has this address.
-    Live(String, LivePath),
+    /// `/v1/live/ADDRESS[/qQUALITY]…`: the stream of the channel whose account has this address.
+    Live { address: String, quality: u8, path: LivePath },
     /// `/v1/link/OWNER/NAME`: a link as JSON. With `.EXTENSION`: a redirect to its content.
     Link(LinkName, Option<String>),
     /// `/v1/link/OWNER/NAME?own=1`: a link as JSON, if it is that of an upload at this node.
@@ -48,7 +48,7 @@ pub(crate) enum Route {
 pub(crate) enum LivePath {
     /// `.mp4[?from=PART]`: the init segment, and all parts from that one or the newest keyframe on.
     Endless,
-    /// `.m3u8`: the master playlist.
+    /// `.m3u8[?rewind]`: the master playlist.
     Master,
     /// `.json`: the state of a stream that this node carries.
     Status,
@@ -56,6 +56,10 @@ pub(crate) enum LivePath {
     Head { after: u64 },
     /// `/STREAM/live.m3u8[?_HLS_msn=SEGMENT[&_HLS_part=INDEX]]`: the media playlist. `?parts=0` omits its parts.
     Playlist { stream: u64 },
+    /// `/STREAM/rewind.m3u8`: the media playlist from the start of the stream on.
+    RewindPlaylist { stream: u64 },
+    /// `/STREAM/head?from=PART` or `?at=MILLIS`: the stored head that lists this position.
+    PastHead { stream: u64, from: Position },
     /// `/STREAM/init.mp4`.
     InitSegment { stream: u64 },
     /// `/STREAM/FIRST-LAST.mp4`: these parts, joined.
@@ -288,7 +292,13 @@ fn link_route(rest: &str) -> Option<Route> {
 
 /// The route of what follows `/v1/live/`.
 fn live_route(rest: &str, uri: &Uri) -> Option<Route> {
-    let (address, rest) = rest.split_at(rest.find(['.', '/'])?);
+    let (address, mut rest) = rest.split_at(rest.find(['.', '/'])?);
+    let mut quality = 0;
+    if let Some(numbered) = rest.strip_prefix("/q") {
+        quality = numbered.get(..1)?.parse().ok().filter(|number| *number > 0)?;
+        rest = numbered.get(1..)?;
+    }
+
     let path = match rest {
         ".mp4" => LivePath::Endless,
         ".m3u8" => LivePath::Master,
@@ -300,6 +310,8 @@ fn live_route(rest: &str, uri: &Uri) -> Option<Route> {
             let (stream, name) = rest.strip_prefix('/')?.split_once('/')?;
             match (stream.parse().ok()?, name) {
                 (stream, "live.m3u8") => LivePath::Playlist { stream },
+                (stream, "rewind.m3u8") => LivePath::RewindPlaylist { stream },
+                (stream, "head") => LivePath::PastHead { stream, from: position(uri)? },
                 (stream, "init.mp4") => LivePath::InitSegment { stream },
                 (stream, _) => {
                     let (first, last) = name.strip_suffix(".mp4")?.split_once('-')?;
@@ -312,7 +324,13 @@ fn live_route(rest: &str, uri: &Uri) -> Option<Route> {
             }
         }
     };
-    Some(Route::Live(address.to_owned(), path))
+    Some(Route::Live { address: address.to_owned(), quality, path })
+}
+
+/// The position in a stream that a query names.
+fn position(uri: &Uri) -> Option<Position> {
+    let number = |name| query(uri, name)?.parse().ok();
+    number("from").map(Position::Part).or_else(|| number("at").map(Position::Millis))
 }
 
 /// Whether a text has the form of an account's address, and is no part of an id.

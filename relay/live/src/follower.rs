@@ -1,10 +1,10 @@
-//! A channel at one node: which heads it takes, which parts it fetches, and when it leaves its parent.
+//! One quality of a channel at one node: which heads it takes, which parts it fetches, and when it leaves its parent.
 
 use crate::{
     Now,
     hls::Playlist,
     show::Show,
-    window::{Window, starts},
+    window::{MAX_LEN, Window, starts},
 };
 use bytes::Bytes;
 use nsn_pacing::DebtBucket;
@@ -47,6 +47,24 @@ pub enum LeaveReason {
     NoRoom,
 }
 
+/// What the heads of one quality are verified against.
+#[derive(Clone, Copy, Debug)]
+pub struct Signer {
+    /// Account of the channel.
+    pub account: [u8; 32],
+    /// Its live key; `None` if that is revoked.
+    pub live_key: Option<[u8; 32]>,
+    /// Number of the quality.
+    pub quality: u8,
+}
+
+impl Signer {
+    pub(crate) fn verify(&self, signed: &[u8]) -> Result<Head, HeadError> {
+        let key = self.live_key.ok_or(HeadError::Signature)?;
+        Head::verify(signed, &self.account, &key, self.quality)
+    }
+}
+
 /// A verified head, and the depth that it has at this node.
 #[derive(Clone, Debug)]
 pub struct Received {
@@ -60,18 +78,23 @@ impl Received {
     /// Verifies the answer to a request for the first head after the time `after`.
     ///
     /// # Errors
-    /// If it has no such head of this account and live key.
+    /// If it has no such head of this signer.
     pub fn verify(
         mut answer: Bytes,
-        account: &[u8; 32],
-        live_key: Option<[u8; 32]>,
+        signer: &Signer,
         after: u64,
         unix_ms: u64,
     ) -> Result<Self, LeaveReason> {
         let depth = answer.first().ok_or(LeaveReason::Silent)?.saturating_add(1);
         let signed = answer.split_off(1);
-        let head = Head::verify(&signed, account, &live_key.ok_or(HeadError::Signature)?, unix_ms)?;
+        let head = signer.verify(&signed)?;
+        head.check_age(unix_ms)?;
         if head.time > after { Ok(Self { head, signed, depth }) } else { Err(LeaveReason::Silent) }
+    }
+
+    /// Number of steps from the sender to this node, if it follows the node that has answered.
+    pub const fn depth(&self) -> u8 {
+        self.depth
     }
 }
 
@@ -99,6 +122,13 @@ struct Pending {
     since: Instant,
 }
 
+impl Pending {
+    /// Number of the first part of this attempt.
+    fn start(&self) -> u32 {
+        self.starts.front().copied().unwrap_or(self.received.head.first)
+    }
+}
+
 /// Follows one parent after the other.
 pub struct Follower {
     window: Option<Arc<Window>>,
@@ -107,20 +137,26 @@ pub struct Follower {
     pending: Option<Pending>,
     catch_ups: u8,
     budget: DebtBucket,
+    /// Maximum bytes of the parts in the window.
+    pub(crate) max_len: u64,
+}
+
+/// The budget of a stream that may have this many bytes per second on average.
+pub(crate) fn rate_budget(bytes_per_second: u64, now: Instant) -> DebtBucket {
+    DebtBucket::full(bytes_per_second, bytes_per_second.saturating_mul(BURST_SECONDS), now)
 }
 
 impl Follower {
     /// A follower without a stream, which fetches this many bytes per second on average.
     pub fn new(bytes_per_second: u64, now: Instant) -> Self {
-        let burst = bytes_per_second.saturating_mul(BURST_SECONDS);
-        let budget = DebtBucket::full(bytes_per_second, burst, now);
         Self {
             window: None,
             after: 0,
             is_parent_the_sender: false,
             pending: None,
             catch_ups: 0,
-            budget,
+            budget: rate_budget(bytes_per_second, now),
+            max_len: MAX_LEN,
         }
     }
 
@@ -153,7 +189,8 @@ impl Follower {
 
         // The depth is not signed, and 1 has privileges.
         received.depth = if self.is_parent_the_sender { 1 } else { received.depth.max(2) };
-        let starts = starts(self.window.as_deref(), &received.head, self.is_parent_the_sender);
+        let starts =
+            starts(self.window.as_deref(), &received.head, self.is_parent_the_sender, self.max_len);
         self.pending = Some(Pending { received, starts: starts.into(), since: now });
         self.fetch(now)
     }
@@ -169,13 +206,11 @@ impl Follower {
 
     /// Makes the fetched head the window, unless it is the first one and has taken too long.
     pub fn on_fetched(&mut self, init_segment: &[u8], now: Now) -> Step {
-        let Some(Pending { received, starts, since }) = self.pending.take() else {
-            return Step::RequestHead;
-        };
-        let Received { head, signed, depth } = received;
+        let Some(pending) = self.pending.take() else { return Step::RequestHead };
+        let head = &pending.received.head;
         self.after = head.time;
 
-        let is_stale = self.window.is_none() && now.instant > since + MAX_FIRST_FETCH;
+        let is_stale = self.window.is_none() && now.instant > pending.since + MAX_FIRST_FETCH;
         if is_stale && self.catch_ups < MAX_CATCH_UPS && !head.is_ended {
             self.catch_ups += 1;
             return Step::RequestHead;
@@ -183,17 +218,32 @@ impl Follower {
 
         let init_segment = init_segment.get(..MAX_INIT_SEGMENT).unwrap_or(init_segment);
         let show = Show::split(init_segment).1;
-        let start = starts.front().copied().unwrap_or(head.first);
-        let earlier = self.window.take().filter(|window| window.head.stream == head.stream);
-        let unchanged = earlier.as_ref().filter(|window| window.head.end() == head.end());
+        self.retain_stream(Some(head.stream));
+        let earlier = self.window.as_ref().map(|window| &window.playlist);
+        let playlist = Playlist::new(earlier, head, pending.start(), &show);
+        self.replace_window(pending, show, playlist, now);
+        Step::RequestHead
+    }
+
+    /// The same for a further quality, which takes its show and its segments from the window of the first one.
+    pub(crate) fn on_fetched_beside(&mut self, first: Option<&Window>, now: Now) {
+        let Some(pending) = self.pending.take() else { return };
+        let head = &pending.received.head;
+        self.after = head.time;
+
+        if let Some(first) = first.filter(|first| first.head.stream == head.stream) {
+            let playlist = first.playlist.for_quality(head, pending.start(), &first.show);
+            self.replace_window(pending, first.show.clone(), playlist, now);
+        }
+    }
+
+    fn replace_window(&mut self, pending: Pending, show: Show, playlist: Playlist, now: Now) {
+        let start = pending.start();
+        let Received { head, signed, depth } = pending.received;
+        let unchanged = self.window.take().filter(|window| window.head.end() == head.end());
         self.window = Some(Arc::new(Window {
             delay: Duration::from_millis(now.unix_ms.saturating_sub(head.time)),
-            playlist: Playlist::new(
-                earlier.as_ref().map(|window| &window.playlist),
-                &head,
-                start,
-                &show,
-            ),
+            playlist,
             playlist_text: Default::default(),
             show,
             advanced_ms: unchanged.map_or(now.unix_ms, |window| window.advanced_ms),
@@ -202,7 +252,23 @@ impl Follower {
             start,
             depth,
         }));
-        Step::RequestHead
+    }
+
+    /// The head whose parts are being fetched.
+    pub(crate) fn pending_head(&self) -> Option<&Head> {
+        self.pending.as_ref().map(|pending| &pending.received.head)
+    }
+
+    /// Forgets the window unless it is of this stream.
+    pub(crate) fn retain_stream(&mut self, stream: Option<u64>) {
+        self.window.take_if(|window| Some(window.head.stream) != stream);
+    }
+
+    /// Bytes of these blobs that the window lacks.
+    pub(crate) fn missing_len(&self, blobs: &[ShardEntry]) -> u32 {
+        let held = self.window.iter().flat_map(|window| window.head.blobs_from(window.start));
+        let held: HashSet<_> = held.map(|blob| blob.id).collect();
+        blobs.iter().filter(|blob| !held.contains(&blob.id)).map(|blob| blob.len).sum()
     }
 
     /// Forgets a stream whose heads have ceased.
@@ -217,11 +283,7 @@ impl Follower {
         });
         let Some(blobs) = attempt else { return Step::Leave(LeaveReason::Undelivered) };
 
-        let held = self.window.iter().flat_map(|window| window.head.blobs_from(window.start));
-        let held: HashSet<_> = held.map(|blob| blob.id).collect();
-        let cost: u32 =
-            blobs.iter().filter(|blob| !held.contains(&blob.id)).map(|blob| blob.len).sum();
-
+        let cost = self.missing_len(&blobs);
         let not_before = self.budget.wait(now);
         self.budget.spend(cost.max(MIN_HEAD_COST), now);
         Step::Fetch { blobs, not_before }

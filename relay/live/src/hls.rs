@@ -7,10 +7,14 @@
 //! keeps the rules for parts even if the sender breaks the promise, since Apple's players would give up.
 
 mod reload;
+mod rewind;
 mod text;
+mod variants;
 
 pub use nsn_media::segmenter::Description;
 pub use reload::{Directives, RELOAD_TIMEOUT, ReloadError};
+pub use rewind::RewindPlaylist;
+pub use variants::{Variant, multivariant, rewind_multivariant};
 
 use crate::show::Show;
 use nsn_media::segmenter::{MIN_PART, PART_TARGET};
@@ -119,6 +123,27 @@ impl Playlist {
 
         playlist.complete.retain(|segment| segment.first >= start);
         playlist.trim(MIN_SEGMENTS);
+        playlist
+    }
+
+    /// The playlist of a further quality, whose parts are held from the number `start` on. It has the segments of
+    /// this one, since players change the quality by their numbers and dates.
+    pub fn for_quality(&self, head: &Head, start: u32, show: &Show) -> Self {
+        let mut playlist = self.clone();
+        playlist.peak_rate = Self::new(None, head, start, show).peak_rate;
+
+        while playlist.open.first > head.end()
+            && let Some(incomplete) = playlist.complete.pop_back()
+        {
+            playlist.open = incomplete;
+        }
+        playlist.open.parts.truncate(head.end().saturating_sub(playlist.open.first) as usize);
+
+        playlist.is_ended = head.is_ended;
+        if head.is_ended {
+            playlist.close();
+        }
+        playlist.complete.retain(|segment| segment.first >= start);
         playlist
     }
 

@@ -1,6 +1,6 @@
 //! Which nodes a relay asks for a stream, and in which order.
 
-use crate::follower::LeaveReason;
+use crate::{follower::LeaveReason, window::Window};
 use libp2p::PeerId;
 use nsn_shard::pool::Source;
 use std::{
@@ -42,6 +42,9 @@ pub struct Search {
     /// Whether the newest providers in the directory will do. Records stay for a day, so they may all be of
     /// relays that no longer follow.
     pub is_quick: bool,
+    /// Set if the parent works, but is of a version without qualities and rewinding. Only a newer node then wins, at
+    /// which this one has at most this depth. That rules out its own followers.
+    pub upgrade_depth: Option<u8>,
     local_peer: PeerId,
     failed: Vec<PeerId>,
     /// With addresses, since a known parent may have new ones.
@@ -57,6 +60,7 @@ impl Parents {
         Search {
             first_candidates: super_nodes.iter().take(MAX_KNOWN).chain(known).cloned().collect(),
             is_quick: self.was_quick,
+            upgrade_depth: None,
             local_peer,
             failed: failed.map(|known| known.source.peer).collect(),
             asked: HashSet::new(),
@@ -68,6 +72,13 @@ impl Parents {
         self.known.retain(|known| known.source.peer != source.peer);
         self.known.push_front(Known { source, has_failed: reason == LeaveReason::Undelivered });
         self.known.truncate(MAX_KNOWN);
+    }
+
+    /// Whether a relay with this window gains by leaving a parent without qualities and rewinding. Nothing is better
+    /// than the super-node itself.
+    pub fn is_upgrade_useful(window: &Window) -> bool {
+        let has_more = window.show.is_stored() || !window.show.qualities.is_empty();
+        has_more && window.depth > 2 && !window.head.is_ended
     }
 
     /// The time until the next search.

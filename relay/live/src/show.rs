@@ -1,6 +1,7 @@
 //! What a sender says about its stream. It follows the init segment in a `free` box, so heads sign it, and
 //! players skip it. A film does not have it.
 
+use nsn_shard::live::MAX_FURTHER_QUALITIES;
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of a title in characters, and of a chat's address in bytes.
@@ -32,9 +33,36 @@ pub struct Show {
     /// same form, so that both get the same id.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub film_file: bool,
+    /// The qualities from number 1 on, the best first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub qualities: Vec<Quality>,
+}
+
+/// A further quality of a stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Quality {
+    /// Width of its picture in pixels; 0 for sound alone.
+    pub width: u16,
+    /// Height of its picture in pixels; 0 for sound alone.
+    pub height: u16,
+    /// Its expected rate with sound, in bits per second.
+    pub bit_rate: u32,
+}
+
+impl Quality {
+    /// Whether it has a picture.
+    pub const fn has_video(&self) -> bool {
+        self.height > 0
+    }
 }
 
 impl Show {
+    /// Whether a super-node stores its parts, so that viewers can rewind.
+    pub fn is_stored(&self) -> bool {
+        self.film != Some(false)
+    }
+
     /// An init segment with this show.
     pub fn append_to(&self, init_segment: &[u8]) -> Vec<u8> {
         let json = serde_json::to_vec(self).unwrap_or_default();
@@ -48,7 +76,8 @@ impl Show {
             // It follows `ftyp` and `moov`.
             let rest = skip_box(skip_box(init_segment)?).filter(|rest| rest.len() <= MAX_LEN)?;
             let json = rest.get(size_of::<u32>()..)?.strip_prefix(MARK)?;
-            let show: Self = serde_json::from_slice(json).ok()?;
+            let mut show: Self = serde_json::from_slice(json).ok()?;
+            show.qualities.truncate(MAX_FURTHER_QUALITIES.into());
 
             let title = show.title.and_then(|text| parse_title(&text).ok());
             let chat = show.chat.and_then(|text| parse_chat(&text).ok());
@@ -127,6 +156,7 @@ mod tests {
             film: Some(true),
             part_target: Some(600),
             film_file: true,
+            qualities: vec![Quality { width: 640, height: 360, bit_rate: 900_000 }],
         };
         assert_eq!(Show::split(&show.append_to(INIT_SEGMENT)), (INIT_SEGMENT, show));
         assert_eq!(Show::split(INIT_SEGMENT), (INIT_SEGMENT, Show::default()));

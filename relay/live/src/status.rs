@@ -29,10 +29,27 @@ pub struct StreamStatus {
     pub depth: u8,
     /// Viewers here, and those that the following relays report.
     pub viewers: u32,
+    /// Its qualities beside the first one, the best first.
+    pub qualities: Vec<QualityStatus>,
+}
+
+/// A further quality of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct QualityStatus {
+    /// Its number, from 1.
+    pub number: u8,
+    /// Width of its picture in pixels; 0 for sound alone.
+    pub width: u16,
+    /// Height of its picture in pixels; 0 for sound alone.
+    pub height: u16,
+    /// The rate that the sender expects, in bits per second.
+    pub bit_rate: u32,
+    /// Whether this node serves it now.
+    pub is_available: bool,
 }
 
 impl StreamStatus {
-    /// The status of a window of the channel with this address and name.
+    /// The status of a window of the channel with this address and name, without further qualities.
     pub fn new(window: &Window, account: &str, name: &str, viewers: u32, unix_ms: u64) -> Self {
         Self {
             account: account.into(),
@@ -46,6 +63,7 @@ impl StreamStatus {
             delay_ms: window.delay.as_millis().try_into().unwrap_or(u64::MAX),
             depth: window.depth,
             viewers,
+            qualities: Vec::new(),
         }
     }
 }

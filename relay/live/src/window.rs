@@ -8,8 +8,8 @@ use std::{sync::OnceLock, time::Duration};
 /// Depth from which a node takes no followers, since each step adds delay.
 const MAX_DEPTH: u8 = 4;
 
-/// Maximum bytes of the parts in a window: a whole head at 10 Mbit/s.
-const MAX_LEN: u64 = 48 * 1024 * 1024;
+/// Maximum bytes of the parts in the windows of all qualities: a whole head at 10 Mbit/s.
+pub(crate) const MAX_LEN: u64 = 48 * 1024 * 1024;
 
 /// Milliseconds that a relay fetches at least when it begins to follow, for pages that come from another one.
 const FIRST_MILLIS: u32 = 2000;
@@ -57,6 +57,11 @@ impl Window {
         number >= self.start && number.saturating_sub(self.head.end()) as usize <= max_ahead
     }
 
+    /// Bytes of the parts that are held.
+    pub(crate) fn held_len(&self) -> u64 {
+        self.head.parts_from(self.start).map(|(_, part)| u64::from(part.shard.len)).sum()
+    }
+
     /// Whether other nodes may follow this one.
     pub const fn takes_followers(&self) -> bool {
         self.depth < MAX_DEPTH
@@ -85,11 +90,16 @@ fn key_before(head: &Head, millis: u32) -> Option<u32> {
 
 /// The numbers from which to hold the parts of a new head, best first. A parent may lack older parts, but without
 /// those that were missed, the responses of viewers have to end. A super-node takes all, for its followers.
-pub(crate) fn starts(known: Option<&Window>, head: &Head, is_from_sender: bool) -> Vec<u32> {
+pub(crate) fn starts(
+    known: Option<&Window>,
+    head: &Head,
+    is_from_sender: bool,
+    max_len: u64,
+) -> Vec<u32> {
     let mut sum = 0;
     let too_old = head.parts_from(0).rfind(|(_, part)| {
         sum += u64::from(part.shard.len);
-        sum > MAX_LEN
+        sum > max_len
     });
     let oldest = too_old.map_or(head.first, |(number, _)| number + 1);
 

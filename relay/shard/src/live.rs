@@ -32,8 +32,23 @@ pub const HEAD_WAIT: Duration = Duration::from_secs(3);
 /// Time without parts or heads after which a stream has ended.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What is signed before a head.
+/// Maximum number of qualities beside the first one, which has the number 0.
+pub const MAX_FURTHER_QUALITIES: u8 = 4;
+
+/// Maximum number of heads in the answer to a [`PastHeads`](crate::wire::Request::PastHeads) request.
+pub const MAX_PAST_HEADS: usize = 16;
+
+/// What is signed before a head of the first quality, and before the number and the head of a further one.
 const CONTEXT: &[u8] = b"nsn/live/1";
+const QUALITY_CONTEXT: &[u8] = b"nsn/live/quality/1";
+
+/// The bytes that are signed. They name the quality, so that no relay can pass one off as another.
+fn signed_message(quality: u8, head: &[u8]) -> Vec<u8> {
+    match quality {
+        0 => [CONTEXT, head].concat(),
+        _ => [QUALITY_CONTEXT, &[quality], head].concat(),
+    }
+}
 
 /// The id under which the directory lists the nodes that carry the channel of an account.
 pub fn live_id(account: &[u8; 32]) -> BlobId {
@@ -91,6 +106,28 @@ pub struct Head {
     pub film: Option<ContentId>,
 }
 
+/// A place in a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Position {
+    /// The part with this number.
+    #[codec(index = 0)]
+    Part(u32),
+    /// This time of its media, in milliseconds.
+    #[codec(index = 1)]
+    Millis(u32),
+}
+
+/// A head whose parts a super-node has stored. The two numbers are not signed, and only help to find a part.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct PastHead {
+    /// Number of the first stored part that no earlier head covers.
+    pub first: u32,
+    /// Time of the media at which that part begins, in milliseconds.
+    pub millis: u32,
+    /// The signature and the head.
+    pub signed: Vec<u8>,
+}
+
 /// The answer to a [`Film`](crate::wire::Request::Film) or `FilmFile` request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum FilmStatus {
@@ -120,13 +157,27 @@ pub enum HeadError {
 }
 
 impl Head {
-    /// The signature and the head, as they are sent.
+    /// The signature and the head of the first quality, as they are sent.
     pub fn sign(&self, key: &ed25519::Keypair) -> Bytes {
-        let head = self.encode();
-        [key.sign(&[CONTEXT, &head].concat()), head].concat().into()
+        self.sign_quality(0, key)
     }
 
-    /// Checks and decodes a signed head of `channel`, at the time `now_ms`.
+    /// The same for any quality.
+    pub fn sign_quality(&self, quality: u8, key: &ed25519::Keypair) -> Bytes {
+        let head = self.encode();
+        [key.sign(&signed_message(quality, &head)), head].concat().into()
+    }
+
+    /// Checks that it was signed at about the time `now_ms`.
+    ///
+    /// # Errors
+    /// If the two differ by more than [`MAX_AGE`].
+    pub fn check_age(&self, now_ms: u64) -> Result<(), HeadError> {
+        let age = Duration::from_millis(self.time.abs_diff(now_ms));
+        if age > MAX_AGE { Err(HeadError::Time) } else { Ok(()) }
+    }
+
+    /// Checks and decodes a signed head of one quality of `channel`, whatever its age.
     ///
     /// # Errors
     /// See [`HeadError`].
@@ -134,11 +185,11 @@ impl Head {
         signed: &[u8],
         channel: &[u8; 32],
         key: &[u8; 32],
-        now_ms: u64,
+        quality: u8,
     ) -> Result<Self, HeadError> {
         let (signature, mut bytes) = signed.split_at_checked(64).ok_or(HeadError::Invalid)?;
         let key = ed25519::PublicKey::try_from_bytes(key).map_err(|_| HeadError::Signature)?;
-        if !key.verify(&[CONTEXT, bytes].concat(), signature) {
+        if !key.verify(&signed_message(quality, bytes), signature) {
             return Err(HeadError::Signature);
         }
         let head = Self::decode_all(&mut bytes).map_err(|_| HeadError::Invalid)?;
@@ -148,13 +199,7 @@ impl Head {
             && head.gops <= head.first
             && head.first < u32::MAX / 2
             && head.blobs_from(0).all(|blob| (1..=MAX_BLOB_LEN).contains(&blob.len));
-        match is_valid {
-            false => Err(HeadError::Invalid),
-            true if Duration::from_millis(head.time.abs_diff(now_ms)) > MAX_AGE => {
-                Err(HeadError::Time)
-            }
-            true => Ok(head),
-        }
+        if is_valid { Ok(head) } else { Err(HeadError::Invalid) }
     }
 
     /// Number of the part after its last one.
@@ -166,6 +211,11 @@ impl Head {
     pub fn rate(&self) -> u64 {
         let sum = |of: fn(&PartEntry) -> u64| self.parts.iter().map(of).sum::<u64>();
         sum(|it| it.shard.len.into()) * 1000 / sum(|it| it.millis.into()).max(1)
+    }
+
+    /// The part with this number, if it lists that.
+    pub fn part(&self, number: u32) -> Option<ShardEntry> {
+        self.parts.get(number.checked_sub(self.first)? as usize).map(|part| part.shard)
     }
 
     /// Its parts from the number `start` on, with their numbers.
@@ -204,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_byte_or_wrong_time_is_refused() {
+    fn changed_byte_wrong_time_or_other_quality_is_refused() {
         let (key, shard) = (ed25519::Keypair::generate(), entry_of(b"part"));
         let head = Head {
             version: VERSION,
@@ -218,23 +268,29 @@ mod tests {
             parts: vec![PartEntry { shard, millis: 600, is_key: true }; MAX_PARTS],
             film: Some(ContentId(BlobId([2; 32]))),
         };
-        let verify =
-            |signed: &[u8], now| Head::verify(signed, &[1; 32], &key.public().to_bytes(), now);
+        let verify = |signed: &[u8], quality| {
+            Head::verify(signed, &[1; 32], &key.public().to_bytes(), quality)
+        };
         let signed = head.sign(&key);
         assert!(signed.len() as u64 <= MAX_HEAD_LEN);
-        assert_eq!(verify(&signed, 160_000).as_ref(), Ok(&head));
-        assert_eq!(
-            [verify(&signed, 160_001), verify(&signed, 39_999)],
-            [const { Err(HeadError::Time) }; 2]
-        );
+        assert_eq!(head.check_age(160_000), Ok(()));
+        assert_eq!([160_001, 39_999].map(|now| head.check_age(now)), [Err(HeadError::Time); 2]);
+
+        for quality in 0..=MAX_FURTHER_QUALITIES {
+            let signed = head.sign_quality(quality, &key);
+            assert_eq!(verify(&signed, quality).as_ref(), Ok(&head));
+            let accepted =
+                (0..=MAX_FURTHER_QUALITIES).filter(|other| verify(&signed, *other).is_ok());
+            assert_eq!(accepted.count(), 1);
+        }
         for at in (0..signed.len()).step_by(29) {
             let mut changed = signed.to_vec();
             changed[at] ^= 1;
-            assert_eq!(verify(&changed, 100_000), Err(HeadError::Signature));
+            assert_eq!(verify(&changed, 0), Err(HeadError::Signature));
         }
         for invalid in [Head { channel: [2; 32], ..head.clone() }, Head { first: u32::MAX, ..head }]
         {
-            assert_eq!(verify(&invalid.sign(&key), 100_000), Err(HeadError::Invalid));
+            assert_eq!(verify(&invalid.sign(&key), 0), Err(HeadError::Invalid));
         }
     }
 }

@@ -1,30 +1,37 @@
 //! The state of a channel that its task shares with viewers and followers.
 
-use super::{HEAD_WAIT, StreamStatus, Window, archive::Archive};
-use crate::{
-    catalogue::Channel,
-    error::Refusal,
-    quota::{ClientId, Slot},
-    store::Blob,
-    sync::lock,
+use super::{
+    HEAD_WAIT, StreamStatus, Window, archive::Archive, parents::ParentError, past::PastState,
 };
+use crate::{catalogue::Channel, error::Refusal, store::Blob, sync::lock, upstream::Link};
+use futures::future::OptionFuture;
 use nsn_base::clock::unix_ms;
-use nsn_live::{audience::Audience, follower::Follower, hls::Description};
+use nsn_live::{
+    audience::Audience,
+    ladder::{Ladder, MAX_QUALITIES},
+};
 use quinn::Connection;
 use std::{
-    hash::Hash,
     sync::{Arc, Mutex},
     time::Instant,
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 /// A channel that this node carries or waits for.
 pub(super) struct SharedChannel {
-    /// Receivers are woken when the window or the refusal changes.
+    /// Receivers are woken when a window, the availability of a quality or the refusal changes.
     pub(super) state: watch::Sender<State>,
     /// The connection of the sender, on its super-node.
     pub(super) sender: watch::Sender<Option<Connection>>,
+    /// The link to the node or the sender that it follows.
+    pub(super) parent: watch::Sender<Option<Link>>,
+    /// Notified when that has sent wrong bytes.
+    pub(super) parent_fault: Notify,
+    pub(super) past: PastState,
     pub(super) audience: Mutex<Audience>,
     pub(super) archive: Archive,
     /// Cancelled after `state.refusal` was set.
@@ -33,30 +40,37 @@ pub(super) struct SharedChannel {
 
 pub(super) struct State {
     pub(super) channel: Arc<Channel>,
-    pub(super) follower: Follower,
-    /// Keeps the blobs of the window in memory. The first is the init segment.
-    pub(super) blobs: Vec<Arc<Blob>>,
+    pub(super) ladder: Ladder,
+    /// Keeps the blobs of each window in memory. The first is the init segment.
+    pub(super) blobs: [Vec<Arc<Blob>>; MAX_QUALITIES],
     /// Why this node no longer carries the channel.
     pub(super) refusal: Option<Refusal>,
 }
 
 impl State {
-    pub(super) fn window(&self) -> Option<&Arc<Window>> {
-        self.follower.window().filter(|_| self.refusal.is_none())
+    pub(super) fn window(&self, quality: u8) -> Option<&Arc<Window>> {
+        self.ladder.window(quality).filter(|_| self.refusal.is_none())
+    }
+
+    pub(super) fn window_after(&self, quality: u8, after: u64) -> Option<Arc<Window>> {
+        self.window(quality).filter(|window| window.head.time > after).cloned()
     }
 }
 
 impl SharedChannel {
     pub(super) fn new(channel: Arc<Channel>, bytes_per_second: u64) -> Self {
-        let follower = Follower::new(bytes_per_second, Instant::now());
+        let ladder = Ladder::new(bytes_per_second, Instant::now());
         Self {
             state: watch::Sender::new(State {
                 channel,
-                follower,
-                blobs: Vec::new(),
+                ladder,
+                blobs: Default::default(),
                 refusal: None,
             }),
             sender: watch::Sender::new(None),
+            parent: watch::Sender::new(None),
+            parent_fault: Notify::new(),
+            past: PastState::default(),
             audience: Mutex::new(Audience::new(Instant::now())),
             archive: Archive::default(),
             closed: CancellationToken::new(),
@@ -67,8 +81,13 @@ impl SharedChannel {
         Arc::clone(&self.state.borrow().channel)
     }
 
+    /// The window of the first quality.
     pub(super) fn window(&self) -> Option<Arc<Window>> {
-        self.state.borrow().window().cloned()
+        self.window_of(0)
+    }
+
+    pub(super) fn window_of(&self, quality: u8) -> Option<Arc<Window>> {
+        self.state.borrow().window(quality).cloned()
     }
 
     pub(super) fn has_sender(&self) -> bool {
@@ -79,79 +98,53 @@ impl SharedChannel {
         let window = self.window()?;
         let channel = self.channel();
         let viewers = lock(&self.audience).count();
-        Some(StreamStatus::new(&window, &channel.address, &channel.name, viewers, unix_ms()))
+        let qualities = self.state.borrow().ladder.qualities();
+        let status =
+            StreamStatus::new(&window, &channel.address, &channel.name, viewers, unix_ms());
+        Some(StreamStatus { qualities, ..status })
     }
 
-    /// The window as soon as its head is later than the time `after`; `None` after [`HEAD_WAIT`].
-    pub(super) async fn window_after(&self, after: u64) -> Result<Option<Arc<Window>>, Refusal> {
-        let has_answer = |state: &State| {
-            state.refusal.is_some() || state.window().is_some_and(|window| window.head.time > after)
-        };
+    /// The window of a quality as soon as its head is later than the time `after`; `None` after [`HEAD_WAIT`].
+    pub(super) async fn window_after(
+        &self,
+        quality: u8,
+        after: u64,
+    ) -> Result<Option<Arc<Window>>, Refusal> {
+        let found = self.find(|state| state.window_after(quality, after));
+        timeout(HEAD_WAIT, found).await.ok().transpose()
+    }
+
+    /// Waits until `select` finds something in the state. Fails when the channel is closed.
+    pub(super) async fn find<T>(&self, select: impl Fn(&State) -> Option<T>) -> Result<T, Refusal> {
+        let outcome = |state: &State| state.refusal.map(Err).or_else(|| select(state).map(Ok));
         let mut states = self.state.subscribe();
-        let Ok(Ok(state)) = timeout(HEAD_WAIT, states.wait_for(has_answer)).await else {
-            return Ok(None);
-        };
-        state.refusal.map_or(Ok(state.window().cloned()), Err)
-    }
-}
-
-/// A request for a channel, which is carried until this is dropped. By itself it does not count as a viewer.
-pub struct Viewer {
-    shared: Arc<SharedChannel>,
-    client: ClientId,
-    is_counted: bool,
-    _slot: Slot,
-}
-
-impl Viewer {
-    pub(super) fn new(shared: Arc<SharedChannel>, client: ClientId, slot: Slot) -> Self {
-        lock(&shared.audience).begin_request();
-        Self { shared, client, is_counted: false, _slot: slot }
-    }
-
-    /// Counts it as a viewer until it is dropped.
-    pub fn count_while_open(&mut self) {
-        if !std::mem::replace(&mut self.is_counted, true) {
-            lock(&self.shared.audience).join();
+        loop {
+            let found = outcome(&states.borrow_and_update());
+            if let Some(result) = found {
+                return result;
+            }
+            states.changed().await.map_err(|_| Refusal::ShuttingDown)?;
         }
     }
 
-    /// Counts its player as a viewer for some seconds. `player` distinguishes those at one address.
-    pub fn count_poll(&self, player: impl Hash) {
-        lock(&self.shared.audience).on_poll(self.client, player, Instant::now());
+    /// Lets a relay leave its parent if this error shows wrong bytes.
+    pub(super) fn on_parent_error(&self, error: &ParentError) {
+        if error.is_corrupt() {
+            self.parent_fault.notify_waiters();
+        }
     }
 
-    /// The tracks of the stream.
-    pub fn description(&self) -> Description {
-        let blobs = self.shared.state.borrow().blobs.clone();
-        Description::read(blobs.iter().map(|blob| -> &[u8] { blob.bytes() }))
-    }
-
-    /// What this node holds of the stream; `None` without one.
-    pub fn window(&self) -> Option<Arc<Window>> {
-        self.shared.window()
-    }
-
-    /// The status of that stream.
-    pub fn status(&self) -> Option<StreamStatus> {
-        self.shared.status()
-    }
-
-    /// The window as soon as its head is later than the time `after`; `None` after [`HEAD_WAIT`].
-    ///
-    /// # Errors
-    /// If this node no longer carries the channel.
-    pub async fn window_after(&self, after: u64) -> Result<Option<Arc<Window>>, Refusal> {
-        self.shared.window_after(after).await
-    }
-}
-
-impl Drop for Viewer {
-    fn drop(&mut self) {
-        let mut audience = lock(&self.shared.audience);
-        audience.end_request(Instant::now());
-        if self.is_counted {
-            audience.leave();
+    /// Runs `work` with the link to the parent. Waits for a parent, and begins again if that changes.
+    pub(super) async fn with_parent<F: Future>(&self, work: impl Fn(Link) -> F) -> F::Output {
+        let mut parents = self.parent.subscribe();
+        loop {
+            let link = parents.borrow_and_update().clone();
+            let working = OptionFuture::from(link.map(&work).map(Box::pin));
+            tokio::select! {
+                biased;
+                _ = parents.changed() => {}
+                Some(output) = working => return output,
+            }
         }
     }
 }

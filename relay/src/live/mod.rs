@@ -7,24 +7,31 @@
 //!
 //! Each channel has one task. It asks its parent for the next signed head, fetches the new parts
 //! once, and then replaces the channel's [`Window`], which wakes viewers and followers. These read the parts
-//! from memory as ordinary blobs, under the limits of the server. The decisions are in [`nsn_live`].
+//! from memory as ordinary blobs, under the limits of the server. It does the same for each further
+//! quality. Older parts are fetched on request, see [`Past`]. The decisions are in [`nsn_live`].
 
 mod archive;
 mod channel;
 mod parents;
+mod past;
+mod stored;
 mod task;
+mod viewer;
 
 pub(crate) use archive::FilmRequest;
-pub use channel::Viewer;
 pub(crate) use nsn_live::audience::Applicant;
 pub use nsn_live::{
     hls,
+    past::SpanQuery,
     status::{Event, StreamStatus},
     window::Window,
 };
 pub use nsn_shard::live::*;
+pub use past::{PartGuard, Past};
+pub use viewer::Viewer;
 
 use crate::{
+    cache::Cache,
     catalogue::{Catalogue, Channel},
     content::BlobId,
     deny::DenyList,
@@ -34,7 +41,7 @@ use crate::{
     quota::{ClientId, Slots},
     store::{Blob, Origin},
     sync::lock,
-    upstream::{Connector, Link, Source},
+    upstream::{Connector, Link, MemoryBudget, Source},
     wire::Code,
 };
 use channel::SharedChannel;
@@ -62,6 +69,9 @@ const MAX_OFFLINE: usize = 64;
 /// Maximum concurrent reads of the chain for requests.
 const MAX_READERS: usize = 4;
 
+/// Maximum bytes of old parts that are being fetched or written to the cache.
+const PAST_MEMORY: u64 = 32 * 1024 * 1024;
+
 /// Settings of live streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -76,12 +86,12 @@ pub struct Config {
     /// memory; 0 for none. Default: 16.
     pub channels: usize,
     /// Maximum number of relays that get a stream from this node. Each relay uses as much upload
-    /// bandwidth as the stream's bit rate. Default: 32.
+    /// bandwidth as all qualities of the stream together. Default: 32.
     pub followers: usize,
     /// Maximum number of HTTP requests that play a stream or wait for it. Default: 8,192.
     pub waiting: usize,
-    /// Maximum average rate of a stream, in bytes per second. Default: 1,250,000, which is
-    /// 10 Mbit/s.
+    /// Maximum average rate of a stream with all its qualities, in bytes per second. Default:
+    /// 1,250,000, which is 10 Mbit/s.
     pub bytes_per_second: u64,
 }
 
@@ -108,6 +118,8 @@ pub(crate) struct Deps {
     pub(crate) super_nodes: Vec<Source>,
     pub(crate) local_peer: PeerId,
     pub(crate) origin: Option<Arc<Origin>>,
+    /// Keeps the old parts that viewers rewind to.
+    pub(crate) cache: Option<Arc<Cache>>,
     pub(crate) deny: DenyList,
     /// Signals the announcer that there is a new stream or film.
     pub(crate) published: Arc<Notify>,
@@ -122,8 +134,9 @@ pub struct Live {
     /// The accounts of `config.accept`.
     accepted: Vec<[u8; 32]>,
     channels: Mutex<HashMap<[u8; 32], Arc<SharedChannel>>>,
-    /// The blobs of all windows.
+    /// The blobs of all windows, and old parts on their way into the cache.
     blobs: Mutex<HashMap<BlobId, Weak<Blob>>>,
+    past_memory: MemoryBudget,
     waiting: Slots,
     readers: Semaphore,
     health: Mutex<Health>,
@@ -145,6 +158,7 @@ impl Live {
             accepted: config.accept.iter().filter_map(parse).collect(),
             channels: Mutex::default(),
             blobs: Mutex::default(),
+            past_memory: MemoryBudget::new(PAST_MEMORY),
             waiting: Slots::new(config.waiting, Refusal::Waiting, Refusal::SourceRequests),
             readers: Semaphore::new(MAX_READERS),
             health: Mutex::default(),
@@ -239,7 +253,7 @@ impl Live {
         {
             return Err(self.full(Refusal::Channels));
         }
-        Ok(Viewer::new(self.carry(&mut channels, channel), client, slot))
+        Ok(Viewer::new(Arc::clone(self), self.carry(&mut channels, channel), client, slot))
     }
 
     /// Lets the sender at the other end of `connection` replace an earlier one. `peer` must be the channel's
@@ -280,7 +294,7 @@ impl Live {
         request: FilmRequest,
         connection: &Connection,
     ) -> Result<FilmStatus, Refusal> {
-        let shared = lock(&self.channels).get(account).cloned().ok_or(Refusal::NotFound)?;
+        let shared = self.carried(account)?;
         if shared.sender.borrow().as_ref().map(Connection::stable_id)
             != Some(connection.stable_id())
         {
@@ -302,13 +316,36 @@ impl Live {
         after: u64,
         applicant: Applicant,
     ) -> Result<Option<Arc<Window>>, Refusal> {
-        let shared = lock(&self.channels).get(&account).cloned().ok_or(Refusal::NotFound)?;
+        let shared = self.carried(&account)?;
         let takes_followers = shared.window().ok_or(Refusal::NotFound)?.takes_followers();
         let places = if takes_followers { self.config.followers } else { 0 };
         if !lock(&shared.audience).admit(applicant, places, Instant::now()) {
             return Err(Refusal::Followers);
         }
-        shared.window_after(after).await
+        shared.window_after(0, after).await
+    }
+
+    /// The same for `FollowQuality`. It passes on a paused quality too, whose init segment the past needs.
+    pub(crate) async fn follow_quality(
+        &self,
+        account: [u8; 32],
+        quality: u8,
+        after: u64,
+    ) -> Result<Option<Arc<Window>>, Refusal> {
+        // The first quality is only for relays with a place.
+        if quality == 0 {
+            return Err(Refusal::NotFound);
+        }
+        self.carried(&account)?.window_after(quality, after).await
+    }
+
+    /// The past of a channel that this node carries.
+    pub(crate) fn past(self: &Arc<Self>, account: &[u8; 32]) -> Result<Past, Refusal> {
+        Ok(Past { live: Arc::clone(self), shared: self.carried(account)? })
+    }
+
+    fn carried(&self, account: &[u8; 32]) -> Result<Arc<SharedChannel>, Refusal> {
+        lock(&self.channels).get(account).cloned().ok_or(Refusal::NotFound)
     }
 
     /// Some of the relays that follow a channel here, for a relay that finds no place.

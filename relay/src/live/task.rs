@@ -1,21 +1,22 @@
-//! The task of a channel: does what its [`Follower`] says, and ends when the channel is unwanted or withheld.
+//! The task of a channel: does what its [`Ladder`] says, and ends when the channel is unwanted or withheld.
 //!
-//! [`Follower`]: nsn_live::follower::Follower
+//! [`Ladder`]: nsn_live::ladder::Ladder
 
 use super::{
-    Event, Live, StreamStatus,
+    Event, Live, MAX_FURTHER_QUALITIES, Past, StreamStatus,
     channel::{SharedChannel, State},
-    parents::{Parent, ParentError},
+    parents::{BlobKind, HeadQuery, Parent, ParentError},
 };
 use crate::{
     content::manifest::ShardEntry, error::Refusal, sync::lock, transport::Windows, upstream::Link,
     wire::Code,
 };
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use nsn_base::clock::unix_ms;
 use nsn_live::{
     Now,
     follower::{LeaveReason, Received, Step},
+    ladder::Availability,
     parents::Parents,
 };
 use quinn::{Connection, VarInt};
@@ -33,6 +34,33 @@ const CHAIN_INTERVAL: Duration = Duration::from_millis(500);
 /// Parts that are requested at a time.
 const PARALLEL: usize = 4;
 
+/// Pause after a failure of a further quality.
+const QUALITY_RETRY: Duration = Duration::from_millis(250);
+
+/// Pause between two searches for a parent with qualities and rewinding.
+const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the viewers of a quality wait on.
+#[derive(PartialEq, Eq)]
+struct Revision {
+    head_time: Option<u64>,
+    availability: Availability,
+}
+
+impl Revision {
+    fn of_all(state: &State) -> Vec<Self> {
+        let revisions = (0..=MAX_FURTHER_QUALITIES).map(|quality| Self {
+            head_time: state.window(quality).map(|window| window.head.time),
+            availability: state.ladder.availability(quality),
+        });
+        revisions.collect()
+    }
+}
+
+fn now() -> Now {
+    Now { instant: Instant::now(), unix_ms: unix_ms() }
+}
+
 pub(super) struct ChannelTask {
     pub(super) live: Arc<Live>,
     pub(super) shared: Arc<SharedChannel>,
@@ -41,7 +69,15 @@ pub(super) struct ChannelTask {
 impl ChannelTask {
     pub(super) async fn run(self) {
         let archive = &self.shared.archive;
-        tokio::join!(self.supervise(), self.follow(), archive.run(&self.live, &self.shared));
+        let past = Past { live: Arc::clone(&self.live), shared: Arc::clone(&self.shared) };
+        let qualities = (1..=MAX_FURTHER_QUALITIES).map(|quality| self.follow_quality(quality));
+        tokio::join!(
+            self.supervise(),
+            self.follow(),
+            join_all(qualities),
+            archive.run(&self.live, &self.shared),
+            past.run(),
+        );
         archive.discard_all().await;
     }
 
@@ -72,13 +108,20 @@ impl ChannelTask {
     /// Follows one parent after the other. Never returns.
     async fn follow_parents(&self, parents: &mut Parents) {
         loop {
-            let channel = self.shared.channel();
-            let search = parents.search(self.live.deps.local_peer, &self.live.deps.super_nodes);
-            if let Some(parent) = self.live.find_parent(search, &channel, self.after()).await {
+            let mut next = self.search(parents, None).await;
+            while let Some(parent) = next.take() {
                 let source = parent.source.clone();
-                let reason = self.follow_parent(parent).await;
-                tracing::debug!(target: "nsn::shards", channel = channel.address, parent = %source.peer, %reason, "parent of a live stream left");
+                let link = parent.link.clone();
+                let reason = tokio::select! {
+                    reason = Box::pin(self.follow_parent(parent)) => reason,
+                    newer = Box::pin(self.find_upgrade(parents, &link)) => {
+                        next = Some(newer);
+                        continue;
+                    }
+                };
+                tracing::debug!(target: "nsn::shards", channel = self.shared.channel().address, parent = %source.peer, %reason, "parent of a live stream left");
 
+                self.shared.parent.send_replace(None);
                 parents.on_left(source, reason);
                 if reason == LeaveReason::NoRoom {
                     self.close(self.live.full(Refusal::Channels));
@@ -88,25 +131,56 @@ impl ChannelTask {
         }
     }
 
+    async fn search(&self, parents: &mut Parents, upgrade_depth: Option<u8>) -> Option<Parent> {
+        let mut search = parents.search(self.live.deps.local_peer, &self.live.deps.super_nodes);
+        search.upgrade_depth = upgrade_depth;
+        self.live.find_parent(search, &self.shared.channel(), self.after(0)).await
+    }
+
+    /// Finds a parent with qualities and rewinding. Never returns if the one at `link` has them.
+    async fn find_upgrade(&self, parents: &mut Parents, link: &Link) -> Parent {
+        let useful_depth = |state: &State| {
+            state
+                .window(0)
+                .filter(|window| Parents::is_upgrade_useful(window))
+                .map(|window| window.depth)
+        };
+        while let Ok(depth) = self.shared.find(useful_depth).await
+            && self.live.is_outdated(link, &self.shared.channel()).await
+        {
+            if let Some(parent) = self.search(parents, Some(depth)).await {
+                return parent;
+            }
+            sleep(UPGRADE_INTERVAL).await;
+        }
+        pending().await
+    }
+
     /// Follows a parent until that fails. A link over the overlay is replaced as soon as QUIC works: one lost
     /// handshake leads there, and on a lossy line it carries too little for a stream.
     async fn follow_parent(&self, Parent { source, link, mut received }: Parent) -> LeaveReason {
         let quic = OnceLock::new();
         let dialling = async {
             if let (Link::Overlay(_), Some(connector)) = (&link, &self.live.deps.connector) {
-                let _ = quic.set(connector.wait_for_quic(&source).await);
+                let link = connector.wait_for_quic(&source).await;
+                self.shared.parent.send_replace(Some(link.clone()));
+                let _ = quic.set(link);
             }
             pending().await
         };
 
-        self.update(|state| state.follower.on_parent(false));
+        self.update(|state| state.ladder.on_parent(false));
+        self.shared.parent.send_replace(Some(link.clone()));
         let following = async {
             loop {
                 let link = quic.get().unwrap_or(&link);
-                if let Err(reason) = self.take(link, received).await {
+                // During the search for an upgrade, the earlier parent may have sent newer heads.
+                if received.head.time > self.after(0)
+                    && let Err(reason) = self.take(link, 0, received).await
+                {
                     return reason;
                 }
-                received = match self.next_head(link).await {
+                received = match self.next_head(link, 0).await {
                     Ok(next) => next,
                     Err(ParentError::Left(reason)) => return reason,
                     Err(ParentError::Exchange(_)) => return LeaveReason::Silent,
@@ -116,7 +190,38 @@ impl ChannelTask {
 
         tokio::select! {
             reason = following => reason,
+            () = self.shared.parent_fault.notified() => LeaveReason::Undelivered,
             never = dialling => never,
+        }
+    }
+
+    /// Follows a further quality at the parent of the first one, whenever the show lists it.
+    async fn follow_quality(&self, quality: u8) {
+        let closed = &self.shared.closed;
+        while self.shared.find(|state| state.ladder.is_listed(quality).then_some(())).await.is_ok()
+        {
+            let advancing = self.shared.with_parent(|link| self.advance_quality(link, quality));
+            closed.run_until_cancelled(advancing).await;
+
+            // Not cancelled, since it writes to the origin.
+            if let Some(window) = self.shared.window_of(quality).filter(|window| window.depth == 1)
+            {
+                self.shared.archive.store_parts(&self.live, quality, &window).await;
+            }
+        }
+    }
+
+    /// Takes the next head of a further quality, or pauses after a failure.
+    async fn advance_quality(&self, link: Link, quality: u8) {
+        let is_taken = match self.next_head(&link, quality).await {
+            Ok(received) => self.take(&link, quality, received).await.is_ok(),
+            // Only another parent can help.
+            Err(error) if error.is_unknown_request() => pending().await,
+            Err(_) => false,
+        };
+
+        if !is_taken {
+            sleep(QUALITY_RETRY).await;
         }
     }
 
@@ -128,9 +233,10 @@ impl ChannelTask {
         let archive = &self.shared.archive;
         tracing::info!(target: "nsn::shards", channel = channel.address, "sender of a live stream connected");
 
-        self.update(|state| state.follower.on_parent(true));
+        self.update(|state| state.ladder.on_parent(true));
+        self.shared.parent.send_replace(Some(link.clone()));
         let (code, reason) = loop {
-            let received = match self.next_head(&link).await {
+            let received = match self.next_head(&link, 0).await {
                 Ok(received) => received,
                 Err(error) => break (Code::Ok, error.to_string()),
             };
@@ -143,15 +249,16 @@ impl ChannelTask {
             {
                 break (Code::Internal, error.to_string());
             }
-            if let Err(reason) = self.take(&link, received).await {
+            if let Err(reason) = self.take(&link, 0, received).await {
                 break (Code::Ok, reason.to_string());
             }
             if let Some(window) = self.shared.window() {
-                archive.store_parts(&self.live, &window).await;
+                archive.store_parts(&self.live, 0, &window).await;
             }
         };
 
         tracing::info!(target: "nsn::shards", channel = channel.address, %reason, "sender of a live stream disconnected");
+        self.shared.parent.send_replace(None);
         connection.close(code.into(), reason.as_bytes());
     }
 
@@ -166,27 +273,28 @@ impl ChannelTask {
         origin.is_indexed()
     }
 
-    fn after(&self) -> u64 {
-        self.shared.state.borrow().follower.after()
+    fn after(&self, quality: u8) -> u64 {
+        self.shared.state.borrow().ladder.after(quality)
     }
 
-    async fn next_head(&self, link: &Link) -> Result<Received, ParentError> {
-        let viewers = lock(&self.shared.audience).count();
-        self.live.request_head(link, &self.shared.channel(), self.after(), Some(viewers)).await
+    async fn next_head(&self, link: &Link, quality: u8) -> Result<Received, ParentError> {
+        let viewers = Some(lock(&self.shared.audience).count());
+        let query = HeadQuery { quality, after: self.after(quality), viewers };
+        self.live.request_head(link, &self.shared.channel(), query).await
     }
 
     /// Does the steps that follow from a head, until the next one is due.
-    async fn take(&self, link: &Link, received: Received) -> Result<(), LeaveReason> {
+    async fn take(&self, link: &Link, quality: u8, received: Received) -> Result<(), LeaveReason> {
         let has_room = self.shared.window().is_some() || self.live.has_room();
         let mut step =
-            self.update(|state| state.follower.on_head(received, has_room, Instant::now()));
+            self.update(|state| state.ladder.on_head(quality, received, has_room, Instant::now()));
         loop {
             match step {
                 Some(Step::Fetch { blobs, not_before }) => {
                     if let Some(time) = not_before {
                         sleep_until(time.into()).await;
                     }
-                    step = self.fetch(link, blobs).await;
+                    step = self.fetch(link, quality, blobs).await;
                 }
                 Some(Step::Leave(reason)) => return Err(reason),
                 Some(Step::RequestHead) | None => return Ok(()),
@@ -194,34 +302,49 @@ impl ChannelTask {
         }
     }
 
-    async fn fetch(&self, link: &Link, entries: Vec<ShardEntry>) -> Option<Step> {
-        let blobs =
-            stream::iter(entries).map(|entry| self.live.hold(link, entry)).buffered(PARALLEL);
-        let fetched: Result<Vec<_>, _> = blobs.try_collect().await;
-
-        let now = Now { instant: Instant::now(), unix_ms: unix_ms() };
-        self.update(|state| match fetched {
-            Ok(blobs) => {
-                state.blobs = blobs;
-                let init_segment = state.blobs.first().map_or(&[][..], |blob| blob.bytes());
-                state.follower.on_fetched(init_segment, now)
+    async fn fetch(&self, link: &Link, quality: u8, entries: Vec<ShardEntry>) -> Option<Step> {
+        let kind = match quality {
+            0 => BlobKind::Ordinary,
+            _ => BlobKind::Quality(self.shared.channel().account),
+        };
+        let holding = stream::iter(entries).map(|entry| self.live.hold(link, entry, kind));
+        let blobs: Vec<_> = match holding.buffered(PARALLEL).try_collect().await {
+            Ok(blobs) => blobs,
+            Err(error) => {
+                self.shared.on_parent_error(&error);
+                let is_not_found = error.is_not_found();
+                return self.update(|state| {
+                    state.ladder.on_fetch_failed(quality, is_not_found, Instant::now())
+                });
             }
-            Err(error) => state.follower.on_fetch_failed(error.is_not_found(), now.instant),
+        };
+
+        self.shared.find(|state| (!state.ladder.is_ahead(quality)).then_some(())).await.ok()?;
+        self.update(|state| {
+            let init_segment = blobs.first().map_or(&[][..], |blob| blob.bytes());
+            let step = state.ladder.on_fetched(quality, init_segment, now());
+            if let Some(held) = state.blobs.get_mut(usize::from(quality)) {
+                *held = blobs;
+            }
+            step
         })
     }
 
-    /// Changes the state, wakes viewers if the window is new, and reports events. `None` if the channel is closed.
+    /// Changes the state, wakes viewers if that concerns them, and reports events. `None` if the channel is closed.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> Option<T> {
         let before = self.shared.status();
         let mut result = None;
         self.shared.state.send_if_modified(|state| {
-            let time = |state: &State| state.window().map(|window| window.head.time);
-            let earlier = time(state);
+            let earlier = Revision::of_all(state);
             result = state.refusal.is_none().then(|| change(state));
-            if earlier.is_some() && state.window().is_none() {
-                state.blobs.clear();
+            let later = Revision::of_all(state);
+
+            for ((blobs, earlier), later) in state.blobs.iter_mut().zip(&earlier).zip(&later) {
+                if earlier.head_time.is_some() && later.head_time.is_none() {
+                    blobs.clear();
+                }
             }
-            time(state) != earlier || state.refusal.is_some()
+            later != earlier || state.refusal.is_some()
         });
 
         let after = self.shared.status();
@@ -260,7 +383,7 @@ impl ChannelTask {
         };
         let here = async {
             while !self.live.deps.deny.has_account(&account) {
-                self.update(|state| state.follower.expire(unix_ms()));
+                self.update(|state| state.ladder.on_tick(now()));
                 if self.remove_if_unwanted(&account) {
                     return Refusal::NotFound;
                 }

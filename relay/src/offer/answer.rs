@@ -20,6 +20,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// way give up a response that has to wait for others.
 const RAW_PRIORITY: i32 = -1;
 
+/// Priority of the further qualities of a live stream, which a slow uplink drops first.
+const QUALITY_PRIORITY: i32 = RAW_PRIORITY - 1;
+
 /// A response that is ready to be sent.
 struct Reply {
     header: Response,
@@ -54,7 +57,10 @@ impl Reply {
                 let blob = answers.answer(request).await.ok_or(Code::NotFound)?;
                 Self::verified(&blob, range).ok_or(Code::Range)
             }
-            Request::Get { range: None, .. } | Request::Follow { .. } => {
+            Request::Get { range: None, .. }
+            | Request::Follow { .. }
+            | Request::FollowQuality { .. }
+            | Request::Part { .. } => {
                 Ok(Self::raw(&answers.answer(request).await.ok_or(Code::NotFound)?))
             }
             _ => Err(Code::BadRequest),
@@ -122,6 +128,8 @@ async fn answer(send: SendStream, mut receive: RecvStream, answers: Arc<dyn Answ
             Encoding::Raw => RAW_PRIORITY,
             Encoding::Verified => priority_in_order(send.id()),
         });
+    } else if matches!(request, Request::Part { .. }) {
+        let _ = send.set_priority(QUALITY_PRIORITY);
     }
 
     let reply = Reply::to(request, &*answers).await.unwrap_or_else(Reply::refusal);

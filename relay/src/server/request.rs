@@ -1,5 +1,7 @@
 //! One request: reads it, looks up the blob and sends the response.
 
+mod live;
+
 use super::{
     LOG_PREFIX_SPAN, Shared,
     access::End,
@@ -11,18 +13,17 @@ use crate::{
     body::{Body, BodyEncoder},
     content::{BlobId, ContentId},
     error::Refusal,
-    live::{Applicant, FilmRequest},
+    live::{FilmRequest, SpanQuery},
     lookup::LookupHit,
     quota::Slot,
     wire::{
-        self, Busy, Code, MAX_HAS, ReadFrameError, RequestReceiver, Response, ResponseSender,
+        self, Code, MAX_HAS, ReadFrameError, RequestReceiver, Response, ResponseSender,
         ServiceStatus, read_frame,
     },
 };
 use bytes::Bytes;
 use codec::Encode;
-use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
-use nsn_base::clock::unix_ms;
+use libp2p::PeerId;
 use quinn::Connection;
 use std::{sync::Arc, time::Instant};
 use tokio::time::timeout;
@@ -143,6 +144,7 @@ impl RequestHandler {
         match request {
             wire::Request::Get { .. }
             | wire::Request::GetAs { .. }
+            | wire::Request::Part { .. }
             | wire::Request::Has { .. }
             | wire::Request::Kept { .. }
                 if self.shared.is_withholding() =>
@@ -203,22 +205,22 @@ impl RequestHandler {
             wire::Request::Follow { channel, after, viewers } => {
                 self.follow(channel, after, viewers).await
             }
-            wire::Request::Live { channel } => {
-                let connection = self.connection.clone().ok_or(Refusal::NotAssigned)?;
-                let rate =
-                    self.shared.lookup.live.accept(channel, self.viewer.peer, &connection).await?;
-                // The sender asks for the status each second, so its connection is never idle.
-                Ok(self.send_small((unix_ms(), rate).encode().into()).await)
+            wire::Request::FollowQuality { channel, quality, after } => {
+                self.follow_quality(channel, quality, after).await
             }
+            wire::Request::PastHeads { channel, stream, quality, from } => {
+                Box::pin(self.past_heads(channel, SpanQuery { stream, quality, from })).await
+            }
+            wire::Request::Part { channel, part, is_past } => {
+                Box::pin(self.part(channel, part, is_past)).await
+            }
+            wire::Request::Live { channel } => self.accept_sender(channel).await,
             wire::Request::Film { channel, stream, content, title } => {
-                let status =
-                    self.film(&channel, FilmRequest { stream, content, pieces: None, title })?;
-                Ok(self.send_small(status).await)
+                self.film(channel, FilmRequest { stream, content, pieces: None, title }).await
             }
             wire::Request::FilmFile { channel, stream, content, pieces, title } => {
-                let status = self
-                    .film(&channel, FilmRequest { stream, content, pieces: Some(pieces), title })?;
-                Ok(self.send_small(status).await)
+                self.film(channel, FilmRequest { stream, content, pieces: Some(pieces), title })
+                    .await
             }
             wire::Request::Status => {
                 let status = ServiceStatus {
@@ -230,12 +232,6 @@ impl RequestHandler {
                 Ok(self.send_small(Bytes::from(status.encode())).await)
             }
         }
-    }
-
-    /// The body of the response to a sender that wants its film stored.
-    fn film(&self, channel: &[u8; 32], film: FilmRequest) -> Result<Bytes, Refusal> {
-        let connection = self.connection.as_ref().ok_or(Refusal::NotFound)?;
-        Ok(self.shared.lookup.live.request_film(channel, film, connection)?.encode().into())
     }
 
     /// Accepts a content that the client offers. The request lasts until the content was fetched, so
@@ -258,36 +254,6 @@ impl RequestHandler {
         Ok(sent)
     }
 
-    /// Sends the next head of a live stream. A relay that finds no place learns of others that have one.
-    async fn follow(
-        &mut self,
-        channel: [u8; 32],
-        after: u64,
-        viewers: Option<u32>,
-    ) -> Result<Result<(), SendError>, Refusal> {
-        let (live, peer) = (Arc::clone(&self.shared.lookup.live), self.viewer.peer);
-        let is_bound = self.shared.reputation.score(&peer).is_some();
-        let window = tokio::select! {
-            window = live.follow(channel, after, Applicant { peer, is_bound, viewers }) => window,
-            () = self.reply.wait_cancelled() => return Ok(Err(SendError::Gone)),
-            () = self.shared.draining.cancelled() => Err(Refusal::ShuttingDown),
-        };
-        if matches!(window, Err(Refusal::Followers)) {
-            self.shared.count(Refusal::Followers);
-            let others = live
-                .followers(&channel)
-                .into_iter()
-                .map(|peer| Multiaddr::from(Protocol::P2p(peer)).to_vec());
-            let busy = Some(Busy { retry_after_ms: 0, others: others.collect() });
-            return Ok(self
-                .reply
-                .send(&Response { busy, ..Response::refusal(Code::Busy) }, Bytes::new())
-                .await);
-        }
-        let body = window?.map(|window| window.follow_answer());
-        Ok(self.send_small(body.unwrap_or_default()).await)
-    }
-
     /// `wants_cost`: whether the client asked for the cost.
     async fn get(
         &mut self,
@@ -302,6 +268,16 @@ impl RequestHandler {
             // A viewer that has left stops waiting.
             () = self.reply.wait_cancelled() => return Ok(Err(SendError::Gone)),
         };
+        self.send_blob(hit, request, wants_cost, received_at).await
+    }
+
+    async fn send_blob(
+        &mut self,
+        hit: LookupHit,
+        request: BlobRequest,
+        wants_cost: bool,
+        received_at: Instant,
+    ) -> Result<Result<(), SendError>, Refusal> {
         // `reservation` keeps the memory reserved until all is sent.
         let LookupHit { body, source, held: reservation } = hit;
         if matches!(body, Body::Partial(_)) {

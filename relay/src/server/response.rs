@@ -106,6 +106,13 @@ impl ResponseStream {
         }
     }
 
+    /// Lets the stream go after what is played, and before prefetches.
+    pub(super) fn set_secondary(&self) {
+        if let Some(send) = &self.send {
+            send.set_secondary();
+        }
+    }
+
     /// Whether the viewer may have received the header of a body.
     pub(super) fn is_header_sent(&self) -> bool {
         self.header_sent

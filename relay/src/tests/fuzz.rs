@@ -24,7 +24,7 @@ use libp2p::PeerId;
 use nsn_live::{
     Now,
     film::FilmBuilder,
-    follower::{Follower, Received},
+    follower::{Follower, Received, Signer},
     recorder::{Action, Recorder},
     sender::{first_head, push_part},
 };
@@ -214,16 +214,20 @@ fn any_signed_head_gives_a_window_within_it() {
         let Ok(mutated) = <Head as codec::Decode>::decode(&mut input) else { return };
         let now = Now { instant: std::time::Instant::now(), unix_ms: 1 };
         let mut follower = Follower::new(1000, now.instant);
-        for head in [head.clone(), mutated] {
-            let answer = [&[0][..], &Head { time: 1, ..head }.sign(&key)].concat().into();
+        for next in [head.clone(), mutated] {
+            let answer = [&[0][..], &Head { time: 1, ..next }.sign(&key)].concat().into();
             let live_key = Some(key.public().to_bytes());
-            let Ok(received) = Received::verify(answer, &[1; 32], live_key, 0, 1) else { return };
+            let signer = Signer { account: [1; 32], live_key, quality: 0 };
+            let Ok(received) = Received::verify(answer, &signer, 0, 1) else { return };
             follower.on_head(received, true, now.instant);
             follower.on_fetched(input, now);
 
             let window = follower.window().unwrap();
             assert!(window.start >= window.head.first);
             assert!(window.playlist.media().lines().count() < 200);
+
+            let further = window.playlist.for_quality(&head, head.first, &window.show);
+            assert!(further.media().lines().count() < 200);
         }
     });
 }

@@ -287,7 +287,7 @@ impl Pages {
     ) -> Answer {
         let stream = async {
             let viewer = gateway.watch(&record.address).await.ok()?;
-            timeout(STREAM_WAIT, viewer.window_after(0)).await.ok()?.ok()?;
+            timeout(STREAM_WAIT, viewer.window_after(0, 0)).await.ok()?.ok()?;
             viewer.status()
         };
         let selection =

@@ -149,8 +149,8 @@ fn movable(request: &Request<()>) -> Option<Movable> {
         Route::Content(id, part) => {
             (Subject::Film(FilmRef::Id(id)), is_whole && part.is_none_or(|name| name == PLAYLIST))
         }
-        Route::Live(_, LivePath::Head { .. }) => return None,
-        Route::Live(address, path) => {
+        Route::Live { path: LivePath::Head { .. } | LivePath::PastHead { .. }, .. } => return None,
+        Route::Live { address, path, .. } => {
             (Subject::Channel(address), matches!(path, LivePath::Endless | LivePath::Master))
         }
         Route::Page(Page::Player { film, .. }) => (Subject::Film(film?), true),

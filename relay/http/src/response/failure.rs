@@ -37,6 +37,10 @@ pub(crate) enum Failure {
     NoPart,
     /// The channel has no stream now, or another one.
     NotLive,
+    /// The stream has no such quality, or that has paused.
+    NoQuality,
+    /// The super-node has not stored the stream at this position, or does not pass that on.
+    NoPast,
     /// A list would be incomplete, since the node is loading its index.
     Indexing,
     /// No range is within the content, whose length this is.
@@ -75,6 +79,10 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
             (StatusCode::NOT_FOUND, "this is the id of a shard, not of a content")
         }
         Failure::NoPart => (StatusCode::NOT_FOUND, "the content has no such part"),
+        Failure::NoQuality => {
+            (StatusCode::NOT_FOUND, "this quality of the stream is not available now")
+        }
+        Failure::NoPast => (StatusCode::NOT_FOUND, "the stream cannot be rewound to there"),
         Failure::NotLive => (StatusCode::NOT_FOUND, "the channel is not live now"),
         Failure::Range(_) => {
             (StatusCode::RANGE_NOT_SATISFIABLE, "the range is not within the content")
@@ -87,9 +95,12 @@ pub(crate) fn failure_response(failure: &Failure) -> Response<ResponseBody> {
     };
     let code = match failure {
         Failure::Route(_) | Failure::Method => Code::BadRequest,
-        Failure::NotCached | Failure::NotContent | Failure::NoPart | Failure::NotLive => {
-            Code::NotFound
-        }
+        Failure::NotCached
+        | Failure::NotContent
+        | Failure::NoPart
+        | Failure::NotLive
+        | Failure::NoQuality
+        | Failure::NoPast => Code::NotFound,
         Failure::Range(_) => Code::Range,
         Failure::Indexing => Code::Busy,
         Failure::Internal => Code::Internal,

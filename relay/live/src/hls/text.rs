@@ -1,9 +1,7 @@
-//! The text of a stream's playlists.
+//! The text of a stream's media playlist.
 
-use super::{FULL, MAX, PART_TARGET, Playlist, Segment, TARGET};
+use super::{PART_TARGET, Playlist, Segment, TARGET};
 use chrono::{DateTime, SecondsFormat};
-use nsn_media::segmenter::Description;
-use nsn_shard::live::Head;
 use std::fmt::Write as _;
 
 /// Milliseconds before the end at which low-latency players play: the least that Apple allows.
@@ -13,41 +11,6 @@ const PART_HOLD_BACK: u32 = 3 * PART_TARGET as u32;
 const PARTS_LISTED: u32 = 3 * TARGET * 1000;
 
 impl Playlist {
-    /// The multivariant playlist. It names the stream, so that a player never mixes two.
-    pub fn multivariant(&self, address: &str, head: &Head, tracks: &Description) -> String {
-        let mut text = "#EXTM3U\n".to_owned();
-
-        // Without this tag, video.js loads a key part again and again when its buffer is empty.
-        let has_parts = self.offers_parts(head);
-        if has_parts {
-            text += "#EXT-X-INDEPENDENT-SEGMENTS\n";
-        }
-
-        // Without parts, players begin three target durations before the end, which short segments do not need.
-        let longest = self.complete.iter().map(Segment::millis).max().unwrap_or(MAX);
-        if longest < FULL && !has_parts {
-            let _ =
-                writeln!(text, "#EXT-X-START:TIME-OFFSET=-{}", seconds(longest + TARGET * 1000));
-        }
-
-        // Later segments may have a quarter more.
-        let average = head.rate() * 8;
-        let peak = self.peak_rate.max(average) * 5 / 4;
-        let _ = write!(text, "#EXT-X-STREAM-INF:BANDWIDTH={peak},AVERAGE-BANDWIDTH={average}");
-        if let Some(codecs) = &tracks.codecs {
-            let _ = write!(text, ",CODECS=\"{codecs}\"");
-        }
-        if let Some((width, height)) = tracks.size {
-            let _ = write!(text, ",RESOLUTION={width}x{height}");
-        }
-        if let Some(rate) = tracks.frame_rate {
-            let _ = write!(text, ",FRAME-RATE={rate}.000");
-        }
-
-        let query = if self.is_low_latency && !has_parts { "?parts=0" } else { "" };
-        format!("{text}\n{address}/{}/live.m3u8{query}\n", head.stream)
-    }
-
     /// The media playlist.
     pub fn media(&self) -> String {
         let mut text = self.header();
@@ -75,6 +38,16 @@ impl Playlist {
             let _ = writeln!(text, "#EXT-X-PRELOAD-HINT:TYPE=PART,URI=\"{next}-{next}.mp4\"");
         }
         text
+    }
+
+    /// The line with which the playlist of another quality names the newest part of this one, which is at `uri`.
+    pub fn rendition_report(&self, uri: &str) -> Option<String> {
+        let last = self.segments().next_back().filter(|_| self.is_low_latency)?;
+        let part = last.parts.len() - 1;
+        Some(format!(
+            "#EXT-X-RENDITION-REPORT:URI=\"{uri}\",LAST-MSN={},LAST-PART={part}\n",
+            last.sequence
+        ))
     }
 
     fn header(&self) -> String {
@@ -116,7 +89,7 @@ fn write_parts(text: &mut String, segment: &Segment) {
     }
 }
 
-fn seconds(millis: u32) -> String {
+pub(super) fn seconds(millis: u32) -> String {
     format!("{}.{:03}", millis / 1000, millis % 1000)
 }
 

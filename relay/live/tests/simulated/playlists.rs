@@ -4,7 +4,7 @@
 use crate::world::{STEP, SUPER_NODE, World};
 use chrono::DateTime;
 use nsn_live::{
-    hls::{Description, Directives, Playlist, ReloadError},
+    hls::{Description, Directives, Playlist, ReloadError, Variant, multivariant},
     sender::{first_head, push_part},
     show::Show,
 };
@@ -66,6 +66,10 @@ impl Stream {
 
     fn playlist(&self) -> &Playlist {
         self.playlist.as_ref().unwrap()
+    }
+
+    fn multivariant(&self, head: &Head, tracks: Description) -> String {
+        multivariant(&[Variant { path: "A".into(), playlist: self.playlist(), head, tracks }])
     }
 
     /// Adds a part at the sender only.
@@ -161,7 +165,7 @@ fn check_encoder(keyframes: Vec<u32>, part_target: Option<u16>) {
             "RFC 6.2.1, Apple 8.5"
         );
 
-        let variants = stream.playlist().multivariant("A", &window.head, &Description::default());
+        let variants = stream.multivariant(&window.head, Description::default());
         let parts =
             window.head.parts_from(newest.first).filter(|(number, _)| *number <= newest.last);
         let len: u64 = parts.map(|(_, part)| u64::from(part.shard.len)).sum();
@@ -226,7 +230,7 @@ fn playlists_have_parts_dates_and_tracks() {
         size: Some((640, 360)),
         frame_rate: Some(25),
     };
-    let variants = stream.playlist().multivariant("A", &stream.head, &tracks);
+    let variants = stream.multivariant(&stream.head, tracks);
     assert!(
         variants.ends_with(
             "CODECS=\"avc1.64001e\",RESOLUTION=640x360,FRAME-RATE=25.000\nA/5/live.m3u8\n"
@@ -246,7 +250,7 @@ fn shortened_playlist_has_three_target_durations() {
 #[test]
 fn new_players_get_parts_only_while_segments_begin_with_keyframes() {
     let offers_parts = |stream: &Stream| {
-        let text = stream.playlist().multivariant("A", &stream.head, &Description::default());
+        let text = stream.multivariant(&stream.head, Description::default());
         assert_ne!(
             text.contains("INDEPENDENT-SEGMENTS"),
             text.ends_with("?parts=0\n"),

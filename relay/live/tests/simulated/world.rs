@@ -6,7 +6,7 @@ use nsn_live::{
     Now,
     audience::{Applicant, Audience},
     film::{Film, FilmBuilder},
-    follower::{Follower, LeaveReason, Received, Step},
+    follower::{Follower, LeaveReason, Received, Signer, Step},
     health::Health,
     parents::Parents,
     recorder::{Action, Recorder},
@@ -326,13 +326,8 @@ impl World {
                 && parent.audience.admit(applicant, places, now);
             is_answered.then(|| Bytes::from(answer))?
         };
-        Some(Received::verify(
-            answer,
-            &ACCOUNT,
-            Some(self.live_key),
-            after,
-            self.now_at(number).unix_ms,
-        ))
+        let signer = Signer { account: ACCOUNT, live_key: Some(self.live_key), quality: 0 };
+        Some(Received::verify(answer, &signer, after, self.now_at(number).unix_ms))
     }
 
     fn search(&mut self, number: usize) {

@@ -31,6 +31,22 @@ impl Description {
         let size = movie.of_kind(TrackKind::Video).next().map(|track| track.size);
         Self { codecs: codecs(init_segment), size, frame_rate: fullest.and_then(VideoRun::rate) }
     }
+
+    /// Time at which the first track of a part begins, in milliseconds.
+    pub fn start_millis(init_segment: &[u8], part: &[u8]) -> Option<u32> {
+        let track = find(part.get(..MAX_READ).unwrap_or(part), &[b"moof", b"traf"])?;
+        let mut header = Fields(find(track, &[b"tfhd"])?);
+        let _flags = header.u32()?;
+        let id = header.u32()?;
+
+        let mut time = Fields(find(track, &[b"tfdt"])?);
+        let _flags = time.u32()?;
+        let start = time.u64()?;
+
+        let movie = movie_of(init_segment.get(..MAX_READ).unwrap_or(init_segment));
+        let timescale = movie.tracks.iter().find(|track| track.id == id)?.timescale;
+        start.checked_mul(1000)?.checked_div(timescale.into())?.try_into().ok()
+    }
 }
 
 /// The video frames of a part.

@@ -264,16 +264,23 @@ pub async fn get_blob<C: RequestTransport>(
     timeouts: ExchangeTimeouts,
 ) -> Result<PendingBlob, ExchangeError> {
     let request = Request::Get { id, range: None, encoding: Encoding::Raw, fill };
-    let answer = send_request(transport, &request, timeouts).await?;
-    let Response { length, total, .. } = *answer.header();
-    let len = u32::try_from(length)
-        .ok()
-        .filter(|len| length == total && (1..=MAX_BLOB_LEN).contains(len))
-        .ok_or(ExchangeError::Promise { length, total })?;
-    Ok(PendingBlob { id, len, answer })
+    PendingBlob::new(id, send_request(transport, &request, timeouts).await?)
 }
 
 impl PendingBlob {
+    /// Takes an answer whose body should be the whole blob with this id.
+    ///
+    /// # Errors
+    /// If its header promises something else.
+    pub fn new(id: BlobId, answer: Answer) -> Result<Self, ExchangeError> {
+        let Response { length, total, .. } = *answer.header();
+        let len = u32::try_from(length)
+            .ok()
+            .filter(|len| length == total && (1..=MAX_BLOB_LEN).contains(len))
+            .ok_or(ExchangeError::Promise { length, total })?;
+        Ok(Self { id, len, answer })
+    }
+
     /// Length of the blob in bytes, 1 to 16 MiB.
     pub fn size(&self) -> u32 {
         self.len

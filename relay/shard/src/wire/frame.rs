@@ -210,6 +210,27 @@ mod tests {
         check(request, "006a 0c ID 0500000000000000 ID ID 00");
     }
 
+    #[test]
+    fn requests_for_qualities_and_the_past_keep_their_layout() {
+        use crate::{
+            content::{ShardId, manifest::ShardEntry},
+            live::Position,
+        };
+
+        let channel = [7; 32];
+        check(
+            Request::FollowQuality { channel, quality: 2, after: 5 },
+            "002a 0d ID 02 0500000000000000",
+        );
+
+        let heads = |from| Request::PastHeads { channel, stream: 5, quality: 2, from };
+        check(heads(Position::Part(3)), "002f 0e ID 0500000000000000 02 00 03000000");
+        check(heads(Position::Millis(3)), "002f 0e ID 0500000000000000 02 01 03000000");
+
+        let part = ShardEntry { id: ShardId(BlobId([7; 32])), len: 9 };
+        check(Request::Part { channel, part, is_past: true }, "0046 0f ID ID 09000000 01");
+    }
+
     /// Requests of all kinds.
     fn request() -> impl Strategy<Value = Request> {
         let id = || any::<[u8; 32]>().prop_map(BlobId);

@@ -4,7 +4,10 @@
 #![allow(clippy::cast_possible_truncation)]
 
 use super::{Code, Cost};
-use crate::content::{BlobId, ContentId};
+use crate::{
+    content::{BlobId, ContentId, manifest::ShardEntry},
+    live::Position,
+};
 use codec::{Decode, Encode};
 use serde::Serialize;
 
@@ -134,6 +137,40 @@ pub enum Request {
         pieces: ContentId,
         /// As in `Film`.
         title: Option<String>,
+    },
+    /// Like `Follow`, for a further quality. It needs no place among the followers.
+    #[codec(index = 13)]
+    FollowQuality {
+        /// As in `Follow`.
+        channel: [u8; 32],
+        /// Number of the quality, from 1.
+        quality: u8,
+        /// As in `Follow`.
+        after: u64,
+    },
+    /// Requests heads that list the stored parts of a running stream. The body is a SCALE list of
+    /// [`PastHead`](crate::live::PastHead). A relay asks its parent for them.
+    #[codec(index = 14)]
+    PastHeads {
+        /// Account of the channel.
+        channel: [u8; 32],
+        /// Id of the stream.
+        stream: u64,
+        /// Number of the quality.
+        quality: u8,
+        /// Where the list begins.
+        from: Position,
+    },
+    /// Requests a blob of a further quality or of the past as the body. It is sent behind the responses to `Get`,
+    /// so that a slow line carries the first quality.
+    #[codec(index = 15)]
+    Part {
+        /// Account of the channel.
+        channel: [u8; 32],
+        /// Its id and length.
+        part: ShardEntry,
+        /// Whether it is of the past. It is then sent last, and a relay that lacks it asks its parent.
+        is_past: bool,
     },
 }
 

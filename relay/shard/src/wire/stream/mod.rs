@@ -124,6 +124,13 @@ impl ResponseSender {
         }
     }
 
+    /// Sets a priority between that of what is played and that of prefetches. Such streams take turns.
+    pub fn set_secondary(&self) {
+        if let Self::Quic(send) = self {
+            let _ = send.set_priority(-1);
+        }
+    }
+
     /// Sends as much of `pieces` as the stream accepts at once, and removes it from them. Returns
     /// the number of pieces sent completely, and the bytes sent.
     ///

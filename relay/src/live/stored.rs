@@ -1,0 +1,173 @@
+//! The parts of one stream in the origin of its super-node, and the film that they make without the sender.
+
+use super::{Head, Live, Window};
+use crate::{
+    catalogue::Channel,
+    content::{ContentId, manifest::ShardEntry},
+    store::{Origin, Recording},
+};
+use bytes::Bytes;
+use nsn_live::{
+    film::{Film, FilmBuilder, FilmFile, start_time},
+    hls::Description,
+    ladder::MAX_QUALITIES,
+    past::History,
+    show::{Show, parse_title},
+};
+use std::{future::ready, io, mem::replace, sync::Arc};
+use tokio::task::spawn_blocking;
+
+/// Number of parts that are stored of a quality, beyond those after which a sender begins another stream.
+const MAX_PARTS: usize = 100_000;
+
+pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The stored parts of a stream.
+pub(super) struct StoredStream {
+    /// The newest head of the first quality.
+    pub(super) head: Head,
+    pub(super) recording: Recording,
+    show: Show,
+    /// By their numbers.
+    qualities: [StoredQuality; MAX_QUALITIES],
+}
+
+#[derive(Default)]
+struct StoredQuality {
+    /// Without the show.
+    init_segment: Bytes,
+    /// Number of the part after the newest head.
+    end: u32,
+    /// The parts that can be played: from a key part up to a missing one, and so on.
+    playable: Vec<ShardEntry>,
+    /// The number that follows the last of them.
+    playable_end: Option<u32>,
+    history: History,
+}
+
+impl StoredStream {
+    /// A stream without parts, whose first quality has this window.
+    pub(super) fn new(origin: &Arc<Origin>, window: &Window) -> Self {
+        Self {
+            head: window.head.clone(),
+            recording: Recording::new(origin),
+            show: window.show.clone(),
+            qualities: Default::default(),
+        }
+    }
+
+    /// Stores the new parts in the window of a quality.
+    pub(super) async fn add(
+        &mut self,
+        live: &Live,
+        quality: u8,
+        window: &Window,
+    ) -> Result<(), Error> {
+        let head = &window.head;
+        let Some(stored) = self.qualities.get_mut(usize::from(quality)) else { return Ok(()) };
+        if quality == 0 {
+            self.head = head.clone();
+        }
+        if stored.init_segment.is_empty() {
+            let Some(shown) = live.blob(head.init_segment.id.into()) else { return Ok(()) };
+            stored.init_segment = shown.bytes().slice_ref(Show::split(shown.bytes()).0);
+        }
+
+        let first = replace(&mut stored.end, head.end()).max(window.start);
+        let room = MAX_PARTS - stored.playable.len();
+        let new: Vec<_> = head.parts_from(first).take(room).collect();
+        let mut start_millis = None;
+        for (number, part) in new {
+            let Some(blob) = live.blob(part.shard.id.into()) else { continue };
+            self.recording.add(blob.id(), blob.bytes().clone()).await?;
+            if number == first {
+                start_millis = Description::start_millis(&stored.init_segment, blob.bytes());
+            }
+            if part.is_key || stored.playable_end == Some(number) {
+                stored.playable.push(part.shard);
+                stored.playable_end = Some(number + 1);
+            }
+        }
+
+        if let Some(millis) = start_millis {
+            stored.history.add(window, first, millis);
+        }
+        Ok(())
+    }
+
+    pub(super) fn history(&self, quality: u8) -> Option<&History> {
+        self.qualities.get(usize::from(quality)).map(|stored| &stored.history)
+    }
+
+    /// Whether it should become a film if its sender is gone.
+    pub(super) fn wants_rescue(&self) -> bool {
+        self.show.film == Some(true) && !self.qualities[0].playable.is_empty()
+    }
+
+    /// Whether a quality has all parts that the sender has announced.
+    fn is_complete(&self, quality: &StoredQuality) -> bool {
+        quality.playable.len() == self.head.end() as usize
+    }
+
+    async fn make_film(&self, origin: &Origin, address: String) -> Result<Film, Error> {
+        let [first, further @ ..] = &self.qualities;
+        let builder =
+            FilmBuilder::new(first.init_segment.clone())?.with_film_file(self.show.film_file);
+        let mut builder = add_parts(builder, origin, &first.playable).await?;
+
+        for (stored, quality) in further.iter().zip(&self.show.qualities) {
+            let is_usable =
+                quality.has_video() && self.is_complete(first) && self.is_complete(stored);
+            if is_usable && builder.needs_whole_parts() {
+                builder.begin_quality(stored.init_segment.clone())?;
+                builder = add_parts(builder, origin, &stored.playable).await?;
+            }
+        }
+        Ok(spawn_blocking(move || builder.finish(&address)).await??)
+    }
+
+    /// Publishes the film file, or else the plain form, which needs disk space only for its index.
+    pub(super) async fn publish(
+        &self,
+        origin: &Origin,
+        channel: &Channel,
+    ) -> Result<ContentId, Error> {
+        let film = self.make_film(origin, channel.address.clone()).await?;
+
+        let is_whole = self.head.is_ended && self.is_complete(&self.qualities[0]);
+        let name = film_name(channel, self.show.title.as_deref(), self.head.stream);
+        let name = if is_whole { name } else { name + " (interrupted)" };
+        let fetch = |entry: ShardEntry| {
+            ready(film.blobs.get(&entry.id.into()).cloned().ok_or(io::ErrorKind::NotFound.into()))
+        };
+
+        if let Some(FilmFile { manifest, pieces }) = &film.file {
+            match Recording::publish_joined(origin, manifest, pieces, name.clone(), fetch).await {
+                Ok(()) => return Ok(manifest.id()),
+                Err(error) => {
+                    tracing::warn!(target: "nsn::shards", channel = channel.address, %error, "the film of a live stream gets no playlists");
+                }
+            }
+        }
+
+        Recording::publish(origin, &film.plain, name, fetch).await?;
+        Ok(film.plain.id())
+    }
+}
+
+async fn add_parts(
+    mut builder: FilmBuilder,
+    origin: &Origin,
+    parts: &[ShardEntry],
+) -> Result<FilmBuilder, Error> {
+    for &part in parts {
+        let bytes = origin.read(part.id.into()).await?.ok_or("a part is missing")?;
+        builder = spawn_blocking(move || builder.add(part, &bytes).map(|()| builder)).await??;
+    }
+    Ok(builder)
+}
+
+pub(super) fn film_name(channel: &Channel, title: Option<&str>, stream: u64) -> String {
+    let title = title.and_then(|text| parse_title(text).ok());
+    format!("{} {}", title.as_ref().unwrap_or(&channel.name), start_time(stream))
+}
