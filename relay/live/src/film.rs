@@ -2,16 +2,19 @@
 //!
 //! It has two forms. The film file ends with playlists and a table, and its shards join several parts, so players
 //! load little before they start. The plain form has a shard for each part; it is all that version 0.2.0 knows.
-//! Sender and super-node get the same id from the same parts.
+//! Only the film file has further qualities. Sender and super-node get the same id from the same parts.
 
 use bytes::Bytes;
 use chrono::{DateTime, Local};
 use nsn_media::{FilmEnds, RecordingFile, RecordingIndex};
 use nsn_shard::{
-    content::{BlobId, ContentId, Manifest, ManifestError, manifest::ShardEntry},
+    content::{
+        BlobId, ContentId, Manifest, ManifestError,
+        manifest::{MAX_SHARDS, ShardEntry},
+    },
     live::{entry_of, film_type},
 };
-use std::collections::HashMap;
+use std::{collections::HashMap, iter::once, mem::replace};
 
 /// Length of the shards of index and playlists in bytes.
 const INDEX_SHARD: usize = 1024 * 1024;
@@ -21,6 +24,12 @@ const JOINED_SHARD: u32 = 2 * 1024 * 1024;
 
 /// Maximum length of a shard of several parts in bytes.
 const MAX_JOINED_SHARD: usize = 2 * JOINED_SHARD as usize;
+
+/// Maximum bytes of all qualities. The chain registers 64 GiB, of which index and playlists need less than one.
+const MAX_MEDIA_LEN: u64 = 63 << 30;
+
+/// Maximum number of their parts. The rest of a manifest is for that GiB.
+const MAX_PIECES: usize = MAX_SHARDS - (1 << 30) / INDEX_SHARD;
 
 /// Why parts make no film.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +116,24 @@ pub struct FilmBuilder {
     parts: Vec<ShardEntry>,
     /// `None` if there will be no film file.
     joiner: Option<Joiner>,
+    target: Target,
+    further: FurtherQualities,
+}
+
+/// The quality that gets the next part.
+enum Target {
+    First,
+    Further(Box<FilmBuilder>),
+    LeftOut,
+}
+
+/// The init segments and parts of the complete qualities after the first one.
+#[derive(Default)]
+struct FurtherQualities {
+    init_segments: Vec<Bytes>,
+    pieces: Vec<ShardEntry>,
+    /// The same bytes with joined parts.
+    shards: Vec<ShardEntry>,
 }
 
 impl FilmBuilder {
@@ -116,7 +143,14 @@ impl FilmBuilder {
     /// If that is damaged.
     pub fn new(init_segment: Bytes) -> Result<Self, FilmError> {
         let index = RecordingIndex::new(&init_segment)?;
-        Ok(Self { index, init_segment, parts: Vec::new(), joiner: Some(Joiner::default()) })
+        Ok(Self {
+            index,
+            init_segment,
+            parts: Vec::new(),
+            joiner: Some(Joiner::default()),
+            target: Target::First,
+            further: FurtherQualities::default(),
+        })
     }
 
     /// Sets whether it makes a film file beside the plain form, as it does by default.
@@ -129,11 +163,58 @@ impl FilmBuilder {
         self.joiner.is_some()
     }
 
-    /// Adds a part. If `bytes` are only its first box, there will be no film file.
+    /// Begins a further video quality, which gets the parts from now on. It is left out if it is damaged, lacks a
+    /// part, or would make the film too long.
     ///
     /// # Errors
-    /// If its first box is damaged.
+    /// If the first quality has no part.
+    pub fn begin_quality(&mut self, init_segment: Bytes) -> Result<(), FilmError> {
+        if self.parts.is_empty() {
+            return Err(nsn_media::Error::Damaged.into());
+        }
+
+        self.end_quality();
+        if let Ok(quality) = Self::new(init_segment) {
+            self.target = Target::Further(Box::new(quality));
+        }
+        Ok(())
+    }
+
+    /// Adds the present further quality to the film file, or leaves it out.
+    fn end_quality(&mut self) {
+        let Target::Further(quality) = replace(&mut self.target, Target::LeftOut) else { return };
+        let Self { init_segment, index, parts, joiner: Some(joiner), .. } = *quality else {
+            return;
+        };
+
+        let pieces = self.parts.iter().chain(&self.further.pieces).chain(&parts);
+        if is_within_limits(pieces) && self.index.add_quality(index) {
+            let entry = entry_of(&init_segment);
+            self.further.init_segments.push(init_segment);
+            self.further.pieces.extend(once(entry).chain(parts));
+            self.further.shards.extend(once(entry).chain(joiner.finish()));
+        }
+    }
+
+    /// Adds a part. If `bytes` are only its first box, there will be no film file, or none with this further
+    /// quality.
+    ///
+    /// # Errors
+    /// If it is of the first quality, and its first box is damaged.
     pub fn add(&mut self, part: ShardEntry, bytes: &[u8]) -> Result<(), FilmError> {
+        match &mut self.target {
+            Target::First => self.add_own(part, bytes)?,
+            Target::Further(quality) => {
+                if quality.add_own(part, bytes).is_err() {
+                    self.target = Target::LeftOut;
+                }
+            }
+            Target::LeftOut => {}
+        }
+        Ok(())
+    }
+
+    fn add_own(&mut self, part: ShardEntry, bytes: &[u8]) -> Result<(), FilmError> {
         self.index.add(bytes, part.len.into())?;
         self.parts.push(part);
 
@@ -149,7 +230,9 @@ impl FilmBuilder {
     ///
     /// # Errors
     /// See [`FilmError`].
-    pub fn finish(self, address: &str) -> Result<Film, FilmError> {
+    pub fn finish(mut self, address: &str) -> Result<Film, FilmError> {
+        self.end_quality();
+
         let has_video = self.index.has_video();
         let RecordingFile { index, film } = self.index.finish()?;
         let mut blobs = Blobs::default();
@@ -161,18 +244,28 @@ impl FilmBuilder {
             return Ok(Film { plain, file: None, blobs: blobs.0 });
         };
 
+        for init_segment in self.further.init_segments {
+            blobs.add(init_segment);
+        }
+
         let index = blobs.add_shards(index);
         let tail = blobs.add_shards(tail);
-        let mut manifest_with = |middle: &[ShardEntry]| {
-            let shards = [&index[..], &init_segment, middle, &tail].concat();
+        let mut manifest_with = |first: &[ShardEntry], further: &[ShardEntry]| {
+            let shards = [&index[..], &init_segment, first, further, &tail].concat();
             blobs.add_manifest(film_type(has_video, Some(table_len), address), shards)
         };
         let file = FilmFile {
-            manifest: manifest_with(&joiner.finish())?,
-            pieces: manifest_with(&self.parts)?,
+            manifest: manifest_with(&joiner.finish(), &self.further.shards)?,
+            pieces: manifest_with(&self.parts, &self.further.pieces)?,
         };
         Ok(Film { plain, file: Some(file), blobs: blobs.0 })
     }
+}
+
+/// Whether a film with these pieces is within the limits of a manifest and of the chain.
+fn is_within_limits<'a>(pieces: impl Iterator<Item = &'a ShardEntry> + Clone) -> bool {
+    let len: u64 = pieces.clone().map(|piece| u64::from(piece.len)).sum();
+    len <= MAX_MEDIA_LEN && pieces.count() <= MAX_PIECES
 }
 
 /// Joins parts to shards.
@@ -240,4 +333,21 @@ impl Blobs {
 pub fn start_time(stream: u64) -> String {
     let start = DateTime::from_timestamp_millis(stream.cast_signed()).unwrap_or_default();
     start.with_timezone(&Local).format("%Y-%m-%d %H.%M").to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::iter::repeat_n;
+
+    #[test]
+    fn qualities_leave_space_for_the_index() {
+        let small = entry_of(b"part");
+        assert!(is_within_limits(repeat_n(&small, 4 * 100_000)));
+        assert!(!is_within_limits(repeat_n(&small, MAX_SHARDS)));
+
+        let mebibyte = ShardEntry { len: 1 << 20, ..small };
+        assert!(is_within_limits(repeat_n(&mebibyte, 62 * 1024)));
+        assert!(!is_within_limits(repeat_n(&mebibyte, 64 * 1024)));
+    }
 }

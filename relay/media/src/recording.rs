@@ -1,4 +1,7 @@
 //! Makes an ordinary MP4 file of a recorded live stream, and a film file of that. No part is changed.
+//!
+//! In a film file, further qualities follow the first one, each with its init segment and parts. Only playlists
+//! name them.
 
 use crate::{
     Error, hls,
@@ -10,7 +13,7 @@ use crate::{
     },
     table::{PLAYLIST, Table},
 };
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 /// Minimum duration of a segment in microseconds. Keyframes at about 1, 2 or 3 s then give the 6 s that Apple
 /// advises.
@@ -42,6 +45,12 @@ pub struct FilmEnds {
     pub table_len: usize,
 }
 
+/// Successive parts that players load at once. They are the same in all qualities.
+struct Segment {
+    parts: Range<usize>,
+    duration: Duration,
+}
+
 /// The samples of an init segment's parts.
 pub struct RecordingIndex {
     input: Input,
@@ -53,6 +62,10 @@ pub struct RecordingIndex {
     part_starts: Vec<u64>,
     /// Whether the first track begins late or pauses, by more than [`MAX_GAP`].
     has_gap: bool,
+    /// Numbers of the parts whose first track begins with a keyframe.
+    key_parts: Vec<usize>,
+    /// The qualities that follow it in a film file, each with only its first track.
+    further: Vec<Self>,
 }
 
 impl RecordingIndex {
@@ -69,6 +82,8 @@ impl RecordingIndex {
             len: init_segment.len() as u64,
             part_starts: Vec::new(),
             has_gap: false,
+            key_parts: Vec::new(),
+            further: Vec::new(),
         })
     }
 
@@ -88,6 +103,9 @@ impl RecordingIndex {
 
         let moof = find(part, &[b"moof"]).ok_or(Error::Damaged)?;
         self.input.add_fragment(moof, self.len, &self.extends).ok_or(Error::Damaged)?;
+        if self.main()?.samples.get(count).is_some_and(|first| first.is_sync) {
+            self.key_parts.push(self.part_starts.len());
+        }
         self.part_starts.push(self.len);
         self.len += len;
 
@@ -96,6 +114,22 @@ impl RecordingIndex {
             main.samples.get(count).map_or(0, |first| main.micros(first.start) - main.micros(end));
         self.has_gap |= gap > MAX_GAP;
         Ok(())
+    }
+
+    /// Adds a further quality to the film file, once both have all their parts. Returns false, and leaves it out,
+    /// unless players can change to it at each keyframe.
+    pub fn add_quality(&mut self, mut quality: Self) -> bool {
+        let is_aligned = quality.part_starts.len() == self.part_starts.len()
+            && self.key_parts.iter().all(|part| quality.key_parts.binary_search(part).is_ok())
+            && quality.end().abs_diff(self.end()) <= MAX_GAP.unsigned_abs();
+        let has_same_tracks = quality.has_video() && quality.tracks().eq(self.tracks());
+        if !is_aligned || !has_same_tracks || !quality.is_continuous() {
+            return false;
+        }
+
+        quality.keep_first_track();
+        self.further.push(quality);
+        true
     }
 
     /// What is written around the recording.
@@ -116,11 +150,21 @@ impl RecordingIndex {
         Ok(RecordingFile { index, film })
     }
 
-    /// Whether the first track has no gap up to the end of the recording, and enough keyframes.
+    /// Whether the first track is continuous, and has enough keyframes.
     fn suits_segments(&self, main: &Stream) -> bool {
-        !self.has_gap
-            && self.end() - end_of(main) <= MAX_GAP
-            && self.segments(main, 0).iter().all(|segment| segment.duration <= MAX_SEGMENT)
+        self.is_continuous()
+            && self.segments(main).iter().all(|segment| segment.duration <= MAX_SEGMENT)
+    }
+
+    /// Whether the first track has no gap up to the end of the recording.
+    fn is_continuous(&self) -> bool {
+        !self.has_gap && self.main().is_ok_and(|main| self.end() - end_of(main) <= MAX_GAP)
+    }
+
+    /// The ids of the tracks that have samples.
+    fn tracks(&self) -> impl Iterator<Item = u32> {
+        let used = self.input.streams.iter().filter(|stream| !stream.samples.is_empty());
+        used.map(|stream| stream.track.id)
     }
 
     /// The video track, or else the sound.
@@ -135,25 +179,45 @@ impl RecordingIndex {
         head(first, sounds, 0, start + self.len)
     }
 
-    fn film_ends(mut self, plain_index: &[u8]) -> Result<FilmEnds, Error> {
-        // The segments of the only quality have all tracks, so playlists name all codecs for it.
+    /// Drops what playlists do not need. Segments have all tracks, so the first one gets the codecs of all.
+    fn keep_first_track(&mut self) {
         let codecs = self.input.streams.iter().map(|stream| stream.track.codec.parameter.clone());
         let codecs = codecs.collect::<Option<Vec<_>>>().map(|codecs| codecs.join(","));
-        self.input.streams.first_mut().ok_or(Error::Damaged)?.track.codec.parameter = codecs;
+
+        self.input.streams.truncate(1);
+        if let Some(main) = self.input.streams.first_mut() {
+            main.track.codec.parameter = codecs;
+        }
+    }
+
+    fn film_ends(mut self, plain_index: &[u8]) -> Result<FilmEnds, Error> {
+        let segments = self.segments(self.main()?);
+        self.keep_first_track();
 
         let start = plain_index.len() as u64;
-        let init_segment = start..start + self.part_starts.first().ok_or(Error::Damaged)?;
-        let main = self.main()?;
-        let quality = rendition(main, self.segments(main, start));
-        let playlists = [
-            (quality.name("m3u8"), quality.playlist(&init_segment, quality.target_duration())),
-            (PLAYLIST.to_owned(), hls::of_film(&[&quality], &[], &[], None, Duration::ZERO)),
-        ];
+        let mut end = start;
+        let mut qualities = Vec::new();
+        let mut playlists = Vec::new();
+        for recording in [&self].into_iter().chain(&self.further) {
+            let main = recording.main()?;
+            let fragments = recording.fragments(main, &segments, end);
+            let quality = rendition(main, qualities.len() + 1, fragments);
+            let init_segment = end..end + recording.part_start(0);
+            let text = quality.playlist(&init_segment, quality.target_duration());
+
+            playlists.push((quality.name("m3u8"), text));
+            qualities.push(quality);
+            end += recording.len;
+        }
+
+        let qualities: Vec<_> = qualities.iter().collect();
+        let text = hls::of_film(&qualities, &[], &[], None, Duration::ZERO);
+        playlists.push((PLAYLIST.to_owned(), text));
 
         let mut tail = Vec::new();
         let mut table = Table::default();
         for (name, text) in playlists {
-            table.0.insert(name, vec![start + self.len + tail.len() as u64, text.len() as u64]);
+            table.0.insert(name, vec![end + tail.len() as u64, text.len() as u64]);
             tail.extend(text.bytes());
         }
         let table = serde_json::to_vec(&table.0).map_err(|_| Error::TooManyParts)?;
@@ -162,37 +226,55 @@ impl RecordingIndex {
         // An index ends with the length of `mdat`.
         let mut index = plain_index.to_vec();
         let mdat_len = index.last_chunk_mut().ok_or(Error::Damaged)?;
-        *mdat_len = (u64::from_be_bytes(*mdat_len) + tail.len() as u64).to_be_bytes();
+        let added = end - start - self.len + tail.len() as u64;
+        *mdat_len = (u64::from_be_bytes(*mdat_len) + added).to_be_bytes();
         Ok(FilmEnds { index, tail, table_len: table.len() })
     }
 
-    /// Joins the parts to segments that begin with keyframes, in a file that has the recording at `start`.
-    fn segments<'a>(&self, main: &'a Stream, start: u64) -> Vec<Fragment<'a>> {
+    /// Joins the parts to segments that begin with keyframes.
+    fn segments(&self, main: &Stream) -> Vec<Segment> {
         let mut segments = Vec::new();
-        let mut rest = main.samples.as_slice();
-        let mut position = self.part_starts.first().copied().unwrap_or(0);
+        let mut first = 0;
         let mut time = 0;
 
-        let cuts = self.part_starts.iter().skip(1).chain([&self.len]);
-        let part_ends = cuts.clone().skip(1).chain([&self.len]);
-        for (&cut, &part_end) in cuts.zip(part_ends) {
-            let (samples, later) =
-                rest.split_at(rest.partition_point(|sample| sample.position < cut));
-            let Some(last) = samples.last() else { continue };
-            let is_last = cut == self.len;
+        for cut in self.key_parts.iter().copied().chain([self.part_starts.len()]) {
+            let Some(last) = self.samples_in(main, &(first..cut)).last() else { continue };
+            let is_last = cut == self.part_starts.len();
             let end = if is_last { self.end() } else { main.micros(decoded_until(last)) };
 
-            let is_key = later.first().is_some_and(|next| next.is_sync && next.position < part_end);
-            if is_last || (is_key && end - time >= MIN_SEGMENT) {
+            if is_last || end - time >= MIN_SEGMENT {
                 let duration = Duration::from_micros((end - time).try_into().unwrap_or(0));
-                let bytes = start + position..start + cut;
-                segments.push(Fragment { samples, cut: segments.len(), duration, bytes });
-                rest = later;
-                position = cut;
+                segments.push(Segment { parts: first..cut, duration });
+                first = cut;
                 time = end;
             }
         }
         segments
+    }
+
+    /// The segments of this quality, in a file that has its init segment at `start`.
+    fn fragments<'a>(
+        &self,
+        main: &'a Stream,
+        segments: &[Segment],
+        start: u64,
+    ) -> Vec<Fragment<'a>> {
+        let fragments = segments.iter().enumerate().map(|(cut, Segment { parts, duration })| {
+            let bytes = start + self.part_start(parts.start)..start + self.part_start(parts.end);
+            Fragment { samples: self.samples_in(main, parts), cut, duration: *duration, bytes }
+        });
+        fragments.collect()
+    }
+
+    fn samples_in<'a>(&self, stream: &'a Stream, parts: &Range<usize>) -> &'a [Sample] {
+        let before =
+            |part| stream.samples.partition_point(|it| it.position < self.part_start(part));
+        stream.samples.get(before(parts.start)..before(parts.end)).unwrap_or_default()
+    }
+
+    /// Position of a part; after the last one, the end of the recording.
+    fn part_start(&self, number: usize) -> u64 {
+        self.part_starts.get(number).copied().unwrap_or(self.len)
     }
 
     /// Time in microseconds at which the longest track ends.
@@ -218,10 +300,10 @@ fn moved(stream: &Stream, distance: u64) -> Rendition<'_> {
         let end = distance + samples.last().map_or(0, Sample::end);
         Fragment { samples, cut: 0, duration: Duration::ZERO, bytes: 0..end }
     });
-    rendition(stream, fragments.collect())
+    rendition(stream, 1, fragments.collect())
 }
 
-fn rendition<'a>(stream: &'a Stream, fragments: Vec<Fragment<'a>>) -> Rendition<'a> {
+fn rendition<'a>(stream: &'a Stream, number: usize, fragments: Vec<Fragment<'a>>) -> Rendition<'a> {
     let language = stream.track.language.clone();
-    Rendition { stream, language, label: "1".into(), is_quality: true, fragments }
+    Rendition { stream, language, label: number.to_string(), is_quality: true, fragments }
 }

@@ -4,7 +4,7 @@ use libp2p::identity::ed25519::Keypair;
 use nsn_live::{
     Now,
     film::{Film, FilmBuilder, FilmIds},
-    follower::Received,
+    follower::{Received, Signer},
     recorder::{Action, Recorder},
     sender::{Sender, first_head},
 };
@@ -87,15 +87,36 @@ fn streams_of(recorder: &mut Recorder) -> Vec<Stream> {
 
 impl Stream {
     fn film(&self) -> Film {
+        self.builder(&[]).finish("A").unwrap()
+    }
+
+    /// A builder that has its parts, and those of further qualities.
+    fn builder(&self, further: &[&Self]) -> FilmBuilder {
         let mut builder = FilmBuilder::new(self.init_segment.clone().into()).unwrap();
+        self.add_parts(&mut builder);
+        for quality in further {
+            builder.begin_quality(quality.init_segment.clone().into()).unwrap();
+            quality.add_parts(&mut builder);
+        }
+        builder
+    }
+
+    fn add_parts(&self, builder: &mut FilmBuilder) {
         for part in &self.parts {
             builder.add(entry_of(&part.bytes), &part.bytes).unwrap();
         }
-        builder.finish("A").unwrap()
     }
 
-    fn file(&self, film: &Film) -> Vec<u8> {
-        let mut parts = self.parts.iter();
+    fn add_damaged_parts(&self, builder: &mut FilmBuilder) {
+        for part in &self.parts {
+            let mut damaged = part.bytes.clone();
+            *damaged.last_mut().unwrap() ^= 1;
+            builder.add(entry_of(&part.bytes), &damaged).unwrap();
+        }
+    }
+
+    fn file(&self, film: &Film, further: &[&Self]) -> Vec<u8> {
+        let mut parts = self.parts.iter().chain(further.iter().flat_map(|quality| &quality.parts));
         let bytes = |piece: &ShardEntry| match film.blobs.get(&piece.id.into()) {
             Some(blob) => &blob[..],
             None => &parts.next().unwrap().bytes[..],
@@ -108,26 +129,40 @@ fn slice(file: &[u8], start: u64, end: u64) -> &[u8] {
     &file[usize::try_from(start).unwrap()..usize::try_from(end).unwrap()]
 }
 
-#[test]
-fn segments_last_six_seconds_and_begin_with_key_parts() {
-    let stream = record(&[20], 100).remove(0);
-    let film = stream.film();
-    let file = stream.file(&film);
+/// The bytes that a playlist names as `LENGTH@START`.
+fn byte_range<'a>(file: &'a [u8], range: &str) -> &'a [u8] {
+    let numbers: Vec<u64> = range.split('@').map(|number| number.parse().unwrap()).collect();
+    slice(file, numbers[1], numbers[1] + numbers[0])
+}
+
+fn playlist<'a>(film: &Film, file: &'a [u8], name: &str) -> &'a str {
     let total = film.manifest().total_len();
     let position = Table::position(film.manifest().media_type(), total).unwrap();
-    let table = Table::decode(slice(&file, position.start, total), total).unwrap();
-    let position = table.part("quality.1.m3u8").unwrap().remove(0);
-    let playlist = str::from_utf8(slice(&file, position.start, position.end)).unwrap();
+    let table = Table::decode(slice(file, position.start, total), total).unwrap();
+    let position = table.part(name).unwrap().remove(0);
+    str::from_utf8(slice(file, position.start, position.end)).unwrap()
+}
 
+fn check_shards(film: &Film, file: &[u8]) {
+    for span in film.manifest().spans() {
+        let shard = slice(file, span.offset, span.offset + u64::from(span.part.len));
+        assert_eq!(entry_of(shard), span.part);
+    }
+}
+
+/// Checks that a playlist has all of a stream of 20 s.
+fn check_segments(playlist: &str, file: &[u8], stream: &Stream) {
     let values =
         |tag: &str| playlist.lines().filter_map(|line| line.strip_prefix(tag)).collect::<Vec<_>>();
     assert_eq!(values("#EXT-X-TARGETDURATION:"), ["6"]);
     assert_eq!(values("#EXTINF:"), ["6.000000,", "6.000000,", "6.000000,", "2.000000,"]);
 
+    let map = values("#EXT-X-MAP:")[0].rsplit('"').nth(1).unwrap();
+    assert_eq!(byte_range(file, map), stream.init_segment);
+
     let mut played = Vec::new();
     for range in values("#EXT-X-BYTERANGE:") {
-        let numbers: Vec<u64> = range.split('@').map(|number| number.parse().unwrap()).collect();
-        let segment = slice(&file, numbers[1], numbers[1] + numbers[0]);
+        let segment = byte_range(file, range);
         assert!(stream.parts.iter().any(|part| part.is_key && segment.starts_with(&part.bytes)));
         played.extend_from_slice(segment);
     }
@@ -135,18 +170,95 @@ fn segments_last_six_seconds_and_begin_with_key_parts() {
 }
 
 #[test]
+fn segments_last_six_seconds_and_begin_with_key_parts() {
+    let stream = record(&[20], 100).remove(0);
+    let film = stream.film();
+    let file = stream.file(&film, &[]);
+    check_segments(playlist(&film, &file, "quality.1.m3u8"), &file, &stream);
+}
+
+#[test]
+fn further_qualities_have_the_segments_of_the_first() {
+    let [first, second, third] = [5000, 300, 100].map(|len| record(&[20], len).remove(0));
+    let film = first.builder(&[&second, &third]).finish("A").unwrap();
+    let file = first.file(&film, &[&second, &third]);
+    check_shards(&film, &file);
+
+    let lines = playlist(&film, &file, "film.m3u8").lines();
+    let names: Vec<_> = lines.filter(|line| !line.starts_with('#')).collect();
+    assert_eq!(names, ["quality.1.m3u8", "quality.2.m3u8", "quality.3.m3u8"]);
+    for (name, stream) in names.iter().zip([&first, &second, &third]) {
+        check_segments(playlist(&film, &file, name), &file, stream);
+    }
+}
+
+#[test]
+fn further_quality_leaves_index_and_plain_form() {
+    let [first, second] = [300, 100].map(|len| record(&[20], len).remove(0));
+    let film = first.builder(&[&second]).finish("A").unwrap();
+    assert_eq!(film.plain, first.film().plain);
+
+    // An index ends with the header of `mdat`, whose last eight of 16 bytes are its length.
+    let file = first.file(&film, &[&second]);
+    let plain_index = &film.blobs[&film.plain.shards()[0].id.into()];
+    let (index, mdat_len) = file[..plain_index.len()].split_last_chunk().unwrap();
+    assert!(plain_index.starts_with(index));
+    assert_eq!(u64::from_be_bytes(*mdat_len), (file.len() - plain_index.len() + 16) as u64);
+
+    let plain = first.builder(&[&second]).with_film_file(false).finish("A").unwrap();
+    assert_eq!(*plain.manifest(), film.plain);
+}
+
+#[test]
+fn unfit_quality_is_left_out_and_the_next_one_stays() {
+    let [first, last] = [300, 100].map(|len| record(&[40], len).remove(0));
+    let id = |further: &[&Stream]| first.builder(further).finish("A").unwrap().manifest().id();
+    let faults: [fn(&mut Stream); 6] = [
+        |stream| stream.init_segment.truncate(40),
+        |stream| stream.parts.clear(),
+        |stream| drop(stream.parts.pop()),
+        |stream| drop(stream.parts.remove(5)),
+        |stream| stream.parts[5].bytes.truncate(40),
+        |stream| *stream = record_with_sound(40, 2),
+    ];
+
+    for (number, fault) in faults.iter().enumerate() {
+        let mut unfit = record(&[40], 200).remove(0);
+        fault(&mut unfit);
+        assert_eq!(id(&[&unfit]), id(&[]), "{number}");
+        assert_eq!(id(&[&unfit, &last]), id(&[&last]), "{number}");
+    }
+}
+
+#[test]
+fn quality_needs_each_keyframe_of_the_first() {
+    let [frequent, rare] = [3, 6].map(|interval| record_with_sound(40, interval));
+    let is_added = |first: &Stream, second| {
+        first.builder(&[second]).finish("A").unwrap().manifest() != first.film().manifest()
+    };
+    assert!(is_added(&rare, &frequent));
+    assert!(!is_added(&frequent, &rare));
+}
+
+#[test]
+fn damaged_picture_leaves_its_further_quality_out() {
+    let [first, second] = [300, 100].map(|len| record(&[2], len).remove(0));
+    let mut builder = first.builder(&[]);
+    builder.begin_quality(second.init_segment.clone().into()).unwrap();
+    second.add_damaged_parts(&mut builder);
+
+    assert!(builder.needs_whole_parts());
+    assert_eq!(builder.finish("A").unwrap().manifest(), first.film().manifest());
+}
+
+#[test]
 fn shards_join_parts_and_most_outlast_a_missed_one() {
     let mut stream = record(&[200], 5000).remove(0);
     let whole = stream.film();
-    let file = stream.file(&whole);
+    let file = stream.file(&whole, &[]);
     let shards = whole.manifest().shards();
     assert!(shards.len() < stream.parts.len() / 10, "{}", shards.len());
-    for span in whole.manifest().spans() {
-        assert_eq!(
-            entry_of(slice(&file, span.offset, span.offset + u64::from(span.part.len))),
-            span.part
-        );
-    }
+    check_shards(&whole, &file);
 
     stream.parts.remove(3);
     let interrupted = stream.film();
@@ -178,11 +290,7 @@ fn long_gap_leaves_the_plain_form() {
 fn damaged_picture_leaves_the_plain_form() {
     let stream = record(&[2], 100).remove(0);
     let mut builder = FilmBuilder::new(stream.init_segment.clone().into()).unwrap();
-    for part in &stream.parts {
-        let mut damaged = part.bytes.clone();
-        *damaged.last_mut().unwrap() ^= 1;
-        builder.add(entry_of(&part.bytes), &damaged).unwrap();
-    }
+    stream.add_damaged_parts(&mut builder);
     assert_eq!(*builder.finish("A").unwrap().manifest(), stream.film().plain);
 }
 
@@ -251,10 +359,8 @@ impl Offer {
 
     fn film_in_head(&mut self) -> Option<ContentId> {
         let answer = self.sender.follow_answer(self.now);
-        Received::verify(answer, &ACCOUNT, Some(self.live_key), 0, self.now.unix_ms)
-            .unwrap()
-            .head
-            .film
+        let signer = Signer { account: ACCOUNT, live_key: Some(self.live_key), quality: 0 };
+        Received::verify(answer, &signer, 0, self.now.unix_ms).unwrap().head.film
     }
 }
 
