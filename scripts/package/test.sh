@@ -306,6 +306,7 @@ inside bash -c "exec ${commands[0]} --rpc $rpc" >$dir/live.log 2>&1 &
 await 120 "the channel" grep "waiting for the encoder" $dir/live.log
 kill "$(pgrep -P "$(pgrep -P $!)")"
 wait $!
+cp $dir/root/etc/nsn-node/live-news.key $dir/live.key
 echo "NSN_OPTIONS=--rpc $rpc" >$dir/root/etc/nsn-node/live-news.options
 inside bash -c "${commands[1]}"
 await 30 "the stream key" inside sh -c "${commands[2]} | grep 'its stream key'"
@@ -440,6 +441,18 @@ is_converted() {
     [[ $(offline env no_proxy='*' ffprobe "https://10.9.0.1/v1/link/${link#/film/}.mp4" 2>&1) == *"Video: h264"* ]]
 }
 await 60 "the converted film at the other node" is_converted
+
+step "a channel's service makes a lower quality, which is complete when the service stops"
+cp $dir/live.key $dir/root/etc/nsn-node/live-small.key
+echo "NSN_OPTIONS=--rpc $rpc --qualities 180 --film keep" >$dir/root/etc/nsn-node/live-small.options
+inside systemctl start nsn-live@small
+await 60 "the channel with qualities" inside sh -c "journalctl -u nsn-live@small | grep 'its stream key'"
+offline ffmpeg -nostdin -v quiet -re -i scripts/media/sample.mp4 -c copy -f flv \
+    "rtmp://127.0.0.1/live/$(cat $dir/root/var/lib/nsn-live/small/stream.key)" &
+await 30 "the lower quality" inside sh -c "ls /var/lib/nsn-live/small/live/*/quality-1"
+inside systemctl stop nsn-live@small
+grep -q RESOLUTION=320x180 $dir/root/var/lib/nsn-live/small/live/*.mp4 || fail "the film lacks the lower quality"
+rm $dir/root/etc/nsn-node/live-small.{key,options}
 
 step "the upload worker has few rights, shares no key with the node, and is restarted by an upgrade"
 inside systemd-analyze security --threshold=30 nsn-upload-worker >/dev/null || fail "the worker is exposed too much"

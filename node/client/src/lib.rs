@@ -45,6 +45,7 @@ mod text;
 pub mod tx;
 mod upload;
 mod validator;
+mod x264;
 
 use std::{
     future::Future,

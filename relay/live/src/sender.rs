@@ -1,21 +1,27 @@
-//! What a sender shows its super-node: the head of the running stream, and beside it one film.
+//! What a sender shows its super-node: the heads of the running stream, and beside them one film.
 //!
 //! Nodes without the request `FilmFile`, or without the disk space for it, get the plain form of a film.
 //! Nodes without the request `Film` fetch a film when a head names it, and take no further head meanwhile.
 //! They get films only between two streams.
+
+mod further;
 
 use crate::{
     Now,
     film::{FileIds, FilmIds},
 };
 use bytes::Bytes;
+use further::FurtherHead;
 use libp2p::identity::ed25519::Keypair;
 use nsn_shard::{
     content::{ContentId, manifest::ShardEntry},
     live::{FilmStatus, Head, MAX_PARTS, PartEntry, VERSION},
     wire::Request,
 };
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 /// Time without a new part after which a head is signed anew, so that followers see a sender.
 pub const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -54,6 +60,12 @@ pub fn push_part(head: &mut Head, part: PartEntry) {
     head.parts.push(part);
 }
 
+/// The body of a response with a signed head.
+fn answer(signed: &[u8]) -> Bytes {
+    let depth = 0;
+    [&[depth], signed].concat().into()
+}
+
 /// The connected super-node.
 #[derive(Clone, Copy, Debug)]
 pub struct Node {
@@ -70,6 +82,9 @@ pub struct Node {
     lacks_film_request: bool,
     /// Whether it is busy with a film although a stream has begun.
     is_blocked: bool,
+    /// Number of heads that it has confirmed while there were further qualities.
+    heads_with_qualities: u32,
+    is_following_qualities: bool,
 }
 
 struct OfferedFilm {
@@ -104,6 +119,8 @@ pub struct Sender {
     /// The time of the latest signature, and that of the first one of this head.
     time: u64,
     first_time: Option<u64>,
+    /// By the number of their quality.
+    further: BTreeMap<u8, FurtherHead>,
     film: Option<OfferedFilm>,
     node: Option<Node>,
 }
@@ -111,7 +128,15 @@ pub struct Sender {
 impl Sender {
     /// A sender with this live key.
     pub const fn new(key: Keypair) -> Self {
-        Self { key, head: None, time: 0, first_time: None, film: None, node: None }
+        Self {
+            key,
+            head: None,
+            time: 0,
+            first_time: None,
+            further: BTreeMap::new(),
+            film: None,
+            node: None,
+        }
     }
 
     /// Shows the newest head of the running stream, or its last one.
@@ -152,22 +177,28 @@ impl Sender {
             lacks_film_file_request: false,
             lacks_film_request: false,
             is_blocked: false,
+            heads_with_qualities: 0,
+            is_following_qualities: false,
         });
     }
 
     /// Forgets the super-node.
     pub fn on_disconnected(&mut self) {
         self.node = None;
+        self.further.values_mut().for_each(|further| further.after = None);
         self.show_film();
     }
 
     /// Takes a `Follow` request. It is answered when [`Self::has_news`], or after [`HEARTBEAT`].
     pub fn on_follow(&mut self, after: u64, viewers: u32, now: Instant) {
+        let has_seen_qualities = after > 0 && self.has_running_qualities();
         if let Some(node) = &mut self.node {
             // It cannot have a head that was not signed yet.
             node.after = after.min(self.time);
             node.viewers = viewers;
             node.asked_at = now;
+            node.heads_with_qualities =
+                node.heads_with_qualities.saturating_add(has_seen_qualities.into());
         }
 
         let is_confirmed = self.names_film() && self.is_head_delivered();
@@ -188,9 +219,7 @@ impl Sender {
         self.time = now.unix_ms.max(self.time + 1);
         self.first_time.get_or_insert(self.time);
 
-        let depth = 0;
-        let signed = Head { time: self.time, ..head.clone() }.sign(&self.key);
-        [&[depth][..], &signed].concat().into()
+        answer(&Head { time: self.time, ..head.clone() }.sign(&self.key))
     }
 
     /// The request for the film, if one is due.
@@ -248,9 +277,10 @@ impl Sender {
         film.stored.or(film.ids.file.filter(|_| is_elsewhere).map(|file| file.content))
     }
 
-    /// Whether viewers still lack the last head of an ended stream.
+    /// Whether viewers still lack a last head of an ended stream.
     pub fn is_announcing(&self, stream: u64) -> bool {
-        self.has_news() && self.head.as_ref().is_some_and(|head| head.stream == stream)
+        (self.has_news() || self.has_awaited_qualities())
+            && self.head.as_ref().is_some_and(|head| head.stream == stream)
     }
 
     /// The connected super-node.

@@ -5,8 +5,11 @@
 mod amf;
 mod chunks;
 mod flv;
+pub(crate) mod pipe;
 #[cfg(test)]
 mod tests;
+
+pub use pipe::FlvReader;
 
 use crate::{fields::Fields, frame::Frame};
 use amf::Value;

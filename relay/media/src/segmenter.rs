@@ -9,18 +9,24 @@
 //! becomes silence, and surplus audio delays the video. Whatever is changed or left out is a [`Notice`].
 
 mod clock;
+mod contents;
 mod description;
 mod format;
 mod muxer;
 mod queue;
+mod remuxer;
 mod section;
 mod shift;
+mod source;
 #[cfg(test)]
 mod tests;
 
+pub use contents::Contents;
 pub use description::Description;
 pub use format::{Format, codecs};
+pub use remuxer::{MAX_HELD_PICTURES, RemuxError, Remuxer};
 pub use shift::TimeShift;
+pub use source::Source;
 
 use crate::{
     Error,

@@ -9,8 +9,15 @@ use std::{
 };
 
 use nsn_base::{json_file, sync::lock};
-use nsn_live::film::{Film, FilmBuilder, start_time};
-use nsn_relay::{ContentId, Manifest, content::manifest::ShardEntry, live::Head};
+use nsn_live::{
+    film::{Film, FilmBuilder, start_time},
+    qualities::name,
+};
+use nsn_relay::{
+    ContentId, Manifest,
+    content::manifest::ShardEntry,
+    live::{Head, entry_of},
+};
 use serde_json::json;
 use tokio::{
     sync::mpsc,
@@ -21,6 +28,7 @@ use tokio::{
 use super::{
     free_bytes,
     outbox::Outbox,
+    quality::CompleteQuality,
     recording::FILM_ID_FILE,
     registration::Registration,
     show::{FilmMode, ShowArgs},
@@ -115,6 +123,7 @@ impl Films {
             return self.print_film(film.id(), film.len());
         }
 
+        self.print_omissions(stream, film.manifest());
         let total_len = film.manifest().total_len();
         let id = film.manifest().id().to_string();
         let file = ended.folder.with_file_name(format!("{} {id:.8}.mp4", start_time(stream)));
@@ -130,20 +139,15 @@ impl Films {
             let recordings = lock(&self.outbox.recordings);
             let recording = recordings.get(&stream).ok_or(io::ErrorKind::NotFound)?;
             let builder =
-                FilmBuilder::new(recording.init_segment.clone()).map_err(io::Error::other)?;
+                FilmBuilder::new(recording.log.init_segment.clone()).map_err(io::Error::other)?;
             (builder.with_film_file(recording.is_film_file()), recording.parts())
         };
 
         for batch in parts.chunks(PARTS_AT_ONCE) {
-            builder = builder.with_film_file(wants_file());
-            let batch = batch.to_vec();
-            let adding = self.blocking(move |outbox| {
-                for part in batch {
-                    add_part(&mut builder, outbox, part)?;
-                }
-                Ok(builder)
-            });
-            builder = adding.await?;
+            builder = self.add_batch(builder.with_film_file(wants_file()), batch, add_part).await?;
+        }
+        for quality in self.complete_qualities(stream, parts.len()) {
+            builder = self.add_quality(builder.with_film_file(wants_file()), quality).await?;
         }
 
         let address = self.outbox.key.account.to_string();
@@ -153,6 +157,64 @@ impl Films {
             recording.other_blobs.extend(film.blobs.drain());
         }
         Ok(film)
+    }
+
+    fn complete_qualities(&self, stream: u64, part_count: usize) -> Vec<CompleteQuality> {
+        let recordings = lock(&self.outbox.recordings);
+        let further = recordings.get(&stream).into_iter().flat_map(|recording| &recording.further);
+        further.filter_map(|quality| quality.complete(part_count)).collect()
+    }
+
+    /// Adds a further quality, if there will be a film file.
+    async fn add_quality(
+        &self,
+        mut builder: FilmBuilder,
+        quality: CompleteQuality,
+    ) -> io::Result<FilmBuilder> {
+        if !builder.needs_whole_parts() {
+            return Ok(builder);
+        }
+
+        // After a power failure, the next start must make the same film. A failing disk is no reason to make none.
+        let CompleteQuality { init_segment, parts, files } = quality;
+        let _ = spawn_blocking(move || files.sync()).await;
+
+        builder.begin_quality(init_segment).map_err(io::Error::other)?;
+        for batch in parts.chunks(PARTS_AT_ONCE) {
+            builder = self.add_batch(builder, batch, add_further_part).await?;
+        }
+        Ok(builder)
+    }
+
+    async fn add_batch(
+        &self,
+        mut builder: FilmBuilder,
+        batch: &[ShardEntry],
+        add: fn(&mut FilmBuilder, &Outbox, ShardEntry) -> io::Result<()>,
+    ) -> io::Result<FilmBuilder> {
+        let batch = batch.to_vec();
+        self.blocking(move |outbox| {
+            batch.into_iter().try_for_each(|part| add(&mut builder, outbox, part))?;
+            Ok(builder)
+        })
+        .await
+    }
+
+    /// Names the video qualities of a stream that its film lacks.
+    fn print_omissions(&self, stream: u64, film: &Manifest) {
+        let recordings = lock(&self.outbox.recordings);
+        let Some(recording) = recordings.get(&stream) else { return };
+
+        for further in recording.further.iter().filter(|further| further.quality.has_video()) {
+            let reason = match further.complete(recording.log.parts().len()) {
+                Some(quality) if film.shards().contains(&entry_of(&quality.init_segment)) => {
+                    continue;
+                }
+                Some(_) => "the super-node or this recording does not allow it",
+                None => "parts of it are missing",
+            };
+            print_remark(format_args!("the film omits {}, since {reason}", name(further.quality)));
+        }
     }
 
     /// Has a super-node store the film, and registers it. `earlier` is the id that an earlier run has got.
@@ -174,6 +236,7 @@ impl Films {
         let stored = self.outbox.sender.borrow().stored_film();
         let manifest = if stored == Some(film.plain.id()) { &film.plain } else { film.manifest() };
         let id = manifest.id();
+        self.print_omissions(ended.head.stream, manifest);
 
         // A failure is ignored, since a full disk is only freed by going on.
         let path = ended.folder.join(FILM_ID_FILE);
@@ -235,6 +298,16 @@ fn add_part(builder: &mut FilmBuilder, outbox: &Outbox, part: ShardEntry) -> io:
         Some(Ok(bytes)) => bytes,
         Some(Err(_)) | None => location.read_first_box()?,
     };
+    builder.add(part, &bytes).map_err(io::Error::other)
+}
+
+/// Adds a part of a further quality. If it is unreadable, the film omits that quality.
+fn add_further_part(
+    builder: &mut FilmBuilder,
+    outbox: &Outbox,
+    part: ShardEntry,
+) -> io::Result<()> {
+    let bytes = outbox.locate(part.id.into())?.read().unwrap_or_default();
     builder.add(part, &bytes).map_err(io::Error::other)
 }
 

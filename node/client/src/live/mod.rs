@@ -2,16 +2,21 @@
 //!
 //! ```text
 //!  encoder ─ RTMP ─▶ ingest ─ frames ─▶ studio ─ parts ─▶ outbox ◀─ uplink ◀─ Follow, Get ─ super-node
+//!                                         ├─ conversions, ffmpeg ─────┤
 //!                                         └─ ended streams ─▶ films ─┘
 //! ```
 //!
 //! The decisions are in [`nsn_live`].
 
 mod controls;
+mod conversions;
+mod ffmpeg;
 mod films;
 mod ingest;
 mod key;
 mod outbox;
+mod part_log;
+mod quality;
 mod recording;
 mod registration;
 mod show;
@@ -143,6 +148,10 @@ impl Command {
             ));
         }
         self.check_film_mode()?;
+        if self.show.qualities.as_ref().is_some_and(|list| !list.sides.is_empty()) {
+            ffmpeg::check().await?;
+        }
+
         let (listen, inputs) = ingest::listen(self.listen, stream_key).map_err(|error| {
             Error::Argument(format!(
                 "cannot listen on {}: {error}; choose another address with --listen",

@@ -1,4 +1,4 @@
-//! What the tasks of the command share, and what super-nodes request: the head and the recordings.
+//! What the tasks of the command share, and what super-nodes request: the heads and the recordings.
 
 use std::{collections::BTreeMap, io, sync::Mutex, time::Instant};
 
@@ -12,10 +12,7 @@ use nsn_live::{
 use nsn_relay::{BlobId, offer::Answers, wire::Request};
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 
-use super::{
-    key::LiveKey,
-    recording::{Location, Recording},
-};
+use super::{key::LiveKey, part_log::Location, recording::Recording};
 
 pub(super) struct Outbox {
     pub(super) key: LiveKey,
@@ -46,12 +43,32 @@ impl Outbox {
 
     async fn next_head(&self, after: u64, viewers: u32) -> Bytes {
         self.sender.send_modify(|sender| sender.on_follow(after, viewers, Instant::now()));
-        let _ = timeout(HEARTBEAT, self.wait_for(Sender::has_news)).await;
+        self.sign_when(Sender::has_news, Sender::follow_answer).await
+    }
+
+    async fn next_quality_head(&self, quality: u8, after: u64) -> Bytes {
+        self.sender.send_modify(|sender| sender.on_follow_quality(quality, after));
+        let has_news = |sender: &Sender| sender.has_quality_news(quality);
+        self.sign_when(has_news, |sender, now| sender.quality_answer(quality, now)).await
+    }
+
+    /// Signs a head as soon as there is a new one, or else as a heartbeat.
+    async fn sign_when(
+        &self,
+        has_news: impl FnMut(&Sender) -> bool,
+        sign: impl FnOnce(&mut Sender, Now) -> Bytes,
+    ) -> Bytes {
+        let _ = timeout(HEARTBEAT, self.wait_for(has_news)).await;
 
         let mut answer = Bytes::new();
         let now = Now { instant: Instant::now(), unix_ms: unix_ms() };
-        self.sender.send_modify(|sender| answer = sender.follow_answer(now));
+        self.sender.send_modify(|sender| answer = sign(sender, now));
         answer
+    }
+
+    async fn blob(&self, id: BlobId) -> Option<Bytes> {
+        let location = self.locate(id).ok()?;
+        spawn_blocking(move || location.read()).await.ok()?.ok()
     }
 }
 
@@ -62,10 +79,11 @@ impl Answers for Outbox {
                 Request::Follow { after, viewers, .. } => {
                     Some(self.next_head(after, viewers.unwrap_or(0)).await)
                 }
-                Request::Get { id, .. } => {
-                    let location = self.locate(id).ok()?;
-                    spawn_blocking(move || location.read()).await.ok()?.ok()
+                Request::FollowQuality { quality, after, .. } => {
+                    Some(self.next_quality_head(quality, after).await)
                 }
+                Request::Get { id, .. } => self.blob(id).await,
+                Request::Part { part, .. } => self.blob(part.id.into()).await,
                 _ => None,
             }
         })

@@ -1,7 +1,10 @@
 //! The options of a show. They are stored with its recording, so a later start does not change its fate.
 
 use clap::{Args, ValueEnum};
-use nsn_live::show::{Show, parse_chat, parse_title};
+use nsn_live::{
+    qualities::QualityList,
+    show::{Quality, Show, parse_chat, parse_title},
+};
 use nsn_media::segmenter::PART_TARGET;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +21,19 @@ pub(super) struct ShowArgs {
     /// What to do with the recording when a stream ends.
     #[arg(long, value_name = "WHAT", value_enum, default_value_t)]
     pub(super) film: FilmMode,
+
+    /// Also send up to three lower qualities, such as `720,360`, and the sound alone. Needs ffmpeg.
+    ///
+    /// A number is the height of the picture, or the width of an upright one. Each quality takes
+    /// processor time and upload. `sound` adds only the sound alone, and needs no ffmpeg.
+    #[arg(long, value_name = "HEIGHTS")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) qualities: Option<QualityList>,
+
+    /// See [`Show::qualities`]. They are chosen when a stream begins.
+    #[arg(skip)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) offered: Vec<Quality>,
 
     /// See [`Show::part_target`]. A stream that an earlier version began goes on without it.
     #[arg(skip = Some(PART_TARGET))]
@@ -52,7 +68,13 @@ impl ShowArgs {
 
     /// Whether the user has chosen the same for both.
     pub(super) fn has_same_options(&self, other: &Self) -> bool {
-        *self == Self { part_target: self.part_target, film_file: self.film_file, ..other.clone() }
+        *self
+            == Self {
+                offered: self.offered.clone(),
+                part_target: self.part_target,
+                film_file: self.film_file,
+                ..other.clone()
+            }
     }
 
     /// What nodes learn of it.
@@ -64,6 +86,7 @@ impl ShowArgs {
             film,
             part_target: self.part_target,
             film_file: self.film_file,
+            qualities: self.offered.clone(),
         }
     }
 }

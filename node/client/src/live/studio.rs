@@ -1,6 +1,7 @@
 //! Feeds the [`Recorder`], and does what it says: writes recordings, and queues them for their films.
 
 use std::{
+    collections::VecDeque,
     io,
     net::{Shutdown, TcpStream},
     path::PathBuf,
@@ -9,7 +10,10 @@ use std::{
 };
 
 use nsn_base::{clock::unix_ms, sync::lock};
-use nsn_live::recorder::{Action, Disk, MAX_UNWRITTEN, Recorder};
+use nsn_live::{
+    qualities::{Offer, Place},
+    recorder::{Action, Disk, MAX_UNWRITTEN, Recorder},
+};
 use nsn_media::segmenter::Part;
 use nsn_relay::live::Head;
 use serde_json::json;
@@ -22,11 +26,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     controls::EndRequests,
+    conversions::Conversions,
     films::Ended,
     free_bytes,
     ingest::Input,
     outbox::Outbox,
-    recording::{Files, Recording},
+    part_log::Files,
+    quality::QualityRecording,
+    recording::Recording,
     show::{FilmMode, ShowArgs},
 };
 use crate::{
@@ -52,11 +59,17 @@ pub(super) struct Studio {
     output: ClientArgs,
     films: mpsc::UnboundedSender<Ended>,
     recorder: Recorder,
+    conversions: Conversions,
+    /// The init segment of a new stream, until its first part has come.
+    beginning: Option<Vec<u8>>,
+    /// Ended streams whose films wait for the last parts of further qualities.
+    ending: VecDeque<Ended>,
     encoder: Option<Arc<TcpStream>>,
     /// Id of the latest stream.
     stream: u64,
     unsynced: Option<Files>,
     is_disk_failing: bool,
+    is_old_node_reported: bool,
 }
 
 impl Studio {
@@ -72,6 +85,9 @@ impl Studio {
         rustix::fs::access(&folder, rustix::fs::Access::WRITE_OK)?;
         let streams = Recording::streams(&folder, &outbox.key.account);
         let mut studio = Self {
+            conversions: Conversions::new(Arc::clone(&outbox)),
+            beginning: None,
+            ending: VecDeque::new(),
             outbox,
             folder,
             show,
@@ -82,6 +98,7 @@ impl Studio {
             stream: streams.last().copied().unwrap_or(0),
             unsynced: None,
             is_disk_failing: false,
+            is_old_node_reported: false,
         };
 
         for stream in streams {
@@ -95,15 +112,16 @@ impl Studio {
     }
 
     fn resume(&mut self, mut recording: Recording) {
-        print_remark(format_args!("found {} of an earlier stream", size(recording.len())));
+        print_remark(format_args!("found {} of an earlier stream", size(recording.log.len())));
         let stream = recording.head.stream;
         let is_same_show = recording.show.clone().unwrap_or_default().has_same_options(&self.show);
         match recording.running().filter(|_| stream == self.stream && is_same_show) {
             Some(running) => {
                 self.recorder = Recorder::new(Some(running));
                 self.outbox.sender.send_modify(|sender| sender.set_head(recording.head.clone()));
+                self.conversions.begin(&recording);
             }
-            None => self.queue(&mut recording),
+            None => self.ending.push_back(note_end(&mut recording)),
         }
         lock(&self.outbox.recordings).insert(stream, recording);
     }
@@ -126,6 +144,7 @@ impl Studio {
                 () = end_requests.received() => self.recorder.end_stream(Instant::now()),
                 _ = ticks.tick() => block_in_place(|| self.on_tick()),
                 Some(input) = inputs.recv(), if has_room => self.take(input),
+                () = self.conversions.receive() => {}
             }
             self.act()?;
         }
@@ -144,7 +163,16 @@ impl Studio {
 
         self.recorder.on_disconnected(Instant::now());
         self.recorder.end_stream(Instant::now());
-        self.act()
+        self.act()?;
+
+        while !self.ending.is_empty() {
+            tokio::select! {
+                _ = ticks.tick() => self.conversions.on_tick(),
+                () = self.conversions.receive() => {}
+            }
+            self.act()?;
+        }
+        Ok(())
     }
 
     fn take(&mut self, input: Input) {
@@ -168,6 +196,7 @@ impl Studio {
 
     fn on_tick(&mut self) {
         self.recorder.on_tick(Instant::now());
+        self.conversions.on_tick();
         self.write();
         self.sync();
     }
@@ -175,39 +204,64 @@ impl Studio {
     fn act(&mut self) -> Result<(), Error> {
         while let Some(action) = self.recorder.poll_action() {
             match action {
-                Action::Begin(init_segment) => self.begin(init_segment)?,
-                Action::Append(part) => block_in_place(|| self.append(part)),
+                Action::Begin(init_segment) => self.beginning = Some(init_segment),
+                Action::Append(part) => {
+                    if let Some(init_segment) = self.beginning.take() {
+                        self.begin(init_segment, &part)?;
+                    }
+                    block_in_place(|| self.append(part));
+                }
                 Action::End => block_in_place(|| self.end()),
                 Action::Disconnect => self.shut_down(Shutdown::Both),
                 Action::Print(line) => print_remark(line),
             }
         }
+
+        if self.encoder.is_none() {
+            self.conversions.flush();
+        }
+        self.conversions.act();
+        self.queue_films();
         Ok(())
     }
 
-    fn begin(&mut self, init_segment: Vec<u8>) -> Result<(), Error> {
+    fn begin(&mut self, init_segment: Vec<u8>, first: &Part) -> Result<(), Error> {
+        let mut show = self.show.clone();
+        if let Some(wanted) = &show.qualities {
+            let offer = Offer::new(wanted, &init_segment, first);
+            offer.notices.into_iter().for_each(print_remark);
+            show.offered = offer.qualities;
+        }
+
         self.stream = unix_ms().max(self.stream + 1);
         let account = &self.outbox.key.account;
-        let show = Some(self.show.clone());
         let recording =
-            Recording::new(&self.folder, account, self.stream, show, init_segment.into());
-        lock(&self.outbox.recordings).insert(self.stream, recording);
+            Recording::new(&self.folder, account, self.stream, Some(show), init_segment.into());
+        self.conversions.begin(&recording);
+
+        let mut recordings = lock(&self.outbox.recordings);
+        let earlier = recordings.values_mut().flat_map(|earlier| &mut earlier.further);
+        earlier.for_each(QualityRecording::clear_memory);
+        recordings.insert(self.stream, recording);
+        drop(recordings);
+
         self.output.print(json!({ "event": "started", "stream": self.stream }), "live")
     }
 
     fn append(&mut self, part: Part) {
-        lock(&self.outbox.recordings)
-            .entry(self.stream)
-            .and_modify(|recording| recording.append(part));
+        lock(&self.outbox.recordings).entry(self.stream).and_modify(|recording| {
+            self.conversions.on_part(self.stream, Place::after(&recording.head), &part);
+            recording.append(part);
+        });
         self.write();
 
         let recordings = lock(&self.outbox.recordings);
         let Some(recording) = recordings.get(&self.stream) else { return };
         let head = recording.head.clone();
-        self.unsynced = recording.files.clone();
+        self.unsynced = recording.log.files.clone();
         self.recorder.on_disk(Disk {
             free: free_bytes(&self.folder),
-            rate: head.rate(),
+            rate: recording.disk_rate(),
             unwritten: recording.unwritten_len(),
             has_waiting_films: recordings.len() > 1,
         });
@@ -229,22 +283,18 @@ impl Studio {
         if let Some(recording) = lock(&self.outbox.recordings).get_mut(&self.stream) {
             let head = Head { is_ended: true, ..recording.head.clone() };
             self.outbox.sender.send_modify(|sender| sender.set_head(head));
-            self.queue(recording);
+            self.ending.push_back(note_end(recording));
         }
+        self.conversions.flush();
     }
 
-    /// Notes the end of a stream, and queues it for its film.
-    fn queue(&self, recording: &mut Recording) {
-        recording.head.is_ended = true;
-        // Without the note, the stream ends by its age.
-        let _ = recording.write();
-
-        let show = recording.show.clone().unwrap_or_default();
-        let _ = self.films.send(Ended {
-            head: recording.head.clone(),
-            show,
-            folder: recording.folder.clone(),
-        });
+    /// Queues ended streams for their films, in order, once no quality gets further parts.
+    fn queue_films(&mut self) {
+        while self.ending.front().is_some_and(|ended| self.conversions.try_end(ended.head.stream))
+            && let Some(ended) = self.ending.pop_front()
+        {
+            let _ = self.films.send(ended);
+        }
     }
 
     /// Writes what is only in memory, the oldest first.
@@ -273,6 +323,12 @@ impl Studio {
             self.recorder
                 .warn("the uplink is too slow for the stream: lower the encoder's bit rate");
         }
+        if sender.has_ignored_qualities() && !self.is_old_node_reported {
+            self.is_old_node_reported = true;
+            print_remark(
+                "the super-node takes only the first quality: upgrade it, or leave out --qualities",
+            );
+        }
         if head.end() % REPORT_EVERY != FIRST_REPORT {
             return;
         }
@@ -280,8 +336,10 @@ impl Studio {
         let node = sender.node();
         let audience =
             node.map_or("only recorded".into(), |node| count(node.viewers.into(), "viewer"));
-        print_remark(format_args!("{} kbit/s, {audience}", head.rate() * 8 / 1000));
-        if node.is_some_and(|node| head.rate() > node.rate) {
+        let rate = sender.rate();
+        let scope = if rate > head.rate() { " in all qualities" } else { "" };
+        print_remark(format_args!("{} kbit/s{scope}, {audience}", rate * 8 / 1000));
+        if node.is_some_and(|node| rate > node.rate) {
             self.recorder.warn(
                 "the super-node takes a lower bit rate: lower it, or raise \
                  shards.live.bytes_per_second there",
@@ -294,4 +352,14 @@ impl Studio {
             let _ = socket.shutdown(how);
         }
     }
+}
+
+/// Notes the end of a stream in its recording.
+fn note_end(recording: &mut Recording) -> Ended {
+    recording.head.is_ended = true;
+    // Without the note, the stream ends by its age.
+    let _ = recording.write();
+
+    let show = recording.show.clone().unwrap_or_default();
+    Ended { head: recording.head.clone(), show, folder: recording.folder.clone() }
 }

@@ -15,16 +15,17 @@ const MP3_8_KHZ: u8 = 14;
 
 /// Video codecs, and the bit of an enhanced header.
 const SORENSON: u8 = 2;
-const AVC: u8 = 7;
+pub(super) const AVC: u8 = 7;
 const ENHANCED_VIDEO: u8 = 0x80;
 
 /// Types of video frames.
-const KEYFRAME: u8 = 1;
+pub(super) const KEYFRAME: u8 = 1;
+pub(super) const INTER_FRAME: u8 = 2;
 const COMMAND_FRAME: u8 = 5;
 
 /// Types of packets. `CODED_FRAMES_X` has no composition offset.
-const SEQUENCE_START: u8 = 0;
-const CODED_FRAMES: u8 = 1;
+pub(super) const SEQUENCE_START: u8 = 0;
+pub(super) const CODED_FRAMES: u8 = 1;
 const CODED_FRAMES_X: u8 = 3;
 const AUDIO_MULTITRACK: u8 = 5;
 const VIDEO_MULTITRACK: u8 = 6;
@@ -52,10 +53,10 @@ pub(super) fn frames(message: &Message) -> Result<Vec<Frame>, Error> {
     Ok(frames)
 }
 
-struct Tag<'a> {
+pub(super) struct Tag<'a> {
     kind: u8,
     stamp: u32,
-    data: &'a [u8],
+    pub(super) data: &'a [u8],
 }
 
 /// What a tag has of the first track.
@@ -72,7 +73,7 @@ struct Tracks<'a> {
 }
 
 impl<'a> Tag<'a> {
-    fn read(fields: &mut Fields<'a>) -> Option<Self> {
+    pub(super) fn read(fields: &mut Fields<'a>) -> Option<Self> {
         let kind = fields.u8()?;
         let len = fields.u24()?;
         let stamp = fields.u24()? | u32::from(fields.u8()?) << 24;
@@ -82,7 +83,7 @@ impl<'a> Tag<'a> {
         Some(Self { kind, stamp, data })
     }
 
-    fn frames(&self) -> Result<Vec<Frame>, Error> {
+    pub(super) fn frames(&self) -> Result<Vec<Frame>, Error> {
         let Some((&header, rest)) = self.data.split_first() else { return Ok(Vec::new()) };
         let low = header & 0x0f;
         let frame_type = (header & !ENHANCED_VIDEO) >> 4;

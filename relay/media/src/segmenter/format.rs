@@ -45,17 +45,9 @@ pub struct Format {
 impl Format {
     /// What players need before the first part: `ftyp` and `moov`.
     pub(super) fn init_segment(&self) -> Result<Vec<u8>, Error> {
-        let mut traks = Vec::new();
-        let mut extends = Vec::new();
-        if let Some(video) = &self.video {
-            traks.extend(video_trak(video, self.size.unwrap_or(DEFAULT_SIZE))?);
-            extends.extend(track_extends(VIDEO_TRACK)?);
-        }
-        if let Some(audio) = &self.audio {
-            traks.extend(audio_trak(audio)?);
-            extends.extend(track_extends(AUDIO_TRACK)?);
-        }
-        movie(&FRAGMENTED_BRANDS, 0, &[traks, boxed(b"mvex", &[&extends])?].concat())
+        let size = self.size.unwrap_or(DEFAULT_SIZE);
+        let video = self.video.as_ref().map(|video| video_trak(video, size)).transpose()?;
+        init_segment_of(video, self.audio.as_ref().map(audio_trak).transpose()?)
     }
 
     /// Whether parts of this format can follow those of a stream with this init segment. The size of the
@@ -116,7 +108,25 @@ pub(super) fn movie_of(init_segment: &[u8]) -> Movie {
     Movie::parse(find(init_segment, &[b"moov"]).unwrap_or_default())
 }
 
-fn video_trak(config: &AvcConfig, (width, height): (u16, u16)) -> Result<Vec<u8>, Error> {
+/// The init segment with these `trak` boxes.
+pub(super) fn init_segment_of(
+    video: Option<Vec<u8>>,
+    audio: Option<Vec<u8>>,
+) -> Result<Vec<u8>, Error> {
+    let mut traks = Vec::new();
+    let mut extends = Vec::new();
+    for (id, trak) in [(VIDEO_TRACK, video), (AUDIO_TRACK, audio)] {
+        let Some(trak) = trak else { continue };
+        traks.extend(trak);
+        extends.extend(track_extends(id)?);
+    }
+    movie(&FRAGMENTED_BRANDS, 0, &[traks, boxed(b"mvex", &[&extends])?].concat())
+}
+
+pub(super) fn video_trak(
+    config: &AvcConfig,
+    (width, height): (u16, u16),
+) -> Result<Vec<u8>, Error> {
     let visual = Visual { data_reference_index: 1, width, height, ..Visual::default() };
     let track = EmptyTrack {
         id: VIDEO_TRACK,

@@ -18,7 +18,7 @@ const PART_TARGET: i64 = super::PART_TARGET as i64;
 const MIN_PART: i64 = super::MIN_PART as i64;
 
 /// Time for which a part waits for the next video frame, which determines the duration of its last one.
-const MAX_FRAME_WAIT: i64 = 2300;
+pub(super) const MAX_FRAME_WAIT: i64 = 2300;
 
 /// Minimum time between two keyframes that begin parts.
 const MIN_GOP: i64 = 500;

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Length of a box's version and flags in bytes.
-const VERSION_LEN: usize = 4;
+pub(super) const VERSION_LEN: usize = 4;
 
 /// The time by which the parts of a stream are moved. The default moves nothing.
 #[derive(Clone, Copy, Debug, Default)]

@@ -11,18 +11,20 @@ use std::{
     time::Duration,
 };
 
+use nsn_live::qualities::USUAL_QUALITIES;
 use tokio::time::timeout;
 
 use self::{
-    encoding::{Encoding, Output, X264_PARAMS, not_started},
+    encoding::{Encoding, Output, not_started},
     ffprobe::{Media, command},
     verify::{Defect, Tracks},
 };
 use super::film::refused;
-use crate::{Error, progress::Bar};
-
-/// The qualities that are made: pixels of the shorter side, and the highest rate in kbit/s.
-const QUALITIES: [(u32, u32); 3] = [(1080, 6000), (720, 3000), (360, 800)];
+use crate::{
+    Error,
+    progress::Bar,
+    x264::{X264_PARAMS, size_with_shorter_side},
+};
 
 /// Codecs of subtitles that are text, by the names of ffmpeg.
 const TEXTS: [&str; 6] = ["ass", "mov_text", "ssa", "subrip", "text", "webvtt"];
@@ -125,8 +127,8 @@ fn plan(source: &Media, with_qualities: bool) -> Plan {
         let is_smaller = |(side, _): &(u32, u32)| {
             with_qualities && side * 5 / 4 <= video.width.min(video.height)
         };
-        plan.films.extend(QUALITIES.into_iter().filter(is_smaller).map(|(side, rate)| {
-            let options = encoded(&format!("'if(gt(iw,ih),-2,{side})':'if(gt(iw,ih),{side},-2)'"));
+        plan.films.extend(USUAL_QUALITIES.into_iter().filter(is_smaller).map(|(side, rate)| {
+            let options = encoded(&size_with_shorter_side(side));
             (format!("{side}p.mp4"), format!("{options} -maxrate {rate}k -bufsize {}k", 2 * rate))
         }));
     }

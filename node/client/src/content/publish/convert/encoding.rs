@@ -16,10 +16,7 @@ use super::{
     ffprobe::{Media, as_file, command},
     verify,
 };
-use crate::{Error, content::publish::film::refused, progress::Bar};
-
-/// An option of each output whose video is encoded: keyframes are only where they are forced.
-pub(super) const X264_PARAMS: &str = "-x264-params scenecut=0:keyint=infinite";
+use crate::{Error, content::publish::film::refused, progress::Bar, x264::X264_PARAMS};
 
 /// What follows [`X264_PARAMS`] for [`Timing::Original`]. x264 derives the H.264 level from `fps`, and would
 /// otherwise demand a decoder for 1,000 pictures a second. With B-frames, ffmpeg states too short a length for
