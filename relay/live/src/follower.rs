@@ -1,5 +1,7 @@
 //! One quality of a channel at one node: which heads it takes, which parts it fetches, and when it leaves its parent.
 
+pub use crate::signer::Signer;
+
 use crate::{
     Now,
     hls::Playlist,
@@ -45,24 +47,6 @@ pub enum LeaveReason {
     /// This node carries as many streams as it may.
     #[error("this node has no room for the stream")]
     NoRoom,
-}
-
-/// What the heads of one quality are verified against.
-#[derive(Clone, Copy, Debug)]
-pub struct Signer {
-    /// Account of the channel.
-    pub account: [u8; 32],
-    /// Its live key; `None` if that is revoked.
-    pub live_key: Option<[u8; 32]>,
-    /// Number of the quality.
-    pub quality: u8,
-}
-
-impl Signer {
-    pub(crate) fn verify(&self, signed: &[u8]) -> Result<Head, HeadError> {
-        let key = self.live_key.ok_or(HeadError::Signature)?;
-        Head::verify(signed, &self.account, &key, self.quality)
-    }
 }
 
 /// A verified head, and the depth that it has at this node.
@@ -141,11 +125,6 @@ pub struct Follower {
     pub(crate) max_len: u64,
 }
 
-/// The budget of a stream that may have this many bytes per second on average.
-pub(crate) fn rate_budget(bytes_per_second: u64, now: Instant) -> DebtBucket {
-    DebtBucket::full(bytes_per_second, bytes_per_second.saturating_mul(BURST_SECONDS), now)
-}
-
 impl Follower {
     /// A follower without a stream, which fetches this many bytes per second on average.
     pub fn new(bytes_per_second: u64, now: Instant) -> Self {
@@ -155,7 +134,11 @@ impl Follower {
             is_parent_the_sender: false,
             pending: None,
             catch_ups: 0,
-            budget: rate_budget(bytes_per_second, now),
+            budget: DebtBucket::full(
+                bytes_per_second,
+                bytes_per_second.saturating_mul(BURST_SECONDS),
+                now,
+            ),
             max_len: MAX_LEN,
         }
     }
@@ -257,6 +240,11 @@ impl Follower {
     /// The head whose parts are being fetched.
     pub(crate) fn pending_head(&self) -> Option<&Head> {
         self.pending.as_ref().map(|pending| &pending.received.head)
+    }
+
+    /// Takes bytes that another quality fetches from its budget.
+    pub(crate) fn charge(&mut self, len: u32, now: Instant) {
+        self.budget.spend(len, now);
     }
 
     /// Forgets the window unless it is of this stream.

@@ -5,11 +5,10 @@
 
 use crate::{
     Now,
-    follower::{Follower, Received, Step, rate_budget},
+    follower::{Follower, Received, Step},
     status::QualityStatus,
     window::{MAX_LEN, Window},
 };
-use nsn_pacing::DebtBucket;
 use nsn_shard::live::MAX_FURTHER_QUALITIES;
 use std::{
     array,
@@ -24,6 +23,9 @@ pub const MAX_QUALITIES: usize = MAX_FURTHER_QUALITIES as usize + 1;
 /// Time by which a further quality may get a part later than the first one, and about as many parts.
 const MAX_LAG: Duration = Duration::from_millis(2500);
 const MAX_LAG_PARTS: u32 = 5;
+
+/// Bytes that the window of a further quality may have even if the first one takes all memory.
+const MIN_SHARE: u64 = 4 * 1024 * 1024;
 
 /// Whether viewers get a quality.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,19 +57,13 @@ struct Schedule {
 pub struct Ladder {
     /// By the number of their quality.
     followers: [Follower; MAX_QUALITIES],
-    /// For all qualities together.
-    budget: DebtBucket,
     schedule: Option<Schedule>,
 }
 
 impl Ladder {
     /// A ladder without a stream, which fetches this many bytes per second on average.
     pub fn new(bytes_per_second: u64, now: Instant) -> Self {
-        Self {
-            followers: array::from_fn(|_| Follower::new(bytes_per_second, now)),
-            budget: rate_budget(bytes_per_second, now),
-            schedule: None,
-        }
+        Self { followers: array::from_fn(|_| Follower::new(bytes_per_second, now)), schedule: None }
     }
 
     /// What it holds of a quality, also of an unavailable one. All windows are of the same stream.
@@ -126,7 +122,8 @@ impl Ladder {
         let share = |first: &Arc<Window>| {
             MAX_LEN.saturating_sub(first.held_len()) / first.show.qualities.len().max(1) as u64
         };
-        let max_len = if quality == 0 { MAX_LEN } else { self.window(0).map_or(0, share) };
+        let max_len =
+            if quality == 0 { MAX_LEN } else { self.window(0).map_or(0, share).max(MIN_SHARE) };
 
         self.step(quality, now, |follower| {
             follower.max_len = max_len;
@@ -196,7 +193,8 @@ impl Ladder {
         self.followers.get(usize::from(quality))
     }
 
-    /// Gets a step from a follower, and charges what it fetches to the common budget.
+    /// Gets a step from a follower, and charges what it fetches to the qualities that give way to it: all to the
+    /// first one, and the better further ones to the smaller.
     fn step(
         &mut self,
         quality: u8,
@@ -206,14 +204,12 @@ impl Ladder {
         let Some(follower) = self.followers.get_mut(usize::from(quality)) else {
             return Step::RequestHead;
         };
-        let mut step = decide(follower);
+        let step = decide(follower);
+        let Step::Fetch { blobs, .. } = &step else { return step };
 
-        if let Step::Fetch { blobs, not_before } = &mut step {
-            if quality > 0 {
-                *not_before = self.budget.wait(now).max(*not_before);
-            }
-            self.budget.spend(follower.missing_len(blobs), now);
-        }
+        let len = follower.missing_len(blobs);
+        let end = if quality == 0 { MAX_QUALITIES } else { quality.into() };
+        self.followers.iter_mut().take(end).skip(1).for_each(|other| other.charge(len, now));
         step
     }
 }

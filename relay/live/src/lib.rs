@@ -5,6 +5,7 @@
 //!            nsn-node live                                each node
 //! ```
 //!
+//! A node has a `Follower` for each quality, in a `Ladder`. `past` lists the parts that have left the windows.
 //! `node/client/src/live` and `relay/src/live` drive them. `docs/design/live.md` has the reasons.
 
 pub mod audience;
@@ -12,10 +13,14 @@ pub mod film;
 pub mod follower;
 pub mod health;
 pub mod hls;
+pub mod ladder;
 pub mod parents;
+pub mod past;
+pub mod qualities;
 pub mod recorder;
 pub mod sender;
 pub mod show;
+mod signer;
 pub mod status;
 pub mod window;
 

@@ -2,7 +2,7 @@
 //!
 //! The super-node keeps a [`History`] for each quality. A relay asks its parent, and keeps a bounded [`SpanCache`].
 
-use crate::{follower::Signer, window::Window};
+use crate::signer::Signer;
 use bytes::Bytes;
 use nsn_shard::{
     content::manifest::ShardEntry,
@@ -88,14 +88,11 @@ impl Span {
 pub struct History(Vec<Arc<Span>>);
 
 impl History {
-    /// Notes that the parts of a window are stored from the number `first` on, which begins at the time `millis`.
-    pub fn add(&mut self, window: &Window, first: u32, millis: u32) {
-        let mut span =
-            Span { first, millis, head: window.head.clone(), signed: window.signed.clone() };
-
+    /// Adds the parts that were stored last.
+    pub fn add(&mut self, mut span: Span) {
         // A head replaces the one before for as long as it lists all parts of that one's span.
         if let Some(last) =
-            self.0.pop_if(|last| last.head.end() == first && span.head.first <= last.first)
+            self.0.pop_if(|last| last.head.end() == span.first && span.head.first <= last.first)
         {
             span.first = last.first;
             span.millis = last.millis;

@@ -115,23 +115,30 @@ impl Archive {
 
     /// Stores the new parts of a window. What fails or is skipped here is fetched again for the film.
     pub(super) async fn store_parts(&self, live: &Live, quality: u8, window: &Window) {
+        // One at a time, so that the first quality does not wait for the lock while another one catches up.
+        while self.store_next_part(live, quality, window).await {}
+    }
+
+    /// Returns whether the window has more.
+    async fn store_next_part(&self, live: &Live, quality: u8, window: &Window) -> bool {
         let Window { head, show, .. } = window;
         let is_wanted = head.film.is_none() && show.is_stored() && !live.is_indexing();
-        let Some(origin) = live.deps.origin.as_ref().filter(|_| is_wanted) else { return };
+        let Some(origin) = live.deps.origin.as_ref().filter(|_| is_wanted) else { return false };
 
         let mut streams = self.streams.lock().await;
         let known = streams.iter().position(|stored| stored.head.stream == head.stream);
         let mut stored = match known.and_then(|at| streams.remove(at)) {
             Some(stored) => stored,
             // Its last parts would make a poor film, and the whole one is on its way.
-            None if head.is_ended || quality > 0 => return,
+            None if head.is_ended || quality > 0 => return false,
             None => StoredStream::new(origin, window),
         };
 
-        if let Err(error) = stored.add(live, quality, window).await {
+        let has_more = stored.add_next(live, quality, window).await.unwrap_or_else(|error| {
             tracing::debug!(target: "nsn::shards", %error, "cannot store a part of a live stream");
             lock(&live.health).on_store_failed(Instant::now());
-        }
+            false
+        });
 
         streams.push_back(stored);
         if streams.len() > MAX_STREAMS
@@ -139,6 +146,7 @@ impl Archive {
         {
             oldest.recording.discard().await;
         }
+        has_more
     }
 
     /// Spans of the stored parts; none if there is no such stream.
@@ -179,9 +187,17 @@ impl Archive {
                 return Err("the film has another media type than that of a stream".into());
             }
 
+            // Qualities that a slow uplink has dropped must not delay the next stream either.
+            let has_qualities =
+                |stored: &StoredStream| stored.head.stream == stream && stored.has_qualities();
+            let kind = match self.streams.lock().await.iter().any(has_qualities) {
+                true => BlobKind::Quality(channel.account),
+                false => BlobKind::Ordinary,
+            };
+
             let name = film_name(channel, title.as_deref(), stream);
             let fetch = |entry| async move {
-                live.request_blob(link, entry, BlobKind::Ordinary).await.map_err(io::Error::other)
+                live.request_blob(link, entry, kind).await.map_err(io::Error::other)
             };
             match pieces {
                 Some(pieces) => {

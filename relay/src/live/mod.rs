@@ -59,7 +59,7 @@ use std::{
 use task::ChannelTask;
 use tokio::{
     sync::{Notify, Semaphore, broadcast},
-    time::sleep,
+    time::{sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -72,6 +72,9 @@ const MAX_READERS: usize = 4;
 /// Maximum bytes of old parts that are being fetched or written to the cache.
 const PAST_MEMORY: u64 = 32 * 1024 * 1024;
 
+/// Time for purging old parts at shutdown.
+const PURGE_TIME: Duration = Duration::from_secs(2);
+
 /// Settings of live streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -83,7 +86,7 @@ pub struct Config {
     /// Maximum number of streams that are sent to this super-node at a time. Default: 4.
     pub streams: usize,
     /// Maximum number of streams that this relay carries for viewers, each with up to 48 MiB in
-    /// memory; 0 for none. Default: 16.
+    /// memory, or 70 MiB with further qualities and rewinding; 0 for none. Default: 16.
     pub channels: usize,
     /// Maximum number of relays that get a stream from this node. Each relay uses as much upload
     /// bandwidth as all qualities of the stream together. Default: 32.
@@ -181,6 +184,15 @@ impl Live {
         drop(tasks);
         self.tasks.close();
         self.tasks.wait().await;
+        let _ = timeout(PURGE_TIME, self.purge_old_parts()).await;
+    }
+
+    /// Purges the old parts of all channels from the cache. After a restart, nothing would tell their channel.
+    async fn purge_old_parts(self: &Arc<Self>) {
+        let channels: Vec<_> = lock(&self.channels).values().cloned().collect();
+        for shared in channels {
+            Past { live: Arc::clone(self), shared }.purge_all().await;
+        }
     }
 
     fn report(&self) {

@@ -92,7 +92,7 @@ pub(super) struct HeadQuery {
 /// What a blob is requested for, which decides how urgently the parent sends it.
 #[derive(Clone, Copy)]
 pub(super) enum BlobKind {
-    /// The first quality, or a film.
+    /// The first quality, or a film without others.
     Ordinary,
     /// A further quality of this channel.
     Quality([u8; 32]),

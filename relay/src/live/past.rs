@@ -33,8 +33,10 @@ use std::{
 };
 use tokio::{sync::Mutex as AsyncMutex, time::timeout};
 
-/// Maximum number of old parts of a channel that are fetched at a time.
+/// Maximum number of old parts of a channel that are fetched at a time: over QUIC, and over the overlay, where a
+/// parent takes only 32 requests in all.
 const MAX_FETCHES: usize = 32;
+const MAX_OVERLAY_FETCHES: usize = 8;
 
 /// Number of parts that are fetched beside a missing one, so that a round trip brings 2 s of stream.
 const PREFETCHED_PARTS: usize = 3;
@@ -46,6 +48,8 @@ const MAX_CACHED_PARTS: usize = 65_536;
 #[derive(Default)]
 pub(super) struct PastState {
     spans: Mutex<SpanCache>,
+    /// Held during a request for spans, so that a crowd makes one.
+    span_request: AsyncMutex<()>,
     /// A part is fetched under the lock that its id selects, so that a crowd fetches it once.
     fetches: [AsyncMutex<()>; MAX_FETCHES],
     /// The parts that were put into the cache, the oldest first.
@@ -90,8 +94,14 @@ impl Past {
             return Ok(self.shared.archive.spans(query).await);
         }
 
-        if let Some(cached) = lock(&self.shared.past.spans).get(query, Instant::now()) {
-            return Ok(cached);
+        let cached = || lock(&self.shared.past.spans).get(query, Instant::now());
+        if let Some(spans) = cached() {
+            return Ok(spans);
+        }
+        let turn = timeout(PAST_TIME, self.shared.past.span_request.lock()).await;
+        let _turn = turn.map_err(|_| Refusal::UpstreamBusy)?;
+        if let Some(spans) = cached() {
+            return Ok(spans);
         }
 
         let channel = &self.shared.channel();
@@ -208,6 +218,11 @@ impl Past {
     where
         F: Future<Output = Result<T, ParentError>>,
     {
+        // The film has replaced the parts.
+        if self.window()?.head.film.is_some() {
+            return Err(Refusal::NotFound);
+        }
+
         let asking = timeout(PAST_TIME, self.shared.with_parent(request));
         let answer =
             self.shared.closed.run_until_cancelled(asking).await.ok_or(Refusal::NotFound)?;
@@ -223,8 +238,9 @@ impl Past {
 
     async fn fetch(&self, link: Link, part: ShardEntry) -> Result<PartGuard, ParentError> {
         let id = BlobId::from(part.id);
+        let locks = if matches!(link, Link::Quic(_)) { MAX_FETCHES } else { MAX_OVERLAY_FETCHES };
         let [first_byte, ..] = id.0;
-        let _turn = match self.shared.past.fetches.get(usize::from(first_byte) % MAX_FETCHES) {
+        let _turn = match self.shared.past.fetches.get(usize::from(first_byte) % locks) {
             Some(turn) => Some(turn.lock().await),
             None => None,
         };
@@ -262,15 +278,17 @@ impl Past {
         }
     }
 
-    async fn purge_all(&self) {
+    pub(super) async fn purge_all(&self) {
         let cached = take(&mut *lock(&self.shared.past.cached));
         for id in cached {
             self.purge(id).await;
         }
     }
 
+    /// Removes a part from the cache, unless the operator has pinned it as a shard of the film.
     async fn purge(&self, id: BlobId) {
         if let Some(cache) = &self.live.deps.cache
+            && !cache.is_pinned(id)
             && let Err(error) = cache.purge(id).await
         {
             tracing::debug!(target: "nsn::shards", blob = %id, %error, "cannot delete an old part of a live stream");

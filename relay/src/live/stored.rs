@@ -11,10 +11,10 @@ use nsn_live::{
     film::{Film, FilmBuilder, FilmFile, start_time},
     hls::Description,
     ladder::MAX_QUALITIES,
-    past::History,
+    past::{History, Span},
     show::{Show, parse_title},
 };
-use std::{future::ready, io, mem::replace, sync::Arc};
+use std::{future::ready, io, sync::Arc};
 use tokio::task::spawn_blocking;
 
 /// Number of parts that are stored of a quality, beyond those after which a sender begins another stream.
@@ -36,12 +36,14 @@ pub(super) struct StoredStream {
 struct StoredQuality {
     /// Without the show.
     init_segment: Bytes,
-    /// Number of the part after the newest head.
+    /// Number of the part that is stored next.
     end: u32,
     /// The parts that can be played: from a key part up to a missing one, and so on.
     playable: Vec<ShardEntry>,
     /// The number that follows the last of them.
     playable_end: Option<u32>,
+    /// The parts of a window while they are being stored.
+    open_span: Option<Span>,
     history: History,
 }
 
@@ -56,43 +58,51 @@ impl StoredStream {
         }
     }
 
-    /// Stores the new parts in the window of a quality.
-    pub(super) async fn add(
+    /// Stores the next part in the window of a quality. Returns whether there are more.
+    pub(super) async fn add_next(
         &mut self,
         live: &Live,
         quality: u8,
         window: &Window,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let head = &window.head;
-        let Some(stored) = self.qualities.get_mut(usize::from(quality)) else { return Ok(()) };
+        let Some(stored) = self.qualities.get_mut(usize::from(quality)) else { return Ok(false) };
         if quality == 0 {
             self.head = head.clone();
         }
         if stored.init_segment.is_empty() {
-            let Some(shown) = live.blob(head.init_segment.id.into()) else { return Ok(()) };
+            let Some(shown) = live.blob(head.init_segment.id.into()) else { return Ok(false) };
             stored.init_segment = shown.bytes().slice_ref(Show::split(shown.bytes()).0);
         }
 
-        let first = replace(&mut stored.end, head.end()).max(window.start);
-        let room = MAX_PARTS - stored.playable.len();
-        let new: Vec<_> = head.parts_from(first).take(room).collect();
-        let mut start_millis = None;
-        for (number, part) in new {
-            let Some(blob) = live.blob(part.shard.id.into()) else { continue };
-            self.recording.add(blob.id(), blob.bytes().clone()).await?;
-            if number == first {
-                start_millis = Description::start_millis(&stored.init_segment, blob.bytes());
-            }
-            if part.is_key || stored.playable_end == Some(number) {
-                stored.playable.push(part.shard);
-                stored.playable_end = Some(number + 1);
-            }
+        // Each part is tried once.
+        let number = stored.end.max(window.start);
+        stored.end = head.end().min(number + 1);
+        let next = head.parts_from(number).next().filter(|_| stored.playable.len() < MAX_PARTS);
+        let Some((_, part)) = next else { return Ok(false) };
+
+        let span = stored.open_span.take();
+        let blob = live.blob(part.shard.id.into()).ok_or("the part has left the memory")?;
+        self.recording.add(blob.id(), blob.bytes().clone()).await?;
+        if part.is_key || stored.playable_end == Some(number) {
+            stored.playable.push(part.shard);
+            stored.playable_end = Some(number + 1);
         }
 
-        if let Some(millis) = start_millis {
-            stored.history.add(window, first, millis);
+        stored.open_span = span.or_else(|| {
+            let millis = Description::start_millis(&stored.init_segment, blob.bytes())?;
+            Some(Span { first: number, millis, head: head.clone(), signed: window.signed.clone() })
+        });
+        let has_more = stored.end < head.end();
+        if let Some(span) = stored.open_span.take_if(|_| !has_more) {
+            stored.history.add(span);
         }
-        Ok(())
+        Ok(has_more)
+    }
+
+    /// Whether its sender sends further qualities.
+    pub(super) const fn has_qualities(&self) -> bool {
+        !self.show.qualities.is_empty()
     }
 
     pub(super) fn history(&self, quality: u8) -> Option<&History> {
@@ -155,13 +165,14 @@ impl StoredStream {
     }
 }
 
+/// Adds parts to a film. An unreadable one fails the first quality, and only leaves a further one out.
 async fn add_parts(
     mut builder: FilmBuilder,
     origin: &Origin,
     parts: &[ShardEntry],
 ) -> Result<FilmBuilder, Error> {
     for &part in parts {
-        let bytes = origin.read(part.id.into()).await?.ok_or("a part is missing")?;
+        let bytes = origin.read(part.id.into()).await.ok().flatten().unwrap_or_default();
         builder = spawn_blocking(move || builder.add(part, &bytes).map(|()| builder)).await??;
     }
     Ok(builder)

@@ -31,8 +31,10 @@ use tokio::time::{sleep, sleep_until};
 const DENY_INTERVAL: Duration = Duration::from_millis(250);
 const CHAIN_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Parts that are requested at a time.
+/// Parts that are requested at a time of the first quality, and of a further one. Together they fit into the 16
+/// streams that a sender allows, so the first quality never waits for one.
 const PARALLEL: usize = 4;
+const FURTHER_PARALLEL: usize = 3;
 
 /// Pause after a failure of a further quality.
 const QUALITY_RETRY: Duration = Duration::from_millis(250);
@@ -121,7 +123,10 @@ impl ChannelTask {
                 };
                 tracing::debug!(target: "nsn::shards", channel = self.shared.channel().address, parent = %source.peer, %reason, "parent of a live stream left");
 
-                self.shared.parent.send_replace(None);
+                // While the sender is away, a silent parent still has the past.
+                if reason != LeaveReason::Silent {
+                    self.shared.parent.send_replace(None);
+                }
                 parents.on_left(source, reason);
                 if reason == LeaveReason::NoRoom {
                     self.close(self.live.full(Refusal::Channels));
@@ -307,8 +312,9 @@ impl ChannelTask {
             0 => BlobKind::Ordinary,
             _ => BlobKind::Quality(self.shared.channel().account),
         };
+        let parallel = if quality == 0 { PARALLEL } else { FURTHER_PARALLEL };
         let holding = stream::iter(entries).map(|entry| self.live.hold(link, entry, kind));
-        let blobs: Vec<_> = match holding.buffered(PARALLEL).try_collect().await {
+        let blobs: Vec<_> = match holding.buffered(parallel).try_collect().await {
             Ok(blobs) => blobs,
             Err(error) => {
                 self.shared.on_parent_error(&error);

@@ -107,7 +107,8 @@ impl ResponseStream {
     }
 
     /// Lets the stream go after what is played, and before prefetches.
-    pub(super) fn set_secondary(&self) {
+    pub(super) fn set_secondary(&mut self) {
+        self.priority = Priority::Prefetch;
         if let Some(send) = &self.send {
             send.set_secondary();
         }

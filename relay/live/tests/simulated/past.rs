@@ -34,7 +34,12 @@ impl Stored {
 
             let window = stream.window(0);
             let first = window.start.max(window.head.end() - step);
-            history.add(window, first, first * MILLIS);
+            history.add(Span {
+                first,
+                millis: first * MILLIS,
+                head: window.head.clone(),
+                signed: window.signed.clone(),
+            });
             numbers.extend(first..window.head.end());
         }
         Self { stream, history, numbers }

@@ -30,6 +30,11 @@ impl Cache {
         self.write_pins(pins).await.map_err(failed)
     }
 
+    /// Whether a blob is pinned.
+    pub fn is_pinned(&self, id: BlobId) -> bool {
+        lock(&self.index).peek(id).is_some_and(|view| view.pinned)
+    }
+
     /// Removes a pin, and returns whether there was one.
     pub async fn unpin(&self, id: BlobId) -> bool {
         self.indexed().await;

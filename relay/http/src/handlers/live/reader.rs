@@ -62,8 +62,11 @@ impl Reader {
         if !(1..=MAX_PARTS).contains(&numbers.len()) {
             return Err(Failure::NoPart);
         }
-        let window =
-            watch.find_held(stream, |it| it.head.end() >= numbers.end || it.head.is_ended).await?;
+        let is_awaited = |window: &Window| {
+            let missing = numbers.end.saturating_sub(window.head.end()) as usize;
+            (1..=MAX_PARTS).contains(&missing) && !window.head.is_ended
+        };
+        let window = watch.find_held(stream, |window| !is_awaited(window)).await?;
         if numbers.end > window.head.end() {
             return Err(Failure::NoPart);
         }
