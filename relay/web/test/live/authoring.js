@@ -146,7 +146,8 @@ export async function unmetRules(url) {
         '5.3': subtitles.every(({ segments }) => segments[0].bytes.includes('X-TIMESTAMP-MAP')),
         '6.1': tags(main.text, 'I-FRAME-STREAM-INF').length > 0,
         '8.2': [...videos, ...sounds].every(({ target }) => target === videos[0].target),
-        '8.7': all.every(({ segments }) => Math.abs(duration(segments) - duration(videos[0].segments)) < TRACK_TOLERANCE),
+        // Live playlists end at different times.
+        '8.7': all.every(({ isLive, segments }) => isLive || Math.abs(duration(segments) - duration(videos[0].segments)) < TRACK_TOLERANCE),
         '8.10': renditions.every(({ LANGUAGE }) => LANGUAGE),
         '9.9': variants.length > 1,
         '9.12': main.text.includes('#EXT-X-INDEPENDENT-SEGMENTS'),

@@ -1,57 +1,17 @@
-/**
- * Other players and the released element play a stream and its recording: `scripts/live.sh compatibility`.
- * `NSN_REPOSITORY` is the checkout with the history, if this file is a copy.
- */
+/** Other players and the released element play a stream and its recording: `scripts/live.sh compatibility`. */
 /* global events */
 import assert from 'node:assert/strict';
-import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { build } from 'esbuild';
-import { folder, run, startNode, stopAll, until } from '../nodes.js';
+import { startNode, stopAll, until } from '../nodes.js';
 import { elementSite, LIBRARIES, librarySite } from '../pages/sites.js';
 import { PICTURE, startClock } from './clock.js';
 import { ALICE, startSender } from './network.js';
-import { openPage, openPlayer } from './players.js';
+import { expectPlaying, openPage, openPlayer } from './players.js';
+import { buildReleased, RELEASE } from './released.js';
 
-/** @typedef {import('./players.js').Player} Player */
-
-const RELEASE = '622e5927';
-const REPOSITORY = process.env.NSN_REPOSITORY ?? join(import.meta.dirname, '../../../..');
-
-/** Seconds that each player must show, which is several parts and segments, and the longest step that is no jump. */
-const PLAYED = 5;
-const MAX_STEP = 1;
-
-/** Ms between two looks at the picture, and that the show lasts at least. */
-const INTERVAL = 200;
+/** Ms that the show lasts at least. */
 const SHORTEST_SHOW = 30_000;
-
-/** Builds the element and the service worker of `RELEASE`. @type {() => Promise<import('../pages/sites.js').Scripts>} */
-async function buildReleased() {
-    await run('git', '-C', REPOSITORY, 'archive', '-o', join(folder, 'released.tar'), `${RELEASE}:relay/web`);
-    await run('tar', 'xf', 'released.tar', 'src', 'package.json', 'tsconfig.json');
-
-    const scripts = { 'nsn-video.js': join(folder, 'nsn-video.js'), 'sw.js': join(folder, 'sw.js') };
-    const common = { absWorkingDir: folder, bundle: true, minify: true, target: 'es2022' };
-    await build({ ...common, entryPoints: ['src/index.ts'], format: 'esm', outfile: scripts['nsn-video.js'], external: ['./nsn-private.js'] });
-    await build({ ...common, entryPoints: ['src/worker.ts'], format: 'iife', outfile: scripts['sw.js'] });
-    return scripts;
-}
-
-/** Waits until the clock in a player's picture has advanced by `PLAYED`, without counting jumps. @type {(player: Player) => Promise<void>} */
-async function expectPlaying(player) {
-    let played = 0;
-    let before = NaN;
-    await until('moving pictures', async () => {
-        await sleep(INTERVAL);
-        const delay = await player.delay();
-        const shown = Date.now() / 1000 - delay;
-        if (Math.abs(shown - before) < MAX_STEP) played += shown - before;
-        before = shown;
-        return played >= PLAYED;
-    }, 45);
-}
 
 const released = await buildReleased();
 const node = await startNode('node', '--super-node');

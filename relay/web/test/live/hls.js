@@ -1,13 +1,12 @@
 /** A stream over HTTP without a browser, and Apple's rules for all HLS of a node: `scripts/live.sh hls`. */
 import assert from 'node:assert/strict';
-import { writeFile } from 'node:fs/promises';
-import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { makeParts } from '../browsers/media.js';
-import { folder, PROGRAM, released, run, startNode, stopAll, until } from '../nodes.js';
+import { folder, released, startNode, stopAll, until } from '../nodes.js';
 import { loadPlaylist, tags, unmetRules } from './authoring.js';
 import { startClock } from './clock.js';
 import { ALICE, startSender } from './network.js';
+import { specification } from './released.js';
 
 const BOX_HEADER = 8;
 
@@ -118,9 +117,7 @@ test("a stream meets Apple's rules, except the documented ones", async () => {
 });
 
 test('a released relay reads the show', { skip: !RELEASED }, async () => {
-    // A released program has another chain under the same name.
-    await writeFile(join(folder, 'chain.json'), (await run(PROGRAM, 'export-chain-spec', '--chain=dev-fast', '--raw')).stdout);
-    const relay = await startNode('released', '--relay', { join: node, program: RELEASED, chain: 'chain.json' });
+    const relay = await startNode('released', '--relay', { join: node, program: RELEASED, chain: await specification() });
     assert.equal((await until('the stream at the relay', () => status(`${relay.url}/v1/live/${ALICE}`))).title, 'News');
     await relay.kill();
 });

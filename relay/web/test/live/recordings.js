@@ -2,12 +2,18 @@
  * Recordings are film files: `scripts/live.sh recordings`. `NSN_RELEASED` adds released programs in each role, and
  * `NSN_LONG` the senders that never return, which take two minutes.
  */
+/* global hls */
 import assert from 'node:assert/strict';
 import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { after, afterEach, test } from 'node:test';
 import { folder, freePorts, PROGRAM, released, run, start, startNode, stopAll, until } from '../nodes.js';
-import { ALICE } from './network.js';
+import { elementSite, librarySite } from '../pages/sites.js';
+import { loadPlaylist, tags, unmetRules } from './authoring.js';
+import { PICTURE } from './clock.js';
+import { ALICE, QUALITIES, SMALL } from './network.js';
+import { expectHeight, openPage } from './players.js';
+import { specification } from './released.js';
 
 /**
  * @typedef {ReturnType<typeof start> & { server: string }} Sender
@@ -145,6 +151,46 @@ test('a recording has playlists and few shards, and is sent once', async () => {
     assert.match(await text(`${node.url}/watch/${id}`), /Streamed\s+by/);
 });
 
+test('a recording has all video qualities, and players play each', async (context) => {
+    const sender = await live({ options: QUALITIES });
+    await ffmpeg(`-readrate 2 -i show.flv -c copy -f flv ${sender.server}`);
+    await says(sender, 'encoder disconnected');
+    const [id] = await end(sender);
+
+    const sizes = [PICTURE, SMALL];
+    const playlist = await loadPlaylist(`${address(id)}.m3u8`);
+    const variants = tags(playlist.text, 'STREAM-INF');
+    assert.deepEqual(variants.map(({ RESOLUTION }) => RESOLUTION), sizes.map(({ width, height }) => `${width}x${height}`));
+    assert.deepEqual(await unmetRules(playlist.url), new Set(['6.1', '10.1']));
+    assert.equal((await packets(address(id))).length, FRAMES);
+
+    const urls = variants.map(({ URI }) => new URL(URI, playlist.url).href);
+    const pictureTimes = async (url) => (await packets(url)).map(({ pts_time }) => Number(pts_time)).sort((one, other) => one - other);
+    assert.deepEqual(await pictureTimes(urls[1]), await pictureTimes(urls[0]));
+    assert.deepEqual(await packets(urls[1], 'a'), await packets(urls[0], 'a'));
+    for (const url of urls) assert.equal((await ffmpeg(`-xerror -i ${url} -vsync passthrough -enc_time_base -1 -f null -`)).stderr, '');
+
+    const browser = await openPage('chromium', `${node.url}/watch/${id}`);
+    context.after(() => browser.close());
+    await browser.page.waitForSelector('select[name=quality] option');
+    await browser.run(() => void Object.assign(document.querySelector('video'), { muted: true }).play());
+    for (const { height } of sizes.toReversed()) {
+        await browser.page.select('select[name=quality]', `${height}p`);
+        await expectHeight(browser, height);
+    }
+
+    await browser.goto(await librarySite('hls.js', playlist.url));
+    await until('the levels', () => browser.run(() => hls.levels.length > 0));
+    for (const { height } of sizes) {
+        await browser.run((height) => (hls.currentLevel = hls.levels.findIndex((level) => level.height === height)), height);
+        await expectHeight(browser, height);
+    }
+
+    await browser.goto(await elementSite(id, [node.url]));
+    await expectHeight(browser, PICTURE.height);
+    assert.equal(await browser.run(() => document.querySelector('nsn-video').verified), true);
+});
+
 test('sound alone is a film file too', async () => {
     const [id] = await end(await send(await live(), '-vn'));
     assert.match((await entry(id)).media_type, /^audio\/mp4;film=\d+;channel=/);
@@ -186,12 +232,6 @@ test('a registered recording is linked, listed and served at a relay', async (co
     assert.match(await text(`${relay.url}/watch/${id}`), /News/);
     await until('the link', async () => (await text(`${node.url}/film/${ALICE}/news`)).includes(id));
 });
-
-/** A file with the chain of the super-node. A released program has another chain under the same name. */
-async function specification() {
-    await writeFile(join(folder, 'chain.json'), (await run(PROGRAM, ...words('export-chain-spec --chain dev-fast --raw'))).stdout);
-    return 'chain.json';
-}
 
 test('a released super-node gets the plain form, and its end is named in words', { skip: !RELEASED }, async (context) => {
     const old = await startNode('old', '--super-node', { program: RELEASED });
