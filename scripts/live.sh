@@ -7,10 +7,17 @@
 #   scripts/live.sh hls                the playlists follow the rules of HLS (one minute)
 #   scripts/live.sh playback           what page and element do for the viewer of a stream
 #   scripts/live.sh recordings         recordings are film files
+#   scripts/live.sh conversion         --qualities, also while ffmpeg is killed or stopped
+#   scripts/live.sh qualities          page and element change the quality with their line
+#   scripts/live.sh variants           HLS players, VLC and mpv get the qualities and the past
+#   scripts/live.sh rewind             page and element rewind, pause, and go on in the film
+#   scripts/live.sh past               relays fetch, verify and withhold old parts
+#   scripts/live.sh relay-line         the qualities at a relay behind a lossy or slow line
+#   scripts/live.sh versions           each program of version 0.2.0 among new ones (needs NSN_RELEASED)
 #   scripts/live.sh compatibility      VLC, mpv, HLS libraries and the released element play a stream and its recording
 #                                      (two minutes; needs the repository's history)
-#   scripts/live.sh --long             all but `short` and `playback`; also Firefox, an imitated iPhone, full disks, a lost sender, and
-#                                      the registration of films
+#   scripts/live.sh --long             the first, `shows`, `hls`, `recordings`, `compatibility` and `versions`; also Firefox, an imitated
+#                                      iPhone, full disks, a lost sender, and the registration of films
 #
 # NSN_BROWSERS names other browsers for these tests, separated by commas: chromium, firefox, iphone.
 #
@@ -19,6 +26,8 @@
 #   scripts/live.sh viewers [SECONDS]  1,000 viewers at two relays, beside a validator [120]
 #   scripts/live.sh recording-start [page] [element] [--minutes 240] [--runs 3]
 #                                      the start of a long recording at 2 Mbit/s
+#   scripts/live.sh rewind-start [page] [element] [memory] [--minutes 60] [--runs 3]
+#                                      the start of a long running stream at a cold relay, and the memory of a relay
 #   scripts/live.sh delay SECONDS      one run of this length, of the cases node, relay, vlc, mpv and firefox
 #   scripts/live.sh delay [CASE ...] [--seconds 45] [--runs 3] [--parallel 4]
 #                                      the cases whose names begin so, four at a time [all, which takes 18 minutes]
@@ -39,6 +48,7 @@ browsers=chromium
 programs=(--web)
 case "${1:-}" in
     "" | shows | hls | playback | recordings | compatibility | viewers | recording-start) ;;
+    conversion | qualities | variants | rewind | past | relay-line | versions | rewind-start) ;;
     short) programs=(--chromium) ;;
     delay)
         programs+=(--browsers)
@@ -57,11 +67,11 @@ ulimit -n "$(ulimit -Hn)"
 enter_copy relay/web
 node build.js >&2
 case "${1:-}" in
-    delay | viewers | recording-start) node "test/live/$1.js" "${@:2}" ;;
-    short | shows | hls | playback | recordings | compatibility) node --test --test-reporter=spec "test/live/$1.js" ;;
+    delay | viewers | recording-start | rewind-start) node "test/live/$1.js" "${@:2}" ;;
     --long)
         npm run --silent test:live
-        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,hls,recordings,compatibility}.js
+        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,hls,recordings,compatibility,versions}.js
         ;;
-    *) npm run --silent test:live ;;
+    "") npm run --silent test:live ;;
+    *) node --test --test-reporter=spec "test/live/$1.js" ;;
 esac

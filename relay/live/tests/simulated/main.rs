@@ -3,6 +3,8 @@
 #![cfg(test)]
 
 mod films;
+mod ladder;
+mod past;
 mod playlists;
 mod shows;
 mod tree;
