@@ -70,6 +70,7 @@ fn texts_of_others_stay_text() {
         delay_ms: 0,
         depth: 1,
         viewers: 2,
+        qualities: Vec::new(),
     };
     let shows = &[Show { stream: stream.clone(), picture: None }];
     let channel = || Channel { address: "5F", profile: profile(), stream: Some(&stream), films };

@@ -11,6 +11,8 @@ interface NsnVideoAttributes extends VideoHTMLAttributes<NsnVideo> {
     readonly region?: string;
     readonly worker?: string;
     readonly hls?: string;
+    readonly quality?: string;
+    readonly start?: number | string;
     readonly 'onnsn-verified'?: (event: CustomEvent<VerifiedDetail>) => void;
     readonly 'onnsn-relay'?: (event: CustomEvent<RelayDetail>) => void;
     readonly 'onnsn-error'?: (event: CustomEvent<ErrorDetail>) => void;

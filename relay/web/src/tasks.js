@@ -67,3 +67,6 @@ export function prefetch(values) {
     }
     return all();
 }
+
+/** Seconds since the page was opened. @type {() => number} */
+export const now = () => performance.now() / 1000;

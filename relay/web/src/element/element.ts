@@ -11,8 +11,10 @@ import { NsnError } from '../error.js';
 import { asLink, parseLink } from '../link.js';
 import type { ErrorDetail, RelayDetail } from '../messages.js';
 import { WORKER } from '../playback/control.js';
+import { NO_PACE } from '../playback/live.js';
 import { setSource } from '../playback/media-source.js';
 import { resumeWhenStuck } from '../playback/stall.js';
+import { Bar, BAR_STYLE } from './bar.js';
 import { Notices, type VerifiedDetail } from './notices.js';
 import { Session, type Host, type Request } from './session.js';
 
@@ -23,7 +25,7 @@ const VIDEO = (
 ).split(' ');
 
 /** Attributes that say what is played, and from where. */
-const SOURCE = ['src', 'link', 'relays', 'rpc', 'region', 'worker', 'hls'];
+const SOURCE = ['src', 'link', 'relays', 'rpc', 'region', 'worker', 'hls', 'start'];
 
 /** Events of the player inside, which do not leave the shadow tree. */
 const EVENTS = (
@@ -55,13 +57,14 @@ export interface NsnVideo extends Omit<HTMLVideoElement, keyof HTMLElement | 'pl
 
 export class NsnVideo extends Base {
     static get observedAttributes(): string[] {
-        return [...VIDEO, ...SOURCE, 'audio', 'poster', 'width', 'height'];
+        return [...VIDEO, ...SOURCE, 'audio', 'quality', 'poster', 'width', 'height'];
     }
 
     /** The player inside. */
     readonly video = document.createElement('video');
     private readonly sheet = new CSSStyleSheet();
     private readonly notices = new Notices(this);
+    private readonly bar = new Bar(this.video, this.notices.message, () => this.session?.live);
     private session: Session | undefined;
     /** Ends the session, and all that would keep the element in memory. */
     private running = new AbortController();
@@ -72,14 +75,13 @@ export class NsnVideo extends Base {
 
     constructor() {
         super();
-        const { video, notices } = this;
+        const { video } = this;
         const root = this.attachShadow({ mode: 'open', delegatesFocus: true });
         // Unlike a <style>, this needs no permission in a content security policy.
         root.adoptedStyleSheets = [this.sheet];
-        root.append(video, notices.message, notices.button);
+        root.append(video, this.bar.root);
         this.setSize();
 
-        notices.button.addEventListener('click', () => this.session?.live?.returnToLive());
         resumeWhenStuck(video, () => this.session?.live !== undefined);
         for (const name of EVENTS) {
             video.addEventListener(name, () => {
@@ -116,6 +118,8 @@ export class NsnVideo extends Base {
         } else if (name === 'audio') {
             if (value !== null) this.session?.hls?.setAudioOption({ lang: value });
             this.session?.film?.choose({ language: value ?? '' });
+        } else if (name === 'quality') {
+            this.session?.live?.choose(value ?? '');
         } else if (name === 'poster') {
             this.setPoster();
         } else if (SOURCE.includes(name)) {
@@ -134,6 +138,11 @@ export class NsnVideo extends Base {
     get languages(): string[] {
         const sounds = this.session?.film?.film?.sounds ?? [];
         return (this.session?.hls?.audioTracks ?? (sounds.length > 1 ? sounds : [])).flatMap(({ lang }) => lang ?? []);
+    }
+
+    /** The qualities of a live stream from which the attribute `quality` chooses, the best first; known with `loadedmetadata`. */
+    get qualities(): string[] {
+        return this.session?.live?.show?.ladder.names ?? [];
     }
 
     /** Like that of `<video>`. It goes on waiting if the element replaces a source that fails. */
@@ -164,13 +173,15 @@ export class NsnVideo extends Base {
         const site = text('rpc') && !given ? undefined : link?.site;
         const relays = (text('relays') ?? site)?.split(/\s+/).filter(Boolean);
         const options = { relays, rpc: text('rpc'), region: text('region') };
-        return { src: this.src, link, options, worker: text('worker') ?? WORKER, hls: this.getAttribute('hls'), time };
+        const start = /^\d+(\.\d+)?$/.test(text('start') ?? '') ? Number(text('start')) : undefined;
+        return { src: this.src, link, options, worker: text('worker') ?? WORKER, hls: this.getAttribute('hls'), time, start };
     }
 
     private close(): void {
         this.running.abort();
         this.session = undefined;
         this.notices.reset();
+        this.bar.show(NO_PACE);
         if (this.video.networkState !== this.video.NETWORK_EMPTY) setSource(this.video);
     }
 
@@ -192,6 +203,8 @@ export class NsnVideo extends Base {
         const host: Host = {
             video: this.video,
             notices: this.notices,
+            bar: this.bar,
+            quality: () => this.getAttribute('quality'),
             language: () => this.getAttribute('audio'),
             onPoster: this.setPoster.bind(this),
             onTracks: this.copyTracks.bind(this),
@@ -211,7 +224,7 @@ export class NsnVideo extends Base {
     private updateMessage(event: string): void {
         const { session, video, notices } = this;
         if (session?.live) {
-            if (event === 'loadeddata' && !session.live.pace.isLineSlow) notices.say('');
+            if (event === 'loadeddata') notices.say(session.live.pace.notice);
         } else if (event === 'loadedmetadata' && video.videoWidth === 0 && session?.film?.film?.hasPictures) {
             // Browsers that do not know the codec of the pictures play the sound without an error.
             notices.say('This browser plays only the sound of this film.');
@@ -268,8 +281,8 @@ export class NsnVideo extends Base {
         this.sheet.replaceSync(
             `:host{display:inline-block;position:relative;${size.join('')}}:host([hidden]){display:none}` +
                 'video{display:block;width:100%;height:100%}p:empty{display:none}' +
-                'p{position:absolute;inset:0 0 auto;margin:0;padding:1em;background:#000;color:#fff;text-align:center}' +
-                'button{position:absolute;top:.5em;right:.5em;padding:.3em .6em;border:0;border-radius:.4em;background:#c4170c;color:#fff;font:inherit}',
+                'p{margin:0;padding:1em;background:#000;color:#fff;text-align:center}' +
+                BAR_STYLE,
         );
     }
 }

@@ -2,7 +2,6 @@
 
 import type { Code, NsnError } from '../error.js';
 import type { ErrorDetail, RelayDetail } from '../messages.js';
-import { backToLive, SLOW_LINE, type View } from '../playback/live.js';
 
 /** What viewers read if a film does not arrive. */
 const REASONS: Partial<Record<Code, string>> = {
@@ -26,8 +25,6 @@ export interface VerifiedDetail {
 export class Notices {
     /** Says why the film does not play. */
     readonly message = document.createElement('p');
-    /** Leads back to live. */
-    readonly button = document.createElement('button');
     verified: boolean | undefined;
     /** Whether the message is that of an error. */
     hasFailed = false;
@@ -37,14 +34,12 @@ export class Notices {
     constructor(private readonly target: EventTarget) {
         this.message.setAttribute('role', 'alert');
         this.message.setAttribute('part', 'message');
-        this.button.setAttribute('part', 'live');
         this.reset();
     }
 
     reset(): void {
         this.verified = undefined;
         this.relay = undefined;
-        this.button.hidden = true;
         this.say('');
     }
 
@@ -61,12 +56,6 @@ export class Notices {
         this.hasFailed = true;
         this.notify('nsn-error', { id, code, reason });
     }
-
-    readonly showPace: View['onPace'] = ({ behind, isLineSlow }) => {
-        this.button.hidden = behind === 0;
-        this.button.textContent = behind === 0 ? '' : backToLive(behind);
-        if (!this.hasFailed) this.say(isLineSlow ? SLOW_LINE : '');
-    };
 
     setVerified(detail: VerifiedDetail): void {
         this.verified = detail.verified;

@@ -11,11 +11,12 @@ import { VerifyingLoader } from '../loaders/verifying.js';
 import type { Message, RelayDetail } from '../messages.js';
 import { KEEP_ALIVE, KEEP_ALIVE_MS } from '../playback/control.js';
 import { FilmPlayer } from '../playback/film.js';
-import { LivePlayer, type View } from '../playback/live.js';
+import { LivePlayer, type Ending, type View } from '../playback/live.js';
 import { hasMediaSource } from '../playback/media-source.js';
 import type { Observer } from '../relays/attempts.js';
 import { bestRelay, relaysOf, type Options } from '../relays/directory.js';
 import { every } from '../tasks.js';
+import type { Bar } from './bar.js';
 import { playHls, type Player } from './hls.js';
 import type { Notices } from './notices.js';
 import { findSource, type Source } from './source.js';
@@ -30,12 +31,16 @@ export interface Request {
     readonly hls: string | null;
     /** Seconds of film to begin at. */
     readonly time: number;
+    /** Seconds of a running stream to begin at; unset for live. */
+    readonly start: number | undefined;
 }
 
 /** What a session needs of the element. */
 export interface Host {
     readonly video: HTMLVideoElement;
     readonly notices: Notices;
+    readonly bar: Bar;
+    readonly quality: () => string | null;
     readonly language: () => string | null;
     /** Called when the session has another poster, and other subtitles. */
     readonly onPoster: () => void;
@@ -54,6 +59,8 @@ export class Session {
     poster: string | undefined;
     subtitles: readonly { readonly lang: string; readonly label: string; readonly url: string }[] = [];
 
+    /** How the stream has ended whose film plays. */
+    private ending: Ending | undefined;
     /** The id that errors name. */
     private id: string;
     /** Name by which the worker's messages find this session among those of all pages. */
@@ -93,8 +100,9 @@ export class Session {
         host.onPoster();
         host.onTracks();
 
-        const film = channel ? await this.playChannel(channel, source) : id;
-        const time = channel ? 0 : this.request.time;
+        if (channel) this.ending = await this.playChannel(channel, source);
+        const { film, time = 0 } = this.ending ?? { film: id, time: this.request.time };
+        if (this.ending?.time !== undefined) return this.playPublic(film, source, time);
         if (!(await this.playWithHls(film, source, time))) await this.playPublic(film, source, time);
     }
 
@@ -138,6 +146,7 @@ export class Session {
         player.language = host.language() ?? '';
         // After a stream, the player has a time that is not the film's.
         if (time > 0 || host.video.readyState > 0) player.resumeAt = time;
+        if (this.ending?.time !== undefined) player.takeOver(time, this.ending.isPlaying);
         return (this.film = player);
     }
 
@@ -204,9 +213,9 @@ export class Session {
     }
 
     /** Plays the streams of a channel. Returns the film of one that has ended. */
-    private async playChannel({ address: id, key }: Channel, source: Source): Promise<string> {
+    private async playChannel({ address: id, key }: Channel, source: Source): Promise<Ending> {
         const { signal } = this;
-        const { video, notices } = this.host;
+        const { video, notices, bar } = this.host;
         const relays = relaysOf(this.request.options);
         const observer = this.observer(id);
         // Only pages with HTTPS can check a signature.
@@ -217,7 +226,10 @@ export class Session {
 
         const view: View = {
             verified: canVerify && !source.plain ? source.address(`${id}/${key}`) : undefined,
-            onPace: notices.showPace,
+            onPace: (pace) => {
+                bar.show(pace);
+                if (!notices.hasFailed) notices.say(pace.notice);
+            },
             onIdle: (error) => {
                 if (error) this.report(error);
                 else notices.say('This channel is not live now.');
@@ -228,12 +240,14 @@ export class Session {
         };
 
         this.live = new LivePlayer(video, loader, view, signal);
-        const film = await this.live.follow();
+        this.live.startAt = this.request.start;
+        this.live.choose(this.host.quality() ?? '');
+        const ending = await this.live.follow();
         signal.throwIfAborted();
         this.live = undefined;
-        video.playbackRate = 1;
+        if (ending.time === undefined) video.playbackRate = 1;
         notices.say('');
-        return film;
+        return ending;
     }
 
     /** Shows the picture that a relay names for a channel. */

@@ -15,6 +15,9 @@
  * @property {number} end Number of the part after its last one.
  * @property {(Entry & { millis: number, isKey: boolean })[]} parts
  * @property {string | undefined} film
+ *
+ * @typedef {{ from: number } | { time: number }} Place The number of a part, or seconds of the stream.
+ * @typedef {{ head: Head, first: number, time: number }} PastHead With its first stored part and the time of that, which are not signed.
  */
 import { NsnError } from '../error.js';
 import { concat, request } from '../relays/request.js';
@@ -29,6 +32,11 @@ const MAX_AGE = 24 * 3600_000;
 const MAX_HEAD = 4096;
 const SIGNATURE = 64;
 const CONTEXT = new TextEncoder().encode('nsn/live/1');
+const QUALITY_CONTEXT = new TextEncoder().encode('nsn/live/quality/1');
+
+/** Bytes of the two numbers before a head of the past, and the latest time that can be asked for. */
+const HINTS = 8;
+const MAX_MILLIS = 2 ** 32 - 1;
 
 /** Reads `ADDRESS/LIVE_KEY` and `ADDRESS`; unset if it is something else. @type {(text: string) => Channel | undefined} */
 export function parseChannel(text) {
@@ -36,28 +44,61 @@ export function parseChannel(text) {
     return address === undefined ? undefined : { address, key };
 }
 
+/** How the addresses of one quality begin. @type {(relay: Relay, channel: Channel, quality: number) => string} */
+export const liveUrl = (relay, { address }, quality) => `${relay.url}/v1/live/${address}${quality === 0 ? '' : `/q${quality}`}`;
+
+/** @type {(parts: Head['parts']) => number} */
+export const secondsOf = (parts) => parts.reduce((sum, { millis }) => sum + millis, 0) / 1000;
+
+/** The mean rate of a head's parts in bit/s; 0 without any. @type {(head: Head) => number} */
+export const bitRateOf = ({ parts }) => (8 * parts.reduce((sum, { length }) => sum + length, 0)) / (secondsOf(parts) || 1);
+
 /**
  * The first head after the time `after`; unset if the relay has none within 3 s.
- * @type {(relay: Relay, channel: Channel, after: number, signal: AbortSignal) => Promise<Head | undefined>}
+ * @type {(relay: Relay, channel: Channel, wanted: { quality: number, after: number }, signal: AbortSignal) => Promise<Head | undefined>}
  */
-export async function nextHead(relay, { address, key }, after, signal) {
-    const answer = await request(`${relay.url}/v1/live/${address}/head?after=${after}`, { signal, timeout: TIMEOUT });
+export async function nextHead(relay, channel, { quality, after }, signal) {
+    const answer = await request(`${liveUrl(relay, channel, quality)}/head?after=${after}`, { signal, timeout: TIMEOUT });
     const signed = await answer.bytes(MAX_HEAD);
     if (signed.length === 0) return undefined;
-    if (key && !(await isSigned(signed, key))) throw new NsnError('corrupt', 'the live key has not signed this stream');
 
-    const head = decode(signed.subarray(SIGNATURE));
-    if (head.time <= after || (key && Date.now() - head.time > MAX_AGE)) throw new NsnError('corrupt', 'the relay repeats an old stream');
+    const head = await verify(signed, channel, quality);
+    if (head.time <= after || (channel.key && Date.now() - head.time > MAX_AGE)) throw new NsnError('corrupt', 'the relay repeats an old stream');
     return head;
 }
 
-/** @type {(signed: Octets, hex: string) => Promise<boolean>} */
-async function isSigned(signed, hex) {
+/**
+ * The stored head that covers a place. After a gap it is the next one, and for a time beyond the end the newest.
+ * @type {(relay: Relay, channel: Channel, wanted: { quality: number, stream: number, place: Place }, signal: AbortSignal) => Promise<PastHead>}
+ */
+export async function pastHead(relay, channel, { quality, stream, place }, signal) {
+    const query = 'from' in place ? `from=${place.from}` : `at=${Math.min(Math.floor(1000 * place.time), MAX_MILLIS)}`;
+    const answer = await request(`${liveUrl(relay, channel, quality)}/${stream}/head?${query}`, { signal, timeout: TIMEOUT });
+    const bytes = await answer.bytes(HINTS + MAX_HEAD);
+    const head = await verify(bytes.subarray(HINTS), channel, quality);
+    if (head.stream !== stream) throw new NsnError('corrupt', 'the relay sent a head of another stream');
+
+    const hints = new DataView(bytes.buffer);
+    const first = hints.getUint32(0, true);
+    const isCovered = head.first <= first && first < head.end && !('from' in place && place.from >= head.end);
+    if (!isCovered) throw new NsnError('corrupt', 'the relay sent a head of other parts');
+    return { head, first, time: hints.getUint32(HINTS / 2, true) / 1000 };
+}
+
+/** Decodes a signed head, and checks it if the channel has a key. @type {(signed: Octets, channel: Channel, quality: number) => Promise<Head>} */
+async function verify(signed, { key }, quality) {
+    if (key && !(await isSigned(signed, key, quality))) throw new NsnError('corrupt', 'the live key has not signed this stream');
+    return decode(signed.subarray(SIGNATURE));
+}
+
+/** @type {(signed: Octets, hex: string, quality: number) => Promise<boolean>} */
+async function isSigned(signed, hex, quality) {
     const bytes = Uint8Array.from(hex.match(/../g) ?? [], (digits) => parseInt(digits, 16));
     const key = await crypto.subtle.importKey('raw', bytes, 'Ed25519', false, ['verify']).catch(() => {
         throw new NsnError('bad_request', 'this browser is too old to verify live streams');
     });
-    return crypto.subtle.verify('Ed25519', key, signed.subarray(0, SIGNATURE), concat([CONTEXT, signed.subarray(SIGNATURE)]));
+    const context = quality === 0 ? [CONTEXT] : [QUALITY_CONTEXT, Uint8Array.of(quality)];
+    return crypto.subtle.verify('Ed25519', key, signed.subarray(0, SIGNATURE), concat([...context, signed.subarray(SIGNATURE)]));
 }
 
 /** @type {(bytes: Uint8Array) => Head} */

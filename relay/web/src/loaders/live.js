@@ -5,11 +5,18 @@
  * @import { Relay } from '../relays/pool.js'
  * @import { Relays } from '../relays/relays.js'
  * @import { Answer, Octets } from '../relays/request.js'
+ * @import { OnData } from './bytes.js'
  * @import { Part } from './fragments.js'
- * @import { Channel, Head } from './head.js'
+ * @import { Channel, Entry, Head } from './head.js'
  *
  * @typedef {{ relay: Relay, head: Head }} Offer A head, and the relay that has it.
  * @typedef {Part & { init: Octets }} LivePart
+ *
+ * @typedef {object} Order What a reader wants of a stream.
+ * @property {number} quality
+ * @property {number | undefined} [from] Number of the first part.
+ * @property {(init: Octets) => void} [onInit] Gets the init segment before the first part has arrived.
+ * @property {OnData} [onData]
  */
 import { NsnError } from '../error.js';
 import { Attempts, Reporter } from '../relays/attempts.js';
@@ -17,7 +24,7 @@ import { request } from '../relays/request.js';
 import { childOf, sleep } from '../tasks.js';
 import { ByteReader } from './bytes.js';
 import { readParts } from './fragments.js';
-import { nextHead } from './head.js';
+import { liveUrl, nextHead } from './head.js';
 
 /** Milliseconds without a head after which a stream has ended. */
 const STREAM_TIMEOUT = 120_000;
@@ -48,9 +55,14 @@ export function startOf({ first, parts }) {
     return start;
 }
 
+/** Whether a relay lacks what was asked for, and does not withhold it. @type {(error: unknown) => boolean} */
+export const isMissing = (error) => error instanceof NsnError && error.code === 'not_found' && !error.isWithheld;
+
 export class LiveLoader {
     /** The newest head that {@link find} has returned. @type {Head | undefined} */
     head;
+    /** Throws unless bytes have the id that a head lists; unset without verification. @type {((bytes: Octets, entry: Entry | undefined) => void) | undefined} */
+    check;
 
     /** @param {Relays} relays @param {Channel} channel @param {Observer} observer */
     constructor(relays, channel, observer) {
@@ -61,14 +73,14 @@ export class LiveLoader {
 
     /** The address of the stream for other players. @type {(relay: Relay, extension: string) => string} */
     address(relay, extension) {
-        return `${relay.url}/v1/live/${this.channel.address}.${extension}`;
+        return `${liveUrl(relay, this.channel, 0)}.${extension}`;
     }
 
     /**
      * Asks one relay after the other for a newer head. Unset if none has one; rejects if none answers.
-     * @type {(signal: AbortSignal) => Promise<Offer | undefined>}
+     * @type {(signal: AbortSignal, after?: number) => Promise<Offer | undefined>}
      */
-    async find(signal) {
+    async find(signal, after = this.head?.time ?? 0) {
         // An offline channel is not searched at partners, which would have no other answer.
         const isOneEnough = this.relays.arePartners && this.head?.isEnded !== false;
         const attempts = new Attempts(this, Infinity, signal);
@@ -76,7 +88,7 @@ export class LiveLoader {
 
         for (let relay; (relay = await this.relays.next(signal, attempts.without)); attempts.without.add(relay)) {
             try {
-                const head = await nextHead(relay, this.channel, this.head?.time ?? 0, signal);
+                const head = await nextHead(relay, this.channel, { quality: 0, after }, signal);
                 if (head?.isEnded) this.reporter.endOutage();
                 if (head) return { relay, head: (this.head = head) };
                 hasAnswer = true;
@@ -92,22 +104,24 @@ export class LiveLoader {
     }
 
     /**
-     * The parts of a stream from a recent keyframe to its end. Parts that no relay has are left out.
-     * @type {(first: Offer, signal: AbortSignal) => AsyncGenerator<LivePart, void>}
+     * The parts of a stream to its end, by default from a recent keyframe on. Parts that no relay has are left out. It rejects
+     * with `not_found` if the relay in use lacks a further quality.
+     * @type {(first: Offer, signal: AbortSignal, order?: Order) => AsyncGenerator<LivePart, void>}
      */
-    async *read(first, signal) {
+    async *read(first, signal, order = { quality: 0 }) {
         const attempts = new Attempts(this, Infinity, signal);
-        let next = startOf(first.head);
+        let next = order.from;
         /** @type {Offer | undefined} */
         let offer = first;
 
         for (; offer?.head.stream === first.head.stream && !offer.head.isEnded; offer = await this.findAgain(signal)) {
-            const { relay, head } = offer;
-            const from = next;
+            const { relay } = offer;
             const connection = childOf(signal);
             const hasChanged = this.relays.watchChange();
             try {
-                for await (const part of this.receive(offer, from, connection.signal)) {
+                const head = order.quality === 0 ? offer.head : await this.headOf(offer, order.quality, signal);
+                const from = (next ??= startOf(head));
+                for await (const part of this.receive({ relay, head }, { ...order, from }, connection.signal)) {
                     if (part.number < (next ?? 0)) continue;
                     next = part.number + 1;
                     attempts.succeed(relay);
@@ -118,6 +132,7 @@ export class LiveLoader {
                 }
                 if (next === from && head.end > (from ?? Infinity)) throw new NsnError('unreachable', 'the relay does not send the stream');
             } catch (error) {
+                if (order.quality > 0 && isMissing(error)) throw error;
                 attempts.fail(relay, error);
                 // A relay with a head must have its stream.
                 if (attempts.without.delete(relay)) void this.relays.fail(relay);
@@ -127,12 +142,19 @@ export class LiveLoader {
         }
     }
 
-    /** The next head of a stream that has broken off; unset if none comes. @type {(signal: AbortSignal) => Promise<Offer | undefined>} */
-    async findAgain(signal) {
+    /** The newest head of one quality of an offered stream. @type {(offer: Offer, quality: number, signal: AbortSignal) => Promise<Head>} */
+    async headOf({ relay, head: { stream } }, quality, signal) {
+        const head = await nextHead(relay, this.channel, { quality, after: 0 }, signal);
+        if (head?.stream !== stream) throw new NsnError('not_found', 'the relay does not have this quality');
+        return head;
+    }
+
+    /** The next head of a stream that has broken off; unset if none comes. @type {(signal: AbortSignal, after?: number) => Promise<Offer | undefined>} */
+    async findAgain(signal, after) {
         for (const end = performance.now() + STREAM_TIMEOUT; performance.now() < end; await sleep(LOOK, signal)) {
             try {
-                const offer = await this.find(signal);
-                if (offer) return offer;
+                const offer = await this.find(signal, after);
+                if (offer || this.head?.isEnded) return offer;
             } catch (error) {
                 if (signal.aborted || NsnError.from(error).code === 'not_found') throw error;
             }
@@ -142,18 +164,18 @@ export class LiveLoader {
 
     /**
      * The parts of one response.
-     * @param {Offer} offer
-     * @param {number | undefined} from
+     * @param {Offer} offer With a head of the quality.
+     * @param {Order} order
      * @param {AbortSignal} signal
      * @returns {AsyncGenerator<LivePart, void>}
      */
-    async *receive({ relay, head }, from, signal) {
+    async *receive({ relay, head }, { quality, from, onInit, onData }, signal) {
         const query = new URLSearchParams({ stream: String(head.stream) });
         if (from !== undefined) query.set('from', String(from));
         // With this, a busy relay does not redirect. A verified stream has to come from the relay of its heads.
         if (this.channel.key) query.set('via', '1');
 
-        const answer = await request(`${this.address(relay, 'mp4')}?${query}`, { signal, timeout: TIMEOUT });
+        const answer = await request(`${liveUrl(relay, this.channel, quality)}.mp4?${query}`, { signal, timeout: TIMEOUT });
         const deadline = { waited: PART_TIMEOUT };
         void this.watch(relay, answer, deadline);
 
@@ -161,8 +183,11 @@ export class LiveLoader {
         const newestKey = head.parts.map(({ isKey }) => isKey).lastIndexOf(true);
         const first = Number(answer.headers.get('nsn-first-part') ?? (newestKey < 0 ? head.end : head.first + newestKey));
         try {
-            const reader = new ByteReader(answer);
+            const reader = new ByteReader(answer, onData);
             const init = await reader.read(head.init.length);
+            this.check?.(init, head.init);
+            onInit?.(init);
+
             for await (const part of readParts(reader, first)) {
                 deadline.waited = answer.waited + PART_TIMEOUT;
                 yield { ...part, init };

@@ -1,14 +1,18 @@
 /** The controls and messages of a channel's page. */
 
 import { LiveLoader } from '../loaders/live.js';
-import { backToLive, LivePlayer, SLOW_LINE } from '../playback/live.js';
+import { LiveControls } from '../playback/live-controls.js';
+import { LivePlayer } from '../playback/live.js';
 import { setSource } from '../playback/media-source.js';
-import { every } from '../tasks.js';
-import { autoplay, say } from './player.js';
+import { childOf, every, once } from '../tasks.js';
+import { autoplay, menu, parseTime, say } from './player.js';
 import { approach, locate, relays } from './relays.js';
 
 /** Milliseconds between two requests for the stream's state, and for an answer. */
 const POLL = 5000;
+
+/** Class of the player while it shows the film of a stream. */
+const RECORDING = 'recording';
 
 const LIVE = 'Live now';
 const ENDED = 'The stream has ended. ';
@@ -55,14 +59,17 @@ function addUnmuteButton(video) {
     }
 }
 
-/** @type {import('../playback/live.js').View['onPace']} */
-function showPace({ behind, isLineSlow }) {
-    Object.assign(document.querySelector('#to-live') ?? {}, { hidden: behind === 0, textContent: backToLive(behind) });
-    say(isLineSlow ? SLOW_LINE : '');
-}
+/** @type {() => import('../playback/live-controls.js').Fields} */
+const findFields = () => ({
+    slider: /** @type {HTMLInputElement} */ (document.querySelector('.timeline input')),
+    menu: /** @type {HTMLSelectElement} */ (document.querySelector('select[name=quality]')),
+    button: /** @type {HTMLButtonElement} */ (document.querySelector('#to-live')),
+});
 
 /** Shows the state of the stream that the player has. @type {(player: LivePlayer) => Promise<void>} */
 async function refresh({ video, signal }) {
+    if (video.classList.contains(RECORDING)) return;
+
     const answer = await fetch(locate(`${video.dataset.live}.json`), { signal: AbortSignal.timeout(POLL) }).catch(() => undefined);
     /** @type {Stream | undefined} */
     const stream = await answer?.json().catch(() => undefined);
@@ -87,6 +94,24 @@ function showIdle({ video, loader: { head } }, error) {
     else showState(head?.isEnded ? ENDED : 'Not live now', head?.film);
 }
 
+/** Goes on in the film of a stream, until that ends. @type {(player: LivePlayer, film: string, time: number) => Promise<void>} */
+async function playRest({ video, signal, isPlaying }, film, time) {
+    const playing = childOf(signal);
+    describeShow(null);
+    showState(ENDED, film);
+    video.classList.add(RECORDING);
+    try {
+        await (await import('./sources.js')).playRecording(video, { film, time, isPlaying }, playing.signal);
+        await once(video, 'ended', signal);
+    } catch {
+        // The page has the link to the film.
+    }
+
+    playing.abort();
+    menu('quality', [], 0, () => undefined);
+    video.classList.remove(RECORDING);
+}
+
 /**
  * Follows the channel until `signal`.
  * @param {HTMLVideoElement} video
@@ -95,12 +120,20 @@ function showIdle({ video, loader: { head } }, error) {
 export async function follow(video, signal) {
     const address = video.dataset.live?.split('/').at(-1) ?? '';
     const loader = new LiveLoader(relays, { address }, { onOutage: (error) => error?.code !== 'not_found' && showState(error ? NO_ANSWER : LIVE) });
+    const controls = new LiveControls(findFields(), () => (video.classList.contains(RECORDING) ? undefined : player));
+    let notice = '';
+    /** @type {import('../playback/live.js').View['onPace']} */
+    const onPace = (pace) => {
+        controls.show(pace);
+        if (pace.notice !== notice) say((notice = pace.notice));
+    };
     /** @type {LivePlayer} */
-    const player = new LivePlayer(video, loader, { start: () => autoplay(video), onPace: showPace, onIdle: (error) => showIdle(player, error) }, signal);
+    const player = new LivePlayer(video, loader, { start: () => autoplay(video), onPace, onIdle: (error) => showIdle(player, error) }, signal);
+    const start = parseTime(new URLSearchParams(location.search).get('t') || 'live');
+    if (Number.isFinite(start) && start >= 0) player.startAt = start;
 
     addUnmuteButton(video);
-    document.querySelector('#to-live')?.addEventListener('click', () => player.returnToLive());
-    video.addEventListener('loadeddata', () => showPace(player.pace));
+    video.addEventListener('loadeddata', () => say(notice));
     video.addEventListener('loadstart', () => refresh(player));
     every(POLL, signal, () => video.networkState !== video.NETWORK_EMPTY && refresh(player));
 
@@ -108,5 +141,8 @@ export async function follow(video, signal) {
     setSource(video);
     video.preload = 'auto';
     void approach();
-    while (await player.follow().catch(() => undefined)) showIdle(player);
+    for (let ending; (ending = await player.follow().catch(() => undefined)); ) {
+        if (ending.time !== undefined) await playRest(player, ending.film, ending.time);
+        if (!signal.aborted) showIdle(player);
+    }
 }

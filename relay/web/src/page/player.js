@@ -151,7 +151,7 @@ function addKeys(video) {
 }
 
 /** The seconds in `90`, `1m30s` or `1:30`. @param {string} text */
-function parseTime(text) {
+export function parseTime(text) {
     const parts = /^(?:(\d+)h)?(?:(\d+)m)?(?:([\d.]+)s?)?$/.exec(text)?.slice(1) ?? text.split(':');
     return parts.reduce((sum, part = '0') => 60 * sum + Number(part), 0);
 }

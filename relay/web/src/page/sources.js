@@ -53,6 +53,30 @@ function rateOfThisScript() {
 /** @type {(address: string) => string} */
 const pathOf = (address) => address.replace(/.*v1\/content\//, '');
 
+/** @type {(video: HTMLVideoElement, signal: AbortSignal) => FilmPlayer} */
+function createPlayer(video, signal) {
+    /** @type {(error: NsnError | undefined) => void} */
+    const onOutage = (error) => say(error ? explain(error) : '');
+    const onMode = () => {
+        showQualities(player);
+        retimeSubtitles(player);
+    };
+    const player = new FilmPlayer(video, new PlainLoader(relays, { onOutage }), { onOutage, onMode }, signal);
+    return player;
+}
+
+/**
+ * Plays the film of a stream in the player of a channel's page, which so keeps its sound and the full screen.
+ * @type {(video: HTMLVideoElement, state: { film: string, time: number, isPlaying: boolean }, signal: AbortSignal) => Promise<void>}
+ */
+export async function playRecording(video, { film, time, isPlaying }, signal) {
+    const player = createPlayer(video, signal);
+    player.takeOver(time, isPlaying);
+    video.addEventListener('error', () => player.recover(), { signal });
+    await player.describe(film);
+    await player.start();
+}
+
 /**
  * Plays the film of a watch page or a frame.
  * @param {HTMLVideoElement} video It has begun to load the file, unless the page names a playlist.
@@ -61,13 +85,7 @@ const pathOf = (address) => address.replace(/.*v1\/content\//, '');
  * @returns {FilmPlayer}
  */
 export function playFilm(video, file, signal) {
-    /** @type {(error: NsnError | undefined) => void} */
-    const onOutage = (error) => say(error ? explain(error) : '');
-    const onMode = () => {
-        showQualities(player);
-        retimeSubtitles(player);
-    };
-    const player = new FilmPlayer(video, new PlainLoader(relays, { onOutage }), { onOutage, onMode }, signal);
+    const player = createPlayer(video, signal);
     player.file = pathOf(file);
 
     const sounds = /** @type {HTMLSelectElement | null} */ (document.querySelector('select[name=audio]'));

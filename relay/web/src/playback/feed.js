@@ -1,7 +1,7 @@
 /** Fills a media source with the renditions of a film. */
 
 import { childOf, prefetch, sleep } from '../tasks.js';
-import { append, isFull, spans } from './media-source.js';
+import { append, isFull, onEviction, spans } from './media-source.js';
 import { nextEstimate, RateMeter, shouldAbandon } from './quality.js';
 
 /** Seconds that are loaded ahead, and while a managed source wants no loading. */
@@ -71,12 +71,7 @@ class Feed {
         this.loading = childOf(signal);
 
         video.addEventListener('seeking', () => this.restart(), { signal });
-        // A managed source may evict what was not played yet.
-        this.buffer.addEventListener('bufferedchange', (event) => {
-            const { removedRanges } = /** @type {{ removedRanges?: TimeRanges }} */ (event);
-            const loaded = (this.until ?? 0) + (this.offset ?? 0);
-            if (removedRanges && spans(removedRanges).some(({ start, end }) => end > video.currentTime && start < loaded - 0.1)) this.restart();
-        });
+        onEviction(this.buffer, video, () => (this.until ?? 0) + (this.offset ?? 0), () => this.restart());
     }
 
     /** Goes on at the present time. */

@@ -40,6 +40,8 @@ export class FilmPlayer {
     language = '';
     /** Where the film goes on, until its new source is loaded. @type {number | undefined} */
     resumeAt;
+    /** Whether it has given the player a source. */
+    hasSource = false;
     /** Address of the playlist for an AirPlay receiver. @type {string | undefined} */
     remote;
     /** Ends the work for the present source. */
@@ -72,6 +74,15 @@ export class FilmPlayer {
     get sound() {
         const sounds = this.film?.sounds ?? [];
         return sounds.length < 2 ? undefined : sounds.find(({ label, lang }) => label === this.language || lang === this.language);
+    }
+
+    /** Goes on where the viewer of a stream is. @type {(time: number, isPlaying: boolean) => void} */
+    takeOver(time, isPlaying) {
+        const { video, signal } = this;
+        Object.assign(this, { resumeAt: time, isPlaying });
+        // The stream plays on until the film has its source, which `autoplay` would then start.
+        video.addEventListener('timeupdate', () => !this.hasSource && video.readyState > 0 && (this.resumeAt = video.currentTime), { signal });
+        video.addEventListener('loadstart', () => this.isPlaying || video.pause(), { signal });
     }
 
     /** Reads what a content is. @type {(id: string) => Promise<Film>} */
@@ -208,6 +219,7 @@ export class FilmPlayer {
         video.addEventListener(ready, resume, { signal, once: true });
 
         const result = set();
+        this.hasSource = true;
         video.playbackRate = playbackRate;
         if (this.isPlaying || !paused) video.play().catch(() => undefined);
         return result;

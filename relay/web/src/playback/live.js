@@ -2,9 +2,19 @@
  * Plays a channel, for the node's pages and for `<nsn-video>`: waits for its stream, and opens that again after a failure.
  * @import { LiveLoader, Offer } from '../loaders/live.js'
  *
+ * @typedef {object} Pace What the controls of a stream show. Times are whole seconds.
+ * @property {number} behind By how much the viewer has chosen to be behind.
+ * @property {number} time
+ * @property {number} length Of the show so far; 0 if it cannot be rewound.
+ * @property {string[]} qualities Their names, the best first; empty if there is no choice.
+ * @property {string} choice One of these, or any other text for the automatic choice.
+ * @property {string} notice What the viewer should know about the line; mostly empty.
+ *
+ * @typedef {{ film: string, time: number | undefined, isPlaying: boolean }} Ending The film of a stream, and the time of a viewer who was behind.
+ *
  * @typedef {object} View What the viewer sees beside the picture.
  * @property {(error: NsnError | undefined) => void} onIdle Gets why nothing plays: an error, or none if there is no stream.
- * @property {(state: { behind: number, isLineSlow: boolean }) => void} onPace Gets each change; `behind` is in seconds.
+ * @property {(pace: Pace) => void} onPace Gets each change.
  * @property {() => void} [onDirect] Called if the browser plays the stream from a relay itself.
  * @property {() => unknown} [start] Starts the player for each stream. Without it, that is left to the viewer.
  * @property {string | undefined} [verified] Address of the verified stream as an endless file.
@@ -12,8 +22,10 @@
 import { NsnError } from '../error.js';
 import { childOf, every, once, sleep } from '../tasks.js';
 import { LiveFeed } from './live-feed.js';
-import { attach, hasMediaSource, HLS_TYPE, playsEndlessFiles, setSource, spans, untilWanted } from './media-source.js';
+import { attach, hasMediaSource, HLS_TYPE, playsEndlessFiles, setSource, untilWanted } from './media-source.js';
 import { Pacer } from './pacer.js';
+import { Playhead } from './playhead.js';
+import { Show } from './show.js';
 
 /** Milliseconds between two looks at the player, and before the next attempt after an error. */
 const LOOK = 100;
@@ -31,10 +43,30 @@ const MAX_FAILURES = 2;
 /** Seconds of data with which any browser should play. */
 const ENOUGH = 3;
 
-export const SLOW_LINE = 'Your connection is too slow for this stream.';
+/** Seconds of the past that are skipped after the browser has failed there. */
+const DAMAGED = 2;
 
-/** The text of the button that leads back. @type {(behind: number) => string} */
-export const backToLive = (behind) => `Back to live (${behind} s behind)`;
+const SLOW_LINE = 'Your connection is too slow for this stream.';
+const SOUND_CHOSEN = 'Sound only.';
+const SOUND_FORCED = 'Sound only. The picture returns when your connection allows it.';
+
+/** @type {Pace} */
+export const NO_PACE = { behind: 0, time: 0, length: 0, qualities: [], choice: '', notice: '' };
+
+/** @type {(feed: LiveFeed) => Pace} */
+function paceOf({ show, playhead, buffer, behind }) {
+    const { ladder } = show;
+    const soundNotice = ladder.isSoundAlone(ladder.chosen) ? SOUND_CHOSEN : SOUND_FORCED;
+    const length = show.hasPast ? Math.floor(show.edge) : 0;
+    return {
+        behind,
+        time: playhead.isShifted ? Math.floor(playhead.time) : length,
+        length,
+        qualities: ladder.names,
+        choice: ladder.choice,
+        notice: ladder.isSoundAlone(ladder.wanted) && buffer.type.startsWith('audio/') ? soundNotice : '',
+    };
+}
 
 export class LivePlayer {
     pacer = new Pacer();
@@ -44,7 +76,13 @@ export class LivePlayer {
     hasFed = false;
     /** Attempts in a row that have failed without a picture. */
     failures = 0;
-    pace = { behind: 0, isLineSlow: false };
+    /** The stream that plays, or that has played last. @type {Show | undefined} */
+    show;
+    /** Seconds of the stream at which the next attempt begins; unset for live. @type {number | undefined} */
+    startAt;
+    /** Name of the quality that the viewer has chosen. */
+    choice = '';
+    pace = NO_PACE;
 
     /** @param {HTMLVideoElement} video @param {LiveLoader} loader @param {View} view @param {AbortSignal} signal */
     constructor(video, loader, view, signal) {
@@ -59,7 +97,7 @@ export class LivePlayer {
         video.addEventListener('pause', () => (this.isPlaying &&= video.ended || video.error !== null), { signal });
     }
 
-    /** Plays the streams of the channel. Resolves with the film of one that it has shown. @type {() => Promise<string>} */
+    /** Plays the streams of the channel. Resolves with the film of one that it has shown. @type {() => Promise<Ending>} */
     async follow() {
         const { loader, signal } = this;
         let shown;
@@ -68,11 +106,11 @@ export class LivePlayer {
                 const offer = await loader.find(signal);
                 if (offer && !offer.head.isEnded) {
                     shown = offer.head.stream;
-                    await this.play(offer);
+                    await this.play(offer, this.showOf(offer));
                 }
 
                 const { head } = loader;
-                if (head?.film && head.stream === shown) return head.film;
+                if (head?.film && head.stream === shown) return { film: head.film, time: this.startAt, isPlaying: this.isPlaying };
                 if (!offer || head?.isEnded) this.idle(undefined);
                 await sleep(LOOK, signal);
             } catch (error) {
@@ -89,23 +127,44 @@ export class LivePlayer {
         this.video.play().catch(() => undefined);
     }
 
+    /** Sets the quality by its name. Any other text leaves the choice to the connection. @type {(name: string) => void} */
+    choose(name) {
+        this.choice = name;
+        if (this.show) this.show.ladder.choice = name;
+        this.feed?.applyChoice();
+    }
+
+    /** @type {(offer: Offer) => Show} */
+    showOf({ head }) {
+        if (this.show?.head.stream === head.stream) return this.show;
+
+        // A time belongs to one stream.
+        if (this.show) this.startAt = undefined;
+        this.show = new Show(this.loader, head);
+        this.show.ladder.choice = this.choice;
+        return this.show;
+    }
+
     /** @type {(error: NsnError | undefined) => void} */
     idle(error) {
+        // A viewer who is behind has much in the buffer.
+        if (error?.isWithheld && this.video.readyState > 0) setSource(this.video);
         this.pacer = new Pacer();
         this.reportPace();
         this.view.onIdle(error);
     }
 
-    /** Plays a stream in the first way that the browser has. @type {(offer: Offer) => Promise<void>} */
-    async play(offer) {
+    /** Plays a stream in the first way that the browser has. @type {(offer: Offer, show: Show) => Promise<void>} */
+    async play(offer, show) {
         const { video, loader, view } = this;
         if (hasMediaSource) {
-            const hasWorked = await this.attempt((signal) => this.playParts(offer, signal));
+            const hasWorked = await this.attempt((signal) => this.playParts(offer, show, signal));
             this.failures = hasWorked ? 0 : this.failures + 1;
             if (this.hasFed && this.failures >= MAX_FAILURES) throw new NsnError('bad_request', 'this browser cannot decode the stream');
             if (this.hasFed) return;
         }
 
+        this.startAt = undefined;
         const playlist = video.canPlayType(HLS_TYPE) && loader.address(offer.relay, 'm3u8');
         const url = playsEndlessFiles(video) ? (view.verified ?? loader.address(offer.relay, 'mp4')) : playlist;
         if (url && url !== view.verified) view.onDirect?.();
@@ -129,7 +188,8 @@ export class LivePlayer {
 
         try {
             const playing = play(signal);
-            if (this.view.start) this.view.start();
+            if (this.startAt !== undefined && this.hasFed) this.keepState();
+            else if (this.view.start) this.view.start();
             else if (this.isPlaying) video.play().catch(() => undefined);
             await playing;
             return true;
@@ -139,13 +199,38 @@ export class LivePlayer {
             return hasPicture;
         } finally {
             running.abort();
-            this.feed = undefined;
+            if (this.feed) this.leave(this.feed);
             this.reportPace();
         }
     }
 
-    /** @type {(offer: Offer, signal: AbortSignal) => Promise<void>} */
-    async playParts(offer, signal) {
+    /** Lets a new source play or pause as the last one did, whatever `autoplay` says. @type {() => void} */
+    keepState() {
+        if (this.isPlaying) this.video.play().catch(() => undefined);
+        else this.video.pause();
+    }
+
+    /** Keeps what the next attempt needs to know of one that has ended. @type {(feed: LiveFeed) => void} */
+    leave({ show, playhead, buffer, isRewound }) {
+        const { error, ended, played } = this.video;
+        this.feed = undefined;
+        this.startAt = isRewound && !ended ? playhead.time + (error ? DAMAGED : 0) : undefined;
+        // Firefox fails at sound alone on a device without sound.
+        if (error && buffer.quality && played.length === 0) show.ladder.update(buffer.quality, { isPlayable: false });
+    }
+
+    /** Replaces the media source of a running stream. @type {(remote: string | undefined, signal: AbortSignal) => Promise<MediaSource>} */
+    reopen(remote, signal) {
+        const { video } = this;
+        const { playbackRate } = video;
+        const opening = attach(video, signal, remote);
+        video.playbackRate = playbackRate;
+        if (this.isPlaying || this.feed?.playhead.isShifted) this.keepState();
+        return opening;
+    }
+
+    /** @type {(offer: Offer, show: Show, signal: AbortSignal) => Promise<void>} */
+    async playParts(offer, show, signal) {
         const { video, loader } = this;
         const began = performance.now();
         const remote = loader.relays.arePartners ? loader.address(offer.relay, 'm3u8') : undefined;
@@ -155,15 +240,16 @@ export class LivePlayer {
         this.hasFed = true;
         await untilWanted(video, signal);
 
-        this.feed = new LiveFeed(video, this.pacer, signal);
         // A tab in the background, or a player without preloading, gets here late.
         const current = performance.now() < began + MAX_OFFER_AGE ? offer : await loader.find(signal);
         if (!current) return;
 
-        if (await this.feed.run(source, loader.read(current, signal), current.head.end - 1)) {
-            source.endOfStream();
-            if (video.played.length > 0) await once(video, 'ended', signal);
-        } else if (this.pacer.isTooLate && loader.reporter.relay) {
+        // A site may have set the time of a player that had no source yet.
+        const playhead = new Playhead(video, this.pacer, video.currentTime || this.startAt);
+        const feed = (this.feed = new LiveFeed(show, playhead, { source, reopen: () => this.reopen(remote, signal) }, signal));
+        if ((await feed.run(current)) || feed.isRewound) return;
+
+        if (this.pacer.isTooLate && loader.reporter.relay) {
             await loader.relays.fail(loader.reporter.relay);
         } else if (video.paused && !loader.head?.isEnded) {
             await once(video, 'play', signal);
@@ -178,7 +264,7 @@ export class LivePlayer {
 
     /** Steers the player, and ends an attempt whose picture stands still. @type {(attempt: AbortController) => void} */
     watch(attempt) {
-        const { video, loader } = this;
+        const { video } = this;
         let time = NaN;
         let movedAt = 0;
         every(LOOK, attempt.signal, () => {
@@ -186,8 +272,7 @@ export class LivePlayer {
             this.reportPace();
 
             // The loader deals with missing data.
-            const end = spans(video.buffered).at(-1)?.end ?? 0;
-            const lacksData = this.feed && !loader.head?.isEnded && end < video.currentTime + ENOUGH;
+            const lacksData = this.feed && this.feed.origin !== 'none' && this.feed.ahead < ENOUGH;
             const isPostponed = document.hidden && video.readyState === video.HAVE_NOTHING;
             if (video.currentTime !== time || video.paused || lacksData || isPostponed) movedAt = performance.now();
             time = video.currentTime;
@@ -197,11 +282,10 @@ export class LivePlayer {
 
     /** @type {() => void} */
     reportPace() {
-        const behind = this.feed?.behind ?? 0;
-        const { isLineSlow } = this.pacer;
-        if (this.signal.aborted || (behind === this.pace.behind && isLineSlow === this.pace.isLineSlow)) return;
+        const pace = { ...(this.feed ? paceOf(this.feed) : NO_PACE), ...(this.pacer.isLineSlow && { notice: SLOW_LINE }) };
+        if (this.signal.aborted || JSON.stringify(pace) === JSON.stringify(this.pace)) return;
 
-        this.pace = { behind, isLineSlow };
+        this.pace = pace;
         this.view.onPace(this.pace);
     }
 }

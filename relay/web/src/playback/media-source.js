@@ -69,10 +69,30 @@ export async function untilWanted(video, signal) {
     if (video.getAttribute('preload') === 'none' && video.paused && !video.autoplay) await once(video, 'play', signal);
 }
 
+/** @type {(buffer: SourceBuffer) => Promise<unknown>} */
+const untilUpdated = (buffer) => new Promise((resolve) => buffer.addEventListener('updateend', resolve, { once: true }));
+
 /** @type {(buffer: SourceBuffer, bytes: BufferSource) => Promise<unknown>} */
 export function append(buffer, bytes) {
     buffer.appendBuffer(bytes);
-    return new Promise((resolve) => buffer.addEventListener('updateend', resolve, { once: true }));
+    return untilUpdated(buffer);
+}
+
+/** Removes the media before a time. @type {(buffer: SourceBuffer, end: number) => Promise<unknown>} */
+export function removeBefore(buffer, end) {
+    buffer.remove(0, end);
+    return untilUpdated(buffer);
+}
+
+/**
+ * Calls `reload` when a managed source evicts what was not played yet. `loaded` returns the time up to which that was appended.
+ * @type {(buffer: SourceBuffer, video: HTMLVideoElement, loaded: () => number, reload: () => void) => void}
+ */
+export function onEviction(buffer, video, loaded, reload) {
+    buffer.addEventListener('bufferedchange', (event) => {
+        const { removedRanges } = /** @type {{ removedRanges?: TimeRanges }} */ (event);
+        if (removedRanges && spans(removedRanges).some(({ start, end }) => end > video.currentTime && start < loaded() - 0.1)) reload();
+    });
 }
 
 /** Whether an append has failed because the buffer is full. @type {(error: unknown) => boolean} */

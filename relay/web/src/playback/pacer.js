@@ -77,6 +77,13 @@ export class Pacer {
         Object.assign(this, new Pacer(), { reserve, lag: Math.min(lag, SLOW_LAG + MAX_LAG_STEP) });
     }
 
+    /** Notes a change of the quality. The new one has its own edge, and a stall on the way says nothing about it. @type {(now: number) => void} */
+    change(now) {
+        this.arrivals = [];
+        this.lag = 0;
+        this.rest(now);
+    }
+
     /** Notes a part: the time at which it ends, and how long it took to arrive. @type {(part: { end: number, transfer: number }, now: number) => void} */
     arrive({ end, transfer }, now) {
         const duration = end - this.end;

@@ -13,9 +13,11 @@ import { startObserver, summarise } from '../pages/observer.js';
 import { startProxy } from '../pages/proxy.js';
 import { batches, failed, median, NEVER, readArguments, repeat } from '../pages/results.js';
 import { elementSite, librarySite } from '../pages/sites.js';
+import { select } from '../pages/watching.js';
 import { PICTURE, startClock } from './clock.js';
+import { sourceOf } from './heads.js';
 import { hasMediaMtx, startMediaMtx } from './mediamtx.js';
-import { ALICE, startLine, startSender } from './network.js';
+import { ALICE, QUALITIES, SMALL, startLine, startSender, statusAt } from './network.js';
 import { openPlayer, withClock } from './players.js';
 
 /**
@@ -27,6 +29,7 @@ import { openPlayer, withClock } from './players.js';
  * @property {'node' | 'relay' | 'mediamtx'} [place] Default: the sender's node.
  * @property {import('../pages/proxy.js').Line} [line] The viewer's line.
  * @property {import('../pages/proxy.js').Rate} [rate] The rate of that line during the measurement.
+ * @property {string} [quality] What the viewer chooses in the menu. With it, the stream has several qualities.
  * @property {Partial<Record<keyof UNITS, number>>} targets The figures to report.
  */
 
@@ -37,9 +40,9 @@ const SETTLE = 10;
 
 /**
  * The figures: median and longest delay, pictures left out, those of `summarise`, and the time until the page says that
- * the line is too slow. Only for `share`, more is better.
+ * the line is too slow, or until the best quality is back after the line is. Only for `share`, more is better.
  */
-const UNITS = { median: 's', longest: 's', dropped: '%', stalls: 'stalls', speed: '% off normal', share: '% of real time', message: 's' };
+const UNITS = { median: 's', longest: 's', dropped: '%', stalls: 'stalls', speed: '% off normal', share: '% of real time', message: 's', standing: 's', recovery: 's' };
 
 /** At a speed above 1, browsers leave out some pictures. */
 const AT_NODE = { place: 'node', targets: { median: 1.3, longest: 5, dropped: 5 } };
@@ -48,6 +51,11 @@ const AT_RELAY = { place: 'relay', targets: { median: 1.7, longest: 6, dropped: 
 /** A gap of 2.5 s every 15 s, as on mobile lines. */
 const GAPS = { line: { rtt: 50, mbit: 5 }, rate: (seconds) => (seconds % 15 < 2.5 ? 0 : 5), targets: { stalls: 1, speed: 6 } };
 const SLOW = { line: { rtt: 50, mbit: 0.7 }, targets: { message: 45 } };
+
+/** Half the stream's rate for the time of a run. */
+const HALF = { quality: 'Automatic', line: { rtt: 50, mbit: 2 }, rate: () => 0.5, targets: { standing: 3, recovery: 30 } };
+const STEADY = { line: { rtt: 50, mbit: 5 }, targets: { median: 2.5 } };
+const SOUND = 'Sound only';
 
 /** A player that fills its reserve plays a little slower. */
 const KEEPS_UP = { share: 97, longest: 6 };
@@ -64,6 +72,11 @@ const CASES = {
     'far.600ms': { player: 'element', line: { rtt: 600, mbit: 2 }, targets: KEEPS_UP },
     'slow.page': { player: 'page', ...SLOW },
     'slow.element': { player: 'element', ...SLOW },
+    'half.page': { player: 'page', ...HALF },
+    'half.element': { player: 'element', ...HALF },
+    'quality.first': { player: 'element', quality: `${PICTURE.height}p`, ...STEADY },
+    'quality.second': { player: 'element', quality: `${SMALL.height}p`, ...STEADY },
+    'quality.sound': { player: 'element', quality: SOUND, ...STEADY },
     'hls.node': { player: 'hls.js', targets: { median: 2.5 } },
     ...(hasMediaMtx() && { 'hls.mediamtx': { player: 'hls.js', place: 'mediamtx', targets: { median: undefined } } }),
     'vlc.node': { player: 'vlc', targets: { longest: 5 } },
@@ -88,10 +101,10 @@ async function startRelay() {
 /** Runs in the page. @type {() => boolean} */
 const saysTooSlow = () => /too slow/.test(document.querySelector('nsn-video')?.shadowRoot.textContent ?? document.body.innerText);
 
-/** The page of a player in a browser, for the stream at `url`. @type {(it: Case, url: string) => string | Promise<string>} */
-function pageOf({ player, place }, url) {
+/** The page of a player in a browser, for the stream at `url`. @type {(it: Case, url: string) => Promise<string>} */
+async function pageOf({ player, place }, url) {
     if (player === 'page') return `${url}/channel/${ALICE}`;
-    if (player === 'element') return elementSite(channel, [url]);
+    if (player === 'element') return elementSite(await sourceOf(node), [url]);
     return librarySite(player, place === 'mediamtx' ? url : `${url}/v1/live/${ALICE}.m3u8`, { maxLiveSyncPlaybackRate: 1.5 });
 }
 
@@ -110,6 +123,34 @@ async function readDelays(player) {
 async function settle(player) {
     await until('a picture of the stream', async () => (await player.delay()) < 30, 60);
     await sleep(SETTLE * 1000);
+}
+
+/** Runs in the page: its picture's height, and the clock minus its time in seconds. @type {() => { height: number, offset: number }} */
+function readPlayer() {
+    const { videoHeight, currentTime } = document.querySelector('nsn-video, video');
+    return { height: videoHeight, offset: Date.now() / 1000 - currentTime };
+}
+
+/**
+ * Chooses a quality. Sound alone shows no clock, so its delay follows from its time, which the pictures before it have dated.
+ * @type {(player: ReturnType<typeof withClock>, quality: string) => Promise<void>}
+ */
+async function choose(player, quality) {
+    const [delay, { offset }] = await Promise.all([player.delay(), player.run(readPlayer)]);
+    await player.run(select, 'quality', quality);
+    await until('the quality', async () => (await player.run(readPlayer)).height === (parseInt(quality) || 0));
+    if (quality === SOUND) player.delay = async () => delay + (await player.run(readPlayer)).offset - offset;
+    await settle(player);
+}
+
+/** Seconds until the best quality is back. It then waits for stalls that the change causes. @type {(player: ReturnType<typeof withClock>) => Promise<number>} */
+async function timeRecovery(player) {
+    const began = performance.now();
+    assert.equal((await player.run(readPlayer)).height, SMALL.height);
+    await until('the best quality', async () => (await player.run(readPlayer)).height === PICTURE.height);
+    const recovery = (performance.now() - began) / 1000;
+    await settle(player);
+    return recovery;
 }
 
 /** @type {(it: Case, url: string) => Promise<Record<string, number>>} */
@@ -135,9 +176,14 @@ async function watchInBrowser(it, url, browser) {
         }
 
         await settle(player);
+        if (it.quality && it.quality !== HALF.quality) await choose(player, it.quality);
         await browser.takeSamples();
         if (it.rate) line.setRate(it.rate);
         const delays = await readDelays(player);
+        if (it.targets.recovery) {
+            line.setRate(() => it.line.mbit);
+            delays.recovery = await timeRecovery(player);
+        }
 
         await browser.checkElement(line?.url ?? url);
         assert.ok(!(await browser.run(saysTooSlow)), 'the player calls a sufficient line too slow');
@@ -175,15 +221,26 @@ async function measure(names) {
     return (await Promise.all(cases.map((it, at) => watch(it, at).catch(failed(names[at]))))).flat();
 }
 
+/** Runs cases with a stream whose sender has these options. @type {(names: string[], options: string[]) => Promise<void>} */
+async function measureStream(names, options) {
+    if (names.length === 0) return;
+
+    const sender = await startSender(`sender of ${names[0]}`, node, '--account', 'account.key', ...options);
+    const encoder = startClock(sender.port);
+    await until('the stream', async () => (await statusAt(relay || node)).is_ended === false);
+    for (const batch of batches(names, parallel)) await repeat('web.live_delay', runs, () => measure(batch));
+
+    sender.kill('SIGINT');
+    await sender.ended;
+    encoder.kill();
+}
+
 const places = new Set(selected.map((name) => CASES[name].place));
 const node = await startNode('node', '--super-node', { chain: 'dev' });
-const [relay, sender] = await Promise.all([places.has('relay') && startRelay(), startSender('sender', node, '--account', 'account.key')]);
-const [, channel] = /src="(.*)"/.exec(await node.command('channel', 'show', ALICE));
-startClock(sender.port);
-
+const relay = places.has('relay') && (await startRelay());
 const urls = { node: node.url, relay: relay.url, mediamtx: places.has('mediamtx') && (await startMediaMtx()) };
-await until('the stream', async () => (await fetch(`${(relay || node).url}/v1/live/${ALICE}/head`)).status === 200);
 
-for (const batch of batches(selected, parallel)) await repeat('web.live_delay', runs, () => measure(batch));
+await measureStream(selected.filter((name) => !CASES[name].quality), []);
+await measureStream(selected.filter((name) => CASES[name].quality), [QUALITIES]);
 if (relay) assert.ok(relay.line.received > (await relay.metric('nsn_relay_live_fetched_bytes_total')), 'the relay has avoided the line');
 stopAll();

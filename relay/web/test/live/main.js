@@ -8,13 +8,12 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { cp, readdir, readFile, writeFile } from 'node:fs/promises';
-import { createServer, get } from 'node:http';
 import { join } from 'node:path';
-import { pipeline } from 'node:stream';
 import { test } from 'node:test';
 import axeCore from 'axe-core';
 import { browsers } from '../browsers/launch.js';
 import { folder, released, run, startNode, stopAll, until } from '../nodes.js';
+import { startLiar } from './liar.js';
 import { ALICE, startSender } from './network.js';
 import { openElement, openPage, openPlayer } from './players.js';
 
@@ -22,27 +21,6 @@ const NAME = `<b>"News" & 'more'</b>`;
 
 /** Seconds that anything may take on a busy machine. */
 const PATIENCE = 60;
-
-/** Where a liar changes a piece of a response: in the first entries of a head, and behind the header of a part. */
-const WRONG_BYTE = 200;
-
-/** A relay that changes one byte of the next data whose path matches its `lie`. */
-async function startLiar(relay) {
-    const liar = createServer((request, response) => {
-        const forwarded = get(relay.url + request.url, { headers: request.headers }, (answer) => {
-            response.writeHead(answer.statusCode, answer.headers);
-            answer.on('data', (bytes) => {
-                if (bytes.length <= WRONG_BYTE || !liar.lie?.test(request.url)) return;
-                bytes[WRONG_BYTE] ^= 1;
-                liar.lie = undefined;
-            });
-            pipeline(answer, response, () => undefined);
-        });
-        forwarded.on('error', () => response.destroy());
-    }).unref();
-    await once(liar.listen(0, '127.0.0.1'), 'listening');
-    return Object.assign(liar, { url: `http://127.0.0.1:${liar.address().port}` });
-}
 
 /** Reads an endless answer. `ended` is the time of its end, whether that is clean or not. */
 async function record(url) {

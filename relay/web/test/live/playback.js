@@ -11,13 +11,10 @@ import { startProxy } from '../pages/proxy.js';
 import { elementSite, siteWith, siteWithoutBlobs } from '../pages/sites.js';
 import { startViewer } from '../pages/watching.js';
 import { startClock } from './clock.js';
+import { delayOf, playsLive } from './expect.js';
 import { ALICE, startSender } from './network.js';
-import { withClock } from './players.js';
 
 /** @typedef {Awaited<ReturnType<typeof startViewer>>} Viewer */
-
-/** Seconds of delay that count as live on a busy machine. The benchmarks measure it. */
-const NEAR = 5;
 
 /** Seconds by which a viewer falls behind. */
 const BEHIND = 6;
@@ -63,26 +60,6 @@ async function nextShow(options) {
     await until('the next show', async () => (await count(/^live$/gm)) > shows);
 }
 
-/** Seconds by which the picture is late. There is none during a jump. @param {Viewer['browser']} browser */
-async function delayOf(browser) {
-    const read = () => until('a picture', () => withClock(browser).delay().then((delay) => Number.isFinite(delay) && delay));
-    // WebKitGTK may draw the picture of the reading before.
-    await read();
-    await sleep(200);
-    return read();
-}
-
-/** Asserts that it plays near live at once, and not after catching up. @type {(viewer: Viewer, what: string) => ReturnType<Viewer['look']>} */
-async function playsLive({ browser, plays }, what) {
-    // The first progress may be the jump to live.
-    await plays(what);
-    const now = await plays(what, 1);
-    const delay = await delayOf(browser);
-    assert.ok(delay < NEAR, `${what} is ${delay} s late`);
-    assert.deepEqual([now.toLive, now.errors], ['', []]);
-    return now;
-}
-
 /** Asserts that it plays on from `time` at normal speed, until the button leads back. @type {(viewer: Viewer, time: number) => Promise<void>} */
 async function staysBehind(viewer, time) {
     const { browser, state } = viewer;
@@ -94,7 +71,7 @@ async function staysBehind(viewer, time) {
     assert.deepEqual([...speeds], [1]);
     assert.match(now.toLive, /[1-9]/);
 
-    await browser.run(() => (document.querySelector('nsn-video')?.shadowRoot.querySelector('button') ?? document.querySelector('#to-live')).click());
+    await viewer.returnToLive();
     await state('no button', ({ toLive }) => toLive === '');
     await playsLive(viewer, 'the stream after the button');
 }

@@ -26,6 +26,7 @@ function look() {
         toLive: toLive?.offsetWidth ? toLive.textContent : '',
         verified: element?.verified,
         relay: window.events?.findLast(({ type }) => type === 'nsn-relay')?.relay,
+        leftFor: window.events?.findLast(({ type }) => type === 'nsn-relay')?.reason,
         errors: window.events?.filter(({ type }) => type === 'nsn-error') ?? [],
     };
 }
@@ -48,8 +49,8 @@ async function measurePitch() {
 }
 
 /** Runs in the page. @type {(menu: string, label: string) => boolean} */
-function select(menu, label) {
-    const field = document.querySelector(`select[name=${menu}]`);
+export function select(menu, label) {
+    const field = document.querySelector('nsn-video')?.shadowRoot.querySelector(`[part=${menu}] select`) ?? document.querySelector(`select[name=${menu}]`);
     [...field.options].find(({ text }) => text === label).selected = true;
     return field.dispatchEvent(new Event('change'));
 }
@@ -86,6 +87,7 @@ export async function startViewer(context, name, downloads = folder) {
         look: () => browser.run(look),
         play: () => browser.run(() => void Object.assign(document.querySelector('nsn-video, video'), { muted: true }).play().catch(() => undefined)),
         pause: () => browser.run(() => document.querySelector('nsn-video, video').pause()),
+        returnToLive: () => browser.run(() => (document.querySelector('nsn-video')?.shadowRoot.querySelector('button') ?? document.querySelector('#to-live')).click()),
         /** @param {number} time */
         seek: (time) => browser.run((to) => void (document.querySelector('nsn-video, video').currentTime = to), time),
         /** @type {(menu: string, label: string) => Promise<boolean>} */

@@ -1,0 +1,57 @@
+/** The element's controls for a live stream. They lie at the top of the picture, since those of the browser lie at its bottom. */
+
+import { LiveControls } from '../playback/live-controls.js';
+import type { LivePlayer, Pace } from '../playback/live.js';
+
+/** Milliseconds without the pointer after which timeline and menu fade. */
+const IDLE = 3000;
+
+export const BAR_STYLE =
+    '[hidden],video:not([controls])~* .bar{display:none!important}' +
+    '.top{position:absolute;inset:0 0 auto;pointer-events:none}.top>*{pointer-events:auto}' +
+    '.bar{display:flex;background:#000b;color:#fff;color-scheme:dark;font-size:.85em;font-variant-numeric:tabular-nums;transition:opacity .2s}' +
+    '.bar.idle:not(:hover,:has(:focus-visible)){opacity:0;pointer-events:none}' +
+    '.bar>*{display:flex;align-items:center;gap:.5em;padding:.2em .5em;white-space:nowrap}' +
+    '[part=timeline]{flex:1}[part=quality]{margin-left:auto}' +
+    'input,select{min-height:28px;font:inherit}input{flex:1;width:0;accent-color:#ff9a80}' +
+    'button{float:right;margin:.5em;padding:.3em .6em;border:0;border-radius:.4em;background:#c4170c;color:#fff;font:inherit}';
+
+function create<K extends keyof HTMLElementTagNameMap>(tag: K, attributes: Record<string, string>, ...children: Node[]): HTMLElementTagNameMap[K] {
+    const element = document.createElement(tag);
+    for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+    element.append(...children);
+    return element;
+}
+
+export class Bar {
+    /** Has the message, and the controls below it. */
+    readonly root: HTMLElement;
+    private readonly controls: LiveControls;
+    private readonly row: HTMLElement;
+    private touchedAt = performance.now();
+
+    constructor(video: HTMLVideoElement, message: HTMLElement, player: () => LivePlayer | undefined) {
+        const slider = create('input', { type: 'range', 'aria-label': 'Time in the stream' });
+        const menu = create('select', { 'aria-label': 'Quality' });
+        const button = create('button', { part: 'live', hidden: '' });
+        this.controls = new LiveControls({ slider, menu, button }, player);
+
+        const timeline = create('div', { part: 'timeline', hidden: '' }, slider, create('span', { 'aria-hidden': 'true' }));
+        this.row = create('div', { class: 'bar' }, timeline, create('div', { part: 'quality', hidden: '' }, menu));
+        this.root = create('div', { class: 'top' }, message, this.row, button);
+
+        for (const type of ['play', 'pause', 'pointermove', 'pointerdown']) {
+            for (const target of [video, this.root]) target.addEventListener(type, this.wake);
+        }
+        video.addEventListener('timeupdate', () => this.row.classList.toggle('idle', !video.paused && performance.now() > this.touchedAt + IDLE));
+    }
+
+    show(pace: Pace): void {
+        this.controls.show(pace);
+    }
+
+    private readonly wake = (): void => {
+        this.touchedAt = performance.now();
+        this.row.classList.remove('idle');
+    };
+}

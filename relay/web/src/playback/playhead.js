@@ -1,0 +1,80 @@
+/**
+ * The position and the speed of a live player: near the newest picture, or where the viewer has gone.
+ * @import { Pacer } from './pacer.js'
+ */
+import { now } from '../tasks.js';
+import { spans } from './media-source.js';
+
+/** Seconds before the end of its data within which a browser stops at normal speed, and by which a jump may miss its target. */
+const NEAR_END = 0.5;
+const JUMP_ERROR = 0.05;
+
+/** Seconds by which a jump goes beyond the start of the data, which browsers round. */
+const INSIDE = 0.001;
+
+/** WebKitGTK turns the sound on when the speed changes, and then pauses a player that has started by itself. It only jumps. */
+const canChangeSpeed = () => !(navigator.vendor.startsWith('Apple') && navigator.platform.startsWith('Linux'));
+
+export class Playhead {
+    jumpedTo = NaN;
+    speed = 1;
+
+    /** @param {HTMLVideoElement} video @param {Pacer} pacer @param {number | undefined} start Seconds; unset for live. */
+    constructor(video, pacer, start) {
+        this.video = video;
+        this.pacer = pacer;
+        /** Whether the viewer has paused or gone back, and stays behind. */
+        this.isShifted = start !== undefined;
+        /** The time to jump to when the buffer has new data. @type {number | undefined} */
+        this.pending = start ?? 0;
+    }
+
+    /** The present time of the stream, also while the player has a new source. @returns {number} */
+    get time() {
+        return this.pending ?? this.video.currentTime;
+    }
+
+    /** Calls a function with the time of each jump that the viewer makes. @type {(onSeek: (time: number) => void, signal: AbortSignal) => void} */
+    watchSeeks(onSeek, signal) {
+        const { video } = this;
+        const isOwn = () => Math.abs(video.currentTime - this.jumpedTo) <= JUMP_ERROR;
+        video.addEventListener('seeking', () => isOwn() || onSeek(video.currentTime), { signal });
+        video.addEventListener('seeked', () => video.seeking || (this.jumpedTo = NaN), { signal });
+    }
+
+    /** Sets speed and position. Only while the newest parts arrive, the pacer knows the live edge. @type {(isAtEdge: boolean) => void} */
+    steer(isAtEdge) {
+        const { video, pacer, pending, time } = this;
+        const { paused, seeking } = video;
+        const isWaiting = video.readyState < video.HAVE_FUTURE_DATA;
+        const ranges = spans(video.buffered);
+        if (!ranges[0]) return;
+
+        // A stream begins at its own time, and has a gap where a relay has missed parts.
+        this.pending = undefined;
+        if (pending !== undefined && pending + ranges[0].start > 0) return this.jump(Math.max(pending, ranges[0].start + INSIDE));
+        const next = ranges.find(({ start }) => start > time);
+        const hasData = ranges.some(({ start, end }) => start <= time && time < end - NEAR_END * Math.max(1, video.playbackRate));
+        if (next && !hasData && isWaiting) return this.jump(next.start + INSIDE);
+
+        if (this.isShifted && isAtEdge && !paused && !pacer.isLineSlow && !pacer.isFar(time, now())) {
+            this.isShifted = false;
+            // A viewer who has caught up at a higher speed would stall now.
+            if (video.playbackRate > 1) video.playbackRate = this.speed = 1;
+        }
+        if (paused || seeking || this.isShifted || !isAtEdge) {
+            pacer.rest(now());
+        } else {
+            const target = pacer.steer({ time, isWaiting }, now());
+            if (target !== undefined) this.jump(target);
+        }
+
+        // A speed that the viewer has chosen stays until the pacer needs another one.
+        if (pacer.speed !== this.speed && canChangeSpeed()) video.playbackRate = this.speed = pacer.speed;
+    }
+
+    /** @type {(time: number) => void} */
+    jump(time) {
+        this.video.currentTime = this.jumpedTo = time;
+    }
+}
