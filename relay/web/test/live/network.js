@@ -40,9 +40,9 @@ export function keepFollowing(relay) {
     setInterval(() => ask().catch(() => undefined), 1000).unref();
 }
 
-/** The status with which an address answers. @type {(url: string) => Promise<number>} */
-export async function statusCode(url) {
-    const response = await fetch(url);
+/** The status with which an address answers. @type {(url: string, headers?: Record<string, string>) => Promise<number>} */
+export async function statusCode(url, headers = {}) {
+    const response = await fetch(url, { headers });
     await response.body?.cancel();
     return response.status;
 }

@@ -151,21 +151,25 @@ test('a denied or barred channel is refused in all qualities, with its past', as
             ...['init.mp4', '0-0.mp4', 'head?from=0', 'live.m3u8', 'rewind.m3u8'].map((name) => quality.file(at, name)),
         ]);
 
+    // A blob does not name its channel. So a relay that denies one would fetch a part again that is requested by its id.
+    const shardsAt = (at, headers) => Promise.all(ids.map((id) => statusCode(`${at.url}/v1/shard/${id}`, headers)));
+    const cachedAt = (at) => shardsAt(at, { 'cache-control': 'only-if-cached' });
+
     /** @type {(at: Node, ...command: string[]) => Promise<void>} */
     async function expectRefusal(at, ...command) {
         await allQualitiesAt(at);
         await expectStatus(urlsAt(at), 200);
+        assert.deepEqual(await cachedAt(at), [200, 200, 200]);
         await at.command(...command);
         await until('the refusal', async () => (await statusCode(`${channelAt(at)}.json`)) === 451, 2);
         await expectStatus(urlsAt(at), 451);
-        for (const id of ids) {
-            await until(`no shard at ${at.name}`, async () => [404, 451].includes(await statusCode(`${at.url}/v1/shard/${id}`)), 2);
-        }
+        await until(`the purge at ${at.name}`, async () => !(await cachedAt(at)).includes(200), 2);
     }
 
     await near.start();
     await expectRefusal(near, 'relay', 'deny', ALICE);
     await expectRefusal(far, 'channel', 'bar', ALICE, '--key-file', 'account.key');
+    await until('the purge at the super-node', async () => !(await shardsAt(node)).includes(200), 5);
     await expectStatus(urlsAt(node), 451);
-    for (const id of ids) assert.notEqual(await statusCode(`${node.url}/v1/shard/${id}`), 200);
+    for (const relay of [near, far]) assert.ok(!(await shardsAt(relay)).includes(200), relay.name);
 });
