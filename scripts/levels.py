@@ -308,7 +308,7 @@ RELEASE = [
     Step("browsers", f"{WITH_RELEASED} scripts/web.sh --long", needs="--browsers", alone=True),
     Step("live streams", f"{WITH_RELEASED} scripts/live.sh --long", needs="--browsers", alone=True),
     Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay {delay}", alone=True),
-    Step("live players on bad lines", "scripts/live.sh delay gaps far slow hls", alone=True),
+    Step("live players on bad lines", "scripts/live.sh delay gaps far slow half quality hls", alone=True),
     Step("start of a recording", "scripts/live.sh recording-start", alone=True),
     Step("start of a long stream", "scripts/live.sh rewind-start", alone=True),
     Step("qualities on bad lines", "scripts/live.sh relay-line", alone=True),

@@ -37,6 +37,8 @@
 #   gaps.page, gaps.element            stalls and speed at 5 Mbit/s, with a gap of 2.5 s every 15 s
 #   far.300ms, far.600ms               the verifying element keeps up at 2 Mbit/s with this round trip
 #   slow.page, slow.element            a viewer with 0.7 Mbit/s gets a message
+#   half.page, half.element            the line falls to half the rate of a stream with qualities, and returns
+#   quality.first, .second, .sound     the delay of each quality
 #   hls.node, hls.mediamtx             the delay of hls.js with catch-up; the second needs mediamtx in PATH
 #   vlc, mpv, firefox                  their delay, each as .node and .relay
 set -euo pipefail
