@@ -64,7 +64,7 @@ export class NsnVideo extends Base {
     readonly video = document.createElement('video');
     private readonly sheet = new CSSStyleSheet();
     private readonly notices = new Notices(this);
-    private readonly bar = new Bar(this.video, this.notices.message, () => this.session?.live);
+    private readonly bar = new Bar(this.video, () => this.session?.live);
     private session: Session | undefined;
     /** Ends the session, and all that would keep the element in memory. */
     private running = new AbortController();
@@ -79,7 +79,7 @@ export class NsnVideo extends Base {
         const root = this.attachShadow({ mode: 'open', delegatesFocus: true });
         // Unlike a <style>, this needs no permission in a content security policy.
         root.adoptedStyleSheets = [this.sheet];
-        root.append(video, this.bar.root);
+        root.append(video, this.notices.message, this.bar.button, this.bar.row);
         this.setSize();
 
         resumeWhenStuck(video, () => this.session?.live !== undefined);
@@ -281,7 +281,7 @@ export class NsnVideo extends Base {
         this.sheet.replaceSync(
             `:host{display:inline-block;position:relative;${size.join('')}}:host([hidden]){display:none}` +
                 'video{display:block;width:100%;height:100%}p:empty{display:none}' +
-                'p{margin:0;padding:1em;background:#000;color:#fff;text-align:center}' +
+                'p{position:absolute;inset:0 0 auto;margin:0;padding:1em;background:#000;color:#fff;text-align:center}' +
                 BAR_STYLE,
         );
     }

@@ -102,6 +102,7 @@ export class Session {
 
         if (channel) this.ending = await this.playChannel(channel, source);
         const { film, time = 0 } = this.ending ?? { film: id, time: this.request.time };
+        // Only the element's own player takes over both the time and the pause of a viewer who is behind.
         if (this.ending?.time !== undefined) return this.playPublic(film, source, time);
         if (!(await this.playWithHls(film, source, time))) await this.playPublic(film, source, time);
     }

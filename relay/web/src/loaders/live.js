@@ -34,7 +34,7 @@ const SILENCE = 1000;
 const TIMEOUT = 8000;
 
 /** Milliseconds within which a part has to arrive, however steadily its bytes do. */
-const PART_TIMEOUT = 20_000;
+export const PART_TIMEOUT = 20_000;
 
 /** Milliseconds between two looks at a response, and between two rounds over the relays. */
 const LOOK = 200;

@@ -13,7 +13,7 @@ import { request } from '../relays/request.js';
 import { childOf } from '../tasks.js';
 import { ByteReader } from './bytes.js';
 import { liveUrl, pastHead, secondsOf } from './head.js';
-import { isMissing } from './live.js';
+import { isMissing, PART_TIMEOUT } from './live.js';
 
 /** Maximum number of parts in one request. */
 const BATCH = 16;
@@ -21,10 +21,13 @@ const BATCH = 16;
 /** Seconds after the wanted time from which a head's start means a gap. */
 const MIN_GAP = 1;
 
+/** @type {(head: Head, number: number) => Head['parts']} */
+const partsFrom = ({ parts, first }, number) => parts.slice(number - first);
+
 /** The last stored key part that begins by `time`; unset if the head has none. @type {(past: PastHead, time: number) => number | undefined} */
 function keyBefore({ head, first, time: start }, time) {
     let key;
-    for (const [index, { isKey, millis }] of head.parts.slice(first - head.first).entries()) {
+    for (const [index, { isKey, millis }] of partsFrom(head, first).entries()) {
         if (isKey && (start <= time || index === 0)) key = first + index;
         start += millis / 1000;
     }
@@ -49,7 +52,7 @@ export class PastLoader {
     /** The time up to which the stream is stored, in seconds. @type {(relay: Relay, signal: AbortSignal) => Promise<number>} */
     async end(relay, signal) {
         const { head, first, time } = await this.head(relay, 0, { time: Infinity }, signal);
-        return time + secondsOf(head.parts.slice(first - head.first));
+        return time + secondsOf(partsFrom(head, first));
     }
 
     /**
@@ -110,16 +113,20 @@ export class PastLoader {
 
     /** The parts of one response. @type {(relay: Relay, start: Start, order: Order, signal: AbortSignal) => AsyncGenerator<LivePart, void>} */
     async *receive(relay, { head, from }, { quality, onInit, onData }, signal) {
-        const entries = head.parts.slice(from - head.first).slice(0, BATCH);
+        const entries = partsFrom(head, from).slice(0, BATCH);
         const name = `${from}-${from + entries.length - 1}`;
         const [init, answer] = await Promise.all([this.init(relay, quality, head, signal), this.open(relay, quality, name, signal)]);
         onInit?.(init);
+
+        const deadline = { waited: PART_TIMEOUT };
+        void this.live.watch(relay, answer, deadline);
 
         const reader = new ByteReader(answer, onData);
         for (const [index, entry] of entries.entries()) {
             const began = performance.now();
             const bytes = await reader.read(entry.length);
             this.live.check?.(bytes, entry);
+            deadline.waited = answer.waited + PART_TIMEOUT;
             yield { init, bytes, number: from + index, transfer: (performance.now() - began) / 1000 };
         }
     }

@@ -66,13 +66,17 @@ const findFields = () => ({
     button: /** @type {HTMLButtonElement} */ (document.querySelector('#to-live')),
 });
 
+/** The state of the channel's stream; unset without one. @type {(video: HTMLVideoElement) => Promise<Stream | undefined>} */
+async function askState(video) {
+    const answer = await fetch(locate(`${video.dataset.live}.json`), { signal: AbortSignal.timeout(POLL) }).catch(() => undefined);
+    return answer?.json().catch(() => undefined);
+}
+
 /** Shows the state of the stream that the player has. @type {(player: LivePlayer) => Promise<void>} */
 async function refresh({ video, signal }) {
     if (video.classList.contains(RECORDING)) return;
 
-    const answer = await fetch(locate(`${video.dataset.live}.json`), { signal: AbortSignal.timeout(POLL) }).catch(() => undefined);
-    /** @type {Stream | undefined} */
-    const stream = await answer?.json().catch(() => undefined);
+    const stream = await askState(video);
     if (!stream || signal.aborted || video.networkState === video.NETWORK_EMPTY) return;
 
     describeShow(stream.is_ended ? null : stream);
@@ -94,15 +98,17 @@ function showIdle({ video, loader: { head } }, error) {
     else showState(head?.isEnded ? ENDED : 'Not live now', head?.film);
 }
 
-/** Goes on in the film of a stream, until that ends. @type {(player: LivePlayer, film: string, time: number) => Promise<void>} */
+/** Goes on in the film of a stream, until that ends, or the next stream begins before it was played. @type {(player: LivePlayer, film: string, time: number) => Promise<void>} */
 async function playRest({ video, signal, isPlaying }, film, time) {
     const playing = childOf(signal);
     describeShow(null);
     showState(ENDED, film);
     video.classList.add(RECORDING);
+    every(POLL, playing.signal, async () => video.played.length === 0 && (await askState(video))?.is_ended === false && playing.abort());
+
     try {
         await (await import('./sources.js')).playRecording(video, { film, time, isPlaying }, playing.signal);
-        await once(video, 'ended', signal);
+        await once(video, 'ended', playing.signal);
     } catch {
         // The page has the link to the film.
     }

@@ -18,7 +18,9 @@ export class Cursor {
     /** Notes a part in the buffer. @type {(part: { number: number, quality: number, isKey: boolean, end: number }) => void} */
     advance({ number, quality, isKey, end }) {
         const start = this.end;
-        Object.assign(this, { next: number + 1, quality, end });
+        this.next = number + 1;
+        this.quality = quality;
+        this.end = end;
         if (!isKey || number === this.lastKey) return;
 
         this.nextKey = 2 * number - this.lastKey;
@@ -28,7 +30,7 @@ export class Cursor {
 
     /**
      * What to load now. A change waits for the next key part, unless the present quality is missing, or too large for the line
-     * while its rest is larger than the other quality from the last key part on.
+     * and its parts until then have more bytes than those of the other quality since the last key part.
      * @type {(ladder: Ladder) => { quality: number, from: number | undefined }}
      */
     plan(ladder) {
@@ -54,7 +56,7 @@ export class Cursor {
         return isKey ? isChange || ladder.wanted === quality || this.isTooLarge(ladder) : !isChange;
     }
 
-    /** @type {(ladder: Ladder) => boolean} */
+    /** Whether the present quality is left because the line does not carry it. @type {(ladder: Ladder) => boolean} */
     isTooLarge(ladder) {
         return this.quality < Math.min(ladder.limit, ladder.wanted);
     }

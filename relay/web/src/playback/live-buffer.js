@@ -29,6 +29,11 @@ export class LiveBuffer {
         this.owner = owner;
     }
 
+    /** @returns {boolean} */
+    get isSoundAlone() {
+        return this.type.startsWith('audio/');
+    }
+
     /** Adds a part, and returns the time at which the buffer ends. @type {(part: LivePart, quality: number) => Promise<number>} */
     async add({ init, bytes }, quality) {
         // Only once for a quality: after an init segment, browsers drop pictures up to the next keyframe.
@@ -41,7 +46,7 @@ export class LiveBuffer {
     async begin(init, quality) {
         const type = typeOf(init);
         this.quality = quality;
-        if (this.buffer && sideOf(init) > 0 !== this.type.startsWith('video/')) {
+        if (this.buffer && this.isSoundAlone !== (sideOf(init) === 0)) {
             this.buffer = undefined;
             this.source = await this.owner.reopen();
         }

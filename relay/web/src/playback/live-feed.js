@@ -14,7 +14,7 @@ import { isFull, onEviction, spans } from './media-source.js';
 import { POLL } from './show.js';
 
 /** Seconds that are loaded ahead of a player that the viewer has paused, and of one that was never started. */
-const MAX_BEHIND = 60;
+const MAX_AHEAD = 60;
 const MAX_UNSTARTED = 12;
 
 /** Seconds of buffer below which more of the past is loaded. */
@@ -25,6 +25,9 @@ const NEAR_EDGE = 3;
 
 /** Number of its newest parts that any relay holds, and at which the endless response can go on. */
 const HELD_PARTS = 4;
+
+/** Number of parts by which the past of a running quality may end before the newest head. */
+const MAX_LAG_PARTS = 8;
 
 /** Seconds that a decoder reads ahead. */
 const DECODER = 1;
@@ -39,7 +42,7 @@ export class LiveFeed {
     /** Whether the past lacks the next part, so that the endless response may begin later. */
     canSkip = false;
     /** Seconds that the browser's buffer takes. */
-    capacity = MAX_BEHIND;
+    capacity = MAX_AHEAD;
     /** Ends the present request or pause. */
     step = new AbortController();
     /** The quality of that request. */
@@ -80,7 +83,7 @@ export class LiveFeed {
 
     /** Whether the newest parts arrive. @returns {boolean} */
     get isAtEdge() {
-        return this.origin !== 'past' && (this.cursor.next ?? -Infinity) > this.newest;
+        return this.origin !== 'past' && this.pacer.arrivals.length > 0 && (this.cursor.next ?? -Infinity) > this.newest;
     }
 
     /** Seconds that are loaded ahead. @returns {number} */
@@ -102,7 +105,7 @@ export class LiveFeed {
      */
     run(offer) {
         this.offer = offer;
-        void this.tryQualities();
+        void this.runTrials();
         return Promise.race([this.load(), this.watchChannel()]);
     }
 
@@ -118,6 +121,8 @@ export class LiveFeed {
 
             const step = (this.step = childOf(this.signal));
             const isResting = this.origin === 'none' || (this.origin === 'past' && this.ahead > Math.min(PAST_AHEAD, this.capacity / 2));
+            // Browsers slow down the timers of a hidden tab.
+            if (isResting) this.video.addEventListener('timeupdate', () => step.abort(), { signal: step.signal });
             try {
                 await (isResting ? sleep(LOOK, step.signal) : this.request(step.signal));
             } catch (error) {
@@ -136,7 +141,7 @@ export class LiveFeed {
         return pacer.isTooLate || (this.playhead.pending === undefined && this.ahead > (isUnstarted ? MAX_UNSTARTED : this.capacity));
     }
 
-    /** @type {() => boolean} */
+    /** Whether the player has nothing more to show, after the last part that it can get. @type {() => boolean} */
     isPlayedOut() {
         const { video } = this;
         if (this.buffer.source.readyState !== 'ended') return this.ahead < DECODER;
@@ -148,15 +153,22 @@ export class LiveFeed {
         if (isFull(error)) {
             this.capacity = this.ahead;
             this.origin = 'past';
-        } else if (isMissing(error) && this.quality > 0) {
+        } else if (isMissing(error) && this.quality > 0 && !this.isAtEndOfPast()) {
             this.show.ladder.update(this.quality, { isMissing: true });
             this.adapt();
         } else if (isMissing(error) && this.origin === 'past') {
             this.canSkip = true;
+            if (this.cursor.next === undefined && !this.show.isOver) this.show.hasPast = false;
             this.join();
         } else {
             throw error;
         }
+    }
+
+    /** Whether no quality has more of the past: the stream goes on live, or its film has replaced it. @type {() => boolean} */
+    isAtEndOfPast() {
+        const { current } = this.show;
+        return this.origin === 'past' && (!current || current.film !== undefined || (this.cursor.next ?? 0) >= current.end - MAX_LAG_PARTS);
     }
 
     /** Makes one request, and appends its parts. @type {(signal: AbortSignal) => Promise<void>} */
@@ -207,7 +219,7 @@ export class LiveFeed {
         const { relay } = loader.reporter;
         if (!head || isOver) return undefined;
 
-        // A further quality has its own head, so a change to it saves this round trip.
+        // A further quality has its own head, so a change to it needs no new head of the first one.
         return relay && this.quality > 0 && this.isAtEdge ? { relay, head } : loader.findAgain(signal, head.time - 1);
     }
 
@@ -256,11 +268,11 @@ export class LiveFeed {
             const start = cursor.end;
             const isKey = hasKeyframe(part.bytes);
             const isNew = part.number === cursor.next && parts.length === 1;
-            // What the browser removes in the meantime is no eviction.
+            // Without an end, the parts that this one replaces do not count as evicted.
             if (!isNew) cursor.end = NaN;
             cursor.advance({ number: part.number, quality, isKey, end: await buffer.add(part, quality) });
             if (isNew) show.ladder.notePart(quality, { length: part.bytes.length, seconds: cursor.end - start });
-            if (isNew && show.hasPast && (isKey || buffer.type.startsWith('audio/'))) await buffer.trim(start, playhead.time);
+            if (isNew && show.hasPast && (isKey || buffer.isSoundAlone)) await buffer.trim(start, playhead.time);
         }
         if (isFirst) void show.findPast(this.signal);
         if (cursor !== this.cursor || Number.isNaN(cursor.end)) return;
@@ -305,14 +317,14 @@ export class LiveFeed {
         this.origin = 'live';
         this.newest = Infinity;
         this.pacer.restart();
-        if (this.cursor.next !== undefined || this.show.isOver) return;
+        if (this.show.isOver || this.playhead.time < this.cursor.end + NEAR_EDGE) return;
 
         // There is no past at the wanted time.
         this.playhead.isShifted = false;
         this.playhead.pending = 0;
     }
 
-    /** @type {() => boolean} */
+    /** Whether the buffer has the last part of the newest head. @type {() => boolean} */
     isComplete() {
         return (this.cursor.next ?? 0) >= (this.show.current?.end ?? Infinity);
     }
@@ -359,7 +371,7 @@ export class LiveFeed {
     }
 
     /** @type {() => Promise<void>} */
-    async tryQualities() {
+    async runTrials() {
         const { show, signal } = this;
         for (; !signal.aborted; await sleep(LOOK, signal)) {
             const { next } = this.cursor;

@@ -64,7 +64,7 @@ function paceOf({ show, playhead, buffer, behind }) {
         length,
         qualities: ladder.names,
         choice: ladder.choice,
-        notice: ladder.isSoundAlone(ladder.wanted) && buffer.type.startsWith('audio/') ? soundNotice : '',
+        notice: ladder.isSoundAlone(ladder.wanted) && buffer.isSoundAlone ? soundNotice : '',
     };
 }
 
@@ -282,7 +282,8 @@ export class LivePlayer {
 
     /** @type {() => void} */
     reportPace() {
-        const pace = { ...(this.feed ? paceOf(this.feed) : NO_PACE), ...(this.pacer.isLineSlow && { notice: SLOW_LINE }) };
+        const isLineSlow = this.pacer.isLineSlow && this.feed?.origin !== 'past';
+        const pace = { ...(this.feed ? paceOf(this.feed) : NO_PACE), ...(isLineSlow && { notice: SLOW_LINE }) };
         if (this.signal.aborted || JSON.stringify(pace) === JSON.stringify(this.pace)) return;
 
         this.pace = pace;

@@ -52,7 +52,8 @@ export class Playhead {
 
         // A stream begins at its own time, and has a gap where a relay has missed parts.
         this.pending = undefined;
-        if (pending !== undefined && pending + ranges[0].start > 0) return this.jump(Math.max(pending, ranges[0].start + INSIDE));
+        const isAtOrigin = pending === 0 && ranges[0].start === 0 && video.currentTime === 0;
+        if (pending !== undefined && !isAtOrigin) return this.jump(Math.max(pending, ranges[0].start + INSIDE));
         const next = ranges.find(({ start }) => start > time);
         const hasData = ranges.some(({ start, end }) => start <= time && time < end - NEAR_END * Math.max(1, video.playbackRate));
         if (next && !hasData && isWaiting) return this.jump(next.start + INSIDE);

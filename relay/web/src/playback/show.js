@@ -75,10 +75,10 @@ export class Show {
         this.reach(end ?? 0);
     }
 
-    /** Asks for the past until there is one. A new stream has none yet, and another relay may have it. @type {(signal: AbortSignal) => Promise<void>} */
+    /** Asks for the past whenever none is known. A new stream has none yet, and another relay may have it. @type {(signal: AbortSignal) => Promise<void>} */
     async findPast(signal) {
-        for (let pause = POLL; !this.hasPast && !signal.aborted; pause = Math.min(2 * pause, MAX_BACKOFF)) {
-            await this.measurePast(signal);
+        for (let pause = POLL; !signal.aborted; pause = Math.min(2 * pause, MAX_BACKOFF)) {
+            if (!this.hasPast) await this.measurePast(signal);
             await sleep(1000 * pause, signal);
         }
     }
@@ -97,7 +97,8 @@ export class Show {
         let rate = 0;
         try {
             const numbers = [...ladder.qualities.keys()].filter((number) => number < ladder.limit || !ladder.has(number));
-            const [best] = await Promise.all(numbers.map((number) => this.inspect(relay, number, from, signal)));
+            const starts = await Promise.all(numbers.map((number) => this.inspect(relay, number, from, signal)));
+            const best = starts[numbers.indexOf(0)];
             if (best && ladder.wanted > 0 && ladder.mayRise(now())) rate = await this.measureLine(relay, best, signal);
         } catch {
             // The loader of the stream deals with a relay that fails.

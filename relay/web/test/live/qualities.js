@@ -59,26 +59,26 @@ for (const name of browsers()) {
     });
 }
 
-test('the quality follows the line, in one source while it has pictures', async (context) => {
-    const line = await startProxy(node.url, { rtt: 30, mbit: FAST });
-    context.after(line.close);
-    const viewer = await startViewer(context, browsers()[0]);
-    const expect = (mbit, height) => {
-        line.setRate(() => mbit);
-        return playsHeight(viewer, height);
-    };
+for (const player of ['page', 'element']) {
+    test(`the quality of the ${player} follows the line, in one source while it has pictures`, async (context) => {
+        const line = await startProxy(node.url, { rtt: 30, mbit: FAST });
+        context.after(line.close);
+        const viewer = await startViewer(context, browsers()[0]);
+        const expect = (mbit, height) => {
+            line.setRate(() => mbit);
+            return playsHeight(viewer, height);
+        };
 
-    for (const [player, url] of await playersAt(line.url)) {
-        await viewer.browser.goto(url);
+        await viewer.browser.goto(new Map(await playersAt(line.url)).get(player));
         const { source } = await expect(FAST, PICTURE.height);
         assert.equal((await expect(HALF, SMALL.height)).source, source);
-        // The heads that the element verifies would not fit beside the sound.
+        // The heads that the element verifies would hardly fit beside the sound.
         if (player === 'page') assert.match((await expect(NARROW, 0)).notice, /connection/);
 
         await expect(FAST, PICTURE.height);
         assert.equal((await playsLive(viewer, `the ${player}`)).source === source, player === 'element');
-    }
-});
+    });
+}
 
 test('a missing quality is no fault of the relay, and plays again when it is back', async (context) => {
     const { viewer, liars } = await openAtLiars(context);

@@ -161,6 +161,17 @@ test('the element refuses a wrong past, and goes on at another relay', async (co
     assert.equal((await playsHeight(viewer, SMALL.height)).verified, true);
 });
 
+test('a start beyond the end is live, and a short jump back stays behind', async (context) => {
+    const viewer = await startViewer(context, browsers()[0]);
+    await viewer.browser.goto(await PLAYERS.element(3600, relay));
+    await viewer.state('a time of the show', ({ time }) => time > OPENING && time < 3600);
+    const { buffered } = await playsLive(viewer, 'the stream');
+
+    await viewer.seek(buffered[0].start - 3);
+    await playsAt(viewer, buffered[0].start - 3);
+    assert.match((await viewer.plays('the past', 2)).toLive, /behind/);
+});
+
 test('without a past, a viewer gets the live stream and no slider', async (context) => {
     const liar = Object.assign(await startLiar(relay), { replace: (path) => /\/\d+\/head/.test(path) && 404 });
     const viewer = await startViewer(context, browsers()[0]);
