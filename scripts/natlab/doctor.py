@@ -12,7 +12,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from lab import BOOT, Lab, say
 from matrix import (
@@ -66,6 +66,18 @@ EXPECTED = {
     ),
 }
 
+# A TCP dial that loses against QUIC opens a full cone before any peer has reported the address. The node cannot tell
+# that from a forwarded port.
+OPENED_FULL_CONE = replace(EXPECTED["upnp"], nat="full_cone")
+
+
+def looks_forwarded(status: dict) -> bool:
+    """Whether a node behind a full cone is reached at a TCP address that no peer has reported."""
+    return status["nat"] == "full_cone" and any(
+        "/tcp/" in address["address"] and address["reached_by"] and not address["observed_by"]
+        for address in status["addresses"]
+    )
+
 
 def settled(status, wanted):
     """Whether the NAT status of a node is complete, as far as the doctor uses it."""
@@ -76,7 +88,8 @@ def settled(status, wanted):
     # The router's answers to port mapping requests. Every node sends some, and a timeout takes
     # seconds.
     asked = [ask["last"] for ask in status["mapping_asks"]]
-    if not asked or None in asked or ("mapped" in asked) != (status["state"] == "mapped"):
+    is_mapped = "mapped" in asked or looks_forwarded(status)
+    if not asked or None in asked or is_mapped != (status["state"] == "mapped"):
         return False
     # The node must be reached directly, or have a relay reservation if its NAT does not allow that.
     reached = any(address["reached_by"] for address in status["addresses"])
@@ -171,7 +184,9 @@ def one(world, kind, nodes):
             if finding["check"] == "reachability":
                 detail.update(verdict=finding["verdict"], says=finding["says"])
         detail["summary"] = report["summary"]
-        detail["wrong"] = differences(EXPECTED[kind], node, report, detail["exit"])
+        is_opened = kind == "full_cone" and looks_forwarded(node.rpc("p2p_v1_natStatus"))
+        wanted = OPENED_FULL_CONE if is_opened else EXPECTED[kind]
+        detail["wrong"] = differences(wanted, node, report, detail["exit"])
     except Failed as failure:
         detail["wrong"] = [str(failure)]
     return not detail["wrong"], detail
