@@ -21,7 +21,7 @@ use nsn_base::{
 };
 use nsn_relay::gateway::Refused;
 use std::{
-    convert::Infallible,
+    io,
     net::IpAddr,
     pin::pin,
     sync::{
@@ -101,6 +101,14 @@ pub(crate) async fn serve(
         let has_page = Arc::clone(&has_page);
 
         async move {
+            // After a status of 503, tus-js-client would begin the upload anew. Without an answer, it tries again.
+            let is_resuming =
+                request.method() == Method::HEAD && upload_path(request.uri()).is_some();
+            if is_resuming && matches!(reason, Reason::NotRunning) {
+                finished.cancel();
+                return Err(io::Error::from(io::ErrorKind::ConnectionAborted));
+            }
+
             let response = respond(&request, addr, reason, &front).await;
             if response.status().is_success() && matches!(route(request.uri()), Ok(Route::Page(_)))
             {
@@ -108,7 +116,7 @@ pub(crate) async fn serve(
             } else if !has_page.load(Relaxed) {
                 finished.cancel();
             }
-            Ok::<_, Infallible>(response)
+            Ok(response)
         }
     });
     builder.http1().keep_alive(false);

@@ -22,4 +22,5 @@ mod players;
 mod programs;
 mod proxies;
 mod requests;
+mod starting;
 mod tls;

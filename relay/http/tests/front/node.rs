@@ -177,9 +177,19 @@ impl Node {
 
     /// Starts a relay if there is a source, otherwise a super-node.
     pub(crate) async fn run(
+        shards: nsn_relay::Config,
+        http: nsn_http::Config,
+        source: Option<Source>,
+    ) -> Self {
+        Self::run_with_gateway(shards, http, source, Relay::gateway).await
+    }
+
+    /// The same, with a choice of what the front sees of the shard service.
+    pub(crate) async fn run_with_gateway(
         mut shards: nsn_relay::Config,
         mut http: nsn_http::Config,
         source: Option<Source>,
+        gateway: impl FnOnce(&Relay) -> watch::Receiver<Option<nsn_relay::gateway::Gateway>>,
     ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let loopback = (Ipv4Addr::LOCALHOST, 0).into();
@@ -221,7 +231,7 @@ impl Node {
             rpc: Some(Arc::new(Filler)),
             traffic: traffic.subscribe(),
             public_ip: watch::channel(None).1,
-            gateway: relay.gateway(),
+            gateway: gateway(&relay),
             catalogue: Arc::new(Published {
                 relay: relay.clone(),
                 uploaded: Arc::clone(&uploaded),
