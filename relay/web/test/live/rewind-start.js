@@ -41,6 +41,9 @@ const SPEED = 1000;
 const MAX_GROWTH = 10;
 const MB = 1e6;
 
+/** MB of a relay's cache in memory. With the default, the whole past of this show would stay there. */
+const CACHE_MEMORY = 16;
+
 /** @type {Record<string, (url: string, src: string) => string | Promise<string>>} */
 const PAGES = {
     page: (url) => `${url}/channel/${ALICE}?t=0`,
@@ -49,7 +52,7 @@ const PAGES = {
 
 const { selected, minutes, runs } = readArguments([...Object.keys(PAGES), 'memory'], { minutes: 60, runs: 3 });
 
-const settings = 'shards.live.bytes_per_second = 1_000_000_000';
+const settings = `shards.live.bytes_per_second = 1_000_000_000\nshards.cache.memory = ${CACHE_MEMORY * MB}`;
 const node = await startNode('node', '--super-node', { settings });
 let relays = 0;
 

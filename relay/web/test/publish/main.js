@@ -13,7 +13,7 @@ import { createServer } from 'node:http';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
-import { decrypt, subtitlesOf } from '../../dist/nsn-private.js';
+import { decrypt, DecryptingLoader } from '../../dist/nsn-private.js';
 import { createClient } from '../../dist/nsn-video.js';
 import { publish } from '../../dist/publish.js';
 import { answer } from '../../examples/server.js';
@@ -181,8 +181,8 @@ describe('publishing with an account', { concurrency: true, timeout: 600_000 }, 
         const secret = await publish(saved, { token }, { private: true, detectType: true });
         const ciphertext = await download(`${validator.url}/v1/content/${secret.id}`);
         const decrypted = await decrypt(ciphertext.length, (start, end) => [ciphertext.subarray(start, end)], secret.link.split('#k=')[1]);
-        const [track] = await subtitlesOf(decrypted, new AbortController().signal);
-        assert.match(await page(track.url), /Good evening/);
+        const loader = new DecryptingLoader(decrypted, { signal: new AbortController().signal });
+        assert.match(await page(await loader.address(`${secret.id}/subtitles.en.vtt`)), /Good evening/);
 
         const plain = await publish(saved, { token });
         assert.equal(plain.id, split(await download(content), 'video/mp4').id);
