@@ -14,6 +14,8 @@ export const BAR_STYLE =
     '.bar>*{display:flex;align-items:center;gap:.5em;padding:.2em .5em;white-space:nowrap}' +
     '[part=timeline]{flex:1}[part=quality]{margin-left:auto}' +
     'input,select{min-height:28px;font:inherit}input{flex:1;width:0;accent-color:#ff9a80}' +
+    // In a narrow player, the button would cover the message.
+    'p:not(:empty):has(+button:not([hidden])){padding-top:2.8em}' +
     'button{position:absolute;top:.5em;right:.5em;padding:.3em .6em;border:0;border-radius:.4em;background:#c4170c;color:#fff;font:inherit}';
 
 function create<K extends keyof HTMLElementTagNameMap>(tag: K, attributes: Record<string, string>, ...children: Node[]): HTMLElementTagNameMap[K] {
