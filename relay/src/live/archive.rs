@@ -144,7 +144,7 @@ impl Archive {
         if streams.len() > MAX_STREAMS
             && let Some(oldest) = streams.pop_front()
         {
-            oldest.recording.discard().await;
+            oldest.discard().await;
         }
         has_more
     }
@@ -204,7 +204,10 @@ impl Archive {
                     let pieces = fetch_manifest(link, pieces).await?;
                     Recording::publish_joined(origin, &manifest, &pieces, name, fetch).await?;
                 }
-                None => Recording::publish(origin, &manifest, name, fetch).await?,
+                None => {
+                    self.discard_further(stream).await;
+                    Recording::publish(origin, &manifest, name, fetch).await?;
+                }
             }
             tracing::info!(target: "nsn::shards", channel = channel.address, %content, "film of a live stream stored");
             live.deps.published.notify_one();
@@ -216,7 +219,7 @@ impl Archive {
 
     /// Makes a film of the oldest stream if its show has asked for one, and deletes its parts otherwise.
     async fn rescue(&self, live: &Live, origin: &Origin, channel: &Channel) {
-        let Some(stored) = self.streams.lock().await.pop_front() else { return };
+        let Some(mut stored) = self.streams.lock().await.pop_front() else { return };
         if stored.wants_rescue() {
             match stored.publish(origin, channel).await {
                 Ok(content) => {
@@ -229,7 +232,7 @@ impl Archive {
                 }
             }
         }
-        stored.recording.discard().await;
+        stored.discard().await;
     }
 
     async fn take(&self, stream: u64) -> Option<StoredStream> {
@@ -238,15 +241,23 @@ impl Archive {
         streams.remove(at)
     }
 
+    /// Frees the room of the further qualities for a film that has only the first one.
+    async fn discard_further(&self, stream: u64) {
+        let mut streams = self.streams.lock().await;
+        if let Some(stored) = streams.iter_mut().find(|stored| stored.head.stream == stream) {
+            stored.discard_further().await;
+        }
+    }
+
     async fn discard(&self, stream: u64) {
         if let Some(stored) = self.take(stream).await {
-            stored.recording.discard().await;
+            stored.discard().await;
         }
     }
 
     pub(super) async fn discard_all(&self) {
         for stored in std::mem::take(&mut *self.streams.lock().await) {
-            stored.recording.discard().await;
+            stored.discard().await;
         }
     }
 }

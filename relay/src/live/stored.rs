@@ -4,7 +4,7 @@ use super::{Head, Live, Window};
 use crate::{
     catalogue::Channel,
     content::{ContentId, manifest::ShardEntry},
-    store::{Origin, Recording},
+    store::{Blob, Origin, OriginError, Recording},
 };
 use bytes::Bytes;
 use nsn_live::{
@@ -26,7 +26,10 @@ pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 pub(super) struct StoredStream {
     /// The newest head of the first quality.
     pub(super) head: Head,
-    pub(super) recording: Recording,
+    /// The parts of the first quality.
+    recording: Recording,
+    /// Those of the further qualities; `None` once they were deleted to make room for the first one.
+    further: Option<Recording>,
     show: Show,
     /// By their numbers.
     qualities: [StoredQuality; MAX_QUALITIES],
@@ -53,6 +56,7 @@ impl StoredStream {
         Self {
             head: window.head.clone(),
             recording: Recording::new(origin),
+            further: Some(Recording::new(origin)),
             show: window.show.clone(),
             qualities: Default::default(),
         }
@@ -69,6 +73,8 @@ impl StoredStream {
         let Some(stored) = self.qualities.get_mut(usize::from(quality)) else { return Ok(false) };
         if quality == 0 {
             self.head = head.clone();
+        } else if self.further.is_none() {
+            return Ok(false);
         }
         if stored.init_segment.is_empty() {
             let Some(shown) = live.blob(head.init_segment.id.into()) else { return Ok(false) };
@@ -83,7 +89,9 @@ impl StoredStream {
 
         let span = stored.open_span.take();
         let blob = live.blob(part.shard.id.into()).ok_or("the part has left the memory")?;
-        self.recording.add(blob.id(), blob.bytes().clone()).await?;
+        self.store(quality, &blob).await?;
+
+        let Some(stored) = self.qualities.get_mut(usize::from(quality)) else { return Ok(false) };
         if part.is_key || stored.playable_end == Some(number) {
             stored.playable.push(part.shard);
             stored.playable_end = Some(number + 1);
@@ -98,6 +106,33 @@ impl StoredStream {
             stored.history.add(span);
         }
         Ok(has_more)
+    }
+
+    /// Writes a part. If one of the first quality does not fit, it takes the room of the further ones.
+    async fn store(&mut self, quality: u8, part: &Blob) -> Result<(), OriginError> {
+        let recording = self.further.as_ref().filter(|_| quality > 0).unwrap_or(&self.recording);
+        let result = recording.add(part.id(), part.bytes().clone()).await;
+        if result.is_ok() || quality > 0 || self.further.is_none() {
+            return result;
+        }
+
+        self.discard_further().await;
+        self.recording.add(part.id(), part.bytes().clone()).await
+    }
+
+    /// Deletes the parts of the further qualities, and stores no more of them.
+    pub(super) async fn discard_further(&mut self) {
+        let [_, qualities @ ..] = &mut self.qualities;
+        qualities.fill_with(StoredQuality::default);
+        if let Some(recording) = self.further.take() {
+            recording.discard().await;
+        }
+    }
+
+    /// Deletes all parts that no content uses.
+    pub(super) async fn discard(mut self) {
+        self.discard_further().await;
+        self.recording.discard().await;
     }
 
     /// Whether its sender sends further qualities.
@@ -138,7 +173,7 @@ impl StoredStream {
 
     /// Publishes the film file, or else the plain form, which needs disk space only for its index.
     pub(super) async fn publish(
-        &self,
+        &mut self,
         origin: &Origin,
         channel: &Channel,
     ) -> Result<ContentId, Error> {
@@ -160,6 +195,7 @@ impl StoredStream {
             }
         }
 
+        self.discard_further().await;
         Recording::publish(origin, &film.plain, name, fetch).await?;
         Ok(film.plain.id())
     }

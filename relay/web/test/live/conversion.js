@@ -10,7 +10,7 @@ import { after, afterEach, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { folder, PROGRAM, released, run, start, startNode, stopAll, until } from '../nodes.js';
 import { Quality } from './heads.js';
-import { allQualitiesAt, startSender, statusAt } from './network.js';
+import { allQualitiesAt, startSender, statusAt, statusCode } from './network.js';
 import { RELEASE } from './released.js';
 
 /**
@@ -355,6 +355,21 @@ test('a full disk drops further qualities from the recording first', { skip: !pr
     await assertStream(sender);
     assert.equal((await end(sender)).length, 1);
     await says(sender, /goes on without one[^]*the film omits/);
+});
+
+test('a full super-node deletes further qualities to keep the first one', async (context) => {
+    // Each of the three qualities has 24 parts.
+    const full = await startNode('full', '--super-node', { settings: 'shards.store.origin_blobs = 40' });
+    context.after(() => full.kill());
+
+    const sender = await live('--qualities 120,90 --key full.key', 'to-full', full);
+    await send(sender, '-t 12');
+    const [first, second] = await Quality.allAt(full);
+    assert.equal(await statusCode(second.file(full, 'head?from=0')), 404);
+    assert.ok((await first.pastHead(full, 'from=0')).end >= 20);
+
+    const [id] = await end(sender);
+    assert.equal((await decode(await load(`${full.url}/v1/content/${id}`))).video.length, 360);
 });
 
 test('a released super-node gets the first quality, and the command says so once', { skip: !released(RELEASE) }, async (context) => {
