@@ -1,7 +1,7 @@
 //! A further quality on the sender's disk: a [`PartLog`] in the folder `quality-NUMBER` of its recording.
 //!
-//! A film takes only complete qualities. So after a pause, or when the disk is full, the log keeps only its init
-//! segment, and viewers get the newest parts from memory.
+//! A film takes only complete qualities. So after a pause, or when the disk is full, the log gets no further parts,
+//! and viewers get the newest ones from memory.
 
 use std::{
     collections::VecDeque,
@@ -89,8 +89,9 @@ impl QualityRecording {
     }
 
     pub(super) fn append(&mut self, place: Place, Part { bytes, millis, is_key, end }: Part) {
+        // The earlier parts stay until the disk is full. Deleting gigabytes would hold up the first quality.
         if place.number != self.head.end() {
-            self.discard();
+            self.is_recorded = false;
         }
 
         let Some(log) = &mut self.log else { return };
@@ -120,7 +121,12 @@ impl QualityRecording {
                 name(self.quality)
             ));
         }
-        self.discard();
+
+        self.is_recorded = false;
+        if let Some(log) = &mut self.log {
+            // What stays is incomplete, and is deleted with the recording.
+            let _ = log.truncate(0);
+        }
     }
 
     /// Frees the parts in memory, once viewers have moved on to another stream.
@@ -172,14 +178,6 @@ impl QualityRecording {
             self.give_up_disk(&error);
         }
     }
-
-    fn discard(&mut self) {
-        self.is_recorded = false;
-        if let Some(log) = &mut self.log {
-            // What stays is incomplete, and is deleted with the recording.
-            let _ = log.truncate(0);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -207,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_keeps_the_init_segment_and_a_gap_frees_the_disk() {
+    fn restart_keeps_the_init_segment_and_a_gap_ends_the_recording() {
         let parent = tempfile::tempdir().unwrap();
         record(&mut quality(parent.path()), 0..100);
 
@@ -220,6 +218,10 @@ mod tests {
 
         record(&mut opened, 120..130);
         assert_eq!(opened.head().unwrap().first, 120);
+        assert!(opened.complete(130).is_none());
+        assert_eq!(fs::read(opened.folder.join("stream.mp4")).unwrap().len(), 1 + 110 * 10);
+
+        opened.give_up_disk(&io::ErrorKind::StorageFull.into());
         assert_eq!(fs::read(opened.folder.join("stream.mp4")).unwrap(), [0]);
         assert_serves_its_head(&opened);
     }
