@@ -4,7 +4,7 @@ use super::{
     Shared,
     access::{self, End, Unit},
     blob_request::{BlobRequest, PacedBody, PacedPiece, Pieces, len},
-    send_buffer::BufferShare,
+    send_buffer::{BufferShare, Order},
     viewer::{SeekGuard, ViewerState},
 };
 use crate::{
@@ -56,6 +56,8 @@ pub(super) struct ResponseStream {
     viewer: Arc<ViewerState>,
     shared: Arc<Shared>,
     priority: Priority,
+    /// See [`Self::set_secondary`].
+    is_secondary: bool,
     /// Whether the header of a body was sent.
     header_sent: bool,
     /// Bytes of that header that the stream has not accepted yet.
@@ -76,6 +78,7 @@ impl ResponseStream {
             viewer,
             shared,
             priority,
+            is_secondary: false,
             header_sent: false,
             header_rest: 0,
             seek_delay,
@@ -109,6 +112,7 @@ impl ResponseStream {
     /// Lets the stream go after what is played, and before prefetches.
     pub(super) fn set_secondary(&mut self) {
         self.priority = Priority::Prefetch;
+        self.is_secondary = true;
         if let Some(send) = &self.send {
             send.set_secondary();
         }
@@ -195,7 +199,10 @@ impl ResponseStream {
 
     fn buffer_share(&self) -> Option<BufferShare> {
         let Some(ResponseSender::Quic(send)) = &self.send else { return None };
-        self.viewer.send_buffer.as_ref()?.share(self.priority, send.id().index())
+        let index = send.id().index();
+        let order =
+            if self.is_secondary { Order::Secondary(index) } else { Order::Ordinary(index) };
+        self.viewer.send_buffer.as_ref()?.share(self.priority, order)
     }
 
     /// The maximum length of the next piece, once it may be written; `None` if the viewer is too slow.

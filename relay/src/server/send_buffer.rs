@@ -29,19 +29,28 @@ const MAX_PIECE: u64 = 64 * 1024;
 /// internet. Nearer viewers get whole blobs at once, which takes less CPU time.
 const DISTANT: Duration = Duration::from_millis(10);
 
+/// The place of a prefetch in the order in which a connection sends them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Order {
+    /// A new part of a further quality, with the index of its stream. Live viewers wait for it.
+    Secondary(u64),
+    /// Any other response, with the index of its stream.
+    Ordinary(u64),
+}
+
 /// The responses that have data left to write.
 #[derive(Default)]
 struct Writers {
     seeks: u64,
     plays: u64,
     /// By the order in which they are sent. At most `server.max_streams`.
-    prefetches: BTreeSet<u64>,
+    prefetches: BTreeSet<Order>,
 }
 
 impl Writers {
     /// Divisor of the buffer for one response. Those that take turns get equal parts. A prefetch gets
     /// enough to use the gaps of those before it, and all prefetches together less than two buffers.
-    fn divisor(&self, priority: Priority, order: u64) -> u64 {
+    fn divisor(&self, priority: Priority, order: Order) -> u64 {
         match priority {
             Priority::Seek => self.seeks.max(1),
             Priority::Play => self.plays.max(1),
@@ -83,8 +92,8 @@ impl SendBuffer {
         })
     }
 
-    /// A share for the response on the stream with the index `order`; `None` if the viewer is near.
-    pub(super) fn share(self: &Arc<Self>, priority: Priority, order: u64) -> Option<BufferShare> {
+    /// A share for a response; `None` if the viewer is near.
+    pub(super) fn share(self: &Arc<Self>, priority: Priority, order: Order) -> Option<BufferShare> {
         if !self.uses_uplink && self.connection.stats().path.min_rtt < DISTANT {
             return None;
         }
@@ -115,7 +124,7 @@ impl SendBuffer {
 pub(super) struct BufferShare {
     buffer: Arc<SendBuffer>,
     priority: Priority,
-    order: u64,
+    order: Order,
     /// Unacknowledged bytes.
     used: watch::Sender<u64>,
 }
@@ -175,13 +184,14 @@ mod tests {
 
     #[test]
     fn prefetches_get_what_urgent_responses_leave() {
-        let mut writers = Writers { prefetches: [3, 5, 8].into(), ..Writers::default() };
-        assert_eq!([3, 5, 8].map(|order| writers.divisor(Priority::Prefetch, order)), [1, 4, 9]);
+        let orders = [Order::Secondary(8), Order::Ordinary(3), Order::Ordinary(5)];
+        let mut writers = Writers { prefetches: orders.into(), ..Writers::default() };
+        assert_eq!(orders.map(|order| writers.divisor(Priority::Prefetch, order)), [1, 4, 9]);
 
         writers.plays = 30;
         writers.seeks = 1;
-        assert_eq!(writers.divisor(Priority::Prefetch, 3), 4);
-        assert_eq!(writers.divisor(Priority::Play, 9), 30);
-        assert_eq!(writers.divisor(Priority::Seek, 10), 1);
+        assert_eq!(writers.divisor(Priority::Prefetch, Order::Secondary(8)), 4);
+        assert_eq!(writers.divisor(Priority::Play, Order::Ordinary(9)), 30);
+        assert_eq!(writers.divisor(Priority::Seek, Order::Ordinary(10)), 1);
     }
 }

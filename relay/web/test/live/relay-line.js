@@ -6,10 +6,17 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { startNode, stopAll } from '../nodes.js';
 import { median } from '../pages/results.js';
 import { startClock } from './clock.js';
+import { Quality } from './heads.js';
 import { allQualitiesAt, channelAt, QUALITIES, startLine, startSender, statusAt } from './network.js';
 
 /** Mbit/s that suffice for the first quality, but not for all. */
 const SLOW = 1.25;
+
+/** Mbit/s that suffice for all qualities, and that viewers who rewind fill. */
+const SHARED = 3;
+
+/** Number of old parts that each of these viewers reads. */
+const OLD_PARTS = 12;
 
 /** Number of looks at a relay, and ms between two. */
 const LOOKS = 120;
@@ -76,3 +83,14 @@ test('the line of a relay', { concurrency: true }, (context) =>
         }),
     ]),
 );
+
+test('viewers who rewind over a lossy line leave room for all live qualities', async (context) => {
+    const relay = await startRelay('rewinding', 0.01);
+    relay.line.mbit = SHARED;
+    const [first] = await Quality.allAt(relay);
+
+    const viewers = [0, 1, 2, 3].map((index) => first.verifyParts(relay, index * OLD_PARTS, (index + 1) * OLD_PARTS));
+    const [{ delay, shares }] = await Promise.all([observe(context, relay), ...viewers]);
+    assert.ok(delay < MAX_DELAY.slow);
+    assert.ok(Math.min(...shares) > 0.9);
+});

@@ -161,6 +161,21 @@ test('the element refuses a wrong past, and goes on at another relay', async (co
     assert.equal((await playsHeight(viewer, SMALL.height)).verified, true);
 });
 
+test('a viewer in the past keeps time and quality when its relay is drained', async (context) => {
+    const relays = await Promise.all(['one', 'other'].map((name) => startNode(name, '--relay', { join: node })));
+    context.after(() => Promise.all(relays.map((each) => each.kill())));
+    await Promise.all(relays.map((each) => allQualitiesAt(each)));
+
+    const viewer = await open(context, 'element', 0, ...relays);
+    await viewer.choose('quality', `${SMALL.height}p`);
+    const before = await playsHeight(viewer, SMALL.height);
+    await relays.find(({ url }) => url === before.relay).command('relay', 'drain');
+
+    await viewer.seek(50);
+    assert.notEqual((await playsAt(viewer, 50)).relay, before.relay);
+    assert.equal((await playsHeight(viewer, SMALL.height)).verified, true);
+});
+
 test('a start beyond the end is live, and a short jump back stays behind', async (context) => {
     const viewer = await startViewer(context, browsers()[0]);
     await viewer.browser.goto(await PLAYERS.element(3600, relay));
