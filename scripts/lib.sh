@@ -31,7 +31,7 @@ step() {
 
 # Prints the progress message for a development build of $1, which is or includes nsn-node.
 announce_build() {
-    step "building $1 (about 30 minutes on 2 cores the first time, seconds if nothing has changed)"
+    step "building $1 (15 to 30 minutes on 2 cores the first time, seconds if nothing has changed)"
 }
 
 # Exits with an error: $1 says what failed, $2 what to do.
