@@ -132,7 +132,7 @@ pub const VERSION: RuntimeVersion = RuntimeVersion {
     spec_name: Cow::Borrowed("nsn"),
     impl_name: Cow::Borrowed("nsn-node"),
     authoring_version: 1,
-    spec_version: 7,
+    spec_version: 8,
     impl_version: 1,
     apis: apis::VERSIONS,
     transaction_version: 2,

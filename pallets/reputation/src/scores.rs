@@ -8,7 +8,7 @@ use sp_runtime::traits::{CheckedDiv, UniqueSaturatedInto};
 
 use crate::{
     Cause, Component, Config, Earned, Entries, Event, Outcome, Pallet, ScoreReader, ScoreWriter,
-    ScoresOf,
+    ScoresOf, traits::within_margin,
 };
 
 impl<T: Config> Pallet<T> {
@@ -62,13 +62,21 @@ impl<T: Config> Pallet<T> {
             Self::deposit_event(Event::ScoreChanged { account, component, change, score, cause });
         }
     }
+
+    /// Points that `component` of `account` can lose without falling into the graylist.
+    fn margin(account: &T::AccountId, component: Component) -> u16 {
+        let score = Self::account_scores(account).unwrap_or_default().get(component);
+        score.saturating_sub(pallet_reputation_runtime_api::GRAYLIST_BELOW)
+    }
 }
 
 impl<T: Config> ScoreReader<T::AccountId> for Pallet<T> {
+    fn seeder_margin(account: &T::AccountId) -> u16 {
+        Self::margin(account, Component::Seeder)
+    }
+
     fn limit_loss(account: &T::AccountId, component: Component, delta: i16) -> i16 {
-        let score = Self::account_scores(account).unwrap_or_default().get(component);
-        let margin = score.saturating_sub(pallet_reputation_runtime_api::GRAYLIST_BELOW);
-        delta.max(0_i16.saturating_sub_unsigned(margin))
+        within_margin(delta, Self::margin(account, component))
     }
 }
 

@@ -17,10 +17,29 @@ pub trait Bindings<AccountId> {
     fn find(key: OverlayKey) -> Option<(u32, AccountId)>;
 }
 
-/// Reads scores.
+/// Reads scores. An implementation without methods limits no loss.
 pub trait ScoreReader<AccountId> {
+    /// Points that the seeder score of `account` can lose without falling into the graylist. One read.
+    ///
+    /// The default is `u16::MAX`, whatever [`Self::limit_loss`] returns.
+    fn seeder_margin(_account: &AccountId) -> u16 {
+        u16::MAX
+    }
+
     /// Limits the loss `delta`, so that it does not move `component` of `account` into the graylist. One read.
-    fn limit_loss(account: &AccountId, component: Component, delta: i16) -> i16;
+    ///
+    /// The default limits only losses of the seeder score, by [`Self::seeder_margin`].
+    fn limit_loss(account: &AccountId, component: Component, delta: i16) -> i16 {
+        match component {
+            Component::Seeder => within_margin(delta, Self::seeder_margin(account)),
+            Component::Director | Component::Validator => delta,
+        }
+    }
+}
+
+/// The part of `delta` that costs at most `margin` points.
+pub(crate) fn within_margin(delta: i16, margin: u16) -> i16 {
+    delta.max(0_i16.saturating_sub_unsigned(margin))
 }
 
 /// Records which bound keys do not answer. An absence costs once, never graylists, and costs nothing after an

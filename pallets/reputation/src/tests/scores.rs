@@ -6,8 +6,8 @@ use sp_staking::offence::{OffenceDetails, OnOffenceHandler};
 
 use super::{ALICE, BOB, changed, events, record, record_call, scores};
 use crate::{
-    Cause, Component::*, Config, Event, GenesisConfig, Outcome, Outcome::*, ScoreWriter, Scores,
-    ScoresOf, WeightInfo, mock::*,
+    Cause, Component::*, Config, Event, GenesisConfig, Outcome, Outcome::*, ScoreReader,
+    ScoreWriter, Scores, ScoresOf, WeightInfo, mock::*,
 };
 
 #[test]
@@ -251,5 +251,25 @@ fn view_functions_return_scores() {
         assert_eq!(paged, all);
         assert!(all.iter().all(|(_, scores)| *scores == decayed));
         assert!(Reputation::page_of_scores(None, 0).is_empty());
+    });
+}
+
+#[test]
+fn reader_with_only_a_seeder_margin_limits_that_score() {
+    /// A reader as version 0.2.0 required it.
+    struct Reader;
+    impl ScoreReader<AccountId> for Reader {
+        fn seeder_margin(account: &AccountId) -> u16 {
+            Reputation::seeder_margin(account)
+        }
+    }
+
+    new_chain().execute_with(|| {
+        let loss = Reader::limit_loss(&ALICE, Seeder, -1000);
+        assert_eq!(loss, Reputation::limit_loss(&ALICE, Seeder, -1000));
+        assert_eq!(Reader::limit_loss(&ALICE, Validator, -1000), -1000);
+
+        Reputation::add(&ALICE, Seeder, loss + 7, Cause::Absence);
+        assert_eq!(Reputation::seeder_margin(&ALICE), 7);
     });
 }
