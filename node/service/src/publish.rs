@@ -201,13 +201,17 @@ impl nsn_upload::SuperNode for Publisher {
         self.relay.current()
     }
 
-    fn on_published(&self, film: Published, picture: Option<Vec<u8>>) -> BoxFuture<'_, ()> {
+    fn keep_picture(&self, id: ContentId, jpeg: Vec<u8>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(jpeg) = picture
-                && let Err(error) = self.set_picture(film.content_id, &jpeg).await
-            {
+            if let Err(error) = self.set_picture(id, &jpeg).await {
                 tracing::warn!(target: "nsn::upload", %error, "cannot save the picture of a film");
             }
+        })
+    }
+
+    fn announce(&self, film: Published) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.announcer.announce_new(film.content_id, film.total_len, film.shards).await;
         })
     }
 

@@ -1,12 +1,13 @@
-//! Uploads where they must not happen. `relay/web/test/uploads` has the clients.
+//! Uploads where they must not happen, and their announcement. `relay/web/test/uploads` has the clients.
 
 use std::fs;
 
 use jsonrpsee::rpc_params;
+use serde_json::{Value, json};
 
 use crate::{
     disk::Disk,
-    harness::{Node, Setup, curl, files, has_clients, make_file, run},
+    harness::{Node, Setup, curl, files, has_clients, make_file, relay_setup, run},
 };
 
 const ROOM: &str = "http.upload.room = '1GiB'";
@@ -79,4 +80,38 @@ async fn upload_goes_on_after_a_full_disk() {
     assert_eq!(send(path, &patch).await.status, 204);
     node.query_until("content_v1_list", |list| list[0]["total_len"] == 50_000).await;
     assert_eq!(node.metric("nsn_http_upload_bytes_total"), 100_000.0);
+}
+
+/// Uploads a new file with curl, and returns its content id.
+async fn upload_film(node: &Node, len: usize) -> Value {
+    node.shard_addr().await;
+    let params = rpc_params!["anna", 1 << 30, 1];
+    let invited = node.call_until("upload_v1_invite", params, |_| true).await;
+
+    let file = node.base.join("film");
+    fs::write(&file, vec![7; len]).unwrap();
+    node.upload(invited["token"].as_str().unwrap(), &file).await;
+    node.query("content_v1_list").await[0]["content_id"].take()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upload_is_announced_only_with_the_setting() {
+    if !has_clients() {
+        return;
+    }
+    let settings = format!("{ROOM}\nhttp.upload.announce = true");
+    let announcing = Node::start(&Setup::origin().with_settings(&settings));
+    let silent = relay_setup(&announcing, &["--super-node", "--rpc-methods=unsafe"]).await;
+    let silent = Node::start(&silent.with_settings(ROOM));
+    silent.wait_overlay_peers(1).await;
+
+    // A node lists its own announcements too.
+    upload_film(&silent, 1_000).await;
+    assert_eq!(silent.query("content_v1_announced").await, json!([]));
+
+    let id = upload_film(&announcing, 2_000).await;
+    assert!(id.is_string());
+    for node in [&announcing, &silent] {
+        node.query_until("content_v1_announced", |list| list[0]["content_id"] == id).await;
+    }
 }

@@ -25,11 +25,15 @@ pub struct Config {
     /// Rate of all uploads together, in bytes per second, at least 64 KiB. They share it equally.
     /// Default: 32 MiB.
     pub bytes_per_second: u64,
+    /// Whether each upload is announced on the gossip topic `video`, like a film of `content publish`.
+    /// dApps then learn of it, and relays may prefetch it, also if it was sent by mistake. Default:
+    /// false.
+    pub announce: bool,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { room: 0, accounts: Vec::new(), bytes_per_second: 32 << 20 }
+        Self { room: 0, accounts: Vec::new(), bytes_per_second: 32 << 20, announce: false }
     }
 }
 

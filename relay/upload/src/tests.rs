@@ -24,7 +24,11 @@ impl SuperNode for TestNode {
         Some(self.0.clone())
     }
 
-    fn on_published(&self, _: Published, _: Option<Vec<u8>>) -> BoxFuture<'_, ()> {
+    fn keep_picture(&self, _: ContentId, _: Vec<u8>) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn announce(&self, _: Published) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 

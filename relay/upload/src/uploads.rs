@@ -42,8 +42,11 @@ pub trait SuperNode: Send + Sync + 'static {
     /// Its shard service; `None` while that is down.
     fn relay(&self) -> Option<Relay>;
 
-    /// Announces a new film, and keeps its picture, a JPEG file.
-    fn on_published(&self, film: Published, picture: Option<Vec<u8>>) -> BoxFuture<'_, ()>;
+    /// Keeps the picture of a new film, a JPEG file.
+    fn keep_picture(&self, id: ContentId, jpeg: Vec<u8>) -> BoxFuture<'_, ()>;
+
+    /// Announces a new film to other nodes.
+    fn announce(&self, film: Published) -> BoxFuture<'_, ()>;
 
     /// Stops announcing a film.
     fn on_removed(&self, id: ContentId);

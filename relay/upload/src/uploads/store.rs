@@ -187,7 +187,14 @@ impl Uploads {
         };
 
         let published = relay.publish(request, watch::Sender::new(Progress::START)).await;
-        self.node.on_published(published.map_err(failure)?, prepared.picture.clone()).await;
+        let film = published.map_err(failure)?;
+
+        if let Some(jpeg) = prepared.picture.clone() {
+            self.node.keep_picture(film.content_id, jpeg).await;
+        }
+        if self.config.announce {
+            self.node.announce(film).await;
+        }
         Ok(())
     }
 }
