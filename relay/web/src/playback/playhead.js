@@ -12,8 +12,12 @@ const JUMP_ERROR = 0.05;
 /** Seconds by which a jump goes beyond the start of the data, which browsers round. */
 const INSIDE = 0.001;
 
-/** WebKitGTK turns the sound on when the speed changes, and then pauses a player that has started by itself. It only jumps. */
-const canChangeSpeed = () => !(navigator.vendor.startsWith('Apple') && navigator.platform.startsWith('Linux'));
+/**
+ * Whether a change of the speed goes unnoticed. In WebKit it does not, so the player only jumps there. On Apple's systems,
+ * each change halts the picture for up to 0.3 s (WebKit bug 163433), which would cause the next correction. WebKitGTK turns
+ * the sound on, and then pauses a player that has started by itself.
+ */
+const canChangeSpeed = () => !navigator.vendor.startsWith('Apple');
 
 export class Playhead {
     jumpedTo = NaN;

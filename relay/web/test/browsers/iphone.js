@@ -1,11 +1,11 @@
 /**
- * An imitation of Safari on an iPhone, in Chromium. It has the interfaces and rules of iOS 17.1 that matter to a player,
- * but Chromium's decoders, buffers and HLS player.
+ * An imitation of Safari on an iPhone, in Chromium. It has the interfaces, rules and costs of iOS 17.1 that matter to a
+ * player, but Chromium's decoders, buffers and HLS player.
  *
  * All functions but `imitate` run in the browser, so each stands alone. In a page, `evictMedia(start, end)` drops these
- * seconds from all buffers, as the system does when it lacks memory.
+ * seconds from all buffers, as the system does when it lacks memory, and `speedHalts` counts the halts for changes of speed.
  */
-/* global clearInterval, Document, DOMException, Element, MediaSource, Navigator, Response, setInterval, window */
+/* global clearInterval, clearTimeout, Document, DOMException, Element, MediaSource, Navigator, Response, setInterval, window */
 
 /** The variants, by their names as browsers. iPhones before iOS 17.1 have no media source. */
 export const IPHONES = {
@@ -47,6 +47,34 @@ function reportLoads() {
         if (element instanceof HTMLMediaElement) listen(element);
         return element;
     };
+}
+
+/** Halts the picture at each change of the speed, as Apple's WebKit does (its bug 163433), and names that vendor. */
+function haltAtSpeedChanges() {
+    const HALT_MILLISECONDS = 300;
+    const native = Object.getOwnPropertyDescriptor(HTMLMediaElement.prototype, 'playbackRate');
+    /** The speed with which each halted player goes on, and the timer for that. */
+    const halts = new WeakMap();
+    window.speedHalts = 0;
+
+    Object.defineProperty(Navigator.prototype, 'vendor', { get: () => 'Apple Computer, Inc.' });
+    Object.defineProperty(HTMLMediaElement.prototype, 'playbackRate', {
+        get() {
+            return halts.get(this)?.speed ?? native.get.call(this);
+        },
+        set(speed) {
+            if (speed === this.playbackRate) return;
+
+            const resume = () => {
+                halts.delete(this);
+                native.set.call(this, speed);
+            };
+            clearTimeout(halts.get(this)?.timer);
+            halts.set(this, { speed, timer: setTimeout(resume, HALT_MILLISECONDS) });
+            native.set.call(this, 0);
+            window.speedHalts++;
+        },
+    });
 }
 
 /** Lets a file fail unless a request for its first two bytes gets 206. @param {boolean} hasHls */
@@ -251,6 +279,7 @@ export async function imitate(page, name) {
     await page.setUserAgent({ userAgent: USER_AGENT, platform: 'iPhone' });
 
     await page.evaluateOnNewDocument(reportLoads);
+    await page.evaluateOnNewDocument(haltAtSpeedChanges);
     await page.evaluateOnNewDocument(restrictSources, hasHls);
     if (hasMediaSource) await page.evaluateOnNewDocument(addManagedMediaSource);
     await page.evaluateOnNewDocument(removePageInterfaces);

@@ -122,6 +122,23 @@ for (const name of browsers()) {
 
 const ON_IPHONE = { skip: !browsers().includes('iphone') };
 
+test('an iPhone that is a little late plays on without halts', ON_IPHONE, async (context) => {
+    const viewer = await startViewer(context, 'iphone');
+    const { browser } = viewer;
+    for (const [player, url] of Object.entries(PLAYERS)) {
+        await browser.goto(url);
+        await playsLive(viewer, `the ${player}`);
+
+        // Two halts leave it behind by more than the pacer tolerates, and by less than a jump.
+        for (const speed of [1.01, 1]) {
+            await browser.run((speed) => (document.querySelector('nsn-video, video').playbackRate = speed), speed);
+            await viewer.plays('the stream after a halt', 1);
+        }
+        await viewer.plays('the stream', CYCLE);
+        assert.equal(await browser.run(() => globalThis.speedHalts), 2, player);
+    }
+});
+
 test('without a media source, the browser gets the playlist', ON_IPHONE, async (context) => {
     const { browser, plays } = await startViewer(context, 'iphone-hls');
     for (const [player, url] of Object.entries(PLAYERS)) {

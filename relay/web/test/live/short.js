@@ -49,6 +49,7 @@ test('a stream plays at a relay, and becomes a film', async (context) => {
     for (const [name, viewer] of Object.entries(viewers)) {
         assert.equal((await plays(viewer, `the stream in ${name}`)).verified, true);
     }
+    assert.equal(await iphone.run(() => globalThis.speedHalts), 0);
 
     sender.kill('SIGINT');
     assert.deepEqual(await sender.ended, [0, null]);
