@@ -31,11 +31,12 @@ impl Site {
     pub fn policy(&self) -> String {
         let authorities = self.partners.iter().filter_map(|url| url.split('/').nth(2));
         let hosts: String = authorities.map(|authority| format!(" https://{authority}")).collect();
-        let ancestors = if self.is_frame { "*" } else { "'none'" };
+        // `frame-ancestors *` would refuse a page that is opened from a file.
+        let ancestors = if self.is_frame { "" } else { "; frame-ancestors 'none'" };
         format!(
             "default-src 'none'; script-src 'self'; base-uri 'none'; img-src 'self' blob:{hosts}; \
              media-src 'self' blob:{hosts}; connect-src 'self'{hosts}; form-action 'self'{hosts}; \
-             style-src 'sha256-{}'; frame-ancestors {ancestors}",
+             style-src 'sha256-{}'{ancestors}",
             *STYLE_HASH
         )
     }

@@ -137,7 +137,7 @@ check('a show is found, framed, and named by its film', {}, async (context) => {
     const encoder = sender.encode();
     context.after(() => encoder.kill());
     await browser.goto(`${node.url}/embed/${ALICE}`);
-    assert.match((await fetch(browser.page.url())).headers.get('content-security-policy'), /frame-ancestors \*$/);
+    assert.doesNotMatch((await fetch(browser.page.url())).headers.get('content-security-policy'), /frame-ancestors/);
     await shows(/Turn the sound on[^]*<b>News[^]*Live now/);
     await inspect('frame');
     await browser.click('#unmute');
