@@ -4,6 +4,9 @@
 #   scripts/web.sh               in Chromium (two minutes)
 #   scripts/web.sh short         only uploading and watching, in Chromium (half a minute)
 #   scripts/web.sh --long        also in Firefox, WebKitGTK and the imitation of an iPhone
+#   scripts/web.sh layout        only each page at the width of a phone and of a desktop. NSN_SCREENSHOTS names a
+#                                folder for their pictures
+#   scripts/web.sh legacy        only pages that use the modules and the element as version 0.2.0 offered them
 #   scripts/web.sh playback      only films and live streams in each player, in Chromium and that imitation
 #   scripts/web.sh publish       only `publish()`, gateways and links, with five nodes (two minutes)
 #   scripts/web.sh worker        only the upload worker
@@ -23,11 +26,12 @@ browsers=chromium
 programs=(--web)
 case "${1:-}" in
     "" | publish) ;;
-    short | worker | worker-short) programs=(--chromium) ;;
+    short | layout | worker | worker-short) programs=(--chromium) ;;
+    legacy) programs=(--chromium --browsers) ;;
     ways) programs=(--chromium --browsers --nat) ;;
     --long) browsers=chromium,firefox,webkit,iphone ;;
     playback) browsers=chromium,iphone programs=(--chromium) ;;
-    *) die "unknown argument $1" "Usage: scripts/web.sh [short | --long | playback | publish | worker | worker-short | ways]" ;;
+    *) die "unknown argument $1" "Usage: scripts/web.sh [short | --long | layout | legacy | playback | publish | worker | worker-short | ways]" ;;
 esac
 export NSN_BROWSERS=${NSN_BROWSERS:-$browsers}
 [[ ! $NSN_BROWSERS =~ firefox|webkit ]] || programs+=(--browsers)
@@ -53,6 +57,19 @@ case "${1:-}" in
     publish | worker)
         enter_copy relay/web
         npm run --silent "test:$1"
+        exit
+        ;;
+    layout)
+        require_node 'layout of pages'
+        cd relay/web
+        npm_packages
+        exec node --test --test-reporter=spec test/pages/layout.js
+        ;;
+    legacy)
+        require_node 'released web modules'
+        enter_copy relay/web
+        node build.js
+        node --test --test-reporter=spec test/released/legacy.js
         exit
         ;;
     playback)

@@ -18,6 +18,12 @@ macro_rules! scripts {
 /// Path and text of each script.
 const SCRIPTS: &[(&str, &str)] = scripts![
     "error.js",
+    "legacy/feed.js",
+    "legacy/live.js",
+    "legacy/playlist.js",
+    "legacy/relays.js",
+    "legacy/stream.js",
+    "legacy/subtitles.js",
     "loaders/bytes.js",
     "loaders/decrypting.js",
     "loaders/fragments.js",
@@ -92,6 +98,21 @@ const MAIN_SCRIPT: &str = "page/player.js";
 /// The scripts that are served together with their imports, since a viewer waits for them.
 const BUNDLED: [&str; 3] = ["page/live.js", "page/private.js", "page/sources.js"];
 
+/// Paths of released versions, each with a script whose exports it serves too. Bundles do not include these.
+const REEXPORTS: &[(&str, &str)] = &[
+    ("live.js", "./page/live.js"),
+    ("player.js", "./page/player.js"),
+    ("stream.js", "./page/stream.js"),
+    ("page/failover.js", "../playback/failover.js"),
+    ("page/relays.js", "../legacy/relays.js"),
+    ("page/stream.js", "../legacy/stream.js"),
+    ("page/stream.js", "../playback/film.js"),
+    ("playback/feed.js", "../legacy/feed.js"),
+    ("playback/live.js", "../legacy/live.js"),
+    ("playback/playlist.js", "../legacy/playlist.js"),
+    ("private/playback.js", "../legacy/subtitles.js"),
+];
+
 /// A file of the pages.
 pub struct Asset {
     /// Value of `Content-Type`.
@@ -102,16 +123,20 @@ pub struct Asset {
 
 /// The file at a path.
 pub fn find(path: &str) -> Option<Asset> {
-    let text = match path {
-        "icon.svg" => return Some(Asset { media_type: SVG, text: ICON.into() }),
-        // The paths of released versions.
-        "live.js" | "player.js" => format!("export * from './page/{path}';\n").into(),
-        "stream.js" => "export * from './playback/film.js';\n".into(),
-        "page/stream.js" => "export * from '../playback/film.js';\n".into(),
-        "page/failover.js" => "export * from '../playback/failover.js';\n".into(),
-        _ => bundle(path).or_else(|| source(path))?.into(),
-    };
-    Some(Asset { media_type: "text/javascript; charset=utf-8", text })
+    match path {
+        "icon.svg" => Some(Asset { media_type: SVG, text: ICON.into() }),
+        "style.css" => Some(Asset { media_type: "text/css; charset=utf-8", text: STYLE.into() }),
+        _ => Some(Asset { media_type: "text/javascript; charset=utf-8", text: script(path)? }),
+    }
+}
+
+/// The script at a path, as it is served.
+fn script(path: &str) -> Option<Cow<'static, str>> {
+    let mut text = bundle(path).or_else(|| source(path)).map(Cow::from);
+    for (_, other) in REEXPORTS.iter().filter(|(known, _)| *known == path) {
+        text.get_or_insert_default().to_mut().push_str(&format!("export * from '{other}';\n"));
+    }
+    text
 }
 
 /// The script at a path, as it is written.

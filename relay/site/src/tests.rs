@@ -157,8 +157,16 @@ fn large_index_starts_from_the_playlist() {
 #[test]
 fn released_paths_are_served() {
     assert!(
-        ["icon.svg", "live.js", "player.js", "stream.js", "page/stream.js", "page/failover.js"]
-            .iter()
-            .all(|path| assets::find(path).is_some())
+        [
+            "icon.svg",
+            "style.css",
+            "live.js",
+            "player.js",
+            "stream.js",
+            "page/stream.js",
+            "page/failover.js"
+        ]
+        .iter()
+        .all(|path| assets::find(path).is_some())
     );
 }

@@ -134,6 +134,11 @@ export class NsnVideo extends Base {
         return this.notices.verified;
     }
 
+    /** Replaces that value until the element reports the next one. It does not turn verification on or off. */
+    set verified(value: boolean | undefined) {
+        this.notices.verified = value;
+    }
+
     /** The languages from which the attribute `audio` chooses; known with `loadedmetadata`. */
     get languages(): string[] {
         const sounds = this.session?.film?.film?.sounds ?? [];

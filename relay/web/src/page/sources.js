@@ -1,11 +1,16 @@
 /**
  * The menus and messages of a page for the player of films.
  * @import { NsnError } from '../error.js'
+ * @typedef {{ menu: typeof menu, say: typeof say }} Page What shows the menus and messages.
  */
 import { PlainLoader } from '../loaders/plain.js';
 import { FilmPlayer } from '../playback/film.js';
+import { once } from '../tasks.js';
 import { menu, say } from './player.js';
 import { approach, isHome, locate, relays } from './relays.js';
+
+/** @type {Page} */
+const OWN_PAGE = { menu, say };
 
 /** Why a film does not arrive, for its viewer. @type {(error: NsnError) => string} */
 export function explain({ code, message, isWithheld }) {
@@ -15,10 +20,10 @@ export function explain({ code, message, isWithheld }) {
     return `The film does not arrive: ${message}.`;
 }
 
-/** @type {(player: FilmPlayer) => void} */
-export function showQualities(player) {
+/** @type {(player: FilmPlayer, page?: Page) => void} */
+export function showQualities(player, page = OWN_PAGE) {
     const labels = player.qualities.map(({ label }) => label);
-    menu('quality', labels.length > 1 ? ['Automatic', ...labels] : [], 0, (index) => player.choose({ quality: index - 1 }));
+    page.menu('quality', labels.length > 1 ? ['Automatic', ...labels] : [], 0, (index) => player.choose({ quality: index - 1 }));
 }
 
 /** Gives the subtitles the times of the playlist, or those of the file. @type {(player: FilmPlayer) => void} */
@@ -53,12 +58,12 @@ function rateOfThisScript() {
 /** @type {(address: string) => string} */
 const pathOf = (address) => address.replace(/.*v1\/content\//, '');
 
-/** @type {(video: HTMLVideoElement, signal: AbortSignal) => FilmPlayer} */
-function createPlayer(video, signal) {
+/** @type {(video: HTMLVideoElement, signal: AbortSignal, page: Page) => FilmPlayer} */
+function createPlayer(video, signal, page) {
     /** @type {(error: NsnError | undefined) => void} */
-    const onOutage = (error) => say(error ? explain(error) : '');
+    const onOutage = (error) => page.say(error ? explain(error) : '');
     const onMode = () => {
-        showQualities(player);
+        showQualities(player, page);
         retimeSubtitles(player);
     };
     const player = new FilmPlayer(video, new PlainLoader(relays, { onOutage }), { onOutage, onMode }, signal);
@@ -70,7 +75,7 @@ function createPlayer(video, signal) {
  * @type {(video: HTMLVideoElement, state: { film: string, time: number, isPlaying: boolean }, signal: AbortSignal) => Promise<void>}
  */
 export async function playRecording(video, { film, time, isPlaying }, signal) {
-    const player = createPlayer(video, signal);
+    const player = createPlayer(video, signal, OWN_PAGE);
     player.takeOver(time, isPlaying);
     video.addEventListener('error', () => player.recover(), { signal });
     await player.describe(film);
@@ -82,10 +87,11 @@ export async function playRecording(video, { film, time, isPlaying }, signal) {
  * @param {HTMLVideoElement} video It has begun to load the file, unless the page names a playlist.
  * @param {string} file Address of the film as one file.
  * @param {AbortSignal} signal
+ * @param {Page} [page]
  * @returns {FilmPlayer}
  */
-export function playFilm(video, file, signal) {
-    const player = createPlayer(video, signal);
+export function playFilm(video, file, signal, page = OWN_PAGE) {
+    const player = createPlayer(video, signal, page);
     player.file = pathOf(file);
 
     const sounds = /** @type {HTMLSelectElement | null} */ (document.querySelector('select[name=audio]'));
@@ -109,4 +115,15 @@ export function playFilm(video, file, signal) {
     if (video.readyState >= video.HAVE_METADATA) void approach();
     else video.addEventListener('loadedmetadata', approach, { once: true });
     return player;
+}
+
+/**
+ * {@link playFilm} as version 0.2.0 offered it. It is not in `legacy`, since each viewer would then wait for a further file.
+ * @type {(video: HTMLVideoElement, file: string, page: Page) => Promise<void>}
+ */
+export async function addSources(video, file, page) {
+    const { signal } = new AbortController();
+    const player = playFilm(video, file, signal, page);
+    video.addEventListener('error', () => player.recover());
+    if (video.dataset.playlist) await once(video, 'loadeddata', signal);
 }

@@ -34,7 +34,7 @@ const GAP_WAIT = 600;
  * @typedef {object} Playback What the feeds of one media source share.
  * @property {HTMLVideoElement} video
  * @property {Source} source
- * @property {Renditions} renditions
+ * @property {Pick<Renditions, 'rate' | 'playlist'> & { loader: Pick<Renditions['loader'], 'read' | 'relays'> }} renditions
  * @property {AbortSignal} signal
  * @property {(error: unknown) => void} onOutage Gets why segments fail, and `undefined` when one arrives again.
  */

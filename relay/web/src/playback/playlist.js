@@ -78,8 +78,22 @@ export function parseFilm(playlist) {
     };
 }
 
-/** Reads the playlist of one quality or sound track. @type {(playlist: Document) => MediaPlaylist} */
-export function parseMedia({ text, path }) {
+/**
+ * Reads the playlist of one quality or sound track. Callers of version 0.2.0 pass its text and its address, and get the
+ * ranges in their form too.
+ * @type {(playlist: Document | string, url?: string) => MediaPlaylist}
+ */
+export function parseMedia(playlist, url) {
+    if (typeof playlist !== 'string') return parseSegments(playlist);
+
+    const { init, segments, duration } = parseSegments({ text: playlist, path: '', type: '' });
+    /** @type {(range: ByteRange) => { url: string, offset: number, length: number }} */
+    const located = ({ path, start, end }) => ({ url: new URL(path, url).href, offset: start, length: end - start });
+    return { init: { ...init, ...located(init) }, segments: segments.map((it) => ({ ...it, ...located(it.range) })), duration };
+}
+
+/** @type {(playlist: Document) => MediaPlaylist} */
+function parseSegments({ text, path }) {
     /** @param {string} name @param {string} range `LENGTH@OFFSET` */
     const bytes = (name, range) => {
         const [length = NaN, start = NaN] = range.split('@').map(Number);
