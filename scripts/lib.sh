@@ -1,6 +1,12 @@
 # shellcheck shell=bash
 # Functions shared by the scripts: messages and the build environment. To be sourced, not run.
 
+# This comes first, since the bash of macOS cannot run the scripts.
+if [ "$(uname -s)" != Linux ]; then
+    echo "error: nsn-node needs Linux and this is $(uname -s), so run this script in a virtual machine with Linux" >&2
+    exit 1
+fi
+
 # Start time of the outermost script; nested scripts inherit it.
 : "${NSN_STARTED:=$(date +%s)}"
 export NSN_STARTED
@@ -45,6 +51,26 @@ have() {
     command -v "$1" >/dev/null 2>&1
 }
 
+# Prints the rustup toolchain that setup.sh has selected. It need not exist.
+chosen_toolchain() {
+    cat "$NSN_SETUP/toolchain" 2>/dev/null || echo "$NSN_DEBIAN_TOOLCHAIN"
+}
+
+# Prints the folder with the sources of the standard library. With rustup, it is in the user's home folder.
+rust_sources() {
+    echo "$(rustc --print sysroot)/lib/rustlib/src/rust"
+}
+
+# Prints the flag of rustc that gives this folder the name which it has on a machine without these sources.
+remap_rust_sources() {
+    echo "--remap-path-prefix=$(rust_sources)=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')"
+}
+
+# Whether the libraries of the wasm target are those of Rust's makers. Otherwise setup.sh has built them.
+has_official_wasm_libs() {
+    [ -e "$(rustc --print sysroot)/lib/rustlib/manifest-rust-std-wasm32v1-none" ]
+}
+
 # Sets the build environment: target directory, PATH and toolchain. Variables set by the caller take
 # precedence. Otherwise the toolchain chosen by setup.sh is used, since another one would rebuild
 # everything.
@@ -61,7 +87,7 @@ nsn_env() {
     esac
     [ -z "${RUSTUP_TOOLCHAIN:-}" ] && have rustup || return 0
     local chosen toolchains="${RUSTUP_HOME:-$HOME/.rustup}/toolchains"
-    chosen=$(cat "$NSN_SETUP/toolchain" 2>/dev/null) || chosen=$NSN_DEBIAN_TOOLCHAIN
+    chosen=$(chosen_toolchain)
     # rustup appends the host triple to the names of toolchains that it installed.
     if [ -n "$chosen" ] && compgen -G "$toolchains/$chosen*" >/dev/null; then
         export RUSTUP_TOOLCHAIN=$chosen

@@ -25,6 +25,7 @@ wasm() {
         --cfg=substrate_runtime
         # Panics name source files.
         "--remap-path-prefix=$PWD=/nsn" "--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo"
+        "$(remap_rust_sources)"
         # Makes Cargo compile the crate that reads the hash again when the hash changes.
         "--cfg=metadata_hash_$hash"
     )
@@ -93,3 +94,5 @@ cp "$built" "$file"
 echo "$file"
 echo "spec_version $version, $(git describe --always --dirty 2>/dev/null || echo "no commit"), $(rustc --version)"
 echo "hash for system.authorizeUpgrade: 0x$(b2sum --length 256 "$file" | cut -d' ' -f1)"
+has_official_wasm_libs ||
+    say "warning: the wasm libraries of this Rust were built here, so a machine with those of rustup gets another hash"

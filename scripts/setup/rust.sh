@@ -1,9 +1,12 @@
 # shellcheck shell=bash
-# Installs Rust with the wasm target: by rustup, or from Debian's packages if rustup cannot fetch a compiler.
+# Installs Rust with the wasm target. It takes the first of these that it can get: the tested version by rustup, the
+# machine's own compiler if that is new enough, and Debian's packages. A `rust-toolchain.toml` would have no fallback.
 
 target=wasm32v1-none
-# Version that rustup installs if the current compiler is too old.
+# The version that the project is tested with.
 rust_version=1.96.0
+# File that exists if rustup could not fetch that version.
+unavailable="$NSN_SETUP/rust-$rust_version-unavailable"
 # Debian's Rust packages, and the linker for wasm.
 debian_rust=(rustc-web cargo-web rust-web-src rust-web-llvm rust-web-clippy rustfmt-web lld-22)
 # Timeout of a rustup command in seconds.
@@ -23,11 +26,16 @@ oldest_rust() {
     sed -n 's/^rust-version = "\([0-9.]*\)".*/\1/p' Cargo.toml
 }
 
+# Prints the version of the current compiler, or nothing if there is none.
+current_rust() {
+    have cargo && have rustc || return 0
+    rustc --version 2>/dev/null | awk '{ print $2 }' || true
+}
+
 # Whether the current compiler is new enough.
 rust_is_new() {
     local version
-    have cargo && have rustc || return 1
-    version=$(rustc --version 2>/dev/null | awk '{ print $2 }') || return 1
+    version=$(current_rust)
     [ -n "$version" ] && at_least "${version%%-*}" "$(oldest_rust)"
 }
 
@@ -81,6 +89,9 @@ EOT
 # libraries change.
 rust_is_ready() {
     rust_is_new || return 1
+    # Libraries that were built without `remap_rust_sources` would put this folder into each runtime.
+    ! grep -qsF "$(rust_sources)" "$(wasm_libs_dir)"/liballoc-*.rlib || return 1
+
     local now
     now=$(rust_identity)
     [ "$now" = "$(cat "$NSN_SETUP/rust" 2>/dev/null)" ] || {
@@ -128,6 +139,27 @@ install_rustup() {
     hash -r
 }
 
+# Installs the tested version with rustup, and selects it. A failure is recorded, since an attempt can take minutes.
+install_tested_rust() {
+    step "installing Rust $rust_version with rustup (250 MB, a few minutes)"
+    if ! attempt "rustup toolchain install" limited rustup toolchain install $rust_version \
+        --profile minimal --component clippy,rustfmt,rust-src --no-self-update; then
+        : >"$unavailable"
+        return 1
+    fi
+    choose_toolchain $rust_version
+}
+
+# Replaces a compiler that would do by the tested one, unless the user has selected it with RUSTUP_TOOLCHAIN.
+prefer_tested_rust() {
+    ! is_checking && have rustup && [ ! -e "$unavailable" ] || return 0
+    [ -z "${RUSTUP_TOOLCHAIN:-}" ] || [ "$RUSTUP_TOOLCHAIN" = "$(chosen_toolchain)" ] || return 0
+    [ "$(current_rust)" != $rust_version ] && rust_is_new || return 0
+
+    install_tested_rust ||
+        say "the scripts use Rust $(current_rust), which is untested; to try $rust_version again, delete $unavailable"
+}
+
 # Installs with rustup: a new compiler unless the current one will do, and the wasm target. A mirror may
 # lack the target. Its libraries are then built from their sources, since Debian's compiler is much slower.
 rust_by_rustup() {
@@ -136,10 +168,7 @@ rust_by_rustup() {
     if rust_is_new && [ "${RUSTUP_TOOLCHAIN:-}" != "$NSN_DEBIAN_TOOLCHAIN" ]; then
         attempt "rustup component add" limited rustup component add rust-src clippy rustfmt || return 1
     else
-        step "installing Rust $rust_version with rustup (250 MB, a few minutes)"
-        attempt "rustup toolchain install" limited rustup toolchain install $rust_version \
-            --profile minimal --component clippy,rustfmt,rust-src --no-self-update || return 1
-        choose_toolchain $rust_version
+        install_tested_rust || return 1
     fi
     step "installing the target $target with rustup (30 MB, seconds to a minute)"
     attempt "rustup target add" limited rustup target add $target || install_wasm_libs
@@ -171,14 +200,17 @@ build_wasm_libs() {
         >"$dir/Cargo.toml"
     # embed-bitcode: the runtime is linked with link-time optimisation.
     # RUSTC_BOOTSTRAP: -Zbuild-std is an unstable option of cargo.
-    if ! (cd "$dir" && CARGO_TARGET_DIR="$dir/target" RUSTFLAGS="-Cembed-bitcode=yes" \
+    if ! (cd "$dir" && CARGO_TARGET_DIR="$dir/target" CARGO_BUILD_BUILD_DIR="$dir/target" \
+        CARGO_ENCODED_RUSTFLAGS="-Cembed-bitcode=yes"$'\x1f'"$(remap_rust_sources)" \
         RUSTC_BOOTSTRAP=1 quietly "building the libraries of $target" \
         cargo build --release -Zbuild-std=core,alloc --target $target); then
         rm -rf "$dir"
         return 1
     fi
     rm -f "$to"/lib{core,alloc,compiler_builtins}-*.rlib
-    cp "$dir/target/$target/release/deps"/lib{core,alloc,compiler_builtins}-*.rlib "$to/" || return 1
+    # The folder of each library depends on the version of Cargo.
+    find "$dir/target" -regextype posix-extended -regex '.*/lib(core|alloc|compiler_builtins)-[^/]*\.rlib' \
+        -exec cp -t "$to" {} + || return 1
     rm -rf "$dir"
 }
 
@@ -207,6 +239,7 @@ install_wasm_libs() {
 }
 
 rust() {
+    prefer_tested_rust
     rust_is_ready && return 0
     only_list "Rust $(oldest_rust) or later with the target $target" && return 0
     { rust_by_rustup && rust_is_ready; } || rust_by_debian ||

@@ -1,7 +1,7 @@
 //! What a node is started with: program, options, settings, chain specification and keys.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Arc, LazyLock},
@@ -13,12 +13,13 @@ use tempfile::TempDir;
 
 use super::{Node, free_port, outcome, run_program};
 
-/// The binary under test: `NSN_TEST_PROGRAM`, by default that of this build, two folders above the
-/// test.
+/// The binary under test: `NSN_TEST_PROGRAM`, or else `NSN_NODE`, which `scripts/test.sh` sets. A plain
+/// `cargo test` gets the nearest one above the test, whose depth depends on the version of Cargo.
 pub(crate) static NODE: LazyLock<String> = LazyLock::new(|| {
-    std::env::var("NSN_TEST_PROGRAM").unwrap_or_else(|_| {
-        let test = std::env::current_exe().unwrap();
-        test.ancestors().nth(2).unwrap().join("nsn-node").to_str().unwrap().to_owned()
+    env::var("NSN_TEST_PROGRAM").or_else(|_| env::var("NSN_NODE")).unwrap_or_else(|_| {
+        let test = env::current_exe().unwrap();
+        let nearest = test.ancestors().map(|dir| dir.join("nsn-node")).find(|path| path.is_file());
+        nearest.expect("NSN_NODE has the path of nsn-node").to_str().unwrap().to_owned()
     })
 });
 
