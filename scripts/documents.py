@@ -34,6 +34,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from pathlib import Path
 
+from rights import NETWORKS, UNSHARE, USER_NETWORKS
 from transcripts import BLOCK, Example, blocks, parse_transcript
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -213,7 +214,7 @@ def run_story(name, folder):
 def story_passes(name):
     """Runs a story in namespaces of its own. All its processes end with them."""
     began = time.time()
-    unshare = "unshare --net --pid --fork --kill-child --mount-proc".split() + ["--map-root-user"] * (os.geteuid() != 0)
+    unshare = UNSHARE.split() + ["--map-root-user"] * NETWORKS.is_missing()
     with tempfile.TemporaryDirectory(prefix="nsn-documents.") as folder:
         passed = subprocess.run([*unshare, sys.executable, __file__, "--inside", name, folder]).returncode == 0
     print(f"{name}: {'passed' if passed else 'FAILED'} after {time.time() - began:.0f} s", flush=True)
@@ -276,8 +277,8 @@ def main():
         return run_story(sys.argv[2], Path(sys.argv[3]))
     faults = [] if sys.argv[1:] else check_pages()
     print(*faults, sep="\n", end="\n" * bool(faults))
-    if os.geteuid() != 0 and subprocess.run("unshare --net --map-root-user true".split()).returncode != 0:
-        print("SKIPPED: the examples need a network namespace, which this user may not create")
+    if NETWORKS.is_missing() and USER_NETWORKS.is_missing():
+        print(f"SKIPPED: the examples of the pages need {USER_NETWORKS.name}")
         return 1 if faults or os.environ.get("NSN_REQUIRE_NATLAB") else 0
     with ThreadPoolExecutor() as pool:
         passed = list(pool.map(story_passes, sys.argv[1:] or [name for name in STORIES if not name.startswith("dapps")]))

@@ -5,6 +5,8 @@ A step of the default level judges by states and counts, compiles no Rust, and t
 
 from dataclasses import dataclass
 
+from rights import DISKS, NETWORKS, SANDBOX, Right
+
 
 @dataclass
 class Step:
@@ -21,8 +23,8 @@ class Step:
     untested: str = ""
     # Whether `--fast` runs it.
     fast: bool = False
-    # Whether it needs root.
-    root: bool = False
+    # Without one of these, it is skipped.
+    rights: tuple[Right, ...] = ()
     # Whether it may compile, which only one step does at a time.
     builds: bool = False
     # Whether it measures speed or must keep real time, so that nothing runs beside it.
@@ -77,7 +79,8 @@ SCALE = f"{LINES} scripts/scale scripts/scale.sh"
 FAULTS = f"{LINES} docs/network.md docs/machines.md"
 WEB = "relay/web node/js/test/nodes.js scripts/web.sh scripts/media"
 LIVE = "relay/web node/js/test/nodes.js scripts/live.sh scripts/media"
-DOCUMENTS = "scripts/documents.py scripts/transcripts.py"
+API = "scripts/api.sh relay/web/test/released node/tests/released"
+DOCUMENTS = "scripts/documents.py scripts/rights.py scripts/transcripts.py"
 DAPPS = f"node/js docs/examples docs/dapps.md docs/indexing.md scripts/clients.sh {DOCUMENTS}"
 BOOK = "scripts/book scripts/book.sh scripts/links.py scripts/setup/tools.sh docs/book.toml docs/SUMMARY.md"
 
@@ -135,10 +138,18 @@ COMMON = [
         fast=True,
     ),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media", "--zombienet"),
+    Step("layout of pages", "scripts/web.sh layout", WEB, "--chromium --npm", untested=f"{CHAIN} {OVERLAY}", fast=True),
+    Step(
+        "scripts",
+        "python3 -B -m unittest discover scripts/tests",
+        "scripts",
+        program=False,
+        fast=True,
+    ),
     Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", "--lint --npm", program=False),
 ]
 LIVE_STREAM = Step("a live stream", "scripts/live.sh short", LIVE, "--chromium --npm")
-LOST_FOUNDER = Step("a lost founder", "scripts/lines.sh faults.short", FAULTS, "--nat", root=True)
+LOST_FOUNDER = Step("a lost founder", "scripts/lines.sh faults.short", FAULTS, "--nat", rights=(NETWORKS,))
 
 CHANGED = Level([Suite("Rust tests", "changed", UNTIMED, needs="")], [], "--tests")
 
@@ -148,7 +159,14 @@ DEFAULT = Level(
         LOST_FOUNDER,
         Step("a dApp", "scripts/clients.sh short", DAPPS, "--npm", fast=True),
         Step("a browser", "scripts/web.sh short", WEB, "--chromium --npm", untested=f"{CHAIN} {OVERLAY}", fast=True),
-        Step("an upload worker", "scripts/web.sh worker-short", WEB, "--chromium --npm", untested=OVERLAY),
+        Step(
+            "an upload worker",
+            "scripts/web.sh worker-short",
+            WEB,
+            "--chromium --npm",
+            untested=OVERLAY,
+            rights=(SANDBOX,),
+        ),
         LIVE_STREAM,
         *COMMON,
         Step(
@@ -157,7 +175,7 @@ DEFAULT = Level(
             NAT_LAB,
             "--nat",
             untested=CHAIN,
-            root=True,
+            rights=(NETWORKS,),
         ),
     ],
     "--tests",
@@ -185,7 +203,7 @@ FULL = Level(
             NAT_LAB,
             "--natlab",
             untested=CHAIN,
-            root=True,
+            rights=(NETWORKS,),
         ),
         # Its node has no peers, and its films are not registered.
         Step("browsers", "scripts/web.sh", f"{WEB} docs/https.md", "--web", untested=f"{CHAIN} {OVERLAY}", fast=True),
@@ -195,7 +213,7 @@ FULL = Level(
             f"scripts/package scripts/release.sh scripts/monitoring {BOOK}"
             " docs/install.md docs/live.md docs/live-server.md docs/backup.md docs/containers.md",
             "--package --natlab --web --monitoring",
-            root=True,
+            rights=(NETWORKS,),
         ),
         Step(
             "alerts and dashboards",
@@ -205,13 +223,13 @@ FULL = Level(
         ),
         Step("clients of dApps", "scripts/clients.sh", DAPPS, "--npm", fast=True),
         Step("publishing from dApps", "scripts/web.sh publish", WEB, "--web"),
-        Step("upload worker", "scripts/web.sh worker", WEB, "--chromium --npm"),
+        Step("upload worker", "scripts/web.sh worker", WEB, "--chromium --npm", rights=(SANDBOX,)),
         Step(
             "ways to publish",
             "scripts/web.sh ways",
             f"{WEB} docs/reference/ways.md docs/backup.md",
             "--chromium --browsers --nat --npm",
-            root=True,
+            rights=(NETWORKS, SANDBOX),
             alone=True,
         ),
         Step("playback", "scripts/web.sh playback", WEB, "--chromium --npm", untested=f"{CHAIN} {OVERLAY}", alone=True),
@@ -221,26 +239,44 @@ FULL = Level(
         Step("qualities in other players", "scripts/live.sh variants", LIVE, "--web", alone=True),
         Step("rewinding", "scripts/live.sh past && scripts/live.sh rewind", LIVE, "--web"),
         Step("shows", "scripts/live.sh shows", f"{LIVE} docs/live.md docs/live-server.md", "--web"),
-        Step("nodes at home", "scripts/natlab.sh home", NAT_LAB, "--natlab", untested=CHAIN, root=True),
-        Step("uplink", "scripts/natlab.sh uplink", NAT_LAB, "--natlab", untested=CHAIN, root=True),
+        Step("nodes at home", "scripts/natlab.sh home", NAT_LAB, "--natlab", untested=CHAIN, rights=(NETWORKS,)),
+        Step("uplink", "scripts/natlab.sh uplink", NAT_LAB, "--natlab", untested=CHAIN, rights=(NETWORKS,)),
         Step(
             "lines",
             f"{WITH_LINE} scripts/lines.sh short --quick --check",
             LINES,
             "--natlab --web",
             untested=CHAIN,
-            root=True,
+            rights=(NETWORKS,),
             alone=True,
         ),
-        Step("power failures", "scripts/scale.sh power --check", SCALE, "--scale", untested=CHAIN, root=True),
-        Step("redirects", f"{WITH_LINE} scripts/lines.sh link.rules --check", LINES, "--natlab --web", root=True),
+        Step(
+            "power failures",
+            "scripts/scale.sh power --check",
+            SCALE,
+            "--scale",
+            untested=CHAIN,
+            rights=(NETWORKS, DISKS),
+        ),
+        Step(
+            "redirects", f"{WITH_LINE} scripts/lines.sh link.rules --check", LINES, "--natlab --web", rights=(NETWORKS,)
+        ),
         Step(
             "pictures",
             f'{WITH_FOLDER} scripts/pictures.sh "$folder"',
             "relay/web scripts/pictures.sh",
             "--chromium --npm",
             untested=f"{CHAIN} {OVERLAY}",
+            rights=(SANDBOX,),
         ),
+        Step("released npm packages", "scripts/api.sh npm", f"{API} relay/web node/js", "--npm", program=False),
+        Step(
+            "released web modules",
+            "scripts/api.sh modules && scripts/web.sh legacy",
+            f"{API} {WEB}",
+            "--chromium --browsers --npm",
+        ),
+        Step("released problems", "scripts/api.sh problems", f"{API} docs/metrics.md scripts/monitoring", "--npm"),
         LOST_FOUNDER,
         LIVE_STREAM,
         *COMMON,
@@ -262,7 +298,7 @@ FULL = Level(
         Step(
             "examples in Rust comments",
             "nice -n 19 cargo test --workspace --doc --locked",
-            "node/service",
+            "node/service docs/reference/compatibility.md",
             program=False,
             builds=True,
         ),
@@ -274,7 +310,14 @@ FULL = Level(
         ),
         Step("book", f'{WITH_FOLDER} scripts/book.sh "$folder"', f"{BOOK} docs *.md", "--book", program=False),
         Step("alert rules", "scripts/monitoring/test.sh --rules", "scripts/monitoring", "--monitoring", program=False),
-        Step("self-test of the NAT lab", "scripts/natlab.sh selftest", NAT_LAB, "--natlab", program=False, root=True),
+        Step(
+            "self-test of the NAT lab",
+            "scripts/natlab.sh selftest",
+            NAT_LAB,
+            "--natlab",
+            program=False,
+            rights=(NETWORKS,),
+        ),
     ],
     "--all-targets",
 )
@@ -282,7 +325,9 @@ FULL = Level(
 # Steps that the release test has beside those of FULL, or instead of one with the same name.
 RELEASE = [
     Step("build of released programs", "nice -n 19 scripts/released.sh", builds=True, early=True),
-    Step("runtime for a release", "scripts/runtime.sh $CARGO_TARGET_DIR/nsn-runtime.wasm", builds=True, early=True),
+    Step("runtime for a release", "scripts/tests/two_homes.sh", builds=True, early=True),
+    Step("rules of the Rust API", "python3 -B -m unittest scripts/tests/rust_api_rules.py", needs="--api"),
+    Step("released Rust API", "nice -n 19 scripts/api.sh rust", needs="--api", builds=True, early=True),
     Step("benchmarks of the pallets", "nice -n 19 scripts/benchmark.sh --compile", builds=True, early=True),
     Step(
         "Rust documentation",
@@ -304,7 +349,7 @@ RELEASE = [
     Step("clients of dApps", "scripts/clients.sh --long", builds=True),
     Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),
     Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
-    Step("package on Debian 13", "scripts/package/test.sh $NSN_NODE --debian-13", root=True),
+    Step("package on Debian 13", "scripts/package/test.sh $NSN_NODE --debian-13", rights=(NETWORKS,)),
     Step("browsers", f"{WITH_RELEASED} scripts/web.sh --long", needs="--browsers", alone=True),
     Step("live streams", f"{WITH_RELEASED} scripts/live.sh --long", needs="--browsers", alone=True),
     Step("live delay and viewers", "scripts/live.sh viewers && scripts/live.sh delay {delay}", alone=True),

@@ -30,6 +30,7 @@ from itertools import accumulate
 from pathlib import Path
 
 from levels import CHAIN, CHANGED, DATA, DEFAULT, FULL, LONG, SOURCES
+from rights import NETWORKS
 
 TARGET = Path(os.environ["CARGO_TARGET_DIR"])
 NODE = Path(os.environ["NSN_NODE"])
@@ -193,17 +194,18 @@ def skip_reason(output):
     return found[1] if found else ""
 
 
-def lacks_root(step):
-    return step.root and os.geteuid() != 0
+def missing_rights(step):
+    """The names of the rights that a step needs and this process lacks, as one text."""
+    return " and ".join(right.name for right in step.rights if right.is_missing())
 
 
 def run_step(step, report, again):
     """Runs a step, and prints its output when it has ended."""
-    if lacks_root(step):
+    if missing := missing_rights(step):
         if os.environ.get("NSN_REQUIRE_NATLAB"):
-            report.add(step.name, 0, False, ", not run: needs root")
+            report.add(step.name, 0, False, f", not run: it needs {missing}")
         else:
-            report.skip(step.name, 0, "it needs root")
+            report.skip(step.name, 0, f"it needs {missing}")
         return
     files = tree_hash([*step.inputs.split(), "scripts/lib.sh", "scripts/ports.py"])
     inputs = Inputs(step.command, files, step.program and program_hash(step.untested))
@@ -379,7 +381,7 @@ def run_or_exit(*command, **options):
 
 def prepare(level, is_quick):
     """Installs and compiles what the steps need, so that neither happens beside running tests."""
-    parts = [level, *level.suites, *(step for step in level.steps if not lacks_root(step))]
+    parts = [level, *level.suites, *(step for step in level.steps if not missing_rights(step))]
     run_or_exit("scripts/setup.sh", *{option for part in parts for option in part.needs.split()})
     if not is_quick:
         run_or_exit("scripts/check.sh")
@@ -416,8 +418,8 @@ def main():
     level = choose(args)
     is_long = args.long is not None
     if is_long:
-        if os.geteuid() != 0:
-            sys.exit("error: the release test needs root\nIt runs the NAT lab and installs the package.")
+        if not args.only and NETWORKS.is_missing():
+            sys.exit(f"error: the release test needs {NETWORKS.name}\nIt runs the NAT lab and installs the package.")
         # No test may be skipped.
         os.environ.update(NSN_REQUIRE_NATLAB="1", NSN_REQUIRE_WEB="1")
 
@@ -440,4 +442,5 @@ def main():
         sys.exit(f"error: these steps failed: {', '.join(report.failed)}\nThese options repeat them: {options}")
 
 
-main()
+if __name__ == "__main__":
+    main()

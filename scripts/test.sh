@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the tests need, builds them, and runs those that have changed since they last passed on this machine.
-# There are three levels. Without root, the steps that need it are skipped and named.
+# There are three levels. A step that lacks a right, such as that to create namespaces, is skipped and named.
 #
 #   scripts/test.sh              the Rust tests, and one short pass through each thing that a user does
 #   scripts/test.sh --full       also time limits, faults, all kinds of NAT, players, the package, alerts and upgrades

@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    faults::has_root,
+    faults::may_mount,
     harness::{Node, Setup},
 };
 
@@ -21,9 +21,9 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Mounts a disk of `size` MiB, at most 255, at `at`. `None` without root, which mounting needs.
+    /// Mounts a disk of `size` MiB, at most 255, at `at`. `None` without the right to mount.
     pub(crate) fn mount(at: &Path, size: u32) -> Option<Self> {
-        if !has_root() {
+        if !may_mount() {
             return None;
         }
         fs::create_dir_all(at).unwrap();

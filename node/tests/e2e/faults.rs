@@ -24,17 +24,30 @@ pub(crate) fn is_there(found: bool, what: &str) -> bool {
     found
 }
 
-pub(crate) fn has_root() -> bool {
-    is_there(rustix::process::geteuid().is_root(), "root")
+/// Whether a command succeeds. Its words are separated by spaces.
+pub(crate) fn succeeds(command: &str) -> bool {
+    let mut words = command.split(' ');
+    let output = Command::new(words.next().unwrap()).args(words).output();
+    output.is_ok_and(|output| output.status.success())
 }
 
-/// The command that runs another one under strace, which writes its calls to `trace`. `None` without
-/// strace.
+/// Whether this process may create network namespaces, which root in a container may not.
+pub(crate) fn may_create_networks() -> bool {
+    is_there(succeeds("unshare --net ip link set lo up"), "the right to create network namespaces")
+}
+
+/// Whether this process may mount a file system in a namespace of its own.
+pub(crate) fn may_mount() -> bool {
+    is_there(succeeds("unshare --mount mount -t tmpfs tmpfs /tmp"), "the right to mount")
+}
+
+/// The command that runs another one under strace, which writes its calls to `trace`. `None` if
+/// strace is missing or may not trace.
 fn strace(trace: &Path, options: &[&str]) -> Option<Vec<String>> {
-    let found = Command::new("strace").arg("--version").output().is_ok();
+    let found = succeeds("strace -e trace=none true");
     // -D: the program stays the child of this process, which signals it.
     let all = ["strace", "-D", "-f", "-q", "--seccomp-bpf", "-e", "signal=none", "-o"];
     let trace = trace.to_str().unwrap();
     let command = all.iter().chain([&trace]).chain(options).map(|word| (*word).to_owned());
-    is_there(found, "strace").then(|| command.collect())
+    is_there(found, "strace, or the right to trace,").then(|| command.collect())
 }

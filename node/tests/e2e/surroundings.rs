@@ -17,13 +17,14 @@ use nsn_relay::{
 use serde_json::{Value, json};
 
 use crate::{
-    faults::has_root,
+    faults::{is_there, succeeds},
     harness::{NODE, Node, Setup, make_file, origin, outcome, relay_setup, run, stdout, until},
 };
 
 #[test]
 fn user_without_a_home_is_asked_for_a_folder() {
-    if !has_root() {
+    let probe = "unshare --net --map-user=1000710000 true";
+    if !is_there(succeeds(probe), "the right to create user namespaces") {
         return;
     }
     let mut node = Command::new("unshare");
@@ -92,10 +93,10 @@ async fn full_relay_says_when_to_retry() {
 async fn socket_buffer_cut_by_the_kernel_is_reported() {
     let settings = "shards.server.socket_buffer = 1073741824";
     let mut setup = Setup::dev(&["--relay"]).with_settings(settings);
-    if rustix::process::geteuid().is_root() {
-        // Root may exceed the kernel's limit.
-        let without = ["setpriv", "--inh-caps=-net_admin", "--bounding-set=-net_admin"];
-        setup.runner = without.map(str::to_owned).into();
+    // With this capability, a process may exceed the kernel's limit.
+    let without = "setpriv --inh-caps=-net_admin --bounding-set=-net_admin";
+    if succeeds(&format!("{without} true")) {
+        setup.runner = without.split(' ').map(str::to_owned).collect();
     }
     let text = Node::start(&setup).wait_problem("socket_buffer").await;
     assert!(text.contains("1073741824"), "{text}");

@@ -227,9 +227,12 @@ pub(super) mod tests {
     fn permissions_of_the_node_are_respected() {
         let world = World::new();
         let file = world.file("film.mp4");
-        if geteuid().is_root() {
-            // Root may read all files, so one of its own would prove nothing.
-            std::os::unix::fs::chown(&file, Some(1000), Some(1000)).unwrap();
+        // Root may read all files, so one of its own would prove nothing.
+        if geteuid().is_root() && std::os::unix::fs::chown(&file, Some(1000), Some(1000)).is_err() {
+            let reason = "the right to change a file's owner is missing";
+            assert!(std::env::var_os("NSN_REQUIRE_NATLAB").is_none(), "{reason}");
+            eprintln!("SKIPPED, nothing was tested: {reason}");
+            return;
         }
         let with_mode = |mode| {
             fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();

@@ -5,13 +5,13 @@ use std::process::Command;
 use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
-use super::has_root;
+use super::may_create_networks;
 use crate::harness::{Node, Setup, fast};
 
 /// Starts a node that listens on all addresses, as by default, and publishes and fetches a film.
 /// `script` sets up the network of its machine, which has the address `own`.
 fn works_with(script: &str, own: &str) {
-    if !has_root() {
+    if !may_create_networks() {
         return;
     }
     // For this thread, and those and the processes that it starts from now on.

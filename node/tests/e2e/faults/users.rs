@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::{has_root, is_there};
+use super::{is_there, succeeds};
 use crate::harness::{NODE, Node, Setup, make_file, outcome, run_program, same};
 
 const ROOT: u32 = 0;
@@ -49,7 +49,10 @@ async fn run(user: &[String], program: &str, node: &Node, args: &[&str]) -> Resu
 #[tokio::test(flavor = "multi_thread")]
 async fn service_and_publishers_are_different_users() {
     let dir = tempfile::tempdir().unwrap();
-    if !has_root() || !is_there(make_locales(dir.path()), "the package locales") {
+    let probe = format!("setpriv --reuid={SERVICE} --regid={SERVICE} --clear-groups true");
+    if !is_there(succeeds(&probe), "the right to change the user")
+        || !is_there(make_locales(dir.path()), "the package locales")
+    {
         return;
     }
     let as_user = |user, umask, locale| as_user(user, umask, dir.path(), locale);

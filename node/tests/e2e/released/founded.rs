@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::{VERSIONS, read_json, recorded, unpack};
 use crate::{
     backup::check_names_all_files,
-    faults::has_root,
+    faults::may_create_networks,
     harness::{NODE, TIMEOUT, stdout, until},
 };
 
@@ -47,7 +47,7 @@ impl Drop for NodeGuard {
 
 #[test]
 fn released_network_goes_on_with_this_program() {
-    if !has_root() {
+    if !may_create_networks() {
         return;
     }
     for version in VERSIONS {

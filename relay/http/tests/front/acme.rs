@@ -2,7 +2,7 @@
 
 use crate::{
     node::{Node, eventually},
-    programs::{find, serve},
+    programs::{find, serve, skip},
     tls,
 };
 use nsn_base::host::free_port;
@@ -33,7 +33,7 @@ impl AcmeServer {
     /// `None` if the test cannot run on this machine.
     async fn start(dir: &Path) -> Option<Self> {
         if let Err(error) = TcpListener::bind((ADDRESS, 443)) {
-            eprintln!("SKIPPED, nothing was tested: port 443 cannot be opened: {error}");
+            skip(&format!("port 443 cannot be opened: {error}"));
             return None;
         }
         let mut command = Command::new(find("caddy")?);

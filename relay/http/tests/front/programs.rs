@@ -16,11 +16,15 @@ pub(crate) fn find(name: &str) -> Option<PathBuf> {
         .map(|folder| folder.join(name))
         .find(|program| program.exists());
     if found.is_none() {
-        let reason = format!("{name} is not installed; scripts/setup.sh --web installs it");
-        assert!(env::var_os("NSN_REQUIRE_WEB").is_none(), "{reason}");
-        eprintln!("SKIPPED, nothing was tested: {reason}");
+        skip(&format!("{name} is not installed; scripts/setup.sh --web installs it"));
     }
     found
+}
+
+/// Names the test as skipped, or fails it if `NSN_REQUIRE_WEB` is set.
+pub(crate) fn skip(reason: &str) {
+    assert!(env::var_os("NSN_REQUIRE_WEB").is_none(), "{reason}");
+    eprintln!("SKIPPED, nothing was tested: {reason}");
 }
 
 /// Starts a server, and waits until it listens on a port of loopback. It is killed when dropped.
