@@ -468,6 +468,7 @@ mod tests {
             include_str!("../../tests/released/6e46441/interface.txt"),
             include_str!("../../tests/released/b303d338/interface.txt"),
             include_str!("../../tests/released/622e5927/interface.txt"),
+            include_str!("../../tests/released/910eca11/interface.txt"),
         ];
         let lines = released.iter().flat_map(|interfaces| interfaces.lines());
         let names = lines.filter_map(|line| line.strip_prefix("metric ")?.split(' ').next());

@@ -82,8 +82,9 @@ async fn released_interfaces_are_kept() {
     fields("answer", "relay_v1_drain", &drained, &mut found);
     drop(node);
 
-    // The released data has bindings, bans and registered contents, so that answers are complete.
-    unpack(VERSIONS.last().unwrap(), dir.path());
+    // The released data has bindings, bans and registered contents, so that answers are complete. The
+    // recorded output of lists is that for the data of this version.
+    unpack("622e5927", dir.path());
     let unreachable = format!("/ip4/127.0.0.1/tcp/{}/p2p/{BANNED}", free_port());
     // A deny list that cannot be read is a problem for the operator.
     let settings = format!("shards.deny_list = {:?}\nhttp.upload.room = '1GiB'", dir.path());
@@ -374,10 +375,13 @@ async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
     let other = other.query("system_localPeerId").await;
     let is_known = |registered: &Value| registered[0].is_object();
     let registered = node.query_until("content_v1_registered", is_known).await;
+    let length = &registered[0]["total_len"];
     let registered = &registered[0]["content_id"];
     let publisher = Sr25519Keyring::Dave.to_account_id();
     for (method, params) in [
         ("content_v1_announced", rpc_params![]),
+        ("content_v1_byLength", rpc_params![length]),
+        ("content_v1_byPublisher", rpc_params![&publisher]),
         ("content_v1_findProviders", rpc_params![content]),
         ("content_v1_inbox", rpc_params![]),
         ("content_v1_link", rpc_params![format!("{publisher}/talk")]),

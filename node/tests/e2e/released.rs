@@ -1,5 +1,6 @@
 //! Data and settings of released versions, opened by the program under test.
 
+mod catalogue;
 mod founded;
 mod sharing;
 
@@ -11,7 +12,7 @@ use std::{
 
 use codec::Encode as _;
 use jsonrpsee::rpc_params;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     backup::check_names_all_files,
@@ -22,7 +23,7 @@ use crate::{
 };
 
 /// Released versions, oldest first. Each has a folder in `tests/released`; see the README there.
-pub(crate) const VERSIONS: [&str; 4] = ["2c9b1cb", "6e46441", "b303d338", "622e5927"];
+pub(crate) const VERSIONS: [&str; 5] = ["2c9b1cb", "6e46441", "b303d338", "622e5927", "910eca11"];
 
 /// A file that was recorded for a released version.
 pub(crate) fn recorded(version: &str, file: &str) -> PathBuf {
@@ -48,8 +49,13 @@ fn read_json(path: &Path) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn released_data_opens_whole() {
-    for version in VERSIONS {
+async fn data_of_the_last_release_opens_whole() {
+    open(VERSIONS.last().unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_earlier_releases_opens_whole() {
+    for version in &VERSIONS[..VERSIONS.len() - 1] {
         eprintln!("opening the data of {version}");
         open(version).await;
     }
@@ -130,6 +136,9 @@ async fn open(version: &str) {
     let published = contents.as_array().unwrap().iter();
     for content in published.chain(registered.as_array().unwrap()) {
         let id = content["content_id"].as_str().unwrap();
+        if facts["catalogue"]["barred"] == id {
+            continue;
+        }
         for from in [&origin_addr, &relay_addr] {
             let file = dir.path().join("film.mp4");
             if from == &relay_addr && denied.contains(&id) {
@@ -144,6 +153,9 @@ async fn open(version: &str) {
             }
             fs::remove_file(file).unwrap();
         }
+    }
+    if facts["catalogue"].is_object() && has_clients() {
+        catalogue::check(&origin, &relay, &facts["catalogue"]).await;
     }
     if facts["channel"].is_object() && has_clients() {
         check_film_files(&origin, &facts).await;
@@ -161,7 +173,9 @@ async fn open(version: &str) {
         assert!(now >= bytes.as_u64(), "{day}: {now:?} instead of {bytes} bytes");
     }
     // Files that cannot be read are renamed or moved.
-    let rejected = |file: &String| file.ends_with(".bad") || file.contains("/quarantine/");
+    let rejected = |file: &String| {
+        file.ends_with(".bad") || file.ends_with("catalogue.old") || file.contains("/quarantine/")
+    };
     let rejected: Vec<String> = files(dir.path()).into_iter().filter(rejected).collect();
     assert!(rejected.is_empty(), "{rejected:?}");
     for base in ["v", "r"] {
@@ -209,6 +223,8 @@ fn check_list(list: &Value, released: &Value) {
         for (field, value) in released.as_object().unwrap() {
             if value[0].is_object() {
                 check_list(&item[field], value);
+            } else if value.is_object() {
+                check_list(&json!([item[field]]), &json!([value]));
             } else {
                 assert_eq!(item[field], *value, "{field}");
             }

@@ -77,7 +77,8 @@ impl Peer {
 /// gets `settings`.
 async fn start(dir: &Path, creator: &str, programs: Vec<String>, settings: &str) -> Vec<Peer> {
     let fifth = ("--eve", Sr25519Keyring::Eve, Ed25519Keyring::Eve);
-    let validators = &[&VALIDATORS[..], &[fifth]].concat()[..programs.len()];
+    let sixth = ("--ferdie", Sr25519Keyring::Ferdie, Ed25519Keyring::Ferdie);
+    let validators = &[&VALIDATORS[..], &[fifth, sixth]].concat()[..programs.len()];
     let spec =
         chain_spec(dir, creator, "local", |genesis| set_validators(genesis, validators)).await;
 

@@ -5,7 +5,7 @@
 
 Runs PROGRAM, the `nsn-node` of that commit, as two nodes on loopback, and writes settings.toml, facts.json and
 data.tar.xz into the folder COMMIT beside this script. Takes up to eight minutes, since a validator audits the
-other node first. Needs ffmpeg, curl and openssl, and root for the network namespace of founding.py.
+other node first. Needs ffmpeg, bubblewrap, curl and openssl, and root for the network namespace of founding.py.
 """
 
 import atexit
@@ -22,7 +22,7 @@ import urllib.request
 
 # Maximum seconds for any step. An audit window of the dev chain takes 5 minutes.
 LIMIT = 900
-ROLES = {"v": "--alice --validator --super-node --region=eu", "r": "--relay --super-node --region=eu"}
+ROLES = {"v": "--alice --validator --super-node --relay --region=eu", "r": "--relay --super-node --region=eu"}
 # The first of five ports: chain, JSON-RPC, metrics, overlay and shards.
 PORTS = {"v": 25100, "r": 25110}
 RTMP = "127.0.0.1:25120"
@@ -37,6 +37,11 @@ FILMS = {
     "talk.mp4": f"-f lavfi -i smptebars=size=160x90:rate=25 -t 4 {CLIP}",
     "linked.mp4": f"-f lavfi -i rgbtestsrc=size=160x90:rate=25 -t 1 {CLIP}",
     "uploaded.mp4": f"-f lavfi -i yuvtestsrc=size=160x90:rate=25 -t 1 {CLIP}",
+    "killed.mp4": f"-f lavfi -i smptebars=size=320x180:rate=25 -t 4 {CLIP}",
+    "finished.mkv": "-f lavfi -i smptebars=size=854x480:rate=10 -t 1 -c:v mpeg4",
+    "withdrawn.mp4": f"-f lavfi -i pal75bars=size=160x90:rate=25 -t 1 {CLIP}",
+    "removed.wav": "-f lavfi -i sine=frequency=882:sample_rate=44100 -t 0.1",
+    "spared.wav": "-f lavfi -i sine=frequency=882:sample_rate=44100 -t 0.2",
     "tone.wav": "-f lavfi -i sine=frequency=441:sample_rate=44100 -t 13",
     "denied.wav": "-f lavfi -i sine=frequency=441:sample_rate=44100 -t 1",
 }
@@ -107,9 +112,9 @@ def addresses(node):
     return [f"--bootnodes={address}" for address in blocks] + [f"--overlay-bootnodes={address}" for address in overlay]
 
 
-def stream(node, folder, film, end):
+def stream(node, folder, film, end, *options):
     """Sends a film as a live stream from the folder `s`, and ends the sender with the signal `end`."""
-    command = [node.program, "live", "--account", f"{folder}/Dave", "--name", "Released", "--listen", RTMP]
+    command = [node.program, "live", "--account", f"{folder}/Dave", "--name", "Released", "--listen", RTMP, *options]
     os.makedirs(f"{folder}/s", exist_ok=True)
     sender = subprocess.Popen([*command, "--rpc-url", node.url], cwd=f"{folder}/s", stderr=subprocess.PIPE, text=True)
     if not any("waiting for the encoder" in line for line in sender.stderr):
@@ -147,13 +152,78 @@ def begin_upload(site, token):
     return path
 
 
-def share(node, folder):
-    """Makes links, private films, invitations and uploads, and returns their facts."""
-    site = "http://" + node.call("relay_v1_status")["http"]["http"]
+def site_of(node: Node) -> str:
+    return "http://" + node.call("relay_v1_status")["http"]["http"]
+
+
+def finish_uploads(node: Node, folder: str) -> dict:
+    """Lets the upload worker finish two films, removes one of them after the worker has stopped, and returns their facts."""
+    options = ["--convert", "--copies=2", "--json", f"--key-file={folder}/Ferdie", f"--folder={folder}/worker"]
+    process = subprocess.Popen([node.program, "upload", "work", *options, "--rpc", node.url], stdout=subprocess.PIPE, text=True)
+    atexit.register(process.kill)
+    if not any(json.loads(line)["event"] == "started" for line in process.stdout):
+        sys.exit("error: the upload worker has failed")
+
+    uploads = f"{site_of(node)}/v1/uploads"
+    bearer = ["--oauth2-bearer", node.run("upload", "invite", "club", "--days=36500").strip().split("#")[1]]
+    url = curl(*bearer, "-T", f"{folder}/finished.mkv", f"{uploads}/finished.mkv?register=yes").split()[-2]
+    account, name = url.split("/")[-2:]
+    curl(*bearer, "-T", f"{folder}/talk.srt", f"{uploads}/links/{name}/subtitles.en")
+    withdrawn = curl(*bearer, "-T", f"{folder}/withdrawn.mp4", f"{uploads}/withdrawn.mp4?register=yes").split()[-1]
+
+    def are_finished(invitations: list) -> bool:
+        publications = [link["publication"] for link in invitations[0]["links"]]
+        return all(each["state"] == "done" and each["is_described"] for each in publications)
+
+    node.until("upload_v1_list", [], are_finished)
+    process.terminate()
+    process.communicate()
+    curl(*bearer, "-XDELETE", f"{uploads}/films/{withdrawn}")
+
+    worker = {"account": account, "converts": True, "takes_all": False}
+    attachments = node.call("upload_v1_list")[0]["links"][0]["attachments"]
+    tasks = node.call("upload_v1_tasks", worker)
+    return {
+        "worker": worker,
+        "tasks": tasks,
+        "finished": name,
+        "attachments": {each: node.call("upload_v1_attachment", name, each) for each in attachments},
+        "removed": [withdrawn, *(film["content_id"] for film in tasks["retirements"])],
+    }
+
+
+def change_catalogue(node: Node, folder: str) -> dict:
+    """Finishes uploads, removes a film, and bars the copy of a film that it spares. Returns their facts."""
+
+    def publish(name: str, *options: str) -> str:
+        return json.loads(node.run("content", "publish", f"{folder}/{name}", "--json", *options))["content_id"]
+
+    facts = finish_uploads(node, folder)
+    removed = publish("removed.wav")
+    node.run("content", "remove", removed)
+    facts["removed"].append(removed)
+
+    barred = publish("spared.wav", "--copies=2", f"--key-file={folder}/Bob")
+    spared = publish("spared.wav", "--copies=2", f"--key-file={folder}/Dave", "--own-id")
+    node.run("content", "take-down", barred, "--spare", spared, f"--key-file={folder}/Alice")
+    return facts | {"barred": barred, "spared": spared, "removals": json.loads(curl(f"{site_of(node)}/v1/removals"))}
+
+
+def by_publisher(node: Node, registered: list) -> dict:
+    """The films of each publisher in the node's index, without the copies, which a node counts anew."""
+    accounts = sorted({content["publisher"] for content in registered})
+    pages = {account: node.call("content_v1_byPublisher", account)["contents"] for account in accounts}
+    return {account: [{key: film[key] for key in registered[0]} for film in films] for account, films in pages.items()}
+
+
+def share(node, folder, finished):
+    """Makes links, private films, invitations and uploads, and returns their facts, with those of the link `finished`."""
+    site = site_of(node)
     publish = ["content", "publish", f"{folder}/linked.mp4", "--title=Grüße", "--description=Two\nlines", "--json"]
     paid = ["--copies=2", "--key-file", f"{folder}/Dave"]
     ways = (["--link=talk", *paid], ["--private", *paid], ["--private"])
     urls = [json.loads(node.run(*publish, *options))["link"] for options in ways]
+    urls.append(f"{site}/film/{finished}")
 
     tokens = {}
     for name, film in (("lectures", "uploaded.mp4"), ("revoked", "small.mp4")):
@@ -191,7 +261,7 @@ def record(program, commit, folder):
         subprocess.run(["ffmpeg", "-loglevel", "error", *options.split(), f"{folder}/{name}"], check=True)
     with open(f"{folder}/talk.srt", "w", encoding="utf-8") as file:
         file.write(SUBTITLES)
-    for account in ("Bob", "Charlie", "Dave", "Eve"):
+    for account in ("Alice", "Bob", "Charlie", "Dave", "Eve", "Ferdie"):
         with open(f"{folder}/{account}", "w", encoding="utf-8") as file:
             file.write(f"//{account}")
     film, small, talk, subtitles, tone, denied = (
@@ -213,13 +283,16 @@ def record(program, commit, folder):
     origin.run("content", "publish", talk, "--subtitles", f"en={subtitles}", "--account", f"{folder}/Dave", *copies)
     origin.run("content", "publish", denied, "--register", f"{folder}/Eve", *copies)
     tone = json.loads(origin.run("content", "publish", tone, "--json"))["content_id"]
-    stream(origin, folder, film, signal.SIGTERM)
-    sharing = share(origin, folder)
+    stream(origin, folder, film, signal.SIGTERM, "--qualities=90")
+    catalogue = change_catalogue(origin, folder)
+    sharing = share(origin, folder, f"{catalogue['worker']['account']}/{catalogue['finished']}")
     for node in (origin, relay):
         node.until("storage_v1_status", [], lambda status: status["whole"] == status["contents"] > 0)
 
-    relay.until("content_v1_findProviders", [tone], bool)
-    subprocess.run([program, "content", "get", tone, "--from", relay.shards, "-o", f"{folder}/copy"], check=True)
+    # The tests expect each film at the relay too, which prefetches no upload.
+    for content in (each["content_id"] for each in origin.call("content_v1_list")):
+        relay.until("content_v1_findProviders", [content], bool)
+        subprocess.run([program, "content", "get", content, "--from", relay.shards, "-o", f"{folder}/{content}"], check=True)
     pinned = json.loads(relay.run("content", "show", tone, "--json"))["shards"][0]["id"]
     relay.until("relay_v1_explain", [pinned], lambda blob: "disk" in blob["tiers"])
     relay.call("relay_v1_pin", pinned)
@@ -236,7 +309,7 @@ def record(program, commit, folder):
     is_audited = lambda known: known["finalized"]["peer"]["scores"]["seeder"] > 500  # noqa: E731
     relay.until("p2p_v1_reputation", [peers["relay"]], is_audited)
     # Last, since a super-node ends a stream whose sender stays away.
-    stream(origin, folder, talk, signal.SIGKILL)
+    stream(origin, folder, f"{folder}/killed.mp4", signal.SIGKILL, "--qualities=90")
     contents = origin.call("content_v1_list")
     with open(f"{folder}/s/live.key", encoding="utf-8") as file:
         channel = json.loads(origin.run("channel", "show", file.readline().strip(), "--json"))
@@ -245,6 +318,7 @@ def record(program, commit, folder):
         "options": {name: options.split() for name, options in ROLES.items()},
         "settings": SETTINGS,
         "sharing": sharing,
+        "catalogue": catalogue | {"by_publisher": by_publisher(origin, registered)},
         "contents": contents,
         "served": hashes(origin, contents + registered),
         "channel": channel,

@@ -307,6 +307,7 @@ mod tests {
             ("6e46441", 1_798_161_000_000, 20),
             ("b303d338", 1_798_512_800_000, 20),
             ("622e5927", 1_798_782_400_000, 28),
+            ("910eca11", 1_798_849_900_000, 35),
         ] {
             let (dir, file) = (tempfile::tempdir().unwrap(), "r/overlay/directory.redb");
             let archive = format!(

@@ -65,6 +65,13 @@ const COMMANDS: &[&str] = &[
     "upload list --rpc-url ORIGIN",
     "upload list --json --rpc-url ORIGIN",
     "upload revoke guests --remove --rpc-url ORIGIN",
+    "content list --publisher ACCOUNT --json --rpc-url ORIGIN",
+    "content raise-copies FILM --copies 3 --key-file STRANGER --rpc-url ORIGIN",
+    "content release FILM --key-file STRANGER --rpc-url ORIGIN",
+    "content renew --all --key-file STRANGER --json --rpc-url ORIGIN",
+    "content spare FILM --key-file STRANGER --rpc-url ORIGIN",
+    "key address STRANGER",
+    "upload list --links --rpc-url ORIGIN",
 ];
 
 /// Addresses for curl, with its options.
@@ -100,6 +107,7 @@ const REQUESTS: &[&str] = &[
     "SITE/v1/uploads",
     "SITE/v1/uploads -X OPTIONS",
     "SITE/v1/uploads --oauth2-bearer nope",
+    "SITE/v1/removals",
     "CACHE/v1/uploads",
     "CACHE/v1/content/DENIED",
     "CACHE/watch/DENIED",
