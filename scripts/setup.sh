@@ -22,6 +22,7 @@
 #   --package      mdBook, debhelper, and what scripts/package/test.sh tests the package with
 #   --lint         Node.js, ruff, mypy and shellcheck
 #   --deny         cargo-deny, which checks advisories, licences and sources
+#   --api          cargo-public-api, which lists the public items of a crate
 #
 #   scripts/setup.sh --wasm-libs DIR
 #                  only build core, alloc and compiler_builtins for wasm32v1-none into DIR
@@ -57,7 +58,7 @@ while [ $# -gt 0 ]; do
         --check) check=yes ;;
         --build) unset 'wanted[runner]' ;;
         --tests | --npm | --chromium | --web | --browsers | --nat | --natlab | --scale) wanted[${1#--}]=yes ;;
-        --zombienet | --monitoring | --book | --package | --lint | --deny) wanted[${1#--}]=yes ;;
+        --zombienet | --monitoring | --book | --package | --lint | --deny | --api) wanted[${1#--}]=yes ;;
         --wasm-libs)
             [ $# -ge 2 ] || die "--wasm-libs needs a folder" "$(usage)"
             step "building the libraries of $target into $2 (about 20 seconds)"
@@ -78,6 +79,7 @@ rust
 lld
 ! wants runner || runner
 ! wants deny || deny
+! wants api || public_api
 ! wants book package || book
 ! wants npm chromium web zombienet lint || node_js
 ! wants npm || npm_dependencies

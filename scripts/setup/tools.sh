@@ -5,6 +5,8 @@
 nextest_version=0.9.143
 deny_version=0.20.2
 mdbook_version=0.5.4
+# It must read the format of rustdoc's JSON that the tested Rust writes.
+public_api_version=0.52.0
 # The first version that can select tests by their group.
 oldest_nextest=0.9.133
 python_linters=(ruff==0.17.8 mypy==2.5.0)
@@ -33,6 +35,11 @@ runner() {
 
 deny() {
     cargo deny --version >/dev/null 2>&1 || cargo_install cargo-deny $deny_version 8
+}
+
+public_api() {
+    [ "$("$NSN_BIN/cargo-public-api" --version 2>/dev/null)" = "cargo-public-api $public_api_version" ] ||
+        cargo_install cargo-public-api $public_api_version 2 --debug --root "$(dirname "$NSN_BIN")"
 }
 
 # Installs exactly one version of mdBook, since its scripts and styles become part of the reproducible package.
