@@ -85,3 +85,8 @@ pub use config::limits::available_memory;
 pub use config::{Args, EffectiveSettings};
 pub use host::{Host, Prepared, Services, prepare};
 pub use nsn_base::Problems;
+
+/// The example of the manual's page on compatibility, which `cargo test --doc` compiles.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/reference/compatibility.md")]
+struct CompatibilityPage;

@@ -14,6 +14,8 @@
 //! client libraries decode by the chain's metadata. Methods that change something, or return addresses of peers or local
 //! paths, are unsafe (`--rpc-methods`). Addresses of shard services are not secret: each service
 //! publishes its own in a signed service record.
+//!
+//! The generated traits `*ApiServer` are not for users: they gain methods and parameters in any release.
 
 pub mod content;
 pub mod live;
