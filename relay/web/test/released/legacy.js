@@ -21,10 +21,8 @@ after(() => browser.close().finally(stopAll));
 /** Runs a function in a new page of another site. It gets the page's player, and the addresses. */
 async function inPage(script, ...values) {
     await browser.goto(site);
-    const video = await browser.page.evaluateHandle(() => Object.assign(document.createElement('video'), { muted: true, autoplay: true }));
-    const result = await browser.run(script, video, { web, film }, ...values);
-    await browser.run((video) => document.body.appendChild(video).play().catch(() => undefined) && undefined, video);
-    return result;
+    await browser.run(() => (document.body.innerHTML = '<video muted autoplay></video>'));
+    return browser.run(script, await browser.page.$('video'), { web, film }, ...values);
 }
 
 /** Waits until the player shows a media source with pictures of this height, and has passed a time. */
@@ -50,6 +48,7 @@ test("addSources fills the caller's menu", async () => {
         const { addSources } = await import(`${web}/page/sources.js`);
         const menus = {};
         video.dataset.playlist = `${film}.m3u8`;
+        video.src = URL.createObjectURL(new globalThis.MediaSource());
         await addSources(video, `${film}.mp4`, { menu: (name, labels, _, choose) => (menus[name] = { labels, choose }), say() {} });
         menus.quality.choose(menus.quality.labels.indexOf('90p'));
         return menus.quality.labels;
