@@ -3,7 +3,7 @@
 #
 #   scripts/api.sh CHECK [COMMIT]    COMMIT is one of node/tests/released [default: the last release]
 #
-#   rust       the public items of nsn-service and the pallets (three minutes, and ten more the first time)
+#   rust       the public items of nsn-service and the pallets (four minutes, and ten more the first time)
 #   npm        the exports and types of both npm packages
 #   modules    the exports of the modules that a node serves below /web/, by default of all releases with a record
 #   problems   the kinds of problems that fail `nsn-node doctor`, or raise an alert

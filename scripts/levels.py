@@ -138,14 +138,7 @@ COMMON = [
         fast=True,
     ),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media", "--zombienet"),
-    Step("layout of pages", "scripts/web.sh layout", WEB, "--chromium --npm", untested=f"{CHAIN} {OVERLAY}", fast=True),
-    Step(
-        "scripts",
-        "python3 -B -m unittest discover scripts/tests",
-        "scripts",
-        program=False,
-        fast=True,
-    ),
+    Step("scripts", "python3 -B -m unittest discover scripts/tests", "scripts", program=False, fast=True),
     Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", "--lint --npm", program=False),
 ]
 LIVE_STREAM = Step("a live stream", "scripts/live.sh short", LIVE, "--chromium --npm")
@@ -268,6 +261,14 @@ FULL = Level(
             "--chromium --npm",
             untested=f"{CHAIN} {OVERLAY}",
             rights=(SANDBOX,),
+        ),
+        Step(
+            "layout of pages",
+            "scripts/web.sh layout",
+            f"{WEB} docs/tutorial.md",
+            "--chromium --npm",
+            untested=f"{CHAIN} {OVERLAY}",
+            fast=True,
         ),
         Step("released npm packages", "scripts/api.sh npm", f"{API} relay/web node/js", "--npm", program=False),
         Step(

@@ -50,13 +50,11 @@ async fn links_have_title_length_and_an_absolute_address() {
 async fn only_the_embedded_player_may_be_framed() {
     let node = Node::start().await;
     let id = node.publish("film.mp4", SAMPLE).await;
-    for (page, ancestors) in [("embed", "*"), ("watch", "'none'")] {
+    for (page, ancestors) in [("embed", None), ("watch", Some("'none'"))] {
         let response = node.get(&format!("/{page}/{id}"), &[]).await;
         let policy = response.headers()["content-security-policy"].to_str().unwrap();
-        assert!(
-            policy.starts_with("default-src 'none'") && policy.ends_with(ancestors),
-            "{policy}"
-        );
+        assert!(policy.starts_with("default-src 'none'"), "{policy}");
+        assert_eq!(policy.split("frame-ancestors ").nth(1), ancestors);
     }
 }
 

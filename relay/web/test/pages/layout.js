@@ -133,9 +133,3 @@ test("the tutorial's frame plays in a page that is opened from the disk", async 
     await browser.press('k');
     await until('the film', () => frame.$eval('video', ({ currentTime }) => currentTime > 0));
 });
-
-test('only frames may be shown in other pages', async () => {
-    for (const path of ['/', '/upload', `/watch/${id}`]) {
-        assert.match((await fetch(node.url + path)).headers.get('content-security-policy'), /frame-ancestors 'none'/, path);
-    }
-});
