@@ -16,24 +16,10 @@
  */
 import { feed } from '../playback/feed.js';
 import { attach } from '../playback/media-source.js';
-import { once, sleep } from '../tasks.js';
+import { once } from '../tasks.js';
 
 /** @type {(bytes: Bytes) => ByteRange} */
 const rangeOf = ({ url, offset, length }) => ({ path: url, start: offset, end: offset + length });
-
-/** Repeats a request until it succeeds. @type {(connection: Connection, range: ByteRange, signal: AbortSignal) => Promise<Response>} */
-async function load(connection, { path, start, end }, signal) {
-    for (let failures = 0; ; failures++) {
-        try {
-            const response = await connection.load({ url: path, offset: start, length: end - start }, signal);
-            if (failures > 0) connection.onRecovery();
-            return response;
-        } catch (error) {
-            signal.throwIfAborted();
-            await sleep(await connection.onFailure(error, failures + 1), signal);
-        }
-    }
-}
 
 /** @type {(connection: Connection) => Playback['renditions']} */
 const renditionsOf = (connection) => ({
@@ -49,8 +35,9 @@ const renditionsOf = (connection) => ({
         return { init: rangeOf(playlist.init), segments, duration: segments.at(-1)?.end ?? 0 };
     },
     loader: {
-        async *read(range, signal, onTransfer) {
-            const reader = (await load(connection, range, signal)).body?.getReader();
+        async *read({ path, start, end }, signal, onTransfer) {
+            const response = await connection.load({ url: path, offset: start, length: end - start }, signal);
+            const reader = response.body?.getReader();
             for (let piece = await reader?.read(); piece?.value; piece = await reader?.read()) {
                 onTransfer?.(piece.value.length);
                 yield piece.value;
@@ -79,7 +66,7 @@ export async function play(video, choices, start, connection) {
     const source = await opening;
     source.addEventListener('sourceclose', () => closed.abort());
 
-    await feed({ video, source, renditions: renditionsOf(connection), signal, onOutage: () => undefined }, choices);
+    await feed({ video, source, renditions: renditionsOf(connection), signal, onOutage: () => undefined, retry: connection }, choices);
     await once(video, 'loadeddata', signal);
     if (time > video.currentTime) video.currentTime = time;
 }

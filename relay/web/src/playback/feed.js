@@ -37,6 +37,11 @@ const GAP_WAIT = 600;
  * @property {Pick<Renditions, 'rate' | 'playlist'> & { loader: Pick<Renditions['loader'], 'read' | 'relays'> }} renditions
  * @property {AbortSignal} signal
  * @property {(error: unknown) => void} onOutage Gets why segments fail, and `undefined` when one arrives again.
+ * @property {Retry} [retry] Replaces the feed's own handling of failures.
+ *
+ * @typedef {object} Retry
+ * @property {(error: unknown, failures: number) => Promise<number>} onFailure Returns the pause in milliseconds.
+ * @property {() => void} onRecovery
  */
 
 /** Keeps the buffer of the pictures, or that of the sound, filled. */
@@ -196,7 +201,7 @@ class Feed {
 
     /** @param {() => void} onStep */
     async run(onStep) {
-        const { source, signal, onOutage } = this.playback;
+        const { source, signal, onOutage, retry } = this.playback;
         const isRunning = () => !signal.aborted && source.readyState !== 'closed' && !this.video.error;
         for (let failures = 0; isRunning(); this.loading = childOf(signal)) {
             const { loading } = this;
@@ -204,6 +209,7 @@ class Feed {
             try {
                 if (await this.step(loading.signal)) {
                     if (failures > 1) onOutage(undefined);
+                    if (failures > 0) retry?.onRecovery();
                     pause = failures = 0;
                 }
                 onStep();
@@ -213,8 +219,9 @@ class Feed {
                 const isFailure = isRunning() && !loading.signal.aborted && !isFull(error);
                 if (isFailure && ++failures > 1) onOutage(error);
                 // A page waits for its relays. A site with the element expects the error of a `<video>`.
-                if (failures >= MAX_FAILURES && !this.renditions.loader.relays?.arePartners) this.giveUp();
+                if (failures >= MAX_FAILURES && !retry && !this.renditions.loader.relays?.arePartners) this.giveUp();
                 pause = Math.min(BACKOFF * Math.max(1, failures), MAX_BACKOFF);
+                if (isFailure && retry) pause = await retry.onFailure(error, failures);
             }
 
             if (pause > 0) await sleep(pause, loading.signal);

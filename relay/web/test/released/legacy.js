@@ -57,29 +57,34 @@ test("addSources fills the caller's menu", async () => {
     await plays(90);
 });
 
-test("play loads through the caller's loader, also after a failure", async () => {
-    const events = await inPage(async (video, { web, film }) => {
+test("play loads through the caller's loader, also after failed requests and broken bodies", async () => {
+    const start = await inPage(async (video, { web, film }) => {
         const { play } = await import(`${web}/playback/feed.js`);
         const { parseMedia, parseMultivariant } = await import(`${web}/playback/playlist.js`);
         const response = await fetch(`${film}.m3u8`);
         const { qualities, sounds } = parseMultivariant(await response.text(), response.url);
 
-        const events = [];
-        let requests = 0;
-        await play(video, [() => qualities.find(({ label }) => label === '360p'), () => sounds[0]], 4, {
+        const events = (globalThis.events = []);
+        const pictures = qualities.find(({ label }) => label === '360p');
+        const { init } = parseMedia(await (await fetch(pictures.url)).text(), pictures.url);
+        const brokenBody = () => new globalThis.ReadableStream({ pull: (stream) => stream.error(new Error('cut')) });
+        await play(video, [() => pictures, () => sounds[0]], 4, {
             rate: 5e6,
             playlist: async ({ url }) => parseMedia(await (await fetch(url)).text(), url),
             async load({ url, offset, length }, signal) {
-                if (requests++ === 0) throw new Error('lost');
+                const isInit = url === init.url && offset === init.offset;
+                if (isInit && events.length === 0) throw new Error('lost');
+                if (isInit && events.length < 5) return new globalThis.Response(brokenBody());
                 return fetch(url, { headers: { range: `bytes=${offset}-${offset + length - 1}` }, signal });
             },
             onFailure: async ({ message }) => events.push(message),
             onRecovery: () => events.push('recovered'),
         });
-        return [...events, Math.floor(video.currentTime)];
+        return video.currentTime;
     });
-    assert.deepEqual(events, ['lost', 'recovered', 4]);
+    assert.equal(Math.floor(start), 4);
     await plays(360, 4.5);
+    assert.deepEqual(await browser.run(() => globalThis.events), ['lost', 'cut', 'cut', 'cut', 'cut', 'recovered']);
 });
 
 test('leave changes to a partner', async (context) => {
