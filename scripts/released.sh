@@ -29,7 +29,8 @@ build() {
     # Cargo keeps crates apart that have the same name in two checkouts if the path of this file differs.
     printf '#!/bin/sh\nexec "$@"\n' >"$to/rustc"
     chmod +x "$to/rustc"
-    # Today's profiles and patches, since dependencies would be compiled again for others.
+    # Today's profiles, patches and compatible versions, since dependencies would be compiled again for others.
+    cp Cargo.lock "$to/source/"
     cp .cargo/config.toml "$to/source/.cargo/"
     sed -n '/^\[patch/,$p' Cargo.toml >>"$to/source/.cargo/config.toml"
     cp -r scripts/wasm-opt "$to/source/scripts/"
