@@ -38,8 +38,6 @@ struct State {
     revision: u32,
     is_unreadable: bool,
     lacks_finality: bool,
-    /// Number of lookups by content id.
-    lookups: usize,
     subscribers: Vec<broadcast::Sender<Arc<[RegisteredContent]>>>,
     views: Vec<(PeerId, watch::Sender<Arc<CatalogueView>>)>,
 }
@@ -123,10 +121,6 @@ impl Chain {
         number
     }
 
-    pub(super) fn lookups(&self) -> usize {
-        lock(&self.0).lookups
-    }
-
     /// Makes all further calls fail, or succeed again.
     pub(super) fn set_unreadable(&self, is_unreadable: bool) {
         lock(&self.0).is_unreadable = is_unreadable;
@@ -174,8 +168,7 @@ impl Catalogue for SeenBy {
         &self,
         id: ContentId,
     ) -> BoxFuture<'_, Result<Option<RegisteredContent>, CatalogueError>> {
-        let mut state = lock(&self.chain.0);
-        state.lookups += 1;
+        let state = lock(&self.chain.0);
         if state.is_unreadable {
             return Box::pin(ready(Err(CatalogueError("another version".to_owned()))));
         }

@@ -363,9 +363,7 @@ async fn film_registered_again_stays() {
     wait_for_copies(&chain, &nodes, number, id).await;
     chain.retire(number);
     let again = chain.publish(id, film.len(), 3);
-    // Each node looks it up before it would delete the old number.
-    let lookups = chain.lookups();
-    until(|| chain.lookups() >= lookups + nodes.len()).await;
+    until(|| nodes.iter().all(|node| node.relay.replica_numbers() == [again])).await;
     let is_settled = |node: &Node| {
         let status = node.relay.storage_status().unwrap();
         (status.contents, status.whole, status.leaving) == (1, 1, 0)
