@@ -5,8 +5,8 @@
 //! repetition. That matters most for auditors, since they request from a super-node what it
 //! announced itself. New content that found no peer is announced as soon as there is one.
 //!
-//! Uploads are not announced, since relays would prefetch what an uploader may remove a minute later. The directory
-//! finds them.
+//! Uploads are announced only once, and only with `http.upload.announce`, since relays would prefetch what an uploader
+//! may remove a minute later. The directory finds them.
 
 use std::{
     collections::VecDeque,
