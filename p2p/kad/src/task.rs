@@ -6,6 +6,7 @@ use super::{
     announce::Announcer,
     client::{self, Receipt, Reply},
     disk::DiskHandle,
+    keyspace::Point,
     lookup::Outcome,
     lookup_manager::{Finished, LookupManager, Purpose, failure_of},
     routing::{self, IdentifiedPeer},
@@ -193,6 +194,13 @@ impl Dht {
                     self.outputs.push_back(Output::Located(peer, outcome.located));
                 }
                 Finished::Lookup(Purpose::Refresh, outcome) => {
+                    if self.is_refreshing_neighbours() {
+                        self.announcer.on_neighbours(
+                            &Point::of_peer(&self.local),
+                            &outcome.closest,
+                            now,
+                        );
+                    }
                     self.refreshed(outcome.responses > 0, now);
                 }
                 // The lookup manager has answered the callers.
@@ -376,7 +384,7 @@ impl Dht {
         let before = self.routing_table;
         self.routing_table = kad.kbuckets().map(|bucket| bucket.num_entries()).sum();
         self.metrics.kad_routing_table_size.set(gauge(self.routing_table));
-        self.announcer.set_peers(self.routing_table, now);
+        self.announcer.set_peers(self.routing_table);
         if self.routing_table > before {
             self.routing.on_growth(self.routing_table, now);
         }

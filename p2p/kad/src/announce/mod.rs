@@ -76,6 +76,8 @@ struct Entry {
     /// Unix time of its last announcement, in milliseconds.
     announced_ms: Option<u64>,
     failures: u32,
+    /// Size of the largest network for which it has had a round.
+    reach: Option<u32>,
 }
 
 /// Keys that were sent to peers, and the responses so far.
@@ -117,9 +119,10 @@ pub struct Announcer {
     rounds: HashMap<u64, Round>,
     rate: TokenRate,
     tokens: TokenBucket,
-    /// Peers in the routing table, and the fewest with which keys went to fewer than `k` peers.
+    /// Peers in the routing table.
     peers: usize,
-    fewest_peers: Option<usize>,
+    /// Size of the network at the last refresh of the table, until all keys were compared with it.
+    new_reach: Option<u32>,
     /// The addresses that the records carry, and since when this node has had others.
     addresses: BTreeSet<Multiaddr>,
     moved_at: Option<Instant>,
@@ -146,7 +149,7 @@ impl Announcer {
             rate: TokenRate::per_second(UNBOUND_RATE, BURST),
             tokens: TokenBucket::default(),
             peers: 0,
-            fewest_peers: None,
+            new_reach: None,
             addresses: BTreeSet::new(),
             moved_at: None,
             moves: TokenBucket::default(),
@@ -182,7 +185,15 @@ impl Announcer {
             let wait = left.filter(|_| self.claimed > ADDRESS_KEYS);
             let wanted_at = now + wait.unwrap_or(self.config.sweep.collect);
             let (point, announced_ms) = (Point::of_key(&key), left.and(earlier));
-            let entry = Entry { class, point, due: None, wanted_at, announced_ms, failures: 0 };
+            let entry = Entry {
+                class,
+                point,
+                due: None,
+                wanted_at,
+                announced_ms,
+                failures: 0,
+                reach: None,
+            };
             self.entries.insert(key, entry);
             self.deadlines.insert(wanted_at);
             self.schedule(key, Some(wanted_at));
@@ -276,16 +287,17 @@ impl Announcer {
             region.contains(point) && (*due <= now || !has_failed(key))
         });
         let keys: Vec<Key> = of_region.zip(0..ROUND_KEYS).map(|((.., key), _)| *key).collect();
-        keys.iter().for_each(|key| self.schedule(*key, None));
+        let reach = Some(self.reach(&centre, closest));
+        for key in &keys {
+            self.schedule(*key, None);
+            self.entries.entry(*key).and_modify(|entry| entry.reach = entry.reach.max(reach));
+        }
         let cost =
             if is_complete { u32::try_from(keys.len()).unwrap_or(BURST) } else { FAILURE_COST };
         self.tokens.take(self.rate, cost, now);
         if closest.is_empty() || keys.is_empty() {
             self.retry(keys, now);
             return None;
-        }
-        if closest.len() < k {
-            self.fewest_peers = self.fewest_peers.into_iter().chain([self.peers]).min();
         }
         if is_complete {
             self.network_size = Some(network_size(&centre, closest, k));
@@ -335,13 +347,44 @@ impl Announcer {
         }
     }
 
-    /// Sets the size of the routing table. If it has doubled since keys went to all of few peers,
-    /// they are announced again, since their closest peers may be others now.
-    pub fn set_peers(&mut self, peers: usize, now: Instant) {
+    /// Sets the size of the routing table.
+    pub fn set_peers(&mut self, peers: usize) {
         self.peers = peers;
-        if self.rounds.is_empty() && self.fewest_peers.take_if(|few| peers >= 2 * *few).is_some() {
-            self.repeat(usize::MAX, |_, _| true, now);
+    }
+
+    /// Handles the result of a lookup of this node's own point.
+    pub(crate) fn on_neighbours(&mut self, own: &Point, closest: &[Contact], now: Instant) {
+        self.new_reach = Some(self.reach(own, closest));
+        self.follow_growth(now);
+    }
+
+    /// Estimates the number of peers that answer, from those that a lookup has found. The routing table
+    /// would not show a split, since it keeps unreachable peers for minutes.
+    fn reach(&self, centre: &Point, closest: &[Contact]) -> u32 {
+        let size = network_size(centre, closest, self.config.replication / 2);
+        u32::try_from(size).unwrap_or(u32::MAX)
+    }
+
+    /// Makes the keys due since whose round the network has doubled, by growth or by the end of a
+    /// split. Their closest peers may be others now.
+    fn follow_growth(&mut self, now: Instant) {
+        let Some(reach) = self.new_reach.take().filter(|reach| *reach > 0) else { return };
+        let mut outgrown = Vec::new();
+        for (key, entry) in &mut self.entries {
+            if entry.reach.is_none_or(|earlier| earlier > reach / 2) {
+                continue;
+            }
+            if entry.due.is_none() {
+                // The next tick looks again, since the key is in a round.
+                self.new_reach = Some(reach);
+                continue;
+            }
+
+            // The estimate at the key itself may stay lower, which must not repeat it for ever.
+            entry.reach = Some(reach);
+            outgrown.push(*key);
         }
+        outgrown.into_iter().for_each(|key| self.schedule(key, Some(now)));
     }
 
     /// Handles this node's current addresses, and whether it is bound to an account. Called each
@@ -352,6 +395,7 @@ impl Announcer {
         self.rate = TokenRate::per_second(accepted.min(self.config.sweep.rate / k), BURST);
         let wanted_at = self.deadlines.earliest();
         self.lag = wanted_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+        self.follow_growth(now);
 
         let addresses: BTreeSet<Multiaddr> = addresses.iter().cloned().collect();
         if self.done.tells == 0 {
@@ -421,7 +465,8 @@ fn count(n: usize) -> u64 {
     u64::try_from(n).unwrap_or(u64::MAX)
 }
 
-/// Estimates the number of peers from the part of the keyspace in which the `k` closest lie.
+/// Estimates the number of peers from the part of the keyspace in which the closest lie. Fewer than
+/// `k` of them are taken to be all.
 fn network_size(centre: &Point, closest: &[Contact], k: usize) -> u64 {
     let farthest = closest.iter().map(|it| centre.distance(&Point::of_peer(&it.peer))).max();
     let farthest = farthest.filter(|_| closest.len() >= k).map_or(u32::MAX, |it| it.leading());

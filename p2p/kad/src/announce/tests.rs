@@ -40,7 +40,10 @@ impl World {
     fn grow(&mut self, peers: u8) {
         let contact = |peer| (Point::of_peer(&peer), Contact { peer, addresses: vec![] });
         self.peers = (0..peers).map(|n| contact(peer_id_of(&[n; 32]).unwrap())).collect();
-        self.announcer.set_peers(peers.into(), self.now);
+        self.announcer.set_peers(peers.into());
+
+        let own = Key::test(u32::MAX);
+        self.announcer.on_neighbours(&Point::of_key(&own), &self.closest(&own), self.now);
     }
 
     fn closest(&self, key: &Key) -> Vec<Contact> {
@@ -139,10 +142,26 @@ fn vanished_peers_do_not_make_a_large_network_one_region() {
 #[test]
 fn keys_wait_for_peers_and_follow_a_growing_network() {
     let mut world = World::new(0, 10);
-    for (peers, sent) in [(0, 0), (2, 10), (3, 0), (4, 10), (40, 10), (200, 0)] {
+    for (peers, sent) in [(0, 0), (2, 10), (3, 0), (4, 10), (40, 10), (40, 0), (250, 10), (250, 0)]
+    {
         world.grow(peers);
         assert_eq!(world.run(60 * SECOND), sent, "{peers} peers");
     }
+}
+
+#[test]
+fn only_keys_of_a_split_are_repeated_after_it() {
+    let mut world = World::new(40, 10);
+    world.run(HOUR);
+
+    // The routing table still has all peers.
+    world.peers.truncate(4);
+    world.provide(10);
+    assert_eq!(world.run(60 * SECOND), 1);
+
+    world.grow(40);
+    assert_eq!(world.run(SECOND), 1);
+    assert_eq!(world.sent.last().unwrap().1, world.closest(&Key::test(10)));
 }
 
 #[test]

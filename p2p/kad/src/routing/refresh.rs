@@ -52,7 +52,7 @@ pub(super) struct Refresh {
     /// At most [`MAX_BUCKETS`] and the own key.
     remaining: VecDeque<Target>,
     /// The lookup in flight.
-    current: Option<Target>,
+    pub(super) current: Option<Target>,
     found: bool,
     /// Whether a small table has grown since the refresh started.
     has_grown: bool,
@@ -142,7 +142,7 @@ impl Refresh {
         }
     }
 
-    /// Schedules another refresh soon, or after the current one, since a small table has grown.
+    /// Schedules another refresh soon, or after the current one, since there may be new peers.
     pub(super) fn on_growth(&mut self, now: Instant) {
         self.has_grown = true;
         self.schedule_by(now + SETTLE);

@@ -1,6 +1,10 @@
 //! The driver's part of the routing table's maintenance.
 
-use super::{Check, CheckReason, DialOutcome, maintenance::CheckResult, refresh::RefreshStatus};
+use super::{
+    Check, CheckReason, DialOutcome,
+    maintenance::CheckResult,
+    refresh::{RefreshStatus, Target},
+};
 use crate::{
     Dht, PeerId,
     dial_error::classify_dial_error,
@@ -110,6 +114,11 @@ impl Dht {
         self.routing.maintenance.refresh.schedule_by(now);
     }
 
+    /// Refreshes the table in a moment, or after the refresh that is in progress.
+    pub fn refresh_table_soon(&mut self, now: Instant) {
+        self.routing.maintenance.refresh.on_growth(now);
+    }
+
     fn count_check(&self, checked: &CheckResult) {
         let labels = [checked.reason.label(), checked.outcome.label()];
         self.metrics.kad_routing_checks.with_label_values(&labels).inc();
@@ -147,6 +156,11 @@ impl Dht {
             self.refreshed(false, now);
         }
         bytes
+    }
+
+    /// Whether the refresh's lookup in flight is that of this node's own key.
+    pub(crate) fn is_refreshing_neighbours(&self) -> bool {
+        self.routing.maintenance.refresh.current == Some(Target::Own)
     }
 
     /// Handles the end of a refresh lookup; `found` says whether any peer responded.

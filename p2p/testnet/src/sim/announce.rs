@@ -44,7 +44,7 @@ pub(super) fn run(
     // An event is a peer's response to a round, or a wake-up.
     let mut engine = Engine::<Option<(u64, bool)>>::new(world, scenario, local, Duration::ZERO);
     let (mut announcer, begun) = (Announcer::new(&scenario.dht), engine.now);
-    announcer.set_peers(scenario.nodes, begun);
+    announcer.set_peers(scenario.nodes);
     for key in keys {
         // Keys above the configured limit are refused, which the counters show.
         let _ = announcer.provide(*key, ProvideClass::Kept, (begun, 0));
