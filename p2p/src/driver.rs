@@ -16,7 +16,7 @@ use crate::{
     AddressPolicy, Config, Deps, Metrics, Multiaddr, PeerId, Protocols, Reputation, RunError,
     address::{ip_of, is_circuit},
     behaviour::Behaviour,
-    bootstrap::{self, Bootstrap},
+    bootstrap::{self, Bootstrap, Probes},
     clock::{sleep_until, unix_ms},
     connections::{self, BannedPeers, ConnectionGate, breaker::DialBreakers},
     dht::{self, Dht},
@@ -29,7 +29,10 @@ use crate::{
 };
 use futures::StreamExt;
 pub(crate) use inputs::Inputs;
-use libp2p::swarm::{self, Swarm};
+use libp2p::{
+    kad::Mode,
+    swarm::{self, Swarm},
+};
 use nsn_base::{Tasks, uplink::Uplink};
 pub use peers_handle::PeersHandle;
 use std::{
@@ -123,6 +126,13 @@ impl Driver {
                 () = sleep_until(wakes_at) => {}
             }
             overlay.advance();
+
+            let behaviours = overlay.swarm.behaviour_mut().gossip();
+            if overlay.gossip.advance(behaviours, Instant::now(), unix_ms()) {
+                // The connections' tasks must empty their send queues. On a busy machine, the next
+                // messages would be due before this task ever waits.
+                tokio::task::yield_now().await;
+            }
         };
         // From here on, pending commands fail with `Closed`.
         drop(inputs);
@@ -177,6 +187,7 @@ pub(crate) struct RunningOverlay {
     peers: Peers,
     nat: Nat,
     bootstrap: Bootstrap,
+    probes: Probes,
     block_addrs: crate::block_addrs::Exchange,
     moved_peers: MovedPeers,
     duplicate_key: DuplicateKeyDetector,
@@ -256,6 +267,7 @@ impl RunningOverlay {
             ),
             peers: Peers::new(&config, &deps, gate.clone(), book, book_writer),
             bootstrap: Bootstrap::new(&config.bootstrap, identity.peer_id(), Instant::now()),
+            probes: Probes::new(&config.bootstrap, Instant::now()),
             moved_peers: MovedPeers::new(config.nat.strategies.direct_timeout),
             duplicate_key,
             swarm,
@@ -317,7 +329,8 @@ impl RunningOverlay {
         self.swarm.behaviour_mut().gate.backoff.on_tick(now);
         self.swarm.behaviour_mut().path_selection.on_tick(now);
         self.gate.on_tick(|peer| key_of(peer).and_then(|key| self.reputation.standing(&key)));
-        self.gossip.on_tick(self.swarm.behaviour_mut().gossip(), now);
+        let is_server = self.swarm.behaviour().kad.mode() == Mode::Server;
+        self.gossip.on_tick(self.swarm.behaviour_mut().gossip(), is_server, now);
         self.swarm.behaviour_mut().shards.expire(now);
         self.dial_moved_peers(now);
         let connected = |peer: &PeerId| self.peers.is_connected(peer);
@@ -325,6 +338,7 @@ impl RunningOverlay {
             self.dial(bootstrap::dial(peer, addrs));
         }
         self.dial_from_book();
+        self.probe(now);
         if self.bootstrap.should_find_peers(self.peers.connected_count(), now) {
             self.dht.refresh_table_now(now);
         }
@@ -345,7 +359,6 @@ impl RunningOverlay {
             self.dial_moved_peers(now);
         }
         self.check_peers();
-        self.gossip.advance(self.swarm.behaviour_mut().gossip(), Instant::now());
         self.dht.advance(self.swarm.behaviour_mut().dht(), Instant::now(), unix_ms());
         while let Some(output) = self.dht.next_output() {
             match output {
@@ -379,8 +392,9 @@ impl RunningOverlay {
 
     /// When the driver has to run next if no event arrives.
     fn wakes_at(&self) -> Option<Instant> {
-        let directory = self.dht.wakes_at(&self.swarm.behaviour().kad_client, Instant::now());
-        directory.into_iter().chain(self.gossip.wakes_at()).min()
+        let now = Instant::now();
+        let directory = self.dht.wakes_at(&self.swarm.behaviour().kad_client, now);
+        directory.into_iter().chain(self.gossip.wakes_at(now)).min()
     }
 
     /// Closes all connections, so that peers notice the shutdown at once.

@@ -9,6 +9,7 @@ import { readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { options } from '@nsn/types/polkadot';
 import openrpc from '@open-rpc/meta-schema';
@@ -54,6 +55,8 @@ async function run(node, program, ...args) {
     return stdout;
 }
 
+const hex = (text) => `0x${Buffer.from(text).toString('hex')}`;
+
 const example = (node, name, ...args) => run(node, 'node', join(EXAMPLES, name), ...args);
 
 /** Starts the example of js-libp2p with the relay as its only known peer. Returns a function for its next line. */
@@ -97,14 +100,40 @@ test('js-libp2p fetches a film and exchanges gossip', { timeout: 120_000 }, asyn
     assert.equal(await nextLine(), `saved ${file}`);
     assert.ok((await readFile(file)).equals(await readFile(sample)));
 
-    const hex = (text) => `0x${Buffer.from(text).toString('hex')}`;
     await until('the message of the peer', () => payloads.includes(hex('hello')));
     context.after(await subscribed);
-    // The relay does not sign as gossipsub does, so the peer drops its message.
+    // The relay has `strict_sign = false`, so the peer drops its message.
     await relay.call('p2p_v1_publish', 'tasks', hex('dropped'));
     for (const text of ['one', 'two', 'three']) {
         await origin.call('p2p_v1_publish', 'tasks', hex(text));
         assert.equal(await nextLine(), `received "${text}"`);
+    }
+});
+
+test('ten js-libp2p listeners at one node get each message that it forwards', { timeout: 240_000 }, async (context) => {
+    const id = await publish('small.txt');
+    await until('a provider', async () => (await relay.call('content_v1_findProviders', id))?.length > 0);
+    const listeners = [];
+    for (let number = 0; number < 10; number++) {
+        const file = join(folder, `small-${number}.txt`);
+        const nextLine = await startPeer(context, api.genesisHash.toHex(), id, file);
+        for (let line; line !== `saved ${file}`; ) assert.ok((line = await nextLine()));
+        listeners.push(nextLine);
+    }
+
+    // They have fetched the film from the author, which would send them its messages itself.
+    for (const { peer_id: peer } of await relay.call('p2p_v1_peers')) {
+        if (peer !== origin.peer) assert.ok(await origin.call('p2p_v1_ban', peer, null, 'a listener'));
+    }
+    // Longer than an unused connection lasts.
+    await sleep(30_000);
+    assert.equal((await origin.call('p2p_v1_status')).connected_peers, 1);
+
+    const texts = Array.from({ length: 100 }, (_, number) => `message ${number}`);
+    for (const text of texts) assert.equal(await origin.call('p2p_v1_publish', 'tasks', hex(text)), null);
+    for (const nextLine of listeners) {
+        const missing = new Set(texts.map((text) => `received "${text}"`));
+        while (missing.size > 0) missing.delete((await nextLine()) ?? assert.fail('a listener has ended'));
     }
 });
 

@@ -65,7 +65,7 @@ pub(crate) struct Announcer {
     metrics: Metrics,
     own_id: PeerId,
     announcements: Announcements,
-    /// New contents that could not be announced for lack of peers, oldest first.
+    /// New contents that could not be announced for lack of peers or of rate, oldest first.
     waiting: Arc<Mutex<VecDeque<Announced>>>,
 }
 
@@ -107,7 +107,10 @@ impl Announcer {
         self.announcements.add_own(id, total_len, shards, self.own_id);
         let Some(overlay) = self.overlay.current() else { return false };
         let announcement = gossip::ContentAnnouncement::new(BlobId::from(id).0, total_len, shards);
-        let published = overlay.gossip.publish(gossip::Topic::Video, announcement.to_bytes()).await;
+        let published = overlay
+            .gossip
+            .publish_with(gossip::Topic::Video, announcement.to_bytes(), gossip::Excess::Wait)
+            .await;
         let outcome = match &published {
             Ok(()) => "sent",
             Err(gossip::PublishError::NoPeers(_)) => "no_peers",

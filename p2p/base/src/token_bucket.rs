@@ -22,7 +22,13 @@ impl TokenRate {
         Self { interval: Duration::from_secs(60) / burst, burst }
     }
 
-    fn time_for(self, tokens: u32) -> Duration {
+    /// Number of tokens in a full bucket.
+    pub fn burst(self) -> u32 {
+        self.burst
+    }
+
+    /// Time in which this many tokens are added.
+    pub fn time_for(self, tokens: u32) -> Duration {
         self.interval.saturating_mul(tokens)
     }
 }

@@ -101,13 +101,13 @@ impl DialBackoff {
         peer: Option<PeerId>,
     ) -> Result<(), ConnectionDenied> {
         // Failures are tracked only for known peers.
-        let Some(peer) = peer.filter(|_| !self.gate.is_address_probe(id)) else {
-            return Ok(());
-        };
-        self.breakers.try_dial(&peer, id, Instant::now()).map_err(|open| {
-            self.gate.metrics.dials_denied.with_label_values(&[BREAKER_OPEN]).inc();
-            ConnectionDenied::new(open)
-        })?;
+        let Some(peer) = peer else { return Ok(()) };
+        if !self.gate.is_address_probe(id) {
+            self.breakers.try_dial(&peer, id, Instant::now()).map_err(|open| {
+                self.gate.metrics.dials_denied.with_label_values(&[BREAKER_OPEN]).inc();
+                ConnectionDenied::new(open)
+            })?;
+        }
         self.dials.insert(id, peer);
         Ok(())
     }

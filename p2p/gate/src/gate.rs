@@ -100,7 +100,7 @@ impl ConnectionGate {
     }
 
     /// Marks a dial as an address probe: a dial-back for another peer, a second connection to a
-    /// peer that is connected already, or a guessed circuit.
+    /// peer that is connected already, a guessed circuit, or the probe of a missing peer.
     pub fn register_address_probe(&self, id: ConnectionId) {
         self.lock().register_address_probe(id);
     }

@@ -9,11 +9,14 @@ use super::{Config, Topic};
 use crate::OverlayKey;
 use lru::LruCache;
 use nsn_base::token_bucket::{TokenBucket, TokenRate};
-use std::{num::NonZeroUsize, time::Instant};
+use std::{
+    num::NonZeroUsize,
+    time::{Duration, Instant},
+};
 
 /// Rate limits of messages and of bytes of payload.
 #[derive(Clone, Copy, Debug)]
-struct Rate {
+pub(crate) struct Rate {
     messages: TokenRate,
     bytes: TokenRate,
 }
@@ -28,22 +31,83 @@ impl Rate {
         });
         Self { messages, bytes }
     }
+
+    /// Length of the largest payload that can pass.
+    pub(crate) fn max_bytes(self) -> usize {
+        if self.messages.burst() == 0 { 0 } else { self.bytes.burst() as usize }
+    }
+
+    /// Time that a message with a payload of `bytes` takes at this rate.
+    pub(crate) fn time_for(self, bytes: u32) -> Duration {
+        self.messages.time_for(1).max(self.bytes.time_for(bytes))
+    }
+
+    fn allows(self, bytes: u32) -> bool {
+        self.messages.burst() > 0 && bytes <= self.bytes.burst()
+    }
+}
+
+/// The configured rate limits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rates {
+    pub(crate) unbound: Rate,
+    pub(crate) bound: Rate,
+    /// That of all unbound authors together.
+    pub(crate) common: Rate,
+}
+
+impl Rates {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            unbound: Rate::times(1, config),
+            bound: Rate::times(config.bound_times, config),
+            common: Rate::times(config.unbound_authors, config),
+        }
+    }
+
+    /// The rate of one author on one topic.
+    pub(crate) fn of(&self, is_bound: bool) -> Rate {
+        if is_bound { self.bound } else { self.unbound }
+    }
+
+    /// Whether a payload of `bytes` passes when the buckets are full.
+    pub(crate) fn allows(&self, is_bound: bool, bytes: u32) -> bool {
+        self.of(is_bound).allows(bytes) && (is_bound || self.common.allows(bytes))
+    }
 }
 
 /// Token buckets for messages and bytes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Bucket {
+pub(crate) struct Bucket {
     messages: TokenBucket,
     bytes: TokenBucket,
 }
 
 impl Bucket {
+    pub(crate) fn empty(rate: Rate, now: Instant) -> Self {
+        let mut bucket = Self::default();
+        bucket.drain(rate, now);
+        bucket
+    }
+
+    /// Takes all tokens that there are.
+    pub(crate) fn drain(&mut self, rate: Rate, now: Instant) {
+        self.messages.take(rate.messages, self.messages.available(rate.messages, now), now);
+        self.bytes.take(rate.bytes, self.bytes.available(rate.bytes, now), now);
+    }
+
+    /// Time at which it has the tokens for a payload of `bytes`.
+    pub(crate) fn ready_at(&self, rate: Rate, bytes: u32, now: Instant) -> Instant {
+        let message_at = self.messages.ready_at(rate.messages, 1, now);
+        message_at.max(self.bytes.ready_at(rate.bytes, bytes, now))
+    }
+
     fn can_take(&self, rate: Rate, bytes: u32, now: Instant) -> bool {
         self.messages.available(rate.messages, now) > 0
             && self.bytes.available(rate.bytes, now) >= bytes
     }
 
-    fn take(&mut self, rate: Rate, bytes: u32, now: Instant) {
+    pub(crate) fn take(&mut self, rate: Rate, bytes: u32, now: Instant) {
         self.messages.take(rate.messages, 1, now);
         self.bytes.take(rate.bytes, bytes, now);
     }
@@ -51,9 +115,7 @@ impl Bucket {
 
 /// Rate limits of all authors. The caller passes the time.
 pub(crate) struct AuthorRateLimiter {
-    unbound: Rate,
-    bound: Rate,
-    all: Rate,
+    rates: Rates,
     authors: LruCache<(OverlayKey, Topic), Bucket>,
     /// Common bucket of all unbound authors.
     shared: Bucket,
@@ -62,9 +124,7 @@ pub(crate) struct AuthorRateLimiter {
 impl AuthorRateLimiter {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
-            unbound: Rate::times(1, config),
-            bound: Rate::times(config.bound_times, config),
-            all: Rate::times(config.unbound_authors, config),
+            rates: Rates::new(config),
             // An evicted author returns with a full bucket, which a new key would have as well.
             authors: LruCache::new(
                 NonZeroUsize::new(config.unbound_table).unwrap_or(NonZeroUsize::MIN),
@@ -84,14 +144,14 @@ impl AuthorRateLimiter {
         now: Instant,
     ) -> bool {
         let Ok(bytes) = u32::try_from(bytes) else { return false };
-        let rate = if bound { self.bound } else { self.unbound };
+        let rate = self.rates.of(bound);
         let bucket = self.authors.get_or_insert_mut((author, topic), Bucket::default);
         let allowed = bucket.can_take(rate, bytes, now)
-            && (bound || self.shared.can_take(self.all, bytes, now));
+            && (bound || self.shared.can_take(self.rates.common, bytes, now));
         if allowed {
             bucket.take(rate, bytes, now);
             if !bound {
-                self.shared.take(self.all, bytes, now);
+                self.shared.take(self.rates.common, bytes, now);
             }
         }
         allowed
@@ -101,7 +161,6 @@ impl AuthorRateLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     fn config() -> Config {
         Config {

@@ -11,7 +11,7 @@ use std::time::Duration;
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// Whether the messages that this node publishes also carry gossipsub's own signature, without which
-    /// js-libp2p drops them. Each peer then verifies every copy that it receives. Default: false.
+    /// js-libp2p drops them. Each peer then verifies every copy that it receives. Default: true.
     pub strict_sign: bool,
     /// Maximum payload on the control topics, in bytes. Default: 1 MiB.
     pub control_max_payload: usize,
@@ -19,12 +19,13 @@ pub struct Config {
     pub bulk_max_payload: usize,
     /// Send queue for each peer on the control topics, in messages. If it is full, the message is
     /// dropped for that peer, which also lowers the peer's score. Default: 128. Worst case:
-    /// forwarded messages go to at most 7 mesh peers, 7 * 128 * 1 MiB = 0.9 GiB; messages published
+    /// forwarded messages go to at most 7 mesh peers and 2 neighbours, 9 * 128 * 1 MiB = 1.1 GiB, and
+    /// those of up to 64 KiB to 64 leaves, 0.5 GiB; messages published
     /// here go to all 256 peers, 32 GiB if 128 of full size are published within the 10 s after
     /// which they expire.
     pub control_queue: usize,
     /// Send queue for each peer on topic `video`, in messages. Default: 8. Worst case: a message
-    /// goes to at most 7 mesh peers, 7 * 8 * 16 MiB = 0.9 GiB.
+    /// goes to at most 7 mesh peers and 2 neighbours, 9 * 8 * 16 MiB = 1.1 GiB.
     pub bulk_queue: usize,
     /// Heartbeat interval of gossipsub, between 100 ms and 60 s. Default: 1 s.
     #[serde(with = "humantime_serde")]
@@ -48,7 +49,7 @@ pub struct Config {
     pub forward_within: Duration,
     /// Number of waiting messages that are forwarded at once, before the interval ends. It limits
     /// how long a batch keeps the node busy: at 1,000 messages a second, those of a whole interval
-    /// would take 50 ms. Default: 32.
+    /// would take 50 ms. A batch has at most half the length of the send queue. Default: 32.
     pub forward_together: usize,
     /// Lifetime of messages published by this node, at most `max_ttl`. Default: 60 s.
     #[serde(with = "humantime_serde")]
@@ -64,8 +65,8 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub max_skew: Duration,
-    /// Publish requests that may wait; further ones are refused as busy. Default: 64. Worst case:
-    /// 64 * 16 MiB = 1 GiB if all have the largest payload.
+    /// Publish requests that may wait for the overlay's task; further ones are refused as busy. Those
+    /// that wait for the rate limit do not count. Default: 64. Worst case: 64 * 16 MiB = 1 GiB if all have the largest payload.
     pub publish_queue: usize,
     /// Messages buffered for slow local subscribers of a control topic. The oldest are dropped
     /// first, and counted. Default: 256. Worst case: 256 * 1 MiB for each topic.
@@ -84,7 +85,8 @@ pub struct Config {
     /// connections; the control topics and topic `video` have as much each. Further messages wait.
     /// Two of the largest messages must fit. Default: 128 MiB.
     pub unfinished_bytes: usize,
-    /// Rate limit of an unbound author on one topic, in messages a second. Default: 10.
+    /// Rate limit of an unbound author on one topic, in messages a second. The node applies this and
+    /// the following limits to its own messages too, so give all nodes the same values. Default: 10.
     pub unbound_messages: u32,
     /// Rate limit of an unbound author on one topic, in bytes of payload a second. Default: 64 KiB.
     pub unbound_bytes: u32,
@@ -124,7 +126,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            strict_sign: false,
+            strict_sign: true,
             control_max_payload: 1 << 20,
             bulk_max_payload: 16 << 20,
             control_queue: 128,
@@ -169,6 +171,14 @@ impl Config {
         match channel {
             super::Channel::Control => self.control_max_payload,
             super::Channel::Bulk => self.bulk_max_payload,
+        }
+    }
+
+    /// Length of each peer's send queue on a channel.
+    pub(super) fn queue_on(&self, channel: super::Channel) -> usize {
+        match channel {
+            super::Channel::Control => self.control_queue,
+            super::Channel::Bulk => self.bulk_queue,
         }
     }
 

@@ -6,57 +6,75 @@
 //! by default: neighbours that have sent the message by then are skipped, and it crosses each link
 //! once. Several messages to one peer in a batch cost both sides little more than one, because most
 //! of the cost is waking the connection's tasks. A batch that is full is forwarded early, since a
-//! large one would delay incoming messages. The caller passes the time.
+//! large one would delay incoming messages. gossipsub drops what a peer's send queue cannot hold,
+//! so a batch fills at most half of that, and a pause lets it drain. The caller passes the time.
 
-use super::Channel;
+use super::{Channel, Config, params::as_f64};
 use crate::PeerId;
 use libp2p::gossipsub::MessageId;
 use rand::Rng;
 use std::time::{Duration, Instant};
 
+/// Time that a connection gets to take a whole send queue.
+const DRAIN_TIME: Duration = Duration::from_millis(10);
+
+/// Number of waiting messages from which batches follow each other without a pause.
+const MAX_PENDING: usize = 1024;
+
 /// An accepted message, and the peer that sent it first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PendingForward {
-    pub(super) channel: Channel,
     pub(super) id: MessageId,
     pub(super) from: PeerId,
+    /// Length of its payload.
+    pub(super) size: usize,
 }
 
-/// Accepted messages that wait for the next batch.
+/// Accepted messages of one channel that wait for their batch.
 #[derive(Debug)]
 pub(super) struct ForwardQueue {
+    pub(super) channel: Channel,
     interval: Duration,
     /// Start of the first interval.
     start: Instant,
     max_batch: usize,
-    /// Fewer than `max_batch`, of about 150 bytes each.
+    /// Pause after a batch, for each of its messages.
+    pause: Duration,
+    /// About [`MAX_PENDING`] at most, of 150 bytes each.
     pending: Vec<PendingForward>,
     /// When the waiting messages are forwarded.
     next_batch: Instant,
+    pause_until: Instant,
 }
 
 impl ForwardQueue {
-    /// Forwards a batch at each `interval`, or as soon as `max_batch` messages wait. The first
-    /// batch is due after a random part of the interval, so that neighbours rarely forward at the
-    /// same time.
-    pub(super) fn new(
-        interval: Duration,
-        max_batch: usize,
-        now: Instant,
-        rng: &mut impl Rng,
-    ) -> Self {
+    /// Forwards a batch at each interval, or as soon as one is full. The first batch is due after a
+    /// random part of the interval, so that neighbours rarely forward at the same time. Both channels
+    /// have the same times, so that a connection wakes once for them.
+    pub(super) fn of_channels(config: &Config, now: Instant, rng: &mut impl Rng) -> [Self; 2] {
+        let interval = config.forward_within;
         let start = now + interval.mul_f64(rng.random());
-        Self { interval, start, max_batch, pending: Vec::new(), next_batch: start }
+        [Channel::Control, Channel::Bulk].map(|channel| Self {
+            channel,
+            interval,
+            start,
+            max_batch: config.forward_together.min(config.queue_on(channel).div_ceil(2)),
+            pause: DRAIN_TIME.div_f64(as_f64(config.queue_on(channel))),
+            pending: Vec::new(),
+            next_batch: start,
+            pause_until: now,
+        })
     }
 
-    /// Adds a message and returns those that are to be forwarded at once.
-    pub(super) fn push(&mut self, message: PendingForward, now: Instant) -> Vec<PendingForward> {
+    pub(super) fn push(&mut self, message: PendingForward, now: Instant) {
         if self.pending.is_empty() {
             self.next_batch = self.next_batch_after(now);
         }
         self.pending.push(message);
-        let is_due = self.interval.is_zero() || self.pending.len() >= self.max_batch;
-        if is_due { std::mem::take(&mut self.pending) } else { Vec::new() }
+
+        if self.interval.is_zero() || self.pending.len() >= self.max_batch {
+            self.next_batch = now;
+        }
     }
 
     /// The first batch time after `now`.
@@ -67,14 +85,17 @@ impl ForwardQueue {
         self.start + Duration::from_nanos(u64::try_from(offset).unwrap_or(u64::MAX))
     }
 
-    /// The waiting messages if their batch is due.
-    pub(super) fn due(&mut self, now: Instant) -> Vec<PendingForward> {
-        if now < self.next_batch { Vec::new() } else { std::mem::take(&mut self.pending) }
+    /// The next batch, if it is due.
+    pub(super) fn due(&mut self, now: Instant) -> Option<Vec<PendingForward>> {
+        self.wakes_at().filter(|at| *at <= now || self.pending.len() >= MAX_PENDING)?;
+        let count = self.pending.len().min(self.max_batch);
+        self.pause_until = now + self.pause.mul_f64(as_f64(count));
+        Some(self.pending.drain(..count).collect())
     }
 
     /// When the next batch is due, if any message waits.
     pub(super) fn wakes_at(&self) -> Option<Instant> {
-        (!self.pending.is_empty()).then_some(self.next_batch)
+        (!self.pending.is_empty()).then(|| self.next_batch.max(self.pause_until))
     }
 }
 
@@ -88,31 +109,32 @@ mod tests {
 
     fn message(n: u32) -> PendingForward {
         let from = peer_id_of(&[1; 32]).unwrap();
-        PendingForward { channel: Channel::Bulk, id: MessageId::new(&n.to_be_bytes()), from }
+        PendingForward { id: MessageId::new(&n.to_be_bytes()), from, size: 1 }
     }
 
     fn forward(every: Duration, now: Instant, seed: u64) -> ForwardQueue {
-        ForwardQueue::new(every, 100, now, &mut StdRng::seed_from_u64(seed))
+        let config = Config { forward_within: every, ..Config::default() };
+        let [_, bulk] = ForwardQueue::of_channels(&config, now, &mut StdRng::seed_from_u64(seed));
+        bulk
     }
 
     #[test]
     fn messages_are_forwarded_in_order_each_interval() {
         let now = Instant::now();
         let mut forward = forward(EVERY, now, 1);
-        assert_eq!((forward.wakes_at(), forward.due(now)), (None, vec![]));
-        let mut last = None;
+        assert_eq!((forward.wakes_at(), forward.due(now)), (None, None));
+
+        let mut last = now;
         for round in 0..50 {
-            let arrived = now + Duration::from_millis(37 * round);
-            assert_eq!(forward.push(message(1), arrived), vec![]);
+            forward.push(message(1), last + Duration::from_millis(round));
             let due_at = forward.wakes_at().unwrap();
-            assert!(due_at > arrived && due_at <= arrived + EVERY);
-            assert_eq!(forward.push(message(2), due_at - Duration::from_nanos(1)), vec![]);
-            assert_eq!(forward.due(due_at - Duration::from_nanos(1)), vec![]);
-            assert_eq!(forward.due(due_at), [1, 2].map(message));
-            assert_eq!((forward.wakes_at(), forward.due(due_at)), (None, vec![]));
-            let since = last.map_or(EVERY, |last| due_at - last);
-            assert!(since.is_zero() || since == EVERY, "{since:?}");
-            last = Some(due_at);
+            assert!(round == 0 || due_at == last + EVERY);
+
+            forward.push(message(2), due_at - Duration::from_nanos(1));
+            assert_eq!(forward.due(due_at - Duration::from_nanos(1)), None);
+            assert_eq!(forward.due(due_at).unwrap(), [1, 2].map(message));
+            assert_eq!((forward.wakes_at(), forward.due(due_at)), (None, None));
+            last = due_at;
         }
     }
 
@@ -129,14 +151,25 @@ mod tests {
     }
 
     #[test]
-    fn full_batch_is_forwarded_early() {
+    fn full_batches_are_forwarded_early_and_fit_the_send_queue() {
         let now = Instant::now();
         let mut busy = forward(EVERY, now, 1);
-        (1..100).for_each(|n| assert_eq!(busy.push(message(n), now), vec![]));
-        assert_eq!(busy.push(message(100), now), (1..=100).map(message).collect::<Vec<_>>());
-        assert_eq!(busy.wakes_at(), None);
-        assert_eq!(busy.push(message(101), now), vec![]);
+        (1..=6).for_each(|n| busy.push(message(n), now));
+        assert_eq!(busy.due(now).unwrap(), [1, 2, 3, 4].map(message));
+        assert_eq!(busy.due(now), None);
+        assert_eq!(busy.due(now + DRAIN_TIME / 2).unwrap(), [5, 6].map(message));
+
         let mut immediate = forward(Duration::ZERO, now, 1);
-        assert_eq!(immediate.push(message(1), now), [message(1)]);
+        immediate.push(message(1), now);
+        assert_eq!(immediate.due(now).unwrap(), [message(1)]);
+    }
+
+    #[test]
+    fn long_queue_makes_no_pauses() {
+        let now = Instant::now();
+        let mut flooded = forward(EVERY, now, 1);
+        (0..5000).for_each(|n| flooded.push(message(n), now));
+        while flooded.due(now).is_some() {}
+        assert!(flooded.pending.len() < MAX_PENDING);
     }
 }

@@ -1,6 +1,6 @@
 //! The handle for publishing, subscribing and explaining scores.
 
-use super::{Config, GossipMetrics, PeerScore, Topic, topic::ByTopic};
+use super::{Config, Excess, GossipMetrics, PeerScore, Topic, topic::ByTopic};
 use crate::{Closed, OverlayKey, PeerId};
 use libp2p::bytes::Bytes;
 use prometheus_endpoint::{Counter, U64};
@@ -50,7 +50,7 @@ pub enum PublishError {
     #[error("no connected peer subscribes to {0}")]
     NoPeers(Topic),
     /// The send queues of all peers are full.
-    #[error("send queues of all {0} peers are full")]
+    #[error("send queues of all {0} peers are full: try again in a second")]
     QueuesFull(usize),
     /// Too many requests are waiting.
     #[error("too many pending publish requests")]
@@ -61,6 +61,49 @@ pub enum PublishError {
     /// The overlay is not running.
     #[error(transparent)]
     Closed(#[from] Closed),
+    /// Peers would drop the message, since this node has used up its rate limit.
+    #[error(
+        "rate limit for topic {topic} exceeded: try again in {retry_after_ms} ms{}",
+        if *is_bound { "" } else { ", or raise the limit with `nsn-node peer bind`" }
+    )]
+    RateLimited {
+        /// The topic.
+        topic: Topic,
+        /// Time after which the limit allows this message, in milliseconds.
+        retry_after_ms: u64,
+        /// Whether this node has the higher limit of a bound author already.
+        is_bound: bool,
+    },
+    /// Peers accept a payload of this length only from a bound author.
+    #[error(
+        "message of {size} bytes exceeds the {limit} bytes that peers accept from an unbound node: \
+         bind this node to an account with `nsn-node peer bind`"
+    )]
+    NotBound {
+        /// Length of the payload in bytes.
+        size: usize,
+        /// The limit of an unbound author in bytes.
+        limit: usize,
+    },
+    /// Peers ignore all messages of this node.
+    #[error("peers ignore this node, since its account is graylisted: see `nsn-node doctor`")]
+    Graylisted,
+}
+
+impl PublishError {
+    /// All results of [`Self::limit_label`].
+    pub(crate) const LIMIT_LABELS: [&str; 3] = ["rate_limited", "not_bound", "queues_full"];
+
+    /// The metric label, if a valid message has failed because of a limit.
+    pub(crate) fn limit_label(&self) -> Option<&'static str> {
+        let [rate_limited, not_bound, queues_full] = Self::LIMIT_LABELS;
+        match self {
+            Self::RateLimited { .. } => Some(rate_limited),
+            Self::NotBound { .. } => Some(not_bound),
+            Self::QueuesFull(_) => Some(queues_full),
+            _ => None,
+        }
+    }
 }
 
 /// Why a score could not be explained.
@@ -74,17 +117,18 @@ pub enum ExplainError {
     Closed(#[from] Closed),
 }
 
+/// A call to publish a message.
+pub struct Publication {
+    pub(crate) topic: Topic,
+    pub(crate) payload: Vec<u8>,
+    pub(crate) excess: Excess,
+    pub(crate) answer: oneshot::Sender<Result<(), PublishError>>,
+}
+
 /// A command of the handle to the driver.
 pub enum Command {
     /// Publish a message.
-    Publish {
-        /// The topic.
-        topic: Topic,
-        /// The payload.
-        payload: Vec<u8>,
-        /// Gets the result.
-        answer: oneshot::Sender<Result<(), PublishError>>,
-    },
+    Publish(Publication),
     /// Explain the score of a peer.
     Explain {
         /// The peer.
@@ -129,15 +173,29 @@ pub fn channels(config: &Config, metrics: &GossipMetrics) -> (GossipHandle, Driv
 
 impl GossipHandle {
     /// Signs the payload and sends it to the peers that subscribe to the topic. Returns once it is
-    /// in their send queues, which does not guarantee delivery. This node's own subscribers do not
-    /// get it.
+    /// in the send queue of a peer, which does not guarantee delivery. This node's own subscribers do
+    /// not get it.
+    ///
+    /// A message within the rate limit can wait for its turn, at most twice `unbound_saved`. One
+    /// beyond the limit is refused at once.
     pub async fn publish(
         &self,
         topic: Topic,
         payload: impl Into<Vec<u8>>,
     ) -> Result<(), PublishError> {
+        self.publish_with(topic, payload.into(), Excess::Refuse).await
+    }
+
+    /// Like [`Self::publish`]. The node's own work uses [`Excess::Wait`], so that an application
+    /// that uses up the rate limit cannot starve it.
+    pub async fn publish_with(
+        &self,
+        topic: Topic,
+        payload: Vec<u8>,
+        excess: Excess,
+    ) -> Result<(), PublishError> {
         let (answer, answered) = oneshot::channel();
-        let command = Command::Publish { topic, payload: payload.into(), answer };
+        let command = Command::Publish(Publication { topic, payload, excess, answer });
         self.send(command, PublishError::Busy)?;
         answered.await.map_err(|_| Closed)?
     }

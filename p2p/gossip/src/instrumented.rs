@@ -4,7 +4,7 @@
 //! duplicates, but reports none of this. The wrapper sees each RPC before gossipsub: it counts
 //! messages, removes those that are useless (gossipsub would cache messages on topics without
 //! subscription for five heartbeats, at 1 MiB each) and reports them. Everything else passes
-//! unchanged.
+//! unchanged. The wrapper also serves the direct peers of the [`ring`](crate::ring).
 
 use super::{
     Channel, GossipMetrics, Topic, params::Inner, score::THRESHOLDS, topic::ByTopic,
@@ -17,14 +17,14 @@ use libp2p::{
     gossipsub::{Event, TopicHash, ValidationError},
     swarm::{
         CloseConnection, ConnectionClosed, ConnectionDenied, ConnectionHandler,
-        ConnectionHandlerEvent, ConnectionId, FromSwarm, NetworkBehaviour, SubstreamProtocol,
-        THandlerInEvent, THandlerOutEvent, ToSwarm,
+        ConnectionHandlerEvent, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler,
+        SubstreamProtocol, THandlerInEvent, THandlerOutEvent, ToSwarm,
         behaviour::ConnectionEstablished,
         handler::{ConnectionEvent, FullyNegotiatedInbound, FullyNegotiatedOutbound},
     },
 };
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, HashSet, VecDeque},
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
@@ -92,6 +92,12 @@ pub struct InstrumentedGossipsub {
     reports: VecDeque<GossipEvent>,
     /// Connections to close because gossipsub is disabled on them; at most all open ones.
     connections_to_close: VecDeque<(PeerId, ConnectionId)>,
+    /// The connections of each peer, oldest first.
+    connections: HashMap<PeerId, Vec<ConnectionId>>,
+    /// The connections that are kept open for direct peers.
+    kept: HashSet<(PeerId, ConnectionId)>,
+    /// Connections that have entered or left `kept`, and whose handlers do not know that yet.
+    kept_changes: Vec<(PeerId, ConnectionId)>,
 }
 
 impl InstrumentedGossipsub {
@@ -104,7 +110,43 @@ impl InstrumentedGossipsub {
     ) -> Self {
         let unreported = ByTopic::new(|_| 0);
         let (reports, connections_to_close) = (VecDeque::new(), VecDeque::new());
-        Self { inner, channel, largest, metrics, unreported, reports, connections_to_close }
+        Self {
+            inner,
+            channel,
+            largest,
+            metrics,
+            unreported,
+            reports,
+            connections_to_close,
+            connections: HashMap::new(),
+            kept: HashSet::new(),
+            kept_changes: Vec::new(),
+        }
+    }
+
+    /// Lets gossipsub send a message to these peers too, if they subscribe to its topic. They are
+    /// explicit peers only meanwhile, since gossipsub keeps such peers out of its meshes.
+    pub(crate) fn with_recipients<T>(
+        &mut self,
+        peers: &[PeerId],
+        send: impl FnOnce(&mut Inner) -> T,
+    ) -> T {
+        // gossipsub would dial an explicit peer that has just disconnected.
+        for peer in peers.iter().filter(|peer| self.connections.contains_key(peer)) {
+            self.inner.add_explicit_peer(peer);
+        }
+
+        let result = send(&mut self.inner);
+        peers.iter().for_each(|peer| self.inner.remove_explicit_peer(peer));
+        result
+    }
+
+    /// Keeps the oldest connection to each of these peers open, as gossipsub does for a mesh.
+    pub(crate) fn keep_alive(&mut self, peers: &[PeerId]) {
+        let oldest = |peer: &PeerId| Some((*peer, *self.connections.get(peer)?.first()?));
+        let kept: HashSet<_> = peers.iter().filter_map(oldest).collect();
+        self.kept_changes.extend(kept.symmetric_difference(&self.kept));
+        self.kept = kept;
     }
 
     /// The wrapped gossipsub behaviour.
@@ -254,12 +296,16 @@ impl NetworkBehaviour for InstrumentedGossipsub {
         let endpoint = &ConnectedPoint::Listener { local_addr, send_back_addr };
         match event {
             FromSwarm::ConnectionEstablished(opened) => {
+                self.connections.entry(opened.peer_id).or_default().push(opened.connection_id);
                 let opened = ConnectionEstablished { endpoint, ..opened };
                 self.inner.on_swarm_event(FromSwarm::ConnectionEstablished(opened));
             }
             FromSwarm::ConnectionClosed(closed) => {
                 if closed.remaining_established == 0 {
+                    self.connections.remove(&closed.peer_id);
                     self.on_peer_disconnected(closed.peer_id);
+                } else if let Some(connections) = self.connections.get_mut(&closed.peer_id) {
+                    connections.retain(|id| *id != closed.connection_id);
                 }
                 let (peer_id, connection_id) = (closed.peer_id, closed.connection_id);
                 let has_others = closed.remaining_established > 0;
@@ -302,6 +348,11 @@ impl NetworkBehaviour for InstrumentedGossipsub {
             let connection = CloseConnection::One(id);
             return Poll::Ready(ToSwarm::CloseConnection { peer_id, connection });
         }
+        if let Some((peer_id, id)) = self.kept_changes.pop() {
+            let handler = NotifyHandler::One(id);
+            let event = HandlerCommand::KeepAlive(self.kept.contains(&(peer_id, id)));
+            return Poll::Ready(ToSwarm::NotifyHandler { peer_id, handler, event });
+        }
         let Poll::Ready(event) = self.inner.poll(cx) else {
             self.count_duplicates();
             return Poll::Pending;
@@ -312,7 +363,7 @@ impl NetworkBehaviour for InstrumentedGossipsub {
             let unreported = self.unreported.of_mut(topic);
             *unreported = unreported.saturating_sub(1);
         }
-        Poll::Ready(event.map_out(GossipEvent::Event))
+        Poll::Ready(event.map_out(GossipEvent::Event).map_in(HandlerCommand::Inner))
     }
 }
 
@@ -328,9 +379,19 @@ pub enum StreamFailure {
 /// Events of a connection's handler: gossipsub's own, or a stream failure.
 type Report = Either<InnerEvent, StreamFailure>;
 
+/// A command to a connection's handler.
+#[derive(Debug)]
+pub enum HandlerCommand {
+    /// One of gossipsub.
+    Inner(<InnerHandler as ConnectionHandler>::FromBehaviour),
+    /// Whether the connection stays open outside the meshes too.
+    KeepAlive(bool),
+}
+
 /// gossipsub's handler of one connection, with stream counts.
 pub struct Handler {
     inner: InnerHandler,
+    is_kept: bool,
     inbound: u32,
     outbound: u32,
     /// At most one for each stream that is opened before the handler is disabled.
@@ -342,7 +403,14 @@ pub struct Handler {
 impl Handler {
     fn new(inner: InnerHandler) -> Self {
         let poll_timer = Box::pin(sleep(HANDLER_POLL_INTERVALS[0]));
-        Self { inner, inbound: 0, outbound: 0, failures: VecDeque::new(), poll_timer }
+        Self {
+            inner,
+            is_kept: false,
+            inbound: 0,
+            outbound: 0,
+            failures: VecDeque::new(),
+            poll_timer,
+        }
     }
 
     fn is_disabled(&self) -> bool {
@@ -351,7 +419,7 @@ impl Handler {
 }
 
 impl ConnectionHandler for Handler {
-    type FromBehaviour = <InnerHandler as ConnectionHandler>::FromBehaviour;
+    type FromBehaviour = HandlerCommand;
     type ToBehaviour = Report;
     type InboundProtocol = InboundProtocol;
     type OutboundProtocol = OutboundProtocol;
@@ -363,7 +431,7 @@ impl ConnectionHandler for Handler {
     }
 
     fn connection_keep_alive(&self) -> bool {
-        self.inner.connection_keep_alive()
+        self.is_kept || self.inner.connection_keep_alive()
     }
 
     fn poll(
@@ -385,8 +453,11 @@ impl ConnectionHandler for Handler {
         self.inner.poll_close(cx).map(|event| event.map(Either::Left))
     }
 
-    fn on_behaviour_event(&mut self, event: Self::FromBehaviour) {
-        self.inner.on_behaviour_event(event);
+    fn on_behaviour_event(&mut self, command: HandlerCommand) {
+        match command {
+            HandlerCommand::Inner(event) => self.inner.on_behaviour_event(event),
+            HandlerCommand::KeepAlive(is_kept) => self.is_kept = is_kept,
+        }
     }
 
     fn on_connection_event(

@@ -4,7 +4,9 @@
 //! [`ValidationQueue`](validation_queue) beside the swarm's task ([`validate`]: author, envelope,
 //! age, signature; then the author's rate limit). It is accepted, ignored or rejected. An accepted
 //! message goes to local subscribers at once and to the mesh with the next batch (`forward_queue`).
-//! `instrumented` wraps gossipsub and reports what gossipsub itself refuses.
+//! `instrumented` wraps gossipsub and reports what gossipsub itself refuses. This node's own
+//! messages wait in the `outbox` until peers accept them. Each message also goes to the direct peers
+//! of the [`ring`].
 //!
 //! A peer's score has two parts: gossipsub's own from the messages it sends (`params`), and the
 //! application score ([`score`]) from on-chain reputation, from past faults that [`fault_ledger`]
@@ -19,10 +21,13 @@ mod explain;
 pub mod fault_ledger;
 mod forward_queue;
 mod handle;
+mod health;
 mod instrumented;
 mod mesh_admission;
 mod metrics;
+mod outbox;
 pub mod params;
+pub mod ring;
 pub mod score;
 mod task;
 mod topic;
@@ -40,9 +45,10 @@ pub use config::Config;
 pub use envelope::{Envelope, EnvelopeError, EnvelopeRef};
 pub use explain::{BehaviourScore, PeerScore, RefusedCount};
 pub use handle::{
-    Command, DriverEnds, ExplainError, GossipHandle, Message, PublishError, Subscribers,
-    Subscription, channels,
+    Command, DriverEnds, ExplainError, GossipHandle, Message, Publication, PublishError,
+    Subscribers, Subscription, channels,
 };
+pub use health::{TopicFailure, TopicStatus};
 pub use instrumented::{GossipEvent, InstrumentedGossipsub};
 pub use mesh_admission::MeshRefusal;
 pub use metrics::GossipMetrics;
@@ -52,18 +58,8 @@ use nsn_base::{
 };
 #[cfg(test)]
 use nsn_base::{poll_on_wake, simulated_chain};
+pub use outbox::Excess;
 pub use params::{ControlLimits, longest_frame};
 pub use task::{Behaviours, Gossip, GossipDeps};
 pub use topic::{Channel, Topic, UnknownTopic};
 pub use validation_queue::ValidatedMessage;
-
-/// Mesh and subscriber counts of one topic, in `PeersHandle::status`.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, schemars::JsonSchema)]
-pub struct TopicStatus {
-    /// Short name of the topic, for example `video`.
-    pub topic: &'static str,
-    /// Peers in this node's mesh.
-    pub mesh: usize,
-    /// Connected peers that subscribe to it.
-    pub subscribers: usize,
-}

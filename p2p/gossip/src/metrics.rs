@@ -1,6 +1,6 @@
 //! Metrics of gossip. Those of a topic are looked up once, not for each message.
 
-use super::{Channel, MeshRefusal, Topic, topic::ByTopic, validate::Reason};
+use super::{Channel, MeshRefusal, PublishError, Topic, topic::ByTopic, validate::Reason};
 use crate::metrics_builder::{MetricsBuilder, gauge};
 use prometheus_endpoint::{
     Counter, CounterVec, Gauge, GaugeVec, Histogram, PrometheusError, U64, exponential_buckets,
@@ -35,6 +35,7 @@ pub struct GossipMetrics {
     /// Streams closed because of too many unfinished messages.
     pub unfinished: Counter<U64>,
     unsent: CounterVec<U64>,
+    pub(crate) unpublished: CounterVec<U64>,
     not_admitted: GaugeVec<U64>,
     pub(crate) ledger: GaugeVec<U64>,
 }
@@ -142,6 +143,11 @@ impl GossipMetrics {
                 "Messages dropped because the peer was too slow to receive them",
                 by_channel,
             )?,
+            unpublished: m.counters(
+                "gossipsub_messages_unpublished_total",
+                "Messages that this node could not publish because of a limit, by reason",
+                &["reason"],
+            )?,
             not_admitted: m.gauges(
                 "gossipsub_peers_not_admitted",
                 "Connected peers not admitted to any mesh, by reason",
@@ -161,6 +167,9 @@ impl GossipMetrics {
         }
         for reason in MeshRefusal::ALL {
             this.not_admitted(reason, 0);
+        }
+        for reason in PublishError::LIMIT_LABELS {
+            this.unpublished.with_label_values(&[reason]).inc_by(0);
         }
         Ok(this)
     }

@@ -117,9 +117,9 @@ fn settings(
     protocols: &Protocols,
     limits: ControlLimits,
 ) -> Result<gossipsub::Config, gossipsub::ConfigBuilderError> {
-    let (prefix, queue, flood) = match channel {
-        Channel::Control => (protocols.control(), config.control_queue, true),
-        Channel::Bulk => (protocols.bulk(), config.bulk_queue, false),
+    let (prefix, flood) = match channel {
+        Channel::Control => (protocols.control(), true),
+        Channel::Bulk => (protocols.bulk(), false),
     };
     let mut settings = gossipsub::ConfigBuilder::default();
     settings
@@ -130,7 +130,7 @@ fn settings(
         .max_transmit_size(longest_frame(channel, config, limits))
         .max_control_message_size(limits.bytes)
         .max_control_messages_sent(limits.ids)
-        .connection_handler_queue_len(queue)
+        .connection_handler_queue_len(config.queue_on(channel))
         .flood_publish(flood)
         .mesh_n(config.mesh)
         .mesh_n_low(config.mesh_low)

@@ -2,18 +2,22 @@
 //! results and delivers messages.
 
 mod peers;
+mod publish;
 
 use super::{
-    Channel, Command, Config, Envelope, GossipEvent, GossipMetrics, MeshRefusal, PublishError,
-    Subscribers, Topic,
+    Channel, Command, Config, GossipEvent, GossipMetrics, MeshRefusal, Publication, Subscribers,
+    Topic,
     fault_ledger::{FaultLedger, guilt_of},
     forward_queue::{ForwardQueue, PendingForward},
+    health::TopicHealth,
     instrumented::InstrumentedGossipsub,
     mesh_admission::Topics,
+    outbox::Outbox,
     params::{self, as_f64},
+    ring::{DirectPeers, Position, Role},
     topic::ByTopic,
     unwanted_messages::UnwantedRate,
-    validate::{Reason, ValidationJob, Verdict, millis},
+    validate::{Reason, ValidationJob, Verdict},
     validation_queue::{ValidatedMessage, ValidationQueue, ValidationWorker, validation_queue},
 };
 use crate::{
@@ -27,6 +31,7 @@ use libp2p::{
 use lru::LruCache;
 use std::{
     collections::{BTreeMap, HashMap},
+    iter,
     net::IpAddr,
     num::NonZeroUsize,
     sync::Arc,
@@ -36,10 +41,6 @@ use std::{
 /// Maximum number of mesh members from one network if only global addresses are used, see
 /// [`Config::mesh_per_group`]. Less than half of a mesh.
 const PER_GROUP: usize = 2;
-
-/// Messages with the same payload that may be published within one millisecond. Each gets a
-/// creation time one millisecond after the previous one.
-const MAX_SAME_PAYLOAD: u64 = 16;
 
 /// Both gossipsub behaviours, selected by topic or channel.
 pub struct Behaviours<'a> {
@@ -110,6 +111,9 @@ struct GossipPeer {
     since: Instant,
     /// `None` over the in-process transport.
     ip: Option<IpAddr>,
+    position: Position,
+    /// `None` until it has identified itself.
+    role: Option<Role>,
     subscribed: Topics,
     not_admitted: Option<MeshRefusal>,
     /// The application score last set in gossipsub.
@@ -133,7 +137,18 @@ pub struct Gossip {
     peers: HashMap<PeerId, GossipPeer>,
     /// Number of connected subscribers of each topic.
     subscribers: ByTopic<usize>,
-    forward_queue: ForwardQueue,
+    forward_queues: [ForwardQueue; 2],
+    outbox: Outbox<Publication>,
+    /// Creation time of the last message of this node, and the number of earlier ones with it.
+    last_sent_ms: u64,
+    sent_at_once: u32,
+    position: Position,
+    /// Whether this node is a member of the ring.
+    is_member: bool,
+    direct: DirectPeers,
+    /// Whether peers have changed since `direct` was selected.
+    has_new_candidates: bool,
+    health: ByTopic<TopicHealth>,
     /// When a message was last accepted, and when a vote.
     last_accepted: Option<Instant>,
     last_accepted_vote: Option<Instant>,
@@ -156,6 +171,8 @@ impl Gossip {
         let (validation, worker) =
             validation_queue(&config, chain.clone(), identity.key(), reputation.clone());
         let (entries, half_life) = (config.ledger_size, config.ledger_half_life);
+        let rights = publish::rights_of(&identity.key(), &*reputation);
+        let position = Position::of(&identity.peer_id());
         let this = Self {
             identity: identity.clone(),
             chain: chain.clone(),
@@ -169,12 +186,15 @@ impl Gossip {
             validation,
             peers: HashMap::new(),
             subscribers: ByTopic::new(|_| 0),
-            forward_queue: ForwardQueue::new(
-                config.forward_within,
-                config.forward_together,
-                now,
-                &mut rand::rng(),
-            ),
+            forward_queues: ForwardQueue::of_channels(&config, now, &mut rand::rng()),
+            outbox: Outbox::new(&config, rights, now),
+            last_sent_ms: 0,
+            sent_at_once: 0,
+            position,
+            is_member: false,
+            direct: DirectPeers::select(position, false, &[]),
+            has_new_candidates: false,
+            health: ByTopic::new(|_| TopicHealth::default()),
             last_accepted: None,
             last_accepted_vote: None,
             faults: FaultLedger::new(entries, half_life, now),
@@ -188,67 +208,13 @@ impl Gossip {
     // Commands.
 
     /// Handles a command of the handle.
-    pub fn on_command(
-        &mut self,
-        command: Command,
-        mut behaviours: Behaviours<'_>,
-        now: Instant,
-        now_ms: u64,
-    ) {
-        // Sending fails if the caller no longer waits, which is no error.
+    pub fn on_command(&mut self, command: Command, behaviours: Behaviours<'_>, now: Instant) {
         match command {
-            Command::Publish { topic, payload, answer } => {
-                let _ = answer.send(self.publish(topic, payload, &mut behaviours, now_ms));
-            }
+            Command::Publish(message) => self.publish(message, now),
             Command::Explain { peer, answer } => {
+                // Sending fails if the caller no longer waits, which is no error.
                 let _ = answer.send(self.explain(&peer, &behaviours, now));
             }
-        }
-    }
-
-    fn publish(
-        &mut self,
-        topic: Topic,
-        payload: Vec<u8>,
-        behaviours: &mut Behaviours<'_>,
-        now_ms: u64,
-    ) -> Result<(), PublishError> {
-        let (size, limit) = (payload.len(), self.config.max_payload(topic));
-        if size > limit {
-            return Err(PublishError::TooLarge { topic, size, limit });
-        }
-        if !topic.accepts_payload(&payload) {
-            return Err(PublishError::InvalidPayload(topic));
-        }
-        if topic == Topic::Bft && !self.reputation.is_validator(&self.key) {
-            return Err(PublishError::NotValidator(topic));
-        }
-        let mut envelope = Envelope::new(payload, now_ms, millis(self.config.ttl));
-        let behaviour = behaviours.of(topic.channel()).inner_mut();
-        let (mut published, mut len) = (Err(gossipsub::PublishError::Duplicate), 0);
-        // The same payload within one millisecond would give the same message id.
-        while let Err(gossipsub::PublishError::Duplicate) = published
-            && envelope.created_ms < now_ms + MAX_SAME_PAYLOAD
-        {
-            let bytes = envelope
-                .sign(&self.chain, topic.name(), self.identity.keypair())
-                .map_err(|error| PublishError::Failed(error.to_string()))?;
-            len = bytes.len();
-            published = behaviour.publish(topic.hash(), bytes);
-            envelope.created_ms += 1;
-        }
-        match published {
-            Ok(_) => {
-                self.count_sent(topic, len);
-                Ok(())
-            }
-            Err(gossipsub::PublishError::NoPeersSubscribedToTopic) => {
-                Err(PublishError::NoPeers(topic))
-            }
-            Err(gossipsub::PublishError::AllQueuesFull(peers)) => {
-                Err(PublishError::QueuesFull(peers))
-            }
-            Err(other) => Err(PublishError::Failed(other.to_string())),
         }
     }
 
@@ -271,7 +237,7 @@ impl Gossip {
         let event = match event {
             GossipEvent::Event(event) => event,
             GossipEvent::Refused { from, topic, reason } => {
-                self.refused(topic, reason, &from);
+                self.refused(topic, reason, &from, now);
                 self.record_fault(&from, &mut behaviours, now);
                 return;
             }
@@ -341,7 +307,7 @@ impl Gossip {
             Ok(()) => metrics.validating.inc(),
             Err(ValidationJob { id, .. }) => {
                 behaviour.report_message_validation_result(&id, &from, MessageAcceptance::Ignore);
-                self.refused(Some(topic), Reason::Overloaded, &from);
+                self.refused(Some(topic), Reason::Overloaded, &from, now);
             }
         }
     }
@@ -374,10 +340,14 @@ impl Gossip {
                     if job.topic == Topic::Bft {
                         self.last_accepted_vote = Some(now);
                     }
-                    let pending = PendingForward { channel, id: job.id, from: job.from };
-                    for due in self.forward_queue.push(pending, now) {
-                        forward(&due, &mut behaviours);
+                    let size = message.payload.len();
+                    if self.reputation.standing(&message.author_key).is_none() {
+                        self.outbox.on_unbound_message(size, now);
                     }
+                    let [control, bulk] = &mut self.forward_queues;
+                    let queue = if channel == Channel::Control { control } else { bulk };
+                    queue.push(PendingForward { id: job.id, from: job.from, size }, now);
+
                     let age_ms = now_ms.saturating_sub(message.created_ms);
                     metrics.propagation.observe(Duration::from_millis(age_ms).as_secs_f64());
                     self.count_sent(job.topic, job.data.len());
@@ -386,7 +356,7 @@ impl Gossip {
                 }
                 Verdict::Ignore(reason) => {
                     report(MessageAcceptance::Ignore);
-                    self.refused(Some(job.topic), reason, &job.from);
+                    self.refused(Some(job.topic), reason, &job.from, now);
                     // The sender cannot know how much of their rate limits others have used. It can
                     // detect all other reasons itself.
                     let is_detectable = reason != Reason::Allowance || job.author == job.from;
@@ -408,27 +378,44 @@ impl Gossip {
                 }
                 Verdict::Reject(reason) => {
                     report(MessageAcceptance::Reject);
-                    self.refused(Some(job.topic), reason, &job.from);
+                    self.refused(Some(job.topic), reason, &job.from, now);
                     self.record_fault(&job.from, &mut behaviours, now);
                 }
             }
         }
     }
 
-    /// Forwards the messages whose batch is due.
-    pub fn advance(&mut self, mut behaviours: Behaviours<'_>, now: Instant) {
-        for pending in self.forward_queue.due(now) {
-            forward(&pending, &mut behaviours);
+    /// Sends and forwards the messages that are due. Returns whether there were any.
+    pub fn advance(&mut self, mut behaviours: Behaviours<'_>, now: Instant, now_ms: u64) -> bool {
+        let is_due = self.wakes_at(now).is_some_and(|at| at <= now);
+        if is_due {
+            self.select_direct_peers(&mut behaviours, now);
         }
+
+        self.send_due(&mut behaviours, now, now_ms);
+        for queue in &mut self.forward_queues {
+            let behaviour = behaviours.of(queue.channel);
+            for PendingForward { id, from, size } in iter::from_fn(|| queue.due(now)).flatten() {
+                // gossipsub sends an accepted message to the peers that have not sent it.
+                behaviour.with_recipients(self.direct.recipients(size), |inner| {
+                    inner.report_message_validation_result(&id, &from, MessageAcceptance::Accept)
+                });
+            }
+        }
+        is_due
     }
 
     /// When to call [`Self::advance`] next, if a message waits.
-    pub fn wakes_at(&self) -> Option<Instant> {
-        self.forward_queue.wakes_at()
+    pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
+        let batches = self.forward_queues.iter().filter_map(ForwardQueue::wakes_at);
+        batches.chain(self.outbox.wakes_at(now)).min()
     }
 
-    fn refused(&mut self, topic: Option<Topic>, reason: Reason, from: &PeerId) {
+    fn refused(&mut self, topic: Option<Topic>, reason: Reason, from: &PeerId, now: Instant) {
         self.metrics.refused(topic, reason);
+        if let Some(topic) = topic {
+            self.health.of_mut(topic).on_refused(reason, now);
+        }
         tracing::debug!(
             target: "nsn::gossip",
             ?topic, reason = reason.label(), peer = %from,
@@ -439,8 +426,10 @@ impl Gossip {
         }
     }
 
-    /// Does the periodic work: updates scores and metrics, and forgets old faults.
-    pub fn on_tick(&mut self, mut behaviours: Behaviours<'_>, now: Instant) {
+    /// Does the periodic work: updates scores and metrics, and forgets old faults. `is_member` says
+    /// whether this node serves the directory.
+    pub fn on_tick(&mut self, mut behaviours: Behaviours<'_>, is_member: bool, now: Instant) {
+        self.is_member = is_member;
         self.faults.remove_forgiven(now);
         self.bad_sources.remove_forgiven(now);
         let ledger = &self.metrics.ledger;
@@ -449,16 +438,19 @@ impl Gossip {
         for topic in Topic::ALL {
             let metrics = self.metrics.topics.of(topic);
             let behaviour = behaviours.of(topic.channel()).inner();
-            metrics.mesh_size.set(gauge(behaviour.mesh_peers(&topic.hash()).count()));
+            let mesh = behaviour.mesh_peers(&topic.hash()).count();
+            metrics.mesh_size.set(gauge(mesh));
             metrics.backlog.set(gauge(self.topics.0.of(topic).len()));
+
+            let subscribers = *self.subscribers.of(topic);
+            if self.health.of_mut(topic).on_tick(mesh == 0 && subscribers > 0, now) {
+                tracing::warn!(
+                    target: "nsn::gossip",
+                    %topic, subscribers,
+                    "no gossip mesh with any subscriber, so messages may be lost: run `nsn-node doctor`"
+                );
+            }
         }
         self.apply_scores(behaviours, now);
     }
-}
-
-/// Accepts the message in gossipsub, which sends it to the mesh peers that have not sent it.
-fn forward(pending: &PendingForward, behaviours: &mut Behaviours<'_>) {
-    let behaviour = behaviours.of(pending.channel).inner_mut();
-    let accept = MessageAcceptance::Accept;
-    behaviour.report_message_validation_result(&pending.id, &pending.from, accept);
 }

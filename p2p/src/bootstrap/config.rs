@@ -23,7 +23,8 @@ pub struct Config {
     /// dialled together. `address_policy` does not apply to them. At most 64. Default: none.
     #[schemars(with = "Vec<String>")]
     pub bootnodes: Vec<Multiaddr>,
-    /// Number of connected peers below which bootnodes are dialled. Default: 4.
+    /// Number of connected peers below which bootnodes are dialled; 0 also disables the probes of
+    /// `ask_every`. Default: 4.
     pub min_peers: usize,
     /// Wait after dialling a bootnode; it doubles with each failed dial. Default: 1 s.
     #[serde(with = "humantime_serde")]
@@ -35,14 +36,15 @@ pub struct Config {
     #[schemars(with = "String")]
     pub retry_max: Duration,
     /// Maximum simultaneous dials to peers of the peer book, while fewer than `min_peers` are
-    /// connected; 0 disables them, at most 256. Default: 8.
+    /// connected; 0 disables them and the probes of `ask_every`, at most 256. Default: 8.
     pub book_dials: usize,
     /// Minimum time between two dials to the same peer of the peer book. Default: 60 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub book_retry: Duration,
-    /// Interval of directory lookups for more peers, while fewer than `min_peers` are connected.
-    /// Default: 10 s.
+    /// Interval of directory lookups for more peers, while fewer than `min_peers` are connected. With
+    /// any number of peers, the node also probes up to ten missing ones in this time, so that a split
+    /// network joins again. Default: 10 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub ask_every: Duration,

@@ -2,9 +2,10 @@
 //!
 //! Once the routing table has an entry, the directory fills it (`routing` in `nsn-kad`). This module
 //! establishes the first connections, and continues to dial and search while few peers are
-//! connected.
+//! connected. With any number of peers, `probes` join the parts of a split network.
 
 mod config;
+mod probes;
 
 use crate::{Multiaddr, PeerId};
 pub use config::Config;
@@ -14,6 +15,7 @@ use libp2p::swarm::{
     dial_opts::{DialOpts, PeerCondition},
 };
 use nsn_base::backoff::backoff;
+pub(crate) use probes::{ProbeTarget, Probes};
 use std::{
     collections::HashMap,
     time::{Duration, Instant},
@@ -35,6 +37,8 @@ struct Node {
     configured: usize,
     next: Instant,
     tries: u32,
+    /// Since when it is known without having been connected; `None` once it was.
+    unreached_since: Option<Instant>,
 }
 
 /// Decides which bootnodes and how many peers of the peer book to dial.
@@ -58,6 +62,7 @@ impl Bootstrap {
             addrs,
             next: now,
             tries: 0,
+            unreached_since: Some(now),
         };
         Self {
             local,
@@ -94,7 +99,14 @@ impl Bootstrap {
         {
             self.nodes.remove(oldest);
         }
-        self.nodes.push(Node { peer, addrs: added.collect(), configured: 0, next: now, tries: 0 });
+        self.nodes.push(Node {
+            peer,
+            addrs: added.collect(),
+            configured: 0,
+            next: now,
+            tries: 0,
+            unreached_since: Some(now),
+        });
     }
 
     /// Returns the bootnodes to dial now. None are due while enough peers are connected; otherwise
@@ -123,6 +135,31 @@ impl Bootstrap {
                 (node.peer, node.addrs.clone())
             })
             .collect()
+    }
+
+    /// The bootnodes that were never connected, and that [`Self::due`] no longer returns. They may
+    /// lead to peers that this node knows nothing of.
+    pub(crate) fn probe_targets(
+        &self,
+        connected: usize,
+        now: Instant,
+    ) -> impl Iterator<Item = ProbeTarget> {
+        self.nodes.iter().filter(move |_| connected >= self.config.min_peers).filter_map(
+            move |node| {
+                let absence = now - node.unreached_since?;
+                Some(ProbeTarget { peer: node.peer, distance: None, absence })
+            },
+        )
+    }
+
+    /// Whether a peer is a bootnode that was never connected.
+    pub(crate) fn is_unreached(&self, peer: &PeerId) -> bool {
+        self.nodes.iter().any(|node| node.peer == *peer && node.unreached_since.is_some())
+    }
+
+    /// The addresses of a peer as a bootnode.
+    pub(crate) fn addresses_of(&self, peer: &PeerId) -> impl Iterator<Item = &Multiaddr> {
+        self.nodes.iter().filter(move |node| node.peer == *peer).flat_map(|node| &node.addrs)
     }
 
     /// Makes all bootnodes due, after a change of the uplink.
@@ -163,6 +200,7 @@ impl Bootstrap {
         self.dialling.retain(|_, dialled| dialled != peer);
         if let Some(node) = self.nodes.iter_mut().find(|node| node.peer == *peer) {
             (node.tries, node.next) = (0, now + self.config.retry_base);
+            node.unreached_since = None;
         }
     }
 

@@ -17,7 +17,7 @@ impl RunningOverlay {
         match input {
             Input::Gossip(command) => {
                 let behaviours = self.swarm.behaviour_mut().gossip();
-                self.gossip.on_command(command, behaviours, now, unix_ms());
+                self.gossip.on_command(command, behaviours, now);
             }
             Input::Dht(command) => {
                 self.dht.on_command(command, self.swarm.behaviour_mut().dht(), (now, unix_ms()));
@@ -49,7 +49,7 @@ impl RunningOverlay {
         let (peers, cx) = self.peers();
         let shard_addrs = peers.own_record(&cx).map(|(record, _)| record.shard_addrs);
         let dht = self.dht.status(&mut self.swarm.behaviour_mut().kad);
-        let topics = self.gossip.status(self.swarm.behaviour_mut().gossip());
+        let topics = self.gossip.status(self.swarm.behaviour_mut().gossip(), Instant::now());
         let admission = self.gate.status();
         Status {
             peer_id: self.peers.identity.peer_id().to_string(),
@@ -58,6 +58,7 @@ impl RunningOverlay {
             external_addrs: self.swarm.external_addresses().map(Multiaddr::to_string).collect(),
             shard_addrs: shard_addrs.iter().flatten().map(Multiaddr::to_string).collect(),
             connected_peers: self.peers.connected_count(),
+            lost_peers: self.peers.book.count_lost(unix_ms()),
             connections: admission.inbound + admission.outbound,
             connection_limit: self.peers.config.max_connections,
             admission,

@@ -1,7 +1,10 @@
 //! Starts dials, and handles those that fail.
 
 use super::RunningOverlay;
-use crate::{Multiaddr, PeerId, behaviour::Behaviour, duplicate_key};
+use crate::{
+    Multiaddr, PeerId, behaviour::Behaviour, bootstrap, clock::unix_ms,
+    dial_error::classify_dial_error, duplicate_key,
+};
 use libp2p::swarm::{
     ConnectionId, DialError,
     dial_opts::{DialOpts, PeerCondition},
@@ -43,6 +46,25 @@ impl RunningOverlay {
         }
     }
 
+    /// Dials a missing peer, if a probe is due.
+    pub(super) fn probe(&mut self, now: Instant) {
+        let is_trusted = |peer: &PeerId| self.gossip.is_trusted(peer, now);
+        let known = self.peers.book.probe_targets(self.gossip.span(), is_trusted, unix_ms());
+        let bootnodes = self.bootstrap.probe_targets(self.peers.connected_count(), now);
+        let targets = known.chain(bootnodes).filter(|target| {
+            !self.peers.is_connected(&target.peer)
+                && !self.swarm.behaviour().gate.backoff.is_dialling(&target.peer)
+        });
+        let Some(peer) = self.probes.choose(targets, now) else { return };
+
+        let addrs = self.peers.book.addresses_of(&peer).chain(self.bootstrap.addresses_of(&peer));
+        let opts = bootstrap::dial(peer, addrs.cloned().collect());
+        // Neither the backoff nor the routing table counts the failure of an address probe.
+        self.gate.register_address_probe(opts.connection_id());
+        self.probes.dials.insert(opts.connection_id());
+        self.dial(opts);
+    }
+
     /// Dials peers whose addresses have changed, if requests wait for them.
     pub(super) fn dial_moved_peers(&mut self, now: Instant) {
         let Behaviour { kad_client: client, shards, gate, .. } = self.swarm.behaviour();
@@ -80,6 +102,11 @@ impl RunningOverlay {
         let now = Instant::now();
         let shown = peer.map(tracing::field::display);
         tracing::debug!(target: "nsn::overlay", peer = shown, %error, "dialling failed");
+        if self.probes.dials.remove(&id)
+            && let Some(peer) = peer.filter(|_| classify_dial_error(error).is_some())
+        {
+            self.on_peer_unreachable(&peer, now);
+        }
         if self.nat.on_dial_failed(id, now) || self.gate.is_address_probe(id) {
             // The failure concerns one address, not the peer.
             return;

@@ -41,6 +41,12 @@ impl RunningOverlay {
                 }
                 let over_turn = self.nat.on_established(peer_id, connection_id, &endpoint, now);
                 self.peers.on_established(peer_id, connection_id, &endpoint, over_turn);
+                self.probes.dials.remove(&connection_id);
+                let was_unreachable = self.peers.book.set_unreachable(&peer_id, false);
+                if was_unreachable || self.bootstrap.is_unreached(&peer_id) {
+                    // It may be the first peer of a part of the network that was cut off.
+                    self.dht.refresh_table_soon(now);
+                }
                 self.bootstrap.on_connected(&peer_id, now);
                 // Over the TURN server of another node, the peer was not reached at its own
                 // address.
@@ -211,6 +217,7 @@ impl RunningOverlay {
         let Some(identified) = self.peers.on_identified(peer, info, now, unix_ms()) else {
             return self.disconnect(peer, now);
         };
+        self.gossip.on_identified(peer, identified.role);
         let kad = &mut self.swarm.behaviour_mut().kad;
         match identified.server {
             Some(server) => self.dht.on_identified(peer, server, kad, now),
@@ -238,6 +245,7 @@ impl RunningOverlay {
     pub(super) fn on_peer_unreachable(&mut self, peer: &PeerId, now: Instant) {
         self.peers.on_peer_unreachable(peer, now);
         self.dht.on_peer_unreachable(peer, now);
+        self.peers.book.set_unreachable(peer, !self.swarm.is_connected(peer));
     }
 
     /// Closes all connections to a peer and removes it from the routing table and the peer book.

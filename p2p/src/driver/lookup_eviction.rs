@@ -39,13 +39,14 @@ impl RunningOverlay {
         self.swarm.behaviour_mut().kad_client.set_dial_capacity(capacity);
     }
 
-    /// Peers whose connections are in use by gossip meshes (up to about 80) or circuits (up to 16).
+    /// Peers whose connections are in use by gossip (up to about 150) or circuits (up to 16).
     fn peers_in_use(&self) -> HashSet<PeerId> {
         let behaviour = self.swarm.behaviour();
         let reservation_relays =
             self.swarm.listeners().filter_map(CircuitAddr::parse).map(|circuit| circuit.relay);
         behaviour
             .mesh_peers()
+            .chain(self.gossip.direct_peers())
             .copied()
             .chain(reservation_relays)
             .chain(behaviour.kad_client.relays())

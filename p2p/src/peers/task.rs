@@ -16,7 +16,7 @@ use crate::{
     connections::{ConnectionGate, OTHER_CHAIN, dial_breaker::DialBackoff},
     dht::IdentifiedPeer,
     dial_error::classify_dial_error,
-    gossip,
+    gossip::{self, ring::Role},
     identity::key_of,
     metrics_builder::gauge,
 };
@@ -51,6 +51,7 @@ pub(crate) struct Identified<'a> {
     pub(crate) server: Option<IdentifiedPeer<'a>>,
     /// Whether it no longer advertises an address that it advertised before.
     pub(crate) has_moved: bool,
+    pub(crate) role: Role,
 }
 
 pub(crate) struct Peers {
@@ -257,7 +258,12 @@ impl Peers {
             self.book.record_connection(peer, peer_info, now_ms);
             IdentifiedPeer { ip, reached: dialled.is_some(), advertised }
         });
-        Some(Identified { server, has_moved: change.moved })
+        let role = match server {
+            _ if !info.protocols.contains(&self.protocols.services()) => Role::Foreign,
+            Some(_) => Role::Member,
+            None => Role::Client,
+        };
+        Some(Identified { server, has_moved: change.moved, role })
     }
 
     pub(crate) fn on_ping(&mut self, peer: &PeerId, rtt: Duration) {

@@ -24,6 +24,8 @@ pub struct Status {
     pub shard_addrs: Vec<String>,
     /// Number of connected peers.
     pub connected_peers: usize,
+    /// Peers that were connected within the last hour, and are unreachable now.
+    pub lost_peers: usize,
     /// Number of connections.
     pub connections: usize,
     /// Maximum number of connections.

@@ -118,9 +118,11 @@ documented! {
 
         /// Signs `payload` with this node's overlay key and sends it to the subscribers of `topic`
         /// (a short name such as `tasks`, or the name on the wire). `payload` is `0x` and
-        /// hexadecimal digits, at most 1 MiB, or 16 MiB on `video`; beyond about 7 MiB, raise
-        /// `--rpc-max-request-size` to 34. Returns null when the message is queued for the peers,
-        /// which does not guarantee delivery. Unsafe, since it signs messages as this node.
+        /// hexadecimal digits, at most 1 MiB, or 16 MiB on `video` from a bound node; beyond about
+        /// 7 MiB, raise `--rpc-max-request-size` to 34. Returns null when the message is queued for a
+        /// peer, which does not guarantee delivery. Within the rate limit, a call can wait for up to
+        /// 32 s. Beyond it, the error is -33002, and its `data.retry_after_ms` has the time to wait.
+        /// Unsafe, since it signs messages as this node.
         #[method(name = "p2p_v1_publish", with_extensions)]
         async fn publish(&self, topic: String, payload: Payload) -> RpcResult<()>;
 

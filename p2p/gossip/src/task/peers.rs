@@ -1,6 +1,7 @@
-//! Gossip's view of connected peers: application scores, mesh admission, and score explanations.
+//! Gossip's view of connected peers: application scores, mesh admission, direct peers, and score
+//! explanations.
 
-use super::{Behaviours, Gossip, GossipPeer};
+use super::{Behaviours, Gossip, GossipPeer, publish::rights_of};
 use crate::{
     BehaviourScore, MeshRefusal, PeerId, PeerScore, RefusedCount, Topic, TopicStatus,
     address::{IpGroup, SourcePrefix},
@@ -8,6 +9,7 @@ use crate::{
     identity::key_of,
     mesh_admission::{self, MeshCandidate, MeshLimits, Topics},
     metrics_builder::gauge,
+    ring::{Candidate, DirectPeers, Position, Role, Span},
     score::{ApplicationScore, THRESHOLDS},
     validate::Reason,
 };
@@ -24,6 +26,7 @@ impl Gossip {
     ) {
         let Some(key) = key_of(peer) else { return };
         self.faults.record_fault(key, now);
+        self.has_new_candidates = true;
         if let Some(ip) = self.peers.get(peer).and_then(|state| state.ip) {
             self.bad_sources.record_fault(SourcePrefix::from_ip(ip), now);
         }
@@ -53,6 +56,8 @@ impl Gossip {
         let state = self.peers.entry(peer).or_insert_with(|| GossipPeer {
             since: now,
             ip,
+            position: Position::of(&peer),
+            role: None,
             subscribed: Topics::default(),
             not_admitted: None,
             applied_score: 0.0,
@@ -64,6 +69,52 @@ impl Gossip {
         // gossipsub forgets the application score on disconnect, and accepts one only once
         // connected.
         self.update_application_score(&peer, &mut behaviours, now);
+    }
+
+    /// Handles the identify information of a peer.
+    pub fn on_identified(&mut self, peer: &PeerId, role: Role) {
+        if let Some(state) = self.peers.get_mut(peer) {
+            self.has_new_candidates |= state.role.replace(role) != Some(role);
+        }
+    }
+
+    /// Selects the direct peers again if peers have changed, and keeps their connections open.
+    pub(super) fn select_direct_peers(&mut self, behaviours: &mut Behaviours<'_>, now: Instant) {
+        if !std::mem::take(&mut self.has_new_candidates) {
+            return;
+        }
+
+        let candidate = |(peer, state): (&PeerId, &GossipPeer)| {
+            let is_wanted = state.subscribed != Topics::default() && self.is_trusted(peer, now);
+            let role = state.role.filter(|_| is_wanted)?;
+            Some(Candidate { peer: *peer, position: state.position, role })
+        };
+        let candidates: Vec<Candidate> = self.oldest_first().filter_map(candidate).collect();
+        self.direct = DirectPeers::select(self.position, self.is_member, &candidates);
+        behaviours.control.keep_alive(self.direct.all());
+    }
+
+    /// Whether reputation and faults allow a peer to be in a mesh, or to be a direct peer.
+    pub fn is_trusted(&self, peer: &PeerId, now: Instant) -> bool {
+        let (standing, guilt) = self.standing_and_guilt(peer, now);
+        ApplicationScore::new(standing, guilt, None).total >= 0.0
+    }
+
+    /// The neighbours on the ring, and the leaves.
+    pub fn direct_peers(&self) -> &[PeerId] {
+        self.direct.all()
+    }
+
+    /// The part of the ring in which a peer would be a better neighbour than the present ones.
+    pub fn span(&self) -> Span {
+        self.direct.span
+    }
+
+    /// The peers in the order of their connection.
+    fn oldest_first(&self) -> impl Iterator<Item = (&PeerId, &GossipPeer)> {
+        let mut peers: Vec<_> = self.peers.iter().collect();
+        peers.sort_by_key(|(peer, state)| (state.since, *peer));
+        peers.into_iter()
     }
 
     /// Sets the peer's current application score in gossipsub.
@@ -109,12 +160,17 @@ impl Gossip {
     }
 
     fn count_subscriber(&mut self, topic: Topic, is_subscribed: bool) {
+        self.has_new_candidates = true;
         let count = self.subscribers.of_mut(topic);
         *count = if is_subscribed { *count + 1 } else { count.saturating_sub(1) };
     }
 
-    /// Updates mesh admission and the application scores of all peers.
+    /// Updates this node's rate limit, the direct peers, mesh admission and all application scores.
     pub fn apply_scores(&mut self, mut behaviours: Behaviours<'_>, now: Instant) {
+        self.outbox.set_rights(rights_of(&self.key, &*self.reputation), now);
+        self.has_new_candidates = true;
+        self.select_direct_peers(&mut behaviours, now);
+
         let refused = self.select_refused(&behaviours, now);
         for reason in MeshRefusal::ALL {
             let count = refused.values().filter(|refusal| **refusal == reason).count();
@@ -135,10 +191,8 @@ impl Gossip {
         now: Instant,
     ) -> BTreeMap<PeerId, MeshRefusal> {
         let meshes = behaviours.meshes();
-        let mut peers: Vec<_> = self.peers.iter().collect();
-        peers.sort_by_key(|(peer, state)| (state.since, **peer));
-        let candidates: Vec<MeshCandidate> = peers
-            .into_iter()
+        let candidates: Vec<MeshCandidate> = self
+            .oldest_first()
             .filter_map(|(peer, state)| {
                 let (standing, guilt) = self.standing_and_guilt(peer, now);
                 // A peer with a negative score is in no mesh and holds no slot.
@@ -175,16 +229,23 @@ impl Gossip {
         Topic::ALL.iter().map(|topic| *self.subscribers.of(*topic)).min().unwrap_or_default()
     }
 
-    /// Mesh and subscriber counts of each topic.
-    pub fn status(&self, mut behaviours: Behaviours<'_>) -> Vec<TopicStatus> {
-        Topic::ALL
-            .into_iter()
-            .map(|topic| TopicStatus {
+    /// The state of each topic.
+    pub fn status(&self, mut behaviours: Behaviours<'_>, now: Instant) -> Vec<TopicStatus> {
+        let status = |topic: Topic| {
+            let health = self.health.of(topic);
+            let direct = self.direct.all().iter().filter_map(|peer| self.peers.get(peer));
+            TopicStatus {
                 topic: topic.label(),
                 mesh: behaviours.of(topic.channel()).inner().mesh_peers(&topic.hash()).count(),
                 subscribers: *self.subscribers.of(topic),
-            })
-            .collect()
+                direct: direct.filter(|state| state.subscribed.contains(topic)).count(),
+                without_mesh_secs: health.without_mesh_since.map(|since| (now - since).as_secs()),
+                waiting: self.outbox.waiting(topic),
+                last_unpublished: health.last_unpublished.map(|incident| incident.view(now)),
+                last_dropped: health.last_dropped.map(|incident| incident.view(now)),
+            }
+        };
+        Topic::ALL.map(status).into()
     }
 
     pub(super) fn explain(

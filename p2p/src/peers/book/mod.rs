@@ -13,6 +13,8 @@ mod writer;
 use crate::{
     AddressPolicy, Multiaddr, PeerId,
     address::{IpGroup, strip_peer_id},
+    bootstrap::ProbeTarget,
+    gossip::ring::{Position, Span},
 };
 pub use config::Config;
 use libp2p::multiaddr::Protocol;
@@ -23,6 +25,7 @@ use serde::Serialize;
 use std::{
     collections::{HashMap, HashSet},
     net::IpAddr,
+    time::Duration,
 };
 pub(crate) use writer::BookWriter;
 
@@ -32,6 +35,9 @@ const FILE: &str = "peers.json";
 /// Change of a peer's last connection time that justifies writing the file: one hour, because
 /// entries expire after days.
 const MIN_SAVED_CHANGE_MS: u64 = 3_600_000;
+
+/// Time after its last connection for which an unreachable peer counts as lost.
+const LOST_FOR: Duration = Duration::from_secs(3600);
 
 /// An address of a peer, without its PeerId.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,9 +63,20 @@ struct BookEntry {
     failures: u32,
     /// Time of the last dial from the book since the process started.
     tried_ms: Option<u64>,
+    /// Whether a dial has failed since its last connection, or that has timed out. Not saved.
+    is_unreachable: bool,
+    position: Position,
 }
 
 impl BookEntry {
+    fn absence(&self, now_ms: u64) -> Duration {
+        Duration::from_millis(now_ms.saturating_sub(self.last_success_ms))
+    }
+
+    fn is_lost(&self, now_ms: u64) -> bool {
+        self.is_unreachable && self.absence(now_ms) < LOST_FOR
+    }
+
     /// Whether a dial to the peer has succeeded, with fewer than `max_failures` failures since.
     fn proven(&self, config: &Config) -> bool {
         self.failures < config.max_failures && self.addresses.iter().any(|a| a.worked_ms.is_some())
@@ -137,6 +154,8 @@ impl Book {
             successes,
             failures: 0,
             tried_ms: known.and_then(|entry| entry.tried_ms),
+            is_unreachable: false,
+            position: Position::of(peer),
         };
         self.entries.insert(*peer, entry);
         if self.entries.len() > self.config.peers
@@ -196,6 +215,36 @@ impl Book {
             entry.failures = entry.failures.saturating_add(1);
             self.changed = true;
         }
+    }
+
+    /// Sets whether a peer is unreachable, and returns whether it was.
+    pub(crate) fn set_unreachable(&mut self, peer: &PeerId, is_unreachable: bool) -> bool {
+        let entry = self.entries.get_mut(peer);
+        entry.is_some_and(|entry| std::mem::replace(&mut entry.is_unreachable, is_unreachable))
+    }
+
+    /// Number of unreachable peers that were connected lately.
+    pub(crate) fn count_lost(&self, now_ms: u64) -> usize {
+        self.entries.values().filter(|entry| entry.is_lost(now_ms)).count()
+    }
+
+    /// The lost peers, and the trusted ones within `span`.
+    pub(crate) fn probe_targets(
+        &self,
+        span: Span,
+        is_trusted: impl Fn(&PeerId) -> bool,
+        now_ms: u64,
+    ) -> impl Iterator<Item = ProbeTarget> {
+        self.entries.iter().filter_map(move |(peer, entry)| {
+            let distance = span.distance(entry.position).filter(|_| is_trusted(peer));
+            let is_wanted = distance.is_some() || entry.is_lost(now_ms);
+            is_wanted.then(|| ProbeTarget { peer: *peer, distance, absence: entry.absence(now_ms) })
+        })
+    }
+
+    /// The addresses of a peer, best first.
+    pub(crate) fn addresses_of(&self, peer: &PeerId) -> impl Iterator<Item = &Multiaddr> {
+        self.entries.get(peer).into_iter().flat_map(|entry| &entry.addresses).map(|it| &it.addr)
     }
 
     /// Removes a peer.

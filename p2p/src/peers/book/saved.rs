@@ -5,6 +5,7 @@ use super::{Book, BookEntry, Config, KnownAddress};
 use crate::{
     AddressPolicy, Multiaddr, PeerId,
     address::{MAX_ADDRESS_BYTES, strip_peer_id},
+    gossip::ring::Position,
     identity::key_of,
 };
 use libp2p::multiaddr::Protocol;
@@ -148,6 +149,8 @@ fn entry(
         failures: saved.failures,
         ip: saved.ip,
         tried_ms: None,
+        is_unreachable: false,
+        position: Position::of(&peer),
     };
     Ok((peer, entry))
 }

@@ -126,7 +126,7 @@ async fn net(quick: bool) -> Outcomes {
         false => Some(over_tcp(count, Duration::from_secs(seconds)).await?),
     };
     let started = Instant::now();
-    let net = Net::start(count, IN_PROCESS, false).await?;
+    let net = Net::start(count, IN_PROCESS, true).await?;
     let formed_after = started.elapsed();
     let idle = net.wait_until_settled().await?;
     let settled_after = started.elapsed();
@@ -218,7 +218,7 @@ async fn net(quick: bool) -> Outcomes {
 
 /// The same network over TCP sockets, with both ends on the same two cores.
 async fn over_tcp(count: u8, time: Duration) -> Result<RateResult, Failure> {
-    let net = Net::start(count, TCP, false).await?;
+    let net = Net::start(count, TCP, true).await?;
     net.wait_until_settled().await?;
     net.carry(RATE, time).await?;
     net.wait_until_settled().await?;

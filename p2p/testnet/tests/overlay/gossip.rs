@@ -1,6 +1,6 @@
 //! Gossip between honest nodes.
 
-use crate::nodes::poll_until;
+use crate::nodes::{poll_until, refill_quickly};
 use nsn_p2p::{
     Standing,
     gossip::{ContentAnnouncement, PublishError, Topic},
@@ -62,7 +62,7 @@ async fn unread_messages_are_counted_as_backlog() {
 
 #[tokio::test]
 async fn announcement_and_large_chunk_pass_on_video() {
-    let net = Testnet::start(3, |_| {}).await.unwrap();
+    let net = Testnet::start(3, refill_quickly).await.unwrap();
     // An unbound author would exceed its rate limit.
     net.reputation.set(net.nodes[1].identity.key(), Some(Standing::NEUTRAL));
     let mut subscription = net.nodes[2].overlay.gossip.subscribe(Topic::Video).unwrap();
@@ -83,7 +83,7 @@ async fn announcement_and_large_chunk_pass_on_video() {
 
 #[tokio::test]
 async fn invalid_publications_are_rejected_locally() {
-    let net = Testnet::start(2, |_| {}).await.unwrap();
+    let net = Testnet::start(2, refill_quickly).await.unwrap();
     let gossip = &net.nodes[0].overlay.gossip;
     assert_eq!(
         gossip.publish(Topic::Bft, vec![1]).await,
@@ -105,6 +105,15 @@ async fn invalid_publications_are_rejected_locally() {
         1 << 20,
         "a message of maximum size passes"
     );
+
+    let too_large = PublishError::NotBound { size, limit: 1 << 20 };
+    assert_eq!(gossip.publish(Topic::Video, vec![0; size]).await, Err(too_large));
+    let unpublished = "nsn_p2p_gossipsub_messages_unpublished_total{reason=\"not_bound\"}";
+    assert_eq!(net.nodes[0].metric(unpublished), 1.0);
+
+    net.reputation
+        .set(net.nodes[0].identity.key(), Some(Standing { seeder: 0, ..Standing::NEUTRAL }));
+    assert_eq!(gossip.publish(Topic::Tasks, []).await, Err(PublishError::Graylisted));
     net.stop().await.unwrap();
 }
 

@@ -17,6 +17,7 @@ mod book;
 mod circuits;
 mod closing;
 mod cost;
+mod delivery;
 mod dht;
 mod dialling;
 mod duplicate_key;

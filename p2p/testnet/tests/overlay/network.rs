@@ -1,13 +1,13 @@
 //! Nodes on real sockets.
 
-use crate::nodes::{QUIC, TCP, start_at, stop_all};
+use crate::nodes::{QUIC, TCP, refill_quickly, start_at, stop_all};
 use nsn_base::host::free_port;
 use nsn_p2p::{Multiaddr, RunError, gossip::Topic};
 use nsn_testnet::Node;
 use std::{collections::HashSet, net::TcpListener};
 
 fn start(n: u8, listen: &[&str], bootnodes: Vec<Multiaddr>) -> Node {
-    start_at(n, listen, bootnodes, |_| {})
+    start_at(n, listen, bootnodes, refill_quickly)
 }
 
 async fn connect_and_talk(listen: &[&str]) {

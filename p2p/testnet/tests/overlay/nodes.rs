@@ -47,6 +47,14 @@ pub(crate) fn start_at(
     })
 }
 
+/// Keeps the bursts of authors, but lets a new node have them after two seconds.
+pub(crate) fn refill_quickly(config: &mut Config) {
+    const SPEED: u32 = 8;
+    config.gossip.unbound_saved /= SPEED;
+    config.gossip.unbound_messages *= SPEED;
+    config.gossip.unbound_bytes *= SPEED;
+}
+
 /// Stops the nodes one after the other. Each must end without an error.
 pub(crate) async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
     for node in nodes {

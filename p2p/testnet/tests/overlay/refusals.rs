@@ -262,7 +262,13 @@ async fn oversized_frame_closes_its_stream_and_five_disable_gossip() {
 #[tokio::test]
 async fn flooder_is_graylisted_quickly_and_after_reconnecting() {
     let heartbeat = Duration::from_secs(1);
-    let net = Testnet::start(5, |c| c.gossip.heartbeat = heartbeat).await.unwrap();
+    let net = Testnet::start(5, |config| {
+        config.gossip.heartbeat = heartbeat;
+        // The honest messages must not wait for the rate limit of a new node.
+        config.gossip.unbound_messages = 1000;
+    })
+    .await
+    .unwrap();
     let best = Standing { total: 1000, director: 1000, validator: 1000, seeder: 1000 };
     for node in &net.nodes {
         net.reputation.set(node.identity.key(), Some(Standing::NEUTRAL));

@@ -131,7 +131,12 @@ pub(super) async fn publish(
     gossip.publish(topic, payload).await.map_err(|error| match error {
         PublishError::TooLarge { .. }
         | PublishError::InvalidPayload(_)
+        | PublishError::NotBound { .. }
         | PublishError::NotValidator(_) => bad_argument(error),
+        PublishError::RateLimited { retry_after_ms, .. } => {
+            let data = serde_json::json!({ "retry_after_ms": retry_after_ms });
+            ErrorObject::owned(code::FAILED, error.to_string(), Some(data))
+        }
         PublishError::Closed(_) => {
             ErrorObject::owned(code::SERVICE_DOWN, error.to_string(), None::<()>)
         }

@@ -1,0 +1,257 @@
+//! Paces this node's own messages, so that its peers accept them. The caller passes the time.
+//!
+//! Each topic has two copies of the rate limit that peers apply to an author. The first admits
+//! calls: what exceeds it is refused at once. The second delays admitted messages, since it assumes
+//! the worst of what this node cannot see:
+//!
+//! - A message may arrive late, and thus closer to the next ones.
+//! - The previous process may have used up the limit.
+//! - Peers may see a new binding later, and the end of a binding sooner.
+
+#[cfg(test)]
+mod tests;
+
+use crate::{
+    Config, PublishError, Topic,
+    author_rates::{Bucket, Rates},
+    topic::ByTopic,
+};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+/// Time by which a message may be late without harm. It is at most a quarter of the burst.
+const JITTER: Duration = Duration::from_secs(4);
+
+/// Heartbeats within which peers see what this node has seen on the chain. They take at most half of
+/// the burst.
+const CHAIN_LAG: u32 = 8;
+
+/// Speed of a burst, as a multiple of the rate of a bound author. A faster one would overflow the
+/// send queues.
+const PEAK_FACTOR: u32 = 4;
+
+/// What the chain allows this node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Rights {
+    pub(crate) is_bound: bool,
+    pub(crate) is_validator: bool,
+}
+
+/// What happens to a message beyond the rate limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Excess {
+    /// Its caller gets the time to wait.
+    Refuse,
+    /// It waits for its turn.
+    Wait,
+}
+
+/// An admitted message.
+struct Entry<T> {
+    message: T,
+    /// Length of its payload.
+    bytes: u32,
+    deadline: Instant,
+}
+
+/// The state of one topic.
+struct Lane<T> {
+    admitted: Bucket,
+    sent: Bucket,
+    /// Time before which the next message would exceed the speed of a burst.
+    pause_until: Instant,
+    /// How far `pause_until` may lie in the past. It lets half a send queue leave at once.
+    slack: Duration,
+    /// At most three bursts: one, and what is admitted until its deadline.
+    waiting: VecDeque<Entry<T>>,
+}
+
+/// A message that leaves the outbox.
+pub(crate) struct Departure<T> {
+    pub(crate) message: T,
+    /// Whether it is to be sent now, or why it cannot be sent.
+    pub(crate) verdict: Result<(), PublishError>,
+}
+
+/// The messages that wait for their turn, in the order of their calls on each topic.
+pub(crate) struct Outbox<T> {
+    rates: Rates,
+    jitter: Duration,
+    chain_lag: Duration,
+    max_wait: Duration,
+    lanes: ByTopic<Lane<T>>,
+    /// The common limit of all unbound authors, as far as this node sees their messages.
+    common: Bucket,
+    /// Times from which peers know this node as bound, and as a validator; `None` if it is not.
+    bound_from: Option<Instant>,
+    validator_from: Option<Instant>,
+    /// Whether messages leave at the rate of a bound author.
+    has_bound_rate: bool,
+}
+
+impl<T> Outbox<T> {
+    pub(crate) fn new(config: &Config, rights: Rights, now: Instant) -> Self {
+        let rates = Rates::new(config);
+        let lane = |topic: Topic| {
+            let together = u32::try_from(config.queue_on(topic.channel()) / 2).unwrap_or(u32::MAX);
+            let gap = rates.bound.time_for(0) / PEAK_FACTOR;
+            Lane {
+                admitted: Bucket::default(),
+                sent: Bucket::empty(rates.of(rights.is_bound), now),
+                pause_until: now,
+                slack: gap.saturating_mul(together.saturating_sub(1)),
+                waiting: VecDeque::new(),
+            }
+        };
+
+        Self {
+            rates,
+            jitter: JITTER.min(config.unbound_saved / 4),
+            chain_lag: (config.heartbeat * CHAIN_LAG).min(config.unbound_saved / 2),
+            max_wait: config.unbound_saved.saturating_mul(2),
+            lanes: ByTopic::new(lane),
+            common: Bucket::empty(rates.common, now),
+            bound_from: rights.is_bound.then_some(now),
+            validator_from: rights.is_validator.then_some(now),
+            has_bound_rate: rights.is_bound,
+        }
+    }
+
+    /// Sets what the chain says now.
+    pub(crate) fn set_rights(&mut self, rights: Rights, now: Instant) {
+        let known_at = now + self.chain_lag;
+        self.bound_from = rights.is_bound.then(|| self.bound_from.unwrap_or(known_at));
+        self.validator_from = rights.is_validator.then(|| self.validator_from.unwrap_or(known_at));
+        self.select_rate(now);
+    }
+
+    /// Changes the rate when peers have. They did so at unknown times, so no burst is left.
+    fn select_rate(&mut self, now: Instant) {
+        let has_bound_rate = self.bound_from.is_some_and(|from| from <= now);
+        if has_bound_rate == self.has_bound_rate {
+            return;
+        }
+
+        self.has_bound_rate = has_bound_rate;
+        for topic in Topic::ALL {
+            self.lanes.of_mut(topic).sent.drain(self.rates.of(has_bound_rate), now);
+        }
+    }
+
+    /// Counts an accepted message of another unbound author.
+    pub(crate) fn on_unbound_message(&mut self, size: usize, now: Instant) {
+        self.common.take(self.rates.common, tokens(size), now);
+    }
+
+    /// Checks that peers can accept a payload of this length from this node at all.
+    pub(crate) fn check_size(&self, topic: Topic, size: usize) -> Result<(), PublishError> {
+        if self.rates.allows(self.bound_from.is_some(), tokens(size)) {
+            return Ok(());
+        }
+
+        Err(match self.rates.allows(true, tokens(size)) {
+            true => PublishError::NotBound { size, limit: self.rates.unbound.max_bytes() },
+            false => PublishError::TooLarge { topic, size, limit: self.rates.bound.max_bytes() },
+        })
+    }
+
+    /// Counts a call towards the rate limit, or refuses it.
+    pub(crate) fn admit(
+        &mut self,
+        topic: Topic,
+        size: usize,
+        excess: Excess,
+        now: Instant,
+    ) -> Result<(), PublishError> {
+        let rate = self.rates.of(self.bound_from.is_some());
+        let ready_at = self.lanes.of(topic).admitted.ready_at(rate, tokens(size), now);
+        let tolerance = if excess == Excess::Wait { self.max_wait } else { Duration::ZERO };
+        if ready_at > now + tolerance {
+            return Err(self.rate_limited(topic, ready_at - now));
+        }
+
+        self.lanes.of_mut(topic).admitted.take(rate, tokens(size), now);
+        Ok(())
+    }
+
+    /// Adds a message that was admitted with a payload of `size` bytes.
+    pub(crate) fn push(&mut self, topic: Topic, size: usize, message: T, now: Instant) {
+        let entry = Entry { message, bytes: tokens(size), deadline: now + self.max_wait };
+        self.lanes.of_mut(topic).waiting.push_back(entry);
+    }
+
+    /// Takes the next message of a topic, if it is due or cannot be sent by its deadline.
+    pub(crate) fn pop(&mut self, topic: Topic, now: Instant) -> Option<Departure<T>> {
+        self.select_rate(now);
+        let &Entry { bytes, deadline, .. } = self.lanes.of(topic).waiting.front()?;
+        let ready_at = self.ready_at(topic, bytes, now);
+
+        let mut verdict = self.check_size(topic, bytes as usize);
+        if verdict.is_ok() && ready_at > now {
+            if ready_at <= deadline {
+                return None;
+            }
+            verdict = Err(self.rate_limited(topic, ready_at - now));
+        }
+
+        if verdict.is_ok() {
+            self.charge(topic, bytes, now);
+        }
+        let Entry { message, .. } = self.lanes.of_mut(topic).waiting.pop_front()?;
+        Some(Departure { message, verdict })
+    }
+
+    /// Time at which a message may be sent, or at which the rate changes before that.
+    fn ready_at(&self, topic: Topic, bytes: u32, now: Instant) -> Instant {
+        let lane = self.lanes.of(topic);
+        let mut ready_at = lane.sent.ready_at(self.rates.of(self.has_bound_rate), bytes, now);
+        if !self.has_bound_rate {
+            ready_at = ready_at.max(self.common.ready_at(self.rates.common, bytes, now));
+            if let Some(bound_from) = self.bound_from {
+                let fits = self.rates.allows(false, bytes);
+                ready_at = if fits { ready_at.min(bound_from) } else { bound_from };
+            }
+        }
+
+        let allowed_from = self.validator_from.filter(|_| topic == Topic::Bft);
+        ready_at.max(lane.pause_until).max(allowed_from.unwrap_or(now))
+    }
+
+    fn charge(&mut self, topic: Topic, bytes: u32, now: Instant) {
+        let latest_arrival = now + self.jitter;
+        let lane = self.lanes.of_mut(topic);
+        lane.sent.take(self.rates.of(self.has_bound_rate), bytes, latest_arrival);
+        if !self.has_bound_rate {
+            self.common.take(self.rates.common, bytes, latest_arrival);
+        }
+
+        let pause = self.rates.bound.time_for(bytes) / PEAK_FACTOR;
+        lane.pause_until = lane.pause_until.max(now.checked_sub(lane.slack).unwrap_or(now)) + pause;
+    }
+
+    fn rate_limited(&self, topic: Topic, wait: Duration) -> PublishError {
+        let retry_after_ms = u64::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        PublishError::RateLimited { topic, retry_after_ms, is_bound: self.bound_from.is_some() }
+    }
+
+    /// When to call [`Self::pop`] next, if a message waits.
+    pub(crate) fn wakes_at(&self, now: Instant) -> Option<Instant> {
+        let ready_at = |topic| {
+            let first = self.lanes.of(topic).waiting.front()?;
+            Some(self.ready_at(topic, first.bytes, now))
+        };
+        Topic::ALL.into_iter().filter_map(ready_at).min()
+    }
+
+    /// Number of messages that wait on a topic.
+    pub(crate) fn waiting(&self, topic: Topic) -> usize {
+        self.lanes.of(topic).waiting.len()
+    }
+}
+
+/// The length of a payload as tokens of a bucket.
+fn tokens(size: usize) -> u32 {
+    u32::try_from(size).unwrap_or(u32::MAX)
+}

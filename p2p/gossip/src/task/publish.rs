@@ -1,0 +1,113 @@
+//! This node's own messages: checks each call, and signs and sends what the outbox releases.
+
+use super::{Behaviours, Gossip};
+use crate::{
+    Envelope, OverlayKey, Publication, PublishError, Reputation, Topic,
+    health::Incident,
+    outbox::{Departure, Rights},
+    validate::millis,
+};
+use libp2p::gossipsub;
+use std::time::Instant;
+
+/// What the chain allows a key.
+pub(super) fn rights_of(key: &OverlayKey, reputation: &dyn Reputation) -> Rights {
+    Rights {
+        is_bound: reputation.standing(key).is_some(),
+        is_validator: reputation.is_validator(key),
+    }
+}
+
+impl Gossip {
+    /// Puts a message into the outbox, or refuses it.
+    pub(super) fn publish(&mut self, message: Publication, now: Instant) {
+        match self.admit(&message, now) {
+            Ok(()) => self.outbox.push(message.topic, message.payload.len(), message, now),
+            Err(error) => self.answer(message, Err(error), now),
+        }
+    }
+
+    fn admit(&mut self, message: &Publication, now: Instant) -> Result<(), PublishError> {
+        let topic = message.topic;
+        let size = message.payload.len();
+        let limit = self.config.max_payload(topic);
+        if size > limit {
+            return Err(PublishError::TooLarge { topic, size, limit });
+        }
+        if !topic.accepts_payload(&message.payload) {
+            return Err(PublishError::InvalidPayload(topic));
+        }
+
+        self.check_author(topic)?;
+        if *self.subscribers.of(topic) == 0 {
+            return Err(PublishError::NoPeers(topic));
+        }
+
+        self.outbox.set_rights(rights_of(&self.key, &*self.reputation), now);
+        self.outbox.check_size(topic, size)?;
+        self.outbox.admit(topic, size, message.excess, now)
+    }
+
+    /// Checks that peers accept this node as an author on a topic.
+    fn check_author(&self, topic: Topic) -> Result<(), PublishError> {
+        if topic == Topic::Bft && !self.reputation.is_validator(&self.key) {
+            return Err(PublishError::NotValidator(topic));
+        }
+        if self.reputation.standing(&self.key).is_some_and(|standing| standing.graylisted()) {
+            return Err(PublishError::Graylisted);
+        }
+        Ok(())
+    }
+
+    /// Sends the messages whose turn has come, and answers their callers.
+    pub(super) fn send_due(&mut self, behaviours: &mut Behaviours<'_>, now: Instant, now_ms: u64) {
+        for topic in Topic::ALL {
+            while let Some(Departure { mut message, verdict }) = self.outbox.pop(topic, now) {
+                let payload = std::mem::take(&mut message.payload);
+                let result = verdict.and_then(|()| self.send(topic, payload, behaviours, now_ms));
+                self.answer(message, result, now);
+            }
+        }
+    }
+
+    fn send(
+        &mut self,
+        topic: Topic,
+        payload: Vec<u8>,
+        behaviours: &mut Behaviours<'_>,
+        now_ms: u64,
+    ) -> Result<(), PublishError> {
+        // The chain may have changed while the message has waited.
+        self.check_author(topic)?;
+
+        self.sent_at_once = if now_ms == self.last_sent_ms { self.sent_at_once + 1 } else { 0 };
+        self.last_sent_ms = now_ms;
+        // Equal payloads within one millisecond would have one id, so their lifetimes differ.
+        let ttl_ms = millis(self.config.ttl).saturating_add(self.sent_at_once);
+
+        let direct = self.direct.recipients(payload.len());
+        let bytes = Envelope::new(payload, now_ms, ttl_ms)
+            .sign(&self.chain, topic.name(), self.identity.keypair())
+            .map_err(|error| PublishError::Failed(error.to_string()))?;
+        let len = bytes.len();
+
+        let behaviour = behaviours.of(topic.channel());
+        let sent = behaviour.with_recipients(direct, |inner| inner.publish(topic.hash(), bytes));
+        sent.map_err(|error| match error {
+            gossipsub::PublishError::NoPeersSubscribedToTopic => PublishError::NoPeers(topic),
+            gossipsub::PublishError::AllQueuesFull(peers) => PublishError::QueuesFull(peers),
+            other => PublishError::Failed(other.to_string()),
+        })?;
+        self.count_sent(topic, len);
+        Ok(())
+    }
+
+    fn answer(&mut self, message: Publication, result: Result<(), PublishError>, now: Instant) {
+        if let Some(reason) = result.as_ref().err().and_then(PublishError::limit_label) {
+            self.metrics.unpublished.with_label_values(&[reason]).inc();
+            self.health.of_mut(message.topic).last_unpublished = Some(Incident { reason, at: now });
+        }
+        // Sending fails if the caller no longer waits, which is no error.
+        let _ = message.answer.send(result);
+    }
+}
