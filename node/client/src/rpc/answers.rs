@@ -40,6 +40,28 @@ pub(crate) struct Overlay {
     pub(crate) admission: Admission,
     pub(crate) refused: BTreeMap<String, u64>,
     pub(crate) directory: Option<Directory>,
+    pub(crate) lost_peers: u64,
+    pub(crate) topics: Vec<GossipTopic>,
+}
+
+/// State of a gossip topic.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct GossipTopic {
+    pub(crate) topic: String,
+    pub(crate) mesh: u64,
+    pub(crate) subscribers: u64,
+    pub(crate) without_mesh_secs: Option<u64>,
+    pub(crate) last_unpublished: Option<GossipFailure>,
+    pub(crate) last_dropped: Option<GossipFailure>,
+}
+
+/// A gossip message that has failed.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct GossipFailure {
+    pub(crate) reason: String,
+    pub(crate) secs_ago: u64,
 }
 
 /// State of the connection gate.

@@ -3,6 +3,7 @@
 mod chain;
 mod families;
 mod films;
+mod gossip;
 mod limits;
 pub(super) mod local;
 mod network;

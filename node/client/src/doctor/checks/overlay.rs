@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{NodeView, unavailable};
+use super::{NodeView, gossip, unavailable};
 use crate::{
     doctor::{
         query::RpcAnswer,
@@ -33,6 +33,7 @@ pub(super) fn findings(node: &NodeView<'_>, breakers: &RpcAnswer<Vec<Breaker>>) 
         other => unavailable("breakers", other),
     });
     findings.extend(node.overlay.directory.as_ref().map(|known| directory(node, known)));
+    findings.extend(gossip::findings(node.overlay));
     findings
 }
 

@@ -1,5 +1,6 @@
 //! Tests of each finding, and a property test with arbitrary answers.
 
+mod gossip;
 mod limits;
 mod nat;
 mod turn;
@@ -31,6 +32,7 @@ fn healthy() -> Value {
             "shard_addrs": ["/ip4/8.8.8.8/udp/9003/quic-v1"],
             "admission": { "inbound": 4, "inbound_limit": 204, "outbound": 7 },
             "refused": {},
+            "lost_peers": 0, "topics": [{ "topic": "tasks", "mesh": 5, "subscribers": 10 }],
             "directory": {
                 "mode": "server", "routing_table": 9, "provided": 5, "unannounced": 0, "records": 40,
                 "sweep": { "lag_seconds": 0, "network_size": 50 },
@@ -143,7 +145,7 @@ fn healthy_node_has_no_problems() {
     let findings = check_node(&parse_answers(&healthy()));
     let bad: Vec<&Finding> = findings.iter().filter(|f| f.verdict != Verdict::Ok).collect();
     assert!(bad.is_empty(), "{bad:#?}");
-    assert_eq!(findings.len(), 20);
+    assert_eq!(findings.len(), 21);
     assert!(findings.iter().all(|finding| finding.advice.is_none()));
     let report = Report::new(NodeInfo { answered: true, ..NodeInfo::default() }, findings);
     assert_eq!((report.code(), report.summary.as_str()), (0, "no problems found"));
