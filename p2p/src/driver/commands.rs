@@ -15,9 +15,10 @@ impl RunningOverlay {
     pub(super) fn on_input(&mut self, input: Input) {
         let now = Instant::now();
         match input {
-            Input::Gossip(command) => {
-                let behaviours = self.swarm.behaviour_mut().gossip();
-                self.gossip.on_command(command, behaviours, now);
+            Input::Gossip(commands) => {
+                for command in commands {
+                    self.gossip.on_command(command, self.swarm.behaviour_mut().gossip(), now);
+                }
             }
             Input::Dht(command) => {
                 self.dht.on_command(command, self.swarm.behaviour_mut().dht(), (now, unix_ms()));

@@ -7,7 +7,8 @@ use tokio::sync::{mpsc, watch};
 
 /// A command from a handle, or a change on the chain.
 pub(super) enum Input {
-    Gossip(gossip::Command),
+    /// All waiting commands, so that their short queue has room while messages are sent.
+    Gossip(Vec<gossip::Command>),
     Dht(dht::Command),
     Peers(Call),
     Nat(nat::StatusRequest),
@@ -27,8 +28,10 @@ pub(crate) struct Inputs {
 impl Inputs {
     /// The next input. Waits forever if all senders are dropped. Cancel safe.
     pub(super) async fn next(&mut self) -> Input {
+        let mut commands = Vec::new();
+        let limit = self.gossip.max_capacity();
         tokio::select! {
-            Some(command) = self.gossip.recv() => Input::Gossip(command),
+            1.. = self.gossip.recv_many(&mut commands, limit) => Input::Gossip(commands),
             Some(command) = self.dht.recv() => Input::Dht(command),
             Some(command) = self.peers.recv() => Input::Peers(command),
             Some(request) = self.nat.recv() => Input::Nat(request),
