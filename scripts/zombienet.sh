@@ -13,6 +13,7 @@
 # Installs zombienet and builds the node if necessary. NSN_NODE selects an existing binary instead.
 # Without building, main-job and relays take less than a minute each, audits four, reputation ten.
 set -euo pipefail
+caller=$PWD
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 
@@ -22,7 +23,7 @@ for argument in "$@"; do
     case "$argument" in
         --keep) keep=yes ;;
         main-job | relays | audits | reputation | example) tests+=("zombienet/$argument.zndsl") ;;
-        *.zndsl) tests+=("$argument") ;;
+        *.zndsl) tests+=("$(realpath -qes "$argument" || (cd "$caller" && realpath -ms "$argument"))") ;;
         *) die "unknown argument $argument" \
             "Usage: scripts/zombienet.sh [--keep] [main-job | relays | audits | reputation | example | FILE.zndsl]..." ;;
     esac

@@ -23,7 +23,7 @@ function rpcUrl(networkInfo, name) {
 }
 
 // Value of a metric of the node `name`, summed over all labels, or over those that contain `label`;
-// 0 if it does not exist.
+// 0 if it does not exist. `readMetric` of series.js fails at an unknown name instead.
 async function metric(networkInfo, name, metricName, label = "") {
   const response = await fetch(networkInfo.nodesByName[name].prometheusUri, {
     signal: AbortSignal.timeout(10_000),
@@ -38,7 +38,7 @@ async function metric(networkInfo, name, metricName, label = "") {
 
 // Runs an `nsn-node` command. Returns its standard output, parsed as JSON.
 function nsnNode(...args) {
-  const node = process.env.NSN_NODE;
+  const node = process.env.NSN_NODE ?? "nsn-node";
   return new Promise((resolve, reject) => {
     execFile(node, args, (error, stdout, stderr) => {
       if (error) reject(new Error(`nsn-node ${args.join(" ")}: ${stderr.trim() || error.message}`));

@@ -6,9 +6,11 @@
 // node. This uses the relay's metric of wrong hashes, since only that node causes any.
 
 const { readFile, rm } = require("node:fs/promises");
-const { metric, nsnNode, publishedFile, rpc, until } = require("./common.js");
+const { nsnNode, publishedFile, rpc, until } = require("./common.js");
+const { readMetric } = require("./series.js");
 
 async function run(name, networkInfo, [label, what, node]) {
+  if (!["asks", "avoids"].includes(what)) throw new Error(`unknown argument ${what}`);
   const { content_id, file, nodes } = JSON.parse(
     await readFile(publishedFile(networkInfo, label), "utf8"),
   );
@@ -30,8 +32,8 @@ async function run(name, networkInfo, [label, what, node]) {
   });
 
   const failures = () =>
-    metric(networkInfo, name, "nsn_relay_upstream_failures_total", 'reason="wrong_hash"');
-  const fetches = () => metric(networkInfo, name, "nsn_relay_upstream_fetches_total");
+    readMetric(networkInfo, name, "nsn_relay_upstream_failures_total", "reason=wrong_hash");
+  const fetches = () => readMetric(networkInfo, name, "nsn_relay_upstream_fetches_total");
   const before = { failures: await failures(), fetches: await fetches() };
   const output = `${networkInfo.tmpDir}/fetched-${label}.mp4`;
   await rm(output, { force: true });

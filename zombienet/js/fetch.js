@@ -5,9 +5,11 @@
 // from it, and with "from-cache", serve everything from its cache.
 
 const { readFile, rm } = require("node:fs/promises");
-const { metric, nsnNode, publishedFile, rpc, until } = require("./common.js");
+const { nsnNode, publishedFile, rpc, until } = require("./common.js");
+const { readMetric } = require("./series.js");
 
 async function run(name, networkInfo, [where]) {
+  if (![undefined, "from-upstream", "from-cache"].includes(where)) throw new Error(`unknown argument ${where}`);
   const published = JSON.parse(await readFile(publishedFile(networkInfo), "utf8"));
   const id = published.content_id;
   const publisher = (await rpc(networkInfo, published.by, "p2p_v1_status")).peer_id;
@@ -22,14 +24,16 @@ async function run(name, networkInfo, [where]) {
     const status = await rpc(networkInfo, name, "relay_v1_status");
     return status.listen_addrs[0];
   });
-  const fetches = () => metric(networkInfo, name, "nsn_relay_upstream_fetches_total");
+  const fetches = () => readMetric(networkInfo, name, "nsn_relay_upstream_fetches_total");
+  const hits = () => readMetric(networkInfo, name, "nsn_relay_cache_hits_total");
   const before = await fetches();
+  const hitsBefore = await hits();
   const output = `${networkInfo.tmpDir}/fetched-by-${name}.mp4`;
   await rm(output, { force: true });
   await nsnNode("content", "get", id, "--from", from, "-o", output, "--json");
   const asked = (await fetches()) - before;
 
-  const [original, fetched] = await Promise.all([readFile(process.env.NSN_SAMPLE), readFile(output)]);
+  const [original, fetched] = await Promise.all([readFile(published.file ?? process.env.NSN_SAMPLE), readFile(output)]);
   if (!original.equals(fetched)) throw new Error(`${output} differs from the published file`);
   if (where === "from-upstream" && asked < 1) {
     throw new Error(`${name} fetched nothing from other nodes: it had the video before the first fetch`);
@@ -37,6 +41,7 @@ async function run(name, networkInfo, [where]) {
   if (where === "from-cache" && asked !== 0) {
     throw new Error(`${name} fetched ${asked} blobs from other nodes although it had cached them`);
   }
+  if (where === "from-cache" && (await hits()) === hitsBefore) throw new Error(`${name} counted no cache hit`);
 }
 
 module.exports = { run };

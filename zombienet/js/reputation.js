@@ -6,7 +6,8 @@ const { randomBytes } = require("node:crypto");
 const { readFile, writeFile } = require("node:fs/promises");
 const { connect } = require("node:net");
 const { promisify } = require("node:util");
-const { metric, nsnNode, rpc, rpcUrl, until } = require("./common.js");
+const { nsnNode, rpc, rpcUrl, until } = require("./common.js");
+const { readMetric } = require("./series.js");
 
 // Blocks of an audit window, of a second each.
 const WINDOW = 40;
@@ -70,7 +71,7 @@ class Network {
   }
 
   probes(outcome) {
-    return metric(this.info, "bob", "nsn_audit_probes_total", `"${outcome}"`);
+    return readMetric(this.info, "bob", "nsn_audit_probes_total", `outcome=${outcome}`);
   }
 
   async signal(node, signal) {
@@ -157,7 +158,7 @@ const STAGES = {
   },
 
   async killed(network) {
-    const active = () => metric(network.info, "bob", "nsn_catalogue_storage_nodes");
+    const active = () => readMetric(network.info, "bob", "nsn_catalogue_storage_nodes");
     assert.equal(await active(), 2);
     await network.signal("south", "SIGKILL");
     const killedIn = Math.floor((await network.height()) / WINDOW);

@@ -17,6 +17,7 @@ async function run(_, networkInfo, conditions) {
     const { key } = await rpc(networkInfo, node, "p2p_v1_status");
     wanted.push({ condition, key, relation, score: Number(score) });
   }
+  if (wanted.length === 0) throw new Error("no condition is given");
   for (const name of names) {
     for (const { condition, key, relation, score } of wanted) {
       await until(`${condition} on ${name}`, 280, async () => {
