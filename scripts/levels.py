@@ -98,8 +98,9 @@ DATA = {
 # Slow Rust tests that are steps of their own, since they depend on far fewer files than their programs do.
 FUZZING = "(package(nsn-relay) & test(/^tests::fuzz::/))"
 SIMULATION = "(package(nsn-testnet) & test(/^(sim|simulated)::/))"
+OVERLAY_FAULTS = "(package(nsn-testnet) & test(/^overlay_(recovers_within|with_short_timers)/))"
 # All other Rust tests, without those that assert a speed.
-UNTIMED = f"not (group(timed) | {FUZZING} | {SIMULATION})"
+UNTIMED = f"not (group(timed) | {FUZZING} | {SIMULATION} | {OVERLAY_FAULTS})"
 
 # End-to-end tests that are steps of their own in the release test.
 VERSIONS = "test(/^versions::|released_programs_follow/)"
@@ -122,6 +123,14 @@ TIMED_TESTS = Suite("timed Rust tests", "timed", "group(timed)", alone=True)
 
 # Steps that all levels have.
 COMMON = [
+    Step(
+        "a split overlay",
+        "{ignored} -E 'test(=overlay_with_short_timers_recovers)'",
+        "p2p Cargo.lock",
+        "--nat",
+        program=False,
+        rights=(NETWORKS,),
+    ),
     Step(
         "npm packages",
         "scripts/typescript.sh",
@@ -297,6 +306,17 @@ FULL = Level(
             alone=True,
         ),
         Step(
+            "faults of the overlay",
+            "scripts/overlay-faults.sh",
+            "p2p Cargo.lock scripts/overlay-faults.sh",
+            "--nat",
+            program=False,
+            rights=(NETWORKS,),
+            builds=True,
+            alone=True,
+        ),
+        Step("zombienet's guide", "scripts/tests/zombienet_guide.sh", "zombienet docs/metrics.md", "--zombienet"),
+        Step(
             "examples in Rust comments",
             "nice -n 19 cargo test --workspace --doc --locked",
             "node/service docs/reference/compatibility.md",
@@ -361,6 +381,7 @@ RELEASE = [
     Step("shared uplink", "scripts/natlab.sh share", alone=True),
     Step("lines", f"{WITH_RELEASED} {WITH_LINE} scripts/lines.sh --check {{lines}}", alone=True),
     Step("faults", f"{WITH_RELEASED} scripts/lines.sh faults faults.new --check --parallel 3", alone=True),
+    Step("faults of the overlay", "scripts/overlay-faults.sh --new 20", builds=True, alone=True),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("long chains", f"{{ignored}} -E '{LONG_CHAINS}' -j 1", alone=True),
     Step("large catalogues", f"{{ignored}} -E '{LARGE_CATALOGUES}' -j 1", alone=True),

@@ -5,6 +5,7 @@ mod network;
 mod power_failure;
 mod slow_disk;
 mod slow_index;
+mod split;
 mod users;
 
 pub(crate) use clock::Clock;

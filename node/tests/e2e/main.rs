@@ -30,6 +30,7 @@ mod network;
 mod offchain_workers;
 mod operations;
 mod own_chain;
+mod pacing;
 mod payments;
 mod players;
 mod publisher;

@@ -19,6 +19,7 @@ use crate::{
         NODE, Node, Setup, TIMEOUT, chain_spec, key_file, make_file, outcome, run_program, same,
         subscribe,
     },
+    pacing::flood,
     released::VERSIONS,
     upgrade::slot,
 };
@@ -267,7 +268,36 @@ async fn last_release_exchanges_gossip_with_and_without_strict_signatures() {
     let released = released_program(VERSIONS[VERSIONS.len() - 1]);
     let programs = vec![released.clone(), NODE.clone(), NODE.clone()];
 
-    let peers = start(dir.path(), &released, programs, "overlay.gossip.strict_sign = true").await;
+    let peers = start(dir.path(), &released, programs, "overlay.gossip.strict_sign = false").await;
     exchange_messages(&peers).await;
     exchange_films(&peers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; scripts/test.sh --long runs it"]
+async fn first_and_last_release_punish_nothing_that_this_one_sends() {
+    let dir = tempfile::tempdir().unwrap();
+    let last = released_program(VERSIONS[VERSIONS.len() - 1]);
+    let programs = vec![released_program(VERSIONS[0]), last.clone(), NODE.clone()];
+    let peers = start(dir.path(), &last, programs, "").await;
+    exchange_messages(&peers).await;
+    exchange_films(&peers).await;
+
+    let chain = dir.path().join("chain.json");
+    let setup = Setup::of_chain(chain.to_str().unwrap(), &dir.path().join("unbound"), &[]);
+    let setup = setup.joining(&peers[0].node).await;
+    let released = [&peers[0].node, &peers[1].node];
+    let unbound = Node::start(&setup);
+    flood(&unbound, &released).await;
+    unbound.sigkill();
+
+    let unbound = Node::start(&setup);
+    flood(&unbound, &released).await;
+    flood(&peers[2].node, &released).await;
+
+    // The released doctor is content with a node of which today's warns.
+    let too_large = rpc_params!["video", format!("0x{}", "00".repeat(2 << 20))];
+    unbound.refuses("p2p_v1_publish", too_large, "peer bind").await;
+    assert!(unbound.doctor_warns("unpublished").await);
+    peers[1].run(&["doctor", "--rpc-url", &unbound.rpc_url]).await;
 }

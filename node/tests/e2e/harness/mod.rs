@@ -207,6 +207,14 @@ impl Node {
         run(&[args, &["--rpc-url", &self.rpc_url]].concat()).await
     }
 
+    /// Whether a check of `nsn-node doctor` ends in a warning.
+    pub(crate) async fn doctor_warns(&self, check: &str) -> bool {
+        let out = self.run(&["doctor", "--json"]).await;
+        let report: Value = serde_json::from_slice(&out.stdout).unwrap();
+        let mut findings = report["findings"].as_array().unwrap().iter();
+        findings.any(|finding| finding["check"] == check && finding["verdict"] == "warning")
+    }
+
     /// Asserts that `nsn-node doctor` finds a problem, and that its report contains `text`.
     pub(crate) async fn assert_doctor_says(&self, text: &str) {
         let out = self.run(&["doctor"]).await;
