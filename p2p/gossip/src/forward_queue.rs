@@ -9,7 +9,7 @@
 //! large one would delay incoming messages. gossipsub drops what a peer's send queue cannot hold,
 //! so a batch fills at most half of that, and a pause lets it drain. The caller passes the time.
 
-use super::{Channel, Config, params::as_f64};
+use super::{Channel, Config, Topic, params::as_f64};
 use crate::PeerId;
 use libp2p::gossipsub::MessageId;
 use rand::Rng;
@@ -26,6 +26,7 @@ const MAX_PENDING: usize = 1024;
 pub(super) struct PendingForward {
     pub(super) id: MessageId,
     pub(super) from: PeerId,
+    pub(super) topic: Topic,
     /// Length of its payload.
     pub(super) size: usize,
 }
@@ -109,7 +110,7 @@ mod tests {
 
     fn message(n: u32) -> PendingForward {
         let from = peer_id_of(&[1; 32]).unwrap();
-        PendingForward { id: MessageId::new(&n.to_be_bytes()), from, size: 1 }
+        PendingForward { id: MessageId::new(&n.to_be_bytes()), from, topic: Topic::Video, size: 1 }
     }
 
     fn forward(every: Duration, now: Instant, seed: u64) -> ForwardQueue {

@@ -142,9 +142,9 @@ impl InstrumentedGossipsub {
     }
 
     /// Keeps the oldest connection to each of these peers open, as gossipsub does for a mesh.
-    pub(crate) fn keep_alive(&mut self, peers: &[PeerId]) {
+    pub(crate) fn keep_alive<'a>(&mut self, peers: impl Iterator<Item = &'a PeerId>) {
         let oldest = |peer: &PeerId| Some((*peer, *self.connections.get(peer)?.first()?));
-        let kept: HashSet<_> = peers.iter().filter_map(oldest).collect();
+        let kept: HashSet<_> = peers.filter_map(oldest).collect();
         self.kept_changes.extend(kept.symmetric_difference(&self.kept));
         self.kept = kept;
     }

@@ -16,6 +16,7 @@
 mod announce;
 mod author_rates;
 mod config;
+mod creation_times;
 mod envelope;
 mod explain;
 pub mod fault_ledger;

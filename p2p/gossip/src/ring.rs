@@ -8,8 +8,10 @@
 //! Other peers are leaves. A node behind a NAT is a leaf of the two members around its position. A
 //! foreign peer knows no ring, so it is a leaf of each node that it is connected to.
 
-use crate::PeerId;
+use crate::{PeerId, Topic, mesh_admission::Topics};
 use libp2p::kad::KBucketKey;
+use nsn_base::token_bucket::{TokenBucket, TokenRate};
+use std::{iter, time::Instant};
 
 /// Maximum number of leaves of a node.
 const MAX_LEAVES: usize = 64;
@@ -17,6 +19,11 @@ const MAX_LEAVES: usize = 64;
 /// Largest payload that is forwarded to leaves, in bytes. gossipsub copies a message for each peer,
 /// so leaves that read nothing hold at most 64 * 128 * 64 KiB = 512 MiB on the control topics.
 const MAX_LEAF_PAYLOAD: usize = 64 << 10;
+
+/// Budget of all leaves together, in KiB a second and in one burst. A copy counts as 1 KiB at least.
+/// Any peer can be a leaf, and 64 copies of a flood would fill a validator's uplink.
+const LEAF_RATE: u32 = 4 << 10;
+const LEAF_BURST: u32 = 64 << 10;
 
 /// A position on the ring. It is the beginning of a peer's key in the directory, so the lookup of a
 /// node's own key finds its neighbours.
@@ -47,7 +54,7 @@ pub struct Span {
 
 impl Span {
     /// The span around `centre` in which none of `members` lies.
-    pub fn new(centre: Position, members: impl Iterator<Item = Position> + Clone) -> Self {
+    fn new(centre: Position, members: impl Iterator<Item = Position> + Clone) -> Self {
         let ways = members.map(|member| centre.way_to(member));
         let next = ways.clone().min().unwrap_or(u64::MAX);
         Self { centre, next, previous: ways.max().unwrap_or(0) }
@@ -77,43 +84,62 @@ pub(crate) struct Candidate {
     pub(crate) peer: PeerId,
     pub(crate) position: Position,
     pub(crate) role: Role,
+    pub(crate) topics: Topics,
 }
 
 /// The direct peers of a node.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectPeers {
     pub(crate) span: Span,
-    /// The neighbours, and after them the leaves.
-    peers: Vec<PeerId>,
-    neighbours: usize,
+    neighbours: Vec<PeerId>,
+    leaves: Vec<Candidate>,
+    leaf_budget: TokenBucket,
 }
 
 impl DirectPeers {
+    /// Those of a node without any peer.
+    pub(crate) fn new(own: Position) -> Self {
+        Self {
+            span: Span::new(own, iter::empty()),
+            neighbours: Vec::new(),
+            leaves: Vec::new(),
+            leaf_budget: TokenBucket::default(),
+        }
+    }
+
     /// Selects them from `candidates`, of which earlier ones are preferred as leaves.
-    pub(crate) fn select(own: Position, is_member: bool, candidates: &[Candidate]) -> Self {
+    pub(crate) fn select(&mut self, is_member: bool, candidates: &[Candidate]) {
         let members = candidates.iter().filter(|it| it.role == Role::Member);
-        let span = Span::new(own, members.clone().map(|it| it.position));
-        let is_near = |it: &&Candidate| span.distance(it.position).is_some();
-        let mut peers: Vec<PeerId> = members.filter(is_near).map(|it| it.peer).collect();
-        let neighbours = peers.len();
+        self.span = Span::new(self.span.centre, members.clone().map(|it| it.position));
+        let is_near = |it: &&Candidate| self.span.distance(it.position).is_some();
+        self.neighbours = members.filter(is_near).map(|it| it.peer).collect();
 
         let leaves = candidates.iter().filter(|it| match it.role {
             Role::Member => false,
             Role::Client => is_member && is_near(it),
             Role::Foreign => true,
         });
-        peers.extend(leaves.take(MAX_LEAVES).map(|it| it.peer));
-        Self { span, peers, neighbours }
+        self.leaves = leaves.take(MAX_LEAVES).copied().collect();
     }
 
-    pub(crate) fn all(&self) -> &[PeerId] {
-        &self.peers
+    pub(crate) fn all(&self) -> impl Iterator<Item = &PeerId> {
+        self.neighbours.iter().chain(self.leaves.iter().map(|leaf| &leaf.peer))
     }
 
-    /// Those that get a message with a payload of this length.
-    pub(crate) fn recipients(&self, size: usize) -> &[PeerId] {
-        let count = if size <= MAX_LEAF_PAYLOAD { self.peers.len() } else { self.neighbours };
-        self.peers.get(..count).unwrap_or_default()
+    /// Those that get a message with a payload of `size` bytes. Charges the budget of the leaves.
+    pub(crate) fn recipients(&mut self, topic: Topic, size: usize, now: Instant) -> Vec<PeerId> {
+        let rate = TokenRate::per_second(LEAF_RATE, LEAF_BURST);
+        let cost = u32::try_from(size.div_ceil(1024)).unwrap_or(u32::MAX).max(1);
+
+        let mut recipients = self.neighbours.clone();
+        for leaf in self.leaves.iter().filter(|leaf| leaf.topics.contains(topic)) {
+            if size > MAX_LEAF_PAYLOAD || self.leaf_budget.available(rate, now) < cost {
+                break;
+            }
+            self.leaf_budget.take(rate, cost, now);
+            recipients.push(leaf.peer);
+        }
+        recipients
     }
 }
 
@@ -126,18 +152,27 @@ mod tests {
 
     fn candidate(number: u8, role: Role) -> Candidate {
         let peer = peer_id_of(&[number; 32]).unwrap();
-        Candidate { peer, position: Position::of(&peer), role }
+        let mut topics = Topics::default();
+        topics.add(Topic::Tasks);
+        Candidate { peer, position: Position::of(&peer), role, topics }
     }
 
     #[test]
-    fn first_leaves_get_only_small_messages() {
-        let mut candidates: Vec<_> = (1..100).map(|it| candidate(it, Role::Foreign)).collect();
-        candidates.push(candidate(100, Role::Member));
-        let direct = DirectPeers::select(Position(0), true, &candidates);
+    fn first_leaves_get_small_messages_within_their_budget() {
+        let now = Instant::now();
+        let mut candidates = vec![candidate(0, Role::Member)];
+        candidates.extend((1..100).map(|number| candidate(number, Role::Foreign)));
+        let mut direct = DirectPeers::new(Position(0));
+        direct.select(true, &candidates);
 
-        assert_eq!(direct.recipients(MAX_LEAF_PAYLOAD + 1), [candidates[99].peer]);
-        let first: Vec<_> = candidates[..MAX_LEAVES].iter().map(|it| it.peer).collect();
-        assert_eq!(direct.recipients(MAX_LEAF_PAYLOAD)[1..], first);
+        let all: Vec<_> = candidates[..=MAX_LEAVES].iter().map(|it| it.peer).collect();
+        let neighbour = [all[0]];
+        assert_eq!(direct.recipients(Topic::Video, 1, now), neighbour);
+        assert_eq!(direct.recipients(Topic::Tasks, MAX_LEAF_PAYLOAD + 1, now), neighbour);
+
+        (0..16)
+            .for_each(|_| assert_eq!(direct.recipients(Topic::Tasks, MAX_LEAF_PAYLOAD, now), all));
+        assert_eq!(direct.recipients(Topic::Tasks, 0, now), neighbour);
     }
 
     proptest! {
@@ -149,15 +184,17 @@ mod tests {
             nodes.extend(roles.into_iter().map(|(number, role)| candidate(number, role)));
             let links: BTreeMap<_, _> = nodes.iter().map(|node| {
                 let others: Vec<_> = nodes.iter().copied().filter(|it| it.peer != node.peer).collect();
-                (node.peer, DirectPeers::select(node.position, node.role == Role::Member, &others))
+                let mut direct = DirectPeers::new(node.position);
+                direct.select(node.role == Role::Member, &others);
+                (node.peer, direct)
             }).collect();
 
             let mut reached = BTreeSet::from([nodes[0].peer]);
             let mut open = vec![nodes[0].peer];
             while let Some(node) = open.pop() {
-                prop_assert!(links[&node].neighbours <= 2);
-                prop_assert!(links[&node].all().iter().all(|peer| links[peer].all().contains(&node)));
-                open.extend(links[&node].all().iter().filter(|peer| reached.insert(**peer)));
+                prop_assert!(links[&node].neighbours.len() <= 2);
+                prop_assert!(links[&node].all().all(|peer| links[peer].all().any(|other| *other == node)));
+                open.extend(links[&node].all().filter(|peer| reached.insert(**peer)));
             }
             prop_assert_eq!(reached.len(), nodes.len());
         }

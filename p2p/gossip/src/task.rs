@@ -7,6 +7,7 @@ mod publish;
 use super::{
     Channel, Command, Config, GossipEvent, GossipMetrics, MeshRefusal, Publication, Subscribers,
     Topic,
+    creation_times::CreationTimes,
     fault_ledger::{FaultLedger, guilt_of},
     forward_queue::{ForwardQueue, PendingForward},
     health::TopicHealth,
@@ -17,7 +18,7 @@ use super::{
     ring::{DirectPeers, Position, Role},
     topic::ByTopic,
     unwanted_messages::UnwantedRate,
-    validate::{Reason, ValidationJob, Verdict},
+    validate::{Reason, ValidationJob, Verdict, millis},
     validation_queue::{ValidatedMessage, ValidationQueue, ValidationWorker, validation_queue},
 };
 use crate::{
@@ -139,10 +140,7 @@ pub struct Gossip {
     subscribers: ByTopic<usize>,
     forward_queues: [ForwardQueue; 2],
     outbox: Outbox<Publication>,
-    /// Creation time of the last message of this node, and the number of earlier ones with it.
-    last_sent_ms: u64,
-    sent_at_once: u32,
-    position: Position,
+    creation_times: CreationTimes,
     /// Whether this node is a member of the ring.
     is_member: bool,
     direct: DirectPeers,
@@ -188,11 +186,9 @@ impl Gossip {
             subscribers: ByTopic::new(|_| 0),
             forward_queues: ForwardQueue::of_channels(&config, now, &mut rand::rng()),
             outbox: Outbox::new(&config, rights, now),
-            last_sent_ms: 0,
-            sent_at_once: 0,
-            position,
+            creation_times: CreationTimes::new(millis(config.max_skew / 2).into()),
             is_member: false,
-            direct: DirectPeers::select(position, false, &[]),
+            direct: DirectPeers::new(position),
             has_new_candidates: false,
             health: ByTopic::new(|_| TopicHealth::default()),
             last_accepted: None,
@@ -346,7 +342,10 @@ impl Gossip {
                     }
                     let [control, bulk] = &mut self.forward_queues;
                     let queue = if channel == Channel::Control { control } else { bulk };
-                    queue.push(PendingForward { id: job.id, from: job.from, size }, now);
+                    queue.push(
+                        PendingForward { id: job.id, from: job.from, topic: job.topic, size },
+                        now,
+                    );
 
                     let age_ms = now_ms.saturating_sub(message.created_ms);
                     metrics.propagation.observe(Duration::from_millis(age_ms).as_secs_f64());
@@ -395,9 +394,11 @@ impl Gossip {
         self.send_due(&mut behaviours, now, now_ms);
         for queue in &mut self.forward_queues {
             let behaviour = behaviours.of(queue.channel);
-            for PendingForward { id, from, size } in iter::from_fn(|| queue.due(now)).flatten() {
+            for PendingForward { id, from, topic, size } in
+                iter::from_fn(|| queue.due(now)).flatten()
+            {
                 // gossipsub sends an accepted message to the peers that have not sent it.
-                behaviour.with_recipients(self.direct.recipients(size), |inner| {
+                behaviour.with_recipients(&self.direct.recipients(topic, size, now), |inner| {
                     inner.report_message_validation_result(&id, &from, MessageAcceptance::Accept)
                 });
             }

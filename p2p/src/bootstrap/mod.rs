@@ -144,12 +144,11 @@ impl Bootstrap {
         connected: usize,
         now: Instant,
     ) -> impl Iterator<Item = ProbeTarget> {
-        self.nodes.iter().filter(move |_| connected >= self.config.min_peers).filter_map(
-            move |node| {
-                let absence = now - node.unreached_since?;
-                Some(ProbeTarget { peer: node.peer, distance: None, absence })
-            },
-        )
+        let has_enough = connected >= self.config.min_peers;
+        self.nodes.iter().filter(move |_| has_enough).filter_map(move |node| {
+            let absence = now - node.unreached_since?;
+            Some(ProbeTarget { peer: node.peer, distance: None, absence })
+        })
     }
 
     /// Whether a peer is a bootnode that was never connected.

@@ -29,9 +29,9 @@ pub struct Config {
     pub handshake_timeout: Duration,
     /// Time after which an unused connection is closed. Streams use a connection, except those of
     /// gossip; so do membership in a gossip mesh, being a direct peer of gossip, and a relay
-    /// reservation. Higher values cost CPU
-    /// time: a node that joins a small network connects to all of it, and in a test with 100 nodes
-    /// that kept these connections for a minute, gossip was delayed. Default: 10 s, as in libp2p.
+    /// reservation. Higher values cost CPU time: a node that joins a small network connects to all of
+    /// it, and in a test with 100 nodes that kept these connections for a minute, gossip was delayed.
+    /// Default: 10 s, as in libp2p.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub idle_timeout: Duration,

@@ -9,7 +9,7 @@ use crate::{
     identity::key_of,
     mesh_admission::{self, MeshCandidate, MeshLimits, Topics},
     metrics_builder::gauge,
-    ring::{Candidate, DirectPeers, Position, Role, Span},
+    ring::{Candidate, Position, Role, Span},
     score::{ApplicationScore, THRESHOLDS},
     validate::Reason,
 };
@@ -87,10 +87,15 @@ impl Gossip {
         let candidate = |(peer, state): (&PeerId, &GossipPeer)| {
             let is_wanted = state.subscribed != Topics::default() && self.is_trusted(peer, now);
             let role = state.role.filter(|_| is_wanted)?;
-            Some(Candidate { peer: *peer, position: state.position, role })
+            Some(Candidate {
+                peer: *peer,
+                position: state.position,
+                role,
+                topics: state.subscribed,
+            })
         };
         let candidates: Vec<Candidate> = self.oldest_first().filter_map(candidate).collect();
-        self.direct = DirectPeers::select(self.position, self.is_member, &candidates);
+        self.direct.select(self.is_member, &candidates);
         behaviours.control.keep_alive(self.direct.all());
     }
 
@@ -101,7 +106,7 @@ impl Gossip {
     }
 
     /// The neighbours on the ring, and the leaves.
-    pub fn direct_peers(&self) -> &[PeerId] {
+    pub fn direct_peers(&self) -> impl Iterator<Item = &PeerId> {
         self.direct.all()
     }
 
@@ -233,7 +238,7 @@ impl Gossip {
     pub fn status(&self, mut behaviours: Behaviours<'_>, now: Instant) -> Vec<TopicStatus> {
         let status = |topic: Topic| {
             let health = self.health.of(topic);
-            let direct = self.direct.all().iter().filter_map(|peer| self.peers.get(peer));
+            let direct = self.direct.all().filter_map(|peer| self.peers.get(peer));
             TopicStatus {
                 topic: topic.label(),
                 mesh: behaviours.of(topic.channel()).inner().mesh_peers(&topic.hash()).count(),

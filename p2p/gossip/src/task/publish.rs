@@ -64,7 +64,8 @@ impl Gossip {
         for topic in Topic::ALL {
             while let Some(Departure { mut message, verdict }) = self.outbox.pop(topic, now) {
                 let payload = std::mem::take(&mut message.payload);
-                let result = verdict.and_then(|()| self.send(topic, payload, behaviours, now_ms));
+                let result =
+                    verdict.and_then(|()| self.send(topic, payload, behaviours, now, now_ms));
                 self.answer(message, result, now);
             }
         }
@@ -75,24 +76,21 @@ impl Gossip {
         topic: Topic,
         payload: Vec<u8>,
         behaviours: &mut Behaviours<'_>,
+        now: Instant,
         now_ms: u64,
     ) -> Result<(), PublishError> {
         // The chain may have changed while the message has waited.
         self.check_author(topic)?;
 
-        self.sent_at_once = if now_ms == self.last_sent_ms { self.sent_at_once + 1 } else { 0 };
-        self.last_sent_ms = now_ms;
-        // Equal payloads within one millisecond would have one id, so their lifetimes differ.
-        let ttl_ms = millis(self.config.ttl).saturating_add(self.sent_at_once);
-
-        let direct = self.direct.recipients(payload.len());
-        let bytes = Envelope::new(payload, now_ms, ttl_ms)
+        let created_ms = self.creation_times.next(topic, &payload, now_ms);
+        let direct = self.direct.recipients(topic, payload.len(), now);
+        let bytes = Envelope::new(payload, created_ms, millis(self.config.ttl))
             .sign(&self.chain, topic.name(), self.identity.keypair())
             .map_err(|error| PublishError::Failed(error.to_string()))?;
         let len = bytes.len();
 
         let behaviour = behaviours.of(topic.channel());
-        let sent = behaviour.with_recipients(direct, |inner| inner.publish(topic.hash(), bytes));
+        let sent = behaviour.with_recipients(&direct, |inner| inner.publish(topic.hash(), bytes));
         sent.map_err(|error| match error {
             gossipsub::PublishError::NoPeersSubscribedToTopic => PublishError::NoPeers(topic),
             gossipsub::PublishError::AllQueuesFull(peers) => PublishError::QueuesFull(peers),
