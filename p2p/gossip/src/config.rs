@@ -19,10 +19,9 @@ pub struct Config {
     pub bulk_max_payload: usize,
     /// Send queue for each peer on the control topics, in messages. If it is full, the message is
     /// dropped for that peer, which also lowers the peer's score. Default: 128. Worst case:
-    /// forwarded messages go to at most 7 mesh peers and 2 neighbours, 9 * 128 * 1 MiB = 1.1 GiB, and
-    /// those of up to 64 KiB to 64 leaves, 0.5 GiB; messages published
-    /// here go to all 256 peers, 32 GiB if 128 of full size are published within the 10 s after
-    /// which they expire.
+    /// forwarded messages go to at most 7 mesh peers and 2 neighbours, 9 * 128 * 1 MiB = 1.1 GiB,
+    /// and those of up to 64 KiB to 64 leaves, 0.5 GiB; messages published here go to all 256
+    /// peers, 32 GiB if 128 of full size are published within the 10 s after which they expire.
     pub control_queue: usize,
     /// Send queue for each peer on topic `video`, in messages. Default: 8. Worst case: a message
     /// goes to at most 7 mesh peers and 2 neighbours, 9 * 8 * 16 MiB = 1.1 GiB.
@@ -65,8 +64,9 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub max_skew: Duration,
-    /// Publish requests that may wait for the overlay's task; further ones are refused as busy. Those
-    /// that wait for the rate limit do not count. Default: 64. Worst case: 64 * 16 MiB = 1 GiB if all have the largest payload.
+    /// Publish requests that may wait for the overlay's task; further ones are refused as busy.
+    /// Those that wait for the rate limit do not count. Default: 64. Worst case: 64 * 16 MiB = 1
+    /// GiB if all have the largest payload.
     pub publish_queue: usize,
     /// Messages buffered for slow local subscribers of a control topic. The oldest are dropped
     /// first, and counted. Default: 256. Worst case: 256 * 1 MiB for each topic.
