@@ -23,7 +23,10 @@ for argument in "$@"; do
     case "$argument" in
         --keep) keep=yes ;;
         main-job | relays | audits | reputation | example) tests+=("zombienet/$argument.zndsl") ;;
-        *.zndsl) tests+=("$(realpath -qes "$argument" || (cd "$caller" && realpath -ms "$argument"))") ;;
+        *.zndsl)
+            [[ -e $argument || $argument == /* ]] || argument=$caller/$argument
+            tests+=("$argument")
+            ;;
         *) die "unknown argument $argument" \
             "Usage: scripts/zombienet.sh [--keep] [main-job | relays | audits | reputation | example | FILE.zndsl]..." ;;
     esac
