@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
+use nsn_base::{Reputation, Standing};
+use nsn_chain_view::ChainView;
 use nsn_p2p::{
-    Overlay,
+    Overlay, OverlayKey,
     gossip::{Message, Subscription, Topic},
 };
+use nsn_primitives::Block;
+use sc_network_sync::SyncingService;
+use sp_consensus::SyncOracle as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -15,9 +20,30 @@ use crate::{
     supervisor::{Policy, supervise, with_fault},
 };
 
+/// The chain as the overlay reads it.
+struct ChainReputation {
+    view: ChainView,
+    sync: Arc<SyncingService<Block>>,
+}
+
+impl Reputation for ChainReputation {
+    fn standing(&self, key: &OverlayKey) -> Option<Standing> {
+        self.view.standing(key)
+    }
+
+    fn is_validator(&self, key: &OverlayKey) -> bool {
+        self.view.is_validator(key)
+    }
+
+    fn is_syncing(&self) -> bool {
+        self.sync.is_major_syncing()
+    }
+}
+
 /// Runs the overlay until `shutdown`, under a supervisor.
 pub(crate) async fn run(
     node: Handles,
+    sync: Arc<SyncingService<Block>>,
     config: nsn_p2p::Config,
     metrics: nsn_p2p::Metrics,
     policy: Policy,
@@ -28,7 +54,7 @@ pub(crate) async fn run(
         let deps = nsn_p2p::Deps {
             identity: node.identity.clone(),
             genesis_hash: node.genesis.0,
-            reputation: Arc::new(node.chain.clone()),
+            reputation: Arc::new(ChainReputation { view: node.chain.clone(), sync: sync.clone() }),
             reputation_changed: node.chain.changes(),
             metrics: metrics.clone(),
             problems: node.problems.clone(),

@@ -309,8 +309,9 @@ pub(crate) fn start(
     following.add(|stop| supervise_task("catalogue", policy.clone(), stop, run_catalogue));
     if node.has_overlay {
         let (node, fault) = (node.clone(), fault_of("overlay"));
+        let sync = Arc::clone(&chain.sync);
         networking.add(|stop| {
-            overlay::run(node, overlay_config, metrics.overlay, policy.clone(), fault, stop)
+            overlay::run(node, sync, overlay_config, metrics.overlay, policy.clone(), fault, stop)
         });
     }
     if serves_shards {

@@ -39,6 +39,11 @@ pub trait Reputation: Send + Sync + 'static {
 
     /// Whether this key is bound to a current validator.
     fn is_validator(&self, key: &OverlayKey) -> bool;
+
+    /// Whether this node is far behind the chain, so that the other answers may be out of date.
+    fn is_syncing(&self) -> bool {
+        false
+    }
 }
 
 #[cfg(test)]

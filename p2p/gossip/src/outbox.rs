@@ -7,6 +7,9 @@
 //! - A message may arrive late, and thus closer to the next ones.
 //! - The previous process may have used up the limit.
 //! - Peers may see a new binding later, and the end of a binding sooner.
+//!
+//! The margin for late messages lowers the rate of the largest payloads. So that a caller within the
+//! limit never fails, a message gives up that margin at its deadline.
 
 #[cfg(test)]
 mod tests;
@@ -37,6 +40,8 @@ const PEAK_FACTOR: u32 = 4;
 pub(crate) struct Rights {
     pub(crate) is_bound: bool,
     pub(crate) is_validator: bool,
+    /// Whether this node is far behind the chain, so that peers may know of a binding that it lacks.
+    pub(crate) is_syncing: bool,
 }
 
 /// What happens to a message beyond the rate limit.
@@ -60,6 +65,10 @@ struct Entry<T> {
 struct Lane<T> {
     admitted: Bucket,
     sent: Bucket,
+    /// Like `sent`, without the margin for late messages.
+    sent_on_time: Bucket,
+    /// Time until which no message gives up its margin, since a caller has exceeded the limit.
+    keeps_margin_until: Instant,
     /// Time before which the next message would exceed the speed of a burst.
     pause_until: Instant,
     /// How far `pause_until` may lie in the past. It lets half a send queue leave at once.
@@ -89,6 +98,7 @@ pub(crate) struct Outbox<T> {
     validator_from: Option<Instant>,
     /// Whether messages leave at the rate of a bound author.
     has_bound_rate: bool,
+    is_syncing: bool,
 }
 
 impl<T> Outbox<T> {
@@ -97,9 +107,12 @@ impl<T> Outbox<T> {
         let lane = |topic: Topic| {
             let together = u32::try_from(config.queue_on(topic.channel()) / 2).unwrap_or(u32::MAX);
             let gap = rates.bound.time_for(0) / PEAK_FACTOR;
+            let sent = Bucket::empty(rates.of(rights.is_bound), now);
             Lane {
                 admitted: Bucket::default(),
-                sent: Bucket::empty(rates.of(rights.is_bound), now),
+                sent,
+                sent_on_time: sent,
+                keeps_margin_until: now,
                 pause_until: now,
                 slack: gap.saturating_mul(together.saturating_sub(1)),
                 waiting: VecDeque::new(),
@@ -116,13 +129,17 @@ impl<T> Outbox<T> {
             bound_from: rights.is_bound.then_some(now),
             validator_from: rights.is_validator.then_some(now),
             has_bound_rate: rights.is_bound,
+            is_syncing: rights.is_syncing,
         }
     }
 
     /// Sets what the chain says now.
     pub(crate) fn set_rights(&mut self, rights: Rights, now: Instant) {
         let known_at = now + self.chain_lag;
-        self.bound_from = rights.is_bound.then(|| self.bound_from.unwrap_or(known_at));
+        self.is_syncing = rights.is_syncing;
+        if rights.is_bound || !rights.is_syncing {
+            self.bound_from = rights.is_bound.then(|| self.bound_from.unwrap_or(known_at));
+        }
         self.validator_from = rights.is_validator.then(|| self.validator_from.unwrap_or(known_at));
         self.select_rate(now);
     }
@@ -136,7 +153,9 @@ impl<T> Outbox<T> {
 
         self.has_bound_rate = has_bound_rate;
         for topic in Topic::ALL {
-            self.lanes.of_mut(topic).sent.drain(self.rates.of(has_bound_rate), now);
+            let lane = self.lanes.of_mut(topic);
+            lane.sent.drain(self.rates.of(has_bound_rate), now);
+            lane.sent_on_time.drain(self.rates.of(has_bound_rate), now);
         }
     }
 
@@ -146,7 +165,7 @@ impl<T> Outbox<T> {
     }
 
     /// Checks that peers can accept a payload of this length from this node at all.
-    pub(crate) fn check_size(&self, topic: Topic, size: usize) -> Result<(), PublishError> {
+    fn check_size(&self, topic: Topic, size: usize) -> Result<(), PublishError> {
         if self.rates.allows(self.bound_from.is_some(), tokens(size)) {
             return Ok(());
         }
@@ -158,6 +177,9 @@ impl<T> Outbox<T> {
     }
 
     /// Counts a call towards the rate limit, or refuses it.
+    ///
+    /// A syncing node cannot know whether it is bound. If an application needs the limits of a bound
+    /// author, it gets them until the sync ends.
     pub(crate) fn admit(
         &mut self,
         topic: Topic,
@@ -165,8 +187,34 @@ impl<T> Outbox<T> {
         excess: Excess,
         now: Instant,
     ) -> Result<(), PublishError> {
+        let admitted = self.try_admit(topic, size, excess, now);
+        let may_be_bound = self.is_syncing && self.bound_from.is_none();
+        if admitted.is_ok() || excess == Excess::Wait || !may_be_bound {
+            return admitted;
+        }
+
+        self.bound_from = Some(now + self.chain_lag);
+        for topic in Topic::ALL {
+            self.lanes.of_mut(topic).admitted = Bucket::default();
+        }
+        self.try_admit(topic, size, excess, now)
+    }
+
+    fn try_admit(
+        &mut self,
+        topic: Topic,
+        size: usize,
+        excess: Excess,
+        now: Instant,
+    ) -> Result<(), PublishError> {
+        self.check_size(topic, size)?;
+
         let rate = self.rates.of(self.bound_from.is_some());
         let ready_at = self.lanes.of(topic).admitted.ready_at(rate, tokens(size), now);
+        if ready_at > now {
+            self.lanes.of_mut(topic).keeps_margin_until = now + self.max_wait * 2;
+        }
+
         let tolerance = if excess == Excess::Wait { self.max_wait } else { Duration::ZERO };
         if ready_at > now + tolerance {
             return Err(self.rate_limited(topic, ready_at - now));
@@ -185,8 +233,9 @@ impl<T> Outbox<T> {
     /// Takes the next message of a topic, if it is due or cannot be sent by its deadline.
     pub(crate) fn pop(&mut self, topic: Topic, now: Instant) -> Option<Departure<T>> {
         self.select_rate(now);
-        let &Entry { bytes, deadline, .. } = self.lanes.of(topic).waiting.front()?;
-        let ready_at = self.ready_at(topic, bytes, now);
+        let first = self.lanes.of(topic).waiting.front()?;
+        let ready_at = self.ready_at(topic, first, now);
+        let &Entry { bytes, deadline, .. } = first;
 
         let mut verdict = self.check_size(topic, bytes as usize);
         if verdict.is_ok() && ready_at > now {
@@ -204,9 +253,15 @@ impl<T> Outbox<T> {
     }
 
     /// Time at which a message may be sent, or at which the rate changes before that.
-    fn ready_at(&self, topic: Topic, bytes: u32, now: Instant) -> Instant {
+    fn ready_at(&self, topic: Topic, entry: &Entry<T>, now: Instant) -> Instant {
+        let &Entry { bytes, deadline, .. } = entry;
         let lane = self.lanes.of(topic);
-        let mut ready_at = lane.sent.ready_at(self.rates.of(self.has_bound_rate), bytes, now);
+        let rate = self.rates.of(self.has_bound_rate);
+        let mut ready_at = lane.sent.ready_at(rate, bytes, now);
+        if deadline > lane.keeps_margin_until {
+            ready_at = ready_at.min(deadline).max(lane.sent_on_time.ready_at(rate, bytes, now));
+        }
+
         if !self.has_bound_rate {
             ready_at = ready_at.max(self.common.ready_at(self.rates.common, bytes, now));
             if let Some(bound_from) = self.bound_from {
@@ -223,6 +278,7 @@ impl<T> Outbox<T> {
         let latest_arrival = now + self.jitter;
         let lane = self.lanes.of_mut(topic);
         lane.sent.take(self.rates.of(self.has_bound_rate), bytes, latest_arrival);
+        lane.sent_on_time.take(self.rates.of(self.has_bound_rate), bytes, now);
         if !self.has_bound_rate {
             self.common.take(self.rates.common, bytes, latest_arrival);
         }
@@ -240,7 +296,7 @@ impl<T> Outbox<T> {
     pub(crate) fn wakes_at(&self, now: Instant) -> Option<Instant> {
         let ready_at = |topic| {
             let first = self.lanes.of(topic).waiting.front()?;
-            Some(self.ready_at(topic, first.bytes, now))
+            Some(self.ready_at(topic, first, now))
         };
         Topic::ALL.into_iter().filter_map(ready_at).min()
     }

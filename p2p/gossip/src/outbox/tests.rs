@@ -7,8 +7,8 @@ use proptest::prelude::*;
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const MIB: usize = 1 << 20;
-const UNBOUND: Rights = Rights { is_bound: false, is_validator: false };
-const BOUND: Rights = Rights { is_bound: true, is_validator: true };
+const UNBOUND: Rights = Rights { is_bound: false, is_validator: false, is_syncing: false };
+const BOUND: Rights = Rights { is_bound: true, is_validator: true, ..UNBOUND };
 
 /// An author on one topic. Each message is its own length.
 struct Author {
@@ -27,7 +27,6 @@ impl Author {
     }
 
     fn publish(&mut self, size: usize) -> Result<(), PublishError> {
-        self.outbox.check_size(self.topic, size)?;
         self.outbox.admit(self.topic, size, Excess::Refuse, self.now)?;
         self.outbox.push(self.topic, size, size, self.now);
         Ok(())
@@ -74,6 +73,47 @@ fn three_quarters_of_a_burst_do_not_wait() {
     author.run(MINUTE);
     (0..160).for_each(|_| author.publish(1).unwrap());
     assert_eq!(author.run(SECOND), 120 + 10);
+}
+
+#[test]
+fn largest_payloads_at_the_full_rate_never_fail() {
+    let mut author = Author::new(UNBOUND);
+    for _ in 0..100 {
+        author.publish(MIB).unwrap();
+        author.run(16 * SECOND);
+    }
+    author.run(MINUTE);
+
+    let mut peer = AuthorRateLimiter::new(&Config::default());
+    let is_accepted = |&(at, size): &_| peer.take([1; 32], false, Topic::Video, size, at);
+    assert_eq!(author.sent.into_iter().filter(is_accepted).count(), 100);
+}
+
+#[test]
+fn flood_of_largest_payloads_keeps_the_margin() {
+    let mut author = Author::new(UNBOUND);
+    for _ in 0..1000 {
+        let _ = author.publish(MIB);
+        author.run(SECOND);
+    }
+    author.run(MINUTE);
+
+    let gaps = author.sent.windows(2).map(|pair| pair[1].0 - pair[0].0);
+    assert!(gaps.min().unwrap() > 19 * SECOND);
+}
+
+#[test]
+fn syncing_node_may_be_bound() {
+    let syncing = Rights { is_syncing: true, ..UNBOUND };
+    for (count, size) in [(1, 16 * MIB), (5000, 1)] {
+        let mut author = Author::new(syncing);
+        (0..count).for_each(|_| author.publish(size).unwrap());
+        author.outbox.set_rights(syncing, author.now);
+        assert_eq!(author.run(MINUTE), count);
+
+        author.outbox.set_rights(UNBOUND, author.now);
+        assert!(matches!(author.publish(2 * MIB), Err(PublishError::NotBound { .. })));
+    }
 }
 
 #[test]

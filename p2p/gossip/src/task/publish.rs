@@ -15,6 +15,7 @@ pub(super) fn rights_of(key: &OverlayKey, reputation: &dyn Reputation) -> Rights
     Rights {
         is_bound: reputation.standing(key).is_some(),
         is_validator: reputation.is_validator(key),
+        is_syncing: reputation.is_syncing(),
     }
 }
 
@@ -44,7 +45,6 @@ impl Gossip {
         }
 
         self.outbox.set_rights(rights_of(&self.key, &*self.reputation), now);
-        self.outbox.check_size(topic, size)?;
         self.outbox.admit(topic, size, message.excess, now)
     }
 
