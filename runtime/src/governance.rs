@@ -81,6 +81,9 @@ pub enum ProxyType {
     /// while that of the account stays offline. It cannot register a storage node, since that can
     /// lock all of the account's money.
     Operator,
+    /// Only `sudo.sudo(reputation.recordLimited(..))`, so it is of use only as a proxy of root. For an
+    /// application that judges the work of nodes.
+    Referee,
 }
 
 impl InstanceFilter<RuntimeCall> for ProxyType {
@@ -98,6 +101,14 @@ impl InstanceFilter<RuntimeCall> for ProxyType {
                     )
                     // The calls of a batch are filtered too.
                     | RuntimeCall::Utility(_)
+            ),
+            // sudo dispatches without any filter, so this one must check the inner call.
+            Self::Referee => matches!(
+                call,
+                RuntimeCall::Sudo(pallet_sudo::Call::sudo { call }) if matches!(
+                    **call,
+                    RuntimeCall::Reputation(pallet_reputation::Call::record_limited { .. })
+                )
             ),
         }
     }

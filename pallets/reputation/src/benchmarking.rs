@@ -118,6 +118,24 @@ mod benchmarks {
         Ok(())
     }
 
+    /// Each entry has a different account with recorded scores and a key, and reaches the floor.
+    #[benchmark]
+    fn record_limited(n: Linear<0, { T::MaxRecordEntries::get() }>) -> Result<(), BenchmarkError> {
+        let origin =
+            T::RecordOrigin::try_successful_origin().map_err(|_| BenchmarkError::Weightless)?;
+        let accounts = recorded_accounts::<T>(n, Earned::default())?;
+        let entries: Vec<_> =
+            accounts.iter().map(|who| (who.clone(), Outcome::SlotRejected, 2)).collect();
+        let entries = BoundedVec::try_from(entries).map_err(|_| "too many entries")?;
+
+        #[extrinsic_call]
+        _(origin as T::RuntimeOrigin, entries);
+
+        let floor = Scores { director: crate::REFEREE_FLOOR, ..Scores::default() };
+        assert!(accounts.iter().all(|who| Pallet::<T>::account_scores(who) == Some(floor)));
+        Ok(())
+    }
+
     #[benchmark]
     fn unbind_peer() -> Result<(), BenchmarkError> {
         let (who, key) = account_with_bound_key::<T>()?;

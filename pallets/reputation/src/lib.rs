@@ -3,8 +3,8 @@
 //! - **Scores.** Each account has three components from 0 to 1000, initially 500. The part above
 //!   500 decays weekly if nothing new is earned; a score below 500 stays until it is earned back.
 //!   [`Outcome`] defines the changes. Scores are changed by other pallets through [`ScoreWriter`],
-//!   by `Config::RecordOrigin` with [`Call::record`], and for a proven GRANDPA equivocation through
-//!   the pallet's `OnOffenceHandler`.
+//!   by `Config::RecordOrigin` with [`Call::record`] and [`Call::record_limited`], and for a proven
+//!   GRANDPA equivocation through the pallet's `OnOffenceHandler`.
 //! - **Bindings.** An overlay key is bound to one account, and an account has a limited number of
 //!   keys ([`Call::bind_peer`]). The key consents by a signature over [`bind_payload`], which is
 //!   valid for one account, one chain and one use. A binding requires a deposit and ends with a
@@ -65,6 +65,7 @@ pub use pallet_reputation_runtime_api::{
     OverlayKey, PeerChange, PeerEarned, PeerScore, Scores, bind_payload,
 };
 pub use pruning::sweep_within;
+pub use scores::REFEREE_FLOOR;
 pub use traits::{Absences, Bindings, OnWithdraw, ScoreReader, ScoreWriter};
 pub use weights::WeightInfo;
 
@@ -351,6 +352,8 @@ pub mod pallet {
         NotUnbinding,
         /// The unbinding delay has not passed yet.
         StillAnswering,
+        /// This call takes only TaskDone, TaskFailed, SlotAccepted, SlotRejected and SlotMissed.
+        OutcomeNotAllowed,
     }
 
     #[pallet::call]
@@ -382,7 +385,7 @@ pub mod pallet {
         #[pallet::weight(T::WeightInfo::record(entries.len() as u32))]
         pub fn record(origin: OriginFor<T>, entries: Entries<T>) -> DispatchResult {
             T::RecordOrigin::ensure_origin(origin)?;
-            Self::apply(entries);
+            Self::apply(entries, Earned::record);
             Ok(())
         }
 
@@ -416,6 +419,19 @@ pub mod pallet {
         pub fn withdraw(origin: OriginFor<T>, key: OverlayKey) -> DispatchResult {
             let account = ensure_signed(origin)?;
             Self::remove_binding(account, key)
+        }
+
+        /// Like `record`, but limited so that it can be delegated to a referee. It changes only the
+        /// director score, and never lowers it to below 300. Entries for a graylisted account have no
+        /// effect. So it neither begins nor ends a graylisting.
+        ///
+        /// # Errors
+        /// If the origin may not record outcomes, or an outcome is one of another score.
+        #[pallet::call_index(4)]
+        #[pallet::weight(T::WeightInfo::record_limited(entries.len() as u32))]
+        pub fn record_limited(origin: OriginFor<T>, entries: Entries<T>) -> DispatchResult {
+            T::RecordOrigin::ensure_origin(origin)?;
+            Self::apply_limited(entries)
         }
     }
 

@@ -2,14 +2,28 @@
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
-use frame_support::traits::Get;
+use frame_support::{ensure, pallet_prelude::DispatchResult, traits::Get};
 use frame_system::pallet_prelude::BlockNumberFor;
 use sp_runtime::traits::{CheckedDiv, UniqueSaturatedInto};
 
 use crate::{
-    Cause, Component, Config, Earned, Entries, Event, Outcome, Pallet, ScoreReader, ScoreWriter,
-    ScoresOf, traits::within_margin,
+    Cause, Component, Config, Earned, Entries, Error, Event, Outcome, Pallet, ScoreReader,
+    ScoreWriter, ScoresOf, traits::within_margin,
 };
+
+/// Director score below which `record_limited` lowers no account. It lies well above the graylist.
+pub const REFEREE_FLOOR: u16 = 300;
+
+/// Like [`Earned::record`], but stops at [`REFEREE_FLOOR`] and leaves graylisted scores as they are.
+fn record_limited(earned: &mut Earned, outcome: Outcome, times: u16, day: u16) {
+    let scores = earned.scores_on(day);
+    let margin = scores.director.saturating_sub(REFEREE_FLOOR);
+    let delta = within_margin(outcome.delta_of(times), margin);
+
+    if delta != 0 && !scores.graylisted() {
+        earned.apply(Component::Director, delta, day);
+    }
+}
 
 impl<T: Config> Pallet<T> {
     /// Day of this block, counted from the chain's first day. See `ReputationApi::day`.
@@ -19,8 +33,19 @@ impl<T: Config> Pallet<T> {
         now.checked_div(&T::DayLength::get()).unwrap_or_default().unique_saturated_into()
     }
 
-    /// Applies `entries` to the scores, in order.
-    pub(crate) fn apply(entries: Entries<T>) {
+    /// Applies `entries` within the limits of a referee, or none of them.
+    pub(crate) fn apply_limited(entries: Entries<T>) -> DispatchResult {
+        for (_, outcome, _) in &entries {
+            let (component, _) = outcome.effect();
+            ensure!(component == Component::Director, Error::<T>::OutcomeNotAllowed);
+        }
+
+        Self::apply(entries, record_limited);
+        Ok(())
+    }
+
+    /// Applies `entries` to the scores, in order. `record` has the parameters of [`Earned::record`].
+    pub(crate) fn apply(entries: Entries<T>, record: impl Fn(&mut Earned, Outcome, u16, u16)) {
         // An account with several entries is read and written once, with events for their sum.
         let mut accounts = BTreeMap::<T::AccountId, Vec<(Outcome, u16)>>::new();
         for (account, outcome, times) in entries {
@@ -29,7 +54,7 @@ impl<T: Config> Pallet<T> {
         for (account, outcomes) in accounts {
             Self::change(account, Cause::Governance, |earned, day| {
                 for (outcome, times) in outcomes {
-                    earned.record(outcome, times, day);
+                    record(earned, outcome, times, day);
                 }
             });
         }

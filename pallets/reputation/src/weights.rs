@@ -23,6 +23,11 @@ pub trait WeightInfo {
     fn bind_peer() -> Weight;
     /// Weight of `record` with `entries` entries.
     fn record(entries: u32) -> Weight;
+    /// Weight of `record_limited` with `entries` entries. The default is that of `record`, which
+    /// reads and writes the same.
+    fn record_limited(entries: u32) -> Weight {
+        Self::record(entries)
+    }
     /// Weight of `unbind_peer`.
     fn unbind_peer() -> Weight;
     /// Weight of `withdraw`.

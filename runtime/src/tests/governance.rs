@@ -133,3 +133,79 @@ fn operator_proxy_has_neither_money_nor_root() {
     let register = pallet_catalogue::Call::<Runtime>::register_node { key: [7; 32], units: 1 };
     assert_eq!(submit_as_proxy(&mut chain, register), filtered);
 }
+
+/// A chain on which root, Alice, has made Bob a referee.
+fn chain_with_referee() -> Chain {
+    let mut chain = Chain::preset(DEV_RUNTIME_PRESET);
+    chain.block();
+    chain.submit(Alice, add_proxy(Bob, ProxyType::Referee)).unwrap();
+    chain
+}
+
+fn add_proxy(delegate: Sr25519Keyring, proxy_type: ProxyType) -> RuntimeCall {
+    pallet_proxy::Call::add_proxy { delegate: account(delegate).into(), proxy_type, delay: 0 }
+        .into()
+}
+
+fn as_proxy_of(real: Sr25519Keyring, call: RuntimeCall) -> RuntimeCall {
+    let real = account(real).into();
+    pallet_proxy::Call::proxy { real, force_proxy_type: None, call: Box::new(call) }.into()
+}
+
+/// Five rejected slots of Dave, which would cost 1,000 points.
+fn rejections() -> pallet_reputation::Entries<Runtime> {
+    vec![(account(Dave), Outcome::SlotRejected, 5)].try_into().unwrap()
+}
+
+fn director_of_dave(chain: &mut Chain) -> u16 {
+    chain.run(|| Runtime::account_scores(account(Dave))).unwrap_or_default().director
+}
+
+#[test]
+fn referee_records_verdicts_until_it_is_dismissed() {
+    let mut chain = chain_with_referee();
+    let verdict = sudo(pallet_reputation::Call::record_limited { entries: rejections() });
+    assert_eq!(submit_as_proxy(&mut chain, verdict.clone()), Ok(()));
+    assert_eq!(director_of_dave(&mut chain), 300);
+
+    chain.submit(Alice, pallet_proxy::Call::<Runtime>::remove_proxies {}).unwrap();
+    let dismissed = Err(pallet_proxy::Error::<Runtime>::NotProxy.into());
+    assert_eq!(chain.submit(Bob, as_proxy_of(Alice, verdict)), dismissed);
+}
+
+#[test]
+fn other_calls_of_a_referee_are_refused() {
+    let limited =
+        RuntimeCall::from(pallet_reputation::Call::record_limited { entries: rejections() });
+    let record = RuntimeCall::from(pallet_reputation::Call::record { entries: rejections() });
+    let batch = |calls| RuntimeCall::from(pallet_utility::Call::force_batch { calls });
+    let boxed = Box::new(limited.clone());
+    let calls = [
+        limited.clone(),
+        sudo(record.clone()),
+        sudo(sudo(record.clone())),
+        sudo(batch(vec![limited.clone(), record.clone()])),
+        batch(vec![sudo(limited), sudo(record.clone())]),
+        as_proxy_of(Alice, sudo(record.clone())),
+        pallet_sudo::Call::sudo_unchecked_weight { call: boxed.clone(), weight: Weight::zero() }
+            .into(),
+        pallet_sudo::Call::sudo_as { who: account(Dave).into(), call: boxed }.into(),
+        pallet_sudo::Call::set_key { new: account(Bob).into() }.into(),
+        pallet_balances::Call::transfer_all { dest: account(Bob).into(), keep_alive: true }.into(),
+        add_proxy(Charlie, ProxyType::Referee),
+        add_proxy(Bob, ProxyType::Any),
+        pallet_proxy::Call::remove_proxies {}.into(),
+    ];
+
+    let mut chain = chain_with_referee();
+    let filtered = Err(frame_system::Error::<Runtime>::CallFiltered.into());
+    for call in calls {
+        assert_eq!(submit_as_proxy(&mut chain, call.clone()), filtered, "{call:?}");
+    }
+
+    // The same inside the referee's own batch, and through a proxy with all of its rights.
+    let unlimited = as_proxy_of(Alice, sudo(record));
+    chain.submit(Bob, batch(vec![unlimited.clone(), add_proxy(Charlie, ProxyType::Any)])).unwrap();
+    chain.submit(Charlie, as_proxy_of(Bob, unlimited)).unwrap();
+    assert_eq!(director_of_dave(&mut chain), 500);
+}

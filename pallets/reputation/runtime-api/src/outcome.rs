@@ -121,7 +121,7 @@ pub enum Cause {
     Audit,
     /// A proven GRANDPA equivocation.
     Equivocation,
-    /// The call `record`, usually by governance.
+    /// The call `record`, usually by governance, or `record_limited`, usually by a referee.
     Governance,
     /// It bound an overlay key whose history has lower scores.
     Binding,

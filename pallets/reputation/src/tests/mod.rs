@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `bindings` | calls about bindings, and all their errors |
 //! | `scores` | changes and decay of scores |
+//! | `referee` | the limits of `record_limited` |
 //! | `feed` | pages, revisions and changes |
 //! | `retention` | removal of neutral scores |
 //! | `genesis` | valid and invalid genesis configurations |
@@ -15,6 +16,7 @@ mod feed;
 mod genesis;
 mod migrations;
 mod random;
+mod referee;
 mod retention;
 mod scores;
 
