@@ -44,13 +44,18 @@ function definition({ name, description, params, result, 'x-message': message, '
 }
 
 /** The method's type in polkadot.js. */
-function signature({ name, params }) {
+function signature({ name: method, params, 'x-message': message }) {
     const parameters = params.map(({ name, required, schema }) => {
-        const names = { integer: 'number', array: `${schema.items?.type}[]` };
+        const object = `Methods['${method}']['params']['${name}']`;
+        const names = { integer: 'number', array: `${schema.items?.type}[]`, object };
         const types = typesOf(schema).map((type) => names[type] ?? type);
         return `${name}${required ? '' : '?'}: ${types.join(' | ')}`;
     });
-    return `Call<'${name}', [${parameters.join(', ')}]>`;
+
+    // The callback of a subscription may follow the required parameters directly.
+    const shortest = parameters.filter((_, index) => params[index].required);
+    const lists = message && shortest.length < parameters.length ? [shortest, parameters] : [parameters];
+    return `Call<'${method}', ${lists.map((list) => `[${list.join(', ')}]`).join(' | ')}>`;
 }
 
 /** The option `rpc` of polkadot.js, and the types that it gives to `api.rpc`. */
@@ -71,6 +76,7 @@ function definitions() {
     });
     return `import type { DefinitionsRpc } from '@polkadot/types/types';
 import type { Call } from '../polkadot.js';
+import type { Methods } from './methods.js';
 
 export const rpc: Record<string, DefinitionsRpc> = ${JSON.stringify(Object.fromEntries(rpc), undefined, 4)};
 

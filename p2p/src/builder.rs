@@ -14,9 +14,19 @@ use tokio::sync::{mpsc, watch};
 /// Builds the handles and the driver. Nothing runs before [`Driver::run`]; commands are queued
 /// until then.
 pub fn build(config: Config, deps: Deps) -> Result<(Overlay, Driver), BuildError> {
+    let logs = gossip::Logs::new(&config.gossip, &deps.metrics.gossip);
+    build_with_logs(config, deps, logs)
+}
+
+/// Like [`build`], with logs of gossip that outlast this overlay.
+pub fn build_with_logs(
+    config: Config,
+    deps: Deps,
+    logs: gossip::Logs,
+) -> Result<(Overlay, Driver), BuildError> {
     config.validate()?;
     let metrics = &deps.metrics;
-    let (gossip, gossip_ends) = gossip::channels(&config.gossip, &metrics.gossip);
+    let (gossip, gossip_ends) = gossip::channels(&config.gossip, &metrics.gossip, logs);
     // Each caller that may wait for a lookup can also have a command in the queue.
     let dht_queue = config.command_queue.max(config.dht.max_waiting);
     let (dht, dht_ends) = dht::channel(dht_queue, &metrics.dht);
@@ -40,7 +50,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Overlay, Driver), BuildError
             reputation,
         },
         channels: DomainChannels {
-            topics: gossip_ends.topics,
+            logs: gossip_ends.logs,
             changes: change_sender,
             acceptor: shards.acceptor.clone(),
         },

@@ -174,7 +174,7 @@ impl Drop for GaugeResetGuard {
 
 /// The driver's ends of channels that domains and behaviours need.
 pub(crate) struct DomainChannels {
-    pub(crate) topics: gossip::Subscribers,
+    pub(crate) logs: gossip::LogWriter,
     pub(crate) changes: watch::Sender<Changes>,
     pub(crate) acceptor: shards::StreamAcceptor,
 }
@@ -205,7 +205,7 @@ impl RunningOverlay {
         config: Config,
         deps: Deps,
         gate: ConnectionGate,
-        DomainChannels { topics, changes, acceptor }: DomainChannels,
+        DomainChannels { logs, changes, acceptor }: DomainChannels,
         (book, book_writer): (Book, Option<BookWriter>),
         tasks: &Tasks,
     ) -> Result<Self, RunError> {
@@ -240,7 +240,7 @@ impl RunningOverlay {
                 reputation: reputation.clone(),
                 metrics: metrics.gossip.clone(),
             },
-            topics,
+            logs,
             Instant::now(),
         );
         // Ends when `gossip` is dropped.
@@ -312,7 +312,14 @@ impl RunningOverlay {
 
     fn on_validation_results(&mut self, batch: Vec<gossip::ValidatedMessage>) {
         let behaviours = self.swarm.behaviour_mut().gossip();
-        self.gossip.on_results(batch, behaviours, Instant::now(), unix_ms());
+        let banned = self.gate.banned_peers();
+        self.gossip.on_results(
+            batch,
+            |peer| banned.contains(peer),
+            behaviours,
+            Instant::now(),
+            unix_ms(),
+        );
     }
 
     fn on_tick(&mut self) {

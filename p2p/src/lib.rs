@@ -62,7 +62,7 @@ pub mod testnet;
 mod transport;
 
 pub use block_addrs::BlockAddrs;
-pub use builder::build;
+pub use builder::{build, build_with_logs};
 pub use config::Config;
 pub use deps::Deps;
 pub use driver::{Driver, PeersHandle};

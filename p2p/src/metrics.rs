@@ -20,7 +20,8 @@ pub struct Metrics {
     pub(crate) commands_refused: CounterVec<U64>,
 
     pub(crate) gate: GateMetrics,
-    pub(crate) gossip: GossipMetrics,
+    /// Those of gossip, which its logs need too.
+    pub gossip: GossipMetrics,
     /// Behind an `Arc`, so that the clone in each handle stays small.
     pub(crate) nat: Arc<NatMetrics>,
     pub(crate) dht: DhtMetrics,

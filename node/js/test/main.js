@@ -186,6 +186,7 @@ async function parameters() {
     const { peer_id: peer } = await relay.call('p2p_v1_status');
     return {
         ...{ account: bob.address, blob: film, content_id: film, name: 'inbox.txt', nonce: 0, payload: '0x01', peer },
+        ...{ address: peer, key: 'test/key' },
         ...{ jpeg: '0xffd8ffd9', offset: 0, seconds: 1, subscription: '1', target: '203.0.113.9', topic: 'tasks' },
     };
 }

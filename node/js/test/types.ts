@@ -11,6 +11,12 @@ export async function polkadotJs(): Promise<(string | null | undefined)[]> {
     await api.rpc.p2p.subscribe('tasks', (message) => {
         messages.push(message);
     });
+    const { next } = await api.rpc.p2p.messages('tasks', { own: true });
+    await api.rpc.p2p.subscribe('tasks', { after: next }, (message) => {
+        messages.push(message);
+    });
+    // @ts-expect-error The option is called `allow_no_peers`.
+    await api.rpc.p2p.publish('tasks', '0x00', { alone: true });
     // @ts-expect-error The region is a text.
     await api.rpc.relay.find(1);
     return (await api.rpc.relay.find('eu', 3)).map((relay) => relay.account);

@@ -107,10 +107,9 @@ impl Announcer {
         self.announcements.add_own(id, total_len, shards, self.own_id);
         let Some(overlay) = self.overlay.current() else { return false };
         let announcement = gossip::ContentAnnouncement::new(BlobId::from(id).0, total_len, shards);
-        let published = overlay
-            .gossip
-            .publish_with(gossip::Topic::Video, announcement.to_bytes(), gossip::Excess::Wait)
-            .await;
+        let mode = gossip::Mode { excess: gossip::Excess::Wait, ..Default::default() };
+        let published =
+            overlay.gossip.publish_with(gossip::Topic::Video, announcement.to_bytes(), mode).await;
         let outcome = match &published {
             Ok(()) => "sent",
             Err(gossip::PublishError::NoPeers(_)) => "no_peers",

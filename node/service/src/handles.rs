@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use nsn_base::Problems;
 use nsn_chain_view::ChainView;
-use nsn_p2p::{Overlay, OverlayKey};
+use nsn_p2p::{Overlay, OverlayKey, gossip::Logs};
 use nsn_relay::Relay;
+use sp_core::crypto::Ss58Codec as _;
 use tokio::sync::watch;
 
 use crate::{
     announcements::Announcements,
+    application_keys::ApplicationKeys,
     catalogue::Catalogue,
     chain::{Client, settled, storage},
     directory::Directory,
@@ -31,6 +33,10 @@ pub(crate) struct Handles {
     pub(crate) overlay: ServiceSlot<Overlay>,
     /// Whether the node has an overlay, running or not (`--no-overlay`).
     pub(crate) has_overlay: bool,
+    /// The recent messages of gossip.
+    pub(crate) logs: Logs,
+    /// The keys that applications provide in the directory.
+    pub(crate) application_keys: Arc<ApplicationKeys>,
     /// The shard service, while it runs.
     pub(crate) relay: ServiceSlot<Relay>,
     /// Finds the providers of a content or shard.
@@ -71,5 +77,11 @@ impl Handles {
     pub(crate) fn account_of(&self, key: &OverlayKey) -> Option<nsn_primitives::AccountId> {
         let at = settled(&self.client).hash;
         storage::binding(&self.client, at, key).map(|binding| binding.account)
+    }
+
+    /// Like [`Self::account_of`], in SS58 format. An unbound key costs no read.
+    pub(crate) fn address_of(&self, key: &OverlayKey) -> Option<String> {
+        self.chain.scores(key)?;
+        self.account_of(key).map(|account| account.to_ss58check())
     }
 }

@@ -17,7 +17,7 @@ use sp_keystore::KeystorePtr;
 use tokio::signal::unix::Signal;
 
 use crate::{
-    block_peers,
+    OverlayHandle, block_peers,
     chain::{Adapter, ChainHandles, Client, HostClient},
     config::EffectiveSettings,
     first_peers::{AddressProtocol, bootnodes_of_spec},
@@ -150,9 +150,11 @@ impl Prepared {
         }
 
         let network = rpc::network::Network::new(handles.clone(), &http, &*config.chain_spec);
-        let all_methods = rpc::module(handles.clone(), network).map_err(application)?;
+        let overlay = OverlayHandle::new(handles.clone());
+        let all_methods =
+            rpc::module(handles.clone(), overlay.clone(), network).map_err(application)?;
         let safe_methods = rpc::deny_unsafe(&all_methods).map_err(application)?;
-        Ok(Services { running, reloader, all_methods, safe_methods })
+        Ok(Services { running, reloader, overlay, all_methods, safe_methods })
     }
 }
 
@@ -161,6 +163,7 @@ impl Prepared {
 pub struct Services {
     running: Running,
     reloader: Reloader,
+    overlay: OverlayHandle,
     all_methods: RpcModule<()>,
     safe_methods: RpcModule<()>,
 }
@@ -190,6 +193,11 @@ impl Services {
     /// runs. The services catch no signal by themselves.
     pub fn reload_on(&self, signal: Signal) -> impl Future<Output = ()> + Send + use<> {
         self.reloader.clone().run(signal)
+    }
+
+    /// Gossip, the directory and reputation, for the host's own services.
+    pub fn overlay(&self) -> OverlayHandle {
+        self.overlay.clone()
     }
 
     /// The Tokio runtime of the services, for a watchdog.

@@ -41,6 +41,7 @@
 //!
 //! The runtime needs the pallets `Reputation`, `Audits` and `Catalogue` under these names, at any indices, and
 //! their APIs ([`HostApi`]). `docs/library.md` is the guide, and `node/example` a whole chain.
+//! [`Services::overlay`] gives your own services gossip, the directory and reputation.
 //!
 //! The chain never waits for the services. They run on a Tokio runtime of their own, each under a supervisor
 //! that restarts it after a panic or an error.
@@ -48,6 +49,8 @@
 mod address_schedule;
 mod announcements;
 mod announcer;
+mod application;
+mod application_keys;
 mod audit;
 mod block_peers;
 mod catalogue;
@@ -64,6 +67,7 @@ mod listen;
 mod live_settings;
 mod network;
 mod overlay;
+mod overlay_error;
 mod public_rpc;
 mod publish;
 mod region;
@@ -80,11 +84,17 @@ mod supervisor;
 mod test_view;
 mod wiring;
 
+pub use application::{
+    KeyProvider, OverlayHandle,
+    messages::{PublishOptions, ReadOptions, Subscription},
+};
 pub use chain::{HostApi, HostClient};
 pub use config::limits::available_memory;
 pub use config::{Args, EffectiveSettings};
 pub use host::{Host, Prepared, Services, prepare};
 pub use nsn_base::Problems;
+pub use nsn_p2p::gossip::Topic;
+pub use overlay_error::OverlayError;
 
 /// The example of the manual's page on compatibility, which `cargo test --doc` compiles.
 #[cfg(doctest)]

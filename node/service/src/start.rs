@@ -39,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     announcements::Announcements,
     announcer::{self, Announcer},
+    application_keys::ApplicationKeys,
     audit,
     block_peers::{BlockPeers, Exposure},
     catalogue,
@@ -234,6 +235,8 @@ pub(crate) fn start(
         chain: view,
         overlay,
         has_overlay: !settings.no_overlay,
+        logs: nsn_p2p::gossip::Logs::new(&overlay_config.gossip, &metrics.overlay.gossip),
+        application_keys: Arc::new(ApplicationKeys::new(overlay_config.dht.record_ttl)),
         relay,
         directory,
         catalogue,

@@ -35,7 +35,6 @@ use crate::{
     https_addr::HTTPS_PORT,
     https_ports::PortChooser,
     live_settings::{self, LiveSettings},
-    overlay::TopicSubscription,
     region::find::FoundRelay,
     relay::follow_gateway,
     supervisor::{Policy, next_change, supervise_task},
@@ -266,7 +265,7 @@ impl Wiring {
 
     /// Stores announcements and passes them to the relay, which may prefetch the content.
     async fn process_announcements(&self) {
-        let mut video = TopicSubscription::new(Topic::Video, self.node.overlay.watch());
+        let mut video = self.node.logs.subscribe(Topic::Video);
         while let Some(message) = video.recv().await {
             // Other messages of the topic are live video.
             let Ok(announcement) = ContentAnnouncement::from_bytes(&message.payload) else {

@@ -6,6 +6,7 @@
 
 mod access;
 pub(super) mod bind;
+mod metered;
 mod origins;
 mod rates;
 mod refusals;
@@ -29,7 +30,8 @@ use jsonrpsee::{
         serve_with_graceful_shutdown, stop_channel, ws,
     },
 };
-use nsn_base::fair_pool::Permit;
+use metered::MeteredSocket;
+use nsn_base::{fair_pool::Permit, send_budget::SendBudget};
 use prometheus_endpoint::Registry;
 use rates::RateLimits;
 use refusals::Refusals;
@@ -52,6 +54,7 @@ struct Shared {
     methods: Methods,
     refusals: Refusals,
     metrics: Option<RpcMetrics>,
+    budget: SendBudget,
     /// Creates the ids of subscriptions; random ones by default.
     id_provider: Option<Box<dyn SubscriptionIdProvider>>,
     /// Maximum length of a logged request or response, in characters.
@@ -98,6 +101,7 @@ fn serve(
         refusals: Refusals::new(methods.clone()),
         methods,
         metrics,
+        budget: metered::budget(registry)?,
         id_provider: config.id_provider.take(),
         log_limit: config.request_logger_limit,
         stop,
@@ -194,6 +198,9 @@ async fn accept(
         };
         // This fails only if no file descriptor is free, which the next `accept` notices too.
         let Ok((admitted, permit)) = pools.admit(&socket, remote.ip()) else { continue };
+        let guard = shared.budget.open(admitted.closer(), Instant::now());
+        let quota = guard.quota();
+        let socket = MeteredSocket { socket, guard };
 
         let (endpoint, access, builder) = (endpoint.clone(), access.clone(), builder.clone());
         let (connection, stop, limits) = (shared.clone(), shared.stop.clone(), limits.clone());
@@ -201,6 +208,7 @@ async fn accept(
             let is_websocket = ws::is_upgrade_request(&request);
             let deny_unsafe = access.check(&request);
             request.extensions_mut().insert(deny_unsafe);
+            request.extensions_mut().insert(quota.clone());
 
             let transport = if is_websocket { "ws" } else { "http" };
             let metrics =

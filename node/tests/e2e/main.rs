@@ -9,6 +9,7 @@
     reason = "clippy.toml allows these only in functions marked as tests, not in their helpers"
 )]
 
+mod applications;
 mod audits;
 mod backup;
 mod bad_input;

@@ -26,6 +26,7 @@ pub mod reputation;
 pub mod reset_secrets;
 pub mod routes;
 pub mod scale_codec;
+pub mod send_budget;
 pub mod setting_checks;
 pub mod simulated_chain;
 pub mod sync;

@@ -68,11 +68,11 @@ pub struct Config {
     /// Those that wait for the rate limit do not count. Default: 64. Worst case: 64 * 16 MiB = 1
     /// GiB if all have the largest payload.
     pub publish_queue: usize,
-    /// Messages buffered for slow local subscribers of a control topic. The oldest are dropped
-    /// first, and counted. Default: 256. Worst case: 256 * 1 MiB for each topic.
+    /// Received messages that the log of a control topic keeps for slow and returning readers; it
+    /// keeps as many of this node's own. The oldest are dropped first, and counted. Default: 256.
+    /// Worst case, with a stalled subscriber: 256 * 1 MiB of either kind for each topic.
     pub control_backlog: usize,
-    /// Messages buffered for slow local subscribers of topic `video`. Default: 16. Worst case: 16 *
-    /// 16 MiB = 256 MiB.
+    /// Like `control_backlog`, for topic `video`. Default: 16. Worst case: 16 * 16 MiB = 256 MiB.
     pub bulk_backlog: usize,
     /// Messages that may wait for validation or for its result. Further ones are ignored
     /// (`overloaded`). A single peer may have at most as many waiting as are still free: half of

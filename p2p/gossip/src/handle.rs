@@ -1,15 +1,12 @@
 //! The handle for publishing, subscribing and explaining scores.
 
-use super::{Config, Excess, GossipMetrics, PeerScore, Topic, topic::ByTopic};
+use super::{
+    Config, Excess, GossipMetrics, LogWriter, Logs, PeerScore, Subscription, Topic, logs::WeakLogs,
+};
 use crate::{Closed, OverlayKey, PeerId};
 use libp2p::bytes::Bytes;
-use prometheus_endpoint::{Counter, U64};
-use std::sync::Arc;
 use thiserror::Error;
-use tokio::sync::{
-    broadcast::{self, error::RecvError},
-    mpsc, oneshot,
-};
+use tokio::sync::{mpsc, oneshot};
 
 /// A message that passed validation.
 #[derive(Clone, Debug, PartialEq)]
@@ -117,11 +114,20 @@ pub enum ExplainError {
     Closed(#[from] Closed),
 }
 
+/// How a message is published.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Mode {
+    /// What happens beyond the rate limit.
+    pub excess: Excess,
+    /// Whether it suffices that the message gets into this node's log, if no peer subscribes.
+    pub allows_no_peers: bool,
+}
+
 /// A call to publish a message.
 pub struct Publication {
     pub(crate) topic: Topic,
     pub(crate) payload: Vec<u8>,
-    pub(crate) excess: Excess,
+    pub(crate) mode: Mode,
     pub(crate) answer: oneshot::Sender<Result<(), PublishError>>,
 }
 
@@ -142,8 +148,7 @@ pub enum Command {
 #[derive(Clone)]
 pub struct GossipHandle {
     commands: mpsc::Sender<Command>,
-    // Weak references, so that subscriptions end with the driver, which holds the strong ones.
-    topics: Arc<ByTopic<broadcast::WeakSender<Message>>>,
+    logs: WeakLogs,
     metrics: GossipMetrics,
 }
 
@@ -151,30 +156,26 @@ pub struct GossipHandle {
 pub struct DriverEnds {
     /// Commands of the handles.
     pub commands: mpsc::Receiver<Command>,
-    /// The channels to subscribers.
-    pub topics: Subscribers,
+    /// Takes the messages for local readers.
+    pub logs: LogWriter,
 }
 
-/// The strong references to the channels of local subscribers. Subscriptions end with them.
-pub struct Subscribers(pub(crate) ByTopic<broadcast::Sender<Message>>);
-
 /// Creates the handle and the driver's ends of its channels.
-pub fn channels(config: &Config, metrics: &GossipMetrics) -> (GossipHandle, DriverEnds) {
+pub fn channels(
+    config: &Config,
+    metrics: &GossipMetrics,
+    logs: Logs,
+) -> (GossipHandle, DriverEnds) {
     let (sender, commands) = mpsc::channel(config.publish_queue);
-    let topics = ByTopic::new(|topic| match topic.channel() {
-        super::Channel::Control => broadcast::Sender::new(config.control_backlog),
-        super::Channel::Bulk => broadcast::Sender::new(config.bulk_backlog),
-    });
-    let weak = ByTopic::new(|topic| topics.of(topic).downgrade());
     let handle =
-        GossipHandle { commands: sender, topics: Arc::new(weak), metrics: metrics.clone() };
-    (handle, DriverEnds { commands, topics: Subscribers(topics) })
+        GossipHandle { commands: sender, logs: logs.downgrade(), metrics: metrics.clone() };
+    (handle, DriverEnds { commands, logs: LogWriter(logs) })
 }
 
 impl GossipHandle {
     /// Signs the payload and sends it to the peers that subscribe to the topic. Returns once it is
-    /// in the send queue of a peer, which does not guarantee delivery. This node's own subscribers do
-    /// not get it.
+    /// in the send queue of a peer, which does not guarantee delivery. Readers of this node get it only
+    /// if they ask for own messages.
     ///
     /// A message within the rate limit can wait for its turn, at most twice `unbound_saved`. One
     /// beyond the limit is refused at once.
@@ -183,7 +184,7 @@ impl GossipHandle {
         topic: Topic,
         payload: impl Into<Vec<u8>>,
     ) -> Result<(), PublishError> {
-        self.publish_with(topic, payload.into(), Excess::Refuse).await
+        self.publish_with(topic, payload.into(), Mode::default()).await
     }
 
     /// Like [`Self::publish`]. The node's own work uses [`Excess::Wait`], so that an application
@@ -192,10 +193,10 @@ impl GossipHandle {
         &self,
         topic: Topic,
         payload: Vec<u8>,
-        excess: Excess,
+        mode: Mode,
     ) -> Result<(), PublishError> {
         let (answer, answered) = oneshot::channel();
-        let command = Command::Publish(Publication { topic, payload, excess, answer });
+        let command = Command::Publish(Publication { topic, payload, mode, answer });
         self.send(command, PublishError::Busy)?;
         answered.await.map_err(|_| Closed)?
     }
@@ -223,43 +224,18 @@ impl GossipHandle {
 
     /// Subscribes to new messages of a topic. A slow subscriber misses the oldest messages first.
     pub fn subscribe(&self, topic: Topic) -> Result<Subscription, Closed> {
-        let receiver = self.topics.of(topic).upgrade().ok_or(Closed)?.subscribe();
-        let missed = self.metrics.topics.of(topic).missed.clone();
-        Ok(Subscription { receiver, missed, missed_count: 0 })
-    }
-}
-
-/// A subscription to one topic.
-pub struct Subscription {
-    receiver: broadcast::Receiver<Message>,
-    missed: Counter<U64>,
-    missed_count: u64,
-}
-
-impl Subscription {
-    /// The next message; `None` once the overlay has stopped.
-    pub async fn recv(&mut self) -> Option<Message> {
-        loop {
-            match self.receiver.recv().await {
-                Ok(message) => return Some(message),
-                Err(RecvError::Lagged(n)) => {
-                    self.missed.inc_by(n);
-                    self.missed_count = self.missed_count.saturating_add(n);
-                }
-                Err(RecvError::Closed) => return None,
-            }
-        }
-    }
-
-    /// Number of messages that this subscription missed because it was read too slowly.
-    pub fn missed(&self) -> u64 {
-        self.missed_count
+        Ok(self.logs.upgrade().ok_or(Closed)?.subscribe(topic))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn channels_of(config: &Config) -> (GossipHandle, DriverEnds) {
+        let metrics = GossipMetrics::unregistered();
+        channels(config, &metrics, Logs::new(config, &metrics))
+    }
 
     fn message(n: u64) -> Message {
         Message {
@@ -274,11 +250,10 @@ mod tests {
     #[tokio::test]
     async fn slow_subscriber_misses_the_oldest_messages() {
         let config = Config { control_backlog: 4, ..Config::default() };
-        let (handle, ends) = channels(&config, &GossipMetrics::unregistered());
+        let (handle, ends) = channels_of(&config);
         let mut subscription = handle.subscribe(Topic::Tasks).unwrap();
-        let sender = ends.topics.0.of(Topic::Tasks);
         for n in 0..10 {
-            sender.send(message(n)).unwrap();
+            ends.logs.append(message(n), false, std::time::Instant::now());
         }
         assert_eq!(subscription.recv().await.unwrap().created_ms, 6);
         assert_eq!(subscription.missed(), 6);
@@ -294,7 +269,7 @@ mod tests {
     #[tokio::test]
     async fn full_command_queue_returns_busy() {
         let config = Config { publish_queue: 1, ..Config::default() };
-        let (handle, ends) = channels(&config, &GossipMetrics::unregistered());
+        let (handle, ends) = channels_of(&config);
         let waiting = tokio::spawn({
             let handle = handle.clone();
             async move { handle.publish(Topic::Tasks, vec![]).await }

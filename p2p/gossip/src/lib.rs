@@ -3,7 +3,7 @@
 //! A received message passes gossipsub's duplicate check, then the
 //! [`ValidationQueue`](validation_queue) beside the swarm's task ([`validate`]: author, envelope,
 //! age, signature; then the author's rate limit). It is accepted, ignored or rejected. An accepted
-//! message goes to local subscribers at once and to the mesh with the next batch (`forward_queue`).
+//! message goes into the [`Logs`] at once, and to the mesh with the next batch (`forward_queue`).
 //! `instrumented` wraps gossipsub and reports what gossipsub itself refuses. This node's own
 //! messages wait in the `outbox` until peers accept them. Each message also goes to the direct peers
 //! of the [`ring`].
@@ -24,7 +24,9 @@ mod forward_queue;
 mod handle;
 mod health;
 mod instrumented;
+mod logs;
 mod mesh_admission;
+mod message_log;
 mod metrics;
 mod outbox;
 pub mod params;
@@ -46,12 +48,14 @@ pub use config::Config;
 pub use envelope::{Envelope, EnvelopeError, EnvelopeRef};
 pub use explain::{BehaviourScore, PeerScore, RefusedCount};
 pub use handle::{
-    Command, DriverEnds, ExplainError, GossipHandle, Message, Publication, PublishError,
-    Subscribers, Subscription, channels,
+    Command, DriverEnds, ExplainError, GossipHandle, Message, Mode, Publication, PublishError,
+    channels,
 };
 pub use health::{TopicFailure, TopicStatus};
 pub use instrumented::{GossipEvent, InstrumentedGossipsub};
+pub use logs::{LogWriter, Logs, Page, PageLimits, Subscription};
 pub use mesh_admission::MeshRefusal;
+pub use message_log::{Delivery, Filter, InvalidPosition, Position, Progress, Start};
 pub use metrics::GossipMetrics;
 use nsn_base::{
     AddressPolicy, BuildError, Closed, GRAYLIST_BELOW, Identity, Multiaddr, OverlayKey, PeerId,

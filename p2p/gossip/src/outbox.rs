@@ -45,9 +45,10 @@ pub(crate) struct Rights {
 }
 
 /// What happens to a message beyond the rate limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Excess {
     /// Its caller gets the time to wait.
+    #[default]
     Refuse,
     /// It waits for its turn.
     Wait,

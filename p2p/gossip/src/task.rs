@@ -5,7 +5,7 @@ mod peers;
 mod publish;
 
 use super::{
-    Channel, Command, Config, GossipEvent, GossipMetrics, MeshRefusal, Publication, Subscribers,
+    Channel, Command, Config, GossipEvent, GossipMetrics, LogWriter, MeshRefusal, Publication,
     Topic,
     creation_times::CreationTimes,
     fault_ledger::{FaultLedger, guilt_of},
@@ -132,7 +132,7 @@ pub struct Gossip {
     per_group: Option<usize>,
     reputation: Arc<dyn Reputation>,
     metrics: GossipMetrics,
-    topics: Subscribers,
+    logs: LogWriter,
     validation: ValidationQueue,
     /// Connected peers, bounded by the connection limit.
     peers: HashMap<PeerId, GossipPeer>,
@@ -162,7 +162,7 @@ impl Gossip {
     pub fn new(
         config: Config,
         deps: GossipDeps<'_>,
-        topics: Subscribers,
+        logs: LogWriter,
         now: Instant,
     ) -> (Self, ValidationWorker) {
         let GossipDeps { policy, identity, chain, reputation, metrics } = deps;
@@ -180,7 +180,7 @@ impl Gossip {
                 .or((policy == AddressPolicy::Global).then_some(PER_GROUP)),
             reputation,
             metrics,
-            topics,
+            logs,
             validation,
             peers: HashMap::new(),
             subscribers: ByTopic::new(|_| 0),
@@ -212,6 +212,11 @@ impl Gossip {
                 let _ = answer.send(self.explain(&peer, &behaviours, now));
             }
         }
+    }
+
+    /// Withholds the logged messages of a peer that has been banned.
+    pub fn on_banned(&self, peer: &PeerId) {
+        self.logs.hide(peer);
     }
 
     fn count_sent(&self, topic: Topic, len: usize) {
@@ -317,6 +322,7 @@ impl Gossip {
     pub fn on_results(
         &mut self,
         batch: Vec<ValidatedMessage>,
+        is_banned: impl Fn(&PeerId) -> bool,
         mut behaviours: Behaviours<'_>,
         now: Instant,
         now_ms: u64,
@@ -350,8 +356,10 @@ impl Gossip {
                     let age_ms = now_ms.saturating_sub(message.created_ms);
                     metrics.propagation.observe(Duration::from_millis(age_ms).as_secs_f64());
                     self.count_sent(job.topic, job.data.len());
-                    // Sending fails only without subscribers, which is no error.
-                    let _ = self.topics.0.of(job.topic).send(message);
+                    // It is still forwarded, since one operator's ban must not thin the mesh of others.
+                    if !is_banned(&message.author) {
+                        self.logs.append(message, false, now);
+                    }
                 }
                 Verdict::Ignore(reason) => {
                     report(MessageAcceptance::Ignore);
@@ -441,7 +449,7 @@ impl Gossip {
             let behaviour = behaviours.of(topic.channel()).inner();
             let mesh = behaviour.mesh_peers(&topic.hash()).count();
             metrics.mesh_size.set(gauge(mesh));
-            metrics.backlog.set(gauge(self.topics.0.of(topic).len()));
+            metrics.backlog.set(self.logs.on_tick(topic, now));
 
             let subscribers = *self.subscribers.of(topic);
             if self.health.of_mut(topic).on_tick(mesh == 0 && subscribers > 0, now) {

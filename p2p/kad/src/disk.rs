@@ -166,7 +166,10 @@ fn read(path: &Path, limits: &Config) -> Result<PersistedState, Failure> {
         let addresses = Decode::decode(&mut value.value()).unwrap_or_default();
         state.providers.push((*provider.value(), decoded(addresses)));
     }
-    let max_keys = limits.max_kept.saturating_add(limits.max_cached);
+    let max_keys = limits
+        .max_kept
+        .saturating_add(limits.max_cached)
+        .saturating_add(crate::MAX_APPLICATION_KEYS);
     for row in tables.open_table(PROVIDED)?.iter()?.take(max_keys) {
         let (key, value) = row?;
         state.announced.extend(value.value().1.map(|at| (Key::from_bytes(*key.value()), at)));

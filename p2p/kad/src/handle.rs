@@ -12,6 +12,9 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 /// Commands of [`DhtHandle::provide_list`] that are pending at a time.
 const LIST_COMMANDS: usize = 32;
 
+/// Maximum number of keys that a node provides for applications.
+pub const MAX_APPLICATION_KEYS: usize = 256;
+
 /// How long a key is provided, and which limit applies to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -20,6 +23,8 @@ pub enum ProvideClass {
     Kept,
     /// For as long as its data is cached. At most `dht.max_cached` (10,000) keys.
     Cached,
+    /// For an application. At most [`MAX_APPLICATION_KEYS`].
+    Application,
 }
 
 /// Progress of a key's announcement.

@@ -25,6 +25,11 @@ impl Key {
         Self(blake3::derive_key("nsn dht region 1", region.as_str().as_bytes()))
     }
 
+    /// Key that an application has named.
+    pub fn application(name: &str) -> Self {
+        Self(blake3::derive_key("nsn dht application 1", name.as_bytes()))
+    }
+
     /// The key's bytes.
     pub fn as_bytes(&self) -> &[u8; 32] {
         &self.0
@@ -81,6 +86,7 @@ mod tests {
     fn key_kinds_never_collide() {
         let id = [5; 32];
         assert_ne!(Key::shard(&id), Key::content(&id));
+        assert_ne!(Key::application("eu"), Key::region(&"eu".parse().unwrap()));
         assert_eq!(Key::from_record_key(&Key::shard(&id).record_key()), Some(Key::shard(&id)));
         assert_eq!(Key::from_record_key(&RecordKey::new(&[1, 2, 3])), None);
     }

@@ -440,7 +440,7 @@ impl Dht {
         Status {
             mode: mode_label(kad.mode()),
             routing_table: self.routing_table,
-            provided: sweep.kept + sweep.cached,
+            provided: sweep.kept + sweep.cached + sweep.application,
             unannounced: sweep.unannounced,
             sweep,
             records: kad.store_mut().len(),

@@ -93,12 +93,13 @@ impl RunningOverlay {
         now: Instant,
     ) -> Result<Ban, BanError> {
         let (ban, to_disconnect) = self.gate.ban(target, duration, reason)?;
-        if let BanTarget::Peer(peer) = &ban.target
-            && !to_disconnect.contains(peer)
-        {
+        if let BanTarget::Peer(peer) = &ban.target {
+            self.gossip.on_banned(peer);
             // A banned peer that is not connected must not be dialled or returned in directory
             // responses either.
-            self.disconnect(peer, now);
+            if !to_disconnect.contains(peer) {
+                self.disconnect(peer, now);
+            }
         }
         for peer in to_disconnect {
             tracing::info!(

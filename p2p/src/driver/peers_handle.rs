@@ -117,7 +117,7 @@ impl PeersHandle {
 
     /// Connects to a peer at an address, preferably one that ends in `/p2p/<PeerId>`, so that no
     /// other peer is accepted. Returns the peer once it is connected, or immediately if it already
-    /// is.
+    /// is. `/p2p/<PeerId>` alone stands for the addresses that this node knows.
     pub async fn connect(&self, addr: Multiaddr) -> Result<PeerId, ConnectError> {
         let (answer, answered) = oneshot::channel();
         self.send(ConnectError::Busy, |overlay, _| {

@@ -23,8 +23,12 @@ use crate::{
 use libp2p::{
     core::ConnectedPoint,
     identify,
+    multiaddr::Protocol,
     request_response::{self, OutboundRequestId},
-    swarm::{ConnectionId, DialError, ListenError, dial_opts::DialOpts},
+    swarm::{
+        ConnectionId, DialError, ListenError,
+        dial_opts::{DialOpts, PeerCondition},
+    },
 };
 use nsn_base::Problems;
 use records::answer_all;
@@ -115,6 +119,7 @@ impl Peers {
                 let key = key_of(peer)?;
                 let oldest = self.gate.oldest_connection(peer)?;
                 Some(PeerView {
+                    account: None,
                     peer_id: peer.to_string(),
                     key: hex::encode(key),
                     addresses: entry.addresses.iter().map(Multiaddr::to_string).collect(),
@@ -136,12 +141,22 @@ impl Peers {
 
     /// Handles a call to connect. Returns the dial to start, unless the call is answered at once.
     pub(crate) fn connect(&mut self, addr: Multiaddr, answer: ConnectSender) -> Option<DialOpts> {
-        let result = if !self.policy.allows(&addr) && !self.policy.allows_circuit(&addr) {
+        let only_peer = match addr.iter().collect::<Vec<_>>()[..] {
+            [Protocol::P2p(peer)] => Some(peer),
+            _ => None,
+        };
+        let is_allowed =
+            only_peer.is_some() || self.policy.allows(&addr) || self.policy.allows_circuit(&addr);
+
+        let result = if !is_allowed {
             Err(ConnectError::NotAllowed(addr))
         } else if self.connecting.len() >= self.config.max_connecting {
             Err(ConnectError::Busy)
         } else {
-            let opts = DialOpts::from(addr);
+            let opts = match only_peer {
+                Some(peer) => DialOpts::peer_id(peer).condition(PeerCondition::Always).build(),
+                None => DialOpts::from(addr),
+            };
             match opts.get_peer_id().filter(|peer| self.table.contains_key(peer)) {
                 Some(peer) => Ok(peer),
                 None => {

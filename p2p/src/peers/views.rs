@@ -66,6 +66,9 @@ pub struct PeerView {
     pub gossip_score: f64,
     /// Roles of the peer, if its service record is known.
     pub roles: Option<Roles>,
+    /// The account that the peer is bound to (SS58); `None` if it is unbound.
+    // The node sets it, since the overlay knows no accounts.
+    pub account: Option<String>,
 }
 
 /// Information about a peer, connected or not.

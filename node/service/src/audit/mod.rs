@@ -67,7 +67,6 @@ use crate::{
     chain::ChainHandles,
     config::audit::Config,
     handles::Handles,
-    overlay::TopicSubscription,
     supervisor::{BoxError, Policy, supervise_task},
 };
 use cache::AuditCache;
@@ -146,7 +145,7 @@ impl Service {
 
 /// Records the announcements of all peers.
 async fn listen(node: &Handles, cache: &Mutex<AuditCache>) {
-    let mut video = TopicSubscription::new(Topic::Video, node.overlay.watch());
+    let mut video = node.logs.subscribe(Topic::Video);
     while let Some(message) = video.recv().await {
         // Other messages of the topic are live video.
         if let Ok(announcement) = ContentAnnouncement::from_bytes(&message.payload) {

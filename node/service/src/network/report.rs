@@ -1,7 +1,7 @@
 //! What an operator has to know of the overview, as problems and as the metrics `nsn_network_*`.
 
 use nsn_base::Problems;
-use nsn_overview::{Copies, MissingCopies, Overview, age};
+use nsn_overview::{Component, Copies, MissingCopies, Overview, age};
 use prometheus_endpoint::{Gauge, GaugeVec, Opts, PrometheusError, Registry, U64, register};
 
 /// Kinds of [`Problems`].
@@ -76,7 +76,10 @@ pub(super) fn report(overview: &Overview, problems: &Problems, metrics: &Metrics
         Some(loss) => problems.report(
             SCORE_FALLEN,
             format!("a score of this node's account fell {} ago ({loss})", age(loss.at_ms, overview.made_ms)),
-            "check all nodes of the account with `nsn-node network status`; the score rises again while they work",
+            match loss.component {
+                Component::Director => "check the applications that the account's nodes work for; only their referee or root raises this score",
+                _ => "check all nodes of the account with `nsn-node network status`; the score rises again while they work",
+            },
         ),
         None => problems.clear(SCORE_FALLEN),
     }

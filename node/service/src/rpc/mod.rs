@@ -40,7 +40,7 @@ use nsn_primitives::api::code;
 use tokio::time::timeout;
 
 pub(crate) use self::safety::deny_unsafe;
-use crate::handles::Handles;
+use crate::{OverlayHandle, handles::Handles};
 
 /// Time that a call waits for a starting shard service, which loads the index of small stores before it serves.
 const START_WAIT: Duration = Duration::from_secs(5);
@@ -134,6 +134,7 @@ fn page_limit(requested: Option<u32>, default: usize, max: usize) -> Result<usiz
 /// All methods. Fails if two of them have the same name.
 pub(crate) fn module(
     services: Handles,
+    overlay: OverlayHandle,
     network: network::Network,
 ) -> Result<RpcModule<()>, RegisterMethodError> {
     use content::ContentApiServer;
@@ -147,7 +148,7 @@ pub(crate) fn module(
 
     let mut module = RpcModule::new(());
     module.merge(node::Node::new(services.problems.clone()).into_rpc())?;
-    module.merge(p2p::P2p::new(services.clone()).into_rpc())?;
+    module.merge(p2p::P2p::new(services.clone(), overlay).into_rpc())?;
     module.merge(relay::RelayRpc::new(services.clone()).into_rpc())?;
     module.merge(content::Content::new(services.clone()).into_rpc())?;
     module.merge(live::LiveRpc(services.clone()).into_rpc())?;

@@ -38,7 +38,7 @@ macro_rules! documented {
         #[subscription(
             name = $name:literal => $message:literal,
             unsubscribe = $unsubscribe:literal,
-            item = $item:ty
+            item = $item:ty $(, with_extensions)?
         )]
         async fn $function:ident(&self $(, $parameter:ident: $type:ty)* $(,)?)
             -> SubscriptionResult;

@@ -1,6 +1,5 @@
 //! `p2p_v1_*`: the overlay of this node and its view of reputation.
 
-mod peer;
 mod reputation;
 mod topics;
 
@@ -10,10 +9,12 @@ use jsonrpsee::{
     Extensions, PendingSubscriptionSink,
     core::{RpcResult, SubscriptionResult},
     proc_macros::rpc,
+    types::{ErrorObject, ErrorObjectOwned},
 };
+use nsn_base::send_budget::SendQuota;
 use nsn_p2p::{
     Overlay,
-    connections::{self, BanError, BanTarget},
+    connections::{self, BanTarget},
     dht, gossip, nat, peers,
 };
 use nsn_primitives::AccountId;
@@ -24,13 +25,17 @@ use serde::{Deserialize, Serialize};
 use sp_core::crypto::Ss58Codec as _;
 use tokio::sync::Mutex;
 
-use super::{bad_argument, failed, openrpc::documented, service_down};
-use crate::{handles::Handles, overlay::TopicSubscription};
-use peer::{overlay_key, peer_id};
+use super::{bad_argument, code, failed, openrpc::documented, service_down};
+use crate::{
+    KeyProvider, OverlayError, OverlayHandle, PublishOptions, ReadOptions, Subscription,
+    application::peer::{overlay_key, peer_id},
+    handles::Handles,
+};
 use topics::SubscriptionLimits;
 
+pub use crate::application::messages::TopicMessage;
 pub use reputation::{PeerReputation, Reputation, ReputationAt, Scores};
-pub use topics::{Payload, TopicMessage};
+pub use topics::{MessagePage, Payload};
 
 /// Answer of `p2p_v1_status`.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -53,6 +58,8 @@ pub struct Peer {
     pub ban: Option<connections::Ban>,
     /// Gossip score with an explanation of its parts.
     pub gossip: gossip::PeerScore,
+    /// The account that the peer is bound to (SS58); null if it is unbound.
+    pub account: Option<String>,
 }
 
 /// Proof that the node consents to the binding of its overlay key to an account.
@@ -124,11 +131,49 @@ documented! {
         /// 32 s. Beyond it, the error is -33002, and its `data.retry_after_ms` has the time to wait.
         /// Unsafe, since it signs messages as this node.
         #[method(name = "p2p_v1_publish", with_extensions)]
-        async fn publish(&self, topic: String, payload: Payload) -> RpcResult<()>;
+        async fn publish(
+            &self,
+            topic: String,
+            payload: Payload,
+            options: Option<PublishOptions>,
+        ) -> RpcResult<()>;
+
+        /// A page of the recent messages of `topic`, oldest first. Pass its `next` as `after` for the
+        /// next page; an empty page is the end so far. The log keeps 256 messages, or 16 on `video`, for
+        /// two minutes. A payload above 4 MiB counts as missed: it needs `p2p_v1_subscribe`.
+        #[method(name = "p2p_v1_messages", with_extensions)]
+        async fn messages(
+            &self,
+            topic: String,
+            options: Option<ReadOptions>,
+        ) -> RpcResult<MessagePage>;
+
+        /// Lists this node in the directory under `key`, a text of at most 256 bytes that the
+        /// application chooses, until the node stops. Returns whether other nodes store the record
+        /// already; until then the node keeps announcing it. At most 256 keys. Unsafe.
+        #[method(name = "p2p_v1_provide", with_extensions)]
+        async fn provide(&self, key: String) -> RpcResult<bool>;
+
+        /// Ends `p2p_v1_provide`, and returns whether the key was provided. Other nodes keep their
+        /// records for up to a day, and so long the key counts towards the limit. Unsafe.
+        #[method(name = "p2p_v1_stopProviding", with_extensions)]
+        async fn stop_providing(&self, key: String) -> RpcResult<bool>;
+
+        /// Up to 20 nodes that provide the application's `key`, without banned and graylisted ones.
+        /// Any node can provide any key. An answer is kept for a minute, an empty one for 5 s.
+        #[method(name = "p2p_v1_findProviders")]
+        async fn find_providers(&self, key: String) -> RpcResult<Vec<KeyProvider>>;
+
+        /// Connects to `address`: a multiaddress, or a PeerId whose addresses this node knows, such as
+        /// a provider that it has just found. Returns the PeerId. The overlay closes the connection
+        /// again if it has no use for it. Unsafe.
+        #[method(name = "p2p_v1_connect", with_extensions)]
+        async fn connect(&self, address: String) -> RpcResult<String>;
 
         /// Bans `target`, a PeerId or an IP address (an IPv6 address means its /64), for `seconds`,
         /// or permanently if null. Its connections are closed at once; new ones are refused and not
         /// dialled. Bans survive restarts. `reason` is stored with the ban, at most 200 bytes.
+        /// Messages that a banned PeerId has written no longer reach this node's readers.
         /// Replaces an earlier ban of the same target and returns the new one. Unsafe.
         #[method(name = "p2p_v1_ban", with_extensions)]
         async fn ban(
@@ -149,20 +194,22 @@ documented! {
         /// Subscribes to the messages that other nodes publish on `topic`, after validation. The
         /// payload is opaque to the node. The subscription outlasts restarts of the overlay, and
         /// may be made before it is up. A slow subscriber loses the oldest messages (the last 256
-        /// are kept, 16 on `video`); each message has the number lost so far. At most 32
-        /// subscriptions on the node and 6 on a connection.
+        /// are kept, 16 on `video`); each message has the number lost so far. With the option `after`,
+        /// the messages that the log still holds come first. At most 6 subscriptions on a connection.
         #[subscription(
             name = "p2p_v1_subscribe" => "p2p_v1_message",
             unsubscribe = "p2p_v1_unsubscribe",
-            item = TopicMessage
+            item = TopicMessage,
+            with_extensions
         )]
-        async fn subscribe(&self, topic: String) -> SubscriptionResult;
+        async fn subscribe(&self, topic: String, options: Option<ReadOptions>) -> SubscriptionResult;
     }
 }
 
 /// Implements the methods.
 pub struct P2p {
     services: Handles,
+    handle: OverlayHandle,
     /// Locked while a digest is computed. The method is public, so only one digest is computed at a
     /// time.
     digest_lock: Arc<Mutex<()>>,
@@ -171,14 +218,37 @@ pub struct P2p {
 
 impl P2p {
     /// Creates the methods for the services in `services`.
-    pub(crate) fn new(services: Handles) -> Self {
-        Self { services, digest_lock: Arc::default(), subscriptions: SubscriptionLimits::default() }
+    pub(crate) fn new(services: Handles, handle: OverlayHandle) -> Self {
+        Self {
+            services,
+            handle,
+            digest_lock: Arc::default(),
+            subscriptions: SubscriptionLimits::default(),
+        }
     }
 
     fn overlay(&self) -> RpcResult<Overlay> {
-        let slot = &self.services.overlay;
-        slot.current()
-            .ok_or_else(|| service_down("overlay", "without --no-overlay", slot.failure()))
+        self.answer(self.services.overlay.current().ok_or(OverlayError::NotRunning))
+    }
+
+    /// Gives each error of the overlay its code.
+    fn answer<T>(&self, result: Result<T, OverlayError>) -> Result<T, ErrorObjectOwned> {
+        result.map_err(|error| match error {
+            OverlayError::NotRunning => {
+                service_down("overlay", "without --no-overlay", self.services.overlay.failure())
+            }
+            OverlayError::InvalidArgument(message) => bad_argument(message),
+            OverlayError::RateLimited { message, retry_after } => {
+                let data = serde_json::json!({ "retry_after_ms": retry_after.as_millis() });
+                ErrorObject::owned(code::FAILED, message, Some(data))
+            }
+            OverlayError::Failed(message) => failed(message),
+        })
+    }
+
+    /// The account that a peer is bound to.
+    fn account_of(&self, peer: &str) -> Option<String> {
+        self.services.address_of(&overlay_key(peer).ok()?)
     }
 }
 
@@ -201,7 +271,11 @@ impl P2pApiServer for P2p {
 
     async fn peers(&self, ext: &Extensions) -> RpcResult<Vec<peers::PeerView>> {
         check_if_safe(ext)?;
-        self.overlay()?.peers.connected_peers().await.map_err(failed)
+        let mut peers = self.overlay()?.peers.connected_peers().await.map_err(failed)?;
+        for peer in &mut peers {
+            peer.account = self.account_of(&peer.key);
+        }
+        Ok(peers)
     }
 
     async fn peer(&self, ext: &Extensions, peer: String) -> RpcResult<Peer> {
@@ -213,6 +287,7 @@ impl P2pApiServer for P2p {
             known: peers.known_peer(id).await.map_err(failed)?,
             ban: bans.into_iter().find(|ban| ban.target == BanTarget::Peer(id)),
             gossip: gossip.explain_score(id).await.map_err(failed)?,
+            account: self.account_of(&peer),
         })
     }
 
@@ -227,8 +302,9 @@ impl P2pApiServer for P2p {
         // taken after locking, so that waiting calls keep no snapshot in memory.
         let guard = self.digest_lock.clone().lock_owned().await;
         let snapshot = self.services.chain.snapshot();
+        let account = key.and_then(|key| self.services.address_of(&key));
         let answer = move || {
-            let reputation = Reputation::of(&snapshot, key.as_ref());
+            let reputation = Reputation::of(&snapshot, key.as_ref(), account);
             drop(guard);
             reputation
         };
@@ -251,10 +327,46 @@ impl P2pApiServer for P2p {
         Ok(BindProof { key: hex(&identity.key()), proof: hex(&proof), nonce })
     }
 
-    async fn publish(&self, ext: &Extensions, topic: String, payload: Payload) -> RpcResult<()> {
+    async fn publish(
+        &self,
+        ext: &Extensions,
+        topic: String,
+        payload: Payload,
+        options: Option<PublishOptions>,
+    ) -> RpcResult<()> {
         check_if_safe(ext)?;
         let topic = topic.parse().map_err(bad_argument)?;
-        Ok(topics::publish(&self.overlay()?.gossip, topic, payload.0.0).await?)
+        self.answer(self.handle.publish(topic, payload.0.0, options.unwrap_or_default()).await)
+    }
+
+    async fn messages(
+        &self,
+        ext: &Extensions,
+        topic: String,
+        options: Option<ReadOptions>,
+    ) -> RpcResult<MessagePage> {
+        let topic = topic.parse().map_err(bad_argument)?;
+        let page = self.answer(self.handle.page(topic, &options.unwrap_or_default()))?;
+        MessagePage::reserve(page, &self.handle.authors, ext.get())
+    }
+
+    async fn provide(&self, ext: &Extensions, key: String) -> RpcResult<bool> {
+        check_if_safe(ext)?;
+        self.answer(self.handle.provide(&key).await)
+    }
+
+    async fn stop_providing(&self, ext: &Extensions, key: String) -> RpcResult<bool> {
+        check_if_safe(ext)?;
+        self.answer(self.handle.stop_providing(&key).await)
+    }
+
+    async fn find_providers(&self, key: String) -> RpcResult<Vec<KeyProvider>> {
+        self.answer(self.handle.find_providers(&key).await)
+    }
+
+    async fn connect(&self, ext: &Extensions, address: String) -> RpcResult<String> {
+        check_if_safe(ext)?;
+        self.answer(self.handle.connect(&address).await)
     }
 
     async fn ban(
@@ -265,13 +377,8 @@ impl P2pApiServer for P2p {
         reason: Option<String>,
     ) -> RpcResult<connections::Ban> {
         check_if_safe(ext)?;
-        let target = target.parse().map_err(bad_argument)?;
         let duration = seconds.map(Duration::from_secs);
-        let banned = self.overlay()?.peers.ban(target, duration, reason.unwrap_or_default()).await;
-        banned.map_err(|error| match error {
-            BanError::Reason | BanError::Duration | BanError::OwnKey => bad_argument(error),
-            BanError::Full | BanError::Busy | BanError::Closed(_) => failed(error),
-        })
+        self.answer(self.handle.ban(&target, duration, &reason.unwrap_or_default()).await)
     }
 
     async fn unban(&self, ext: &Extensions, target: String) -> RpcResult<connections::Ban> {
@@ -288,26 +395,25 @@ impl P2pApiServer for P2p {
     async fn subscribe(
         &self,
         pending: PendingSubscriptionSink,
+        ext: &Extensions,
         topic: String,
+        options: Option<ReadOptions>,
     ) -> SubscriptionResult {
-        let connection = pending.connection_id();
+        let quota = ext.get::<SendQuota>().cloned();
         let subscribed = topic.parse().map_err(bad_argument).and_then(|topic| {
-            // Otherwise the subscription waits for the overlay.
-            if !self.services.has_overlay {
-                self.overlay()?;
-            }
-            let permit = self.subscriptions.reserve(connection)?;
-            Ok((TopicSubscription::new(topic, self.services.overlay.watch()), permit))
+            let messages =
+                self.answer(self.handle.subscribe(topic, &options.unwrap_or_default()))?;
+            let permit = self.subscriptions.reserve(pending.connection_id(), quota.is_some())?;
+            Ok((messages, permit))
         });
         match subscribed {
             Ok((messages, permit)) => {
                 // Runs on the services' threads, since a message of up to 16 MiB is encoded for
                 // each subscriber. Fails only while the node is stopping.
-                let _ = self
-                    .services
-                    .threads
-                    .spawn(topics::forward_messages(pending, messages, permit))
-                    .await;
+                let Subscription { log, authors } = messages;
+                let describe = move |delivery| authors.describe(delivery);
+                let forwarding = topics::forward_messages(pending, log, describe, quota, permit);
+                let _ = self.services.threads.spawn(forwarding).await;
             }
             Err(error) => pending.reject(error).await,
         }

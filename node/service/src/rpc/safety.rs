@@ -18,7 +18,7 @@ pub(crate) fn deny_unsafe(module: &RpcModule<()>) -> Result<RpcModule<()>, Regis
 }
 
 fn restricted(callback: MethodCallback) -> MethodCallback {
-    // `documented!` passes the extensions to no other kind of method.
+    // No other kind of method is unsafe.
     let MethodCallback::Async(call) = callback else { return callback };
 
     MethodCallback::Async(Arc::new(move |id, params, connection, limit, mut extensions| {

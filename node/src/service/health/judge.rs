@@ -329,12 +329,18 @@ fn not_listed(region: &str) -> Problem {
 
 fn low_reputation(low: &LowScore) -> Problem {
     let LowScore { account, component, score } = low;
+    let cure = match *component {
+        "director" => {
+            "ask the holder of the root account to restore it, since nothing else raises it"
+        }
+        _ => "mend the cause; the score then recovers",
+    };
     problem(
         "low_reputation",
         format!(
             "the {component} score of account {account} is {score}; below {GRAYLIST_BELOW}, other nodes refuse its nodes in the video network"
         ),
-        "mend the cause; the score then recovers",
+        cure,
         "low-reputation",
     )
 }

@@ -63,7 +63,8 @@ impl Connection {
         self.sessions.try_acquire(client.unwrap_or(self.remote), self.closer())
     }
 
-    fn closer(&self) -> impl FnOnce() + Send + use<> {
+    /// A function that closes the connection.
+    pub(super) fn closer(&self) -> impl Fn() + Send + use<> {
         let socket = Arc::clone(&self.socket);
         move || drop(socket.shutdown(Shutdown::Both))
     }

@@ -2,7 +2,7 @@
 
 use super::{Behaviours, Gossip};
 use crate::{
-    Envelope, OverlayKey, Publication, PublishError, Reputation, Topic,
+    Envelope, Message, OverlayKey, Publication, PublishError, Reputation, Topic,
     health::Incident,
     outbox::{Departure, Rights},
     validate::millis,
@@ -40,12 +40,12 @@ impl Gossip {
         }
 
         self.check_author(topic)?;
-        if *self.subscribers.of(topic) == 0 {
+        if *self.subscribers.of(topic) == 0 && !message.mode.allows_no_peers {
             return Err(PublishError::NoPeers(topic));
         }
 
         self.outbox.set_rights(rights_of(&self.key, &*self.reputation), now);
-        self.outbox.admit(topic, size, message.excess, now)
+        self.outbox.admit(topic, size, message.mode.excess, now)
     }
 
     /// Checks that peers accept this node as an author on a topic.
@@ -63,40 +63,51 @@ impl Gossip {
     pub(super) fn send_due(&mut self, behaviours: &mut Behaviours<'_>, now: Instant, now_ms: u64) {
         for topic in Topic::ALL {
             while let Some(Departure { mut message, verdict }) = self.outbox.pop(topic, now) {
-                let payload = std::mem::take(&mut message.payload);
                 let result =
-                    verdict.and_then(|()| self.send(topic, payload, behaviours, now, now_ms));
+                    verdict.and_then(|()| self.send(&mut message, behaviours, now, now_ms));
                 self.answer(message, result, now);
             }
         }
     }
 
+    /// Sends a message, and moves its payload into the log.
     fn send(
         &mut self,
-        topic: Topic,
-        payload: Vec<u8>,
+        message: &mut Publication,
         behaviours: &mut Behaviours<'_>,
         now: Instant,
         now_ms: u64,
     ) -> Result<(), PublishError> {
+        let topic = message.topic;
+        let payload = std::mem::take(&mut message.payload);
+
         // The chain may have changed while the message has waited.
         self.check_author(topic)?;
 
         let created_ms = self.creation_times.next(topic, &payload, now_ms);
         let direct = self.direct.recipients(topic, payload.len(), now);
-        let bytes = Envelope::new(payload, created_ms, millis(self.config.ttl))
+        let bytes = Envelope::new(payload.clone(), created_ms, millis(self.config.ttl))
             .sign(&self.chain, topic.name(), self.identity.keypair())
             .map_err(|error| PublishError::Failed(error.to_string()))?;
         let len = bytes.len();
 
         let behaviour = behaviours.of(topic.channel());
         let sent = behaviour.with_recipients(&direct, |inner| inner.publish(topic.hash(), bytes));
-        sent.map_err(|error| match error {
+        let sent = sent.map_err(|error| match error {
             gossipsub::PublishError::NoPeersSubscribedToTopic => PublishError::NoPeers(topic),
             gossipsub::PublishError::AllQueuesFull(peers) => PublishError::QueuesFull(peers),
             other => PublishError::Failed(other.to_string()),
-        })?;
-        self.count_sent(topic, len);
+        });
+        match sent {
+            Ok(_) => self.count_sent(topic, len),
+            Err(PublishError::NoPeers(_)) if message.mode.allows_no_peers => {}
+            Err(error) => return Err(error),
+        }
+
+        let author = self.identity.peer_id();
+        let own =
+            Message { topic, author, author_key: self.key, created_ms, payload: payload.into() };
+        self.logs.append(own, true, now);
         Ok(())
     }
 

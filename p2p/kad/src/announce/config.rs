@@ -62,6 +62,8 @@ pub struct SweepStatus {
     pub kept: usize,
     /// Keys provided while their data is cached.
     pub cached: usize,
+    /// Keys provided for applications.
+    pub application: usize,
     /// Keys not announced to any peer yet.
     pub unannounced: usize,
     /// Delay of the most overdue key, in seconds.

@@ -58,6 +58,7 @@ impl AnnounceMetrics {
     pub(crate) fn show(&self, status: &SweepStatus, shown: &SweepCounts) {
         self.provided.with_label_values(&["kept"]).set(gauge(status.kept));
         self.provided.with_label_values(&["cached"]).set(gauge(status.cached));
+        self.provided.with_label_values(&["application"]).set(gauge(status.application));
         self.unannounced.set(gauge(status.unannounced));
         self.lag.set(status.lag_seconds);
         let changes = counted(&status.done).into_iter().zip(counted(shown));

@@ -11,7 +11,7 @@ mod metrics;
 mod tests;
 
 use crate::{
-    AnnounceStatus, Key, Multiaddr, ProvideClass, ProvideError, backoff,
+    AnnounceStatus, Key, MAX_APPLICATION_KEYS, Multiaddr, ProvideClass, ProvideError, backoff,
     keyspace::{BITS, Point},
     rpc::Contact,
     token_bucket::{TokenBucket, TokenRate},
@@ -108,7 +108,7 @@ pub struct Announcer {
     /// `wanted_at` of all entries.
     deadlines: Deadlines,
     /// Numbers of keys by class, and of those never announced.
-    counts: [usize; 2],
+    counts: [usize; 3],
     unannounced: usize,
     /// Announcements before the restart, of keys that were not provided again yet.
     earlier: HashMap<Key, u64>,
@@ -140,7 +140,7 @@ impl Announcer {
             entries: HashMap::new(),
             queues: Default::default(),
             deadlines: Deadlines::default(),
-            counts: [0; 2],
+            counts: [0; 3],
             unannounced: 0,
             earlier: HashMap::new(),
             claimed: 0,
@@ -169,7 +169,8 @@ impl Announcer {
         class: ProvideClass,
         (now, now_ms): (Instant, u64),
     ) -> Result<AnnounceStatus, ProvideError> {
-        let limit = *of_class(&mut [self.config.max_kept, self.config.max_cached], class);
+        let mut limits = [self.config.max_kept, self.config.max_cached, MAX_APPLICATION_KEYS];
+        let limit = *of_class(&mut limits, class);
         let before = self.entries.get(&key).map(|entry| entry.class);
         if before != Some(class) && *of_class(&mut self.counts, class) >= limit {
             return Err(ProvideError::Full(limit));
@@ -441,10 +442,11 @@ impl Announcer {
 
     /// The current status.
     pub fn status(&self) -> SweepStatus {
-        let [kept, cached] = self.counts;
+        let [kept, cached, application] = self.counts;
         SweepStatus {
             kept,
             cached,
+            application,
             unannounced: self.unannounced,
             lag_seconds: self.lag.as_secs(),
             visits: self.rounds.len() + usize::from(self.searching.is_some()),
@@ -457,8 +459,12 @@ impl Announcer {
     }
 }
 
-fn of_class([kept, cached]: &mut [usize; 2], class: ProvideClass) -> &mut usize {
-    if class == ProvideClass::Kept { kept } else { cached }
+fn of_class([kept, cached, application]: &mut [usize; 3], class: ProvideClass) -> &mut usize {
+    match class {
+        ProvideClass::Kept => kept,
+        ProvideClass::Cached => cached,
+        ProvideClass::Application => application,
+    }
 }
 
 fn count(n: usize) -> u64 {

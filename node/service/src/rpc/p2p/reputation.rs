@@ -12,6 +12,9 @@ pub struct Reputation {
     pub finalized: ReputationAt,
     /// At the best block; preferences are based on it.
     pub best: ReputationAt,
+    /// The account that the requested peer is bound to (SS58), if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
 }
 
 /// Reputation state at one block. It is the same on every node.
@@ -68,10 +71,14 @@ impl From<pallet_reputation_runtime_api::Scores> for Scores {
 
 impl Reputation {
     /// Blocks the thread while digests are computed; the views cache them.
-    pub(super) fn of(snapshot: &Snapshot, key: Option<&OverlayKey>) -> Self {
+    pub(super) fn of(
+        snapshot: &Snapshot,
+        key: Option<&OverlayKey>,
+        account: Option<String>,
+    ) -> Self {
         let [finalized, best] =
             [&snapshot.finalized, &snapshot.best].map(|view| ReputationAt::of(view, key));
-        Self { finalized, best }
+        Self { finalized, best, account }
     }
 }
 

@@ -1,46 +1,46 @@
-//! Topic messages over JSON-RPC, for programs that run beside the node.
+//! Topic messages over JSON-RPC, and the limits of the memory that they take.
+//!
+//! The server of `nsn-node` passes a [`SendQuota`] of the node's budget with each call. The SDK's server
+//! does not say when a message has left, so there the number of subscriptions is limited instead.
 
 use std::{
     collections::HashMap,
     future::Future,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use jsonrpsee::{
-    PendingSubscriptionSink, SubscriptionMessage, SubscriptionSink,
-    core::server::ConnectionId,
-    types::{ErrorObject, ErrorObjectOwned},
+    PendingSubscriptionSink, SubscriptionMessage, SubscriptionSink, core::server::ConnectionId,
+    types::ErrorObjectOwned,
 };
-use nsn_base::sync::lock;
-use nsn_p2p::{
-    GossipHandle,
-    gossip::{Message, PublishError, Topic},
+use nsn_base::{
+    send_budget::{CONNECTION_LIMIT, SendQuota},
+    sync::lock,
 };
+use nsn_p2p::gossip::{Delivery, Page, Subscription};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sp_core::Bytes;
 use tokio::time::sleep;
 
 use crate::{
-    overlay::TopicSubscription,
-    rpc::{bad_argument, code, failed},
+    application::messages::{Authors, TopicMessage},
+    rpc::failed,
 };
 
 /// Maximum number of topic subscriptions on one connection: one for each topic.
 const MAX_PER_CONNECTION: usize = 6;
 
-/// Maximum bytes of JSON queued on the connection of a slow subscriber; one message of any size is
-/// always allowed. The RPC server limits only the number of queued messages, and one may take 32
-/// MiB.
-const MAX_UNREAD: usize = 4 << 20;
-
-/// Interval of checking whether a slow subscriber has read its queue.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Maximum number of topic subscriptions on the node. Subscribers of a topic share one backlog;
-/// each adds only the messages queued on its connection, see [`MAX_UNREAD`].
+/// Maximum number of topic subscriptions at a server without a budget.
 const MAX_SUBSCRIPTIONS: usize = 32;
+
+/// Bytes of JSON that each message has at least beside its payload.
+const FIELDS_LEN: usize = 224;
+
+/// First and longest pause of a subscription whose next message does not fit.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// Payload of a message to publish, as `0x` and hexadecimal digits.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -48,35 +48,49 @@ const MAX_SUBSCRIPTIONS: usize = 32;
 #[schemars(inline)]
 pub struct Payload(#[schemars(with = "String")] pub Bytes);
 
-/// A message of a topic.
+/// Answer of `p2p_v1_messages`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct TopicMessage {
-    /// Short name of the topic.
-    pub topic: String,
-    /// PeerId of the author, which signed the message.
-    pub author: String,
-    /// The author's overlay key, 64 hexadecimal digits.
-    pub author_key: String,
-    /// Creation time set by the author, in milliseconds since the Unix epoch.
-    pub created_ms: u64,
-    /// Payload as `0x` and hexadecimal digits. The node does not interpret it.
-    #[schemars(with = "String")]
-    pub payload: Bytes,
-    /// Number of messages that this subscription has lost so far because it was read too slowly.
+#[non_exhaustive]
+pub struct MessagePage {
+    /// The messages, oldest first.
+    pub messages: Vec<TopicMessage>,
+    /// The position to pass as `after` in the next call.
+    pub next: String,
+    /// Number of messages since `after` that have left the log, or are too large for a page. Those of
+    /// other prefixes count too.
     pub missed: u64,
+    /// Whether messages may be missing between `after` and `next`: `missed` is above 0, the node or
+    /// its overlay has restarted, or `after` is a position of another node or topic.
+    pub gap: bool,
 }
 
-impl TopicMessage {
-    fn new(message: &Message, missed: u64) -> Self {
-        Self {
-            topic: message.topic.label().to_owned(),
-            author: message.author.to_string(),
-            author_key: hex::encode(message.author_key),
-            created_ms: message.created_ms,
-            payload: Bytes(message.payload.to_vec()),
-            missed,
+impl MessagePage {
+    /// Makes the answer, if the budget has room for it.
+    pub(super) fn reserve(
+        page: Page,
+        authors: &Authors,
+        quota: Option<&SendQuota>,
+    ) -> Result<Self, ErrorObjectOwned> {
+        let Page { deliveries, progress } = page;
+        let bytes = deliveries.iter().map(encoded_len).sum();
+        if quota.is_some_and(|quota| !quota.try_reserve(bytes, Instant::now())) {
+            return Err(failed(
+                "too many messages wait for this node's clients: try again in a second",
+            ));
         }
+
+        Ok(Self {
+            messages: deliveries.into_iter().map(|it| authors.describe(it)).collect(),
+            next: progress.position.to_string(),
+            missed: progress.missed,
+            gap: progress.has_gap,
+        })
     }
+}
+
+/// The least length of a message in JSON, which has two hexadecimal digits for each byte of payload.
+fn encoded_len(delivery: &Delivery) -> usize {
+    delivery.message.payload.len() * 2 + FIELDS_LEN
 }
 
 /// Number of topic subscriptions of each connection, limited in total and per connection.
@@ -91,9 +105,10 @@ impl SubscriptionLimits {
     pub(super) fn reserve(
         &self,
         connection: ConnectionId,
+        has_budget: bool,
     ) -> Result<SubscriptionPermit, ErrorObjectOwned> {
         let mut counts = lock(&self.0);
-        if counts.values().sum::<usize>() >= MAX_SUBSCRIPTIONS {
+        if !has_budget && counts.values().sum::<usize>() >= MAX_SUBSCRIPTIONS {
             return Err(failed(format!(
                 "this node already has {MAX_SUBSCRIPTIONS} subscriptions to topics, its maximum: close one, or use another node"
             )));
@@ -122,59 +137,49 @@ impl Drop for SubscriptionPermit {
     }
 }
 
-/// Publishes a message. The error code distinguishes invalid arguments from failures of the node.
-pub(super) async fn publish(
-    gossip: &GossipHandle,
-    topic: Topic,
-    payload: Vec<u8>,
-) -> Result<(), ErrorObjectOwned> {
-    gossip.publish(topic, payload).await.map_err(|error| match error {
-        PublishError::TooLarge { .. }
-        | PublishError::InvalidPayload(_)
-        | PublishError::NotBound { .. }
-        | PublishError::NotValidator(_) => bad_argument(error),
-        PublishError::RateLimited { retry_after_ms, .. } => {
-            let data = serde_json::json!({ "retry_after_ms": retry_after_ms });
-            ErrorObject::owned(code::FAILED, error.to_string(), Some(data))
-        }
-        PublishError::Closed(_) => {
-            ErrorObject::owned(code::SERVICE_DOWN, error.to_string(), None::<()>)
-        }
-        error => failed(error),
-    })
-}
-
-/// Forwards topic messages until the subscriber disconnects or the node stops. A slow subscriber
-/// does not affect others: its own subscription drops the oldest messages.
+/// Forwards topic messages until the subscriber disconnects or the node stops. A slow subscriber does not
+/// affect others: it falls behind in the log, and holds no message while it waits.
 pub(super) async fn forward_messages(
     pending: PendingSubscriptionSink,
-    mut messages: TopicSubscription,
-    permit: SubscriptionPermit,
+    mut log: Subscription,
+    describe: impl Fn(Delivery) -> TopicMessage,
+    quota: Option<SendQuota>,
+    _permit: SubscriptionPermit,
 ) {
     // Fails if the subscriber has disconnected.
     let Ok(sink) = pending.accept().await else { return };
     let mut largest = 0;
-    while let Some(Some(message)) = unless_closed(&sink, messages.recv()).await {
-        // JSON contains two hexadecimal digits for each byte of the payload.
-        largest = largest.max(message.payload.len() * 2);
-        let unread = || sink.max_capacity() - sink.capacity();
-        while unread() * largest > MAX_UNREAD && !sink.is_closed() {
-            sleep(POLL_INTERVAL).await;
+    let mut pause = FIRST_PAUSE;
+
+    while let Some(Some(delivery)) = unless_closed(&sink, log.peek()).await {
+        let bytes = encoded_len(&delivery);
+        largest = largest.max(bytes);
+        let fits = match &quota {
+            Some(quota) => quota.try_reserve(bytes, Instant::now()),
+            None => (sink.max_capacity() - sink.capacity()) * largest <= CONNECTION_LIMIT,
+        };
+        if !fits {
+            drop(delivery);
+            sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+            continue;
         }
-        let message = TopicMessage::new(&message, messages.missed());
-        let Some(message) = encode(&sink, &message) else { break };
+
+        pause = FIRST_PAUSE;
+        log.consume(&delivery);
+        let Some(message) = encode(&sink, &describe(delivery)) else { break };
         if sink.send(message).await.is_err() {
             break;
         }
     }
-    drop(permit);
 }
 
 /// Awaits a future; `None` if the subscriber disconnects first.
 async fn unless_closed<T>(sink: &SubscriptionSink, future: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
-        output = future => Some(output),
+        biased;
         () = sink.closed() => None,
+        output = future => Some(output),
     }
 }
 
@@ -190,9 +195,22 @@ fn encode(sink: &SubscriptionSink, message: &TopicMessage) -> Option<Subscriptio
 mod tests {
     use super::*;
     use jsonrpsee::{RpcModule, core::EmptyServerParams};
-    use nsn_p2p::Standing;
+    use nsn_p2p::{Standing, gossip::Topic};
     use nsn_testnet::Testnet;
-    use tokio::sync::watch;
+
+    fn describe(Delivery { message, progress }: Delivery) -> TopicMessage {
+        TopicMessage {
+            topic: "bft".to_owned(),
+            author: message.author.to_string(),
+            author_key: hex::encode(message.author_key),
+            created_ms: message.created_ms,
+            payload: Bytes(message.payload.to_vec()),
+            missed: progress.missed,
+            account: None,
+            position: String::new(),
+            gap: progress.has_gap,
+        }
+    }
 
     #[tokio::test]
     async fn slow_subscriber_gets_newest_and_missed_count() {
@@ -200,13 +218,13 @@ mod tests {
         let net = Testnet::start(2, |config| config.gossip.control_backlog = 4).await.unwrap();
         let [publisher, receiver] = &net.nodes[..] else { panic!("two nodes") };
         net.reputation.set(publisher.identity.key(), Some(Standing::NEUTRAL));
-        let overlay = watch::Sender::new(Some(receiver.overlay.clone()));
+        let gossip = receiver.overlay.gossip.clone();
         let mut rpc = RpcModule::new(SubscriptionLimits::default());
         let subscribe =
             move |_, pending: PendingSubscriptionSink, topics: Arc<SubscriptionLimits>, _| {
-                let messages = TopicSubscription::new(Topic::Tasks, overlay.subscribe());
-                let permit = topics.reserve(pending.connection_id()).unwrap();
-                forward_messages(pending, messages, permit)
+                let messages = gossip.subscribe(Topic::Tasks).unwrap();
+                let permit = topics.reserve(pending.connection_id(), false).unwrap();
+                forward_messages(pending, messages, describe, None, permit)
             };
         rpc.register_subscription("subscribe", "message", "unsubscribe", subscribe).unwrap();
         // The queue of its connection has room for one message.
@@ -229,16 +247,19 @@ mod tests {
         };
         assert!(last.missed > SENT / 2, "{last:?}");
         assert_eq!(last.payload.0, (SENT - 1).to_be_bytes(), "the newest is kept");
+        let len = serde_json::to_string(&last).unwrap().len();
+        assert!(len >= FIELDS_LEN + 2 * last.payload.len(), "more is reserved than sent");
         net.stop().await.unwrap();
     }
 
     #[test]
     fn subscription_permits_are_limited_and_released() {
         let limits = SubscriptionLimits::default();
-        let reserve = |connection: usize| limits.reserve(ConnectionId(connection));
+        let reserve = |connection: usize| limits.reserve(ConnectionId(connection), false);
         let mut permits: Vec<_> = (0..MAX_SUBSCRIPTIONS).map(|n| reserve(n / 6).unwrap()).collect();
         let refused = reserve(99).err().unwrap();
         assert!(refused.message().contains("32 subscriptions"), "{refused}");
+        assert!(limits.reserve(ConnectionId(99), true).is_ok());
         permits.pop();
         assert!(reserve(99).is_ok());
         let refused = reserve(0).err().unwrap();

@@ -4,7 +4,7 @@ use nsn_p2p::{OverlayKey, PeerId, identity};
 
 /// Parses an overlay key from a PeerId or 64 hexadecimal digits, with or without `0x`. Surrounding
 /// spaces are ignored.
-pub(super) fn overlay_key(peer: &str) -> Result<OverlayKey, String> {
+pub(crate) fn overlay_key(peer: &str) -> Result<OverlayKey, String> {
     let peer = peer.trim();
     let mut key = OverlayKey::default();
     if hex::decode_to_slice(peer.strip_prefix("0x").unwrap_or(peer), &mut key).is_ok() {
@@ -19,7 +19,7 @@ pub(super) fn overlay_key(peer: &str) -> Result<OverlayKey, String> {
 }
 
 /// Parses a PeerId from the formats of [`overlay_key`].
-pub(super) fn peer_id(peer: &str) -> Result<PeerId, String> {
+pub(crate) fn peer_id(peer: &str) -> Result<PeerId, String> {
     let key = overlay_key(peer)?;
     identity::peer_id_of(&key).ok_or_else(|| format!("{peer:?} is not a valid ed25519 key"))
 }

@@ -1,0 +1,296 @@
+//! The logs of all topics as the overlay's task and their readers share them.
+//!
+//! They belong to the node, so that subscriptions and positions outlast a restart of the overlay.
+
+use crate::{
+    Channel, Config, GossipMetrics, Message, PeerId, Topic,
+    message_log::{Cursor, Delivery, Filter, Limits, MessageLog, Progress, Start},
+    topic::ByTopic,
+};
+use nsn_base::sync::lock;
+use prometheus_endpoint::{Counter, U64};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, Weak},
+    time::Instant,
+};
+use tokio::sync::watch;
+
+/// Bytes of payload that a log keeps for later readers: the largest message of `video`. The received
+/// messages of all topics take at most 96 MiB, and this node's own as much.
+const KEPT_BYTES: usize = 16 << 20;
+
+/// A log with its subscribers.
+struct State {
+    log: MessageLog,
+    subscribers: HashMap<u64, Cursor>,
+    next_id: u64,
+}
+
+impl State {
+    fn trim(&mut self, now: Instant) {
+        self.log.trim(&self.subscribers.values(), now);
+    }
+}
+
+struct SharedLog {
+    state: Arc<Mutex<State>>,
+    appended: watch::Sender<()>,
+    missed: Counter<U64>,
+}
+
+/// The logs of all topics. Cheap to clone; subscriptions end with the last clone.
+#[derive(Clone)]
+pub struct Logs(Arc<ByTopic<SharedLog>>);
+
+/// Messages that follow each other in a log.
+#[derive(Debug)]
+pub struct Page {
+    /// The messages, oldest first.
+    pub deliveries: Vec<Delivery>,
+    /// Where the next page begins, and what is missing before or within this one.
+    pub progress: Progress,
+}
+
+/// Limits of a [`Page`].
+#[derive(Clone, Copy, Debug)]
+pub struct PageLimits {
+    /// Number of messages.
+    pub messages: usize,
+    /// Bytes of payload, unless it has only one message.
+    pub bytes: usize,
+    /// Bytes of one payload. A larger message counts as missed.
+    pub message_bytes: usize,
+}
+
+impl Logs {
+    /// Creates empty logs.
+    pub fn new(config: &Config, metrics: &GossipMetrics) -> Self {
+        Self(Arc::new(ByTopic::new(|topic| {
+            let messages = match topic.channel() {
+                Channel::Control => config.control_backlog,
+                Channel::Bulk => config.bulk_backlog,
+            };
+            let limits = Limits { messages, bytes: KEPT_BYTES, age: config.max_ttl };
+            let log = MessageLog::new(rand::random(), limits);
+
+            SharedLog {
+                state: Arc::new(Mutex::new(State { log, subscribers: HashMap::new(), next_id: 0 })),
+                appended: watch::Sender::new(()),
+                missed: metrics.topics.of(topic).missed.clone(),
+            }
+        })))
+    }
+
+    /// Subscribes to the messages that other nodes publish from now on.
+    pub fn subscribe(&self, topic: Topic) -> Subscription {
+        self.subscribe_from(topic, Start::Next, Filter::default())
+    }
+
+    /// Subscribes to a topic. A slow subscriber misses the oldest messages first.
+    pub fn subscribe_from(&self, topic: Topic, start: Start, filter: Filter) -> Subscription {
+        let shared = self.0.of(topic);
+        let mut state = lock(&shared.state);
+        let cursor = state.log.cursor(start, filter);
+        let id = state.next_id;
+        state.next_id += 1;
+        state.subscribers.insert(id, cursor);
+        drop(state);
+
+        Subscription {
+            id,
+            state: Arc::clone(&shared.state),
+            appended: shared.appended.subscribe(),
+            missed: shared.missed.clone(),
+        }
+    }
+
+    /// Reads messages without a subscription. The page is empty if there are no further ones.
+    pub fn page(&self, topic: Topic, start: Start, filter: Filter, limits: PageLimits) -> Page {
+        let state = lock(&self.0.of(topic).state);
+        let mut cursor = state.log.cursor(start, filter);
+        let mut deliveries = Vec::new();
+        let mut bytes = 0;
+
+        while let Some(delivery) = state.log.peek(&mut cursor) {
+            let size = delivery.message.payload.len();
+            let is_full = deliveries.len() >= limits.messages || bytes + size > limits.bytes;
+            if is_full && !deliveries.is_empty() {
+                break;
+            }
+
+            cursor.consume(&delivery);
+            if size > limits.message_bytes {
+                cursor.progress.missed += 1;
+                cursor.progress.has_gap = true;
+            } else {
+                bytes += size;
+                deliveries.push(delivery);
+            }
+        }
+        drop(state);
+
+        cursor.progress.has_gap |= deliveries.iter().any(|it| it.progress.has_gap);
+        Page { deliveries, progress: cursor.progress }
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakLogs {
+        WeakLogs(Arc::downgrade(&self.0))
+    }
+}
+
+/// A reference to the logs that keeps no subscription alive.
+#[derive(Clone)]
+pub(crate) struct WeakLogs(Weak<ByTopic<SharedLog>>);
+
+impl WeakLogs {
+    pub(crate) fn upgrade(&self) -> Option<Logs> {
+        self.0.upgrade().map(Logs)
+    }
+}
+
+/// The overlay's access to the logs. When it is dropped, each log gets a gap.
+pub struct LogWriter(pub(crate) Logs);
+
+impl LogWriter {
+    fn of(&self, topic: Topic) -> &SharedLog {
+        self.0.0.of(topic)
+    }
+
+    pub(crate) fn append(&self, message: Message, is_own: bool, now: Instant) {
+        let shared = self.of(message.topic);
+        let mut state = lock(&shared.state);
+        state.log.append(message, is_own, now);
+        state.trim(now);
+        drop(state);
+
+        shared.appended.send_replace(());
+    }
+
+    /// Evicts old messages. Returns the number of messages that the slowest subscriber has not read.
+    pub(crate) fn on_tick(&self, topic: Topic, now: Instant) -> u64 {
+        let mut state = lock(&self.of(topic).state);
+        state.trim(now);
+        state.subscribers.values().map(|cursor| state.log.unread(cursor)).max().unwrap_or(0)
+    }
+
+    /// Withholds the logged messages of an author from all readers.
+    pub(crate) fn hide(&self, author: &PeerId) {
+        for topic in Topic::ALL {
+            lock(&self.of(topic).state).log.hide(author);
+        }
+    }
+}
+
+impl Drop for LogWriter {
+    fn drop(&mut self) {
+        for topic in Topic::ALL {
+            lock(&self.of(topic).state).log.interrupt();
+        }
+    }
+}
+
+/// A subscription to one topic. Its methods are cancel safe.
+pub struct Subscription {
+    id: u64,
+    state: Arc<Mutex<State>>,
+    appended: watch::Receiver<()>,
+    missed: Counter<U64>,
+}
+
+impl Subscription {
+    /// The next message; `None` once the logs are gone.
+    pub async fn recv(&mut self) -> Option<Message> {
+        let delivery = self.peek().await?;
+        self.consume(&delivery);
+        Some(delivery.message)
+    }
+
+    /// Like [`Self::recv`], but the message stays the next one until it is consumed or evicted.
+    pub async fn peek(&mut self) -> Option<Delivery> {
+        // A long replay would otherwise never yield.
+        tokio::task::coop::consume_budget().await;
+        loop {
+            if let Some(delivery) = self.try_peek() {
+                return Some(delivery);
+            }
+            self.appended.changed().await.ok()?;
+        }
+    }
+
+    fn try_peek(&self) -> Option<Delivery> {
+        let State { log, subscribers, .. } = &mut *lock(&self.state);
+        let cursor = subscribers.get_mut(&self.id)?;
+        let missed_before = cursor.progress.missed;
+        let delivery = log.peek(cursor);
+        self.missed.inc_by(cursor.progress.missed - missed_before);
+        delivery
+    }
+
+    /// Moves behind the message that [`Self::peek`] has returned last.
+    pub fn consume(&mut self, delivery: &Delivery) {
+        if let Some(cursor) = lock(&self.state).subscribers.get_mut(&self.id) {
+            cursor.consume(delivery);
+        }
+    }
+
+    /// Number of messages that this subscription missed because it was read too slowly.
+    pub fn missed(&self) -> u64 {
+        lock(&self.state).subscribers.get(&self.id).map_or(0, |cursor| cursor.progress.missed)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        lock(&self.state).subscribers.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::peer_id_of;
+
+    fn append(writer: &LogWriter, size: usize) {
+        let author = peer_id_of(&[1; 32]).unwrap();
+        let payload = vec![0; size].into();
+        let message =
+            Message { topic: Topic::Tasks, author, author_key: [1; 32], created_ms: 0, payload };
+        writer.append(message, false, Instant::now());
+    }
+
+    #[tokio::test]
+    async fn subscription_outlasts_the_overlay_and_reports_the_gap() {
+        let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered());
+        let mut subscription = logs.subscribe(Topic::Tasks);
+        for has_gap in [false, true] {
+            append(&LogWriter(logs.clone()), 1);
+            let delivery = subscription.peek().await.unwrap();
+            subscription.consume(&delivery);
+            assert_eq!(delivery.progress.has_gap, has_gap);
+        }
+    }
+
+    #[test]
+    fn pages_keep_their_limits_and_get_past_a_huge_message() {
+        let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered());
+        let writer = LogWriter(logs.clone());
+        for size in [1, 1, 1, 1, 9, 15, 21, 2] {
+            append(&writer, size);
+        }
+
+        let limits = PageLimits { messages: 3, bytes: 10, message_bytes: 20 };
+        let mut start = Start::Oldest;
+        for (sizes, missed) in [(&[1, 1, 1][..], 0), (&[1, 9], 0), (&[15], 0), (&[2], 1), (&[], 0)]
+        {
+            let Page { deliveries, progress } =
+                logs.page(Topic::Tasks, start, Filter::default(), limits);
+            assert_eq!(
+                deliveries.iter().map(|it| it.message.payload.len()).collect::<Vec<_>>(),
+                sizes
+            );
+            assert_eq!((progress.missed, progress.has_gap), (missed, missed > 0));
+            start = Start::After(progress.position);
+        }
+    }
+}

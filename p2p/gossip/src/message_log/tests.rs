@@ -1,0 +1,150 @@
+//! Readers of a log against the list of all that was appended.
+
+use super::*;
+use crate::{Topic, identity::peer_id_of};
+use proptest::prelude::*;
+use std::iter;
+
+const LIMITS: Limits = Limits { messages: 8, bytes: 100, age: Duration::from_secs(60) };
+
+/// A message with its number as creation time. The first byte of the payload selects the author.
+fn message(number: u64, payload: Vec<u8>) -> Message {
+    let author_key = [payload[0]; 32];
+    let author = peer_id_of(&author_key).unwrap();
+    Message { topic: Topic::Tasks, author, author_key, created_ms: number, payload: payload.into() }
+}
+
+fn read(log: &MessageLog, cursor: &mut Cursor) -> Vec<Delivery> {
+    iter::from_fn(|| log.peek(cursor).inspect(|delivery| cursor.consume(delivery))).collect()
+}
+
+fn numbers(log: &MessageLog, start: Start) -> Vec<u64> {
+    let deliveries = read(log, &mut log.cursor(start, Filter::default()));
+    deliveries.iter().map(|it| it.message.created_ms).collect()
+}
+
+#[test]
+fn subscriber_loses_messages_only_to_their_number() {
+    let now = Instant::now();
+    let mut log = MessageLog::new(1, LIMITS);
+    let mut slow = log.cursor(Start::Next, Filter::default());
+    for number in 0..30 {
+        log.append(message(number, vec![1; 40]), number >= 10, now);
+        log.trim(&iter::once(&slow), now + LIMITS.age * 2);
+    }
+    assert_eq!(log.unread(&slow), 8);
+    assert_eq!(read(&log, &mut slow).len(), 8);
+    assert_eq!(slow.progress.missed, 2, "own messages do not count");
+
+    log.trim(&iter::once(&slow), now);
+    assert_eq!(numbers(&log, Start::Oldest), [8, 9]);
+    log.trim(&iter::once(&slow), now + LIMITS.age * 2);
+    assert!(numbers(&log, Start::Oldest).is_empty());
+}
+
+#[test]
+fn position_of_another_log_is_a_gap_before_all_messages() {
+    let mut log = MessageLog::new(1, LIMITS);
+    let other = Start::After(Position { log: 2, ..Position::default() });
+    let future = Start::After(Position { received: 9, ..log.end });
+    assert!(log.cursor(other, Filter::default()).progress.has_gap, "also in an empty log");
+
+    (0..2).for_each(|number| log.append(message(number, vec![1]), false, Instant::now()));
+    for start in [other, future] {
+        let deliveries = read(&log, &mut log.cursor(start, Filter::default()));
+        assert_eq!(
+            deliveries.iter().map(|it| it.progress.has_gap).collect::<Vec<_>>(),
+            [true, false]
+        );
+    }
+}
+
+#[test]
+fn hidden_author_is_not_replayed() {
+    let mut log = MessageLog::new(1, LIMITS);
+    (0..4).for_each(|n| log.append(message(n.into(), vec![n % 2]), false, Instant::now()));
+    log.hide(&message(0, vec![0]).author);
+    assert_eq!(numbers(&log, Start::Oldest), [1, 3]);
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Append {
+        payload: Vec<u8>,
+        is_own: bool,
+    },
+    Wait,
+    Interrupt,
+    /// Reconnects with the text of the last position, and reads up to so many messages.
+    Read(usize),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let payload = prop::collection::vec(0..2_u8, 1..30);
+    prop_oneof![
+        20 => (payload, any::<bool>()).prop_map(|(payload, is_own)| Step::Append { payload, is_own }),
+        1 => Just(Step::Wait),
+        1 => Just(Step::Interrupt),
+        4 => (0..10_usize).prop_map(Step::Read),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn reader_gets_each_message_once_or_learns_of_its_loss(
+        steps in prop::collection::vec(step(), 0..150),
+        prefix in prop::collection::vec(0..2_u8, 0..2),
+        has_own: bool,
+    ) {
+        let mut now = Instant::now();
+        let mut log = MessageLog::new(1, LIMITS);
+        let mut position = log.end.to_string();
+        let mut wanted = Vec::new();
+        let mut got = Vec::new();
+        let mut missed = 0;
+        let mut was_told = false;
+        let was_interrupted = steps.iter().any(|step| matches!(step, Step::Interrupt));
+
+        for (number, step) in (0..).zip(steps.into_iter().chain([Step::Read(100)])) {
+            match step {
+                Step::Append { payload, is_own } => {
+                    wanted.extend((payload.starts_with(&prefix) && (has_own || !is_own)).then_some(number));
+                    log.append(message(number, payload), is_own, now);
+                }
+                Step::Wait => now += LIMITS.age,
+                Step::Interrupt => log.interrupt(),
+                Step::Read(count) => {
+                    let filter = Filter { prefix: prefix.clone(), has_own };
+                    let mut cursor = log.cursor(Start::After(position.parse().unwrap()), filter);
+                    for _ in 0..count {
+                        let Some(delivery) = log.peek(&mut cursor) else { break };
+                        cursor.consume(&delivery);
+                        got.push(delivery.message.created_ms);
+                        was_told |= delivery.progress.has_gap;
+                        prop_assert!(was_told || wanted.starts_with(&got));
+                    }
+                    was_told |= cursor.progress.has_gap;
+                    missed += usize::try_from(cursor.progress.missed).unwrap();
+                    position = cursor.progress.position.to_string();
+                }
+            }
+
+            log.trim(&iter::empty(), now);
+            for lane in [&log.received, &log.own] {
+                prop_assert!(lane.entries.len() <= LIMITS.messages && lane.bytes <= LIMITS.bytes);
+            }
+        }
+
+        prop_assert!(got.is_sorted_by(|a, b| a < b) && got.iter().all(|it| wanted.contains(it)));
+        let lost = wanted.len() - got.len();
+        prop_assert!(lost == missed || (lost < missed && !prefix.is_empty()));
+        prop_assert_eq!(was_told, missed > 0 || was_interrupted);
+    }
+
+    #[test]
+    fn position_is_parsed_or_refused(text in "([0-9a-g]{0,17}-){0,4}[0-9a-f]{0,3}|.*") {
+        if let Ok(position) = text.parse::<Position>() {
+            prop_assert_eq!(position.to_string().parse(), Ok(position));
+        }
+    }
+}
