@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  content, storage, peer, validator, account ── submission ── tx ──┐
-//!     │                relay, doctor ─────────────────────────── rpc ┴──> JSON-RPC of a node
+//!     │        gossip, relay, doctor ─────────────────────────── rpc ┴──> JSON-RPC of a node
 //!     └── nsn_relay::client ────────────────────────────────────────────> shard services
 //! ```
 //!
@@ -27,6 +27,7 @@ pub mod doctor;
 pub mod exit;
 #[cfg(test)]
 mod fake_node;
+mod gossip;
 mod limits;
 mod live;
 pub mod network;
@@ -90,7 +91,11 @@ pub enum Command {
     #[command(subcommand)]
     Storage(storage::Command),
 
-    /// Bind a node to an account, so that it shares the account's reputation.
+    /// Send messages to other nodes, and read theirs.
+    #[command(subcommand)]
+    Gossip(gossip::Command),
+
+    /// See a node's peers and their scores, or bind the node to an account.
     #[command(subcommand)]
     Peer(peer::Command),
 
@@ -117,6 +122,7 @@ impl Command {
             Self::Upload(command) => run(command.run()),
             Self::Relay(command) => run(command.run()),
             Self::Storage(command) => run(command.run()),
+            Self::Gossip(command) => run(command.run()),
             Self::Peer(command) => run(command.run()),
             Self::Validator(command) => run(command.run()),
             Self::Account(command) => run(command.run()),

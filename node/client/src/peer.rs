@@ -1,4 +1,6 @@
-//! `nsn-node peer`: binds the overlay key of a node to an account, and unbinds it.
+//! `nsn-node peer`: shows the peers of a node, binds its overlay key to an account, and unbinds it.
+
+mod inspect;
 
 use std::path::PathBuf;
 
@@ -10,7 +12,7 @@ use serde_json::json;
 use sp_core::{H256, H512, Pair as _, crypto::Ss58Codec as _, ed25519};
 
 use super::{
-    Error, node_key, parse_account, print_line,
+    ClientArgs, Error, node_key, parse_account, print_line,
     storage::{Change, Target, binding_of, duration, target},
     submission::{OwnerArgs, Submission},
     tx::Chain,
@@ -19,6 +21,16 @@ use super::{
 /// Subcommands of `nsn-node peer`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// List the connected peers of the overlay, with their paths and scores.
+    ///
+    /// The path is direct, punched (through a NAT), turn or relayed. The reputation is that of the
+    /// peer's account on the chain, from 0 to 1,000. A peer whose gossip score is below 0 is in no
+    /// mesh.
+    List(ClientArgs),
+
+    /// Explain the gossip score of a peer.
+    Explain(inspect::Explain),
+
     /// Bind a running node to your account, so that it shares the account's reputation.
     ///
     /// You pay a deposit, and get it back when you unbind the node.
@@ -81,6 +93,8 @@ struct NodeProof {
 impl Command {
     pub(crate) async fn run(&self) -> Result<(), Error> {
         match self {
+            Self::List(node) => inspect::list(node).await,
+            Self::Explain(command) => command.run().await,
             Self::Bind(command) => bind(&command.owner).await,
             Self::Unbind(command) => unbind(command).await,
             Self::BindProof(command) => command.run(),

@@ -30,6 +30,22 @@ pub(super) fn is_control(c: char) -> bool {
         || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
+/// Rows as lines with columns of equal width.
+pub(super) fn align(rows: &[Vec<String>]) -> Vec<String> {
+    let width = |column| {
+        rows.iter().filter_map(|row| row.get(column)).map(|it: &String| it.chars().count()).max()
+    };
+    let widths: Vec<usize> = (0..).map_while(width).collect();
+    let line = |row: &Vec<String>| {
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell}{}", " ".repeat(width + 2 - cell.chars().count())));
+        cells.collect::<String>().trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
 /// A number with its unit: `1 shard`, `2 shards`.
 pub(super) fn count(number: u64, unit: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };

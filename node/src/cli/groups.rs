@@ -37,8 +37,11 @@ pub(super) const TOP_LEVEL: &[Group] = &[
         heading: "Node commands",
         names: &["relay", "storage", "config", "doctor", "health", "benchmark"],
     },
-    Group { heading: "Network commands", names: &["network", "validator", "chain"] },
-    Group { heading: "Account commands", names: &["key", "account", "peer"] },
+    Group {
+        heading: "Network commands",
+        names: &["network", "peer", "gossip", "validator", "chain"],
+    },
+    Group { heading: "Account commands", names: &["key", "account"] },
     SDK_COMMANDS,
 ];
 

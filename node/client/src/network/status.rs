@@ -10,7 +10,7 @@ use crate::{
     catalogue::renewal_advice,
     print_remark,
     rpc::{ClientArgs, Rpc},
-    text::{count, escape},
+    text::{align, count, escape},
 };
 
 /// Maximum number of nodes that are read, twice what a node lists.
@@ -108,22 +108,6 @@ fn table(overview: &Overview) -> Vec<String> {
     rows.extend(overview.by_region().into_iter().map(of_node));
     rows.extend(overview.unlisted_validators().into_iter().map(of_validator));
     align(&rows)
-}
-
-/// Rows as lines with columns of equal width.
-fn align(rows: &[Vec<String>]) -> Vec<String> {
-    let width = |column| {
-        rows.iter().filter_map(|row| row.get(column)).map(|it: &String| it.chars().count()).max()
-    };
-    let widths: Vec<usize> = (0..).map_while(width).collect();
-    let line = |row: &Vec<String>| {
-        let cells = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell}{}", " ".repeat(width + 2 - cell.chars().count())));
-        cells.collect::<String>().trim_end().to_owned()
-    };
-    rows.iter().map(line).collect()
 }
 
 /// The losses that were not regained, or else all changes.
