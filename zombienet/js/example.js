@@ -2,6 +2,7 @@
 
 const assert = require("node:assert/strict");
 const { execFile, spawn } = require("node:child_process");
+const { createHash } = require("node:crypto");
 const { readFile, writeFile } = require("node:fs/promises");
 const { createInterface } = require("node:readline");
 const { promisify } = require("node:util");
@@ -26,6 +27,17 @@ async function gossipScore(network, isWanted) {
   });
 }
 
+// Publishes a question at bob. Returns the texts of alice's messages with a prefix, once there are `count`.
+async function ask(network, question, prefix, count) {
+  await nsnNode("gossip", "publish", "tasks", question, "--rpc", rpcUrl(network, "bob"), "--json");
+  return until(`the answer to ${question}`, 30, async () => {
+    const { messages } = await rpc(network, "bob", "p2p_v1_messages", ["tasks"]);
+    const texts = messages.map(({ payload }) => Buffer.from(payload.slice(2), "hex").toString());
+    const answers = texts.filter((text) => text.startsWith(prefix));
+    return answers.length >= count ? answers : undefined;
+  });
+}
+
 const steps = {
   async bind(network) {
     assert.equal((await rpc(network, "bob", "state_getRuntimeVersion")).specName, "example");
@@ -34,6 +46,23 @@ const steps = {
     const score = await gossipScore(network, () => true);
     assert.equal(score.standing.seeder, NEUTRAL);
     await writeFile(`${network.tmpDir}/first-score.json`, JSON.stringify(score));
+  },
+
+  // Each question is answered in another run of the worker, and none twice.
+  async offchainWorker(network) {
+    const expected = [];
+    for (const text of ["hello", "again", "and again"]) {
+      expected.push(`hash/answer 0x${createHash("sha256").update(text).digest("hex")}`);
+      assert.deepEqual(await ask(network, `hash/ask ${text}`, "hash/", expected.length), expected);
+    }
+  },
+
+  async nativeService(network) {
+    const [alice, bob] = await Promise.all(["alice", "bob"].map((name) => rpc(network, name, "system_localPeerId")));
+    assert.deepEqual(await ask(network, "greet/ask", "greet/", 1), [`greet/answer ${bob} has the director score ${NEUTRAL}`]);
+
+    const providers = await rpc(network, "bob", "p2p_v1_findProviders", ["example/greeter"]);
+    assert.deepEqual(providers.map(({ peer_id: peer }) => peer).sort(), [alice, bob].sort());
   },
 
   async publish(network) {

@@ -1,6 +1,7 @@
 //! The smallest node that can carry the video network. Each statement about it has the word `video`.
 
 mod chain_spec;
+mod greeter;
 mod service;
 
 use sc_cli::SubstrateCli;

@@ -2,18 +2,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use example_runtime::{OpaqueBlock as Block, RuntimeApi};
+use example_runtime::{OpaqueBlock as Block, RuntimeApi, hasher};
 use jsonrpsee::RpcModule;
 use pallet_transaction_payment_rpc::{TransactionPayment, TransactionPaymentApiServer as _};
+use sc_client_api::Backend as _;
 use sc_consensus_aura as aura;
 use sc_consensus_grandpa as grandpa;
 use sc_executor::WasmExecutor;
 use sc_network::{
     Litep2pNetworkBackend as Network, NotificationMetrics, config::FullNetworkConfiguration,
+    multiaddr::Protocol,
 };
-use sc_service::{Configuration, Error, RpcMethods, TaskManager};
+use sc_service::{Configuration, Error, RpcHandlers, RpcMethods, TaskManager};
 use sc_transaction_pool_api::OffchainTransactionPoolFactory;
 use sp_consensus_aura::{inherents::InherentDataProvider as SlotProvider, sr25519::AuthorityPair};
+use sp_core::offchain::{OffchainStorage as _, STORAGE_PREFIX};
 use substrate_frame_rpc_system::{System, SystemApiServer as _};
 
 /// The usual parameters of consensus.
@@ -117,6 +120,11 @@ pub(crate) fn start(
     module.merge(TransactionPayment::new(client.clone()).into_rpc()).map_err(name_taken)?;
     module.merge(video_rpc).map_err(name_taken)?;
 
+    // The worker publishes, which is an unsafe method.
+    let has_worker =
+        config.offchain_worker.enabled && matches!(config.rpc.methods, RpcMethods::Unsafe);
+    let worker_storage = backend.offchain_storage().filter(|_| has_worker);
+
     let local_role = config.role;
     let force_authoring = config.force_authoring;
     let rpc = sc_service::spawn_tasks(sc_service::SpawnTasksParams {
@@ -134,6 +142,26 @@ pub(crate) fn start(
         telemetry: None,
         tracing_execute_block: None,
     })?;
+
+    // Two applications of the overlay: a native service, and the runtime's off-chain worker.
+    tasks.spawn_handle().spawn("greeter", None, crate::greeter::run(video.overlay()));
+    if let Some(mut storage) = worker_storage
+        && let Some(url) = local_url(&rpc)
+    {
+        storage.set(STORAGE_PREFIX, hasher::URL_KEY, url.as_bytes());
+        let workers = sc_offchain::OffchainWorkers::new(sc_offchain::OffchainWorkerOptions {
+            runtime_api_provider: client.clone(),
+            keystore: None,
+            offchain_db: Some(storage),
+            transaction_pool: None,
+            network_provider: Arc::new(network.clone()),
+            is_validator,
+            enable_http_requests: true,
+            custom_extensions: |_| Vec::new(),
+        })?;
+        let running = workers.run(client.clone(), tasks.spawn_handle());
+        tasks.spawn_handle().spawn("offchain-workers", None, running);
+    }
 
     video.set_front_rpc(&rpc.handle());
     video.attach(&mut tasks);
@@ -192,4 +220,12 @@ pub(crate) fn start(
     essential.spawn_blocking("grandpa-voter", None, voter);
 
     Ok(tasks)
+}
+
+/// The URL of this node's JSON-RPC on its own machine.
+fn local_url(rpc: &RpcHandlers) -> Option<String> {
+    rpc.listen_addresses().iter().flatten().find_map(|part| match part {
+        Protocol::Tcp(port) => Some(format!("http://127.0.0.1:{port}")),
+        _ => None,
+    })
 }

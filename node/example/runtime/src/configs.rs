@@ -73,3 +73,5 @@ impl pallet_session::Config for Runtime {
     type ValidatorIdOf = ConvertInto;
     type WeightInfo = ();
 }
+
+impl hasher::Config for Runtime {}

@@ -2,6 +2,7 @@
 //!
 //! `video.rs` configures the three pallets of the video network, and the end of `apis.rs` has their APIs. The
 //! validators are fixed, there is no root, and the other pallets have the SDK's defaults for tests.
+//! `hasher.rs` is an off-chain worker that uses the overlay; the video network does not need it.
 
 #![cfg_attr(not(feature = "std"), no_std)]
 #![allow(missing_docs, reason = "the list of pallets generates undocumented types")]
@@ -13,6 +14,7 @@ include!(concat!(env!("OUT_DIR"), "/wasm_binary.rs"));
 
 mod apis;
 mod configs;
+pub mod hasher;
 mod video;
 
 use alloc::{borrow::Cow, vec::Vec};
@@ -134,4 +136,7 @@ mod runtime {
 
     #[runtime::pallet_index(52)]
     pub type Catalogue = pallet_catalogue;
+
+    #[runtime::pallet_index(60)]
+    pub type Hasher = hasher;
 }
