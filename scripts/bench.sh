@@ -12,8 +12,8 @@
 #   --check         measure what scripts/tolerances.txt lists, with the development build that the tests
 #                   use, and fail if a result is worse by more than its tolerance (15 minutes; needs root)
 #
-# overlay.slots_missed, web.slots_missed, web.capacity and half of keep run a complete node: the binary in NSN_NODE, or
-# one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
+# overlay.slots_missed, overlay.subscribers, web.slots_missed, web.capacity and half of keep run a complete node: the binary in
+# NSN_NODE, or one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
 # web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
 # (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
 # and address changes run one kind of NAT. line needs root too, and takes an hour with --quick.
@@ -284,9 +284,18 @@ run_players() {
     run_cases web.recording_start scripts/live.sh recording-start ${quick[@]+--runs 1 --minutes 60}
 }
 
+# Measures the subscribers of gossip at one node.
+run_subscribers() {
+    wanted overlay.subscribers || return 0
+    scripts/setup.sh --npm
+    build_node
+    NSN_ALLOW_MISSES=1 node node/js/test/subscribers.js ${quick[@]+30} | take_results || failed+=(overlay.subscribers)
+}
+
 for each in $groups; do
     [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s,web.watch_page,web.adaptation || build_player
     run_group "$each"
+    [ "$each" != overlay ] || run_subscribers
     [ "$each" != web ] || run_verifier
     [ "$each" != web ] || run_players
     [ "$each" != relay ] || run_cases relay.live_viewers scripts/live.sh viewers ${quick[@]+45}

@@ -3,7 +3,7 @@
 # docs/examples at real nodes, also as their pages show them.
 #
 #   scripts/clients.sh          polkadot.js, polkadot-api, smoldot, js-libp2p, Subsquid and the examples (three minutes)
-#   scripts/clients.sh short    only docs/dapps.md, and the description of the methods (a minute)
+#   scripts/clients.sh short    only the guides, and the description of the methods (a minute)
 #   scripts/clients.sh --long   also subxt, and a chain of at least 100 blocks (cold: ten minutes)
 #
 # NSN_NODE selects an existing binary instead of building one.
@@ -38,11 +38,11 @@ if [ "${1:-}" = short ]; then
         'example bind.js binds a relay' \
         'methods answer as described' \
         'misspelt parameters are refused by name'
-    exec ../../scripts/documents.py dapps-guide
+    exec ../../scripts/documents.py dapps-guide dapps-overlay
 fi
 
 # All three wait for blocks most of the time.
-../../scripts/documents.py dapps dapps-guide &
+../../scripts/documents.py dapps dapps-guide dapps-overlay &
 pages=$!
 node --test --test-reporter=spec test/indexer.js &
 indexer=$!

@@ -121,6 +121,7 @@ STORIES = {
     "rescue": ["own-chain", BROKEN, "rescue", RESCUED],
     "dapps": ["examples/README"],
     "dapps-guide": ["dapps"],
+    "dapps-overlay": ["messages", "discovery"],
 }
 # Pages that are not checked here: the generated ones, and that of scripts/library.py.
 SKIPPED = ("settings", "settings-expert", "commands", "library")

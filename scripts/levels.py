@@ -81,7 +81,8 @@ WEB = "relay/web node/js/test/nodes.js scripts/web.sh scripts/media"
 LIVE = "relay/web node/js/test/nodes.js scripts/live.sh scripts/media"
 API = "scripts/api.sh relay/web/test/released node/tests/released"
 DOCUMENTS = "scripts/documents.py scripts/rights.py scripts/transcripts.py"
-DAPPS = f"node/js docs/examples docs/dapps.md docs/indexing.md scripts/clients.sh {DOCUMENTS}"
+DAPP_GUIDES = "docs/dapps.md docs/messages.md docs/discovery.md docs/indexing.md"
+DAPPS = f"node/js docs/examples {DAPP_GUIDES} scripts/clients.sh {DOCUMENTS}"
 BOOK = "scripts/book scripts/book.sh scripts/links.py scripts/setup/tools.sh docs/book.toml docs/SUMMARY.md"
 
 # Files that Rust tests read while they run, by package. Those of `include_str!` are in the program.
@@ -147,7 +148,13 @@ COMMON = [
         fast=True,
     ),
     Step("zombienet", "scripts/zombienet.sh main-job", "zombienet scripts/zombienet.sh scripts/media", "--zombienet"),
-    Step("scripts", "python3 -B -m unittest discover scripts/tests", "scripts", program=False, fast=True),
+    Step(
+        "scripts",
+        "python3 -B -m unittest discover scripts/tests",
+        "scripts docs/referee.md docs/workers.md zombienet/js node/example",
+        program=False,
+        fast=True,
+    ),
     Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", "--lint --npm", program=False),
 ]
 LIVE_STREAM = Step("a live stream", "scripts/live.sh short", LIVE, "--chromium --npm")
@@ -315,6 +322,8 @@ FULL = Level(
             builds=True,
             alone=True,
         ),
+        Step("a task board", "scripts/zombienet.sh task-board", "zombienet scripts/zombienet.sh", "--zombienet"),
+        Step("1,000 subscribers", "node node/js/test/subscribers.js 30", "node/js/test", "--npm", alone=True),
         Step("zombienet's guide", "scripts/tests/zombienet_guide.sh", "zombienet docs/metrics.md", "--zombienet"),
         Step(
             "examples in Rust comments",

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts a local network of two nodes, a validator that is also the super-node, and a relay.
-# Publishes a sample video, fetches it through the relay, compares the bytes, and keeps the nodes
-# running until Ctrl-C. With `--once`, exits after the comparison.
+# Publishes a sample video, fetches it through the relay, compares the bytes, and shows the overlay at
+# work. Keeps the nodes running until Ctrl-C, unless `--once` is given.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -100,6 +100,41 @@ wait_log() {
     done
 }
 
+# Prints the first value of the field $1 in the JSON on standard input; fails if there is none.
+field() {
+    grep -oE "\"$1\":(\"[^\"]*\"|[-0-9.]+)" | sed -n '1{s/^[^:]*://; s/"//g; p}'
+}
+
+# Prints the field $1 of the validator's answer to the JSON-RPC method $2, with the parameters $3.
+ask() {
+    curl -sS --noproxy '*' --max-time 10 -H 'Content-Type: application/json' "$rpc" \
+        -d "{\"jsonrpc\":\"2.0\",\"id\":1,\"method\":\"$2\",\"params\":[${3:-}]}" | field "$1"
+}
+
+# Binds the relay to a test account, and prints what the running nodes say about their overlay.
+show_overlay() {
+    local relay="\"$r_peer\"" relay_rpc="http://127.0.0.1:$r_rpc" points_before total
+    printf '\nThe overlay, as the validator sees it:\n'
+    try "listing peers" ask method p2p_v1_natStatus
+    echo "  its peer        $(ask peer_id p2p_v1_peers) (the relay), path: $output"
+    try "reading the reachability" ask state p2p_v1_natStatus
+    echo "  reachability    $output"
+    try "finding the film" ask peer_id content_v1_findProviders "\"$id\""
+    echo "  the film        provided by $output"
+
+    try "publishing a message" "$node" gossip publish tasks 'demo/hello from the relay' --rpc "$relay_rpc"
+    try "delivering the message" ask author p2p_v1_messages '"tasks"'
+    echo "  a message       $("$node" gossip follow tasks --count 1 --rpc "$rpc")"
+
+    points_before=$(ask reputation p2p_v1_peer "$relay")
+    echo //Ferdie >"$dir/account.key"
+    try "binding the relay" "$node" peer bind --key-file "$dir/account.key" --rpc "$relay_rpc"
+    try "reading the reputation" ask total p2p_v1_peers
+    total=$output
+    try "reading the gossip score" ask reputation p2p_v1_peer "$relay"
+    echo "  reputation      the relay now has $total on the chain, which raises its points in gossip from $points_before to $output"
+}
+
 take_port v_rpc 9944
 take_port v_p2p 30333
 take_port v_prom 9615
@@ -170,6 +205,7 @@ Try next:
   $node content get $id --from $from -o again.mp4
   $node content list --rpc-url $rpc
 EOT
+show_overlay
 [ $once = no ] || exit 0
 on_signal=0
 cat <<EOT
