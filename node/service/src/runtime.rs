@@ -11,10 +11,14 @@
 use std::{
     future::Future,
     io,
-    sync::mpsc::{Receiver, RecvTimeoutError, channel},
+    sync::{
+        Mutex,
+        mpsc::{Receiver, RecvTimeoutError, channel},
+    },
     time::Duration,
 };
 
+use nsn_base::sync::lock;
 use tokio_util::sync::CancellationToken;
 
 /// Time after the drain limit that the runtime has to drop the remaining tasks.
@@ -43,6 +47,31 @@ impl Drop for DrainGuard {
                 limit = ?(self.limit + GRACE),
                 "off-chain services did not stop in time; abandoning them"
             ),
+        }
+    }
+}
+
+/// One further thread like those of the services, for work that clients can cause in any amount. It starts at
+/// its first use. Dropping it ends its tasks.
+#[derive(Default)]
+pub(crate) struct SideThread(Mutex<Option<Threads>>);
+
+impl SideThread {
+    /// Fails if the operating system refuses a thread.
+    pub(crate) fn handle(&self) -> io::Result<tokio::runtime::Handle> {
+        match &mut *lock(&self.0) {
+            Some(threads) => Ok(threads.handle()),
+            empty => Ok(empty.insert(Threads::new(1)?).handle()),
+        }
+    }
+}
+
+impl Drop for SideThread {
+    fn drop(&mut self) {
+        // Tokio forbids waiting for a runtime on the threads of another one.
+        let threads = lock(&self.0).take();
+        if let Some(threads) = threads {
+            threads.runtime.shutdown_background();
         }
     }
 }

@@ -16,7 +16,7 @@ use std::{
 use thiserror::Error;
 
 /// A place in a log. As text it is opaque to applications.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Position {
     /// Random id of the log, which differs between topics, nodes and starts of a node.
     log: u64,
@@ -70,7 +70,7 @@ pub struct Filter {
 }
 
 /// How far a reader has come, and what it has lost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Progress {
     /// The place from which to continue.
     pub position: Position,

@@ -1,16 +1,8 @@
 //! Messages of gossip as applications see them.
 
-use std::{
-    num::NonZeroUsize,
-    sync::{Arc, Mutex},
-};
+use std::sync::Arc;
 
-use lru::LruCache;
-use nsn_base::sync::lock;
-use nsn_p2p::{
-    OverlayKey,
-    gossip::{self, Delivery, Filter, Message, Start},
-};
+use nsn_p2p::gossip::{self, Delivery, Filter, Start};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sp_core::Bytes;
@@ -20,9 +12,6 @@ use crate::handles::Handles;
 
 /// Maximum length of a prefix, in bytes.
 const MAX_PREFIX: usize = 256;
-
-/// Maximum number of cached authors, 300 bytes each.
-const MAX_AUTHORS: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 
 /// Options for publishing a message.
 #[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
@@ -98,10 +87,28 @@ pub struct TopicMessage {
     pub gap: bool,
 }
 
+impl TopicMessage {
+    /// Costs one database read if the author is bound.
+    pub(crate) fn new(delivery: Delivery, node: &Handles) -> Self {
+        let Delivery { message, progress } = delivery;
+        Self {
+            topic: message.topic.label().to_owned(),
+            author: message.author.to_string(),
+            author_key: hex::encode(message.author_key),
+            created_ms: message.created_ms,
+            payload: Bytes(message.payload.to_vec()),
+            missed: progress.missed,
+            account: node.address_of(&message.author_key),
+            position: progress.position.to_string(),
+            gap: progress.has_gap,
+        }
+    }
+}
+
 /// A subscription to a topic. A slow one loses the oldest messages, and never delays the node.
 pub struct Subscription {
     pub(crate) log: gossip::Subscription,
-    pub(crate) authors: Arc<Authors>,
+    pub(super) node: Arc<Handles>,
 }
 
 impl Subscription {
@@ -109,65 +116,6 @@ impl Subscription {
     pub async fn recv(&mut self) -> Option<TopicMessage> {
         let delivery = self.log.peek().await?;
         self.log.consume(&delivery);
-        Some(self.authors.describe(delivery))
-    }
-}
-
-/// The names of an author, at a revision of the chain's reputation.
-#[derive(Clone)]
-struct Author {
-    revision: u64,
-    peer_id: String,
-    key: String,
-    account: Option<String>,
-}
-
-/// A cache of authors, so that a thousand readers of a message cost one database read.
-pub(crate) struct Authors {
-    node: Arc<Handles>,
-    cache: Mutex<LruCache<OverlayKey, Author>>,
-}
-
-impl Authors {
-    pub(super) fn new(node: Arc<Handles>) -> Self {
-        Self { node, cache: Mutex::new(LruCache::sparse(MAX_AUTHORS)) }
-    }
-
-    pub(crate) fn describe(&self, delivery: Delivery) -> TopicMessage {
-        let Delivery { message, progress } = delivery;
-        let author = self.author_of(&message);
-        TopicMessage {
-            topic: message.topic.label().to_owned(),
-            author: author.peer_id,
-            author_key: author.key,
-            created_ms: message.created_ms,
-            payload: Bytes(message.payload.to_vec()),
-            missed: progress.missed,
-            account: author.account,
-            position: progress.position.to_string(),
-            gap: progress.has_gap,
-        }
-    }
-
-    fn author_of(&self, message: &Message) -> Author {
-        let key = message.author_key;
-        let revision = *self.node.chain.changes().borrow();
-        if let Some(author) = lock(&self.cache).get(&key).filter(|it| it.revision == revision) {
-            return author.clone();
-        }
-
-        let is_bound = self.node.chain.scores(&key).is_some();
-        let account = self.node.address_of(&key);
-        let author = Author {
-            revision,
-            peer_id: message.author.to_string(),
-            key: hex::encode(key),
-            account,
-        };
-        // While finality lags, the view has a binding before the settled block.
-        if is_bound == author.account.is_some() {
-            lock(&self.cache).put(key, author.clone());
-        }
-        author
+        Some(TopicMessage::new(delivery, &self.node))
     }
 }

@@ -18,7 +18,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use self::messages::{Authors, PublishOptions, ReadOptions, Subscription};
+use self::messages::{PublishOptions, ReadOptions, Subscription};
 use crate::{application_keys as keys, handles::Handles, overlay_error::OverlayError};
 
 /// Maximum number of applications' lookups at a time, so that they cannot crowd out the relay's.
@@ -48,15 +48,12 @@ pub struct KeyProvider {
 #[derive(Clone)]
 pub struct OverlayHandle {
     node: Arc<Handles>,
-    pub(crate) authors: Arc<Authors>,
     lookups: Arc<Semaphore>,
 }
 
 impl OverlayHandle {
     pub(crate) fn new(node: Handles) -> Self {
-        let node = Arc::new(node);
-        let authors = Arc::new(Authors::new(Arc::clone(&node)));
-        Self { node, authors, lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)) }
+        Self { node: Arc::new(node), lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)) }
     }
 
     fn running(&self) -> Result<Overlay, OverlayError> {
@@ -103,7 +100,7 @@ impl OverlayHandle {
         self.check_enabled()?;
         let start = options.start_or(Start::Next)?;
         let log = self.node.logs.subscribe_from(topic, start, options.filter()?);
-        Ok(Subscription { log, authors: Arc::clone(&self.authors) })
+        Ok(Subscription { log, node: Arc::clone(&self.node) })
     }
 
     /// Reads a page of a topic's log. Without `after`, it begins with the oldest message.

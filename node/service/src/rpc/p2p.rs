@@ -1,5 +1,6 @@
 //! `p2p_v1_*`: the overlay of this node and its view of reputation.
 
+mod encoder;
 mod reputation;
 mod topics;
 
@@ -27,10 +28,12 @@ use tokio::sync::Mutex;
 
 use super::{bad_argument, code, failed, openrpc::documented, service_down};
 use crate::{
-    KeyProvider, OverlayError, OverlayHandle, PublishOptions, ReadOptions, Subscription,
+    KeyProvider, OverlayError, OverlayHandle, PublishOptions, ReadOptions,
     application::peer::{overlay_key, peer_id},
     handles::Handles,
+    runtime::SideThread,
 };
+use encoder::Encoder;
 use topics::SubscriptionLimits;
 
 pub use crate::application::messages::TopicMessage;
@@ -214,16 +217,22 @@ pub struct P2p {
     /// time.
     digest_lock: Arc<Mutex<()>>,
     subscriptions: SubscriptionLimits,
+    encoder: Arc<Encoder>,
+    /// Serves all subscribers, which could otherwise keep the overlay from its connections.
+    forwarder: SideThread,
 }
 
 impl P2p {
     /// Creates the methods for the services in `services`.
     pub(crate) fn new(services: Handles, handle: OverlayHandle) -> Self {
+        let node = services.clone();
         Self {
             services,
             handle,
             digest_lock: Arc::default(),
             subscriptions: SubscriptionLimits::default(),
+            encoder: Arc::new(Encoder::new(move |delivery| TopicMessage::new(delivery, &node))),
+            forwarder: SideThread::default(),
         }
     }
 
@@ -347,7 +356,7 @@ impl P2pApiServer for P2p {
     ) -> RpcResult<MessagePage> {
         let topic = topic.parse().map_err(bad_argument)?;
         let page = self.answer(self.handle.page(topic, &options.unwrap_or_default()))?;
-        MessagePage::reserve(page, &self.handle.authors, ext.get())
+        MessagePage::reserve(page, &self.services, ext.get())
     }
 
     async fn provide(&self, ext: &Extensions, key: String) -> RpcResult<bool> {
@@ -404,16 +413,15 @@ impl P2pApiServer for P2p {
             let messages =
                 self.answer(self.handle.subscribe(topic, &options.unwrap_or_default()))?;
             let permit = self.subscriptions.reserve(pending.connection_id(), quota.is_some())?;
-            Ok((messages, permit))
+            Ok((messages.log, permit, self.forwarder.handle().map_err(failed)?))
         });
         match subscribed {
-            Ok((messages, permit)) => {
-                // Runs on the services' threads, since a message of up to 16 MiB is encoded for
-                // each subscriber. Fails only while the node is stopping.
-                let Subscription { log, authors } = messages;
-                let describe = move |delivery| authors.describe(delivery);
-                let forwarding = topics::forward_messages(pending, log, describe, quota, permit);
-                let _ = self.services.threads.spawn(forwarding).await;
+            Ok((log, permit, thread)) => {
+                let encoder = Arc::clone(&self.encoder);
+                // Fails only while the node is stopping.
+                let _ = thread
+                    .spawn(topics::forward_messages(pending, log, encoder, quota, permit))
+                    .await;
             }
             Err(error) => pending.reject(error).await,
         }

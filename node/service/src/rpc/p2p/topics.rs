@@ -24,10 +24,8 @@ use serde::{Deserialize, Serialize};
 use sp_core::Bytes;
 use tokio::time::sleep;
 
-use crate::{
-    application::messages::{Authors, TopicMessage},
-    rpc::failed,
-};
+use super::encoder::Encoder;
+use crate::{application::messages::TopicMessage, handles::Handles, rpc::failed};
 
 /// Maximum number of topic subscriptions on one connection: one for each topic.
 const MAX_PER_CONNECTION: usize = 6;
@@ -68,7 +66,7 @@ impl MessagePage {
     /// Makes the answer, if the budget has room for it.
     pub(super) fn reserve(
         page: Page,
-        authors: &Authors,
+        node: &Handles,
         quota: Option<&SendQuota>,
     ) -> Result<Self, ErrorObjectOwned> {
         let Page { deliveries, progress } = page;
@@ -80,7 +78,7 @@ impl MessagePage {
         }
 
         Ok(Self {
-            messages: deliveries.into_iter().map(|it| authors.describe(it)).collect(),
+            messages: deliveries.into_iter().map(|it| TopicMessage::new(it, node)).collect(),
             next: progress.position.to_string(),
             missed: progress.missed,
             gap: progress.has_gap,
@@ -142,7 +140,7 @@ impl Drop for SubscriptionPermit {
 pub(super) async fn forward_messages(
     pending: PendingSubscriptionSink,
     mut log: Subscription,
-    describe: impl Fn(Delivery) -> TopicMessage,
+    encoder: Arc<Encoder>,
     quota: Option<SendQuota>,
     _permit: SubscriptionPermit,
 ) {
@@ -167,7 +165,7 @@ pub(super) async fn forward_messages(
 
         pause = FIRST_PAUSE;
         log.consume(&delivery);
-        let Some(message) = encode(&sink, &describe(delivery)) else { break };
+        let Some(message) = encode(&sink, &encoder, delivery) else { break };
         if sink.send(message).await.is_err() {
             break;
         }
@@ -183,8 +181,12 @@ async fn unless_closed<T>(sink: &SubscriptionSink, future: impl Future<Output = 
     }
 }
 
-fn encode(sink: &SubscriptionSink, message: &TopicMessage) -> Option<SubscriptionMessage> {
-    SubscriptionMessage::new(sink.method_name(), sink.subscription_id(), message)
+fn encode(
+    sink: &SubscriptionSink,
+    encoder: &Encoder,
+    delivery: Delivery,
+) -> Option<SubscriptionMessage> {
+    encoder.encode(delivery).and_then(|text| SubscriptionMessage::new(sink.method_name(), sink.subscription_id(), &&*text))
         .inspect_err(|error| {
             tracing::warn!(target: "nsn::services", %error, "cannot encode a topic message as JSON");
         })
@@ -224,7 +226,7 @@ mod tests {
             move |_, pending: PendingSubscriptionSink, topics: Arc<SubscriptionLimits>, _| {
                 let messages = gossip.subscribe(Topic::Tasks).unwrap();
                 let permit = topics.reserve(pending.connection_id(), false).unwrap();
-                forward_messages(pending, messages, describe, None, permit)
+                forward_messages(pending, messages, Arc::new(Encoder::new(describe)), None, permit)
             };
         rpc.register_subscription("subscribe", "message", "unsubscribe", subscribe).unwrap();
         // The queue of its connection has room for one message.
