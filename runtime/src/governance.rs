@@ -76,10 +76,10 @@ pub enum ProxyType {
     /// All calls.
     #[default]
     Any,
-    /// Calls for the operation of a node: session keys, overlay keys, the return of a suspended
-    /// validator, and the end and the rent of a storage node. For the key on the node's machine,
-    /// while that of the account stays offline. It cannot register a storage node, since that can
-    /// lock all of the account's money.
+    /// Calls for the operation of a node: session keys, overlay keys, taking a seat that root has
+    /// approved, the return of a suspended validator, and the end and the rent of a storage node. For
+    /// the key on the node's machine, while that of the account stays offline. It can neither register
+    /// a storage node nor renew a content, since that can take all of the account's money.
     Operator,
     /// Only `sudo.sudo(reputation.recordLimited(..))`, so it is of use only as a proxy of root. For an
     /// application that judges the work of nodes.
@@ -94,7 +94,7 @@ impl InstanceFilter<RuntimeCall> for ProxyType {
                 call,
                 RuntimeCall::Session(_)
                     | RuntimeCall::Reputation(_)
-                    | RuntimeCall::Validators(pallet_validators::Call::rejoin {})
+                    | RuntimeCall::Validators(pallet_validators::Call::join {} | pallet_validators::Call::rejoin {})
                     | RuntimeCall::Catalogue(
                         pallet_catalogue::Call::retire_node { .. }
                             | pallet_catalogue::Call::claim_rent { .. }

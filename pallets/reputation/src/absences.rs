@@ -3,12 +3,11 @@
 //! A machine that is off has not cheated. Scores belong to accounts, so graylisting it would shut down the
 //! account's other machines too, and it could not fetch what it has missed.
 
-use frame_support::{traits::Get, weights::Weight};
+use frame_support::weights::Weight;
 
-use crate::{Absences, Absent, Bound, Component, Config, OverlayKey, Pallet, ScoreReader};
-
-/// Upper bound of the proof for one entry of a map, in bytes.
-const ENTRY_PROOF: u64 = 2_600;
+use crate::{
+    Absences, Absent, Bound, Component, Config, OverlayKey, Pallet, ScoreReader, WeightInfo,
+};
 
 impl<T: Config> Absences for Pallet<T> {
     fn note_silence(key: OverlayKey, delta: i16) -> i16 {
@@ -27,6 +26,6 @@ impl<T: Config> Absences for Pallet<T> {
     }
 
     fn weight() -> Weight {
-        T::DbWeight::get().reads_writes(2, 1).set_proof_size(2 * ENTRY_PROOF)
+        T::WeightInfo::note_silence()
     }
 }

@@ -15,8 +15,8 @@ use sp_core::crypto::KeyTypeId;
 use sp_runtime::traits::Saturating;
 
 use crate::{
-    Bound, Call, Cause, Config, Earned, KeyHistory, KeysOf, Log, MIN_SCORE, Outcome, OverlayKey,
-    Pallet, Pending, Revision, ScoreWriter, Scores, ScoresOf, bind_payload,
+    Absences, Absent, Bound, Call, Cause, Config, Earned, KeyHistory, KeysOf, Log, MIN_SCORE,
+    Outcome, OverlayKey, Pallet, Pending, Revision, ScoreWriter, Scores, ScoresOf, bind_payload,
     pruning::MAX_SWEPT,
     types::{BalanceOf, Touched},
 };
@@ -136,6 +136,21 @@ mod benchmarks {
         Ok(())
     }
 
+    /// The first silence of a key. Callers count the read of the scores themselves.
+    #[benchmark]
+    fn note_silence() -> Result<(), BenchmarkError> {
+        let (who, key) = account_with_bound_key::<T>()?;
+        benchmarking::add_to_whitelist(ScoresOf::<T>::hashed_key_for(&who).into());
+
+        #[block]
+        {
+            Pallet::<T>::note_silence(key, -1);
+        }
+
+        assert!(Absent::<T>::contains_key(key));
+        Ok(())
+    }
+
     #[benchmark]
     fn unbind_peer() -> Result<(), BenchmarkError> {
         let (who, key) = account_with_bound_key::<T>()?;
@@ -152,6 +167,7 @@ mod benchmarks {
     fn withdraw() -> Result<(), BenchmarkError> {
         let (who, key) = account_with_bound_key::<T>()?;
         ScoresOf::<T>::insert(&who, Earned::new(BAD, 0));
+        Absent::<T>::insert(key, ());
         Pallet::<T>::unbind(who.clone(), key)?;
         let leaves = Bound::<T>::get(key).and_then(|binding| binding.leaves);
         frame_system::Pallet::<T>::set_block_number(leaves.ok_or("unbinding was not requested")?);

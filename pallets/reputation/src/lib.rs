@@ -411,11 +411,7 @@ pub mod pallet {
         /// unbind delay has not passed, the key is that of a storage node that still serves its
         /// contents, or the deposit cannot be released.
         #[pallet::call_index(3)]
-        #[pallet::weight(
-            T::WeightInfo::withdraw()
-                .saturating_add(T::OnWithdraw::weight())
-                .saturating_add(<Pallet<T> as crate::Absences>::weight())
-        )]
+        #[pallet::weight(T::WeightInfo::withdraw().saturating_add(T::OnWithdraw::weight()))]
         pub fn withdraw(origin: OriginFor<T>, key: OverlayKey) -> DispatchResult {
             let account = ensure_signed(origin)?;
             Self::remove_binding(account, key)

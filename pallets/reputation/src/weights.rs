@@ -34,6 +34,11 @@ pub trait WeightInfo {
     fn withdraw() -> Weight;
     /// Weight of one change by [`ScoreWriter`](crate::ScoreWriter).
     fn add() -> Weight;
+    /// Weight of a call of [`Absences`](crate::Absences). The default is that of `unbind_peer` twice,
+    /// which reads and writes a binding.
+    fn note_silence() -> Weight {
+        Self::unbind_peer().saturating_mul(2)
+    }
     /// Weight of `on_idle` if it checks and removes `accounts` accounts.
     fn on_idle(accounts: u32) -> Weight;
     /// Weight of `on_finalize` in a block with `touched` changes.
@@ -74,10 +79,15 @@ impl<T: frame_system::Config> WeightInfo for SubstrateWeight<T> {
         Self::cost(40, 1, 1)
     }
 
-    /// Reads the binding, the account's balance, holds, keys and scores, and the list of changes.
+    /// Reads the binding and the absence, and writes the absence.
+    fn note_silence() -> Weight {
+        Self::cost(20, 2, 1)
+    }
+
+    /// Reads the binding, its absence, the account's balance, holds, keys and scores, and the list of changes.
     /// Writes all of these but the scores, and the entry of the index and the key's history.
     fn withdraw() -> Weight {
-        Self::cost(120, 6, 7)
+        Self::cost(120, 7, 8)
     }
 
     /// Reads the account's scores and keys, writes the scores.

@@ -9,7 +9,9 @@ use frame_system::RawOrigin;
 use pallet_authorship::EventHandler;
 use sp_runtime::traits::TrailingZeroInput;
 
-use crate::{Call, Conduct, ConductOf, Config, Fault, Listed, Pallet, Suspended, Suspension};
+use crate::{
+    Approved, Call, Conduct, ConductOf, Config, Fault, Listed, Pallet, Suspended, Suspension,
+};
 
 /// Fills the list with `count` accounts. Returns another account, which has session keys.
 fn list<T: Config>(count: u32) -> Result<T::AccountId, BenchmarkError> {
@@ -75,6 +77,31 @@ mod benchmarks {
     fn rejoin() -> Result<(), BenchmarkError> {
         let account = list::<T>(T::MaxValidators::get().saturating_sub(1))?;
         Suspended::<T>::insert(&account, Suspension { fault: Fault::Absence, until: 0 });
+
+        #[extrinsic_call]
+        _(RawOrigin::Signed(account.clone()));
+
+        assert!(Listed::<T>::get().contains(&account));
+        Ok(())
+    }
+
+    #[benchmark]
+    fn approve() -> Result<(), BenchmarkError> {
+        let admin =
+            T::AdminOrigin::try_successful_origin().map_err(|_| BenchmarkError::Weightless)?;
+        let account = list::<T>(T::MaxValidators::get())?;
+
+        #[extrinsic_call]
+        _(admin as T::RuntimeOrigin, account.clone());
+
+        assert!(Approved::<T>::contains_key(account));
+        Ok(())
+    }
+
+    #[benchmark]
+    fn join() -> Result<(), BenchmarkError> {
+        let account = list::<T>(T::MaxValidators::get().saturating_sub(1))?;
+        Approved::<T>::insert(&account, ());
 
         #[extrinsic_call]
         _(RawOrigin::Signed(account.clone()));

@@ -253,6 +253,16 @@ pub mod pallet {
             /// First block in which it may return.
             until: u32,
         },
+        /// Root permits an account to add itself to the validators.
+        ValidatorApproved {
+            /// The account.
+            account: T::AccountId,
+        },
+        /// Root has taken an approval back.
+        ApprovalWithdrawn {
+            /// The account.
+            account: T::AccountId,
+        },
     }
 
     /// Errors of this pallet.
@@ -287,7 +297,7 @@ pub mod pallet {
         /// If the origin is not allowed, the account has no session keys or is already a validator,
         /// or the maximum number of validators is reached.
         #[pallet::call_index(0)]
-        #[pallet::weight(Pallet::<T>::with_approval(<T as Config>::WeightInfo::add()))]
+        #[pallet::weight(<T as Config>::WeightInfo::add())]
         pub fn add(origin: OriginFor<T>, account: T::AccountId) -> DispatchResult {
             T::AdminOrigin::ensure_origin(origin)?;
             Self::add_to_list(account)
@@ -299,7 +309,7 @@ pub mod pallet {
         /// # Errors
         /// If the origin is not allowed, or the account is not a validator or the last one.
         #[pallet::call_index(1)]
-        #[pallet::weight(Pallet::<T>::with_approval(<T as Config>::WeightInfo::remove()))]
+        #[pallet::weight(<T as Config>::WeightInfo::remove())]
         pub fn remove(origin: OriginFor<T>, account: T::AccountId) -> DispatchResult {
             T::AdminOrigin::ensure_origin(origin)?;
             Self::remove_from_list(account)
@@ -327,7 +337,7 @@ pub mod pallet {
         /// If the account is not suspended, may not return yet or has no session keys, or the
         /// maximum number of validators is reached.
         #[pallet::call_index(3)]
-        #[pallet::weight(Pallet::<T>::with_approval(<T as Config>::WeightInfo::rejoin()))]
+        #[pallet::weight(<T as Config>::WeightInfo::rejoin())]
         pub fn rejoin(origin: OriginFor<T>) -> DispatchResult {
             let account = ensure_signed(origin)?;
             Self::end_suspension(account)
@@ -340,11 +350,12 @@ pub mod pallet {
         /// # Errors
         /// If the origin is not allowed, or the account is already a validator.
         #[pallet::call_index(4)]
-        #[pallet::weight(<T as Config>::WeightInfo::add())]
+        #[pallet::weight(<T as Config>::WeightInfo::approve())]
         pub fn approve(origin: OriginFor<T>, account: T::AccountId) -> DispatchResult {
             T::AdminOrigin::ensure_origin(origin)?;
             ensure!(!Listed::<T>::get().contains(&account), Error::<T>::AlreadyValidator);
-            Approved::<T>::insert(account, ());
+            Approved::<T>::insert(&account, ());
+            Self::deposit_event(Event::ValidatorApproved { account });
             Ok(())
         }
 
@@ -355,7 +366,7 @@ pub mod pallet {
         /// If the account is not approved or has no session keys, or the maximum number of validators
         /// is reached.
         #[pallet::call_index(5)]
-        #[pallet::weight(Pallet::<T>::with_approval(<T as Config>::WeightInfo::add()))]
+        #[pallet::weight(<T as Config>::WeightInfo::join())]
         pub fn join(origin: OriginFor<T>) -> DispatchResult {
             let account = ensure_signed(origin)?;
             ensure!(Approved::<T>::contains_key(&account), Error::<T>::NotApproved);

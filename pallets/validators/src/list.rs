@@ -2,20 +2,13 @@
 
 use alloc::vec::Vec;
 
-use frame_support::{
-    BoundedVec, ensure, pallet_prelude::DispatchResult, traits::Get, weights::Weight,
-};
+use frame_support::{BoundedVec, ensure, pallet_prelude::DispatchResult};
 use frame_system::pallet_prelude::BlockNumberFor;
 use sp_runtime::DispatchError;
 
 use crate::{Approved, ConductOf, Config, Error, Event, Listed, Pallet, SessionLength, Suspended};
 
 impl<T: Config> Pallet<T> {
-    /// Adds the weight of reading and removing an approval.
-    pub(crate) fn with_approval(weight: Weight) -> Weight {
-        weight.saturating_add(T::DbWeight::get().reads_writes(1, 1))
-    }
-
     pub(crate) fn add_to_list(account: T::AccountId) -> DispatchResult {
         ensure!(pallet_session::NextKeys::<T>::contains_key(&account), Error::<T>::NoSessionKeys);
         let mut list = Listed::<T>::get();
@@ -32,6 +25,10 @@ impl<T: Config> Pallet<T> {
 
     pub(crate) fn remove_from_list(account: T::AccountId) -> DispatchResult {
         let was_approved = Approved::<T>::take(&account).is_some();
+        if was_approved {
+            Self::deposit_event(Event::ApprovalWithdrawn { account: account.clone() });
+        }
+
         if Suspended::<T>::take(&account).is_none() {
             if was_approved {
                 return Ok(());
@@ -56,7 +53,7 @@ impl<T: Config> Pallet<T> {
         Ok(())
     }
 
-    /// Checks the invariants: the list is sorted, has no duplicates, no suspended accounts and is
+    /// Checks the invariants: the list is sorted, has no duplicates, no suspended or approved accounts and is
     /// not empty, and only active validators have a record of their conduct.
     ///
     /// # Errors
@@ -75,6 +72,10 @@ impl<T: Config> Pallet<T> {
         ensure!(
             Suspended::<T>::iter_keys().all(|account| list.binary_search(&account).is_err()),
             "a suspended account is in the list of validators"
+        );
+        ensure!(
+            Approved::<T>::iter_keys().all(|account| list.binary_search(&account).is_err()),
+            "an approved account is in the list of validators"
         );
         let active = pallet_session::Validators::<T>::get();
         ensure!(

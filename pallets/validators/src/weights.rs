@@ -23,22 +23,30 @@ pub trait WeightInfo {
     fn rejoin() -> Weight;
     /// Weight of recording the author of a block.
     fn note_author() -> Weight;
+    /// Weight of `approve`. The default is that of `add`, which does more.
+    fn approve() -> Weight {
+        Self::add()
+    }
+    /// Weight of `join`. The default is that of `rejoin`, which reads and writes as much.
+    fn join() -> Weight {
+        Self::rejoin()
+    }
 }
 
 /// Weights with the database costs of the runtime `T`.
 pub struct SubstrateWeight<T>(PhantomData<T>);
 
 impl<T: frame_system::Config> WeightInfo for SubstrateWeight<T> {
-    /// Reads the account's session keys and the list; writes the list and the suspension.
+    /// Reads the account's session keys and the list; writes the list, the suspension and the approval.
     fn add() -> Weight {
         Weight::from_parts(50 * MICROSECOND, 2 * READ_PROOF)
-            .saturating_add(T::DbWeight::get().reads_writes(2, 2))
+            .saturating_add(T::DbWeight::get().reads_writes(2, 3))
     }
 
-    /// Reads and writes the suspension and the list.
+    /// Reads and writes the approval, the suspension and the list.
     fn remove() -> Weight {
-        Weight::from_parts(50 * MICROSECOND, 2 * READ_PROOF)
-            .saturating_add(T::DbWeight::get().reads_writes(2, 2))
+        Weight::from_parts(50 * MICROSECOND, 3 * READ_PROOF)
+            .saturating_add(T::DbWeight::get().reads_writes(3, 3))
     }
 
     /// Reads and writes the author's record.
@@ -47,11 +55,11 @@ impl<T: frame_system::Config> WeightInfo for SubstrateWeight<T> {
             .saturating_add(T::DbWeight::get().reads_writes(1, 1))
     }
 
-    /// Reads the suspension, the account's session keys and the list; writes the list and the
-    /// suspension.
+    /// Reads the suspension, the account's session keys and the list; writes the list, the
+    /// suspension and the approval.
     fn rejoin() -> Weight {
         Weight::from_parts(60 * MICROSECOND, 3 * READ_PROOF)
-            .saturating_add(T::DbWeight::get().reads_writes(3, 2))
+            .saturating_add(T::DbWeight::get().reads_writes(3, 3))
     }
 
     /// Reads and writes the author's record.

@@ -117,6 +117,8 @@ fn operator_proxy_has_neither_money_nor_root() {
     let rejoin = pallet_validators::Call::<Runtime>::rejoin {};
     let not_suspended = Err(pallet_validators::Error::<Runtime>::NotSuspended.into());
     assert_eq!(submit_as_proxy(&mut chain, rejoin), not_suspended);
+    let not_approved = Err(pallet_validators::Error::<Runtime>::NotApproved.into());
+    assert_eq!(submit_as_proxy(&mut chain, pallet_validators::Call::join {}), not_approved);
 
     let filtered: DispatchResult =
         Err(DispatchError::from(frame_system::Error::<Runtime>::CallFiltered));

@@ -32,9 +32,9 @@ impl<T: frame_system::Config> pallet_reputation::WeightInfo for Weights<T> {
     // Storage: `Reputation::Numbered` (r:0 w:1)
     // Proof: `Reputation::Numbered` (`max_values`: None, `max_size`: Some(76), added: 2551, mode: `MaxEncodedLen`)
     fn bind_peer() -> Weight {
-        // Measured proof size: 1_273 bytes.
-        // Minimum execution time: 437_507_000 picoseconds.
-        Weight::from_parts(496_950_000, 69_071)
+        // Measured proof size: 1_260 bytes.
+        // Minimum execution time: 504_777_000 picoseconds.
+        Weight::from_parts(533_879_000, 69_071)
             .saturating_add(T::DbWeight::get().reads(9))
             .saturating_add(T::DbWeight::get().writes(9))
     }
@@ -48,10 +48,10 @@ impl<T: frame_system::Config> pallet_reputation::WeightInfo for Weights<T> {
     // `n` ranges from 0 to 256.
     fn record(n: u32) -> Weight {
         // Measured proof size: 95 bytes, 151 for each of `n`.
-        // Minimum execution time: 10_355_000 picoseconds.
-        Weight::from_parts(15_825_886, 69_071)
-            // Standard error: 567_529.
-            .saturating_add(Weight::from_parts(44_589_955, 0).saturating_mul(n.into()))
+        // Minimum execution time: 11_240_000 picoseconds.
+        Weight::from_parts(11_665_000, 69_071)
+            // Standard error: 23_796.
+            .saturating_add(Weight::from_parts(44_594_494, 0).saturating_mul(n.into()))
             .saturating_add(T::DbWeight::get().reads(1))
             .saturating_add(T::DbWeight::get().reads(2_u64.saturating_mul(n.into())))
             .saturating_add(T::DbWeight::get().writes(1))
@@ -59,12 +59,44 @@ impl<T: frame_system::Config> pallet_reputation::WeightInfo for Weights<T> {
             .saturating_add(Weight::from_parts(0, 3_036).saturating_mul(n.into()))
     }
 
+    // Storage: `Reputation::ScoresOf` (r:256 w:256)
+    // Proof: `Reputation::ScoresOf` (`max_values`: None, `max_size`: Some(60), added: 2535, mode: `MaxEncodedLen`)
+    // Storage: `Reputation::KeysOf` (r:256 w:0)
+    // Proof: `Reputation::KeysOf` (`max_values`: None, `max_size`: Some(561), added: 3036, mode: `MaxEncodedLen`)
+    // Storage: `Reputation::Pending` (r:1 w:1)
+    // Proof: `Reputation::Pending` (`max_values`: Some(1), `max_size`: Some(67586), added: 68081, mode: `MaxEncodedLen`)
+    // `n` ranges from 0 to 256.
+    fn record_limited(n: u32) -> Weight {
+        // Measured proof size: 95 bytes, 151 for each of `n`.
+        // Minimum execution time: 11_362_000 picoseconds.
+        Weight::from_parts(11_656_000, 69_071)
+            // Standard error: 39_637.
+            .saturating_add(Weight::from_parts(45_505_877, 0).saturating_mul(n.into()))
+            .saturating_add(T::DbWeight::get().reads(1))
+            .saturating_add(T::DbWeight::get().reads(2_u64.saturating_mul(n.into())))
+            .saturating_add(T::DbWeight::get().writes(1))
+            .saturating_add(T::DbWeight::get().writes(1_u64.saturating_mul(n.into())))
+            .saturating_add(Weight::from_parts(0, 3_036).saturating_mul(n.into()))
+    }
+
+    // Storage: `Reputation::Bound` (r:1 w:0)
+    // Proof: `Reputation::Bound` (`max_values`: None, `max_size`: Some(105), added: 2580, mode: `MaxEncodedLen`)
+    // Storage: `Reputation::Absent` (r:1 w:1)
+    // Proof: `Reputation::Absent` (`max_values`: None, `max_size`: Some(48), added: 2523, mode: `MaxEncodedLen`)
+    fn note_silence() -> Weight {
+        // Measured proof size: 431 bytes.
+        // Minimum execution time: 48_846_000 picoseconds.
+        Weight::from_parts(55_941_000, 3_570)
+            .saturating_add(T::DbWeight::get().reads(2))
+            .saturating_add(T::DbWeight::get().writes(1))
+    }
+
     // Storage: `Reputation::Bound` (r:1 w:1)
     // Proof: `Reputation::Bound` (`max_values`: None, `max_size`: Some(105), added: 2580, mode: `MaxEncodedLen`)
     fn unbind_peer() -> Weight {
         // Measured proof size: 699 bytes.
-        // Minimum execution time: 67_380_000 picoseconds.
-        Weight::from_parts(74_685_000, 3_570)
+        // Minimum execution time: 66_645_000 picoseconds.
+        Weight::from_parts(71_260_000, 3_570)
             .saturating_add(T::DbWeight::get().reads(1))
             .saturating_add(T::DbWeight::get().writes(1))
     }
@@ -75,6 +107,8 @@ impl<T: frame_system::Config> pallet_reputation::WeightInfo for Weights<T> {
     // Proof: `Balances::Holds` (`max_values`: None, `max_size`: Some(85), added: 2560, mode: `MaxEncodedLen`)
     // Storage: `Catalogue::StorageNodes` (r:1 w:0)
     // Proof: `Catalogue::StorageNodes` (`max_values`: None, `max_size`: Some(47), added: 2522, mode: `MaxEncodedLen`)
+    // Storage: `Reputation::Absent` (r:1 w:1)
+    // Proof: `Reputation::Absent` (`max_values`: None, `max_size`: Some(48), added: 2523, mode: `MaxEncodedLen`)
     // Storage: `Reputation::KeysOf` (r:1 w:1)
     // Proof: `Reputation::KeysOf` (`max_values`: None, `max_size`: Some(561), added: 3036, mode: `MaxEncodedLen`)
     // Storage: `Reputation::ScoresOf` (r:1 w:0)
@@ -86,11 +120,11 @@ impl<T: frame_system::Config> pallet_reputation::WeightInfo for Weights<T> {
     // Storage: `Reputation::KeyHistory` (r:0 w:1)
     // Proof: `Reputation::KeyHistory` (`max_values`: None, `max_size`: Some(54), added: 2529, mode: `MaxEncodedLen`)
     fn withdraw() -> Weight {
-        // Measured proof size: 1_383 bytes.
-        // Minimum execution time: 232_693_000 picoseconds.
-        Weight::from_parts(244_331_000, 69_071)
-            .saturating_add(T::DbWeight::get().reads(6))
-            .saturating_add(T::DbWeight::get().writes(6))
+        // Measured proof size: 1_453 bytes.
+        // Minimum execution time: 254_972_000 picoseconds.
+        Weight::from_parts(264_719_000, 69_071)
+            .saturating_add(T::DbWeight::get().reads(7))
+            .saturating_add(T::DbWeight::get().writes(7))
     }
 
     // Storage: `Reputation::ScoresOf` (r:1 w:1)
@@ -101,8 +135,8 @@ impl<T: frame_system::Config> pallet_reputation::WeightInfo for Weights<T> {
     // Proof: `Reputation::Pending` (`max_values`: Some(1), `max_size`: Some(67586), added: 68081, mode: `MaxEncodedLen`)
     fn add() -> Weight {
         // Measured proof size: 319 bytes.
-        // Minimum execution time: 59_495_000 picoseconds.
-        Weight::from_parts(61_815_000, 69_071)
+        // Minimum execution time: 64_347_000 picoseconds.
+        Weight::from_parts(66_956_000, 69_071)
             .saturating_add(T::DbWeight::get().reads(3))
             .saturating_add(T::DbWeight::get().writes(2))
     }
@@ -118,10 +152,10 @@ impl<T: frame_system::Config> pallet_reputation::WeightInfo for Weights<T> {
     // `n` ranges from 1 to 256.
     fn on_idle(n: u32) -> Weight {
         // Measured proof size: 98 bytes, 151 for each of `n`.
-        // Minimum execution time: 55_832_000 picoseconds.
-        Weight::from_parts(56_959_000, 69_071)
-            // Standard error: 401_773.
-            .saturating_add(Weight::from_parts(32_900_699, 0).saturating_mul(n.into()))
+        // Minimum execution time: 57_437_000 picoseconds.
+        Weight::from_parts(58_362_000, 69_071)
+            // Standard error: 135_070.
+            .saturating_add(Weight::from_parts(26_404_431, 0).saturating_mul(n.into()))
             .saturating_add(T::DbWeight::get().reads(3))
             .saturating_add(T::DbWeight::get().reads(2_u64.saturating_mul(n.into())))
             .saturating_add(T::DbWeight::get().writes(2))
@@ -138,10 +172,10 @@ impl<T: frame_system::Config> pallet_reputation::WeightInfo for Weights<T> {
     // `n` ranges from 1 to 2_047.
     fn on_finalize(n: u32) -> Weight {
         // Measured proof size: 73 bytes, 33 for each of `n`.
-        // Minimum execution time: 25_961_000 picoseconds.
-        Weight::from_parts(8_869_220, 69_071)
-            // Standard error: 334.
-            .saturating_add(Weight::from_parts(293_362, 0).saturating_mul(n.into()))
+        // Minimum execution time: 25_801_000 picoseconds.
+        Weight::from_parts(6_840_191, 69_071)
+            // Standard error: 361.
+            .saturating_add(Weight::from_parts(299_279, 0).saturating_mul(n.into()))
             .saturating_add(T::DbWeight::get().reads(2))
             .saturating_add(T::DbWeight::get().writes(3))
     }

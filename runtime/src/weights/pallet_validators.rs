@@ -17,23 +17,27 @@ impl<T: frame_system::Config> pallet_validators::WeightInfo for Weights<T> {
     // Proof: `Validators::Listed` (`max_values`: Some(1), `max_size`: Some(8194), added: 8689, mode: `MaxEncodedLen`)
     // Storage: `Validators::Suspended` (r:0 w:1)
     // Proof: `Validators::Suspended` (`max_values`: None, `max_size`: Some(53), added: 2528, mode: `MaxEncodedLen`)
+    // Storage: `Validators::Approved` (r:0 w:1)
+    // Proof: `Validators::Approved` (`max_values`: None, `max_size`: Some(48), added: 2523, mode: `MaxEncodedLen`)
     fn add() -> Weight {
         // Measured proof size: 8_394 bytes.
-        // Minimum execution time: 63_024_000 picoseconds.
-        Weight::from_parts(66_541_000, 11_859)
+        // Minimum execution time: 69_096_000 picoseconds.
+        Weight::from_parts(71_722_000, 11_859)
             .saturating_add(T::DbWeight::get().reads(2))
-            .saturating_add(T::DbWeight::get().writes(2))
+            .saturating_add(T::DbWeight::get().writes(3))
     }
 
+    // Storage: `Validators::Approved` (r:1 w:0)
+    // Proof: `Validators::Approved` (`max_values`: None, `max_size`: Some(48), added: 2523, mode: `MaxEncodedLen`)
     // Storage: `Validators::Suspended` (r:1 w:0)
     // Proof: `Validators::Suspended` (`max_values`: None, `max_size`: Some(53), added: 2528, mode: `MaxEncodedLen`)
     // Storage: `Validators::Listed` (r:1 w:1)
     // Proof: `Validators::Listed` (`max_values`: Some(1), `max_size`: Some(8194), added: 8689, mode: `MaxEncodedLen`)
     fn remove() -> Weight {
         // Measured proof size: 8_184 bytes.
-        // Minimum execution time: 46_295_000 picoseconds.
-        Weight::from_parts(74_748_000, 9_679)
-            .saturating_add(T::DbWeight::get().reads(2))
+        // Minimum execution time: 56_032_000 picoseconds.
+        Weight::from_parts(58_670_000, 9_679)
+            .saturating_add(T::DbWeight::get().reads(3))
             .saturating_add(T::DbWeight::get().writes(1))
     }
 
@@ -41,8 +45,8 @@ impl<T: frame_system::Config> pallet_validators::WeightInfo for Weights<T> {
     // Proof: `Validators::ConductOf` (`max_values`: None, `max_size`: Some(65), added: 2540, mode: `MaxEncodedLen`)
     fn note_finalized() -> Weight {
         // Measured proof size: 114 bytes.
-        // Minimum execution time: 23_010_000 picoseconds.
-        Weight::from_parts(24_447_000, 3_530)
+        // Minimum execution time: 22_967_000 picoseconds.
+        Weight::from_parts(24_162_000, 3_530)
             .saturating_add(T::DbWeight::get().reads(1))
             .saturating_add(T::DbWeight::get().writes(1))
     }
@@ -53,20 +57,50 @@ impl<T: frame_system::Config> pallet_validators::WeightInfo for Weights<T> {
     // Proof: `Session::NextKeys` (`max_values`: None, `max_size`: None, mode: `Measured`)
     // Storage: `Validators::Listed` (r:1 w:1)
     // Proof: `Validators::Listed` (`max_values`: Some(1), `max_size`: Some(8194), added: 8689, mode: `MaxEncodedLen`)
+    // Storage: `Validators::Approved` (r:0 w:1)
+    // Proof: `Validators::Approved` (`max_values`: None, `max_size`: Some(48), added: 2523, mode: `MaxEncodedLen`)
     fn rejoin() -> Weight {
         // Measured proof size: 8_472 bytes.
-        // Minimum execution time: 77_561_000 picoseconds.
-        Weight::from_parts(81_322_000, 11_937)
+        // Minimum execution time: 85_700_000 picoseconds.
+        Weight::from_parts(89_076_000, 11_937)
             .saturating_add(T::DbWeight::get().reads(3))
-            .saturating_add(T::DbWeight::get().writes(2))
+            .saturating_add(T::DbWeight::get().writes(3))
+    }
+
+    // Storage: `Validators::Listed` (r:1 w:0)
+    // Proof: `Validators::Listed` (`max_values`: Some(1), `max_size`: Some(8194), added: 8689, mode: `MaxEncodedLen`)
+    // Storage: `Validators::Approved` (r:0 w:1)
+    // Proof: `Validators::Approved` (`max_values`: None, `max_size`: Some(48), added: 2523, mode: `MaxEncodedLen`)
+    fn approve() -> Weight {
+        // Measured proof size: 8_184 bytes.
+        // Minimum execution time: 39_796_000 picoseconds.
+        Weight::from_parts(41_777_000, 9_679)
+            .saturating_add(T::DbWeight::get().reads(1))
+            .saturating_add(T::DbWeight::get().writes(1))
+    }
+
+    // Storage: `Validators::Approved` (r:1 w:1)
+    // Proof: `Validators::Approved` (`max_values`: None, `max_size`: Some(48), added: 2523, mode: `MaxEncodedLen`)
+    // Storage: `Session::NextKeys` (r:1 w:0)
+    // Proof: `Session::NextKeys` (`max_values`: None, `max_size`: None, mode: `Measured`)
+    // Storage: `Validators::Listed` (r:1 w:1)
+    // Proof: `Validators::Listed` (`max_values`: Some(1), `max_size`: Some(8194), added: 8689, mode: `MaxEncodedLen`)
+    // Storage: `Validators::Suspended` (r:0 w:1)
+    // Proof: `Validators::Suspended` (`max_values`: None, `max_size`: Some(53), added: 2528, mode: `MaxEncodedLen`)
+    fn join() -> Weight {
+        // Measured proof size: 8_431 bytes.
+        // Minimum execution time: 81_977_000 picoseconds.
+        Weight::from_parts(85_369_000, 11_896)
+            .saturating_add(T::DbWeight::get().reads(3))
+            .saturating_add(T::DbWeight::get().writes(3))
     }
 
     // Storage: `Validators::ConductOf` (r:1 w:1)
     // Proof: `Validators::ConductOf` (`max_values`: None, `max_size`: Some(65), added: 2540, mode: `MaxEncodedLen`)
     fn note_author() -> Weight {
         // Measured proof size: 114 bytes.
-        // Minimum execution time: 21_747_000 picoseconds.
-        Weight::from_parts(23_105_000, 3_530)
+        // Minimum execution time: 21_693_000 picoseconds.
+        Weight::from_parts(23_088_000, 3_530)
             .saturating_add(T::DbWeight::get().reads(1))
             .saturating_add(T::DbWeight::get().writes(1))
     }

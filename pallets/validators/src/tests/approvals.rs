@@ -4,7 +4,7 @@ use frame_support::{assert_noop, assert_ok};
 use sp_runtime::{DispatchError, DispatchResult};
 
 use super::{events, listed};
-use crate::{Error, GenesisConfig, mock::*};
+use crate::{Error, Event, GenesisConfig, mock::*};
 
 /// Runs `test` on a chain whose validator is account 1. Account 2 has session keys too.
 fn with_candidate(test: impl FnOnce()) {
@@ -50,6 +50,9 @@ fn removal_takes_an_approval_back() {
         assert_ok!(Validators::approve(RuntimeOrigin::root(), 2));
         assert_ok!(Validators::remove(RuntimeOrigin::root(), 2));
         assert_noop!(join(2), Error::<Test>::NotApproved);
-        assert_eq!(events(), []);
+        assert_eq!(
+            events(),
+            [Event::ValidatorApproved { account: 2 }, Event::ApprovalWithdrawn { account: 2 }]
+        );
     });
 }
