@@ -4,6 +4,7 @@
 #
 #   scripts/clients.sh          polkadot.js, polkadot-api, smoldot, js-libp2p, Subsquid and the examples (three minutes)
 #   scripts/clients.sh short    only the guides, and the description of the methods (a minute)
+#   scripts/clients.sh tools    Sidecar, Subsquid and the Python client read 100 blocks with audit reports (three minutes)
 #   scripts/clients.sh --long   also subxt, and a chain of at least 100 blocks (cold: ten minutes)
 #
 # NSN_NODE selects an existing binary instead of building one.
@@ -14,8 +15,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 long=no
 case "${1:-}" in
     "" | short) ;;
+    tools) scripts/setup.sh --chain-tools ;;
     --long) long=yes ;;
-    *) die "unknown argument $1" "Usage: scripts/clients.sh [short | --long]" ;;
+    *) die "unknown argument $1" "Usage: scripts/clients.sh [short | tools | --long]" ;;
 esac
 scripts/setup.sh --npm
 nsn_env
@@ -33,6 +35,7 @@ fi
 
 cd node/js
 npm run --silent build
+[ "${1:-}" != tools ] || NSN_CHAIN_TOOLS="$NSN_CACHE/chain-tools" exec node --test --test-reporter=spec test/tools.js
 if [ "${1:-}" = short ]; then
     node_tests test/main.js \
         'example bind.js binds a relay' \

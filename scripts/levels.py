@@ -231,6 +231,7 @@ FULL = Level(
             "--monitoring",
         ),
         Step("clients of dApps", "scripts/clients.sh", DAPPS, "--npm", fast=True),
+        Step("tools that read blocks", "scripts/clients.sh tools", DAPPS, "--npm --chain-tools", untested=OVERLAY),
         Step("publishing from dApps", "scripts/web.sh publish", WEB, "--web"),
         Step("upload worker", "scripts/web.sh worker", WEB, "--chromium --npm", rights=(SANDBOX,)),
         Step(

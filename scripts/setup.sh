@@ -20,6 +20,7 @@
 #   --monitoring   Prometheus and Alertmanager
 #   --book         mdBook, which scripts/book.sh builds the manual with
 #   --package      mdBook, debhelper, and what scripts/package/test.sh tests the package with
+#   --chain-tools  Node.js, Sidecar, Subsquid and the Python client for Substrate
 #   --lint         Node.js, ruff, mypy and shellcheck
 #   --deny         cargo-deny, which checks advisories, licences and sources
 #   --api          cargo-public-api, which lists the public items of a crate
@@ -58,7 +59,7 @@ while [ $# -gt 0 ]; do
         --check) check=yes ;;
         --build) unset 'wanted[runner]' ;;
         --tests | --npm | --chromium | --web | --browsers | --nat | --natlab | --scale) wanted[${1#--}]=yes ;;
-        --zombienet | --monitoring | --book | --package | --lint | --deny | --api) wanted[${1#--}]=yes ;;
+        --zombienet | --monitoring | --book | --package | --chain-tools | --lint | --deny | --api) wanted[${1#--}]=yes ;;
         --wasm-libs)
             [ $# -ge 2 ] || die "--wasm-libs needs a folder" "$(usage)"
             step "building the libraries of $target into $2 (about 20 seconds)"
@@ -81,10 +82,11 @@ lld
 ! wants deny || deny
 ! wants api || public_api
 ! wants book package || book
-! wants npm chromium web zombienet lint || node_js
+! wants npm chromium web zombienet chain-tools lint || node_js
 ! wants npm || npm_dependencies
 ! wants chromium web || link_chromium
 ! wants lint || linters
+! wants chain-tools || chain_tools
 ! wants zombienet || zombienet
 
 if [ "$lacks" -gt 0 ]; then

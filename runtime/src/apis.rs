@@ -38,7 +38,7 @@ use sp_version::RuntimeVersion;
 use crate::{
     AccountId, Audits, Aura, Balance, Block, Catalogue, Executive, Grandpa, InherentDataExt, Nonce,
     Reputation, Runtime, RuntimeCall, RuntimeGenesisConfig, Session, SessionKeys, System,
-    TransactionPayment, UncheckedExtrinsic, VERSION, authorized_extension, genesis,
+    TransactionPayment, UncheckedExtrinsic, VERSION, bare_reports, genesis,
 };
 
 /// Versions of the runtime APIs, for [`VERSION`].
@@ -51,7 +51,7 @@ impl_runtime_apis! {
         }
 
         fn execute_block(block: <Block as BlockT>::LazyBlock) {
-            Executive::execute_block(block);
+            Executive::execute_block(bare_reports::for_execution(block));
         }
 
         fn initialize_block(header: &<Block as BlockT>::Header) -> ExtrinsicInclusionMode {
@@ -84,7 +84,7 @@ impl_runtime_apis! {
 
     impl sp_block_builder::BlockBuilder<Block> for Runtime {
         fn apply_extrinsic(extrinsic: <Block as BlockT>::Extrinsic) -> ApplyExtrinsicResult {
-            Executive::apply_extrinsic(extrinsic)
+            Executive::apply_extrinsic(bare_reports::Extrinsic(extrinsic))
         }
 
         fn finalize_block() -> <Block as BlockT>::Header {
@@ -92,14 +92,14 @@ impl_runtime_apis! {
         }
 
         fn inherent_extrinsics(data: InherentData) -> Vec<<Block as BlockT>::Extrinsic> {
-            data.create_extrinsics()
+            data.create_extrinsics().into_iter().map(|inherent| inherent.0).collect()
         }
 
         fn check_inherents(
             block: <Block as BlockT>::LazyBlock,
             data: InherentData,
         ) -> CheckInherentsResult {
-            data.check_extrinsics(&block)
+            data.check_extrinsics(&bare_reports::for_execution(block))
         }
     }
 
@@ -109,7 +109,7 @@ impl_runtime_apis! {
             tx: <Block as BlockT>::Extrinsic,
             block_hash: <Block as BlockT>::Hash,
         ) -> TransactionValidity {
-            Executive::validate_transaction(source, tx, block_hash)
+            Executive::validate_transaction(source, bare_reports::Extrinsic(tx), block_hash)
         }
     }
 
@@ -264,7 +264,7 @@ impl_runtime_apis! {
             signature: ReporterSignature,
         ) -> <Block as BlockT>::Extrinsic {
             let call = pallet_audits::Call::report { report, signature };
-            UncheckedExtrinsic::new_transaction(call.into(), authorized_extension())
+            UncheckedExtrinsic::new_bare_legacy(call.into())
         }
     }
 
@@ -354,6 +354,7 @@ impl_runtime_apis! {
             signature_check: bool,
             select: frame_try_runtime::TryStateSelect,
         ) -> Weight {
+            let block = bare_reports::for_execution(block);
             Executive::try_execute_block(block, state_root_check, signature_check, select)
                 .expect("the block or the resulting state is invalid")
         }

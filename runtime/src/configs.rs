@@ -23,8 +23,8 @@ use sp_runtime::{
 use sp_version::RuntimeVersion;
 
 use crate::{
-    AccountId, Aura, Balance, Balances, Block, BlockNumber, Catalogue, DAYS, EXISTENTIAL_DEPOSIT,
-    Hash, Nonce, PalletInfo, Reputation, Runtime, RuntimeCall, RuntimeEvent, RuntimeFreezeReason,
+    AccountId, Aura, Balance, Balances, BlockNumber, Catalogue, DAYS, EXISTENTIAL_DEPOSIT, Hash,
+    Nonce, PalletInfo, Reputation, Runtime, RuntimeCall, RuntimeEvent, RuntimeFreezeReason,
     RuntimeHoldReason, RuntimeOrigin, RuntimeTask, SESSION_LENGTH, SLOT_DURATION_MS, SS58_PREFIX,
     Session, SessionKeys, System, UNBIND_DAYS, UNIT, VERSION, Validators, WINDOW_LENGTH,
     governance::deposit, offences::EquivocationPenalty,
@@ -95,7 +95,7 @@ type Migrations =
 impl frame_system::Config for Runtime {
     type AccountData = pallet_balances::AccountData<Balance>;
     type AccountId = AccountId;
-    type Block = Block;
+    type Block = crate::bare_reports::ExecutedBlock;
     type BlockHashCount = BlockHashCount;
     type BlockLength = Length;
     type BlockWeights = Weights;

@@ -14,6 +14,7 @@
 //! | `fees` | price and recipient of transaction fees |
 //! | `governance` | root, multisigs and proxies |
 //! | `apis` | the runtime APIs |
+//! | `bare_reports` | the form of audit reports that standard tools decode |
 //! | `genesis` | genesis presets |
 //! | `benchmarks` | benchmarks for `scripts/benchmark.sh` |
 //! | `offences` | penalties for equivocations |
@@ -39,6 +40,7 @@ mod wasm {
 pub use wasm::WASM_BINARY;
 
 mod apis;
+mod bare_reports;
 #[cfg(feature = "runtime-benchmarks")]
 mod benchmarks;
 mod configs;
@@ -195,7 +197,7 @@ pub type UncheckedExtrinsic =
 /// Executes blocks and transactions.
 type Executive = frame_executive::Executive<
     Runtime,
-    Block,
+    bare_reports::ExecutedBlock,
     frame_system::ChainContext<Runtime>,
     Runtime,
     AllPalletsWithSystem,

@@ -79,6 +79,6 @@ where
     RuntimeCall: From<LocalCall>,
 {
     fn create_bare(call: RuntimeCall) -> UncheckedExtrinsic {
-        UncheckedExtrinsic::new_bare(call)
+        UncheckedExtrinsic::new_bare_legacy(call)
     }
 }

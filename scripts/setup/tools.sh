@@ -10,6 +10,8 @@ public_api_version=0.52.0
 # The first version that can select tests by their group.
 oldest_nextest=0.9.133
 python_linters=(ruff==0.17.8 mypy==2.5.0)
+chain_npm_tools=(@substrate/api-sidecar@18.0.0 @subsquid/substrate-processor@8.5.1 @subsquid/substrate-runtime@2.0.1)
+chain_python_tool=substrate-interface==1.8.1
 oldest_node=20.19
 # The version that is installed where the system has an older one, as Debian 12 and Ubuntu 24.04 do.
 node_version=20.20.2
@@ -106,6 +108,21 @@ linters() {
     quietly "pip install" "$to/bin/pip" install "${python_linters[@]}" ||
         die "the linters could not be installed" "See the output above; pip needs access to its registry."
     echo "${python_linters[*]}" >"$to/installed"
+}
+
+# Installs other projects' tools that read blocks, as their users would get them.
+chain_tools() {
+    local to="$NSN_CACHE/chain-tools" names="${chain_npm_tools[*]} $chain_python_tool"
+    [ "$(cat "$to/installed" 2>/dev/null)" != "$names" ] || return 0
+    only_list "$names" && return 0
+
+    step "installing $names (a minute)"
+    python3 -m venv --clear "$to/python"
+    quietly "pip install" "$to/python/bin/pip" install "$chain_python_tool" ||
+        die "$chain_python_tool could not be installed" "See the output above; pip needs access to its registry."
+    quietly "npm install" npm --prefix "$to" install --ignore-scripts "${chain_npm_tools[@]}" ||
+        die "Sidecar and Subsquid could not be installed" "See the output above; npm needs access to its registry."
+    echo "$names" >"$to/installed"
 }
 
 # Installs zombienet as in the lock file. Each version of the lock file has its own directory.

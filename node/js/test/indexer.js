@@ -12,8 +12,8 @@ import { cryptoWaitReady } from '@polkadot/util-crypto';
 import { folder } from './nodes.js';
 import { Recipe, readCommands } from './recipe.js';
 
-/** First byte of a general extrinsic of version 5. */
-const GENERAL_V5 = 0x45;
+/** First byte of a bare extrinsic of version 4. */
+const BARE_V4 = 0x04;
 
 const FIRST = '11'.repeat(32);
 const SECOND = '22'.repeat(32);
@@ -103,7 +103,7 @@ describe('the indexer of docs/indexing.md', { timeout: 600_000 }, () => {
         const { head } = await recipe.waitFor('an audit of Bob', ({ scores }) => scores[bob.address]?.seeder);
 
         const report = await findReport(head.height);
-        assert.equal(report[0], GENERAL_V5);
+        assert.equal(report[0], BARE_V4);
     });
 
     test('queries print what the page shows', async () => {

@@ -263,6 +263,23 @@ async fn versions_share_a_new_chain() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released program; scripts/test.sh --long runs it"]
+async fn validators_of_the_last_release_report_after_the_upgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    let released = released_program(VERSIONS[VERSIONS.len() - 1]);
+    let peers = start(dir.path(), &released, vec![released.clone(); 3], "").await;
+
+    let runtime = dir.path().join("runtime.wasm");
+    fs::write(&runtime, nsn_runtime::WASM_BINARY.unwrap()).unwrap();
+    crate::upgrade::upgrade(&peers[0].node, &runtime).await.unwrap();
+
+    // Without a film, nothing was audited before.
+    exchange_films(&peers).await;
+    audit(&peers).await;
+    check_blocks(&peers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released program; scripts/test.sh --long runs it"]
 async fn last_release_exchanges_gossip_with_and_without_strict_signatures() {
     let dir = tempfile::tempdir().unwrap();
     let released = released_program(VERSIONS[VERSIONS.len() - 1]);

@@ -1,16 +1,20 @@
 //! Audits in blocks: duties from the runtime API, reports in the transaction pool and in blocks,
 //! and their effect on scores.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use frame_support::assert_ok;
 use pallet_audits::{Error, Reporters, reporter::sr25519::AuthoritySignature};
 use pallet_audits_runtime_api::{
     Counts, Duty, Entry, Report, report_payload, runtime_decl_for_audits_api::AuditsApiV1 as _,
 };
 use pallet_reputation_runtime_api::runtime_decl_for_reputation_api::ReputationApiV2 as _;
+use sp_api::runtime_decl_for_core::CoreV5 as _;
 use sp_genesis_builder::LOCAL_TESTNET_RUNTIME_PRESET;
 use sp_keyring::Sr25519Keyring::{self, Alice, Bob, Charlie, Dave};
 use sp_runtime::{
     DispatchError,
+    generic::Preamble,
     transaction_validity::{InvalidTransaction, TransactionSource, TransactionValidityError},
 };
 
@@ -19,7 +23,7 @@ use super::{
     chain::{Chain, KEY, genesis_with_key},
     check_state,
 };
-use crate::{Audits, Balances, Runtime, System, UncheckedExtrinsic};
+use crate::{Audits, Balances, Runtime, System, UncheckedExtrinsic, authorized_extension};
 
 /// The account of the audited key.
 const OWNER: Sr25519Keyring = Charlie;
@@ -112,16 +116,67 @@ fn signed_report_is_refused_and_pays_a_fee() {
     assert!(balance(&mut chain) < before, "otherwise blocks could be filled without a fee");
 }
 
+/// A report as the runtime emits it, and as a general transaction.
+fn both_forms(bare: UncheckedExtrinsic) -> [UncheckedExtrinsic; 2] {
+    assert!(matches!(bare.preamble, Preamble::Bare(4)));
+    let general =
+        UncheckedExtrinsic::new_transaction(bare.function.clone(), authorized_extension());
+    [bare, general]
+}
+
+fn chain_at_reports() -> Chain {
+    let mut chain = chain();
+    blocks_to_reports(&mut chain);
+    chain
+}
+
+#[test]
+fn both_forms_have_the_same_validity_events_and_weight() {
+    let [bare, general] =
+        both_forms(report_by(&mut chain_at_reports(), Alice, Alice)).map(|report| {
+            let mut chain = chain_at_reports();
+            let validity = chain.validate(TransactionSource::External, report.clone()).unwrap();
+            let (block, results) = chain.full_block_with(vec![report]);
+            assert_eq!(results, [Ok(Ok(()))]);
+            chain_at_reports().run(|| Runtime::execute_block(block.into()));
+
+            // The proof size includes the length of the extrinsic.
+            chain.run(|| (validity, System::events(), System::block_weight().total().ref_time()))
+        });
+    assert_eq!(bare, general);
+}
+
+#[test]
+fn imported_block_with_a_forged_or_repeated_report_is_refused() {
+    let mut author = chain_at_reports();
+    let good = report_by(&mut author, Alice, Alice);
+    let forged = report_by(&mut author, Bob, Alice);
+    let (valid, _) = author.full_block_with(vec![good.clone()]);
+
+    for report in [good, forged].into_iter().flat_map(both_forms) {
+        let mut block = valid.clone();
+        block.extrinsics.push(report);
+        let import =
+            AssertUnwindSafe(|| chain_at_reports().run(|| Runtime::execute_block(block.into())));
+        let panic = catch_unwind(import).unwrap_err();
+        let text = panic.downcast_ref::<String>().unwrap();
+        assert!(text.to_lowercase().contains("custom"), "{text}");
+    }
+}
+
 #[test]
 fn pool_and_block_refuse_invalid_reports() {
     let mut chain = chain();
     let refused = |chain: &mut Chain, report: UncheckedExtrinsic, error: Error<Runtime>| {
         let error = invalid(error);
+        let forms = both_forms(report);
         for source in [TransactionSource::Local, TransactionSource::External] {
-            assert_eq!(chain.validate(source, report.clone()), Err(error));
+            for report in &forms {
+                assert_eq!(chain.validate(source, report.clone()), Err(error));
+            }
         }
         // An author that includes it anyway produces an invalid block.
-        assert_eq!(chain.block_with(vec![report]), [Err(error)]);
+        assert_eq!(chain.block_with(forms.into()), [Err(error); 2]);
     };
 
     let early = report_by(&mut chain, Alice, Alice);
@@ -134,7 +189,7 @@ fn pool_and_block_refuse_invalid_reports() {
     refused(&mut chain, good.clone(), Error::AlreadyReported);
     let both = report_by(&mut chain, Bob, Bob);
     assert_eq!(
-        chain.block_with(vec![both.clone(), both]),
+        chain.block_with(both_forms(both).into()),
         [Ok(Ok(())), Err(invalid(Error::AlreadyReported))],
         "twice in one block"
     );

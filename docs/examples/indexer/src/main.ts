@@ -7,7 +7,7 @@ import { FileStore } from './store.js';
 
 const url = process.argv[2] ?? 'ws://127.0.0.1:9944';
 
-// Events only: with calls, extrinsics or a block's timestamp, Subsquid exits at the first audit report.
+// Events only: with calls, extrinsics or a block's timestamp, Subsquid exits at an audit report from before runtime 8.
 const processor = new SubstrateBatchProcessor()
     .setRpcEndpoint(url)
     .setRpcDataIngestionSettings({ headPollInterval: 1000 })
