@@ -126,7 +126,7 @@ STORIES = {
 # Pages that are not checked here: the generated ones, and that of scripts/library.py.
 SKIPPED = ("settings", "settings-expert", "commands", "library")
 # Pages whose commands need several machines. scripts/lines.sh runs them, and compares their output.
-IN_THE_LAB = ("network", "machines", "backup")
+IN_THE_LAB = ("network", "machines", "backup", "root")
 # Words that a reader replaces in a command, and commands that print a value for them.
 PLACEHOLDERS = {
     "CONTENT_ID": "echo db95f5c2df96551a93ec03a112403aab8ac903f484d62eea9d491a2aa2fbc766",

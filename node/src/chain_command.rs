@@ -5,6 +5,7 @@
 
 mod keys;
 mod new;
+mod runtime_file;
 mod upgrade;
 
 use std::{fs, path::Path};

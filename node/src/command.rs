@@ -15,7 +15,9 @@ use sc_service::{ChainSpec, PartialComponents as Parts};
 use crate::{
     cli::{self, Cli, ConfigCmd, DoctorCmd, Subcommand},
     error::{application, check_home},
-    old_blocks, service, start,
+    old_blocks,
+    service::{self, StoredChain},
+    start,
 };
 
 /// Parses the command line and runs the command. Returns the exit status.
@@ -60,12 +62,12 @@ pub fn run() -> sc_cli::Result<ExitCode> {
         Some(Subcommand::ExportChainSpec(command)) => command.run(cli.load_spec(&command.chain)?),
         Some(Subcommand::CheckBlock(command)) => runner(&cli, command)?.async_run(|config| {
             let Parts { client, task_manager, import_queue, .. } = service::partial(&config)?;
-old_blocks::check_reexecution(&client, command)?;
+            old_blocks::check_reexecution(&client, command)?;
             Ok((command.run(client, import_queue), task_manager))
         }),
         Some(Subcommand::ExportBlocks(command)) => runner(&cli, command)?.async_run(|config| {
-            let Parts { client, task_manager, .. } = service::partial(&config)?;
-old_blocks::check_export_blocks(&client, command)?;
+            let StoredChain { client, task_manager, .. } = service::stored_chain(&config)?;
+            old_blocks::check_export_blocks(&client, command)?;
             Ok((command.run(client, config.database), task_manager))
         }),
         Some(Subcommand::ImportBlocks(command)) => runner(&cli, command)?.async_run(|config| {
@@ -73,16 +75,16 @@ old_blocks::check_export_blocks(&client, command)?;
             Ok((command.run(client, import_queue), task_manager))
         }),
         Some(Subcommand::ExportState(command)) => runner(&cli, command)?.async_run(|config| {
-            let Parts { client, task_manager, .. } = service::partial(&config)?;
-old_blocks::check_export_state(&client, command)?;
-print_remark("an exported state can be queried, but no block can be built on it; docs/rescue.md says how to save a chain");
+            let StoredChain { client, task_manager, .. } = service::stored_chain(&config)?;
+            old_blocks::check_export_state(&client, command)?;
+            print_remark("an exported state can be queried, but no block can be built on it; docs/rescue.md says how to save a chain");
             Ok((command.run(client, config.chain_spec), task_manager))
         }),
         Some(Subcommand::PurgeChain(command)) => {
             runner(&cli, command)?.sync_run(|config| command.run(config.database))
         }
         Some(Subcommand::Revert(command)) => runner(&cli, command)?.async_run(|config| {
-            let Parts { client, task_manager, backend, .. } = service::partial(&config)?;
+            let StoredChain { client, task_manager, backend } = service::stored_chain(&config)?;
             let grandpa = Box::new(|client, _, blocks| {
                 sc_consensus_grandpa::revert(client, blocks)?;
                 Ok(())
@@ -94,6 +96,10 @@ print_remark("an exported state can be queried, but no block can be built on it;
         }
     };
     match done {
+        Err(waiting) if status(&waiting) == exit::WAITING => {
+            print_remark(waiting);
+            Ok(exit::WAITING.into())
+        }
         Err(error) if !is_closed_output(&error) => Err(explain(error)),
         _ => Ok(ExitCode::SUCCESS),
     }

@@ -95,7 +95,7 @@ const steps = {
   async otherCommands(network) {
     await asBob(network, "channel", "set", "--name", "Bob", "--key-file");
     await asBob(network, "account", "send", BOB, "1", "--key-file");
-    await assert.rejects(asBob(network, "channel", "bar", BOB, "--key-file"), /has no pallet Sudo/);
+    await assert.rejects(asBob(network, "channel", "bar", BOB, "--key-file"), /only root can do this, and this chain has none/);
     await assert.rejects(asBob(network, "storage", "claim", "--key-file"), /Catalogue\.NothingToClaim/);
   },
 

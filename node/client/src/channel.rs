@@ -12,7 +12,7 @@ use super::{
     content::{GivenId, parse_title},
     parse_account,
     rpc::ClientArgs,
-    submission::{OwnerArgs, SignArgs, Submission},
+    submission::{OwnerArgs, SignArgs, Submission, as_root},
     text::escape,
     tx::Chain,
 };
@@ -132,13 +132,11 @@ impl Command {
             Self::Bar(Bar { account, undo, sign }) => {
                 let call =
                     pallet_catalogue::Call::bar_channel { account: account.clone(), barred: !undo };
-                let call =
-                    RuntimeCall::Sudo(pallet_sudo::Call::sudo { call: Box::new(call.into()) });
                 let done = format!(
                     "the channel of {account} is {}",
                     if *undo { "allowed" } else { "barred" }
                 );
-                sign.connect().await?.submit(submission((call, 0), done)).await
+                as_root(&sign.connect().await?, call.into(), done, Vec::new()).await
             }
         }
     }

@@ -6,6 +6,8 @@ pub const FAILED: u8 = 1;
 pub const NO_NODE: u8 = 2;
 /// A call was sent and may still take effect, so another try could pay twice.
 pub const OPEN: u8 = 3;
+/// Root is a group, and the call waits for other members.
+pub const WAITING: u8 = 4;
 /// The command line is wrong.
 pub const USAGE: u8 = 64;
 /// `benchmark machine` cannot write to the folder.

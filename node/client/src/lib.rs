@@ -14,6 +14,7 @@
 //! | --- | --- |
 //! | [`node_key`], [`secret`] | keys as people save them |
 //! | [`network`] | invitations, and the calls by which a new node joins |
+//! | [`root`] | signs root's calls, with one key or as a group |
 //! | [`amount`] | balances as people write them |
 //! | [`exit`] | exit statuses |
 
@@ -36,6 +37,8 @@ mod peer;
 mod private;
 mod progress;
 mod relay;
+pub mod root;
+mod root_command;
 mod rpc;
 pub mod secret;
 mod site;
@@ -103,6 +106,10 @@ pub enum Command {
     #[command(subcommand)]
     Validator(validator::Command),
 
+    /// Share the root account among several people, and approve its calls.
+    #[command(subcommand)]
+    Root(root_command::Command),
+
     /// Show an account's balance, or send UNIT, the chain's currency.
     #[command(subcommand)]
     Account(account::Command),
@@ -125,6 +132,7 @@ impl Command {
             Self::Gossip(command) => run(command.run()),
             Self::Peer(command) => run(command.run()),
             Self::Validator(command) => run(command.run()),
+            Self::Root(command) => run(Box::pin(command.run())),
             Self::Account(command) => run(command.run()),
         }
     }
@@ -199,6 +207,9 @@ pub enum Error {
     /// An argument is well-formed but cannot be used.
     #[error("{0}")]
     Argument(String),
+    /// Other members of root must sign. The text says what they do.
+    #[error("{0}")]
+    Waiting(String),
     /// A signal ended the command. The text states what became of its work.
     #[error("interrupted; {0}")]
     Interrupted(String),
@@ -216,6 +227,19 @@ pub enum Error {
 }
 
 impl Error {
+    fn unreadable_state() -> Self {
+        tx::CallError::Unreadable("the state").into()
+    }
+
+    /// Adds to [`Self::Waiting`] how the command goes on.
+    #[must_use]
+    pub fn with_next_step(self, step: &str) -> Self {
+        match self {
+            Self::Waiting(text) => Self::Waiting(format!("{text}; {step}")),
+            other => other,
+        }
+    }
+
     /// Exit status of a command that ends with this error.
     pub const fn status(&self) -> u8 {
         match self {
@@ -225,6 +249,7 @@ impl Error {
                 | tx::CallError::ConnectionLost
                 | tx::CallError::Unproven,
             ) => exit::OPEN,
+            Self::Waiting(_) => exit::WAITING,
             Self::Usage(_) => exit::USAGE,
             Self::Escaped { status, .. } => *status,
             _ => exit::FAILED,

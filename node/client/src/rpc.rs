@@ -5,6 +5,7 @@ pub(super) mod answers;
 use std::{fmt::Display, net::IpAddr, time::Duration};
 
 use clap::Args;
+use codec::Decode;
 use jsonrpsee::{
     core::{ClientError, client::ClientT, params::ArrayParams},
     http_client::{HttpClient, HttpClientBuilder, transport},
@@ -14,6 +15,7 @@ use jsonrpsee::{
 use nsn_runtime::{Hash, Header};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use sp_core::Bytes;
 
 use super::{Error, print_as};
 
@@ -22,6 +24,9 @@ pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:9944";
 
 /// Timeout of a request, unless a command has its own.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum number of storage keys in an answer of the SDK.
+const MAX_KEYS: u32 = 1_000;
 
 /// Number of further attempts after a rate limit, and the pause before each.
 const RETRIES: u32 = 10;
@@ -107,6 +112,26 @@ impl Rpc {
             }
             _ => self.explain(error),
         })
+    }
+
+    /// Reads a storage value at a block, or at the best one.
+    pub(super) async fn read<T: Decode>(
+        &self,
+        key: &[u8],
+        at: Option<Hash>,
+    ) -> Result<Option<T>, Error> {
+        let key = Bytes(key.to_vec());
+        let params = at.map_or_else(|| rpc_params![&key], |at| rpc_params![&key, at]);
+        let value: Option<Bytes> = self.call("state_getStorage", params).await?;
+        let decoded = value.map(|bytes| T::decode(&mut bytes.0.as_slice())).transpose();
+        decoded.map_err(|_| Error::unreadable_state())
+    }
+
+    /// The last 32 bytes of each storage key with a prefix, of at most 1,000.
+    pub(super) async fn key_endings(&self, prefix: &[u8]) -> Result<Vec<[u8; 32]>, Error> {
+        let params = rpc_params![Bytes(prefix.to_vec()), MAX_KEYS];
+        let keys: Vec<Bytes> = self.call("state_getKeysPaged", params).await?;
+        Ok(keys.iter().filter_map(|key| key.last_chunk().copied()).collect())
     }
 
     /// Header of the best block.

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use nsn_runtime::{AccountId, Balance, Runtime, RuntimeCall};
+use nsn_runtime::{AccountId, Balance, RuntimeCall};
 use serde_json::{Value, json};
-use sp_core::crypto::Ss58Codec as _;
 
 use super::{
     Error, parse_account, print_line, print_remark,
+    root::{Root, sudo},
     rpc::ClientArgs,
     tx::{Chain, Included, Signer},
 };
@@ -66,6 +66,14 @@ pub(super) struct Submission {
     pub(super) fields: Vec<(&'static str, Value)>,
 }
 
+/// On whose behalf a call is made.
+enum Origin {
+    Signer,
+    /// The signer, and simultaneous commands want the call only once between them.
+    SignerOnce,
+    Root,
+}
+
 impl SignArgs {
     /// Reads the key file and connects to the node.
     pub(super) async fn connect(&self) -> Result<Session, Error> {
@@ -101,12 +109,12 @@ impl Session {
 
     /// Signs and submits the call, or prints it for a wallet.
     pub(super) async fn submit(&self, submission: Submission) -> Result<(), Error> {
-        self.send(submission, false).await
+        self.send(submission, Origin::Signer).await
     }
 
     /// Like [`Self::submit`], for a payment that simultaneous commands want only once between them.
     pub(super) async fn submit_shared(&self, submission: Submission) -> Result<(), Error> {
-        self.send(submission, true).await
+        self.send(submission, Origin::SignerOnce).await
     }
 
     /// Prints the result of a command that has needed no call.
@@ -118,7 +126,7 @@ impl Session {
         Ok(if self.json { print_line(Value::from_iter(fields)) } else { print_line(text) }?)
     }
 
-    async fn send(&self, submission: Submission, is_shared: bool) -> Result<(), Error> {
+    async fn send(&self, submission: Submission, origin: Origin) -> Result<(), Error> {
         let Submission { call, amount, done, mut fields } = submission;
         let Some(signer) = &self.signer else {
             let call = format!("0x{}", hex::encode(self.chain.encode(&call).await?));
@@ -132,26 +140,37 @@ impl Session {
                 "signing for the chain {:?}, and waiting until the call is finalised, which usually takes 10 seconds; it may take effect even if you stop this command",
                 self.chain.name()
             ));
-        let included = match is_shared {
-            true => self.chain.submit_shared(signer, call, amount).await?,
-            false => self.chain.submit(signer, call, amount).await?,
+        let included = match origin {
+            Origin::Signer => self.chain.submit(signer, call, amount).await?,
+            Origin::SignerOnce => self.chain.submit_shared(signer, call, amount).await?,
+            Origin::Root => Root::read(&self.chain, self.json).await?.submit(signer, call).await?,
         };
-        let Included { block, number, is_finalized } = included;
-        if !is_finalized {
-            print_remark(format_args!(
-                "block {number} has the call, but is not finalised yet: run `nsn-node doctor` on the node if that lasts"
-            ));
-        }
-        if !self.json {
-            return Ok(print_line(format_args!("{done} (block {number})"))?);
-        }
-        fields.extend([
-            ("block", json!(block)),
-            ("number", json!(number)),
-            ("finalized", json!(is_finalized)),
-        ]);
-        Ok(print_line(Value::from_iter(fields))?)
+        report_inclusion(self.json, included, &done, fields)
     }
+}
+
+/// Prints that a call was executed: `done`, or `fields` as JSON.
+pub(super) fn report_inclusion(
+    is_json: bool,
+    included: Included,
+    done: &str,
+    mut fields: Vec<(&'static str, Value)>,
+) -> Result<(), Error> {
+    let Included { block, number, is_finalized } = included;
+    if !is_finalized {
+        print_remark(format_args!(
+            "block {number} has the call, but is not finalised yet: run `nsn-node doctor` on the node if that lasts"
+        ));
+    }
+    if !is_json {
+        return Ok(print_line(format_args!("{done} (block {number})"))?);
+    }
+    fields.extend([
+        ("block", json!(block)),
+        ("number", json!(number)),
+        ("finalized", json!(is_finalized)),
+    ]);
+    Ok(print_line(Value::from_iter(fields))?)
 }
 
 /// Submits a call as root.
@@ -161,32 +180,5 @@ pub(super) async fn as_root(
     done: String,
     fields: Vec<(&'static str, Value)>,
 ) -> Result<(), Error> {
-    if let Some(signer) = &session.signer {
-        check_root(&session.chain, signer).await?;
-    }
-    session.submit(Submission { call: sudo(call), amount: 0, done, fields }).await
-}
-
-/// The call by which root makes `call`.
-pub(super) fn sudo(call: RuntimeCall) -> RuntimeCall {
-    RuntimeCall::Sudo(pallet_sudo::Call::sudo { call: Box::new(call) })
-}
-
-/// The account of root, if the chain has one.
-pub(super) async fn root(chain: &Chain) -> Result<Option<AccountId>, Error> {
-    chain.read(&pallet_sudo::Key::<Runtime>::hashed_key()).await
-}
-
-/// Fails unless `signer` is root.
-pub(super) async fn check_root(chain: &Chain, signer: &Signer) -> Result<(), Error> {
-    let root = root(chain).await?;
-    if root.as_ref() == Some(signer.account()) {
-        return Ok(());
-    }
-
-    let root = root.map_or_else(|| "nobody".to_owned(), |root| root.to_ss58check());
-    Err(Error::Argument(format!(
-        "only root can do this, which is {root} on this chain; the key file is that of {}",
-        signer.account().to_ss58check()
-    )))
+    session.send(Submission { call: sudo(call), amount: 0, done, fields }, Origin::Root).await
 }

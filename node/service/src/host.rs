@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use jsonrpsee::{Methods, RpcModule};
 use nsn_base::Problems;
 use nsn_chain_view::ClientChain;
-use nsn_primitives::{Block, Hash};
+use nsn_primitives::{AccountId, Block, Hash};
 use sc_client_api::Backend;
 use sc_network::{
     NetworkBackend, config::FullNetworkConfiguration, service::traits::NetworkService,
@@ -14,7 +14,7 @@ use sc_network_sync::SyncingService;
 use sc_service::{ChainType, Configuration, Error, TaskManager};
 use sc_transaction_pool_api::TransactionPool;
 use sp_keystore::KeystorePtr;
-use tokio::signal::unix::Signal;
+use tokio::{signal::unix::Signal, sync::watch};
 
 use crate::{
     OverlayHandle, block_peers,
@@ -65,6 +65,7 @@ pub fn prepare<N: NetworkBackend<Block, Hash>>(
         protocol: AddressProtocol::register(net_config, genesis),
         problems: None,
         is_temporary: false,
+        silent_validators: watch::Sender::new(None).subscribe(),
     })
 }
 
@@ -75,6 +76,7 @@ pub struct Prepared {
     protocol: AddressProtocol,
     problems: Option<Problems>,
     is_temporary: bool,
+    silent_validators: watch::Receiver<Option<Vec<AccountId>>>,
 }
 
 impl Prepared {
@@ -86,6 +88,12 @@ impl Prepared {
     /// Says whether the base path is deleted when the node stops. Publishers are warned then. Default: false.
     pub fn with_temporary_data(self, is_temporary: bool) -> Self {
         Self { is_temporary, ..self }
+    }
+
+    /// Passes on which validators do not vote on finality, or `None` while the host cannot see the votes.
+    /// Without this, `network_v1_status` always says that they are unknown.
+    pub fn with_silent_validators(self, accounts: watch::Receiver<Option<Vec<AccountId>>>) -> Self {
+        Self { silent_validators: accounts, ..self }
     }
 
     /// Starts the services on threads of their own. They use the node's network key, its base path and its
@@ -112,7 +120,9 @@ impl Prepared {
 
         let reputation = Box::new(ClientChain::new(Arc::clone(&client)));
         let client = Arc::new(Client::new(Arc::new(Adapter::<C, B>::new(client)), block_time));
-        let chain = ChainHandles { client, pool, keystore, network, sync, problems };
+        let silent_validators = self.silent_validators.clone();
+        let chain =
+            ChainHandles { client, pool, keystore, network, sync, silent_validators, problems };
         self.start_on(config, &chain, reputation)
     }
 

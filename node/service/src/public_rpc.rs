@@ -36,6 +36,7 @@ const METHODS: &[&str] = &[
     "payment_queryInfo",
     "relay_v1_find",
     "state_call",
+    "state_getKeysPaged",
     "state_getMetadata",
     "state_getRuntimeVersion",
     "state_getStorage",
@@ -63,6 +64,9 @@ const RUNTIME_FUNCTIONS: &[&str] = &[
     "Metadata_metadata_at_version",
     "StorageApi_earnings",
 ];
+
+/// The maps whose keys `state_getKeysPaged` lists: the waiting calls of multisigs, and approved validators.
+const LISTED_MAPS: [[&str; 2]; 2] = [["Multisig", "Multisigs"], ["Validators", "Approved"]];
 
 /// Least number of characters of a pallet's storage key. Shorter keys name the runtime's megabytes of code.
 const MIN_KEY_LEN: usize = 64;
@@ -150,11 +154,19 @@ fn check(request: &Value) -> Result<&str, Refusal> {
         "state_getStorage" => {
             first.is_some_and(|key| key.len() >= MIN_KEY_LEN && !key.contains(char::is_whitespace))
         }
+        "state_getKeysPaged" => first.is_some_and(is_in_listed_map),
         _ => METHODS.contains(&method),
     };
     is_allowed.then_some(method).ok_or(Refusal {
         code: code::FAILED,
         message: "its HTTPS address does not pass this call on: run the command on the node's host",
+    })
+}
+
+fn is_in_listed_map(key: &str) -> bool {
+    LISTED_MAPS.iter().any(|names| {
+        let prefix = names.map(|name| hex::encode(sp_io::hashing::twox_128(name.as_bytes())));
+        key.starts_with(&format!("0x{}", prefix.concat()))
     })
 }
 
@@ -177,6 +189,7 @@ mod tests {
 
         assert!(is_allowed("state_getStorage", json!([format!("0x{}", "ab".repeat(32))])));
         assert!(!is_allowed("state_getStorage", json!(["0x3a636f6465"])));
+        assert!(!is_allowed("state_getKeysPaged", json!(["0x", 1000])));
         assert!(!is_allowed("state_getStorageAt", json!(["0x3a636f6465"])));
     }
 

@@ -39,7 +39,7 @@ pub(super) const TOP_LEVEL: &[Group] = &[
     },
     Group {
         heading: "Network commands",
-        names: &["network", "peer", "gossip", "validator", "chain"],
+        names: &["network", "peer", "gossip", "validator", "root", "chain"],
     },
     Group { heading: "Account commands", names: &["key", "account"] },
     SDK_COMMANDS,

@@ -48,6 +48,8 @@ const GUIDES: &[(&str, &str)] = &[
     ("nsn-node relay", "docs/relay.md"),
     ("nsn-node relay deny", "docs/takedown.md"),
     ("nsn-node revert", "docs/rescue.md"),
+    ("nsn-node root", "docs/root.md"),
+    ("nsn-node root referee", "docs/referee.md"),
     ("nsn-node storage", "docs/storage-node.md"),
     ("nsn-node upload", "docs/uploads.md"),
     ("nsn-node upload work", "docs/upload-worker.md"),

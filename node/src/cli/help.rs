@@ -33,11 +33,12 @@ const OF_DOCTOR: [&str; 3] = ["chain", "dev", "rpc_port"];
 const EXAMPLES: &str = include_str!("examples.txt");
 
 /// The exit statuses and their meanings.
-pub(super) const STATUSES: [(u8, &str); 7] = [
+pub(super) const STATUSES: [(u8, &str); 8] = [
     (0, "The command succeeded."),
     (1, "The command failed, or its check found a problem."),
     (2, "No node answers. `health` exits with 1 instead."),
     (3, "A transaction was sent and may still take effect. Check before you try again."),
+    (4, "Root is a group, and the call waits for the approval of other members."),
     (64, "The command line is wrong."),
     (74, "`benchmark` cannot write to the data folder."),
     (78, "Another node uses this validator's keys."),
@@ -201,6 +202,6 @@ mod tests {
     #[test]
     fn unknown_command_lists_the_others() {
         let error = parse_line("nsn-node peer foo").unwrap_err().to_string();
-        assert!(error.contains("the commands are bind, unbind, "), "{error}");
+        assert!(error.contains("the commands are list, explain, bind, unbind, "), "{error}");
     }
 }

@@ -171,8 +171,7 @@ impl SettingsArgs {
         }
 
         // A certificate file may have a wildcard, or the names of other machines.
-        let needs_name = file.has("http.certificate") && matches!(self.host, Host::Name(_));
-        if needs_name || file.has("http.host") {
+        if file.has("http.certificate") || file.has("http.host") {
             file.set("http.host", self.host.to_string());
         }
         Ok(())

@@ -29,6 +29,7 @@ mod syncing;
 mod tasks;
 mod upkeep;
 mod voter_streams;
+mod voters;
 pub(crate) mod wasm;
 
 use std::sync::Arc;
@@ -43,7 +44,7 @@ use sc_service::{
 
 pub(crate) use disk::check as check_disk;
 pub use options::Options;
-pub use partial::{Other, Partial, partial};
+pub use partial::{Other, Partial, StoredChain, partial, stored_chain};
 
 use crate::{
     client::{Backend, ChainHandles, Client, Pool, SelectChain},
@@ -112,11 +113,19 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     }
     ports::choose_network_port(&mut config.network.listen_addresses, options.has_chain_port)?;
 
+    let authorities = grandpa_link.shared_authority_set().clone();
+    if is_validator && !config.disable_grandpa {
+        voters::check_password(&keystore_container.keystore(), &authorities)
+            .map_err(|text| ServiceError::Application(text.into()))?;
+    }
+
+    let silent_validators = tokio::sync::watch::Sender::new(None);
     let mut net_config =
         FullNetworkConfiguration::new(&config.network, config.prometheus_registry().cloned());
     let video =
         nsn_service::prepare(&config, settings, client.info().genesis_hash, &mut net_config)?
             .with_problems(problems.clone())
+            .with_silent_validators(silent_validators.subscribe())
             .with_temporary_data(options.is_temporary);
 
     let params = network::Params {
@@ -165,6 +174,8 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     let data_dir = partial::data_dir(&config);
     let params = upkeep::Params {
         voter_state: voter_state.clone(),
+        authorities,
+        silent_validators,
         relay_region: relay_region.map(String::from),
         ending: ending.clone(),
     };

@@ -81,6 +81,51 @@ pub(super) fn open_database(config: &Configuration) -> Result<Arc<Backend>, Serv
     sc_service::new_db_backend(settings).map_err(|error| explain(error.into()))
 }
 
+/// A client for the commands that only read or revert blocks.
+pub struct StoredChain {
+    /// The client.
+    pub client: Arc<Client>,
+    /// Its database.
+    pub backend: Arc<Backend>,
+    /// Its tasks.
+    pub task_manager: sc_service::TaskManager,
+}
+
+/// Opens the database without calling the runtime of its blocks, which may be the part that is broken.
+///
+/// # Errors
+/// If the disk is full, or the database or the keystore cannot be opened.
+pub fn stored_chain(config: &Configuration) -> Result<StoredChain, ServiceError> {
+    let (client, backend, _, task_manager) = open_client(config, open_database(config)?, None)?;
+    Ok(StoredChain { client: Arc::new(client), backend, task_manager })
+}
+
+fn open_client(
+    config: &Configuration,
+    backend: Arc<Backend>,
+    telemetry: Option<sc_telemetry::TelemetryHandle>,
+) -> Result<
+    (Client, Arc<Backend>, sc_service::KeystoreContainer, sc_service::TaskManager),
+    ServiceError,
+> {
+    let executor = super::wasm::executor(&config.executor, config.base_path.path());
+    // The client uses the genesis only while its database has no state. Building it from a specification
+    // that is not raw runs the runtime.
+    let unused = Storage::default();
+    let state: &dyn BuildStorage = match backend.blockchain().info().finalized_state {
+        Some(_) => &unused,
+        None => {
+            tracing::info!(target: "nsn::services", "building block #0");
+            config.chain_spec.as_storage_builder()
+        }
+    };
+    let genesis =
+        GenesisBlockBuilder::new(state, !config.no_genesis(), backend.clone(), executor.clone())?;
+    sc_service::new_full_parts_with_genesis_builder::<Block, RuntimeApi, _, _>(
+        config, telemetry, executor, backend, genesis, false,
+    )
+}
+
 /// Like [`partial`], with an open database.
 pub(super) fn with_database(
     config: &Configuration,
@@ -97,28 +142,8 @@ pub(super) fn with_database(
         })
         .transpose()?;
 
-    let executor = super::wasm::executor(&config.executor, config.base_path.path());
-    // The client uses the genesis only while its database has no state. Building it from a specification
-    // that is not raw runs the runtime.
-    let unused = Storage::default();
-    let state: &dyn BuildStorage = match backend.blockchain().info().finalized_state {
-        Some(_) => &unused,
-        None => {
-            tracing::info!(target: "nsn::services", "building block #0");
-            config.chain_spec.as_storage_builder()
-        }
-    };
-    let genesis =
-        GenesisBlockBuilder::new(state, !config.no_genesis(), backend.clone(), executor.clone())?;
     let (client, backend, keystore_container, task_manager) =
-        sc_service::new_full_parts_with_genesis_builder::<Block, RuntimeApi, _, _>(
-            config,
-            telemetry.as_ref().map(|(_, telemetry)| telemetry.handle()),
-            executor,
-            backend,
-            genesis,
-            false,
-        )?;
+        open_client(config, backend, telemetry.as_ref().map(|(_, telemetry)| telemetry.handle()))?;
     let client = Arc::new(client);
     let pin = FinalStatePin::new(&client, &backend);
     task_manager.spawn_handle().spawn("final-state-pin", None, pin.run());
@@ -165,7 +190,12 @@ pub(super) fn with_database(
         telemetry: telemetry.as_ref().map(|telemetry| telemetry.handle()),
         compatibility_mode: Default::default(),
     });
-    let slot = sc_consensus_aura::slot_duration(&*client)?;
+    let slot = sc_consensus_aura::slot_duration(&*client).map_err(|error| {
+        io::Error::other(format!(
+            "cannot run the runtime of block #{} ({error}): install the nsn-node that it was built for, or undo the block; see docs/rescue.md",
+            client.info().best_number
+        ))
+    })?;
     let clock = Clock::new(slot.as_duration(), problems.clone());
     let import_queue = BasicQueue::new(
         ClockVerifier { verifier, clock: clock.clone() },

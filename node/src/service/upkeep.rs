@@ -2,13 +2,21 @@
 
 use sc_consensus_grandpa::SharedVoterState;
 use sc_service::{Configuration, SpawnTaskHandle, error::Error as ServiceError};
+use tokio::sync::watch;
 
-use super::{application, disk, ending::Ending, health, partial, prepare, rounds};
+use super::{
+    application, disk,
+    ending::Ending,
+    health, partial, prepare, rounds,
+    voters::{Authorities, SilentValidators, Voters},
+};
 use crate::client::ChainHandles;
 
 /// Dependencies of [`spawn`].
 pub(super) struct Params {
     pub(super) voter_state: SharedVoterState,
+    pub(super) authorities: Authorities,
+    pub(super) silent_validators: watch::Sender<SilentValidators>,
     /// The region that the operator has set. `None` if this is no relay.
     pub(super) relay_region: Option<String>,
     pub(super) ending: Ending,
@@ -21,7 +29,7 @@ pub(super) fn spawn(
     params: Params,
     spawner: &SpawnTaskHandle,
 ) -> Result<(), ServiceError> {
-    let Params { voter_state, relay_region, ending } = params;
+    let Params { voter_state, authorities, silent_validators, relay_region, ending } = params;
     let is_validator = config.role.is_authority();
     let base_path = config.base_path.path().into();
 
@@ -38,8 +46,17 @@ pub(super) fn spawn(
         region: relay_region,
     };
     let metrics = health::Metrics::new(&registry, is_validator).map_err(application)?;
-    let health = health::watch(observer, chain.clone(), !config.disable_grandpa, metrics);
+    let health = health::watch(
+        observer,
+        chain.clone(),
+        !config.disable_grandpa,
+        silent_validators.subscribe(),
+        metrics,
+    );
     spawner.spawn_blocking("chain-health", None, health);
+
+    let voters = Voters { chain: chain.clone(), state: voter_state.clone(), authorities };
+    spawner.spawn_blocking("watch-voters", None, voters.watch(silent_validators));
 
     let pruning = rounds::prune(chain.client.clone(), voter_state, chain.slot);
     spawner.spawn_blocking("prune-rounds", None, pruning);

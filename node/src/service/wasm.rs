@@ -40,6 +40,12 @@ pub(crate) fn cached_executor() -> WasmExecutor {
     folder_from_env(None).into_iter().fold(builder, |it, folder| it.with_cache_path(folder)).build()
 }
 
+/// Like [`cached_executor`], but it refuses a runtime that needs a missing host function, as a node does.
+pub(crate) fn strict_executor() -> WasmExecutor {
+    let builder = WasmExecutor::builder();
+    folder_from_env(None).into_iter().fold(builder, |it, folder| it.with_cache_path(folder)).build()
+}
+
 fn folder_from_env(base_path: Option<&Path>) -> Option<PathBuf> {
     let path = |name: &str| env::var_os(name).map(PathBuf::from);
     folder(path("XDG_CACHE_HOME"), path("HOME"), base_path)

@@ -12,7 +12,7 @@ use crate::{
     harness::{NODE, Node, Setup, chain_spec, fast, key_file, problem, stdout, stop_all},
 };
 
-const SESSION: u64 = 4;
+pub(crate) const SESSION: u64 = 4;
 
 /// The problem that finality stands still.
 const STALLED: &str = "finality_stalled";
@@ -40,11 +40,11 @@ pub(crate) fn set_validators(genesis: &mut Value, validators: &[Validator]) {
     genesis["patch"]["session"]["keys"] = keys.collect();
 }
 
-struct Network {
-    dir: tempfile::TempDir,
+pub(crate) struct Network {
+    pub(crate) dir: tempfile::TempDir,
     spec: String,
     /// Addresses of the first nodes, which all others connect to.
-    bootnodes: Vec<String>,
+    pub(crate) bootnodes: Vec<String>,
 }
 
 impl Network {
@@ -59,7 +59,7 @@ impl Network {
     }
 
     /// Starts Alice's node.
-    async fn new() -> (Self, Node) {
+    pub(crate) async fn new() -> (Self, Node) {
         let mut network = Self::without_nodes().await;
         let alice = Node::start(&network.setup("alice"));
         network.bootnodes = alice.chain_addrs().await;
@@ -67,14 +67,14 @@ impl Network {
     }
 
     /// A node with the base path `name`.
-    fn setup_at(&self, name: &str, args: &[&str]) -> Setup {
+    pub(crate) fn setup_at(&self, name: &str, args: &[&str]) -> Setup {
         Setup::of_chain(&self.spec, &self.dir.path().join(name), args)
             .with(&["--no-overlay"])
             .with_each("--bootnodes", &self.bootnodes)
     }
 
     /// The node of a validator, such as `bob`.
-    fn setup(&self, name: &str) -> Setup {
+    pub(crate) fn setup(&self, name: &str) -> Setup {
         self.setup_at(name, &[&format!("--{name}")])
     }
 }

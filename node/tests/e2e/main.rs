@@ -44,6 +44,7 @@ mod reputation;
 mod rounds;
 mod secret_links;
 mod sick_chain;
+mod slips;
 mod standstill;
 mod storage;
 mod surroundings;

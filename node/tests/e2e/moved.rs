@@ -32,6 +32,10 @@ async fn move_validator(sync_mode: &str) {
     let bob = Node::start(&setup("bob", "--bob", &bootnodes));
     let charlie = Node::start(&setup("charlie", "--charlie", &bootnodes));
     alice.wait_finalized(6).await;
+    // After a warp sync, a voter catches up only with a peer that is more than two rounds ahead.
+    alice
+        .query_until("grandpa_roundState", |state| state["best"]["round"].as_u64() >= Some(5))
+        .await;
 
     // Without the third validator, the round in which the others have voted stays open.
     stop_all([charlie]);

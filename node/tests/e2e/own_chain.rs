@@ -155,7 +155,7 @@ async fn new_operator_joins_with_a_key_file() {
     let add = ["validator", "add", &address];
     let error = signed(&node, &add, &root).await.unwrap_err();
     assert!(error.contains("Validators.NoSessionKeys") && error.contains("set-keys"), "{error}");
-    let set = signed(&node, &["validator", "set-keys"], &own).await.unwrap();
+    let set = signed(&node, &["validator", "set-keys", "--force"], &own).await.unwrap();
     let has = node.call("author_hasSessionKeys", rpc_params![&set["keys"]]).await;
     assert_eq!(has, true);
     let error = signed(&node, &add, &own).await.unwrap_err();

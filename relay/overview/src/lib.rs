@@ -44,12 +44,16 @@ pub struct Overview {
     /// Set while this node sees no new finalised block. All other fields then follow the last state that it has.
     #[serde(default)]
     pub halt: Option<Halt>,
-    /// Number of the validators that make no blocks, or whose nodes do not answer.
+    /// Number of the validators that do not vote, make no blocks, or whose nodes do not answer.
     #[serde(default)]
     pub validators_down: usize,
     /// Registered contents whose rent ends within eight weeks.
     #[serde(default)]
     pub ending_rent: EndingRent,
+    /// Accounts of the validators without a vote on finality in the last minute, or for which a stalled round
+    /// waits; `None` while this node cannot see the votes.
+    #[serde(default)]
+    pub silent_validators: Option<Vec<String>>,
 }
 
 /// A chain without a finalised block of the last minute, by the clock of the answering node.
@@ -233,6 +237,7 @@ impl Overview {
             accounts: addresses.into_iter().filter_map(account).collect(),
             missing_copies: self.missing_copies.clone(),
             ending_rent: self.ending_rent.clone(),
+            silent_validators: self.silent_validators.clone(),
             nodes,
             ..*self
         }

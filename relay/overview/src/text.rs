@@ -85,6 +85,20 @@ impl Overview {
         ))
     }
 
+    /// Which validators do not vote, or that this is unknown, as a sentence; `None` if all vote.
+    pub fn votes_text(&self) -> Option<String> {
+        match self.silent_validators.as_deref() {
+            None => Some(
+                "This node does not see the validators' votes, so it judges them by their blocks."
+                    .into(),
+            ),
+            Some([]) => None,
+            Some(accounts) => {
+                Some(format!("No vote on finality comes from {}.", accounts.join(", ")))
+            }
+        }
+    }
+
     /// How many further validators may fail, as a sentence. More than two thirds have to vote.
     pub fn finality_text(&self) -> String {
         if self.halt.is_some() {

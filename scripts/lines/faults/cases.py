@@ -8,7 +8,7 @@ from functools import partial
 from network import Lab
 from results import Result
 
-from faults import losses, membership, schedule, sources
+from faults import losses, membership, schedule, shared_root, sources
 
 Case = Callable[[Lab], list[Result]]
 
@@ -20,6 +20,7 @@ NAMED: dict[str, Case] = {
     "faults.founder": membership.founder,
     "faults.released": membership.released,
     "faults.seats": membership.seats,
+    "faults.shared_root": shared_root.run,
     "faults.addresses": membership.addresses,
     "faults.short": membership.short,
     "faults.halted": sources.halted,

@@ -19,6 +19,7 @@ use crate::{
         is_unsafe,
     },
     slots, storage,
+    validator::holdings::Holdings,
 };
 
 /// Timeout of a request. A working node answers within milliseconds.
@@ -77,6 +78,8 @@ pub(super) struct Answers {
     pub(super) roles: RpcAnswer<Vec<String>>,
     /// What the chain has paid a registered storage node that has contents.
     pub(super) earnings: Option<Earnings>,
+    /// The session keys of a validator that allows unsafe methods.
+    pub(super) holdings: Option<Holdings>,
 }
 
 impl Answers {
@@ -112,9 +115,10 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
     );
     let (network, roles, limits) = tokio::join!(
         call(rpc, "network_v1_status"),
-        call(rpc, "system_nodeRoles"),
+        call::<Vec<String>>(rpc, "system_nodeRoles"),
         call(rpc, "relay_v1_limits")
     );
+    let is_validator = roles.received().is_some_and(|all| all.iter().any(|it| it == "Authority"));
     let slot_ms = slot_ms.ok();
     let answers = Answers {
         chain_type,
@@ -131,6 +135,7 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         network,
         roles,
         earnings: earnings(rpc).await,
+        holdings: if is_validator { Holdings::read(rpc).await.ok() } else { None },
     };
     let peer_id = answers.overlay.received().and_then(|overlay| overlay.peer_id.clone());
     Ok((NodeInfo { url, answered: true, name: Some(name), version, chain, peer_id }, answers))

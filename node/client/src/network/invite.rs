@@ -18,8 +18,8 @@ use crate::{
     amount::parse_units,
     api::SpecificationPiece,
     node_key, parse_account, print_remark,
+    root::{Root, sudo},
     rpc::ClientArgs,
-    submission::{check_root, sudo},
     text::{escape, exact_units},
     tx::{Chain, Signer},
     validator::seats,
@@ -120,7 +120,7 @@ impl Invite {
     async fn approve(
         &self,
         chain: &Chain,
-        root: &Signer,
+        signer: &Signer,
         account: &AccountId,
     ) -> Result<(), Error> {
         if seats::listed(chain).await?.contains(account) {
@@ -129,9 +129,12 @@ impl Invite {
         }
 
         if !seats::is_approved(chain, account).await? {
-            check_root(chain, root).await?;
+            let root = Root::read(chain, self.node.json).await?;
             let call = pallet_validators::Call::approve { account: account.clone() };
-            chain.submit(root, sudo(RuntimeCall::Validators(call)), 0).await?;
+            let approved = root.propose(signer, sudo(call)).await;
+            approved.map_err(|error| {
+                error.with_next_step("afterwards the proposer repeats this command for the token")
+            })?;
         }
         self.remark(format!(
             "{account} may become a validator by `nsn-node network join --validator`"

@@ -16,9 +16,9 @@ use serde_json::json;
 use super::{read_overview, read_signer, seat::change_delay};
 use crate::{
     Error, catalogue, print_remark,
+    root::{Root, sudo},
     rpc::ClientArgs,
     storage::{Target, binding_of, duration, target},
-    submission::{root, sudo},
     text::{count, escape},
     tx::{CallError, Chain, Signer},
     validator::seats::{self, Seats},
@@ -34,7 +34,7 @@ pub struct Remove {
     machine: String,
 
     /// Key file of the machine's account. To remove a validator, repeat the option with the key
-    /// file of the root account.
+    /// file of root, or of one of its members.
     #[arg(long, value_name = "FILE", required = true)]
     key_file: Vec<PathBuf>,
 
@@ -85,7 +85,11 @@ impl Remove {
         let node = find()?;
 
         let account = &membership.account;
-        let owner = signer_of(&signers, account, &format!("{peer} is bound to"))?;
+        let owner = signers.iter().find(|signer| signer.account() == account).ok_or_else(|| {
+            Error::Argument(format!(
+                "{peer} is bound to {account}: add --key-file with the key of that account. If that key is lost, root can still end its seat with `nsn-node validator remove {account}`"
+            ))
+        })?;
         let validates_for = self.end_seat(&chain, &overview, node, account, &signers).await?;
         let calls = membership.due_calls(key);
         if !calls.is_empty() {
@@ -152,12 +156,16 @@ impl Remove {
                 )));
             }
 
-            let root = root(chain)
-                .await?
-                .ok_or_else(|| Error::Argument("the chain has no root".into()))?;
-            let root = signer_of(signers, &root, "only root can remove a validator, which is")?;
+            let root = Root::read(chain, self.node.json).await?;
+            let signer = signers.iter().find(|signer| root.accepts(signer)).ok_or_else(|| {
+                Error::Argument(format!(
+                    "only root can remove a validator, which is {}: add --key-file with such a key",
+                    root.describe()
+                ))
+            })?;
             let call = pallet_validators::Call::remove { account: account.clone() };
-            chain.submit(root, sudo(RuntimeCall::Validators(call)), 0).await?;
+            let removed = root.submit(signer, sudo(call)).await;
+            removed.map_err(|error| error.with_next_step("afterwards repeat this command"))?;
             self.remark(&format!("{account} validates until the session after next"));
         }
         change_delay(chain).await
@@ -245,16 +253,4 @@ impl Membership {
             .chain(unbinding.map(RuntimeCall::Reputation))
             .collect()
     }
-}
-
-/// The signer of `account`. The error begins with `reason`, which says why it is needed.
-fn signer_of<'a>(
-    signers: &'a [Signer],
-    account: &AccountId,
-    reason: &str,
-) -> Result<&'a Signer, Error> {
-    let signer = signers.iter().find(|signer| signer.account() == account);
-    signer.ok_or_else(|| {
-        Error::Argument(format!("{reason} {account}: add --key-file with the key of that account"))
-    })
 }

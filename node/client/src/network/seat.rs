@@ -1,9 +1,6 @@
 //! Makes the node of this machine a validator: the part of `network join --validator` that is on the chain.
 
-use codec::Encode as _;
-use jsonrpsee::rpc_params;
-use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall, SessionKeys};
-use sp_core::Bytes;
+use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
 
 use super::{read_overview, running_peer};
 use crate::{
@@ -13,6 +10,7 @@ use crate::{
     submission::Submission,
     tx::Chain,
     validator::{
+        holdings::{holds, registered_keys},
         new_keys,
         seats::{self, Seats},
     },
@@ -49,7 +47,7 @@ pub(super) async fn claim(chain: &Chain, account: &AccountId) -> Result<Option<S
     let mut amount = 0;
 
     if !has_keys(chain, account).await? {
-        let keys = new_keys(chain, account.clone()).await?;
+        let keys = new_keys(chain, account.clone(), false).await?;
         calls.push(keys.call);
         amount = keys.amount;
     }
@@ -79,11 +77,10 @@ pub(super) async fn change_delay(chain: &Chain) -> Result<BlockNumber, Error> {
 
 /// Whether this machine's node runs, and has the session keys that `account` has registered.
 async fn has_keys(chain: &Chain, account: &AccountId) -> Result<bool, Error> {
-    let registered = pallet_session::NextKeys::<Runtime>::hashed_key_for(account);
-    let Some(keys) = chain.read::<SessionKeys>(&registered).await? else { return Ok(false) };
+    let Some(keys) = registered_keys(chain.rpc(), account).await? else { return Ok(false) };
 
     let local = ClientArgs::of(DEFAULT_URL).rpc()?;
-    match local.call("author_hasSessionKeys", rpc_params![Bytes(keys.encode())]).await {
+    match holds(&local, &keys).await {
         Err(Error::Unreachable { .. }) => Ok(false),
         answer => answer,
     }

@@ -9,6 +9,8 @@ mod search;
 mod signing;
 mod submit;
 
+use std::time::Duration;
+
 use codec::{Decode, Encode};
 use jsonrpsee::rpc_params;
 use nsn_metadata::Metadata;
@@ -17,7 +19,8 @@ use nsn_runtime::{
 };
 use serde::Deserialize;
 use sp_core::Bytes;
-use sp_runtime::generic::Era;
+use sp_runtime::{Weight, generic::Era};
+use tokio::time::{sleep, timeout};
 
 pub(crate) use nonce_lock::lock_name;
 pub use outcome::CallError;
@@ -39,6 +42,9 @@ const LIFETIME: BlockNumber = 64;
 /// The signature names a block this far below the best one, so that it stays valid if the newest
 /// blocks are replaced. Also if finality stands still, that block is recent.
 const CHECKPOINT_DEPTH: BlockNumber = 5;
+
+/// Time within which a chain makes a block, also if its validators first compile a new runtime.
+const GROWTH_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The variable that lets the node's metadata decide how calls are encoded if it is 1, and forbids that if it is 0.
 /// Without it, a node at a loopback address may.
@@ -208,10 +214,57 @@ impl Chain {
     /// # Errors
     /// If the node does not answer, or the value has another type.
     pub async fn read<T: Decode>(&self, storage_key: &[u8]) -> Result<Option<T>, Error> {
-        let params = rpc_params![Bytes(storage_key.to_vec())];
-        let value: Option<Bytes> = self.rpc.call("state_getStorage", params).await?;
-        let decoded = value.map(|bytes| T::decode(&mut bytes.0.as_slice())).transpose();
-        decoded.map_err(|_| CallError::Unreadable("the state").into())
+        self.rpc.read(storage_key, None).await
+    }
+
+    /// The call of a transaction in a block; `None` if the node lacks the block.
+    pub(super) async fn call_in_block(
+        &self,
+        number: BlockNumber,
+        index: u32,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        let hash: Option<Hash> = self.rpc.call("chain_getBlockHash", rpc_params![number]).await?;
+        let Some(hash) = hash else { return Ok(None) };
+        let block: serde_json::Value = self.rpc.call("chain_getBlock", rpc_params![hash]).await?;
+
+        let bytes = block
+            .pointer(&format!("/block/extrinsics/{index}"))
+            .and_then(|it| Bytes::deserialize(it).ok());
+        Ok(bytes.and_then(|bytes| self.format.decode(&bytes)).map(|transaction| transaction.call))
+    }
+
+    /// Waits for a block after the one with this number. Returns false if none comes.
+    pub async fn grows_beyond(&self, number: BlockNumber) -> bool {
+        let growth = async {
+            while !self.rpc.best_header().await.is_ok_and(|best| best.number > number) {
+                sleep(newest::ASK_EVERY).await;
+            }
+        };
+        timeout(GROWTH_TIMEOUT, growth).await.is_ok()
+    }
+
+    /// The version of the node's program, if it is known to be older than this one.
+    pub async fn older_program(&self) -> Option<String> {
+        let numbers = |text: &str| -> Vec<u32> {
+            text.split(['.', '-']).take(3).map_while(|it| it.parse().ok()).collect()
+        };
+        let version: String = self.rpc.call("system_version", rpc_params![]).await.ok()?;
+        (numbers(&version) < numbers(env!("CARGO_PKG_VERSION")))
+            .then(|| crate::text::escape(&version))
+    }
+
+    /// Checks that the chain has the NSN runtime, not only its pallets.
+    ///
+    /// # Errors
+    /// If it has another one.
+    pub fn require_nsn(&self) -> Result<(), Error> {
+        if self.runtime.is_nsn() {
+            return Ok(());
+        }
+        Err(Error::Argument(format!(
+            "this command works only on NSN chains, and {:?} is none: check --rpc",
+            self.name
+        )))
     }
 
     /// Calls a function of a runtime API at the best block, with its encoded arguments.
@@ -292,11 +345,34 @@ impl Chain {
             partial_fee: String,
         }
 
+        let info: Info = self.query_info(account, call, nonce).await?;
+        info.partial_fee.parse().map_err(|_| CallError::Unreadable("the fee").into())
+    }
+
+    /// The weight of a transaction with this call, in the chain's present runtime.
+    pub(super) async fn weight_of(
+        &self,
+        account: &AccountId,
+        call: &RuntimeCall,
+    ) -> Result<Weight, Error> {
+        #[derive(Deserialize)]
+        struct Info {
+            weight: Weight,
+        }
+
+        let info: Info = self.query_info(account, &self.encode(call).await?, 0).await?;
+        Ok(info.weight)
+    }
+
+    async fn query_info<T: serde::de::DeserializeOwned>(
+        &self,
+        account: &AccountId,
+        call: &[u8],
+        nonce: Nonce,
+    ) -> Result<T, Error> {
         let (terms, _) = self.new_terms(nonce).await?;
         let draft = self.format.draft(account, call, &terms)?;
-        let params = rpc_params![Bytes(draft.bytes), None::<Hash>];
-        let info: Info = self.rpc.call("payment_queryInfo", params).await?;
-        info.partial_fee.parse().map_err(|_| CallError::Unreadable("the fee").into())
+        self.rpc.call("payment_queryInfo", rpc_params![Bytes(draft.bytes), None::<Hash>]).await
     }
 
     /// What an account can spend, and the number of its transactions in the node's pool.

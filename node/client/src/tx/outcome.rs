@@ -119,15 +119,16 @@ pub(super) fn events_key() -> Vec<u8> {
     [twox_128(b"System"), twox_128(b"Events")].concat()
 }
 
-/// Checks by the events of a block that the call of its transaction number `index` succeeded, and the call
-/// in its `sudo.sudo`. A rejected runtime counts as a failure, though its call succeeds.
+/// Checks by the events of a block that the call of its transaction number `index` succeeded, and each call
+/// that it makes through `sudo.sudo` or a multisig. A rejected runtime counts as a failure, though its call succeeds.
 pub(super) fn check(metadata: &Metadata, events: &[u8], index: usize) -> Result<(), CallError> {
     let unreadable = || CallError::Unreadable("the outcome of the call, which is in a block");
     let events = metadata.events(events).map_err(|_| unreadable())?;
 
-    let mut own =
-        events.iter().filter(|event| event.extrinsic.is_some_and(|at| at as usize == index));
-    let result = own.find_map(result).and_then(Result::ok).ok_or_else(unreadable)?;
+    let own = events.iter().filter(|event| event.extrinsic.is_some_and(|at| at as usize == index));
+    let results: Vec<_> =
+        own.filter_map(result).collect::<Result<_, _>>().map_err(|_| unreadable())?;
+    let result = results.into_iter().reduce(Result::and).ok_or_else(unreadable)?;
     result.map_err(|error| CallError::Failed { name: name(metadata, error) })
 }
 
@@ -138,6 +139,7 @@ fn result(event: &Event<'_>) -> Option<Result<DispatchResult, nsn_metadata::Erro
         ("System", "ExtrinsicFailed") => Some(event.field("dispatch_error").map(Err)),
         ("System", "RejectedInvalidAuthorizedUpgrade") => Some(event.field("error").map(Err)),
         ("Sudo", "Sudid") => Some(event.field("sudo_result")),
+        ("Multisig", "MultisigExecuted") => Some(event.field("result")),
         _ => None,
     }
 }
@@ -158,6 +160,9 @@ fn cure(name: &str) -> &'static str {
         "Sudo.RequireSudo" => "; only the chain's root account can do this",
         "Validators.NoSessionKeys" => {
             "; the account registers them with `nsn-node validator set-keys`"
+        }
+        "Multisig.NoTimepoint" | "Multisig.UnexpectedTimepoint" | "Multisig.WrongTimepoint" => {
+            "; another member has signed or cancelled the call meanwhile: see `nsn-node root show`"
         }
         "Session.InvalidProof" => "; the session keys were made for another account",
         "Catalogue.NoRoom" => {

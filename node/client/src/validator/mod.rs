@@ -1,6 +1,8 @@
 //! `nsn-node validator`: session keys, and the list of validators.
 
+pub(crate) mod holdings;
 pub(crate) mod seats;
+pub(crate) mod stalled;
 
 use clap::{Args, Subcommand};
 use codec::{Decode as _, Encode as _};
@@ -10,10 +12,9 @@ use serde::Deserialize;
 use serde_json::json;
 use sp_core::{Bytes, crypto::Ss58Codec as _};
 
-use self::seats::Seats;
+use self::{holdings::Holdings, seats::Seats};
 use super::{
     Error,
-    api::MAX_UNFINALIZED,
     network::read_overview,
     parse_account,
     submission::{OwnerArgs, Session, SignArgs, Submission, as_root},
@@ -58,6 +59,10 @@ pub enum Command {
 /// `validator set-keys`.
 #[derive(Debug, Args)]
 pub struct SetKeys {
+    /// Go on even if the node has the keys of another validator. It can vote for only one of them.
+    #[arg(long)]
+    force: bool,
+
     #[command(flatten)]
     owner: OwnerArgs,
 }
@@ -76,6 +81,10 @@ pub struct Change {
 /// `validator rejoin`.
 #[derive(Debug, Args)]
 pub struct Rejoin {
+    /// Go on even if finality would depend on a node that is not known to work.
+    #[arg(long)]
+    force: bool,
+
     #[command(flatten)]
     sign: SignArgs,
 }
@@ -83,8 +92,13 @@ pub struct Rejoin {
 /// `validator note-stalled`.
 #[derive(Debug, Args)]
 pub struct NoteStalled {
-    /// Number of the last finalised block, the highest that any validator has.
-    finalized: BlockNumber,
+    /// Number of the last finalised block, the highest that any validator has [default: that of the
+    /// node].
+    finalized: Option<BlockNumber>,
+
+    /// Go on even if the call looks like a slip. A number that is too high can stop all blocks.
+    #[arg(long)]
+    force: bool,
 
     #[command(flatten)]
     sign: SignArgs,
@@ -93,67 +107,97 @@ pub struct NoteStalled {
 impl Command {
     pub(crate) async fn run(&self) -> Result<(), Error> {
         match self {
-            Self::SetKeys(command) => set_keys(&command.owner).await,
+            Self::SetKeys(command) => set_keys(command).await,
             Self::Add(Change { account, sign }) => {
                 let call = pallet_validators::Call::add { account: account.clone() };
-                let address = account.to_ss58check();
-                let done = format!("{address} validates from the session after next");
-                let fields = vec![("account", json!(address))];
-                let session = sign.connect().await?;
-                warn(&session, |seats| seats.risk_of_adding(account)).await;
-                as_root(&session, RuntimeCall::Validators(call), done, fields).await
+                change(
+                    &sign.connect().await?,
+                    call,
+                    account,
+                    "validates from the session after next",
+                )
+                .await
             }
             Self::Remove(Change { account, sign }) => {
-                let call = pallet_validators::Call::remove { account: account.clone() };
-                let address = account.to_ss58check();
-                let done = format!("{address} validates until the session after next");
-                let fields = vec![("account", json!(address))];
                 let session = sign.connect().await?;
-                warn(&session, |seats| seats.risk_of_removing(account)).await;
-                as_root(&session, RuntimeCall::Validators(call), done, fields).await
+                let effect = match seats::listed(&session.chain).await?.contains(account) {
+                    true => "validates until the session after next",
+                    false => "may no longer add itself to the validators",
+                };
+                let call = pallet_validators::Call::remove { account: account.clone() };
+                change(&session, call, account, effect).await
             }
-            Self::Rejoin(Rejoin { sign }) => {
+            Self::Rejoin(Rejoin { force, sign }) => {
+                let session = sign.connect().await?;
+                if let Some(signer) = session.signer.as_ref().filter(|_| !force) {
+                    check_return(&session.chain, signer.account()).await?;
+                }
                 let call = RuntimeCall::Validators(pallet_validators::Call::rejoin {});
                 let done = "the account validates from the session after next".to_owned();
-                let submission = Submission { call, amount: 0, done, fields: Vec::new() };
-                sign.connect().await?.submit(submission).await
+                session.submit(Submission { call, amount: 0, done, fields: Vec::new() }).await
             }
-            Self::NoteStalled(NoteStalled { finalized, sign }) => {
+            Self::NoteStalled(NoteStalled { finalized, force, sign }) => {
                 let session = sign.connect().await?;
-                let rpc = session.chain.rpc();
-                let (last, best) = (rpc.finalized_header().await?, rpc.best_header().await?);
-                check_last_finalized(*finalized, last.number, best.number)
-                    .map_err(Error::Argument)?;
+                let number = stalled::last_finalized(&session.chain, *finalized, *force).await?;
                 let call = RuntimeCall::Grandpa(pallet_grandpa::Call::note_stalled {
                     delay: STALLED_DELAY,
-                    best_finalized_block_number: *finalized,
+                    best_finalized_block_number: number,
                 });
-                let done = "the present validators finalise again from the next session";
-                as_root(&session, call, done.to_owned(), Vec::new()).await
+                let done = format!(
+                    "the stall after block {number} is noted: the present validators take over in the next session"
+                );
+                as_root(&session, call, done, vec![("last_finalized", json!(number))]).await
             }
         }
     }
 }
 
-/// Warns of a change that may stop finality. Root may know better, so the command goes on.
-async fn warn(session: &Session, risk: impl FnOnce(&Seats) -> Option<String>) {
-    let overview = read_overview(session.chain.rpc()).await.unwrap_or_default();
-    if let Some(risk) = Seats::read(&session.chain, &overview).await.ok().as_ref().and_then(risk) {
+/// Changes the list of validators. If that may stop finality, it only warns, since root may know better.
+async fn change(
+    session: &Session,
+    call: pallet_validators::Call<Runtime>,
+    account: &AccountId,
+    effect: &str,
+) -> Result<(), Error> {
+    if let Some(risk) = seats::risk_of(&session.chain, &call).await {
         session.remark(&format!("warning: {risk}"));
     }
+    as_root(session, call.into(), format!("{account} {effect}"), vec![("account", json!(account))])
+        .await
 }
 
-async fn set_keys(owner: &OwnerArgs) -> Result<(), Error> {
+/// Fails if finality would need the vote of a suspended account whose node is not known to work.
+async fn check_return(chain: &Chain, account: &AccountId) -> Result<(), Error> {
+    let Some(keys) = holdings::registered_keys(chain.rpc(), account).await? else { return Ok(()) };
+    let is_here = holdings::holds(chain.rpc(), &keys).await.unwrap_or(false);
+    let overview = read_overview(chain.rpc()).await.unwrap_or_default();
+    let seats = Seats::read(chain, &overview).await?;
+    if is_here || seats.working.contains(account) || !seats::is_suspended(chain, account).await? {
+        return Ok(());
+    }
+
+    seats.risk_of_adding(account).map_or(Ok(()), |risk| {
+        Err(Error::Argument(format!(
+            "{risk}: start your validator, and name it with --rpc; --force signs it anyway"
+        )))
+    })
+}
+
+async fn set_keys(SetKeys { force, owner }: &SetKeys) -> Result<(), Error> {
     let (session, account) = owner.connect().await?;
     // Before the node creates keys, which nothing deletes.
     if session.signer.is_some() {
         session.chain.check_growth(None).await?;
     }
-    session.submit(new_keys(&session.chain, account).await?).await
+    session.submit(new_keys(&session.chain, account, *force).await?).await
 }
 
 /// Creates session keys on the node behind `chain`, and returns the call that registers them.
-pub(crate) async fn new_keys(chain: &Chain, account: AccountId) -> Result<Submission, Error> {
+pub(crate) async fn new_keys(
+    chain: &Chain,
+    account: AccountId,
+    is_forced: bool,
+) -> Result<Submission, Error> {
     /// Answer of `author_rotateKeysWithOwner`.
     #[derive(Deserialize)]
     struct Generated {
@@ -174,6 +218,12 @@ pub(crate) async fn new_keys(chain: &Chain, account: AccountId) -> Result<Submis
         ));
     }
 
+    if !is_forced && let Some(other) = Holdings::read(chain.rpc()).await?.other_than(&account) {
+        return Err(Error::Argument(format!(
+            "this is the node of the validator {other}, and a node votes for only one: check --rpc and your tunnel, which must lead to the node of {account}; `validator set-keys --force` goes on anyway"
+        )));
+    }
+
     let params = rpc_params![Bytes(account.encode())];
     let generated: Generated = chain.rpc().call("author_rotateKeysWithOwner", params).await?;
     let keys = SessionKeys::decode(&mut generated.keys.0.as_slice())
@@ -188,39 +238,4 @@ pub(crate) async fn new_keys(chain: &Chain, account: AccountId) -> Result<Submis
         ),
         fields: vec![("account", json!(address)), ("keys", json!(generated.keys))],
     })
-}
-
-/// Judges `number` by the `finalized` and the `best` block of a node. GRANDPA stores it as the end of
-/// the old set of voters, and all new nodes verify finality by it, so a wrong one cannot be corrected.
-fn check_last_finalized(
-    number: BlockNumber,
-    finalized: BlockNumber,
-    best: BlockNumber,
-) -> Result<(), String> {
-    if best.saturating_sub(finalized) <= MAX_UNFINALIZED {
-        return Err(format!(
-            "blocks are being finalised, the last one is {finalized}: no call is needed"
-        ));
-    }
-    if !(finalized..=best).contains(&number) {
-        return Err(format!(
-            "block {number} cannot be the last finalised one: this node has finalised block {finalized}, and its newest is {best}"
-        ));
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_possible_end_of_finality_is_signed() {
-        assert!(check_last_finalized(100, 100, 120).unwrap_err().starts_with("blocks are being"));
-        for (number, is_possible) in
-            [(99, false), (100, true), (130, true), (150, true), (151, false)]
-        {
-            assert_eq!(check_last_finalized(number, 100, 150).is_ok(), is_possible, "{number}");
-        }
-    }
 }

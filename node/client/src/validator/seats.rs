@@ -6,7 +6,7 @@ use nsn_overview::{Overview, State};
 use nsn_runtime::{AccountId, Runtime, SessionKeys};
 use pallet_validators::{Approved, Conduct, ConductOf, Listed, Suspended, Suspension};
 
-use crate::{Error, api::is_authoring, tx::Chain};
+use crate::{Error, api::is_authoring, network::read_overview, tx::Chain};
 
 /// Version of the first runtime in which root can approve a validator.
 const APPROVAL_VERSION: u32 = 7;
@@ -20,6 +20,11 @@ pub(crate) struct Seats {
     pub(crate) serving: BTreeSet<AccountId>,
     /// The active ones that make blocks, and other accounts with a node that is up.
     pub(crate) working: BTreeSet<AccountId>,
+    /// Those that are known not to vote.
+    silent: BTreeSet<AccountId>,
+    /// Those of the next session, and the active ones that make no blocks.
+    queued: BTreeSet<AccountId>,
+    absent: BTreeSet<AccountId>,
 }
 
 impl Seats {
@@ -48,9 +53,18 @@ impl Seats {
             }
         }
 
-        let serving =
-            active.into_iter().chain(queued.into_iter().map(|(account, _)| account)).collect();
-        Ok(Self { listed: listed(chain).await?, serving, working })
+        let silent =
+            overview.silent_validators.iter().flatten().filter_map(|it| it.parse().ok()).collect();
+        let absent = active.iter().filter(|account| !working.contains(account)).cloned().collect();
+        let queued: BTreeSet<_> = queued.into_iter().map(|(account, _)| account).collect();
+        let serving = active.into_iter().chain(queued.iter().cloned()).collect();
+        Ok(Self { listed: listed(chain).await?, serving, working, silent, queued, absent })
+    }
+
+    /// Why the validators of the next session cannot finalise. It goes by blocks, since those validators
+    /// have no vote yet while finality stands still.
+    pub(crate) fn risk_of_next_session(&self) -> Option<String> {
+        lack_of_votes(self.queued.difference(&self.absent).count(), self.queued.len())
     }
 
     /// Why finality would stop with `account` as a further validator; `None` if it would not.
@@ -64,15 +78,32 @@ impl Seats {
     }
 
     fn risk(&self, validators: BTreeSet<&AccountId>) -> Option<String> {
-        let total = validators.len();
-        let working = validators.iter().filter(|account| self.working.contains(account)).count();
-        match total {
-            0 => Some("no validator would remain".into()),
-            _ if 3 * working > 2 * total => None,
-            _ => Some(format!(
-                "finality needs more than two thirds of the validators, and only {working} of the future {total} are known to work"
-            )),
-        }
+        let voting = self.working.difference(&self.silent).filter(|it| validators.contains(it));
+        lack_of_votes(voting.count(), validators.len())
+    }
+}
+
+fn lack_of_votes(working: usize, total: usize) -> Option<String> {
+    match total {
+        0 => Some("no validator would remain".into()),
+        _ if 3 * working > 2 * total => None,
+        _ => Some(format!(
+            "finality needs more than two thirds of the validators, and only {working} of the future {total} are known to work"
+        )),
+    }
+}
+
+/// Why a call of root may stop finality; `None` if it does not, or the node does not say.
+pub(crate) async fn risk_of(
+    chain: &Chain,
+    call: &pallet_validators::Call<Runtime>,
+) -> Option<String> {
+    let overview = read_overview(chain.rpc()).await.unwrap_or_default();
+    let seats = Seats::read(chain, &overview).await.ok()?;
+    match call {
+        pallet_validators::Call::add { account } => seats.risk_of_adding(account),
+        pallet_validators::Call::remove { account } => seats.risk_of_removing(account),
+        _ => None,
     }
 }
 
@@ -107,7 +138,7 @@ mod tests {
 
     fn seats(listed: u8, working: u8) -> Seats {
         let first = |count| (0..count).map(account).collect();
-        Seats { listed: first(listed), serving: first(listed), working: first(working) }
+        Seats { listed: first(listed), working: first(working), ..Seats::default() }
     }
 
     #[test]
@@ -116,6 +147,12 @@ mod tests {
         assert_eq!(seats(4, 3).risk_of_removing(&account(3)), None);
         assert!(seats(4, 3).risk_of_removing(&account(0)).unwrap().contains("2 of the future 3"));
         assert!(seats(1, 1).risk_of_removing(&account(0)).is_some());
+    }
+
+    #[test]
+    fn validator_that_only_makes_blocks_does_not_count() {
+        let seats = Seats { silent: [account(1)].into(), ..seats(4, 4) };
+        assert!(seats.risk_of_removing(&account(0)).unwrap().contains("2 of the future 3"));
     }
 
     #[test]

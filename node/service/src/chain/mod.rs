@@ -42,6 +42,8 @@ pub(crate) struct ChainHandles {
     /// The block network.
     pub(crate) network: Arc<dyn sc_network::service::traits::NetworkService>,
     pub(crate) sync: Arc<sc_network_sync::SyncingService<Block>>,
+    /// The validators that do not vote; `None` while the host cannot see the votes.
+    pub(crate) silent_validators: tokio::sync::watch::Receiver<Option<Vec<AccountId>>>,
     /// The node's list of lasting problems.
     pub(crate) problems: Problems,
 }

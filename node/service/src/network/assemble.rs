@@ -30,6 +30,7 @@ impl Service {
             |it: &Member| self.describe(it, storage.get(&it.key).copied(), known, block, made_ms);
         let nodes: Vec<Node> = roster.members.iter().map(node).collect();
 
+        let silent = self.chain.silent_validators.borrow().clone();
         let validators = roster.version.validators.iter();
         Overview {
             chain: self.chain_name.clone(),
@@ -38,7 +39,13 @@ impl Service {
             bound: roster.version.bound,
             own_account: nodes.iter().find(|node| node.is_self).map(|node| node.account.clone()),
             validators: validators.filter_map(|it| roster.addresses.get(it).cloned()).collect(),
-            validators_down: self.count_validators_down(known, &nodes),
+            validators_down: self.count_validators_down(
+                known,
+                &nodes,
+                silent.as_deref().unwrap_or_default(),
+            ),
+            silent_validators: silent
+                .map(|accounts| accounts.iter().map(ToString::to_string).collect()),
             nodes,
             accounts: self.accounts(known, block),
             missing_copies,
@@ -47,9 +54,14 @@ impl Service {
         }
     }
 
-    /// Counts the validators that make no blocks. On a chain that does not record that, it counts those whose
+    /// Counts the validators that are `silent` or make no blocks. On a chain that does not record blocks, it counts those whose
     /// nodes are all unreachable. `nodes` are in the order of the roster.
-    fn count_validators_down(&self, known: &Knowledge, nodes: &[Node]) -> usize {
+    fn count_validators_down(
+        &self,
+        known: &Knowledge,
+        nodes: &[Node],
+        silent: &[AccountId],
+    ) -> usize {
         let client = &self.chain.client;
         let info = client.headers().info();
         let validators = &known.roster.version.validators;
@@ -66,7 +78,7 @@ impl Service {
                 .peekable();
             own.peek().is_some() && own.all(|(it, _)| known.survey.state(it) == State::Unreachable)
         };
-        validators.iter().filter(is_down).count()
+        validators.iter().filter(|account| silent.contains(account) || is_down(account)).count()
     }
 
     fn describe(

@@ -99,7 +99,13 @@ impl Network {
         let named = |addrs: &[String], peer: &str| -> Vec<String> {
             let direct =
                 addrs.iter().filter_map(|addr| addr.parse().ok()).filter(|it| !is_circuit(it));
+            // On a local chain, loopback addresses are advertised too. They are of no use to another machine.
+            let mut direct: Vec<_> = direct.collect();
+            direct.sort_by_key(|addr| {
+                nsn_base::address::ip_of(addr).is_some_and(|ip| ip.is_loopback())
+            });
             direct
+                .into_iter()
                 .take(MAX_BOOTNODE_ADDRS)
                 .map(|it| format!("{}/p2p/{peer}", strip_peer_id(&it)))
                 .collect()

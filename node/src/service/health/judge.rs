@@ -47,6 +47,8 @@ pub(super) struct Input {
     pub(super) best: u32,
     /// Number of the finalised block. `None` if the node does not follow the votes (`--no-grandpa`).
     pub(super) finalized: Option<u32>,
+    /// The validators that are known not to vote.
+    pub(super) silent: Vec<AccountId>,
     /// Peers of the block network.
     pub(super) peers: usize,
     /// Whether the node is far behind its peers.
@@ -249,13 +251,20 @@ fn no_finality(state: &State, input: &Input, now: Instant) -> Option<Problem> {
     {
         return None;
     }
+
+    let silent: Vec<_> = input.silent.iter().map(ToString::to_string).collect();
+    let silent = if silent.is_empty() {
+        String::new()
+    } else {
+        format!("; no vote comes from {}", silent.join(", "))
+    };
     Some(problem(
         "finality_stalled",
         format!(
-            "no block is being finalised: the best is #{}, the last finalised one #{finalized}",
+            "no block is being finalised: the best is #{}, the last finalised one #{finalized}{silent}",
             input.best
         ),
-        "more than two thirds of the validators must vote, so start those that are missing",
+        "more than two thirds of the validators must vote, so start those that are missing; one that stays silent after a warp sync needs `nsn-node purge-chain` and --sync full",
         "finality-stands-still",
     ))
 }

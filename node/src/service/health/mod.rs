@@ -19,7 +19,7 @@ use sp_consensus::SyncOracle as _;
 use tokio::time::MissedTickBehavior;
 
 use self::{judge::Input, twin::TwinDetector};
-use super::first_sync;
+use super::{first_sync, voters::SilentValidators};
 use crate::client::ChainHandles;
 
 pub(super) use metrics::Metrics;
@@ -34,6 +34,7 @@ pub(super) async fn watch(
     observer: Observer,
     chain: ChainHandles,
     has_votes: bool,
+    silent: tokio::sync::watch::Receiver<SilentValidators>,
     metrics: Metrics,
 ) {
     let ChainHandles { sync, slot, problems, .. } = chain;
@@ -63,6 +64,7 @@ pub(super) async fn watch(
             is_syncing: sync.is_major_syncing(),
             warp_bytes: status.as_ref().and_then(first_sync::warp_bytes).unwrap_or(0),
             twin_block: twin_block.take(),
+            silent: silent.borrow().clone().unwrap_or_default(),
             ..observer.standing()
         };
         metrics.update(&input);

@@ -15,6 +15,7 @@ mod shards;
 mod tests;
 mod traversal;
 pub(super) mod turn;
+mod votes;
 
 use std::net::SocketAddr;
 
@@ -61,6 +62,8 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
         findings.extend(limits::findings(limits, shards));
     }
     findings.extend(answers.network.received().and_then(network::reputation));
+    findings.extend(answers.network.received().and_then(votes::votes));
+    findings.extend(answers.holdings.as_ref().and_then(votes::session_keys));
     findings.extend(films::findings(answers));
     let problems = answers.problems.received();
     problems::add(&mut findings, problems.map(Vec::as_slice).unwrap_or_default(), is_relay);

@@ -82,6 +82,7 @@ fn parse_answers(from: &Value) -> Answers {
         }
     }
     Answers {
+        holdings: None,
         chain_type: one(from, "chain_type"),
         health: one(from, "health"),
         made_ms: from["slot"].as_u64().map(|slot| slot.saturating_mul(SLOT_MS)),
