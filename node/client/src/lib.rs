@@ -33,6 +33,7 @@ mod limits;
 mod live;
 pub mod network;
 pub mod node_key;
+mod overview;
 mod peer;
 mod private;
 mod progress;

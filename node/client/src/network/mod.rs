@@ -10,7 +10,6 @@ mod status;
 mod token;
 mod uploads;
 
-pub(crate) use self::status::read_overview;
 pub use self::{
     enrolment::{Enrolment, Roles, has_block_peer, has_problem, running_peer},
     invite::Invite,

@@ -13,9 +13,11 @@ use nsn_overview::{Node, Overview};
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
 use serde_json::json;
 
-use super::{read_overview, read_signer, seat::change_delay};
+use super::{read_signer, seat::change_delay};
 use crate::{
-    Error, catalogue, print_remark,
+    Error, catalogue,
+    overview::read_overview,
+    print_remark,
     root::{Root, sudo},
     rpc::ClientArgs,
     storage::{Target, binding_of, duration, target},

@@ -2,9 +2,10 @@
 
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
 
-use super::{read_overview, running_peer};
+use super::running_peer;
 use crate::{
     Error,
+    overview::read_overview,
     rpc::{ClientArgs, DEFAULT_URL},
     storage::duration,
     submission::Submission,

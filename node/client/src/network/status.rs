@@ -1,20 +1,17 @@
 //! `nsn-node network status`: all nodes in one table.
 
 use clap::Args;
-use jsonrpsee::rpc_params;
 use nsn_overview::{Account, Copies, Node, Overview, age, short};
 use serde_json::json;
 
 use crate::{
     Error,
     catalogue::renewal_advice,
+    overview::read_overview,
     print_remark,
-    rpc::{ClientArgs, Rpc},
+    rpc::ClientArgs,
     text::{align, count, escape},
 };
-
-/// Maximum number of nodes that are read, twice what a node lists.
-const MAX_NODES: usize = 8192;
 
 const HEADINGS: [&str; 10] = [
     "REGION", "NODE", "ACCOUNT", "ROLES", "STATE", "LOAD", "AUDITS", "SEEDER", "PARTNER", "ADDRESS",
@@ -67,21 +64,6 @@ impl Status {
             ))),
         }
     }
-}
-
-/// Reads all pages of the overview.
-pub(crate) async fn read_overview(rpc: &Rpc) -> Result<Overview, Error> {
-    let mut overview: Overview = rpc.call_recent("network_v1_status", rpc_params![]).await?;
-    while overview.nodes.len() < overview.bound.min(MAX_NODES) {
-        let page: Overview =
-            rpc.call("network_v1_status", rpc_params![overview.nodes.len()]).await?;
-        if page.nodes.is_empty() {
-            break;
-        }
-        overview.nodes.extend(page.nodes);
-        overview.accounts.extend(page.accounts);
-    }
-    Ok(overview)
 }
 
 fn table(overview: &Overview) -> Vec<String> {

@@ -15,7 +15,7 @@ use sp_core::{Bytes, crypto::Ss58Codec as _};
 use self::{holdings::Holdings, seats::Seats};
 use super::{
     Error,
-    network::read_overview,
+    overview::read_overview,
     parse_account,
     submission::{OwnerArgs, Session, SignArgs, Submission, as_root},
     tx::{CallError, Chain},

@@ -6,7 +6,7 @@ use nsn_overview::{Overview, State};
 use nsn_runtime::{AccountId, Runtime, SessionKeys};
 use pallet_validators::{Approved, Conduct, ConductOf, Listed, Suspended, Suspension};
 
-use crate::{Error, api::is_authoring, network::read_overview, tx::Chain};
+use crate::{Error, api::is_authoring, overview::read_overview, tx::Chain};
 
 /// Version of the first runtime in which root can approve a validator.
 const APPROVAL_VERSION: u32 = 7;
