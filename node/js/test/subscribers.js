@@ -12,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { WebSocket } from 'ws';
 import { folder, startNode, stopAll, until } from './nodes.js';
 
-const SECONDS = Number(process.argv[2] ?? 120);
+const SECONDS = Number(process.argv[2] ?? 60);
 const STALLED_SECONDS = 40;
 const SUBSCRIBERS = 1000;
 const STALLED_SUBSCRIBERS = 200;

@@ -121,9 +121,9 @@ def run(lab: Lab) -> list[Result]:
 
     members.waits(bar)
     before = members.show()
-    printed = follow(replacement, members.type_in)
+    printed = follow(replacement[:-1], members.type_in)
     require(f"{call} lapses: bar the channel" in printed, printed)
-    follow(check, members.type_in)
+    follow(replacement[-1:] + check, members.type_in)
 
     after = members.show()
     require(len(after["referees"]) == 1 and after["balance"] == before["balance"], f"{before} became {after}")
