@@ -30,6 +30,10 @@ const MAX_GIFT: Balance = 100 * UNIT;
 /// What a single root key keeps, since its account may be a member or a validator.
 const KEPT_BALANCE: Balance = 100 * UNIT;
 
+/// Maximum number of lapsing calls whose deposits return. A stolen key could otherwise propose so many that
+/// its own replacement fits no request.
+const MAX_CANCELLED: usize = 16;
+
 type Proxy = pallet_proxy::ProxyDefinition<AccountId, ProxyType, BlockNumber>;
 
 /// `root hand-over`.
@@ -94,7 +98,7 @@ async fn hand_over(root: &Root<'_>, group: &Group, signer: &Signer) -> Result<()
 
     let mut calls =
         vec![sudo(group.record()), as_account(&trial.proposer, trial.cancellation(group))];
-    calls.extend(cancel_proposals(root, group).await?);
+    calls.extend(cancel_proposals(root, group).await?.into_iter().take(MAX_CANCELLED));
     calls.extend(move_property(root, &group.account()).await?);
     calls.push(set_key(group));
     root.submit(signer, pallet_utility::Call::batch_all { calls }.into()).await.map(drop)
