@@ -95,6 +95,14 @@ ADDRESSES = """
 $ [ "$(nsn-node key address one.key)" = "$one" ] && nsn-node key address - --json <one.key
 {"ss58Address":"5…"}
 """
+# The reader's own node for docs/validator.md. The function stands for the tunnel to it.
+CANDIDATE = """
+$ nsn-node --chain my_chain.json --tmp --validator --unsafe-force-node-key-generation --rpc-port 9946
+…
+…Imported #…
+…
+$ nsn-node() { if [ "$2" = set-keys ]; then command nsn-node "$@" --rpc 127.0.0.1:9946; else command nsn-node "$@"; fi; }
+"""
 # Before docs/rescue.md, the block that it undoes is finalised.
 BROKEN = """
 $ rpc() { curl -s 127.0.0.1:9944 --json "$(jq -n '{jsonrpc: "2.0", id: 1, $method, $params}' --arg method $1 --argjson params "[$2]")" | jq .result; }
@@ -117,7 +125,7 @@ STORIES = {
     "super-node": [FILES, TRACKS, NETWORK, "super-node", "converting", "live"],
     "storage": [FILES, STORAGE, "storage-node", "gateway", "publishing", "links", REPEATED, "private", "your-films", "barring"],
     "uploads": [FILES, "uploads"],
-    "chain": ["own-chain", ADDRESSES, "accounts", "validator"],
+    "chain": ["own-chain", ADDRESSES, "accounts", CANDIDATE, "validator"],
     "rescue": ["own-chain", BROKEN, "rescue", RESCUED],
     "dapps": ["examples/README"],
     "dapps-guide": ["dapps"],

@@ -56,7 +56,8 @@ test('Subsquid reads each block', () => checkScript('node', 'subsquid.js'));
 
 test('Sidecar reads each block', async () => {
     const [port] = await freePorts(1);
-    const env = { ...process.env, SAS_SUBSTRATE_URL: node.ws, SAS_EXPRESS_PORT: port };
+    const types = join(import.meta.dirname, '../../../docs/examples/sidecar.json');
+    const env = { ...process.env, SAS_SUBSTRATE_URL: node.ws, SAS_SUBSTRATE_TYPES_BUNDLE: types, SAS_EXPRESS_PORT: port };
     start('sidecar', join(TOOLS, 'node_modules/.bin/substrate-api-sidecar'), [], { env });
     await until('Sidecar', async () => (await fetch(`http://127.0.0.1:${port}/`)).ok);
 

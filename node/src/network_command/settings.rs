@@ -336,6 +336,7 @@ mod tests {
         assert_eq!(host(&named).unwrap(), "three.club.example");
         assert_eq!(host(&apply(&named)).unwrap(), "11.1.0.1");
         assert_eq!(host(&apply("")), None);
+        assert_eq!(host(&apply("http.certificate = 'both.pem'")).unwrap(), "11.1.0.1");
     }
 
     #[test]

@@ -158,6 +158,29 @@ async fn slips_are_refused_and_a_lost_vote_is_reported() {
     assert!(!alice.doctor_warns("session_keys").await);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn both_doctors_warn_before_keys_cost_a_vote() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    key_file(dir, Bob);
+    let long_sessions =
+        |genesis: &mut Value| genesis["patch"]["validators"]["sessionLength"] = json!(600);
+    let spec = chain_spec(dir, &NODE, &fast("local"), long_sessions).await;
+    let setup = |name: &str| {
+        Setup::of_chain(&spec, &dir.join(name), &["--no-overlay", &format!("--{name}")])
+    };
+    let alice = Node::start(&setup("alice"));
+    let bob = Node::start(&setup("bob").with_each("--bootnodes", &alice.chain_addrs().await));
+    alice.wait_finalized(1).await;
+
+    for (at, is_slip) in [(&alice, true), (&bob, false)] {
+        accepted(at, dir, &format!("validator set-keys --force --key-file {Bob}.key")).await;
+        for node in [&alice, &bob] {
+            assert_eq!(node.doctor_warns("session_keys").await, is_slip);
+        }
+    }
+}
+
 /// The section "If blocks have stopped" of `docs/rescue.md`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes six minutes; scripts/test.sh --long runs it"]
