@@ -219,7 +219,7 @@ pub struct P2p {
     subscriptions: SubscriptionLimits,
     encoder: Arc<Encoder>,
     /// Serves all subscribers, which could otherwise keep the overlay from its connections.
-    forwarder: SideThread,
+    forwarder: Arc<SideThread>,
 }
 
 impl P2p {
@@ -232,7 +232,7 @@ impl P2p {
             digest_lock: Arc::default(),
             subscriptions: SubscriptionLimits::default(),
             encoder: Arc::new(Encoder::new(move |delivery| TopicMessage::new(delivery, &node))),
-            forwarder: SideThread::default(),
+            forwarder: Arc::default(),
         }
     }
 
