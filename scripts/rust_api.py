@@ -21,7 +21,9 @@ Json = dict[str, Any]
 
 # A trait that jsonrpsee generates. It gains methods and parameters with the JSON-RPC.
 RPC_TRAIT = re.compile(r"nsn_service::rpc::\w+::\w+ApiServer")
-RPC_METHOD = re.compile(r"pub fn (nsn_service::rpc::[\w:]+)<'life0.*?\((.*)\) -> (.*)")
+RPC_METHOD = re.compile(r"pub fn (nsn_service::rpc::[\w:]+)<'life0.*?\((.*)\) -> (.*?)(?: where |$)")
+# The parameter through which jsonrpsee describes the connection. It stands before those that a caller sends.
+RPC_CONTEXT = re.compile(r", (\w+: )?&'life1 [\w:]+::Extensions")
 # The modules whose structs are settings and answers.
 MAY_GAIN_FIELDS = re.compile(r"nsn_service::(config|rpc)::|\w+::pallet::GenesisConfig")
 # The modules in the path of another crate's type. They may be private, and users do not write them.
@@ -160,9 +162,10 @@ def type_names(value: Any) -> Iterator[tuple[str, int | None]]:
 
 
 def has_gained_parameters(line: str, today: set[str]) -> bool:
-    """Whether a line is a method of JSON-RPC that has only gained parameters at its end."""
+    """Whether a line is a method of JSON-RPC that has only gained its context, or parameters at its end."""
     old = RPC_METHOD.match(line)
-    methods = filter(None, map(RPC_METHOD.match, today))
+    without_context = {RPC_CONTEXT.sub("", new) for new in today}
+    methods = filter(None, map(RPC_METHOD.match, today | without_context))
     return old is not None and any(new.group(1, 3) == old.group(1, 3) and new[2].startswith(old[2]) for new in methods)
 
 
@@ -185,7 +188,7 @@ def breaking_additions(path: str, old: Item, new: Item) -> Iterator[str]:
             yield from breaking_additions(f"{path}::{name}", before[name], after[name])
     elif old.is_exhaustive() and not new.is_exhaustive():
         yield f"{path} can no longer be constructed"
-    elif old.is_exhaustive() and not MAY_GAIN_FIELDS.match("::".join(new.crate["paths"][str(new.number)]["path"])):
+    elif old.is_exhaustive() and not MAY_GAIN_FIELDS.match("::".join(old.crate["paths"][str(old.number)]["path"])):
         yield from (f"{path}.{name} is new, and is no setting or answer" for name in after.keys() - before.keys())
 
 

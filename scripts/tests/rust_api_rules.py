@@ -11,6 +11,7 @@ SCRIPT = Path(__file__).resolve().parent.parent / "rust_api.py"
 CRATES = {
     "nsn_http": """
         pub struct Config { pub room: u64 }
+        pub struct Extensions;
         pub struct Problems;
         impl Problems { pub fn clear(&self) {} }
         pub fn internal() {}""",
@@ -33,6 +34,7 @@ PASSING = [
     ("pub viewers: u32", "pub viewers: u32, pub indexing: bool"),
     ("Duty", "Duty, Absence"),
     ("account: i8", "account: i8, finalized: Option<bool>"),
+    ("<'life0>(&'life0 self", "<'life0, 'life1>(&'life0 self, context: &'life1 nsn_http::Extensions"),
     ("fn channel", "fn list(&self); fn channel"),
     ("fn weight", "fn limit() {} fn weight"),
     ("fn record() -> u16;", "fn record() -> u16 { 0 }"),
@@ -47,6 +49,7 @@ BREAKING = [
     ("Duty", "Absence, Duty"),
     ("window: u8", "window: u8, step: u8"),
     ("account: i8", "account: i16"),
+    ("account: i8", "finalized: Option<bool>, account: i8"),
     ("fn record() -> u16", "fn record()"),
     ("fn weight", "fn limit(); fn weight"),
     ("fn weight() {}", "fn weight();"),
