@@ -46,7 +46,8 @@ function definition({ name, description, params, result, 'x-message': message, '
 /** The method's type in polkadot.js. */
 function signature({ name: method, params, 'x-message': message }) {
     const parameters = params.map(({ name, required, schema }) => {
-        const object = `Methods['${method}']['params']['${name}']`;
+        // Other objects were released as `object`, and callers may pass values of that type.
+        const object = name === 'options' ? `Methods['${method}']['params']['${name}']` : 'object';
         const names = { integer: 'number', array: `${schema.items?.type}[]`, object };
         const types = typesOf(schema).map((type) => names[type] ?? type);
         return `${name}${required ? '' : '?'}: ${types.join(' | ')}`;
