@@ -7,6 +7,7 @@ import { test } from 'node:test';
 import { compareTypes } from './released/types.js';
 
 const PASSING = {
+    furtherForm: ['function f(...all: [a: string]): void', 'function f(...all: [a: string] | [a: string, b: number]): void'],
     field: ['interface A { a: string }', 'interface A { a: string; b: number }'],
     variant: ["type A = 'a' | 'b'", "type A = 'a' | 'b' | 'c'"],
     option: ['function f(o: { a: string }): void', 'function f(o: { a?: string; b?: number }, more?: number): void'],
@@ -22,6 +23,7 @@ const BREAKING = {
     optional: ['interface A { a: string }', 'interface A { a?: string }'],
     code: ["type A = 'a' | 'b'", "type A = 'a' | 'c'"],
     argument: ['function f(): void', 'function f(a: string): void'],
+    lostForm: ['function f(...all: [a: string] | [a: number]): void', 'function f(...all: [a: string]): void'],
     spread: ['function f(...all: [a?: string]): void', 'function f(...all: [a: string]): void'],
     required: ['function f(o?: { a?: string }): void', 'function f(o?: { a?: string; b: number }): void'],
     callback: ['function f(on: (it: { a: 1; b: 2 }) => void): void', 'function f(on: (it: { a: 1 }) => void): void'],

@@ -87,8 +87,8 @@ class Comparison {
 
         yield* this.members(old, now, path, isInput);
         for (const kind of [ts.SignatureKind.Call, ts.SignatureKind.Construct]) {
-            for (const signature of this.checker.getSignaturesOfType(old, kind)) {
-                const results = this.checker.getSignaturesOfType(now, kind).map((it) => [...this.signatures(signature, it, path, isInput)]);
+            for (const signature of this.overloads(old, kind)) {
+                const results = this.overloads(now, kind).map((it) => [...this.signatures(signature, it, path, isInput)]);
                 if (results.every((breaks) => breaks.length > 0)) yield* results[0] ?? [`${path} can no longer be called`];
             }
         }
@@ -122,23 +122,32 @@ class Comparison {
     }
 
     *signatures(old, now, path, isInput) {
-        const [before, after] = [old, now].map((it) => this.parameters(it));
+        const [before, after] = [old, now].map((it) => it.parameters);
         const required = (parameters) => parameters.filter(({ isRequired }) => isRequired).length;
         if (!isInput && required(after) > required(before)) yield `${path} needs more arguments`;
         if (after.length < before.length) yield `${path} has fewer parameters`;
 
         for (const [at, { type }] of before.slice(0, after.length).entries()) yield* this.types(type, after[at].type, `${path}(argument ${at + 1})`, !isInput);
-        yield* this.types(old.getReturnType(), now.getReturnType(), `${path}()`, isInput);
+        yield* this.types(old.result, now.result, `${path}()`, isInput);
     }
 
-    /** The parameters of a signature, with those of a spread tuple. */
-    parameters(signature) {
-        return signature.parameters.flatMap((parameter) => {
-            const type = this.checker.getTypeOfSymbol(parameter);
-            const { dotDotDotToken, questionToken } = parameter.valueDeclaration;
-            if (!dotDotDotToken || !this.checker.isTupleType(type)) return { type, isRequired: !dotDotDotToken && !questionToken };
-            return this.checker.getTypeArguments(type).map((item, at) => ({ type: item, isRequired: at < type.target.minLength }));
+    /** The ways to call a type, each with its `parameters` and `result`. A spread union of tuples gives one for each tuple. */
+    overloads(type, kind) {
+        return this.checker.getSignaturesOfType(type, kind).flatMap((signature) => {
+            const expanded = signature.parameters.map((it) => this.expansions(it));
+            const lastForms = expanded.pop() ?? [[]];
+            return lastForms.map((last) => ({ parameters: [...expanded.flat(2), ...last], result: signature.getReturnType() }));
         });
+    }
+
+    /** The lists of parameters that a declared one stands for. */
+    expansions(parameter) {
+        const type = this.checker.getTypeOfSymbol(parameter);
+        const { dotDotDotToken, questionToken } = parameter.valueDeclaration;
+        const isSpread = dotDotDotToken && variantsOf(type).every((it) => this.checker.isTupleType(it));
+        if (!isSpread) return [[{ type, isRequired: !dotDotDotToken && !questionToken }]];
+
+        return variantsOf(type).map((tuple) => this.checker.getTypeArguments(tuple).map((item, at) => ({ type: item, isRequired: at < tuple.target.minLength })));
     }
 }
 
