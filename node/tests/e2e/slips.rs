@@ -3,9 +3,12 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use nsn_runtime::{VERSION, WASM_BINARY};
+use codec::Encode as _;
+use nsn_client::tx::{Chain, Signer};
+use nsn_runtime::{Runtime, VERSION, WASM_BINARY};
+use pallet_validators::{Fault, Suspended, Suspension};
 use serde_json::{Value, json};
-use sp_keyring::Sr25519Keyring::{Alice, Bob, Charlie, Dave, Eve};
+use sp_keyring::Sr25519Keyring::{self, Alice, Bob, Charlie, Dave, Eve};
 
 use crate::{
     four_validators::{Network, SESSION},
@@ -179,6 +182,43 @@ async fn both_doctors_warn_before_keys_cost_a_vote() {
             assert_eq!(node.doctor_warns("session_keys").await, is_slip);
         }
     }
+}
+
+/// Writes a suspension that has run out. A real one lasts an hour.
+async fn suspend(node: &Node, account: Sr25519Keyring) {
+    let key = Suspended::<Runtime>::hashed_key_for(account.to_account_id());
+    let items = vec![(key, Suspension { fault: Fault::Absence, until: 0 }.encode())];
+    let call = Box::new(frame_system::Call::set_storage { items }.into());
+
+    let chain = Chain::connect(&node.rpc_url).await.unwrap();
+    let root = Signer::new(Alice.pair());
+    chain.submit(&root, pallet_sudo::Call::sudo { call }.into(), 0).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn validator_rejoins_only_with_a_working_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    key_file(dir, Bob);
+    let spec = chain_spec(dir, &NODE, &fast("dev"), |_| ()).await;
+    let setup = |name: &str| {
+        let args = ["--no-overlay", "--force-authoring", &format!("--{name}")];
+        Setup::of_chain(&spec, &dir.join(name), &args)
+    };
+    let alice = Node::start(&setup("alice"));
+    let bobs_setup = setup("bob").with_each("--bootnodes", &alice.chain_addrs().await);
+    let bob = Node::start(&bobs_setup);
+    bob.wait_finalized(1).await;
+
+    accepted(&bob, dir, &format!("validator set-keys --key-file {Bob}.key")).await;
+    stop_all([bob]);
+    suspend(&alice, Bob).await;
+    let rejoin = format!("validator rejoin --key-file {Bob}.key");
+    refused(&alice, dir, &rejoin, "start your validator").await;
+
+    let bob = Node::start(&bobs_setup);
+    bob.wait_height(alice.height().await + 1).await;
+    accepted(&bob, dir, &rejoin).await;
 }
 
 /// The section "If blocks have stopped" of `docs/rescue.md`.
