@@ -10,8 +10,8 @@
 use crate::{
     cache::Cache,
     content::{BlobId, ContentId, ProviderRecord, ShardId},
-    deny::DenyList,
     directory::{Directory, ProvideClass},
+    judge::Judge,
     live::Live,
     metrics::Metrics,
     store::Origin,
@@ -85,7 +85,7 @@ pub(crate) struct Announcer {
     pub(crate) cache: Option<Arc<Cache>>,
     pub(crate) live: Arc<Live>,
     /// What is not served, and therefore not announced.
-    pub(crate) deny: DenyList,
+    pub(crate) judge: Arc<Judge>,
     /// Signals a publication, which does not wait for the next list.
     pub(crate) published: Arc<Notify>,
     pub(crate) metrics: Metrics,
@@ -117,7 +117,7 @@ impl Announcer {
                 let is_served = |id| {
                     let is_published =
                         self.origin.as_ref().is_some_and(|it| it.holds_shard(ShardId(id)));
-                    cache.len_on_disk(id).is_some() && !self.deny.contains(id) && !is_published
+                    cache.len_on_disk(id).is_some() && self.judge.is_offered(id) && !is_published
                 };
                 cached.update(cache.most_recent(max), is_served, max, Instant::now());
                 // A relay cannot know whether a blob is a shard or a manifest.
@@ -153,7 +153,7 @@ impl Announcer {
         records.truncate(max);
         records.retain(
             |(ProviderRecord::Content(ContentId(id)) | ProviderRecord::Shard(ShardId(id)))| {
-                !self.deny.contains(*id)
+                self.judge.is_offered(*id)
             },
         );
         records.into_iter().map(|record| (record, ProvideClass::Kept)).collect()

@@ -1,11 +1,8 @@
 //! Contents that this node must not serve: those in files of the operator, and those that root has taken down.
 //!
-//! A denied content is refused in every protocol, neither fetched nor prefetched, and no longer
-//! announced. The files name contents, and accounts, which stand for all contents that they have
-//! registered on the chain ([`publishers`]). Requests name shards, not contents, so the node reads
-//! the manifest of each denied content, from its stores or once from another node, and denies the
-//! shards in it too. Its shards leave the cache. What a super-node has published stays on its disk
-//! until `content remove`. [`rules`] says what is refused if contents share shards.
+//! The files name contents, and accounts, which stand for all contents that they have registered on the chain
+//! ([`publishers`]). Requests name shards, not contents, so the node reads the manifest of each such content, from its
+//! stores or once from another node. [`rules`] says which orders apply to a blob; they are one source of its verdict.
 
 mod file;
 mod publishers;
@@ -15,12 +12,10 @@ mod takedowns;
 
 pub use file::DenyError;
 pub(crate) use file::ListFile;
+pub(crate) use rules::Orders;
 pub(crate) use runner::{DenyRunner, open_files};
 
-use crate::{
-    catalogue::Catalogue,
-    content::{BlobId, ContentId, Manifest},
-};
+use crate::{catalogue::Catalogue, content::ContentId, uploaded::UploadedFilms};
 use chrono::Local;
 use file::{Account, Entry};
 use rules::Rules;
@@ -29,25 +24,24 @@ use serde::Serialize;
 use std::{
     io,
     path::PathBuf,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
 };
-use takedowns::ChainChecks;
-use tokio::{sync::Notify, task::spawn_blocking};
+use tokio::{sync::watch, task::spawn_blocking};
 
 /// The denied blobs. Clones share them.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct DenyList(Arc<Shared>);
 
-#[derive(Default)]
 struct Shared {
     /// The file to which entries are added.
     file: Option<PathBuf>,
     /// Knows the accounts and the takedowns; `None` without a chain.
     catalogue: Option<Arc<dyn Catalogue>>,
     rules: RwLock<Rules>,
-    checks: ChainChecks,
-    /// Notified of new contents to deny.
-    changed: Notify,
+    /// It is locked after `rules`.
+    uploads: watch::Receiver<UploadedFilms>,
+    /// Notified when the rules have changed.
+    changed: watch::Sender<()>,
 }
 
 /// What the operator denies.
@@ -65,45 +59,40 @@ impl DenyList {
     pub(crate) fn new(
         file: Option<PathBuf>,
         catalogue: Option<Arc<dyn Catalogue>>,
-        is_relay: bool,
+        uploads: watch::Receiver<UploadedFilms>,
     ) -> Self {
-        let rules = RwLock::new(Rules::new(is_relay));
-        Self(Arc::new(Shared { file, catalogue, rules, ..Shared::default() }))
+        let changed = watch::Sender::new(());
+        Self(Arc::new(Shared { file, catalogue, rules: RwLock::default(), uploads, changed }))
     }
 
-    fn rules(&self) -> RwLockReadGuard<'_, Rules> {
+    pub(crate) fn rules(&self) -> RwLockReadGuard<'_, Rules> {
         self.0.rules.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn rules_mut(&self) -> RwLockWriteGuard<'_, Rules> {
-        self.0.rules.write().unwrap_or_else(PoisonError::into_inner)
+    /// The forms of this node's uploads. An order against one of them holds for all.
+    pub(crate) fn uploads(&self) -> &watch::Receiver<UploadedFilms> {
+        &self.0.uploads
     }
 
-    /// Whether a manifest or shard must not be served.
-    pub(crate) fn contains(&self, id: BlobId) -> bool {
-        self.rules().refuses(id)
-    }
+    /// Changes the rules, and reports that if an answer may differ.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Rules)) {
+        let mut rules = self.0.rules.write().unwrap_or_else(PoisonError::into_inner);
+        let revision = rules.revision();
+        change(&mut rules);
 
-    /// Whether a content is barred, or lists a barred shard and is not spared.
-    pub(crate) fn bars(&self, id: ContentId, manifest: &Manifest) -> bool {
-        self.rules().bars(id, manifest)
-    }
-
-    /// Whether [`Self::bars`] may hold for any content.
-    pub(crate) fn may_bar(&self) -> bool {
-        self.rules().may_bar()
-    }
-
-    /// Whether an account is denied, and with it its channel.
-    pub(crate) fn has_account(&self, account: &Account) -> bool {
-        self.rules().accounts().contains(account)
-    }
-
-    /// See [`Relay::set_withheld`](crate::Relay::set_withheld).
-    pub(crate) fn set_withheld(&self, contents: &[ContentId]) {
-        if self.rules_mut().set_withheld(contents.iter().copied().collect()) {
-            self.0.changed.notify_one();
+        if rules.revision() != revision {
+            self.0.changed.send_replace(());
         }
+    }
+
+    /// Reports later changes of the rules.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.0.changed.subscribe()
+    }
+
+    /// Contents whose manifests are still needed.
+    fn unresolved(&self) -> Vec<ContentId> {
+        self.rules().unresolved(&self.0.uploads.borrow())
     }
 
     pub(crate) fn status(&self) -> DenyStatus {
@@ -111,7 +100,7 @@ impl DenyList {
     }
 
     /// The account that an address names.
-    fn account(&self, address: &str) -> Option<Account> {
+    pub(crate) fn account(&self, address: &str) -> Option<Account> {
         self.0.catalogue.as_ref()?.parse_account(address)
     }
 
@@ -120,6 +109,7 @@ impl DenyList {
     pub(crate) async fn add(&self, entry: &str, reason: &str) -> Result<PathBuf, DenyError> {
         let entry = entry.trim().to_owned();
         let parsed = Entry::parse(&entry, |address| self.account(address))?;
+        let account = self.account(&entry);
         let path = self.0.file.clone().ok_or(DenyError::NoFile)?;
         let comment = format!("{} {reason}", Local::now().date_naive());
         let written = {
@@ -132,8 +122,11 @@ impl DenyList {
         if let Err(source) = written.map_err(io::Error::other).flatten() {
             return Err(DenyError::File { path, source });
         }
-        if self.rules_mut().add(parsed) {
-            self.0.changed.notify_one();
+        self.change(|rules| rules.add(parsed));
+
+        if let Some((catalogue, account)) = self.0.catalogue.as_ref().zip(account) {
+            // The runner tries again, and reports a failure.
+            let _ = self.deny_published(catalogue.index(), [account].into()).await;
         }
         Ok(path)
     }

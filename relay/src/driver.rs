@@ -9,13 +9,12 @@ use crate::{
     announce::Announcer,
     cache::{self, Cache},
     catalogue::Catalogue,
-    content::Manifest,
-    deny::{self, DenyList, DenyRunner},
+    deny::{self, DenyRunner},
     directory::Directory,
-    ended,
     error::RunError,
     fill,
     handle::{Phase, Relay},
+    judge::Judge,
     keep::{self, StorageNode},
     live::{self, Live},
     lookup::{CacheAndFills, Lookup},
@@ -25,7 +24,6 @@ use crate::{
     publisher::{PublishJob, Publisher},
     quota::{MemoryQuotas, SharedReservations},
     region,
-    removals::RemovalFilter,
     repair::Repairer,
     reputation::ViewerReputation,
     server::{self, Server, gateway::Gateway},
@@ -86,7 +84,7 @@ pub struct Driver {
     /// Access for servers of other protocols, while the server runs.
     pub(crate) gateway: watch::Sender<Option<Gateway>>,
     pub(crate) problems: Problems,
-    pub(crate) deny: DenyList,
+    pub(crate) judge: Arc<Judge>,
     pub(crate) catalogue: Option<Arc<dyn Catalogue>>,
     /// `None` if this node cannot be a storage node.
     pub(crate) storage: Option<(StorageNode, keep::Runner)>,
@@ -101,8 +99,7 @@ enum Subsystem {
     Health,
     Delivery,
     Region,
-    EndedContents,
-    Removals,
+    Verdicts,
     Prefetching,
     Announcer,
     Publisher,
@@ -122,8 +119,7 @@ impl Subsystem {
             Self::Health => "health checks",
             Self::Delivery => "checks of delivery",
             Self::Region => "region selection",
-            Self::EndedContents => "removal of ended contents",
-            Self::Removals => "eviction of removed contents",
+            Self::Verdicts => "verdicts",
             Self::Prefetching => "prefetching",
             Self::Announcer => "announcer",
             Self::Publisher => "publisher",
@@ -228,14 +224,13 @@ impl Driver {
 
         // Nothing is announced or served before the deny list is in effect.
         let own_list = self.config.own_deny_list.clone();
-        let files =
-            deny::open_files(own_list, self.config.deny_list.clone(), &self.deny, &self.problems);
-        self.deny.load_index().await;
-        let denied = self.deny.load_stored(self.relay.stores()).await;
-        self.relay.shared.removals.load().await;
+        let list = &self.judge.sources.deny;
+        let files = deny::open_files(own_list, self.config.deny_list.clone(), list, &self.problems);
+        list.load_index().await;
+        list.load_stored(self.relay.stores()).await;
+        self.judge.load().await;
 
-        let subsystems =
-            self.spawn(listeners, Arc::clone(&upstream), connector, to_parents, files, denied);
+        let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector, to_parents, files);
         tracing::info!(target: "nsn::shards", addr = %listen_addr, "shard service is listening");
         match misbehaviour {
             Some(crate::Misbehaviour::Withhold) => tracing::warn!(
@@ -305,7 +300,6 @@ impl Driver {
         connector: Option<Connector>,
         to_parents: Option<Connector>,
         files: Vec<deny::ListFile>,
-        denied: Vec<Manifest>,
     ) -> RunningSubsystems {
         let mut tasks = JoinSet::new();
         let stop_server = CancellationToken::new();
@@ -322,7 +316,7 @@ impl Driver {
             local_peer: self.identity.public().to_peer_id(),
             origin: self.origin.clone(),
             cache: self.cache.clone(),
-            deny: self.deny.clone(),
+            judge: Arc::clone(&self.judge),
             published: Arc::clone(&published),
             metrics: self.metrics.clone(),
             problems: self.problems.clone(),
@@ -335,7 +329,7 @@ impl Driver {
             directory: Arc::clone(&self.directory),
             origin: self.origin.clone(),
             cache: self.cache.clone().filter(|_| config.fill.announce),
-            deny: self.deny.clone(),
+            judge: Arc::clone(&self.judge),
             published: Arc::clone(&published),
             metrics: self.metrics.clone(),
             problems: self.problems.clone(),
@@ -351,7 +345,8 @@ impl Driver {
         );
         tasks.spawn(checks.map(|()| Subsystem::Delivery));
 
-        let removals = self.relay.shared.removals.clone();
+        tasks.spawn(Arc::clone(&self.judge).run(stop_rest.clone()).map(|()| Subsystem::Verdicts));
+
         let mut relay = None;
         if let Some(cache) = self.cache.clone() {
             let checks = Arc::clone(&upstream).watch_health(stop_rest.clone());
@@ -365,11 +360,6 @@ impl Driver {
                 let region_runner = region_runner.run(stop_rest.clone());
                 tasks.spawn(region_runner.map(|()| Subsystem::Region));
             }
-            if let Some(catalogue) = self.catalogue.clone() {
-                let (relay, stores) = (self.relay, (Arc::clone(&cache), Arc::clone(&self.films)));
-                let removing = ended::remove_ended(relay, stores, catalogue, stop_rest.clone());
-                tasks.spawn(removing.map(|()| Subsystem::EndedContents));
-            }
             let prefetcher = self.prefetcher.clone();
             let deps = fill::Deps {
                 upstream: Arc::clone(&upstream),
@@ -381,19 +371,7 @@ impl Driver {
             let cache_runner = cache_runner.run(stop_rest.clone());
             tasks.spawn(cache_runner.map(|()| Subsystem::Cache));
 
-            let removal_filter = Arc::new(RemovalFilter::new(
-                removals.clone(),
-                self.origin.clone(),
-                Arc::clone(&cache),
-                Arc::clone(&self.films),
-                self.catalogue.clone(),
-                Arc::clone(&upstream),
-            ));
-            let sweeping =
-                stop_rest.clone().run_until_cancelled_owned(Arc::clone(&removal_filter).sweep());
-            tasks.spawn(sweeping.map(|_| Subsystem::Removals));
-
-            relay = Some(CacheAndFills { cache, fills: self.fills, removal_filter });
+            relay = Some(CacheAndFills { cache, fills: self.fills });
             let runner = self.fill_runner.run(deps, stop_rest.clone());
             tasks.spawn(runner.map(|()| Subsystem::Fills));
         }
@@ -437,13 +415,13 @@ impl Driver {
         if !files.is_empty() || self.catalogue.is_some() {
             let runner = DenyRunner {
                 files,
-                list: self.deny.clone(),
+                list: self.judge.sources.deny.clone(),
                 origin: self.origin.clone(),
                 relay: cache_and_fills.clone(),
                 overlay: self.overlay.clone(),
                 problems: self.problems.clone(),
             };
-            let running = runner.run(denied, stop_rest.clone());
+            let running = runner.run(stop_rest.clone());
             tasks.spawn(running.map(|()| Subsystem::DenyList));
         }
         let memory = MemoryBudget::new(config.server.body_memory);
@@ -458,8 +436,7 @@ impl Driver {
             memory_wait: config.server.memory_wait,
             fill_wait: config.server.fill_wait,
             metrics: self.metrics.clone(),
-            deny: self.deny.clone(),
-            removals,
+            judge: Arc::clone(&self.judge),
             checks: Arc::new(tokio::sync::Semaphore::new(crate::lookup::MAX_CHECKS)),
         };
         let deps = server::Deps {
@@ -484,7 +461,7 @@ impl Driver {
                 pressure: server.pressure(),
                 config: config.warm,
                 metrics: self.metrics,
-                deny: self.deny,
+                judge: self.judge,
             };
             let prefetch_runner = prefetch_runner.run(stop_rest.clone());
             tasks.spawn(prefetch_runner.map(|()| Subsystem::Prefetching));

@@ -6,18 +6,19 @@ use crate::{
         BlobId, ContentId, MAX_BLOB_LEN, Manifest, Progress,
         publish::{self, PublishError, Published},
     },
-    deny::{DenyError, DenyList, DenyStatus},
+    deny::{DenyError, DenyStatus},
     fill::Fills,
+    judge::Judge,
     keep::{StorageNode, StorageStatus},
     metrics::Metrics,
     prefetch::{AnnouncedContent, PrefetchHandle},
     publisher::PublishQueue,
     region::{self, LocalRegion, Region},
-    removals::Removals,
     server::gateway::Gateway,
     store::{Origin, OriginStatus, PublishedContent, RemoveError, RemovedContent},
     stores::Stores,
     upstream::{SiblingRelay, Siblings, SourceView, Upstream},
+    verdict::{Audience, Verdict},
 };
 use libp2p::PeerId;
 use schemars::JsonSchema;
@@ -43,8 +44,7 @@ pub(crate) struct Shared {
     pub(crate) cache: Option<Arc<Cache>>,
     pub(crate) fills: Fills,
     pub(crate) metrics: Metrics,
-    pub(crate) deny: DenyList,
-    pub(crate) removals: Removals,
+    pub(crate) judge: Arc<Judge>,
     pub(crate) phase: watch::Receiver<Phase>,
     pub(crate) gateway: watch::Receiver<Option<Gateway>>,
     pub(crate) publishes: PublishQueue,
@@ -333,10 +333,10 @@ impl Relay {
 
     /// Removes a published content, with those of its shards that no other content needs, and
     /// withdraws its provider records. `None` if it is not published here. Records the
-    /// removal as [`Self::record_removal`] does.
+    /// removal as [`Self::record_removal`] does. While the index loads, the shards are deleted later.
     ///
     /// # Errors
-    /// If the disk fails, the service does not run, or the origin's index is still loading.
+    /// If the disk fails, or the service does not run.
     pub async fn remove_content(
         &self,
         id: ContentId,
@@ -346,13 +346,7 @@ impl Relay {
             let source = io::Error::other("the shard service is not running");
             return Err(RemoveError { id, source });
         }
-        if !origin.is_indexed() {
-            let text = "the index of the stored files is still loading; try again later, or use `relay deny` meanwhile";
-            return Err(RemoveError {
-                id,
-                source: io::Error::new(io::ErrorKind::ResourceBusy, text),
-            });
-        }
+        origin.discover_content(id).await.map_err(|source| RemoveError { id, source })?;
 
         // The entry comes first, so that no cache can stand in for the origin meanwhile or after a crash.
         if origin.content(id).is_some() {
@@ -361,15 +355,17 @@ impl Relay {
         origin.remove_content(id).await
     }
 
-    /// Adds a content to this node's [`Removals`], and deletes it from the cache. This node and the relays that have
+    /// Adds a content to this node's [`Removals`](crate::Removals), and deletes it from the cache. This node and the relays that have
     /// it as a partner then serve it only while it is registered or a super-node publishes it. Failures are logged.
     pub async fn record_removal(&self, id: ContentId) {
-        self.shared.removals.add_own(id).await;
+        let judge = &self.shared.judge;
+        judge.sources.removals.add_own(id).await;
+        Box::pin(judge.evict(id)).await;
+    }
 
-        let filter = self.shared.gateway.borrow().as_ref().and_then(Gateway::removal_filter);
-        if let Some(filter) = filter {
-            Box::pin(filter.evict(id)).await;
-        }
+    /// Whether viewers get a manifest or shard, by what is known now. Cheap.
+    pub fn verdict(&self, id: BlobId) -> Verdict {
+        self.shared.judge.verdict(id, Audience::Viewers)
     }
 
     /// Explains where a blob is stored on this node, and why or why not. Cheap.
@@ -405,10 +401,13 @@ impl Relay {
     /// # Errors
     /// If the blob is not in the cache, or the limit for pinned blobs is reached.
     pub async fn pin(&self, id: BlobId) -> Result<(), PinError> {
-        match &self.shared.cache {
-            Some(cache) => cache.pin(id).await,
-            None => Err(PinError::NotHeld),
+        self.shared.cache.as_ref().ok_or(PinError::NotHeld)?.pin(id).await?;
+
+        let judge = &self.shared.judge;
+        if judge.sources.films.peek(ContentId(id)).is_some() {
+            judge.review_soon(ContentId(id));
         }
+        Ok(())
     }
 
     /// Removes a pin, and returns whether there was one.
@@ -435,9 +434,7 @@ impl Relay {
         }
         // The manifest is the last one, so that a failed purge can be repeated.
         result?;
-        if let Some(gateway) = &*self.shared.gateway.borrow() {
-            gateway.films().forget(ContentId(id));
-        }
+        self.shared.judge.sources.films.forget(ContentId(id));
         cache.purge(id).await
     }
 
@@ -447,18 +444,12 @@ impl Relay {
     /// # Errors
     /// See [`DenyError`].
     pub async fn deny(&self, entry: &str, reason: &str) -> Result<PathBuf, DenyError> {
-        self.shared.deny.add(entry, reason).await
-    }
-
-    /// Denies stored contents that have to be deleted, but cannot be while the index loads. Replaces those of the
-    /// previous call, and saves nothing.
-    pub fn set_withheld(&self, contents: &[ContentId]) {
-        self.shared.deny.set_withheld(contents);
+        self.shared.judge.sources.deny.add(entry, reason).await
     }
 
     /// What the operator denies.
     pub fn deny_status(&self) -> DenyStatus {
-        self.shared.deny.status()
+        self.shared.judge.sources.deny.status()
     }
 
     /// Receiver for the access of other protocols to the service; `None` while it does not serve.

@@ -61,7 +61,7 @@
 //! - the fills (`fill.parallel`) and the health checks of sources;
 //! - the prefetcher (`warm.parallel`) and the region selection;
 //! - the announcer, the publisher (`publish.publishes`), and the maintenance of cache and origin
-//!   (`repair`, `removals`);
+//!   (`repair`, `judge`);
 //! - the storage node ([`keep`]), if the node reads the chain;
 //! - one for each [`live`] channel.
 //!
@@ -74,10 +74,10 @@ pub mod content;
 mod delivery;
 mod deny;
 mod driver;
-mod ended;
 mod error;
 pub mod fill;
 mod handle;
+mod judge;
 mod keep;
 pub mod live;
 mod lookup;
@@ -95,6 +95,8 @@ mod stores;
 #[cfg(test)]
 mod tests;
 pub mod traffic;
+mod uploaded;
+mod verdict;
 
 pub use catalogue::{
     Catalogue, CatalogueError, CatalogueIndex, CatalogueView, Channel, ContentState, LocalNode,
@@ -126,7 +128,9 @@ pub use reputation::{NoReputation, ViewerReputation};
 pub use server::gateway;
 pub use store::{RemoveError, RemovedContent};
 pub use transport::{Cipher, Congestion, Quic, TlsError};
+pub use uploaded::UploadedFilms;
 pub use upstream::{SiblingRelay, Source};
+pub use verdict::Verdict;
 
 use cache::Cache;
 use handle::Shared;
@@ -163,6 +167,8 @@ pub struct Deps {
     pub region: Option<Region>,
     /// The chain's catalogue of contents and storage nodes; `None` without a chain.
     pub catalogue: Option<Arc<dyn Catalogue>>,
+    /// The films that were made of this node's uploads; `None` if it takes none.
+    pub uploads: Option<watch::Receiver<UploadedFilms>>,
     /// `None` except in tests.
     pub misbehaviour: Option<Misbehaviour>,
 }
@@ -194,6 +200,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         cache_dir,
         region,
         catalogue,
+        uploads,
         misbehaviour,
     } = deps;
     if origin_dir.is_none() && cache_dir.is_none() {
@@ -213,12 +220,26 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
     });
     let (fills, fill_runner) = fill::build(&config.fill);
     let own_list = config.own_deny_list.as_ref().or(config.deny_list.as_ref());
-    let deny = deny::DenyList::new(own_list.cloned(), catalogue.clone(), cache.is_some());
+    let uploads = uploads.unwrap_or_else(|| watch::Sender::default().subscribe());
+    let films = store::films::Films::new(origin.clone(), cache.clone());
+    let films = Arc::new(films.for_connections(config.server.max_connections));
+    let upstream = Arc::default();
+    let sources = judge::Sources {
+        deny: deny::DenyList::new(own_list.cloned(), catalogue.clone(), uploads),
+        removals: Removals::new(config.removals_file.clone()),
+        origin: origin.clone(),
+        cache: cache.clone(),
+        films: Arc::clone(&films),
+        catalogue: catalogue.clone(),
+        upstream: Arc::clone(&upstream),
+    };
+    let sightings = config.removals_file.as_ref().map(|it| it.with_file_name("publishers.json"));
+    let judge = judge::Judge::new(sources, sightings);
     let storage = origin.clone().zip(catalogue.clone()).map(|(origin, catalogue)| {
         let deps = keep::Deps {
             origin,
             catalogue,
-            deny: deny.clone(),
+            judge: Arc::clone(&judge),
             metrics: metrics.clone(),
             problems: problems.clone(),
         };
@@ -228,7 +249,6 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
     let siblings = upstream::Siblings::default();
     let local_region = region::LocalRegion::new(region);
     let (prefetcher, inbox) = prefetch::build(&config.warm, metrics.clone());
-    let upstream = Arc::default();
     let drain = CancellationToken::new();
     let (phase, phase_receiver) = watch::channel(Phase::Starting);
     let (gateway, gateway_receiver) = watch::channel(None);
@@ -239,8 +259,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         cache: cache.clone(),
         fills: fills.clone(),
         metrics: metrics.clone(),
-        deny: deny.clone(),
-        removals: Removals::new(config.removals_file.clone()),
+        judge: Arc::clone(&judge),
         phase: phase_receiver,
         gateway: gateway_receiver,
         publishes: publish_queue,
@@ -253,9 +272,8 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         drain: drain.clone(),
     };
     let relay = Relay { shared: Arc::new(shared) };
-    let films = store::films::Films::new(origin.clone(), cache.clone());
     let driver = Driver {
-        films: Arc::new(films.for_connections(config.server.max_connections)),
+        films,
         relay: relay.clone(),
         config,
         identity,
@@ -279,7 +297,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         phase,
         gateway,
         problems,
-        deny,
+        judge,
         catalogue,
         storage,
         misbehaviour,

@@ -5,22 +5,23 @@
 //! a reader of a file reserves what it reads of it. When memory is scarce, per-client quotas apply.
 
 mod discovery;
-mod screening;
+mod inventory;
+mod manifests;
 
 use crate::{
     body::Body,
     cache::{Cache, Hit},
     content::{BlobId, ContentId, ShardId},
-    deny::DenyList,
     error::Refusal,
     fill::{Fills, JoinResult},
+    judge::Judge,
     live::Live,
     metrics::Metrics,
     playback::Playback,
     quota::{ClientId, MemoryQuotas, QuotaGuard, SharedReservations},
-    removals::{RemovalFilter, Removals},
     store::{Blob, Origin, films::Films},
     upstream::{BlobReader, FetchError, FillError, MemoryBudget, Reservation},
+    verdict::Audience,
     wire::{GROUP_LEN, GroupSpan, ServedFrom},
 };
 use std::{
@@ -58,8 +59,7 @@ pub(crate) struct Lookup {
     pub(crate) memory_wait: Duration,
     pub(crate) fill_wait: Duration,
     pub(crate) metrics: Metrics,
-    pub(crate) deny: DenyList,
-    pub(crate) removals: Removals,
+    pub(crate) judge: Arc<Judge>,
     /// Has a permit for each check of a blob that may run, so that a failing disk starts few.
     pub(crate) checks: Arc<Semaphore>,
 }
@@ -68,7 +68,6 @@ pub(crate) struct Lookup {
 pub(crate) struct CacheAndFills {
     pub(crate) cache: Arc<Cache>,
     pub(crate) fills: Fills,
-    pub(crate) removal_filter: Arc<RemovalFilter>,
 }
 
 /// A blob that can be read.
@@ -181,15 +180,14 @@ impl Lookup {
         request: LookupRequest<'_>,
         fill: bool,
     ) -> Result<LookupHit, Refusal> {
-        if self.deny.contains(request.id) {
-            return Err(Refusal::Denied);
-        }
-        self.check_not_removed(ContentId(request.id)).await?;
+        let id = request.id;
+        // Other nodes request without a fill.
+        let audience = if fill { Audience::Viewers } else { Audience::Nodes };
+        self.judge.check_blob(id, audience).await?.admit()?;
 
         let found = self.locate(request, fill).await?;
-        // Other nodes request without a fill. They need the manifest to tell their viewers why it is refused.
-        if fill && self.deny.may_bar() {
-            Box::pin(self.screen_blob(request.id, &found.body)).await?;
+        if self.judge.needs_manifests() && self.is_manifest(id, &found.body).await {
+            self.judge.check_film(ContentId(id), audience).await?.admit()?;
         }
         Ok(found)
     }
@@ -283,13 +281,7 @@ impl Lookup {
     pub(crate) fn holds(&self, id: BlobId) -> bool {
         let is_stored = self.origin_of(id).is_some_and(|origin| origin.len_of(id).is_some())
             || self.relay.as_ref().is_some_and(|relay| relay.cache.len_of(id).is_some());
-        is_stored && !self.deny.contains(id)
-    }
-
-    /// See [`RemovalFilter::admit`]. A node without a cache serves only its origin anyway.
-    pub(crate) async fn check_not_removed(&self, id: ContentId) -> Result<(), Refusal> {
-        let Some(relay) = &self.relay else { return Ok(()) };
-        relay.removal_filter.admit(id).await
+        is_stored && self.judge.is_offered(id)
     }
 
     /// Whether a content was published here, and is served.
@@ -306,7 +298,7 @@ impl Lookup {
 
     /// How much of a content is stored permanently: see [`Origin::stored_share`].
     pub(crate) fn stored_share(&self, id: ContentId) -> u8 {
-        let origin = self.origin.as_ref().filter(|_| !self.deny.contains(id.into()));
+        let origin = self.origin.as_ref().filter(|_| self.judge.is_offered(id.into()));
         origin.filter(|origin| origin.is_present()).map_or(0, |origin| origin.stored_share(id))
     }
 

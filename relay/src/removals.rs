@@ -1,12 +1,9 @@
 //! Contents that were removed at this node or at a partner, and which caches must not keep alive.
 //!
-//! A removal bars nothing. A relay serves a listed content while it is registered or a super-node publishes it.
-//! Otherwise the relay answers "not found" for its manifest, and deletes it from the cache ([`filter`]).
+//! A removal bars nothing: a listed content is served while it is registered or a super-node publishes it.
 
-mod filter;
 mod lists;
 
-pub(crate) use filter::RemovalFilter;
 pub use lists::{MAX_REMOVALS, RemovalKey};
 
 use crate::{content::ContentId, sync::lock};
@@ -63,8 +60,18 @@ impl Removals {
         self.save().await;
     }
 
-    fn contains(&self, id: ContentId) -> bool {
+    pub(crate) fn contains(&self, id: ContentId) -> bool {
         lock(&self.0.lists).contains(id)
+    }
+
+    /// Whether the list of the partner with this PeerId has a content.
+    pub(crate) fn is_from(&self, peer_id: &str, id: ContentId) -> bool {
+        lock(&self.0.lists).is_from(peer_id, id)
+    }
+
+    /// Waits for new removals of a partner.
+    pub(crate) async fn changed(&self) {
+        self.0.changed.notified().await;
     }
 
     /// Reads the file, unless that was done.

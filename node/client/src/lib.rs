@@ -37,6 +37,7 @@ mod overview;
 mod peer;
 mod private;
 mod progress;
+mod question;
 mod relay;
 pub mod root;
 mod root_command;

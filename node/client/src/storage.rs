@@ -234,6 +234,7 @@ async fn retire(peer: Option<PeerId>, sign: &SignArgs) -> Result<(), Error> {
     let session = sign.connect().await?;
     let Target { peer, key } = target(session.chain.rpc(), peer).await?;
     let grace = catalogue::summary(&session.chain).await?.grace;
+    session.remark("copying can take longer than the grace period: before you switch the machine off, `nsn-node network remove` checks that others have its films");
     let submission = Submission {
         call: RuntimeCall::Catalogue(pallet_catalogue::Call::retire_node { key }),
         amount: 0,

@@ -52,7 +52,7 @@ pub(super) struct Session {
     pub(super) chain: Chain,
     /// `None`: a wallet.
     pub(super) signer: Option<Signer>,
-    json: bool,
+    pub(super) json: bool,
 }
 
 /// A call, and what to say about it.

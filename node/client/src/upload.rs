@@ -192,6 +192,17 @@ async fn revoke(Revoke { name, remove, node }: &Revoke) -> Result<(), Error> {
     let revoked: Invitation =
         node.rpc()?.call_recent("upload_v1_revoke", rpc_params![name, remove]).await?;
 
+    for film in revoked.films.iter().filter(|_| *remove) {
+        let link = revoked.links.iter().find(|link| link.content_id == film.content_id);
+        let title = shown_title(link.map_or(&film.title, |link| &link.title));
+        let copies = link.and_then(|link| link.publication.as_ref()).map_or(0, |it| it.copies);
+        print_remark(format_args!(
+            "removing \"{title}\" of {name}, with its copies on {} ({})",
+            count(copies.into(), "storage node"),
+            film.content_id
+        ));
+    }
+
     let films = count(revoked.films.len() as u64, "film");
     let fate = if *remove { "removed" } else { "kept" };
     node.print(json!(revoked), format_args!("{name} is revoked; {films} {fate}"))

@@ -185,6 +185,29 @@ pub struct CountedContent {
     pub available: u8,
     /// What follows from that. The copies of a content that is not active are unknown.
     pub copy_state: nsn_overview::CopyState,
+    /// Whether a storage node is known to have had all of it at some time.
+    #[serde(default)]
+    pub was_whole: bool,
+}
+
+/// The films of a leaving node of which no node that stays has a whole copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HandoverPage {
+    /// Those among the next 480 of its films.
+    pub films: Vec<HandoverFilm>,
+    /// `after` of the next page, even if this one has no film; null at the end.
+    pub next: Option<String>,
+}
+
+/// A film that would be lost with a leaving node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HandoverFilm {
+    /// The ContentId, 64 hexadecimal digits.
+    pub content_id: String,
+    /// Its title, or the name of its file.
+    pub title: String,
+    /// Whether it has an active registration, so that storage nodes fetch it.
+    pub is_registered: bool,
 }
 
 /// State of a registered content.
@@ -213,6 +236,9 @@ pub struct StorageNode {
     pub units: u32,
     /// Whether it has to keep the content; otherwise it would be the next one to do so.
     pub responsible: bool,
+    /// Whether it has retired, and may still have a copy.
+    #[serde(default)]
+    pub leaving: bool,
     /// Addresses of its shard service, each with `/p2p/PEER_ID`; empty if it cannot be reached now.
     pub addresses: Vec<String>,
 }

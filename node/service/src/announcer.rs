@@ -156,8 +156,12 @@ impl Announcer {
             // A relay that drains refuses new viewers, so it announces nothing.
             let serving = relay.current().filter(|relay| relay.local_addr().is_some());
             let following = |after| serving.as_ref()?.contents_after(after, 1).pop();
+            let is_skipped = |id: ContentId| {
+                is_upload(id)
+                    || serving.as_ref().is_none_or(|it| !it.verdict(id.into()).is_served())
+            };
 
-            if let Some(next) = next_in_rotation(last, following, is_upload) {
+            if let Some(next) = next_in_rotation(last, following, is_skipped) {
                 let PublishedContent { content_id: id, total_len, shards, .. } = next;
                 last = Some(id);
                 self.announce(Announced { id, total_len, shards }).await;
@@ -166,16 +170,16 @@ impl Announcer {
     }
 }
 
-/// The content that follows `last` in the order of ids, or the first one after the end. Uploads and
-/// contents without an intact shard are skipped. `following` reads the content after an id, or the first.
+/// The content that follows `last` in the order of ids, or the first one after the end. Contents
+/// without an intact shard are skipped too. `following` reads the content after an id, or the first.
 fn next_in_rotation(
     last: Option<ContentId>,
     following: impl Fn(Option<ContentId>) -> Option<PublishedContent>,
-    is_upload: impl Fn(ContentId) -> bool,
+    is_skipped: impl Fn(ContentId) -> bool,
 ) -> Option<PublishedContent> {
     let first_after = |start| {
         successors(following(start), |it| following(Some(it.content_id)))
-            .find(|it| it.damaged_shards < it.shards && !is_upload(it.content_id))
+            .find(|it| it.damaged_shards < it.shards && !is_skipped(it.content_id))
     };
     last.and_then(|last| first_after(Some(last))).or_else(|| first_after(None))
 }

@@ -284,6 +284,20 @@ impl nsn_relay::Directory for Directory {
         Box::pin(self.first_sources(id.into(), [content_key(id)]))
     }
 
+    fn all_holders(&self, id: ContentId) -> BoxFuture<'_, Result<Vec<PeerId>, DirectoryError>> {
+        Box::pin(async move {
+            let overlay = self.overlay()?;
+            if overlay.dht.status().await.map_err(lookup_error)?.routing_table == 0 {
+                return Err(lookup_error("no peer of the directory is known yet"));
+            }
+
+            let found = overlay.dht.find_providers(content_key(id), ALL_SOURCES).await;
+            let mut peers = found.map_err(lookup_error)?;
+            peers.retain(|peer| *peer != overlay.peers.local() && !self.graylisted(peer));
+            Ok(peers)
+        })
+    }
+
     /// Waits for the full record timeout, since this is called after the sources found earlier did
     /// not have the blob.
     fn all_sources(&self, blob: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {

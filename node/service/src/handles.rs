@@ -73,6 +73,11 @@ pub(crate) struct Handles {
 }
 
 impl Handles {
+    /// Whether this node serves a film, by what it knows now. Without a shard service, it knows no reason against one.
+    pub(crate) fn verdict(&self, id: nsn_relay::ContentId) -> nsn_relay::Verdict {
+        self.relay.current().map(|relay| relay.verdict(id.into())).unwrap_or_default()
+    }
+
     /// The account that `key` is bound to at the settled block. Costs one database read.
     pub(crate) fn account_of(&self, key: &OverlayKey) -> Option<nsn_primitives::AccountId> {
         let at = settled(&self.client).hash;

@@ -175,7 +175,7 @@ impl Catalogue for NodeCatalogue {
                     total_len: content.bytes,
                     publisher: content.publisher.to_string(),
                     is_available: content.state == State::Active
-                        && !self.is_withdrawn(id)
+                        && self.relay.current().is_none_or(|it| it.verdict(id.into()).is_served())
                         && (self.is_relay || self.content(id).is_some()),
                     registered_ms: time.start,
                     ends_ms: time.end,
@@ -204,10 +204,6 @@ impl Catalogue for NodeCatalogue {
 
     fn target_on_chain(&self, name: LinkName) -> BoxFuture<'_, Option<ContentId>> {
         Box::pin(async { Some(self.chain.link(name, None).await.ok()??.content_id) })
-    }
-
-    fn is_withdrawn(&self, id: ContentId) -> bool {
-        self.uploads.as_ref().is_some_and(|uploads| uploads.is_withdrawn(id))
     }
 
     fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>> {

@@ -29,6 +29,7 @@ const METHODS: &[&str] = &[
     "content_v1_registered",
     "content_v1_registration",
     "content_v1_storageNodes",
+    "network_v1_handover",
     "network_v1_link",
     "network_v1_relays",
     "network_v1_specification",
@@ -47,7 +48,8 @@ const METHODS: &[&str] = &[
 ];
 
 /// Methods that wait for other nodes, within limits of their own. They must not hold up the others.
-const WAITING_METHODS: [&str; 2] = ["content_v1_storageNodes", "relay_v1_find"];
+const WAITING_METHODS: [&str; 3] =
+    ["content_v1_storageNodes", "network_v1_handover", "relay_v1_find"];
 
 /// The functions of `state_call`. Others execute whole blocks.
 const RUNTIME_FUNCTIONS: &[&str] = &[

@@ -34,6 +34,7 @@ pub(crate) struct Service {
     pub(crate) region: Option<nsn_relay::Region>,
     pub(crate) directory: Directory,
     pub(crate) catalogue: Catalogue,
+    pub(crate) uploads: Option<Arc<nsn_upload::Uploads>>,
     /// `None` if the overlay is off.
     pub(crate) substreams: Option<Substreams>,
     pub(crate) metrics: nsn_relay::Metrics,
@@ -62,6 +63,7 @@ impl Service {
             region,
             directory,
             catalogue,
+            uploads,
             substreams,
             metrics,
             problems,
@@ -71,6 +73,10 @@ impl Service {
             traffic_file,
             traffic,
         } = self;
+        let uploads = match uploads {
+            Some(uploads) => shutdown.run_until_cancelled(uploads.films()).await,
+            None => None,
+        };
         let (counted, reported) = (metrics.clone(), problems.clone());
         let mut control = traffic::Control::open(traffic_file, counted, reported, traffic).await;
         let mut build = move |token| -> Result<(Relay, ServiceFuture), BoxError> {
@@ -89,6 +95,7 @@ impl Service {
                     metrics: metrics.clone(),
                     problems: problems.clone(),
                     region: region.clone(),
+                    uploads: uploads.clone(),
                     misbehaviour,
                 },
             )?;

@@ -326,6 +326,7 @@ pub(crate) fn start(
             region: settings.region.clone(),
             directory: node.directory.clone(),
             catalogue: node.catalogue.clone(),
+            uploads: node.uploads.clone(),
             substreams: node.has_overlay.then(|| Substreams::new(node.overlay.clone())),
             metrics: metrics.relay,
             problems: problems.clone(),

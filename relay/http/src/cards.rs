@@ -9,7 +9,7 @@ use crate::{
 use futures::{StreamExt, stream};
 use lru::LruCache;
 use nsn_base::sync::lock;
-use nsn_relay::{ContentId, Refusal, gateway::GatewayClient, wire::Priority};
+use nsn_relay::{ContentId, gateway::GatewayClient, wire::Priority};
 use nsn_site::{Card, Facts, Link, Profile, Publisher};
 use std::{
     collections::HashSet,
@@ -84,10 +84,6 @@ impl Cards {
         gateway: &GatewayClient,
         id: ContentId,
     ) -> Result<Option<Arc<Facts>>, ReadError> {
-        if self.catalogue.is_withdrawn(id) {
-            return Err(ReadError::Refused(gateway.refuse(Refusal::NotFound)));
-        }
-
         let reading = Reading { client: gateway.clone(), priority: Priority::Play, fill: true };
         timeout(FACTS_TIMEOUT, self.facts.find(&reading, id)).await.ok().transpose()
     }
@@ -174,10 +170,10 @@ impl Cards {
             .put(address.clone(), CachedProfile { profile, read_at: Instant::now() });
     }
 
-    /// Entries with the facts that are known, without what is denied or is a part of one of them.
+    /// Entries with the facts that are known, without what is not served or is a part of one of them.
     fn known_cards(&self, gateway: &GatewayClient, entries: &[Entry]) -> Vec<Card> {
-        let served = entries.iter().filter(|entry| !gateway.is_denied(entry.id.into()));
-        let served = served.filter(|entry| !self.catalogue.is_withdrawn(entry.id));
+        let service = gateway.service();
+        let served = entries.iter().filter(|entry| service.verdict(entry.id).is_served());
         let served = served.filter(|entry| matches_manifest(gateway, entry));
         let mut cards: Vec<_> =
             served.map(|it| self.card(it.id, Some(it), self.facts.get(it.id))).collect();

@@ -68,8 +68,8 @@ pub struct ListedRegistration {
     pub total_len: u64,
     /// Account of the publisher, in SS58.
     pub publisher: String,
-    /// Whether this node serves it: the content has neither ended nor been taken back, and it is
-    /// stored here or this node is a relay.
+    /// Whether this node serves it: the registration is active, the content is stored here or this node is a
+    /// relay, and its verdict permits it.
     pub is_available: bool,
     /// Time of the registration, in milliseconds since 1970.
     pub registered_ms: u64,
@@ -197,11 +197,6 @@ pub trait Catalogue: Send + Sync + 'static {
     /// The content that a link leads to by the chain alone; `None` if there is none, or the chain cannot be read.
     fn target_on_chain(&self, _: LinkName) -> BoxFuture<'_, Option<ContentId>> {
         Box::pin(async { None })
-    }
-
-    /// Whether a content was made of an upload that was removed here, and waits for its retirement. Cheap.
-    fn is_withdrawn(&self, _: ContentId) -> bool {
-        false
     }
 
     /// The numbers of the matching registrations that this node serves; none if its index cannot be read.

@@ -28,7 +28,8 @@ impl Reading {
             Some(film) => film,
             None => self.read_manifest(id).await?,
         };
-        self.client.screen(&film).await.map_err(ReadError::Refused)?;
+        let checked = self.client.service().check(id).await;
+        checked.map_err(|refusal| ReadError::Refused(self.client.refuse(refusal)))?;
         Ok(film)
     }
 

@@ -3,6 +3,7 @@
 mod content;
 pub(crate) mod json_rpc;
 mod links;
+mod lists;
 mod live;
 pub(crate) mod pages;
 mod redirect;
@@ -20,19 +21,15 @@ use crate::{
     response::{
         NSN_LOAD, ResponseBody, common_headers, empty,
         failure::{Failure, failure_response},
-        json, preflight, text,
+        preflight, text,
     },
     route::{ChannelForm, Page, Route, route, upload_path},
 };
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::{Body, Incoming};
 use nsn_overview::Overview;
-use nsn_relay::{
-    ContentId, Refusal,
-    gateway::{Gateway, Target},
-    traffic,
-};
-use std::{pin::pin, sync::Arc, time::Instant};
+use nsn_relay::{gateway::Gateway, traffic};
+use std::{pin::pin, sync::Arc};
 use tokio::sync::watch;
 
 /// What all connections share.
@@ -121,9 +118,6 @@ impl Front {
         }
         let route = route(request.uri()).map_err(Failure::Route)?;
         entry.set_target(route.target());
-        if route.target().is_some_and(|target| self.is_withdrawn(target)) {
-            return Err(links::failure(Refusal::NotFound));
-        }
         if let Some(redirect) = self.redirect_new_viewer(client, request).await {
             return Ok(redirect);
         }
@@ -142,13 +136,8 @@ impl Front {
             }
             Route::Manifest { id, to } => self.manifest(client, request, id, to, entry).await,
             Route::Shard { id, from, to } => self.shard(client, request, id, from, to, entry).await,
-            Route::Contents => Ok(json(&self.catalogue.contents(Instant::now()).as_ref())),
-            Route::Registered { before } => {
-                match self.catalogue.registered(before, Instant::now()).await {
-                    Ok(contents) => Ok(json(&contents.as_ref())),
-                    Err(message) => Ok(text(StatusCode::SERVICE_UNAVAILABLE, &message)),
-                }
-            }
+            Route::Contents => Ok(self.contents(client)),
+            Route::Registered { before } => Ok(self.registered(client, before).await),
             Route::Relays { region, with_others } => {
                 Ok(self.relays(client.addr, region, with_others).await)
             }
@@ -164,13 +153,6 @@ impl Front {
             }
             Route::Page(page) => Box::pin(self.pages.answer(client, request, page)).await,
         }
-    }
-
-    fn is_withdrawn(&self, target: Target) -> bool {
-        self.pages.cards.catalogue.is_withdrawn(match target {
-            Target::Content(id) => id,
-            Target::Blob(id) => ContentId(id),
-        })
     }
 
     fn health(&self) -> Response<ResponseBody> {

@@ -8,6 +8,7 @@ use crate::catalogue::{
 use nsn_relay::{
     ContentId,
     content::{PRIVATE_TYPE, media_type_of},
+    live::channel_of,
 };
 use nsn_site::{Link, LinkName};
 use std::{
@@ -142,11 +143,6 @@ impl Entry {
             ..*registered
         }
     }
-}
-
-/// The address of the account that the media type of a recording names.
-fn channel_of(media_type: &str) -> Option<&str> {
-    media_type.split_once(";channel=").map(|(_, address)| address)
 }
 
 /// A text in small letters without accents, however these are encoded.

@@ -53,6 +53,7 @@ pub fn deps(directory: Arc<dyn Directory>) -> Deps {
         origin_dir: None,
         cache_dir: None,
         region: None,
+        uploads: None,
         misbehaviour: None,
         catalogue: None,
     }

@@ -63,6 +63,11 @@ pub fn film_type(has_video: bool, table_len: Option<usize>, address: &str) -> St
     format!("{kind}/mp4{table};channel={address}")
 }
 
+/// The address of the channel that a [`film_type`] names. Any manifest can name any channel.
+pub fn channel_of(media_type: &str) -> Option<&str> {
+    media_type.split_once(";channel=").map(|(_, address)| address)
+}
+
 /// Whether this is a [`film_type`] of the channel with this address.
 pub fn is_film_type(media_type: &str, address: &str) -> bool {
     let table_len =

@@ -24,8 +24,8 @@ pub struct NetworkPage<'a> {
     pub overview: &'a Overview,
     /// Number of the nodes on earlier pages.
     pub from: usize,
-    /// Whether a film is denied. It is then shown without its title.
-    pub is_denied: &'a dyn Fn(BlobId) -> bool,
+    /// Whether a film is served. Otherwise it is shown without its title.
+    pub is_served: &'a dyn Fn(BlobId) -> bool,
 }
 
 /// The numbers of the nodes with a role.
@@ -73,7 +73,7 @@ impl NetworkPage<'_> {
     }
 
     fn title_of<'a>(&self, film: &'a Copies) -> &'a str {
-        let is_shown = film.content_id.parse().is_ok_and(|id| !(self.is_denied)(id));
+        let is_shown = film.content_id.parse().is_ok_and(|id| (self.is_served)(id));
         if is_shown && !film.title.is_empty() { &film.title } else { "Untitled" }
     }
 

@@ -17,7 +17,7 @@ use std::{
 const MAX_LEN: u64 = 70_000_000;
 
 /// Public key of an account on the chain.
-pub(super) type Account = [u8; 32];
+pub(crate) type Account = [u8; 32];
 
 /// Something that can be denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

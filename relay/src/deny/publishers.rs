@@ -1,10 +1,7 @@
 //! Finds the contents that denied accounts have registered, in the node's index of the catalogue.
 
 use super::{DenyList, file::Account};
-use crate::{
-    catalogue::{CatalogueError, CatalogueIndex},
-    content::ContentId,
-};
+use crate::catalogue::{CatalogueError, CatalogueIndex, RegisteredContent};
 use nsn_base::Problems;
 use std::{collections::BTreeSet, future::pending, time::Duration};
 use tokio::{sync::broadcast::error::RecvError, time::timeout};
@@ -13,7 +10,7 @@ use tokio::{sync::broadcast::error::RecvError, time::timeout};
 const PROBLEM: &str = "denied_accounts";
 
 /// Interval at which the deny list is checked for new accounts.
-const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 1000 });
 
 impl DenyList {
     /// Denies the contents of each newly denied account, and those that it registers later. Never returns.
@@ -38,7 +35,7 @@ impl DenyList {
 
             match timeout(INTERVAL, changes.recv()).await {
                 Ok(Ok(changed)) => {
-                    self.deny_registered(changed.iter().map(|it| (it.id, it.publisher)))
+                    self.add_registrations(&changed);
                 }
                 Ok(Err(RecvError::Lagged(_))) => searched.clear(),
                 Ok(Err(RecvError::Closed)) => pending().await,
@@ -53,16 +50,12 @@ impl DenyList {
         accounts: BTreeSet<Account>,
     ) -> Result<(), CatalogueError> {
         for account in accounts {
-            let contents = index.published_by(account).await?;
-            self.deny_registered(contents.into_iter().map(|id| (id, account)));
+            self.add_registrations(&index.published_by(account).await?);
         }
         Ok(())
     }
 
-    /// Denies those contents whose publisher is denied.
-    pub(super) fn deny_registered(&self, contents: impl IntoIterator<Item = (ContentId, Account)>) {
-        if self.rules_mut().add_registered(contents) {
-            self.0.changed.notify_one();
-        }
+    fn add_registrations(&self, contents: &[RegisteredContent]) {
+        self.change(|rules| contents.iter().for_each(|content| rules.add_registration(content)));
     }
 }

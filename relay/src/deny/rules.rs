@@ -1,21 +1,24 @@
-//! Which blobs are refused. Pure: no clock and no I/O.
+//! Which orders of the operator and of root apply to a film or a shard. Pure: no clock and no I/O.
 //!
-//! | a shard belongs to | the shard | any other manifest that lists it |
+//! | a shard belongs to | the shard | another film with it |
 //! |---|---|---|
-//! | a content that the operator denies | refused | served |
-//! | a barred content | refused by relays | refused to viewers |
-//! | a barred and a spared content | served | refused to viewers |
+//! | a denied id | refused | blocked |
+//! | a film of a denied account | refused | blocked |
+//! | that, and an earlier film of another account | served | served |
+//! | a barred film | refused by relays | blocked |
+//! | a barred and a spared film | served | blocked, unless it is spared |
 
 use super::{
     DenyStatus,
     file::{Account, Entries, Entry},
 };
 use crate::{
-    catalogue::Takedowns,
+    catalogue::{RegisteredContent, Takedowns},
     content::{BlobId, ContentId, Manifest},
+    uploaded::UploadedFilms,
 };
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -23,68 +26,122 @@ use std::{
 /// relays would repeat the search for ever.
 const MAX_SEARCHES: u8 = 5;
 
-/// Why the shards of a content matter. Of several reasons the first one holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Reason {
-    Denied,
-    Barred,
-    Spared,
+/// The orders against a film or a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Orders {
+    pub(crate) is_denied: bool,
+    /// Number of the first registration by a denied account.
+    pub(crate) account_since: Option<u32>,
+    pub(crate) is_barred: bool,
 }
 
-/// The entries of the deny list, the takedowns, and their shards.
+impl Orders {
+    pub(crate) fn is_empty(self) -> bool {
+        self == Self::default()
+    }
+
+    /// Those of both.
+    pub(crate) fn with(self, other: Self) -> Self {
+        Self {
+            is_denied: self.is_denied || other.is_denied,
+            account_since: self.account_since.into_iter().chain(other.account_since).min(),
+            is_barred: self.is_barred || other.is_barred,
+        }
+    }
+}
+
+/// The entries of the deny list, the takedowns, and the shards of their films.
 #[derive(Debug, Default)]
-pub(super) struct Rules {
-    is_relay: bool,
+pub(crate) struct Rules {
+    /// Grows whenever an answer may have changed.
+    revision: u64,
     listed: Entries,
-    /// Contents that denied accounts have registered.
-    registered: HashMap<ContentId, Account>,
-    /// Stored contents that are denied until they can be deleted.
-    withheld: HashSet<ContentId>,
+    /// Contents that denied accounts have registered, with the account of each number.
+    registered: HashMap<ContentId, BTreeMap<u32, Account>>,
+    /// Numbers of the contents that share shards with those, and may be earlier.
+    earlier: HashMap<ContentId, u32>,
     takedowns: Arc<Takedowns>,
     /// Barred contents that an incomplete index lacks.
     unindexed: HashSet<ContentId>,
     failed_searches: HashMap<ContentId, u8>,
     /// Barred and spared contents whose manifests the index has.
     saved: HashSet<ContentId>,
-    /// Contents whose shards are known.
-    resolved: HashMap<ContentId, Shards>,
-    /// Number of the resolved contents that have a shard, for each reason.
-    uses: HashMap<(BlobId, Reason), u32>,
-}
-
-/// The distinct shards of a content, and the reason under which they are counted.
-#[derive(Debug)]
-struct Shards {
-    reason: Reason,
-    ids: Vec<BlobId>,
+    /// The distinct shards of all these contents, as far as they are known.
+    shards: HashMap<ContentId, Arc<[BlobId]>>,
+    /// The inverse of `shards`.
+    films: HashMap<BlobId, Vec<ContentId>>,
 }
 
 impl Rules {
-    pub(super) fn new(is_relay: bool) -> Self {
-        Self { is_relay, ..Self::default() }
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
     }
 
-    /// Whether a blob is refused by its id alone.
-    pub(super) fn refuses(&self, id: BlobId) -> bool {
-        let is_shard_of = |reason| self.uses.contains_key(&(id, reason));
-        if self.is_denied(ContentId(id)) || is_shard_of(Reason::Denied) {
-            return true;
+    /// The orders that name a content or its publisher.
+    pub(crate) fn against(&self, id: ContentId) -> Orders {
+        Orders {
+            is_denied: self.listed.contents.contains(&id),
+            account_since: self.registered.get(&id).and_then(|it| it.keys().next().copied()),
+            is_barred: self.is_barred(id),
         }
-
-        let is_barred_shard = is_shard_of(Reason::Barred) && !is_shard_of(Reason::Spared);
-        self.is_relay && (is_barred_shard || self.is_barred(ContentId(id)))
     }
 
-    pub(super) fn bars(&self, id: ContentId, manifest: &Manifest) -> bool {
-        let mut shards = manifest.shards().iter().map(|shard| (shard.id.into(), Reason::Barred));
-        self.is_barred(id) || (!self.is_spared(id) && shards.any(|it| self.uses.contains_key(&it)))
+    /// The orders against the other forms of an upload.
+    pub(crate) fn against_upload(&self, id: ContentId, uploads: &UploadedFilms) -> Orders {
+        let orders = uploads.other_forms(id).map(|form| self.against(form));
+        self.unless_spared(id, orders.fold(Orders::default(), Orders::with))
     }
 
-    pub(super) fn may_bar(&self) -> bool {
-        self.is_incomplete() || !self.takedowns.barred.is_empty()
+    /// The orders against a shard.
+    pub(crate) fn against_shard(&self, shard: BlobId, uploads: &UploadedFilms) -> Orders {
+        let is_spared = |film| self.is_spared(film) && self.against_film(film, uploads).is_empty();
+
+        let mut orders = self.against_films_with(shard, uploads);
+        orders.is_barred &= !self.films_with(shard).any(is_spared);
+        orders
     }
 
-    pub(super) fn is_incomplete(&self) -> bool {
+    /// The orders that reach a film through its shards. Takes a lookup for each.
+    pub(crate) fn against_shards(
+        &self,
+        id: ContentId,
+        manifest: &Manifest,
+        uploads: &UploadedFilms,
+    ) -> Orders {
+        let orders =
+            manifest.shards().iter().map(|it| self.against_films_with(it.id.into(), uploads));
+        self.unless_spared(id, orders.fold(Orders::default(), Orders::with))
+    }
+
+    fn against_film(&self, id: ContentId, uploads: &UploadedFilms) -> Orders {
+        self.against(id).with(self.against_upload(id, uploads))
+    }
+
+    fn against_films_with(&self, shard: BlobId, uploads: &UploadedFilms) -> Orders {
+        let orders = self.films_with(shard).map(|film| self.against_film(film, uploads));
+        let mut orders = orders.fold(Orders::default(), Orders::with);
+
+        let first = self.films_with(shard).filter_map(|film| self.earlier.get(&film)).min();
+        orders.account_since.take_if(|since| first.is_some_and(|first| first < since));
+        orders
+    }
+
+    fn unless_spared(&self, id: ContentId, orders: Orders) -> Orders {
+        Orders { is_barred: orders.is_barred && !self.is_spared(id), ..orders }
+    }
+
+    /// Those films with a shard that matter to the rules.
+    pub(crate) fn films_with(&self, shard: BlobId) -> impl Iterator<Item = ContentId> {
+        self.films.get(&shard).into_iter().flatten().copied()
+    }
+
+    /// The shards of each film that matters to the rules.
+    pub(crate) fn shards(&self) -> &HashMap<ContentId, Arc<[BlobId]>> {
+        &self.shards
+    }
+
+    /// Whether the node's index may lack takedowns and registrations.
+    pub(crate) fn is_incomplete(&self) -> bool {
         self.takedowns.is_incomplete
     }
 
@@ -92,31 +149,16 @@ impl Rules {
         self.takedowns.barred.contains(&id) || self.unindexed.contains(&id)
     }
 
-    pub(super) fn is_spared(&self, id: ContentId) -> bool {
+    pub(crate) fn is_spared(&self, id: ContentId) -> bool {
         self.takedowns.spared.contains(&id)
     }
 
-    pub(super) fn is_resolved(&self, id: ContentId) -> bool {
-        self.resolved.contains_key(&id)
+    /// Whether [`Self::add_earlier`] has added this registration, or a later one of the content.
+    pub(crate) fn is_earlier(&self, id: ContentId, number: u32) -> bool {
+        self.earlier.get(&id).is_some_and(|known| *known >= number)
     }
 
-    fn is_denied(&self, id: ContentId) -> bool {
-        self.listed.contents.contains(&id)
-            || self.registered.contains_key(&id)
-            || self.withheld.contains(&id)
-    }
-
-    fn reason(&self, id: ContentId) -> Option<Reason> {
-        if self.is_denied(id) {
-            Some(Reason::Denied)
-        } else if self.is_barred(id) {
-            Some(Reason::Barred)
-        } else {
-            self.is_spared(id).then_some(Reason::Spared)
-        }
-    }
-
-    pub(super) fn accounts(&self) -> &BTreeSet<Account> {
+    pub(crate) fn accounts(&self) -> &BTreeSet<Account> {
         &self.listed.accounts
     }
 
@@ -128,45 +170,41 @@ impl Rules {
         }
     }
 
-    /// Adds an entry of the deny list. Returns whether it is new.
-    pub(super) fn add(&mut self, entry: Entry) -> bool {
-        let is_new = self.listed.insert(entry);
-        self.recount();
-        is_new
+    /// Adds an entry of the deny list.
+    pub(super) fn add(&mut self, entry: Entry) {
+        self.revision += u64::from(self.listed.insert(entry));
     }
 
     /// Replaces the entries of the deny list.
     pub(super) fn set_entries(&mut self, listed: Entries) {
-        self.registered.retain(|_, account| listed.accounts.contains(account));
+        self.registered.retain(|_, numbers| {
+            numbers.retain(|_, account| listed.accounts.contains(account));
+            !numbers.is_empty()
+        });
+        if self.registered.is_empty() {
+            self.earlier.clear();
+        }
         self.listed = listed;
-        self.recount();
+        self.revision += 1;
     }
 
-    /// Denies those contents whose publisher is denied. Returns whether any is new.
-    pub(super) fn add_registered(
-        &mut self,
-        contents: impl IntoIterator<Item = (ContentId, Account)>,
-    ) -> bool {
-        let known = self.registered.len();
-        let accounts = &self.listed.accounts;
-        self.registered
-            .extend(contents.into_iter().filter(|(_, account)| accounts.contains(account)));
-
-        let has_grown = self.registered.len() > known;
-        if has_grown {
-            self.recount();
+    /// Applies a registration, which matters if its publisher is denied, or if it replaces an earlier film's.
+    pub(crate) fn add_registration(&mut self, content: &RegisteredContent) {
+        let RegisteredContent { id, number, publisher, .. } = *content;
+        if self.listed.accounts.contains(&publisher) {
+            let known = self.registered.entry(id).or_default().insert(number, publisher);
+            self.revision += u64::from(known.is_none());
         }
-        has_grown
+        if self.earlier.get(&id).is_some_and(|known| *known < number) {
+            self.earlier.insert(id, number);
+            self.revision += 1;
+        }
     }
 
-    /// Replaces the withheld contents. Returns whether they have changed.
-    pub(super) fn set_withheld(&mut self, contents: HashSet<ContentId>) -> bool {
-        let has_changed = self.withheld != contents;
-        if has_changed {
-            self.withheld = contents;
-            self.recount();
-        }
-        has_changed
+    /// Protects the shards of a registered film from the later registrations of denied accounts.
+    pub(crate) fn add_earlier(&mut self, id: ContentId, number: u32, manifest: &Manifest) {
+        self.revision += u64::from(self.earlier.insert(id, number) != Some(number));
+        self.resolve(id, manifest);
     }
 
     pub(super) fn set_takedowns(&mut self, takedowns: Arc<Takedowns>) {
@@ -177,32 +215,41 @@ impl Rules {
         self.failed_searches.retain(|id, _| is_decided(id));
         self.saved.retain(is_decided);
         self.takedowns = takedowns;
-        self.recount();
+        self.revision += 1;
     }
 
     /// Bars a content until the index is complete.
-    pub(super) fn add_unindexed(&mut self, id: ContentId) {
+    pub(crate) fn add_unindexed(&mut self, id: ContentId) {
         if self.is_incomplete() && !self.is_barred(id) {
             self.unindexed.insert(id);
-            self.recount();
+            self.revision += 1;
         }
+    }
+
+    /// Records that the forms of an upload have changed.
+    pub(super) fn on_uploads_changed(&mut self) {
+        self.revision += 1;
     }
 
     /// Records that no node has delivered the manifest of a content.
     pub(super) fn count_failed_search(&mut self, id: ContentId) {
-        if !self.is_denied(id) {
-            let count = self.failed_searches.entry(id).or_default();
-            *count = count.saturating_add(1);
-        }
+        let count = self.failed_searches.entry(id).or_default();
+        *count = count.saturating_add(1);
     }
 
-    /// Applies the reason of a content to its shards.
-    pub(super) fn resolve(&mut self, id: ContentId, manifest: &Manifest) {
-        if !self.is_resolved(id) {
-            let distinct: HashSet<BlobId> =
-                manifest.shards().iter().map(|it| it.id.into()).collect();
-            self.count(id, distinct.into_iter().collect());
+    /// Adds the shards of a content.
+    pub(crate) fn resolve(&mut self, id: ContentId, manifest: &Manifest) {
+        if self.shards.contains_key(&id) {
+            return;
         }
+
+        let distinct: HashSet<BlobId> = manifest.shards().iter().map(|it| it.id.into()).collect();
+        for shard in &distinct {
+            // Most shards have one film.
+            self.films.entry(*shard).or_insert_with(|| Vec::with_capacity(1)).push(id);
+        }
+        self.shards.insert(id, distinct.into_iter().collect());
+        self.revision += 1;
     }
 
     pub(super) fn set_saved(&mut self, id: ContentId) {
@@ -211,39 +258,42 @@ impl Rules {
 
     /// Contents whose manifests are still needed. Spared ones come before barred ones, so that their shards stay in
     /// the cache.
-    pub(super) fn unresolved(&self) -> Vec<ContentId> {
+    pub(super) fn unresolved(&self, uploads: &UploadedFilms) -> Vec<ContentId> {
         let Takedowns { barred, spared, .. } = &*self.takedowns;
+        let is_unresolved = |id: &ContentId| !self.shards.contains_key(id);
         let is_wanted =
-            |id: &&ContentId| self.failed_searches.get(*id).is_none_or(|it| *it < MAX_SEARCHES);
-        let of_root = spared.iter().chain(barred).chain(&self.unindexed).filter(is_wanted);
+            |id: &ContentId| self.failed_searches.get(id).is_none_or(|it| *it < MAX_SEARCHES);
 
-        let is_unresolved = |id: &&ContentId| !self.is_resolved(**id);
-        let listed = self.listed.contents.iter().chain(&self.withheld).filter(is_unresolved);
-        let unsaved = of_root.filter(|id| is_unresolved(id) || !self.saved.contains(*id));
-        listed.chain(unsaved).chain(self.registered.keys().filter(is_unresolved)).copied().collect()
+        let listed = self.listed.contents.iter().copied();
+        let registered = self.registered.keys().copied();
+        let barred = barred.iter().chain(&self.unindexed).copied();
+        let of_root = spared.iter().copied().chain(barred.clone()).filter(is_wanted);
+        let named = listed.clone().chain(barred).chain(registered.clone());
+        let forms = named.flat_map(|id| uploads.other_forms(id)).filter(is_wanted);
+
+        let mut ids: Vec<_> = listed.filter(is_unresolved).collect();
+        ids.extend(of_root.filter(|id| is_unresolved(id) || !self.saved.contains(id)));
+        ids.extend(forms.chain(registered).filter(is_unresolved));
+        ids
     }
 
-    fn count(&mut self, id: ContentId, ids: Vec<BlobId>) {
-        let Some(reason) = self.reason(id) else { return };
-        for shard in &ids {
-            *self.uses.entry((*shard, reason)).or_default() += 1;
-        }
-        self.resolved.insert(id, Shards { reason, ids });
-    }
+    /// Frees the shards of the contents that no longer matter. This changes no answer.
+    pub(super) fn prune(&mut self, uploads: &UploadedFilms) {
+        let matters = |id: ContentId| {
+            self.is_spared(id)
+                || self.earlier.contains_key(&id)
+                || !self.against_film(id, uploads).is_empty()
+        };
+        let ended: Vec<_> = self.shards.keys().copied().filter(|id| !matters(*id)).collect();
 
-    /// Counts the shards of those contents again whose reason has changed or ended.
-    fn recount(&mut self) {
-        let changed = self.resolved.iter().filter(|(id, it)| self.reason(**id) != Some(it.reason));
-        let changed: Vec<ContentId> = changed.map(|(id, _)| *id).collect();
-
-        for id in changed {
-            let Some(Shards { reason, ids }) = self.resolved.remove(&id) else { continue };
-            for key in ids.iter().map(|shard| (*shard, reason)) {
-                if let Some(count @ 2..) = self.uses.remove(&key) {
-                    self.uses.insert(key, count - 1);
+        for id in ended {
+            for shard in &*self.shards.remove(&id).unwrap_or_default() {
+                let mut films = self.films.remove(shard).unwrap_or_default();
+                films.retain(|film| *film != id);
+                if !films.is_empty() {
+                    self.films.insert(*shard, films);
                 }
             }
-            self.count(id, ids);
         }
     }
 }
@@ -262,11 +312,8 @@ mod tests {
         contents.iter().map(|it| it.id()).collect()
     }
 
-    fn entries(contents: &[&Manifest], accounts: &[Account]) -> Entries {
-        Entries {
-            contents: ids(contents).into_iter().collect(),
-            accounts: accounts.iter().copied().collect(),
-        }
+    fn entries(contents: &[&Manifest]) -> Entries {
+        Entries { contents: ids(contents).into_iter().collect(), ..Entries::default() }
     }
 
     fn takedowns(barred: &[&Manifest], spared: &[&Manifest]) -> Arc<Takedowns> {
@@ -274,80 +321,49 @@ mod tests {
     }
 
     fn refused_shards(rules: &Rules) -> Vec<u8> {
-        (0..9).filter(|n| rules.refuses(BlobId([*n; 32]))).collect()
+        let uploads = UploadedFilms::default();
+        (0..9).filter(|n| !rules.against_shard(BlobId([*n; 32]), &uploads).is_empty()).collect()
     }
 
     #[test]
     fn shard_of_two_contents_is_denied_until_both_are_gone() {
         let [one, other] = [manifest(&[1, 2, 2]), manifest(&[2, 3])];
+        let uploads = UploadedFilms::default();
         let mut rules = Rules::default();
-        rules.set_entries(entries(&[&one, &other], &[]));
-        assert!(rules.refuses(one.id().into()) && refused_shards(&rules).is_empty());
+        rules.set_entries(entries(&[&one, &other]));
 
         rules.resolve(one.id(), &one);
-        rules.resolve(one.id(), &one);
-        assert_eq!(rules.unresolved(), [other.id()]);
+        assert_eq!(rules.unresolved(&uploads), [other.id()]);
         rules.resolve(other.id(), &other);
         assert_eq!(refused_shards(&rules), [1, 2, 3]);
 
-        rules.set_entries(entries(&[&other], &[]));
+        rules.set_entries(entries(&[&other]));
+        rules.prune(&uploads);
         assert_eq!(refused_shards(&rules), [2, 3]);
         rules.set_entries(Entries::default());
-        assert!(refused_shards(&rules).is_empty() && !rules.refuses(other.id().into()));
-    }
-
-    #[test]
-    fn contents_of_an_account_are_denied_with_it() {
-        let [film, other] = [manifest(&[1]), manifest(&[2])];
-        let found = [(film.id(), [1; 32]), (other.id(), [2; 32])];
-        let mut rules = Rules::default();
-        assert!(!rules.add_registered(found));
-
-        rules.set_entries(entries(&[], &[[1; 32]]));
-        assert!(rules.add_registered(found) && !rules.add_registered(found));
-        rules.resolve(film.id(), &film);
-        assert_eq!(refused_shards(&rules), [1]);
-        assert!(rules.refuses(film.id().into()) && !rules.refuses(other.id().into()));
-        assert_eq!(rules.status(), DenyStatus { contents: 0, accounts: 1, registered: 1 });
-
-        rules.set_entries(Entries::default());
-        assert!(!rules.refuses(film.id().into()) && refused_shards(&rules).is_empty());
+        rules.prune(&uploads);
+        assert!(rules.films.is_empty() && rules.shards.is_empty());
     }
 
     #[test]
     fn spared_content_yields_to_the_operator_and_to_its_own_takedown() {
         let all = [manifest(&[1, 2]), manifest(&[2, 3]), manifest(&[2]), manifest(&[3])];
         let [copy, own, ..] = &all;
-        let barred = |rules: &Rules| all.each_ref().map(|it| rules.bars(it.id(), it));
-        let mut rules = Rules::new(true);
+        let uploads = UploadedFilms::default();
+        let mut rules = Rules::default();
         rules.set_takedowns(takedowns(&[copy], &[own]));
         all.iter().for_each(|it| rules.resolve(it.id(), it));
-        assert_eq!((refused_shards(&rules), barred(&rules)), (vec![1], [true, false, true, false]));
 
-        rules.set_entries(entries(&[copy], &[]));
+        let blocked =
+            all.each_ref().map(|it| rules.against_shards(it.id(), it, &uploads).is_barred);
+        assert_eq!(blocked, [true, false, true, false]);
+        assert_eq!(refused_shards(&rules), [1]);
+
+        rules.set_entries(entries(&[copy]));
         assert_eq!(refused_shards(&rules), [1, 2]);
         rules.set_entries(Entries::default());
 
         rules.set_takedowns(takedowns(&[copy, own], &[own]));
-        assert_eq!((refused_shards(&rules), barred(&rules)), (vec![1, 2, 3], [true; 4]));
-
-        rules.set_takedowns(takedowns(&[], &[own]));
-        assert_eq!((refused_shards(&rules), barred(&rules)), (vec![], [false; 4]));
-    }
-
-    #[test]
-    fn withheld_content_is_refused_until_it_is_released() {
-        let shard = BlobId([1; 32]);
-        let manifest = manifest(&[1]);
-        let id = manifest.id();
-
-        let mut rules = Rules::new(false);
-        assert!(rules.set_withheld([id].into()));
-        assert_eq!(rules.unresolved(), [id]);
-        rules.resolve(id, &manifest);
-        assert!(rules.refuses(id.into()) && rules.refuses(shard));
-
-        assert!(rules.set_withheld(HashSet::new()));
-        assert!(!rules.refuses(id.into()) && !rules.refuses(shard));
+        assert_eq!(refused_shards(&rules), [1, 2, 3]);
     }
 }

@@ -1,12 +1,13 @@
-//! Reads the files of the deny list, and finds and deletes the shards of denied contents.
+//! Reads the files of the deny list, and finds the shards of denied contents.
 
 use super::{
     DenyList, DenyStatus,
     file::{Entries, ListFile},
+    rules::Rules,
 };
 use crate::{
     cache::Cache,
-    content::{BlobId, ContentId, Manifest},
+    content::{ContentId, Manifest},
     fill::{Fills, PrefetchResult},
     overlay::Overlay,
     store::Origin,
@@ -28,7 +29,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 /// Interval at which the files are checked for changes.
-const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+const CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 10_000 });
 
 /// Longest pause until manifests that were not found are searched again. It begins with
 /// [`CHECK_INTERVAL`] and doubles, since a node that has just started finds nothing yet.
@@ -100,51 +101,61 @@ fn apply(files: &[ListFile], list: &DenyList) {
         entries.contents.extend(&file.entries.contents);
         entries.accounts.extend(&file.entries.accounts);
     }
-    list.rules_mut().set_entries(entries);
+    list.change(|rules| rules.set_entries(entries));
     let DenyStatus { contents, accounts, .. } = list.status();
     tracing::info!(target: "nsn::shards", contents, accounts, "deny list read");
 }
 
 impl DenyList {
-    /// Denies the shards of the contents whose manifests are stored here, and returns those manifests. The start waits
-    /// for this, which costs a seek or two for each denied content while the indexes load.
-    pub(crate) async fn load_stored(&self, stores: Stores<'_>) -> Vec<Manifest> {
-        let unresolved = self.rules().unresolved();
-        let mut manifests = Vec::new();
-        for id in unresolved {
+    /// Denies the shards of the contents whose manifests are stored here. The start waits for this, which costs a seek
+    /// or two for each denied content while the indexes load.
+    pub(crate) async fn load_stored(&self, stores: Stores<'_>) {
+        for id in self.unresolved() {
             if let Some(manifest) = stores.manifest(id).await {
-                self.rules_mut().resolve(id, &manifest);
-                manifests.push(manifest);
+                self.change(|rules| rules.resolve(id, &manifest));
             }
         }
-        manifests
     }
 }
 
 impl DenyRunner {
     /// Runs until `stop`. To search manifests that no node has takes hours if there are thousands. So
     /// meanwhile the files are read, and new entries whose manifests are stored here have their effect
-    /// at once. `denied` is the result of [`DenyList::load_stored`].
-    pub(crate) async fn run(mut self, denied: Vec<Manifest>, stop: CancellationToken) {
+    /// at once.
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut files = std::mem::take(&mut self.files);
-        let (changed, missing) = (&self.list.0.changed, Notify::new());
+        let missing = Notify::new();
         let reading = async {
             loop {
                 sleep(CHECK_INTERVAL).await;
                 if load(&mut files, &self.list, &self.problems) {
                     apply(&files, &self.list);
-                    changed.notify_one();
                 }
             }
         };
         let resolving = async {
-            for manifest in denied {
-                self.deny_shards(manifest.id(), &manifest).await;
-            }
+            let mut changes = self.list.changes();
+            let mut uploads = self.list.uploads().clone();
+            let mut known = HashSet::new();
             loop {
-                self.resolve_stored().await;
-                missing.notify_one();
-                changed.notified().await;
+                self.list.change(|rules| rules.prune(&uploads.borrow()));
+                let mut unresolved = self.list.unresolved();
+                let tried = std::mem::replace(&mut known, unresolved.iter().copied().collect());
+                unresolved.retain(|id| !tried.contains(id));
+
+                for id in unresolved {
+                    match self.stored_manifest(id).await {
+                        Some(manifest) => {
+                            self.list.resolve(id, &manifest).await;
+                            known.remove(&id);
+                        }
+                        None => missing.notify_one(),
+                    }
+                }
+                tokio::select! {
+                    _ = changes.changed() => {}
+                    Ok(()) = uploads.changed() => self.list.change(Rules::on_uploads_changed),
+                }
             }
         };
         let searching = async {
@@ -175,21 +186,11 @@ impl DenyRunner {
         }
     }
 
-    /// Denies the shards of contents whose manifests are stored here.
-    async fn resolve_stored(&self) {
-        let unresolved = self.list.rules().unresolved();
-        for id in unresolved {
-            if let Some(manifest) = self.stored_manifest(id).await {
-                self.deny_shards(id, &manifest).await;
-            }
-        }
-    }
-
-    /// Denies the shards of the other contents, as far as another node has their manifests.
+    /// Denies the shards of the contents whose manifests were not stored here, as far as another node has them.
     async fn search_missing(&self) {
         let mut searched = HashSet::new();
         loop {
-            let mut next = self.list.rules().unresolved();
+            let mut next = self.list.unresolved();
             next.retain(|id| !searched.contains(id));
             next.truncate(BATCH);
             if next.is_empty() {
@@ -202,24 +203,8 @@ impl DenyRunner {
 
     async fn search(&self, id: ContentId) {
         match self.manifest(id).await {
-            Some(manifest) => self.deny_shards(id, &manifest).await,
-            None => self.list.rules_mut().count_failed_search(id),
-        }
-    }
-
-    async fn deny_shards(&self, id: ContentId, manifest: &Manifest) {
-        self.list.resolve(id, manifest).await;
-        for entry in manifest.shards() {
-            let shard = BlobId::from(entry.id);
-            if let Some((cache, _)) = &self.relay
-                && self.list.contains(shard)
-                && let Err(error) = cache.purge(shard).await
-            {
-                tracing::warn!(
-                    target: "nsn::shards", blob = %shard, %error,
-                    "cannot delete a denied shard; it is not served"
-                );
-            }
+            Some(manifest) => self.list.resolve(id, &manifest).await,
+            None => self.list.change(|rules| rules.count_failed_search(id)),
         }
     }
 

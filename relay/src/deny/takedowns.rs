@@ -1,39 +1,19 @@
-//! Applies root's takedowns: those in the node's index and, while that is incomplete, those on the chain.
+//! Applies root's takedowns, as the node's index has them.
 
 use super::DenyList;
 use crate::{
     catalogue::Catalogue,
     content::{ContentId, MAX_BLOB_LEN, Manifest},
     overlay::Overlay,
-    sync::lock,
     upstream::Link,
     wire::{ExchangeTimeouts, Request, send_request},
 };
-use lru::LruCache;
-use std::{
-    future::pending,
-    num::NonZeroUsize,
-    sync::{Arc, Mutex},
-    time::{Duration, Instant},
-};
+use std::{future::pending, sync::Arc, time::Duration};
 use tokio::time::timeout;
-
-/// Time for which a content is not looked up on the chain again, and the number of such contents.
-const CHECK_LASTS: Duration = Duration::from_secs(5);
-const MAX_CHECKS: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 
 /// Number of storage nodes that are asked for the manifest of a barred content, and the time for each.
 const MAX_SOURCES: usize = 7;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// When contents were last looked up on the chain.
-pub(super) struct ChainChecks(Mutex<LruCache<ContentId, Instant>>);
-
-impl Default for ChainChecks {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(MAX_CHECKS)))
-    }
-}
 
 impl DenyList {
     /// Puts into effect what the index has saved: the takedowns with their shards, and the contents of denied
@@ -41,11 +21,11 @@ impl DenyList {
     pub(crate) async fn load_index(&self) {
         let Some(index) = self.0.catalogue.as_ref().map(|it| it.index()) else { return };
         let takedowns = Arc::clone(&index.takedowns().borrow());
-        self.rules_mut().set_takedowns(Arc::clone(&takedowns));
+        self.change(|rules| rules.set_takedowns(Arc::clone(&takedowns)));
         for id in takedowns.spared.iter().chain(&takedowns.barred) {
             if let Some(manifest) = index.manifest(*id).await {
-                self.rules_mut().resolve(*id, &manifest);
-                self.rules_mut().set_saved(*id);
+                self.change(|rules| rules.resolve(*id, &manifest));
+                self.change(|rules| rules.set_saved(*id));
             }
         }
 
@@ -59,48 +39,19 @@ impl DenyList {
         let mut takedowns = catalogue.index().takedowns();
         takedowns.mark_changed();
         while takedowns.changed().await.is_ok() {
-            self.rules_mut().set_takedowns(Arc::clone(&takedowns.borrow_and_update()));
-            self.0.changed.notify_one();
+            self.change(|rules| rules.set_takedowns(Arc::clone(&takedowns.borrow_and_update())));
         }
         pending().await
     }
 
-    /// Completes the rules for a content that is about to be served.
-    pub(crate) async fn prepare(&self, id: ContentId, manifest: &Manifest) {
-        if self.rules().is_incomplete() {
-            self.check_chain(id).await;
-        }
-        if self.rules().is_spared(id) && !self.rules().is_resolved(id) {
-            self.resolve(id, manifest).await;
-        }
-    }
-
-    async fn check_chain(&self, id: ContentId) {
-        let Some(catalogue) = &self.0.catalogue else { return };
-        if lock(&self.0.checks.0).get(&id).is_some_and(|at| at.elapsed() < CHECK_LASTS) {
-            return;
-        }
-
-        if catalogue.is_taken_down(id).await {
-            self.rules_mut().add_unindexed(id);
-            self.0.changed.notify_one();
-        }
-        if !self.rules().accounts().is_empty()
-            && let Ok(Some(content)) = catalogue.content(id).await
-        {
-            self.deny_registered([(id, content.publisher)]);
-        }
-        lock(&self.0.checks.0).put(id, Instant::now());
-    }
-
     /// Applies the rules to the shards of a content, and saves its manifest if root has barred or spared it.
     pub(super) async fn resolve(&self, id: ContentId, manifest: &Manifest) {
-        self.rules_mut().resolve(id, manifest);
-        if let Some(catalogue) = &self.0.catalogue
-            && (self.rules().is_barred(id) || self.rules().is_spared(id))
-        {
+        self.change(|rules| rules.resolve(id, manifest));
+        let is_barred = self.rules().is_barred(id);
+        let is_spared = self.rules().is_spared(id);
+        if let Some(catalogue) = self.0.catalogue.as_ref().filter(|_| is_barred || is_spared) {
             catalogue.index().save_manifest(manifest.clone()).await;
-            self.rules_mut().set_saved(id);
+            self.change(|rules| rules.set_saved(id));
         }
     }
 

@@ -25,8 +25,8 @@ pub(crate) use runner::Runner;
 use crate::{
     catalogue::{Catalogue, CatalogueView, RegisteredContent},
     content::{ContentId, Manifest},
-    deny::DenyList,
     error::Refusal,
+    judge::Judge,
     metrics::Metrics,
     placement::plan::{NEXT_IN_LINE, Plan, Summary, Timing},
     store::{Origin, OriginError, PublishedContent},
@@ -140,7 +140,7 @@ pub struct OtherContent {
 pub(crate) struct Deps {
     pub(crate) origin: Arc<Origin>,
     pub(crate) catalogue: Arc<dyn Catalogue>,
-    pub(crate) deny: DenyList,
+    pub(crate) judge: Arc<Judge>,
     pub(crate) metrics: Metrics,
     pub(crate) problems: Problems,
 }
@@ -153,7 +153,7 @@ struct Shared {
     origin: Arc<Origin>,
     catalogue: Arc<dyn Catalogue>,
     view: watch::Receiver<Arc<CatalogueView>>,
-    deny: DenyList,
+    judge: Arc<Judge>,
     metrics: Metrics,
     problems: Problems,
     offers: Offers,
@@ -178,7 +178,7 @@ struct State {
 }
 
 pub(crate) fn build(config: &Config, deps: Deps) -> (StorageNode, Runner) {
-    let Deps { origin, catalogue, deny, metrics, problems } = deps;
+    let Deps { origin, catalogue, judge, metrics, problems } = deps;
     let (accepted, queue) = mpsc::channel(config.offers.max(1));
     let state = State {
         plan: Plan::new(Timing { count_every: config.count_every, ..timing() }),
@@ -191,7 +191,7 @@ pub(crate) fn build(config: &Config, deps: Deps) -> (StorageNode, Runner) {
         origin,
         view: catalogue.watch(),
         catalogue,
-        deny,
+        judge,
         metrics,
         problems,
         offers: Offers::new(config.offers),
@@ -245,7 +245,7 @@ impl StorageNode {
     ) -> Result<OfferGuard, Refusal> {
         let shared = &self.0;
         let slot = shared.offers.slot(connection)?;
-        if shared.deny.contains(id.into()) {
+        if shared.judge.denies(id) {
             return Err(Refusal::Denied);
         }
         let content = shared.catalogue.content(id).await.map_err(|error| {

@@ -41,7 +41,7 @@ fn predecessors(view: &CatalogueView, content: &RegisteredContent) -> Vec<u32> {
 impl Shared {
     /// What the plan has to know about a content. A denied one counts as ended.
     pub(super) fn registration(&self, content: &RegisteredContent) -> Registration {
-        let is_denied = self.deny.contains(content.id.into());
+        let is_denied = self.judge.denies(content.id);
         let days = match content.state {
             // A wrong entry of the deny list destroys nothing.
             ContentState::Active if is_denied => 7,
@@ -214,7 +214,7 @@ impl Shared {
                 }
             }
             // It was renewed, or taken off the deny list, a moment ago.
-            Some(_) if self.stored(id) == Stored::Whole && !self.deny.contains(id.into()) => {
+            Some(_) if self.stored(id) == Stored::Whole && !self.judge.denies(id) => {
                 Checked::Deleted(number, false)
             }
             _ => Checked::Deleted(number, self.delete(id, "ended").await),

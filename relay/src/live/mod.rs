@@ -26,6 +26,7 @@ pub use nsn_live::{
     status::{Event, StreamStatus},
     window::Window,
 };
+pub use nsn_shard::live::channel_of;
 pub use nsn_shard::live::*;
 pub use past::{PartGuard, Past};
 pub use viewer::Viewer;
@@ -34,9 +35,9 @@ use crate::{
     cache::Cache,
     catalogue::{Catalogue, Channel},
     content::BlobId,
-    deny::DenyList,
     directory::Directory,
     error::Refusal,
+    judge::Judge,
     metrics::Metrics,
     quota::{ClientId, Slots},
     store::{Blob, Origin},
@@ -123,7 +124,7 @@ pub(crate) struct Deps {
     pub(crate) origin: Option<Arc<Origin>>,
     /// Keeps the old parts that viewers rewind to.
     pub(crate) cache: Option<Arc<Cache>>,
-    pub(crate) deny: DenyList,
+    pub(crate) judge: Arc<Judge>,
     /// Signals the announcer that there is a new stream or film.
     pub(crate) published: Arc<Notify>,
     pub(crate) metrics: Metrics,
@@ -413,7 +414,7 @@ impl Live {
             .await
             .map_err(|_| Refusal::Internal)?
             .ok_or(Refusal::NotFound)?;
-        let is_withheld = channel.is_barred || self.deps.deny.has_account(&account);
+        let is_withheld = channel.is_barred || self.deps.judge.denies_channel(&account);
         if is_withheld { Err(Refusal::Denied) } else { Ok(Arc::new(channel)) }
     }
 

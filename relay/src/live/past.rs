@@ -158,7 +158,7 @@ impl Past {
         if self.window()?.depth == 1 || part.len > MAX_BLOB_LEN {
             return Err(Refusal::NotFound);
         }
-        if self.live.deps.deny.contains(part.id.into()) {
+        if !self.live.deps.judge.is_offered(part.id.into()) {
             return Err(Refusal::Denied);
         }
         self.ask_parent(|link| self.fetch(link, part)).await

@@ -388,7 +388,7 @@ impl ChannelTask {
             }
         };
         let here = async {
-            while !self.live.deps.deny.has_account(&account) {
+            while !self.live.deps.judge.denies_channel(&account) {
                 self.update(|state| state.ladder.on_tick(now()));
                 if self.remove_if_unwanted(&account) {
                     return Refusal::NotFound;

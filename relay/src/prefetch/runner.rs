@@ -10,8 +10,8 @@ use super::{
 use crate::{
     cache::Cache,
     content::{BlobId, Manifest},
-    deny::DenyList,
     fill::{Fills, PrefetchResult},
+    judge::Judge,
     metrics::Metrics,
     playback::ReadAhead,
     store::{Blob, Origin, films::Films},
@@ -45,7 +45,7 @@ pub(crate) struct Runner {
     pub(crate) pressure: Box<dyn Fn() -> Pressure + Send + Sync>,
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
-    pub(crate) deny: DenyList,
+    pub(crate) judge: Arc<Judge>,
 }
 
 /// Result of a task.
@@ -85,14 +85,14 @@ struct PrefetchTasks {
 struct LocalStores<'a> {
     cache: &'a Cache,
     origin: Option<&'a Origin>,
-    deny: &'a DenyList,
+    judge: &'a Judge,
 }
 
 impl CacheView for LocalStores<'_> {
     fn holds(&self, id: BlobId) -> bool {
         let in_origin = self.origin.is_some_and(|origin| origin.len_of(id).is_some());
-        // A denied blob is not fetched, as if it was stored already.
-        in_origin || self.cache.len_of(id).is_some() || self.deny.contains(id)
+        // A blob that is not served is not fetched, as if it was stored already.
+        in_origin || self.cache.len_of(id).is_some() || !self.judge.is_offered(id)
     }
 
     fn would_admit_to_disk(&self, id: BlobId, len: u32) -> bool {
@@ -158,7 +158,7 @@ impl Runner {
     }
 
     fn stores(&self) -> LocalStores<'_> {
-        LocalStores { cache: &self.cache, origin: self.origin.as_deref(), deny: &self.deny }
+        LocalStores { cache: &self.cache, origin: self.origin.as_deref(), judge: &self.judge }
     }
 
     /// Starts the prefetches that are due. Returns when to check again; `None` if nothing is

@@ -55,12 +55,13 @@ impl Lists {
         &self.saved.own
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.index.is_empty()
+    pub(super) fn contains(&self, id: ContentId) -> bool {
+        !self.index.is_empty() && self.index.contains(&RemovalKey::of(id))
     }
 
-    pub(super) fn contains(&self, id: ContentId) -> bool {
-        !self.is_empty() && self.index.contains(&RemovalKey::of(id))
+    pub(super) fn is_from(&self, peer_id: &str, id: ContentId) -> bool {
+        let list = self.saved.partners.iter().find(|it| it.peer_id == peer_id);
+        self.contains(id) && list.is_some_and(|it| it.keys.contains(&RemovalKey::of(id)))
     }
 
     pub(super) fn add_own(&mut self, key: RemovalKey) {

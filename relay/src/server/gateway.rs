@@ -24,15 +24,16 @@ use super::{
 };
 use crate::{
     body::BodyEncoder,
-    content::BlobId,
+    content::{BlobId, ContentId},
     error::Refusal,
     live::{Live, Viewer},
     lookup::BodyReservation,
     pacing::{DEFAULT_WEIGHT, UplinkPacer, peer_at},
     quota::{ClientId, Slot},
-    removals::{RemovalFilter, Removals},
+    removals::Removals,
     sync::lock,
-    wire::{Encoding, Priority, ServedFrom, TimeSpent},
+    verdict::{Audience, Verdict},
+    wire::{Encoding, Priority, ServedFrom, StoredPage, TimeSpent},
 };
 use bytes::Bytes;
 use nsn_base::arrivals::Arrivals;
@@ -191,19 +192,22 @@ impl Gateway {
         self.0.load.is_traffic_scarce.store(is_scarce, Ordering::Relaxed);
     }
 
-    /// Whether a manifest or shard is known to be denied or barred.
-    pub fn is_denied(&self, id: BlobId) -> bool {
-        self.0.lookup.is_denied(id)
+    /// The verdict on a film by what is known now. Never waits, so it suits lists.
+    pub fn verdict(&self, id: ContentId) -> Verdict {
+        self.0.lookup.judge.verdict(id.into(), Audience::Viewers)
+    }
+
+    /// Checks that a film is served. Waits if the chain or the super-nodes have to be asked.
+    ///
+    /// # Errors
+    /// If it is forbidden or gone, or that cannot be found out now.
+    pub async fn check(&self, id: ContentId) -> Result<(), Refusal> {
+        self.0.lookup.judge.check_film(id, Audience::Viewers).await?.admit()
     }
 
     /// The contents that were removed at this node and at its partners.
     pub fn removals(&self) -> Removals {
-        self.0.lookup.removals.clone()
-    }
-
-    /// `None` on a node without a cache.
-    pub(crate) fn removal_filter(&self) -> Option<Arc<RemovalFilter>> {
-        self.0.lookup.relay.as_ref().map(|relay| Arc::clone(&relay.removal_filter))
+        self.0.lookup.judge.sources.removals.clone()
     }
 
     /// See [`Relay::is_listed`](crate::Relay::is_listed).
@@ -212,18 +216,26 @@ impl Gateway {
     }
 
     /// What this service answers to [`Kept`](crate::wire::Request::Kept), once it [is listed](Self::is_listed).
-    pub fn kept(&self, id: crate::ContentId) -> u8 {
+    pub fn kept(&self, id: ContentId) -> u8 {
         self.0.lookup.stored_share(id)
+    }
+
+    /// What it answers to [`Published`](crate::wire::Request::Published).
+    pub fn is_published(&self, id: ContentId) -> bool {
+        self.0.lookup.is_published(id)
+    }
+
+    /// What it answers to [`Stored`](crate::wire::Request::Stored).
+    ///
+    /// # Errors
+    /// If the node is not being unbound, or does not know all its contents.
+    pub async fn stored_after(&self, after: Option<ContentId>) -> Result<StoredPage, Refusal> {
+        self.0.lookup.stored_after(after).await
     }
 
     /// Whether the blob is stored here, according to the index.
     pub fn holds(&self, id: BlobId) -> bool {
         !self.0.is_withholding() && self.0.lookup.holds(id)
-    }
-
-    /// The index of contents.
-    pub(crate) fn films(&self) -> &crate::store::films::Films {
-        &self.0.lookup.films
     }
 
     /// When this service and its HTTPS front were last reached from the internet.
@@ -390,19 +402,9 @@ impl GatewayClient {
         self.0.shared.lookup.discover_blobs(ids).await.map_err(|refusal| self.refuse(refusal))
     }
 
-    /// Whether a manifest or shard is known to be denied or barred.
-    pub fn is_denied(&self, id: BlobId) -> bool {
-        self.0.shared.lookup.is_denied(id)
-    }
-
-    /// Checks a content before its shards are read.
-    ///
-    /// # Errors
-    /// If it was removed, is denied, is barred, or has the shards of a barred one.
-    pub async fn screen(&self, film: &crate::store::films::Film) -> Result<(), Refused> {
-        let lookup = &self.0.shared.lookup;
-        lookup.check_not_removed(film.id).await.map_err(|refusal| self.refuse(refusal))?;
-        lookup.screen(film.id, &film.manifest).await.map_err(|refusal| self.refuse(refusal))
+    /// The service of this connection.
+    pub fn service(&self) -> Gateway {
+        Gateway::new(&self.0.shared)
     }
 
     /// The index of contents.

@@ -198,8 +198,12 @@ impl RequestHandler {
             wire::Request::Barred { content } => {
                 let storage = self.shared.storage.clone().ok_or(Refusal::NotAssigned)?;
                 let _permit = storage.reserve_manifest()?;
-                let manifest = self.shared.lookup.deny.barred_manifest(content).await;
+                let manifest = self.shared.lookup.judge.sources.deny.barred_manifest(content).await;
                 Ok(self.send_small(manifest.ok_or(Refusal::NotFound)?.encode().into()).await)
+            }
+            wire::Request::Stored { after } => {
+                let page = self.shared.lookup.stored_after(after).await?;
+                Ok(self.send_small(page.encode().into()).await)
             }
             wire::Request::Offer { content } => self.accept(content).await,
             wire::Request::Follow { channel, after, viewers } => {

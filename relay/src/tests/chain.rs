@@ -22,8 +22,15 @@ pub(crate) fn registered(id: ContentId) -> RegisteredContent {
     RegisteredContent { number: 0, id, bytes: 1, copies: 2, state, title, media_type, publisher }
 }
 
-/// Address of the account that registers all contents.
+/// Addresses of the accounts. Their keys consist of the bytes 1, 2 and 3.
+pub(super) const ACCOUNTS: [&str; 3] = [PUBLISHER, "Bob", "Eve"];
+
+/// Address of the account that registers most contents.
 pub(super) const PUBLISHER: &str = "Alice";
+
+fn key_of(address: &str) -> Option<[u8; 32]> {
+    (1..).zip(ACCOUNTS).find(|(_, it)| *it == address).map(|(byte, _)| [byte; 32])
+}
 
 /// The catalogue of all nodes.
 #[derive(Clone, Default)]
@@ -38,6 +45,9 @@ struct State {
     revision: u32,
     is_unreadable: bool,
     lacks_finality: bool,
+    takedowns: watch::Sender<Arc<Takedowns>>,
+    /// Number of the calls of [`Catalogue::content`].
+    reads: usize,
     subscribers: Vec<broadcast::Sender<Arc<[RegisteredContent]>>>,
     views: Vec<(PeerId, watch::Sender<Arc<CatalogueView>>)>,
 }
@@ -113,9 +123,23 @@ impl Chain {
 
     /// Registers a content, and returns its number.
     pub(super) fn publish(&self, id: ContentId, bytes: u64, copies: u8) -> u32 {
+        self.register(RegisteredContent { bytes, copies, ..registered(id) })
+    }
+
+    /// Like [`Self::publish`], with one of the [`ACCOUNTS`].
+    pub(super) fn publish_as(&self, address: &str, film: &Manifest) -> u32 {
+        let publisher = key_of(address).unwrap();
+        self.register(RegisteredContent {
+            publisher,
+            bytes: film.total_len(),
+            ..registered(film.id())
+        })
+    }
+
+    fn register(&self, content: RegisteredContent) -> u32 {
         let mut state = lock(&self.0);
         let number = u32::try_from(state.contents.len()).unwrap();
-        state.contents.push(RegisteredContent { number, bytes, copies, ..registered(id) });
+        state.contents.push(RegisteredContent { number, ..content });
         state.changed();
         state.report(number);
         number
@@ -128,6 +152,14 @@ impl Chain {
 
     pub(super) fn set_final(&self, is_final: bool) {
         lock(&self.0).lacks_finality = !is_final;
+    }
+
+    pub(super) fn set_takedowns(&self, takedowns: Takedowns) {
+        lock(&self.0).takedowns.send_replace(Arc::new(takedowns));
+    }
+
+    pub(super) fn reads(&self) -> usize {
+        lock(&self.0).reads
     }
 
     pub(super) fn retire(&self, number: u32) {
@@ -168,7 +200,8 @@ impl Catalogue for SeenBy {
         &self,
         id: ContentId,
     ) -> BoxFuture<'_, Result<Option<RegisteredContent>, CatalogueError>> {
-        let state = lock(&self.chain.0);
+        let mut state = lock(&self.chain.0);
+        state.reads += 1;
         if state.is_unreadable {
             return Box::pin(ready(Err(CatalogueError("another version".to_owned()))));
         }
@@ -207,14 +240,14 @@ impl Catalogue for SeenBy {
     }
 
     fn parse_account(&self, address: &str) -> Option<[u8; 32]> {
-        (address == PUBLISHER).then_some([1; 32])
+        key_of(address)
     }
 }
 
-/// An index that is always current, and saves nothing. Tests with real nodes cover takedowns.
+/// An index that is always current, and saves nothing.
 impl CatalogueIndex for SeenBy {
     fn takedowns(&self) -> watch::Receiver<Arc<Takedowns>> {
-        watch::channel(Arc::default()).1
+        lock(&self.chain.0).takedowns.subscribe()
     }
 
     fn changes(&self) -> broadcast::Receiver<Arc<[RegisteredContent]>> {
@@ -233,16 +266,10 @@ impl CatalogueIndex for SeenBy {
     fn published_by(
         &self,
         account: [u8; 32],
-    ) -> BoxFuture<'_, Result<Vec<ContentId>, CatalogueError>> {
+    ) -> BoxFuture<'_, Result<Vec<RegisteredContent>, CatalogueError>> {
         Box::pin(async move {
             let all = (0..self.view.borrow().next_number).collect();
-            Ok(self
-                .contents(all)
-                .await?
-                .iter()
-                .filter(|it| it.publisher == account)
-                .map(|it| it.id)
-                .collect())
+            Ok(self.contents(all).await?.into_iter().filter(|it| it.publisher == account).collect())
         })
     }
 

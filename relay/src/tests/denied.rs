@@ -35,7 +35,7 @@ async fn denied_content_is_neither_served_nor_fetched() {
     assert_eq!(relay.refusals("denied"), 1);
     // A viewer that has the manifest from elsewhere gets no shard either, once this relay has read
     // the manifest to know them.
-    until(|| relay.relay.shared.deny.contains(shard(&denied))).await;
+    until(|| relay.relay.verdict(shard(&denied)).is_forbidden()).await;
     assert!(viewer.fetch(shard(&denied)).await.is_err());
     viewer.fetch(shard(&other)).await.unwrap();
     let provided = relay.directory.provided();
@@ -46,7 +46,7 @@ async fn denied_content_is_neither_served_nor_fetched() {
     fs::write(&list, format!("{}\n", other.id())).unwrap();
     let later = SystemTime::now() + Duration::from_secs(5);
     fs::File::options().write(true).open(&list).unwrap().set_modified(later).unwrap();
-    until(|| relay.relay.shared.deny.contains(shard(&other))).await;
+    until(|| relay.relay.verdict(shard(&other)).is_forbidden()).await;
     assert!(viewer.fetch(shard(&other)).await.is_err());
     viewer.fetch(shard(&denied)).await.unwrap();
 }
@@ -68,7 +68,7 @@ async fn contents_of_a_denied_account_are_not_served() {
     let error = relay.relay.deny("film.mp4", "").await.unwrap_err();
     assert!(matches!(error, DenyError::NoEntry));
     assert_eq!(relay.relay.deny(PUBLISHER, "court order 18").await.unwrap(), list);
-    until(|| relay.relay.shared.deny.contains(shard(&registered))).await;
+    until(|| relay.relay.verdict(shard(&registered)).is_forbidden()).await;
     assert!(viewer.fetch(shard(&registered)).await.is_err());
     viewer.fetch(shard(&other)).await.unwrap();
     let status = relay.relay.deny_status();
@@ -95,7 +95,7 @@ async fn new_entry_does_not_wait_for_missing_contents() {
     fs::write(&list, missing.join("\n")).unwrap();
     until(|| relay.status().fills_in_flight >= 4).await;
     relay.relay.deny(&film.id().to_string(), "").await.unwrap();
-    until(|| relay.relay.shared.deny.contains(shard)).await;
+    until(|| relay.relay.verdict(shard).is_forbidden()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -33,6 +33,7 @@ fn deps(origin_dir: Option<&Path>, cache_dir: Option<&Path>) -> Deps {
         cache_dir: cache_dir.map(Into::into),
         region: None,
         catalogue: None,
+        uploads: None,
         misbehaviour: None,
     }
 }

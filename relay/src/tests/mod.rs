@@ -27,6 +27,7 @@ mod scripted;
 mod storage;
 mod traffic;
 mod upstreams;
+mod verdicts;
 mod verified;
 pub(crate) mod world;
 

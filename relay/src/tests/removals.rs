@@ -1,11 +1,11 @@
-//! Removed contents, tested through the service.
+//! Removed and retired contents, tested through the service.
 
 use super::{
     chain::Chain,
-    world::{Node, Role, config, noise, shards_of, until},
+    world::{Node, Options, Role, config, noise, shards_of, until},
 };
 use crate::{BlobId, Config, Manifest, RemovalKey};
-use std::time::Duration;
+use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 use tokio::time::{sleep, timeout};
 
 const SHARD_LEN: usize = 64 * 1024;
@@ -31,7 +31,13 @@ fn stored_blobs(node: &Node, film: &Manifest) -> usize {
 }
 
 async fn learn_removal(node: &Node, film: &Manifest) {
-    node.relay.shared.removals.add_of_partner("partner", &[RemovalKey::of(film.id())]).await;
+    node.relay
+        .shared
+        .judge
+        .sources
+        .removals
+        .add_of_partner("partner", &[RemovalKey::of(film.id())])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,4 +118,69 @@ async fn shards_of_another_content_stay_in_the_cache() {
     assert_eq!(stored_blobs(&relay, &removed), 2);
     assert_eq!(stored_blobs(&relay, &shorter), 3);
     assert!(plays(&relay, &shorter).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cache_hit_asks_neither_the_chain_nor_the_directory() {
+    let chain = Chain::default();
+    let origin = Node::start(Role::Origin, config()).await;
+    let film = origin.publish(&noise(100_000, 4)).await;
+    chain.publish(film.id(), film.total_len(), 2);
+    let relay = Node::start_on_chain(&chain, Role::Relay, config()).await;
+    relay.directory.add_everywhere(origin.source());
+    assert!(plays(&relay, &film).await);
+
+    let questions = || chain.reads() + relay.directory.lookups.load(SeqCst);
+    let before = questions();
+    for _ in 0..10 {
+        sleep(Duration::from_millis(30)).await;
+        assert!(plays(&relay, &film).await);
+    }
+    assert_eq!(questions(), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retired_film_outlasts_the_silence_of_its_super_node_and_a_restart() {
+    let chain = Chain::default();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("removals.json");
+    let start_relay = || {
+        let settings = Config { removals_file: Some(file.clone()), ..config() };
+        let options = Options { chain: Some(&chain), ..Options::default() };
+        Node::start_at_with(dir.path(), Role::Relay, settings, options)
+    };
+    let origin = Node::start(Role::Origin, config()).await;
+    let relay = start_relay().await;
+    relay.directory.add_everywhere(origin.source());
+    let film = origin.publish(&noise(100_000, 5)).await;
+    assert!(plays(&relay, &film).await);
+
+    chain.retire(chain.publish_as("Eve", &film));
+    until(|| file.with_file_name("publishers.json").exists()).await;
+    origin.kill().await;
+    relay.stop().await.unwrap();
+
+    // Its directory has no provider, as if the records had expired.
+    let relay = start_relay().await;
+    for _ in 0..10 {
+        sleep(Duration::from_millis(30)).await;
+        assert!(plays(&relay, &film).await);
+    }
+    assert!(relay.directory.lookups.load(SeqCst) > 0, "the relay has not searched");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stranger_cannot_retire_a_film_while_its_super_node_is_off() {
+    let chain = Chain::default();
+    let origin = Node::start(Role::Origin, config()).await;
+    let relay = Node::start_on_chain(&chain, Role::Relay, config()).await;
+    relay.directory.add_everywhere(origin.source());
+    let film = origin.publish(&noise(100_000, 6)).await;
+    assert!(plays(&relay, &film).await);
+
+    origin.kill().await;
+    let lookups = relay.directory.lookups.load(SeqCst);
+    chain.retire(chain.publish_as("Eve", &film));
+    until(|| relay.directory.lookups.load(SeqCst) > lookups).await;
+    assert!(plays(&relay, &film).await);
 }

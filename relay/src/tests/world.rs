@@ -227,6 +227,7 @@ impl Node {
             cache_dir: matches!(role, Role::Relay | Role::Both).then(|| root.join("relay")),
             region,
             catalogue: chain.map(|chain| chain.seen_by(peer)),
+            uploads: None,
             misbehaviour,
         };
         let (relay, driver) = crate::build(config, deps).unwrap();

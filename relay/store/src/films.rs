@@ -174,6 +174,18 @@ impl Films {
         lock(&self.index).films.get(&id).cloned()
     }
 
+    /// Like [`Self::get`], but does not count as a use.
+    pub fn peek(&self, id: ContentId) -> Option<Arc<Film>> {
+        lock(&self.index).films.peek(&id).cloned()
+    }
+
+    /// At most `limit` contents with a shard, in the order in which they were learned.
+    pub fn with_shard(&self, id: BlobId, limit: usize) -> Vec<Arc<Film>> {
+        let index = lock(&self.index);
+        let uses = index.shards.range((id, 0)..=(id, u64::MAX));
+        uses.take(limit).map(|(_, (film, _))| Arc::clone(film)).collect()
+    }
+
     /// Like [`Self::get`], but forgets a content that has left the origin. A response would otherwise begin with
     /// the shards that it shares with another content, and then break off.
     pub fn get_unless_removed(&self, id: ContentId) -> Option<Arc<Film>> {

@@ -327,6 +327,18 @@ impl Origin {
         published.take(limit).map(|(id, content)| state.view(*id, content)).collect()
     }
 
+    /// At most `limit` ids of published contents and replicas that are greater than `after`, in their order.
+    pub fn ids_after(&self, after: Option<ContentId>, limit: usize) -> Vec<ContentId> {
+        let state = lock(&self.state);
+        let contents = state.contents.range((after.map_or(Unbounded, Excluded), Unbounded));
+        contents.take(limit).map(|(id, _)| *id).collect()
+    }
+
+    /// How often the manifests of the stored contents name a blob.
+    pub fn uses_of(&self, id: BlobId) -> usize {
+        lock(&self.state).uses_of(id)
+    }
+
     /// Whether the operator published a content, unlike a replica.
     pub fn is_published(&self, id: ContentId) -> bool {
         lock(&self.state).contents.get(&id).is_some_and(|content| content.replica.is_none())

@@ -1,10 +1,11 @@
 //! The links of invitations: `/film/-/NAME`, and also `/film/ADDRESS/NAME` if the upload worker registers the film.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
-use nsn_relay::ContentId;
+use nsn_relay::{ContentId, UploadedFilms};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::{Error, Invitation, Publication, Record, publication::ADOPTED, text};
 
@@ -131,24 +132,29 @@ pub(crate) struct LinkIndex {
     /// The name of each film's link, in the invitation that has brought the film. Any viewer has its bytes, so a
     /// later upload must neither rename nor hide it.
     by_film: HashMap<ContentId, Option<String>>,
-    /// The finished films that wait for their retirement.
-    withdrawn: HashSet<ContentId>,
+    /// What the shard service needs for its verdicts.
+    pub(crate) films: watch::Sender<UploadedFilms>,
 }
 
 impl LinkIndex {
-    pub(crate) fn insert(&mut self, invitation: &Invitation) {
+    pub(crate) fn replace(&mut self, before: &Invitation, after: &Invitation) {
+        self.remove(before);
+        self.insert(after);
+
+        let has_same_films = before.retirements == after.retirements
+            && before.finished_films().eq(after.finished_films());
+        if !has_same_films {
+            self.films.send_modify(|films| replace_films(films, before, after));
+        }
+    }
+
+    fn insert(&mut self, invitation: &Invitation) {
         let names: HashMap<_, _> =
             invitation.links.iter().map(|it| (it.played_id(), &it.name)).collect();
         for id in own_films(invitation) {
             self.by_film.insert(id, names.get(&id).copied().cloned());
         }
         self.by_name.extend(invitation.links.iter().map(|link| (link.name.clone(), link.clone())));
-        self.withdrawn.extend(invitation.retirements.iter().map(|it| it.content_id));
-    }
-
-    pub(crate) fn replace(&mut self, before: &Invitation, after: &Invitation) {
-        self.remove(before);
-        self.insert(after);
     }
 
     fn remove(&mut self, invitation: &Invitation) {
@@ -157,9 +163,6 @@ impl LinkIndex {
         }
         for link in &invitation.links {
             self.by_name.remove(&link.name);
-        }
-        for retirement in &invitation.retirements {
-            self.withdrawn.remove(&retirement.content_id);
         }
     }
 
@@ -171,10 +174,16 @@ impl LinkIndex {
         let link = self.by_film.get(&id)?.as_ref().and_then(|name| self.link(name));
         Some(link.map(Box::new).map_or(Listing::Replaced, Listing::Linked))
     }
+}
 
-    pub(crate) fn is_withdrawn(&self, id: ContentId) -> bool {
-        self.withdrawn.contains(&id)
+fn replace_films(films: &mut UploadedFilms, before: &Invitation, after: &Invitation) {
+    before.finished_films().for_each(|film| films.remove(film.content_id));
+    for retirement in &before.retirements {
+        films.withdrawn.remove(&retirement.content_id);
     }
+
+    after.finished_films().for_each(|film| films.insert(film.content_id, film.original_id));
+    films.withdrawn.extend(after.retirements.iter().map(|it| it.content_id));
 }
 
 /// The films that an invitation has brought, and those that the worker has made for it.

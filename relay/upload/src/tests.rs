@@ -59,6 +59,7 @@ impl World {
             directory: Arc::new(FixedDirectory(Default::default())),
             region: None,
             catalogue: None,
+            uploads: None,
             misbehaviour: None,
         };
 

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use futures::future::BoxFuture;
 use nsn_base::{clock::unix_ms, sync::lock};
-use nsn_relay::{ContentId, Relay, content::publish::Published};
+use nsn_relay::{ContentId, Relay, UploadedFilms, content::publish::Published};
 use tokio::sync::{Mutex, MutexGuard, Notify, OnceCell, OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -187,6 +187,13 @@ impl Uploads {
         &self.config
     }
 
+    /// The films that the worker has made, for the verdicts of the shard service. Waits until they are read.
+    pub async fn films(&self) -> watch::Receiver<UploadedFilms> {
+        // `run` reports a failure, and they follow when the disk can be read.
+        drop(self.state().await);
+        lock(&self.links).films.subscribe()
+    }
+
     /// Begins an upload. Returns its key, which is the permission for all further requests.
     pub async fn create(&self, token: &str, new: NewUpload) -> Result<String, Error> {
         let state = self.state().await?;
@@ -262,7 +269,9 @@ impl Uploads {
         let invitations = self.spool.load_invitations().await?;
         let records = self.spool.load_records().await?;
         let worker = self.spool.load_worker().await?;
-        invitations.values().for_each(|saved| lock(&self.links).insert(&saved.invitation));
+        for saved in invitations.values() {
+            lock(&self.links).replace(&Invitation::default(), &saved.invitation);
+        }
 
         let uploads = records.into_iter().map(|(id, record)| (id.clone(), Upload::new(id, record)));
         Ok(Mutex::new(State { invitations, uploads: uploads.collect(), worker }))
@@ -291,8 +300,7 @@ impl Uploads {
     }
 
     fn check_not_denied(&self, id: ContentId) -> Result<(), Error> {
-        let gateway = self.relay()?.gateway().borrow().clone();
-        if gateway.is_some_and(|it| it.is_denied(id.into())) { Err(Error::Denied) } else { Ok(()) }
+        if self.relay()?.verdict(id.into()).is_forbidden() { Err(Error::Denied) } else { Ok(()) }
     }
 
     /// Replaces the record of an upload whose turn the caller has.
@@ -319,7 +327,7 @@ impl Uploads {
         relay.ok_or(Error::Busy("the node is starting or stopping"))
     }
 
-    /// The shard service, if it can store and delete films now.
+    /// The shard service, if it can store films now.
     fn indexed_relay(&self) -> Result<Relay, Error> {
         let relay = self.relay()?;
         relay

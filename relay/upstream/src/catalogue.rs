@@ -47,6 +47,11 @@ pub trait Catalogue: Send + Sync + 'static {
     /// Whether a block that cannot be reverted has a takedown of this content; false if that cannot be read.
     fn is_taken_down(&self, id: ContentId) -> BoxFuture<'_, bool>;
 
+    /// Whether this node's account has asked to unbind it, by the best block.
+    fn is_leaving(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
+
     /// The node's index of the catalogue.
     fn index(&self) -> &dyn CatalogueIndex;
 

@@ -79,6 +79,16 @@ impl Link {
         Self::Overlay(Arc::new(link))
     }
 
+    /// A link with a QUIC connection of its own, for a few short answers. `None` if the source does not answer.
+    pub async fn dial(source: &Source) -> Option<Self> {
+        const SOCKET_BUFFER: usize = 1 << 20;
+
+        let endpoint = nsn_shard::transport::client_endpoint(SOCKET_BUFFER).ok()?;
+        let identity = libp2p::identity::Keypair::generate_ed25519();
+        let pool = Pool::new(endpoint, identity, nsn_shard::pool::PoolConfig::default(), 1);
+        Some(Self::Quic(pool.connection(source).await.ok()?.connection))
+    }
+
     /// Smoothed round-trip time; zero over the overlay, which does not report it.
     pub(super) fn rtt(&self) -> Duration {
         match self {

@@ -51,6 +51,11 @@ pub trait Directory: Send + Sync + 'static {
         self.sources(content.into())
     }
 
+    /// Like [`Self::holders`], but waits for all of them, and includes those that cannot be reached.
+    fn all_holders(&self, id: ContentId) -> BoxFuture<'_, Result<Vec<PeerId>, DirectoryError>> {
+        Box::pin(async move { Ok(self.holders(id).await?.iter().map(|it| it.peer).collect()) })
+    }
+
     /// Like [`Self::sources`], but returns every provider, also [unresolved](Source::unresolved) ones. For use
     /// when those from `sources` no longer hold the blob.
     fn all_sources(&self, blob: BlobId) -> BoxFuture<'_, Result<Vec<Source>, DirectoryError>> {

@@ -46,7 +46,7 @@ mod memory;
 mod metrics;
 mod partial;
 mod paths;
-mod publishers;
+pub mod publishers;
 mod rank;
 pub mod region;
 mod remnants;

@@ -26,6 +26,8 @@ pub(crate) struct Film {
     pub(crate) content: Content<AccountId>,
     pub(crate) available: u8,
     pub(crate) copy_state: CopyState,
+    /// Whether a storage node has ever had all of it; `None` if the node cannot tell.
+    pub(crate) was_whole: Option<bool>,
 }
 
 /// The registrations of an account.
@@ -133,7 +135,17 @@ impl Indexed {
 
     fn film(&self, content: Content<AccountId>) -> Film {
         let counted = self.by_number.get(&content.number);
+        let was_whole = match counted {
+            // Older nodes have no `was_whole`.
+            Some(it) if it.was_whole || it.available > 0 || it.copy_state == CopyState::Lost => {
+                Some(true)
+            }
+            Some(it) => (it.copy_state != CopyState::Lacking).then_some(false),
+            // It is newer than the index, if there is one.
+            None => (self.next_number > 0).then_some(false),
+        };
         Film {
+            was_whole,
             available: counted.map_or(0, |it| it.available),
             copy_state: counted.map(|it| it.copy_state).unwrap_or_default(),
             content,

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use sp_core::crypto::Ss58Codec as _;
 
 use super::{
+    ending::name_registered,
     known::GivenId,
     parts::{PartsArgs, is_playlist},
 };
@@ -69,6 +70,8 @@ impl Retire {
                 calls.push(RuntimeCall::Catalogue(pallet_catalogue::Call::retire { number }));
             }
         }
+        name_registered("retiring", &content);
+
         let terms = Terms::read(&session.chain).await?;
         let done = format!(
             "storage nodes refuse {} now, and delete it in a day; viewers and other nodes may have copies. The \

@@ -66,8 +66,9 @@ impl List {
             print_line("the account has registered no content")?;
         }
 
-        for Film { content, available, copy_state } in &films.all {
+        for Film { content, available, copy_state, was_whole } in &films.all {
             let film = CountedContent {
+                was_whole: *was_whole == Some(true),
                 registration: content.clone().into(),
                 available: *available,
                 copy_state: *copy_state,

@@ -1,5 +1,6 @@
 //! `nsn-node content`: publishes, fetches and lists contents.
 
+mod ending;
 mod file_name;
 mod get;
 mod inbox;

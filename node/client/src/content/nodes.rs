@@ -37,7 +37,7 @@ impl Nodes {
         let id = self.content_id.complete(&rpc).await?;
         let ids = self.parts.find_some(&rpc, id).await;
         for_each(&ids, "found", async |id: &ContentId| {
-            let nodes = storage_nodes(&rpc, *id, true).await?;
+            let nodes = holders(&rpc, *id).await?;
             if nodes.is_empty() {
                 return Err(Error::Argument(format!(
                     "no storage node keeps {id}: it is not registered on the chain, or was taken back"
@@ -47,7 +47,8 @@ impl Nodes {
                 print_line(format_args!("{}:", describe_known(&rpc, *id).await))?;
             }
             let kept = join_all(nodes.iter().map(|node| Box::pin(kept(node, *id)))).await;
-            let complete = kept.iter().filter(|kept| **kept == Ok(u8::MAX)).count();
+            let staying = nodes.iter().zip(&kept).filter(|(node, _)| !node.leaving);
+            let complete = staying.filter(|(_, kept)| **kept == Ok(u8::MAX)).count();
             for (node, kept) in nodes.iter().zip(kept) {
                 print_line(if self.node.json { to_json(*id, node, &kept) } else { describe(node, &kept) })?;
             }
@@ -83,10 +84,15 @@ pub(super) async fn storage_nodes(
     rpc.call_recent("content_v1_storageNodes", rpc_params![id.to_string(), ended]).await
 }
 
+/// Like [`storage_nodes`], with those that are leaving. Older nodes ignore that parameter.
+async fn holders(rpc: &Rpc, id: ContentId) -> Result<Vec<StorageNode>, Error> {
+    rpc.call_recent("content_v1_storageNodes", rpc_params![id.to_string(), true, true]).await
+}
+
 /// Whether a storage node has the whole of a content, which may have ended. `None` if only one that does not
 /// answer may have it.
 pub(super) async fn has_copy(rpc: &Rpc, id: ContentId) -> Result<Option<bool>, Error> {
-    let nodes = storage_nodes(rpc, id, true).await?;
+    let nodes = holders(rpc, id).await?;
     let mut answers: FuturesUnordered<_> =
         nodes.iter().map(|node| Box::pin(kept(node, id))).collect();
 
@@ -127,7 +133,11 @@ fn describe(node: &StorageNode, kept: &Result<u8, String>) -> String {
         Ok(share) => (format!("{} %", u16::from(*share) * 100 / 255), String::new()),
         Err(error) => ("unknown".to_owned(), format!("  ({})", escape(error))),
     };
-    let role = if node.responsible { "" } else { "  next in line" };
+    let role = match node {
+        StorageNode { leaving: true, .. } => "  leaving",
+        StorageNode { responsible: false, .. } => "  next in line",
+        _ => "",
+    };
     format!("{state:<8}  {}  {}{role}{reason}", node.peer_id, node.account.to_ss58check())
 }
 
@@ -149,6 +159,7 @@ mod tests {
 
     fn node(responsible: bool) -> StorageNode {
         StorageNode {
+            leaving: false,
             peer_id: "12D3KooW".into(),
             account: sp_keyring::Sr25519Keyring::Bob.to_account_id(),
             units: 16,

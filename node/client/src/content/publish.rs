@@ -30,7 +30,8 @@ use self::{
 };
 use super::{for_each, inbox::unreadable, interrupt::Interrupt, material::Material, print_result};
 use crate::{
-    Error, print_remark, private::Key, progress::Bar, rpc::ClientArgs, site::FilmSite, text::escape,
+    Error, print_remark, private::Key, progress::Bar, question::confirm, rpc::ClientArgs,
+    site::FilmSite, text::escape,
 };
 
 /// The message of a command that ends before its first file.
@@ -285,15 +286,8 @@ impl Publish {
             let lens: Vec<u64> = all.iter().map(|prepared| prepared.material.len()).collect();
             print_remark(registrar.describe_total(&lens).await?);
         }
-        if asks {
-            print_remark("publish it as it is? [y/N]");
-            // Not on a thread of the runtime, which would keep an interrupted command from ending.
-            let (sender, answer) = tokio::sync::oneshot::channel();
-            std::thread::spawn(move || sender.send(io::stdin().lines().next()));
-            let answer = answer.await.ok().flatten().transpose()?.unwrap_or_default();
-            if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-                return Err(Error::Interrupted(NOTHING_DONE.into()));
-            }
+        if asks && !confirm("publish it as it is?").await? {
+            return Err(Error::Interrupted(NOTHING_DONE.into()));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use jsonrpsee::rpc_params;
 use nsn_relay::ContentId;
 
 use super::{
+    ending::name_removed,
     for_each,
     known::GivenId,
     list::published,
@@ -47,6 +48,7 @@ impl Remove {
             }
             for id in ids {
                 let removed = remove(&rpc, id).await?;
+                name_removed(&rpc, id, &removed.name).await;
                 print_result(if self.node.json {
                     serde_json::json!(removed).to_string()
                 } else {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use nsn_overview::CopyState;
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{
     AccountId, Balance, RuntimeCall,
@@ -13,6 +12,7 @@ use nsn_runtime::{
 use serde_json::json;
 
 use super::{
+    ending::is_nowhere,
     known::GivenId,
     lifetime::{LATE_RENEWAL, batch, fields, name, renewable},
     nodes::has_copy,
@@ -22,7 +22,6 @@ use crate::{
     Error,
     catalogue::{self, Film, Films, Terms},
     parse_account, print_remark,
-    rpc::Rpc,
     submission::{Session, SignArgs, Submission},
     text::{count, units},
     tx::{Chain, Signer},
@@ -36,9 +35,6 @@ const BATCH: usize = 250;
 
 /// Maximum number of contents whose storage nodes are asked at a time.
 const PARALLEL: usize = 2;
-
-/// Time for their answers about an active content, which is renewed without them too.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time in blocks for which `--all` waits for earlier calls of the account.
 const MAX_WAITED_BLOCKS: u32 = 20;
@@ -63,7 +59,7 @@ pub struct Renew {
     weeks: Option<u32>,
     /// Renew all contents of the account until the same date.
     ///
-    /// Running the command again pays nothing twice. Contents of which no copy is left are listed
+    /// Running the command again pays nothing twice. Contents that were never delivered are listed
     /// and skipped.
     #[arg(long, conflicts_with_all = ["content_id", "only"])]
     all: bool,
@@ -178,7 +174,7 @@ impl Renew {
                      was paid. Publish the file again"
                 )));
             }
-            if part.state == State::Active && is_nowhere(rpc, id).await {
+            if part.state == State::Active && is_nowhere(rpc, &part).await {
                 print_remark(format_args!(
                     "warning: no storage node has a whole copy of {id}; publish the file again"
                 ));
@@ -273,9 +269,10 @@ async fn decide(chain: &Chain, film: &Film, terms: &Terms) -> Result<Decision, E
     let id = ContentId(BlobId(content.id));
 
     let is_stored = match content.state {
-        State::Active if film.available > 0 || film.copy_state == CopyState::Lacking => true,
+        // Even a lost film can return from a cache or a backup, and its rent is worth less than that.
+        State::Active if film.was_whole != Some(false) => true,
         // A film must not end because one of its storage nodes is silent.
-        State::Active => !is_nowhere(chain.rpc(), id).await,
+        State::Active => !is_nowhere(chain.rpc(), content).await,
         State::Ended if terms.is_renewable(content) && !chain.predates(LATE_RENEWAL) => {
             if catalogue::content(chain, id)
                 .await?
@@ -288,11 +285,6 @@ async fn decide(chain: &Chain, film: &Film, terms: &Terms) -> Result<Decision, E
         State::Ended | State::Retired | State::TakenDown => return Ok(Decision::Ignore),
     };
     Ok(if is_stored { Decision::Renew } else { Decision::Skip })
-}
-
-/// Whether all storage nodes of a content say that they have no whole copy.
-async fn is_nowhere(rpc: &Rpc, id: ContentId) -> bool {
-    matches!(tokio::time::timeout(ANSWER_TIMEOUT, has_copy(rpc, id)).await, Ok(Ok(Some(false))))
 }
 
 /// Waits until no call of the paying account is in the pool, as that of an interrupted command may.

@@ -1,5 +1,7 @@
 //! `nsn-node content take-down`, `spare` and `release`: what root decides about contents.
 
+use std::io::{self, IsTerminal as _};
+
 use clap::Args;
 use futures::future::try_join_all;
 use jsonrpsee::rpc_params;
@@ -12,7 +14,8 @@ use pallet_catalogue::Call;
 use serde_json::json;
 
 use super::{
-    known::GivenId,
+    ending::{is_nowhere, name_registered},
+    known::{GivenId, describe_known},
     lifetime::{batch, fields, name},
 };
 use crate::{
@@ -20,7 +23,8 @@ use crate::{
     api::RegisteredContent,
     catalogue::{self, require_newer_calls},
     print_remark,
-    submission::{SignArgs, as_root},
+    question::confirm,
+    submission::{Session, SignArgs, as_root},
     tx::Chain,
 };
 
@@ -80,12 +84,17 @@ impl TakeDown {
         }
         let (name, mut fields) = match catalogue::content(chain, id).await? {
             Some(content) => {
+                name_registered("taking down", &content);
                 Self::warn_of_others(chain, &content, &spared_ids).await;
                 calls.push(Call::take_down { id: content.id }.into());
                 (name(&content), fields(&content))
             }
             None if self.unregistered => {
                 require_newer_calls(chain, "bar a content that is not registered")?;
+                print_remark(format_args!(
+                    "taking down {}, which has no publisher and no copies on the chain",
+                    describe_known(chain.rpc(), id).await
+                ));
                 calls.push(Call::bar { id: id.0.0 }.into());
                 (format!("the content {id}"), vec![("content_id", json!(id)), ("title", json!(""))])
             }
@@ -179,9 +188,31 @@ impl Release {
                 format!("the takedown of {name} is lifted: it can be published again")
             }
             State::Active | State::Ended => {
+                name_registered("retiring", &content);
+                confirm_retirement(&session, &content).await?;
                 format!("{name} is retired: its room is free, and storage nodes delete it in a day")
             }
         };
         as_root(&session, Call::release { id: content.id }.into(), done, fields(&content)).await
     }
+}
+
+/// Warns before an active film that was delivered is retired, and lets a person decide. Root may have meant to free a
+/// film that the takedown of another one blocks.
+async fn confirm_retirement(session: &Session, content: &Content<AccountId>) -> Result<(), Error> {
+    if content.state != State::Active || is_nowhere(session.chain.rpc(), content).await {
+        return Ok(());
+    }
+    print_remark(format_args!(
+        "warning: this film is not taken down, so it is retired: its copies are deleted, and its rent is lost. If another film's takedown blocks it, use `nsn-node content spare {}` instead",
+        hex::encode(content.id)
+    ));
+
+    let is_terminal =
+        io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
+    let asks = is_terminal && !session.json && session.signer.is_some();
+    if asks && !confirm("retire it?").await? {
+        return Err(Error::Interrupted("nothing was signed".into()));
+    }
+    Ok(())
 }

@@ -2,7 +2,9 @@
 //!
 //! It ends the validator's seat, retires the storage node, and unbinds the key. Each step looks at the chain
 //! first, so the command can be repeated, and once the binding's delay is over it returns the deposits.
+//! A living machine is needed until the chain releases it, and others have all its films.
 
+mod films;
 mod machine;
 
 use std::path::PathBuf;
@@ -13,6 +15,7 @@ use nsn_overview::{Node, Overview};
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
 use serde_json::json;
 
+use self::films::Handover;
 use super::{read_signer, seat::change_delay};
 use crate::{
     Error, catalogue,
@@ -82,7 +85,7 @@ impl Remove {
         };
         let Target { key, .. } = target(chain.rpc(), Some(peer)).await?;
         let Some(membership) = Membership::read(&chain, key).await? else {
-            return self.print_end(peer);
+            return self.print_end(peer, &Handover::Complete);
         };
         let node = find()?;
 
@@ -93,15 +96,20 @@ impl Remove {
             ))
         })?;
         let validates_for = self.end_seat(&chain, &overview, node, account, &signers).await?;
-        let calls = membership.due_calls(key);
-        if !calls.is_empty() {
-            chain
-                .submit(owner, RuntimeCall::Utility(pallet_utility::Call::batch_all { calls }), 0)
-                .await?;
-        }
+        submit_all(&chain, owner, membership.leaving_calls(key)).await?;
 
+        let is_lost = machine::is_lost(&overview, node);
+        let handover =
+            if is_lost { Handover::Complete } else { Handover::read(chain.rpc(), peer).await };
+        handover.warnings().into_iter().for_each(print_remark);
+
+        // An unbound node is no longer asked for its films.
+        if membership.may_withdraw() && !matches!(handover, Handover::Incomplete { .. }) {
+            let withdrawal = pallet_reputation::Call::withdraw { key };
+            submit_all(&chain, owner, vec![withdrawal.into()]).await?;
+        }
         let Some(remaining) = Membership::read(&chain, key).await? else {
-            return self.print_end(peer);
+            return self.print_end(peer, &handover);
         };
         if remaining.serves_for > 0 {
             self.warn_of_copies(&chain).await?;
@@ -113,13 +121,11 @@ impl Remove {
             ));
         }
 
-        let needed_for = match machine::is_lost(&overview, node) {
-            true => 0,
-            false => validates_for.max(remaining.serves_for),
-        };
+        let needed_for = if is_lost { 0 } else { validates_for.max(remaining.serves_for) };
         self.print_progress(
             &chain,
             peer,
+            &handover,
             needed_for,
             remaining.bound_for.unwrap_or(0).max(remaining.serves_for),
         )
@@ -187,11 +193,13 @@ impl Remove {
         &self,
         chain: &Chain,
         peer: PeerId,
+        handover: &Handover,
         needed_for: BlockNumber,
         bound_for: BlockNumber,
     ) -> Result<(), Error> {
         let time = |blocks| duration(blocks, chain.slot_ms());
         let state = match needed_for {
+            _ if !handover.is_complete() => "is leaving. Keep it running until others have all its films, and repeat this command".to_owned(),
             0 => "is removed, and its machine can be switched off".to_owned(),
             _ => format!(
                 "is leaving. Keep it running while others take over, for up to {}; repeat this command to see when it can be switched off",
@@ -202,16 +210,29 @@ impl Remove {
             "{peer} {state}.\nIn {}, `nsn-node network remove {peer}` returns its deposits and its rent.",
             time(bound_for)
         );
-        self.node.print(
-            json!({ "peer_id": peer.to_string(), "bound": true, "needed": needed_for > 0 }),
-            text,
-        )
+        self.print(peer, true, needed_for > 0, handover, &text)
     }
 
-    fn print_end(&self, peer: PeerId) -> Result<(), Error> {
+    fn print_end(&self, peer: PeerId, handover: &Handover) -> Result<(), Error> {
         let text = format!("{peer} is bound to no account, and the chain holds no deposit for it.");
-        self.node
-            .print(json!({ "peer_id": peer.to_string(), "bound": false, "needed": false }), text)
+        self.print(peer, false, false, handover, &text)
+    }
+
+    fn print(
+        &self,
+        peer: PeerId,
+        is_bound: bool,
+        has_duties: bool,
+        handover: &Handover,
+        text: &str,
+    ) -> Result<(), Error> {
+        let fields = json!({
+            "peer_id": peer.to_string(),
+            "bound": is_bound,
+            "needed": has_duties || !handover.is_complete(),
+            "only_copies": handover.films(),
+        });
+        self.node.print(fields, text)
     }
 
     fn remark(&self, line: &str) {
@@ -241,18 +262,27 @@ impl Membership {
         }))
     }
 
-    /// The calls that the account can make now. A withdrawal also pays the rent and the deposit for the room.
-    fn due_calls(&self, key: [u8; 32]) -> Vec<RuntimeCall> {
-        let retirement = self.is_storing.then_some(pallet_catalogue::Call::retire_node { key });
-        let unbinding = match self.bound_for {
-            None => Some(pallet_reputation::Call::unbind_peer { key }),
-            Some(0) if self.serves_for == 0 => Some(pallet_reputation::Call::withdraw { key }),
-            Some(_) => None,
-        };
-        retirement
-            .map(RuntimeCall::Catalogue)
-            .into_iter()
-            .chain(unbinding.map(RuntimeCall::Reputation))
-            .collect()
+    /// The calls that begin to end it, unless they were made.
+    fn leaving_calls(&self, key: [u8; 32]) -> Vec<RuntimeCall> {
+        let retirement = pallet_catalogue::Call::retire_node { key };
+        let unbinding = pallet_reputation::Call::unbind_peer { key };
+
+        let mut calls = Vec::new();
+        calls.extend(self.is_storing.then(|| retirement.into()));
+        calls.extend(self.bound_for.is_none().then(|| unbinding.into()));
+        calls
     }
+
+    /// Whether the binding can be withdrawn, which also pays the rent and the deposit for the room.
+    fn may_withdraw(&self) -> bool {
+        self.bound_for == Some(0) && self.serves_for == 0
+    }
+}
+
+/// Submits calls in one transaction, if there are any.
+async fn submit_all(chain: &Chain, owner: &Signer, calls: Vec<RuntimeCall>) -> Result<(), Error> {
+    if !calls.is_empty() {
+        chain.submit(owner, pallet_utility::Call::batch_all { calls }.into(), 0).await?;
+    }
+    Ok(())
 }

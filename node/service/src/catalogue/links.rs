@@ -19,22 +19,15 @@ impl Catalogue {
         link: LinkName,
         uploads: Option<&Uploads>,
     ) -> Result<Option<Link>, ReadError> {
-        let Some(uploads) = uploads else { return self.link_on_chain(link).await };
-        let Some(own) = own_link(&link, uploads) else {
-            let found = self.link_on_chain(link).await?;
-            return Ok(found.filter(|it| !uploads.is_withdrawn(it.content_id)));
+        let Some(own) = uploads.and_then(|uploads| own_link(&link, uploads)) else {
+            return self.link_on_chain(link).await;
         };
 
-        let original_id = own.content_id;
         let is_settled = own.publication.as_ref().is_some_and(Publication::is_settled);
         let mut found = of_invitation(own);
         // The chain knows of takedowns, and is newer than a restored backup.
         if is_settled && let Ok(Some(on_chain)) = self.link_on_chain(found.name.clone()).await {
             found = on_chain;
-        }
-        // The link is refused with its original, although the finished film has other bytes.
-        if uploads.is_denied(original_id) {
-            found.content_id = original_id;
         }
         Ok(Some(Link { name: link, ..found }))
     }

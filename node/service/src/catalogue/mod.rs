@@ -41,7 +41,7 @@ use tokio::sync::watch;
 
 use crate::{
     chain::{
-        Chain, Client, irreversible, settled,
+        Chain, Client, irreversible, settled, storage,
         time::{Calendar, halt, has_recent_block},
     },
     directory::{Directory, Provider, lookup_error},
@@ -93,6 +93,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct Catalogue {
     pub(crate) index: index::Index,
     client: Arc<Client>,
+    own_key: OverlayKey,
     nodes: watch::Receiver<StorageNodes>,
     views: watch::Receiver<Arc<CatalogueView>>,
     directory: Directory,
@@ -115,6 +116,7 @@ pub(crate) fn build(
     let catalogue = Catalogue {
         index: index::Index::new(index_file, client.clone()),
         client: client.clone(),
+        own_key,
         nodes: nodes.subscribe(),
         views: views.subscribe(),
         directory,
@@ -275,7 +277,33 @@ impl Catalogue {
         }
         let copies = usize::from(content.copies);
         let placed = nodes.view.placement.nodes_of(content.number, copies + NEXT_IN_LINE);
-        let placed = placed.into_iter().enumerate().filter_map(|(rank, index)| {
+        self.describe_nodes(&nodes, placed, copies).await
+    }
+
+    /// The retired storage nodes that had a part of a registration when the census last asked them.
+    ///
+    /// # Errors
+    /// If the overlay is down.
+    pub(crate) async fn leaving_holders(
+        &self,
+        number: u32,
+    ) -> Result<Vec<ContentNode>, DirectoryError> {
+        let nodes = self.nodes();
+        let row = self.index.read(move |view| view.row(number)).await.ok().flatten();
+        let answers = row.into_iter().flat_map(|row| row.copies.answers).filter(|it| !it.is_stale);
+        let holders =
+            answers.map(|it| it.node).filter(|it| nodes.retired().any(|node| node.index == *it));
+        self.describe_nodes(&nodes, holders.collect(), 0).await
+    }
+
+    /// Storage nodes with their addresses. The first `copies` of them are responsible.
+    async fn describe_nodes(
+        &self,
+        nodes: &StorageNodes,
+        indices: Vec<u32>,
+        copies: usize,
+    ) -> Result<Vec<ContentNode>, DirectoryError> {
+        let placed = indices.into_iter().enumerate().filter_map(|(rank, index)| {
             let node = nodes.get(index)?.clone();
             Some((peer_id_of(&node.key)?, node, rank < copies))
         });
@@ -375,6 +403,13 @@ impl nsn_relay::Catalogue for Catalogue {
             let found = Self { block: irreversible, ..self.clone() }.registration(id).await;
             matches!(found, Ok(Some(Content { state: State::TakenDown, .. })))
         })
+    }
+
+    fn is_leaving(&self) -> BoxFuture<'_, bool> {
+        let Self { client, own_key, .. } = self.clone();
+        let read =
+            move || storage::is_unbinding(&client, client.headers().info().best_hash, &own_key);
+        Box::pin(async { tokio::task::spawn_blocking(read).await.unwrap_or(false) })
     }
 
     fn index(&self) -> &dyn CatalogueIndex {

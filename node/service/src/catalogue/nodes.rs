@@ -44,6 +44,11 @@ impl StorageNodes {
         self.list.get(position)
     }
 
+    /// The storage nodes that their accounts have retired. They are listed until their deposits are returned.
+    pub(crate) fn retired(&self) -> impl Iterator<Item = &StorageNode<AccountId>> {
+        self.list.iter().filter(|node| node.until.is_some() && !node.dropped)
+    }
+
     /// The storage nodes at a later `block`. `list` is their new list, if it changed since.
     pub(crate) fn advance(
         &self,

@@ -41,7 +41,19 @@ impl Service {
         let members: HashMap<_, _> = known.roster.members.iter().map(|it| (it.key, it)).collect();
         let mut situation = Situation { nodes: nodes.clone(), ..Situation::default() };
         situation.conditions.revision = nodes.summary.nodes_revision;
-        for node in nodes.list.iter().filter(|node| nodes.view.peers.contains_key(&node.index)) {
+        situation.peers.clone_from(&nodes.view.peers);
+        for node in nodes.retired() {
+            // Its films may take longer than the grace period to reach other nodes.
+            let serving = members.get(&node.key).filter(|it| known.survey.state(it) == State::Up);
+            if let Some(member) = serving {
+                situation.peers.insert(node.index, member.peer);
+                situation.leaving.insert(node.index);
+            } else if !situation.peers.contains_key(&node.index) {
+                situation.conditions.down.insert(node.index);
+            }
+        }
+
+        for node in nodes.list.iter().filter(|node| situation.peers.contains_key(&node.index)) {
             let member = members.get(&node.key);
             let is_down = member.is_some_and(|member| match known.survey.state(member) {
                 State::Unknown => last.down.contains(&node.index),

@@ -12,8 +12,10 @@
 
 mod assemble;
 mod census;
+mod contact;
 mod copies;
 mod films;
+mod handover;
 mod history;
 mod report;
 mod roster;
@@ -39,8 +41,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::report::Metrics;
 use self::{census::Census, history::History, roster::Roster, survey::Survey};
+pub(crate) use self::{handover::handover, report::Metrics};
 use crate::{chain::ChainHandles, handles::Handles, supervisor::BoxError};
 
 /// Interval at which the overview is made.

@@ -100,7 +100,8 @@ documented! {
 
         /// Lists the contents of this super-node by id, starting after the id `after`. `limit` is
         /// the page size: 100 by default, at most 1,000. An empty page is the end of the list.
-        #[method(name = "content_v1_list")]
+        /// Only a caller that may use unsafe methods also gets those that the node does not serve.
+        #[method(name = "content_v1_list", with_extensions)]
         async fn list(
             &self,
             after: Option<String>,
@@ -170,8 +171,9 @@ documented! {
         /// as many as it has copies, and the next two. Whether they have it already is not known.
         /// The list is empty if the content is not registered, has ended or was taken back.
         /// With `ended`, those of an ended content are listed too, which may still have it.
+        /// With `leaving`, the retired nodes follow that had a copy when they were last asked.
         #[method(name = "content_v1_storageNodes")]
-        async fn storage_nodes(&self, content_id: String, ended: Option<bool>) -> RpcResult<Vec<StorageNode>>;
+        async fn storage_nodes(&self, content_id: String, ended: Option<bool>, leaving: Option<bool>) -> RpcResult<Vec<StorageNode>>;
     }
 }
 
@@ -305,15 +307,19 @@ impl ContentApiServer for Content {
 
     async fn list(
         &self,
+        ext: &Extensions,
         after: Option<String>,
         limit: Option<u32>,
     ) -> RpcResult<Vec<StoredContent>> {
         let after = after.map(|id| id.parse::<ContentId>()).transpose().map_err(bad_argument)?;
         let limit = page_limit(limit, DEFAULT_PAGE, MAX_PAGE).map_err(bad_argument)?;
         let origin = listed_origin(&self.services).await?;
-        Ok(origin
-            .contents_after(after, limit)
-            .into_iter()
+        let is_operator = check_if_safe(ext).is_ok();
+
+        let following = |after| origin.contents_after(after, 1).pop();
+        Ok(std::iter::successors(following(after), |it| following(Some(it.content_id)))
+            .filter(|it| is_operator || origin.verdict(it.content_id.into()).is_served())
+            .take(limit)
             .map(|content| StoredContent {
                 content_id: content.content_id.to_string(),
                 media_type: content.media_type,
@@ -327,7 +333,10 @@ impl ContentApiServer for Content {
     }
 
     async fn announced(&self) -> RpcResult<Vec<AnnouncedContent>> {
-        Ok(self.services.announcements.newest())
+        let is_served = |id| self.services.verdict(id).is_served();
+        let mut announced = self.services.announcements.newest();
+        announced.retain(|it| it.content_id.parse().is_ok_and(is_served));
+        Ok(announced)
     }
 
     async fn find_providers(
@@ -409,6 +418,7 @@ impl ContentApiServer for Content {
         &self,
         content_id: String,
         ended: Option<bool>,
+        leaving: Option<bool>,
     ) -> RpcResult<Vec<StorageNode>> {
         let id = content_id.parse::<ContentId>().map_err(bad_argument)?;
         let _permit = self.start_lookup()?;
@@ -418,7 +428,10 @@ impl ContentApiServer for Content {
             it.state == State::Active || it.state == State::Ended && ended == Some(true)
         });
         let Some(content) = content else { return Ok(Vec::new()) };
-        let nodes = catalogue.nodes_of(&content).await.map_err(failed)?;
+        let mut nodes = catalogue.nodes_of(&content).await.map_err(failed)?;
+        if leaving == Some(true) {
+            nodes.extend(catalogue.leaving_holders(content.number).await.map_err(failed)?);
+        }
         Ok(nodes.into_iter().map(storage_node).collect())
     }
 }

@@ -1,4 +1,4 @@
-//! `network_v1_*`: all nodes of the network, as this one sees them. No call asks another node.
+//! `network_v1_*`: all nodes of the network, as this one sees them. Only the handover asks other nodes.
 
 use std::{
     collections::HashSet,
@@ -8,10 +8,11 @@ use std::{
 use jsonrpsee::{core::RpcResult, proc_macros::rpc};
 use nsn_base::address::{is_circuit, strip_peer_id};
 use nsn_overview::{Overview, State};
-use nsn_primitives::api::{MAX_SPECIFICATION, Relay, SpecificationPiece};
+use nsn_primitives::api::{HandoverPage, MAX_SPECIFICATION, Relay, SpecificationPiece};
 use nsn_relay::ContentId;
 use sc_service::ChainSpec;
 use sp_io::hashing::blake2_256;
+use tokio::sync::Semaphore;
 
 use super::{bad_argument, failed, openrpc::documented, page_limit};
 use crate::handles::Handles;
@@ -29,6 +30,9 @@ const PIECE_LEN: usize = 256 << 10;
 /// Maximum number of nodes that are named to a joining one, and of the addresses of each.
 const MAX_BOOTNODES: usize = 8;
 const MAX_BOOTNODE_ADDRS: usize = 2;
+
+/// Maximum concurrent calls of `network_v1_handover`.
+const MAX_HANDOVERS: usize = 2;
 
 documented! {
     /// The `network_v1_*` methods.
@@ -55,6 +59,12 @@ documented! {
         /// the setting `http.json_rpc`.
         #[method(name = "network_v1_specification")]
         async fn specification(&self, offset: u32) -> RpcResult<SpecificationPiece>;
+
+        /// The films of the node `peer_id`, which is being unbound, of which no super-node or storage node that stays
+        /// has a whole copy. Repeat it with `next` as `after` until that is null. It asks those nodes, which takes up
+        /// to 20 s, and fails if the leaving one does not list its films.
+        #[method(name = "network_v1_handover")]
+        async fn handover(&self, peer_id: String, after: Option<String>) -> RpcResult<HandoverPage>;
     }
 }
 
@@ -72,6 +82,7 @@ pub struct Network {
     services: Handles,
     /// Built at its first use, since it takes megabytes. `None` unless the node takes new members.
     specification: Option<Arc<Lazy<Result<Specification, String>>>>,
+    handovers: Arc<Semaphore>,
 }
 
 impl Network {
@@ -81,7 +92,7 @@ impl Network {
             let chain = chain.cloned_box();
             Arc::new(Lazy::new(Box::new(move || Specification::of(&*chain))))
         });
-        Self { services, specification }
+        Self { services, specification, handovers: Arc::new(Semaphore::new(MAX_HANDOVERS)) }
     }
 
     /// Advertised addresses of this node and its bound peers; `None` while the overlay is down or busy.
@@ -174,6 +185,20 @@ impl NetworkApiServer for Network {
     async fn link(&self, content_id: String) -> RpcResult<Option<String>> {
         let id: ContentId = content_id.parse().map_err(bad_argument)?;
         Ok(self.services.film_site(id).await.map(|site| format!("{site}/watch/{id}")))
+    }
+
+    async fn handover(&self, peer_id: String, after: Option<String>) -> RpcResult<HandoverPage> {
+        let peer = peer_id.parse().map_err(|_| bad_argument("`peer_id` is no PeerId"))?;
+        let after = after.map(|id| id.parse::<ContentId>()).transpose().map_err(bad_argument)?;
+        let busy = "too many handovers are being checked: try again in a few seconds";
+        let permit = Arc::clone(&self.handovers).try_acquire_owned().map_err(|_| failed(busy))?;
+
+        let services = self.services.clone();
+        let task = self.services.threads.spawn(async move {
+            let _permit = permit;
+            crate::network::handover(&services, peer, after).await
+        });
+        task.await.map_err(failed)?.map_err(failed)
     }
 
     async fn specification(&self, offset: u32) -> RpcResult<SpecificationPiece> {

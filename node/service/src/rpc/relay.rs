@@ -71,6 +71,8 @@ pub struct Explanation {
     pub blob: nsn_relay::cache::Explanation,
     /// Sources that a fill would use, in order of preference.
     pub sources: Vec<nsn_relay::upstream::SourceView>,
+    /// Whether viewers get it, or why not, as far as this node has had to find out.
+    pub verdict: nsn_relay::Verdict,
 }
 
 documented! {
@@ -262,7 +264,7 @@ impl RelayApiServer for RelayRpc {
             sources.iter_mut().for_each(|source| source.addresses.clear());
         }
         relay.discover(id).await.map_err(failed)?;
-        Ok(Explanation { blob: relay.explain(id), sources })
+        Ok(Explanation { blob: relay.explain(id), sources, verdict: relay.verdict(id) })
     }
 
     async fn pin(&self, ext: &Extensions, blob: String) -> RpcResult<()> {

@@ -146,11 +146,13 @@ pub(super) async fn remove(services: &Handles, id: ContentId) -> RpcResult<Optio
     let origin = super::origin(services)?;
     run(services, |uploads| async move {
         let Some(original_id) = uploads.original_of(id).await? else { return Ok(None) };
+        origin.discover(original_id.into()).await?;
         let stored = origin.content_info(original_id);
         uploads.remove_everywhere(id).await?;
 
         // Another invitation may have the same file.
-        let freed = stored.as_ref().filter(|_| origin.content_info(original_id).is_none());
+        let is_freed = origin.is_origin_indexed() && origin.content_info(original_id).is_none();
+        let freed = stored.as_ref().filter(|_| is_freed);
         Ok(Some(RemovedContent {
             content_id: id.to_string(),
             shards: freed.map_or(0, |it| it.shards),

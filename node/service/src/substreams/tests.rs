@@ -46,6 +46,7 @@ impl Service {
             origin_dir: origin.then(|| folder.path().join("shards")),
             cache_dir: (!origin).then(|| folder.path().join("relay")),
             region: None,
+            uploads: None,
             misbehaviour: None,
         };
         let (relay, driver) = nsn_relay::build(config, deps).unwrap();

@@ -48,7 +48,7 @@ impl Front {
 
         let link = cards.library.link(name).await.map_err(|_| failure(Refusal::Requests))?;
         let link = link.ok_or_else(|| failure(Refusal::NotFound))?;
-        self.check_served(link.content_id).map_err(failure)?;
+        self.check_served(link.content_id).await.map_err(failure)?;
 
         let has_picture = cards.catalogue.picture(link.content_id).is_some();
         Ok(json(&LinkDocument::new(link, has_picture)))
@@ -57,13 +57,13 @@ impl Front {
     /// A link, unless this node withholds its content.
     pub(super) async fn served_link(&self, name: &LinkName) -> Result<Link, Refusal> {
         let link = find(&self.pages, name).await?;
-        self.check_served(link.content_id).map(|()| link)
+        self.check_served(link.content_id).await.map(|()| link)
     }
 
     /// The content that a path names, unless this node withholds it.
     pub(super) async fn content_of(&self, film: &FilmRef) -> Result<ContentId, Refusal> {
         let id = resolve(&self.pages, film).await?;
-        self.check_served(id).map(|()| id)
+        self.check_served(id).await.map(|()| id)
     }
 
     /// The page of a private film. `client` is `None` for a connection that was not admitted.
@@ -80,14 +80,10 @@ impl Front {
         self.pages.private(client, request, page, id)
     }
 
-    fn check_served(&self, id: ContentId) -> Result<(), Refusal> {
-        match &*self.gateway.borrow() {
-            Some(gateway) if gateway.is_denied(id.into()) => Err(Refusal::Denied),
-            Some(_) if self.pages.cards.catalogue.is_withdrawn(id) => Err(Refusal::NotFound),
-            Some(_) => Ok(()),
-            // The deny list is unknown until the shard service has started.
-            None => Err(Refusal::Requests),
-        }
+    async fn check_served(&self, id: ContentId) -> Result<(), Refusal> {
+        // The verdict is unknown until the shard service has started.
+        let gateway = self.gateway.borrow().clone().ok_or(Refusal::Requests)?;
+        gateway.check(id).await
     }
 }
 

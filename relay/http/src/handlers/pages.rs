@@ -103,8 +103,8 @@ impl Pages {
             Page::Poster(id) => self.poster(gateway, request, *id).await,
             Page::Network { from } => {
                 let overview = &Arc::clone(&self.network.overview.borrow());
-                let is_denied = &|id| gateway.is_denied(id);
-                html(site, &NetworkPage { site, overview, from: *from as usize, is_denied })
+                let is_served = &|id| gateway.service().verdict(ContentId(id)).is_served();
+                html(site, &NetworkPage { site, overview, from: *from as usize, is_served })
             }
             Page::Upload if self.has_uploads => html(site, &UploadPage { site }),
             Page::Upload => missing_page(site, Missing::Uploads, StatusCode::NOT_FOUND),

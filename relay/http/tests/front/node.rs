@@ -41,7 +41,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 #[derive(Default)]
 pub(crate) struct Uploaded {
     pub(crate) links: Vec<Link>,
-    pub(crate) withdrawn: Vec<ContentId>,
+    pub(crate) films: watch::Sender<nsn_relay::UploadedFilms>,
 }
 
 struct Published {
@@ -70,10 +70,6 @@ impl Catalogue for Published {
 
     fn is_own_link(&self, name: &LinkName) -> bool {
         self.own_link(name).is_some()
-    }
-
-    fn is_withdrawn(&self, id: ContentId) -> bool {
-        self.uploaded.lock().unwrap().withdrawn.contains(&id)
     }
 
     fn search(&self, query: Query) -> BoxFuture<'_, Vec<u32>> {
@@ -195,7 +191,9 @@ impl Node {
         let loopback = (Ipv4Addr::LOCALHOST, 0).into();
         shards.server.listen_addr = loopback;
         http.listen_addr = Some(loopback);
+        let uploaded = Uploaded::default();
         let deps = Deps {
+            uploads: Some(uploaded.films.subscribe()),
             identity: Keypair::generate_ed25519(),
             standing: Arc::new(NoReputation),
             overlay: None,
@@ -219,7 +217,7 @@ impl Node {
         let (registry, problems) = (Registry::new(), Problems::default());
         let traffic = watch::Sender::new(traffic::Status::default());
         let overview = watch::Sender::new(Arc::default());
-        let uploaded = Arc::default();
+        let uploaded = Arc::new(Mutex::new(uploaded));
         let deps = nsn_http::Deps {
             uploads: None,
             network: nsn_http::Network {

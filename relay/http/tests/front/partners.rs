@@ -173,7 +173,7 @@ async fn removal_leaves_the_lists_at_once_and_reaches_the_partner() {
 async fn withdrawn_film_is_neither_served_nor_listed() {
     let Pair { first, film, .. } = &Pair::start().await;
     assert!(first.text("/").await.contains(&film.to_string()));
-    first.uploaded.lock().unwrap().withdrawn.push(*film);
+    first.uploaded.lock().unwrap().films.send_modify(|it| it.withdrawn.extend([*film]));
 
     for path in ["watch", "private", "poster", "v1/content", "v1/manifest", "v1/shard"] {
         assert_eq!(status(first, &format!("/{path}/{film}")).await, 404, "{path}");

@@ -1,12 +1,56 @@
-//! Questions about many contents, each answered by one byte. Long lists take several requests.
+//! Questions about many contents. Long lists take several requests.
 
 use super::{
     Code, ExchangeError, ExchangeTimeouts, MAX_HAS, Request, RequestTransport, send_request,
 };
 use crate::content::ContentId;
+use codec::{Decode, Encode};
 
 /// The answer to [`Request::Kept`] for a content that is stored whole.
 pub const WHOLE: u8 = u8::MAX;
+
+/// Maximum number of contents in a [`StoredPage`].
+pub const MAX_STORED: usize = 4 * MAX_HAS;
+
+/// Maximum length of such a page in bytes. A content with the longest name takes 290.
+const MAX_PAGE_LEN: u64 = 300 * MAX_STORED as u64;
+
+/// The answer to [`Request::Stored`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct StoredPage {
+    /// At most [`MAX_STORED`].
+    pub films: Vec<StoredFilm>,
+    /// Where the next page begins; `None` at the end.
+    pub next: Option<ContentId>,
+}
+
+/// A content in the origin of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StoredFilm {
+    /// Its id. For an upload, that of the registered film that was made of it, if there is one.
+    pub id: ContentId,
+    /// Whether it was published or uploaded there, unlike a storage node's copy.
+    pub is_published: bool,
+    /// The name of its file.
+    pub name: String,
+}
+
+/// A page of what a leaving node has stored; see [`Request::Stored`].
+///
+/// # Errors
+/// See [`ExchangeError`]. Services before version 0.4.0 refuse it as a bad request.
+pub async fn stored(
+    transport: &impl RequestTransport,
+    after: Option<ContentId>,
+    timeouts: ExchangeTimeouts,
+) -> Result<StoredPage, ExchangeError> {
+    let response = send_request(transport, &Request::Stored { after }, timeouts).await?;
+    let length = response.header().length;
+    let body = response.body(MAX_PAGE_LEN, timeouts.stall, |_| {}).await?;
+
+    let page = StoredPage::decode(&mut &*body).ok().filter(|it| it.films.len() <= MAX_STORED);
+    page.ok_or(ExchangeError::Promise { length, total: MAX_PAGE_LEN })
+}
 
 /// How much of each content a service stores; see [`Request::Kept`].
 ///
@@ -34,7 +78,21 @@ pub async fn was_whole(
     Ok(answers.into_iter().map(|answer| answer != 0).collect())
 }
 
-/// Whether a content is published at a service; see [`Request::Published`]. Services before version 0.3.0 do not
+/// Whether each content is published at a service; see [`Request::Published`].
+///
+/// # Errors
+/// See [`ExchangeError`].
+pub async fn published(
+    transport: &impl RequestTransport,
+    contents: &[ContentId],
+    timeouts: ExchangeTimeouts,
+) -> Result<Vec<bool>, ExchangeError> {
+    let answers =
+        ask(transport, contents, |contents| Request::Published { contents }, timeouts).await?;
+    Ok(answers.into_iter().map(|answer| answer != 0).collect())
+}
+
+/// Like [`published`], for one content. Services before version 0.3.0 do not
 /// know that request, and are asked whether they store the content permanently.
 ///
 /// # Errors
@@ -44,14 +102,12 @@ pub async fn is_published(
     content: ContentId,
     timeouts: ExchangeTimeouts,
 ) -> Result<bool, ExchangeError> {
-    let request = |contents| Request::Published { contents };
-    let answers = match ask(transport, &[content], request, timeouts).await {
+    match published(transport, &[content], timeouts).await {
         Err(ExchangeError::Refused { code: Code::BadRequest, .. }) => {
-            kept(transport, &[content], timeouts).await?
+            Ok(kept(transport, &[content], timeouts).await? != [0])
         }
-        answers => answers?,
-    };
-    Ok(answers != [0])
+        answers => Ok(answers? == [true]),
+    }
 }
 
 async fn ask<T: Clone>(

@@ -172,6 +172,13 @@ pub enum Request {
         /// Whether it is of the past. It is then sent last, and a relay that lacks it asks its parent.
         is_past: bool,
     },
+    /// Asks a node that is being unbound which contents it has stored whole. The body is a SCALE
+    /// [`StoredPage`](super::StoredPage).
+    #[codec(index = 16)]
+    Stored {
+        /// `next` of the page before.
+        after: Option<ContentId>,
+    },
 }
 
 /// Priority of a request among those of one viewer. An overloaded service refuses lower priorities

@@ -71,7 +71,9 @@ pub use frame::{
     FrameError, MAX_FRAME, ReadExact, ReadFrameError, decode_frame, encode_frame, read_frame,
 };
 pub use groups::{Groups, get_groups, get_groups_with_priority};
-pub use inventory::{WHOLE, is_published, kept, was_whole};
+pub use inventory::{
+    MAX_STORED, StoredFilm, StoredPage, WHOLE, is_published, kept, published, stored, was_whole,
+};
 pub use message::{
     Busy, Encoding, MAX_HAS, Priority, Request, Response, ServedFrom, ServiceStatus,
 };

@@ -294,7 +294,8 @@ impl Origin {
         }
     }
 
-    /// Removes a content, and those of its blobs that nothing else uses. `None` if it is not listed.
+    /// Removes a content, and those of its blobs that nothing else uses. `None` if it is not listed. While the
+    /// index loads, the blobs are deleted at the end of that.
     ///
     /// # Errors
     /// If the disk fails. What is left is deleted at the next start.
@@ -302,17 +303,26 @@ impl Origin {
         &self,
         id: ContentId,
     ) -> Result<Option<RemovedContent>, RemoveError> {
-        self.remove_if(id, |_| true).await
+        self.discover_content(id).await.map_err(|source| RemoveError { id, source })?;
+        self.unlist_if(id, |_| true).await
     }
 
-    /// Like [`Self::remove_content`], for the contents that `is_removed` selects.
+    /// Like [`Self::remove_content`], for the contents that `is_removed` selects. Waits for the index.
     pub(super) async fn remove_if(
         &self,
         id: ContentId,
         is_removed: impl Fn(&Content) -> bool,
     ) -> Result<Option<RemovedContent>, RemoveError> {
-        let failed = |source| RemoveError { id, source };
         self.indexed().await;
+        self.unlist_if(id, is_removed).await
+    }
+
+    async fn unlist_if(
+        &self,
+        id: ContentId,
+        is_removed: impl Fn(&Content) -> bool,
+    ) -> Result<Option<RemovedContent>, RemoveError> {
+        let failed = |source| RemoveError { id, source };
         let _listing = self.listing.lock().await;
         let content = lock(&self.state).contents.get(&id).cloned();
         let Some(content) = content.filter(is_removed) else { return Ok(None) };
@@ -330,6 +340,7 @@ impl Origin {
         {
             let mut state = lock(&self.state);
             state.wake(id);
+            state.removed.extend((!self.is_indexed()).then_some(id));
             let removed = state.contents.remove(&id);
             if removed.is_some_and(|content| content.is_counted) {
                 state.end_use(id.into());
@@ -339,7 +350,12 @@ impl Origin {
         self.damage_changed.notify_one();
         blobs.remove(&id.into());
         let mut removed = RemovedContent { name: content.record.name, shards: 0, bytes: 0 };
-        if lock(&self.state).knows_all_uses() {
+        if !self.is_indexed() {
+            tracing::info!(
+                target: "nsn::shards", content = %id,
+                "shards of a removed content stay until the index is loaded"
+            );
+        } else if lock(&self.state).knows_all_uses() {
             let (shards, len) = self.delete_unused(blobs.iter().copied()).await.map_err(failed)?;
             let (_, manifest_len) = self.delete_unused([id.into()]).await.map_err(failed)?;
             self.files.remove_metadata(journal).await.map_err(failed)?;

@@ -3,7 +3,7 @@
 use super::{ContentRecord, PublishedContent, replicas::ReplicaRecord};
 use crate::content::{BlobId, ContentId};
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::AddAssign,
     time::Instant,
 };
@@ -117,6 +117,8 @@ pub(super) struct Index {
     pub(super) contents: BTreeMap<ContentId, Content>,
     /// Resting replicas: since when they rest, and the blobs that they use.
     resting: BTreeMap<ContentId, (Instant, Vec<BlobId>)>,
+    /// Contents that were removed while the index loads. Their blobs are deleted afterwards.
+    pub(super) removed: BTreeSet<ContentId>,
     /// Room reserved for running publications that is not used yet.
     pub(super) promised: Room,
     /// Whether all metadata files could be listed.
@@ -154,6 +156,10 @@ impl Index {
     /// Length of a stored blob.
     pub(super) fn len_of(&self, id: BlobId) -> Option<u32> {
         self.blobs.get(&id).filter(|blob| blob.is_stored).map(|blob| blob.len)
+    }
+
+    pub(super) fn uses_of(&self, id: BlobId) -> usize {
+        self.blobs.get(&id).map_or(0, |blob| blob.uses as usize)
     }
 
     /// Whether only the disk can tell if a blob is stored.
@@ -242,8 +248,11 @@ impl Index {
         true
     }
 
-    /// Whether only resting replicas use a blob.
+    /// Whether only resting replicas use a blob, or it is the manifest of a removed content.
     pub(super) fn is_resting(&self, id: BlobId) -> bool {
+        if self.removed.contains(&ContentId(id)) {
+            return true;
+        }
         if !self.are_uses_counted {
             // Another content may turn out to use a shard.
             return self.resting.contains_key(&ContentId(id));

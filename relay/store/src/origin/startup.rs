@@ -6,7 +6,8 @@
 //! | listed | all contents | the same, for blobs |
 //! | indexed | all blobs, and which contents use them | |
 //!
-//! No blob is written or deleted before the last stage, since either needs to know all uses of the blob.
+//! No blob is written or deleted before the last stage, since either needs to know all uses of the blob. A
+//! removal meanwhile deletes the record of its content, and leaves the blobs in a journal.
 
 use super::{CONTENTS, Content, ContentRecord, Origin, UNNAMED, replicas::ReplicaRecord};
 use crate::{
@@ -47,8 +48,12 @@ impl Origin {
         lock(&self.state).are_uses_counted = true;
 
         self.remove_stray_marks().await;
+
+        // No removal may add a journal between these steps.
+        let _listing = self.listing.lock().await;
         self.remove_leftovers().await;
         let _ = self.indexed.set(());
+        lock(&self.state).removed.clear();
         self.files.set_indexing(false);
         Ok(())
     }
@@ -56,6 +61,11 @@ impl Origin {
     /// Whether all contents are known.
     pub fn is_listed(&self) -> bool {
         self.listed.initialized()
+    }
+
+    /// Like [`Self::is_listed`], but false if the disk has failed to list them.
+    pub fn knows_all_contents(&self) -> bool {
+        lock(&self.state).has_all_contents
     }
 
     /// Waits until all contents are known.
@@ -142,7 +152,7 @@ impl Origin {
     /// Adds a content that was found on the disk, unless the index knows better by now.
     fn insert_content(&self, id: ContentId, mut record: &[u8], replica: Option<ReplicaRecord>) {
         let mut state = lock(&self.state);
-        if self.is_listed() || state.contents.contains_key(&id) {
+        if self.is_listed() || state.contents.contains_key(&id) || state.removed.contains(&id) {
             return;
         }
 

@@ -132,11 +132,6 @@ impl Uploads {
         lock(&self.links).link(name)
     }
 
-    /// Whether this node withholds a film.
-    pub fn is_denied(&self, id: ContentId) -> bool {
-        self.check_not_denied(id) == Err(Error::Denied)
-    }
-
     /// How lists show a film; `None` if no upload has brought it.
     pub fn listing(&self, id: ContentId) -> Option<Listing> {
         lock(&self.links).listing(id)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nsn_base::{clock::unix_ms, sync::lock};
+use nsn_base::clock::unix_ms;
 use nsn_relay::ContentId;
 use tokio::time::{sleep, timeout};
 
@@ -52,11 +52,6 @@ impl Uploads {
         Ok(())
     }
 
-    /// Whether this is the finished film of a removed upload, which the worker has not retired yet.
-    pub fn is_withdrawn(&self, id: ContentId) -> bool {
-        lock(&self.links).is_withdrawn(id)
-    }
-
     /// Takes a film from an invitation, and from the origin if no other one lists it. The caller has locked the origin.
     pub(super) async fn remove_from(&self, name: &str, id: ContentId) -> Result<(), Error> {
         self.delete_unless_shared(name, id).await?;
@@ -80,64 +75,51 @@ impl Uploads {
     async fn delete_unless_shared(&self, name: &str, id: ContentId) -> Result<(), Error> {
         let holders = self.state().await?.holders(id);
         if holders == [name] {
-            self.indexed_relay()?.remove_content(id).await.map_err(|error| error.source)?;
+            self.relay()?.remove_content(id).await.map_err(|error| error.source)?;
             self.node.on_removed(id);
         }
         Ok(())
     }
 
-    /// Removes the originals of the finished films that root takes down, which have other bytes and so are not
-    /// barred. Their links stay, and are refused. While the index loads, the originals are withheld instead.
-    /// Runs until the disk fails.
+    /// Deletes the originals of the finished films that root takes down. Their verdict refuses them and their links
+    /// already. Runs until the disk fails.
     pub(super) async fn follow_takedowns(&self) -> Result<(), Error> {
         loop {
             sleep(TAKEDOWN_INTERVAL).await;
             let names =
-                self.state().await?.names_where(|it| self.denied_films(it).next().is_some());
+                self.state().await?.names_where(|it| self.forbidden_films(it).next().is_some());
 
-            let mut postponed = Vec::new();
             for name in names {
                 match self.remove_taken_down(&name).await {
-                    Ok(originals) => postponed.extend(originals),
-                    // The invitation has just ended.
-                    Err(Error::NotFound(_)) => {}
+                    // The invitation has just ended, or the shard service restarts.
+                    Ok(()) | Err(Error::NotFound(_) | Error::Busy(_)) => {}
                     Err(error) => return Err(error),
                 }
-            }
-            if let Ok(relay) = self.relay() {
-                relay.set_withheld(&postponed);
             }
         }
     }
 
-    /// Returns the originals that cannot be deleted now.
-    async fn remove_taken_down(&self, name: &str) -> Result<Vec<ContentId>, Error> {
+    async fn remove_taken_down(&self, name: &str) -> Result<(), Error> {
         let saved = self.state().await?.invitations.get(name).cloned();
         let invitation = saved.ok_or(Error::NotFound("invitation"))?.invitation;
-        let denied: Vec<_> = self.denied_films(&invitation).collect();
 
-        let mut postponed = Vec::new();
-        for film in denied {
+        for film in Vec::from_iter(self.forbidden_films(&invitation)) {
             // The operator's own denial can be undone, so it deletes nothing.
             if self.catalogue.is_taken_down(film.content_id).await {
                 let _origin = self.origin.lock().await;
-                match self.delete_unless_shared(name, film.original_id).await {
-                    Ok(()) => {
-                        self.unlist(&mut *self.state().await?, name, film.original_id).await?
-                    }
-                    Err(Error::Busy(_)) => postponed.push(film.original_id),
-                    Err(error) => return Err(error),
-                }
+                self.delete_unless_shared(name, film.original_id).await?;
+                self.unlist(&mut *self.state().await?, name, film.original_id).await?;
             }
         }
-        Ok(postponed)
+        Ok(())
     }
 
-    /// The finished films of an invitation that this node withholds, and whose originals it still has.
-    fn denied_films(&self, invitation: &Invitation) -> impl Iterator<Item = FinishedFilm> {
-        invitation
-            .finished_films()
-            .filter(|it| self.is_denied(it.content_id) && invitation.has_film(it.original_id))
+    /// The finished films of an invitation that this node must not serve, and whose originals it still has.
+    fn forbidden_films(&self, invitation: &Invitation) -> impl Iterator<Item = FinishedFilm> {
+        invitation.finished_films().filter(|it| {
+            self.check_not_denied(it.content_id) == Err(Error::Denied)
+                && invitation.has_film(it.original_id)
+        })
     }
 
     /// Lists a film under the link of another invitation that has it, once its first uploader has removed it.

@@ -166,7 +166,8 @@ impl Uploads {
         if ids.len() > MAX_TASKS {
             return Err(Error::Invalid(format!("name at most {MAX_TASKS} films")));
         }
-        for id in ids.iter().filter(|id| self.is_withdrawn(**id)) {
+        let films = self.films().await;
+        for id in ids.iter().filter(|id| films.borrow().withdrawn.contains(*id)) {
             self.relay()?.record_removal(*id).await;
         }
 

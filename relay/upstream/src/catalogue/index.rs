@@ -20,11 +20,11 @@ pub trait CatalogueIndex: Send + Sync {
         numbers: Vec<u32>,
     ) -> BoxFuture<'_, Result<Vec<RegisteredContent>, CatalogueError>>;
 
-    /// All contents that an account has registered.
+    /// All registrations of an account.
     fn published_by(
         &self,
         account: [u8; 32],
-    ) -> BoxFuture<'_, Result<Vec<ContentId>, CatalogueError>>;
+    ) -> BoxFuture<'_, Result<Vec<RegisteredContent>, CatalogueError>>;
 
     /// The saved manifest of a barred or spared content.
     fn manifest(&self, id: ContentId) -> BoxFuture<'_, Option<Manifest>>;

@@ -48,15 +48,15 @@ impl CatalogueIndex for Index {
     fn published_by(
         &self,
         account: [u8; 32],
-    ) -> BoxFuture<'_, Result<Vec<ContentId>, CatalogueError>> {
+    ) -> BoxFuture<'_, Result<Vec<RegisteredContent>, CatalogueError>> {
         self.query(move |view| {
-            let mut ids = Vec::new();
+            let mut contents = Vec::new();
             let mut after = None;
             loop {
                 let page = view.by_publisher(&account.into(), after, MAX_PAGE as usize)?;
-                let Some(last) = page.last() else { return Ok(ids) };
+                let Some(last) = page.last() else { return Ok(contents) };
                 after = Some(last.end_position());
-                ids.extend(page.iter().map(|row| ContentId(BlobId(row.content.id))));
+                contents.extend(page.into_iter().map(|row| registered(row.content)));
             }
         })
     }

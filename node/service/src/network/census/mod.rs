@@ -13,6 +13,7 @@ use std::{
 };
 
 use codec::{Decode, Encode};
+use libp2p::PeerId;
 use nsn_base::clock::unix_ms;
 use nsn_overview::CopyState;
 use nsn_relay::placement::plan::NEXT_IN_LINE;
@@ -49,6 +50,10 @@ pub(super) struct Conditions {
 pub(super) struct Situation {
     pub(super) nodes: StorageNodes,
     pub(super) conditions: Conditions,
+    /// Those whose copies are counted, by index.
+    pub(super) peers: BTreeMap<u32, PeerId>,
+    /// Indices of those that have retired, and still serve.
+    pub(super) leaving: BTreeSet<u32>,
     /// Indices of those that the setting `survey_every` forbids to ask.
     pub(super) excluded: BTreeSet<u32>,
 }
@@ -98,7 +103,7 @@ impl Census {
     ) -> Result<u32, Error> {
         let Some(situation) = self.situation() else { return Ok(0) };
         let index = &self.node.catalogue.index;
-        let nodes = situation.nodes.view.peers.len();
+        let nodes = situation.peers.len();
         let contents = situation.nodes.summary.next_number;
 
         let mut next = schedule.clone();
@@ -170,7 +175,7 @@ impl Census {
         let nodes = &situation.nodes;
         let active =
             nodes.list.iter().filter(|node| node.until.is_none()).map(|node| node.index).collect();
-        let listed = nodes.view.peers.keys().copied().collect();
+        let listed = situation.peers.keys().copied().collect();
         let no_replies = Replies::default();
 
         for row in rows.iter().filter(|row| row.is_active()) {
@@ -197,7 +202,7 @@ impl Census {
 
 impl Situation {
     /// The rows that each storage node is asked about: those that it has to keep or had, and those with too few
-    /// copies for which it is next in line.
+    /// copies for which it is next in line. A leaving node is also asked about those without a copy.
     fn questions<'a>(&self, rows: &'a [Row]) -> BTreeMap<u32, Vec<&'a Row>> {
         let mut questions = BTreeMap::<_, Vec<_>>::new();
         for row in rows {
@@ -207,8 +212,9 @@ impl Situation {
                 .view
                 .placement
                 .nodes_of(row.content.number, usize::from(row.content.copies) + further);
+            let leaving = self.leaving.iter().copied().filter(|_| row.copies.available == 0);
             let asked: BTreeSet<u32> =
-                row.copies.answers.iter().map(|it| it.node).chain(line).collect();
+                row.copies.answers.iter().map(|it| it.node).chain(line).chain(leaving).collect();
 
             for node in asked.difference(&self.conditions.down) {
                 questions.entry(*node).or_default().push(row);

@@ -1,27 +1,26 @@
-//! The requests of the census. They use streams of the overlay, whose connections the survey has opened anyway.
+//! The requests of the census.
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures::{StreamExt as _, stream};
 use nsn_relay::{
-    BlobId, ContentId, Overlay,
-    upstream::Link,
-    wire::{self, ExchangeError, ExchangeTimeouts, MAX_HAS, WHOLE},
+    BlobId, ContentId,
+    wire::{self, ExchangeError, MAX_HAS, WHOLE},
 };
 use tokio::time::timeout;
 
 use super::Situation;
 use crate::{
-    catalogue::index::Row, handles::Handles, network::copies::Replies, substreams::Substreams,
+    catalogue::index::Row,
+    handles::Handles,
+    network::{
+        contact::{Contact, TIMEOUT, TIMEOUTS},
+        copies::Replies,
+    },
 };
-
-/// Time for each request to a storage node, with the time to dial it.
-const TIMEOUT: Duration = Duration::from_secs(5);
-const TIMEOUTS: ExchangeTimeouts = ExchangeTimeouts { header: TIMEOUT, stall: TIMEOUT };
 
 /// Maximum number of storage nodes that are asked at a time.
 const PARALLEL: usize = 16;
@@ -32,7 +31,6 @@ const REFUSAL_LASTS: Duration = Duration::from_mins(10);
 /// Sends the requests.
 pub(super) struct Requests {
     node: Handles,
-    overlay: Arc<dyn Overlay>,
     /// When storage nodes have refused `WasWhole`, by index.
     refused_at: HashMap<u32, Instant>,
 }
@@ -62,8 +60,7 @@ fn request_count(contents: usize) -> u32 {
 
 impl Requests {
     pub(super) fn new(node: &Handles) -> Self {
-        let overlay = Arc::new(Substreams::new(node.overlay.clone()));
-        Self { node: node.clone(), overlay, refused_at: HashMap::new() }
+        Self { node: node.clone(), refused_at: HashMap::new() }
     }
 
     /// Asks each storage node about its rows.
@@ -97,26 +94,14 @@ impl Requests {
     }
 
     async fn ask(&self, situation: &Situation, node: u32, rows: &[&Row]) -> Option<Inventory> {
-        let peer = *situation
-            .nodes
-            .view
-            .peers
-            .get(&node)
-            .filter(|_| !situation.excluded.contains(&node))?;
+        let peer = *situation.peers.get(&node).filter(|_| !situation.excluded.contains(&node))?;
         let ids: Vec<_> = rows.iter().map(|row| ContentId(BlobId(row.content.id))).collect();
-        if peer == self.node.identity.peer_id() {
-            let gateway = self.node.relay.current()?.gateway().borrow().clone()?;
-            // Like another node that is busy, it gives no answer before it knows its contents.
-            return gateway.is_listed().then(|| Inventory {
-                shares: ids.iter().map(|id| gateway.kept(*id)).collect(),
-                ..Inventory::default()
-            });
-        }
-
-        let link = Link::over(Arc::clone(&self.overlay), peer, TIMEOUT);
+        let contact = Contact::new(&self.node, peer)?;
         let within = TIMEOUT.saturating_mul(request_count(rows.len()));
-        let shares = timeout(within, wire::kept(&link, &ids, TIMEOUTS)).await.ok()?.ok()?;
+        let shares = timeout(within, contact.kept(&ids)).await.ok()??;
+
         let mut inventory = Inventory { shares, ..Inventory::default() };
+        let Contact::Other(link) = contact else { return Some(inventory) };
         if self.refused_at.contains_key(&node) {
             return Some(inventory);
         }
@@ -126,7 +111,7 @@ impl Requests {
             .zip(&inventory.shares)
             .filter(|(row, share)| row.copies.whole_ms.is_none() && **share < WHOLE);
         let numbers: Vec<u32> = unseen.map(|(row, _)| row.content.number).collect();
-        match timeout(within, wire::was_whole(&link, &numbers, TIMEOUTS)).await.ok()? {
+        match timeout(within, wire::was_whole(&*link, &numbers, TIMEOUTS)).await.ok()? {
             Ok(answers) => {
                 inventory.were_whole = numbers
                     .iter()

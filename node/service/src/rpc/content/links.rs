@@ -3,7 +3,7 @@
 use jsonrpsee::core::RpcResult;
 use nsn_http::{Link, LinkName, Version};
 use nsn_primitives::api::FilmLink;
-use nsn_relay::ContentId;
+use nsn_relay::{ContentId, Verdict};
 
 use super::{Handles, bad_argument, failed};
 use crate::catalogue::{Catalogue, ReadError};
@@ -17,9 +17,12 @@ pub(super) async fn find(services: &Handles, text: &str) -> RpcResult<Option<Fil
     };
     let Some(link) = found else { return Ok(None) };
 
-    let gateway = services.relay.current().and_then(|relay| relay.gateway().borrow().clone());
-    let is_denied = gateway.is_some_and(|it| it.is_denied(link.content_id.into()));
-    let shown = |text| if is_denied { String::new() } else { text };
+    let verdict = services.verdict(link.content_id);
+    if verdict == Verdict::Removed {
+        return Ok(None);
+    }
+
+    let shown = |text| if verdict.is_forbidden() { String::new() } else { text };
     Ok(Some(FilmLink {
         link: link.name.to_string(),
         content_id: link.content_id.to_string(),

@@ -30,6 +30,7 @@ pub(super) async fn publisher_page(
     let counted = |row: Row| CountedContent {
         registration: row.content.into(),
         available: row.copies.available,
+        was_whole: row.copies.whole_ms.is_some(),
         copy_state: row.copies.state,
     };
     Ok(PublisherPage {
@@ -47,6 +48,7 @@ pub(super) fn storage_node(found: ContentNode) -> StorageNode {
         peer_id: provider.peer.to_string(),
         account: node.account,
         units: node.units,
+        leaving: node.until.is_some() && !node.dropped,
         responsible: is_responsible,
         addresses: provider.full_shard_addrs().iter().map(ToString::to_string).collect(),
     }

@@ -1,0 +1,96 @@
+//! Asks a super-node or storage node what it stores. That may be this node itself.
+
+use std::{sync::Arc, time::Duration};
+
+use libp2p::PeerId;
+use nsn_relay::{
+    ContentId,
+    gateway::Gateway,
+    upstream::Link,
+    wire::{
+        self, Activity, ExchangeError, ExchangeTimeouts, RequestTransport, ResponseReader,
+        StoredPage,
+    },
+};
+use tokio::sync::OnceCell;
+
+use crate::{directory::Directory, handles::Handles, substreams::Substreams};
+
+/// Time for each request, with the time to dial the node.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUTS: ExchangeTimeouts = ExchangeTimeouts { header: TIMEOUT, stall: TIMEOUT };
+
+/// The way to a node. Each method returns `None` without an answer.
+pub(super) enum Contact {
+    Own(Gateway),
+    Other(Box<PeerLink>),
+}
+
+/// Sends requests over the overlay, whose connections the survey has opened anyway. A node that takes none there is
+/// dialled at its shard service.
+pub(super) struct PeerLink {
+    peer: PeerId,
+    directory: Directory,
+    overlay: Link,
+    quic: OnceCell<Option<Link>>,
+}
+
+impl Contact {
+    /// `None` for this node while it does not know its contents, like another node that is busy.
+    pub(super) fn new(node: &Handles, peer: PeerId) -> Option<Self> {
+        if peer == node.identity.peer_id() {
+            let gateway = node.relay.current()?.gateway().borrow().clone()?;
+            return gateway.is_listed().then_some(Self::Own(gateway));
+        }
+
+        let overlay = Link::over(Arc::new(Substreams::new(node.overlay.clone())), peer, TIMEOUT);
+        let directory = node.directory.clone();
+        Some(Self::Other(Box::new(PeerLink { peer, directory, overlay, quic: OnceCell::new() })))
+    }
+
+    /// See [`wire::kept`].
+    pub(super) async fn kept(&self, ids: &[ContentId]) -> Option<Vec<u8>> {
+        match self {
+            Self::Own(gateway) => Some(ids.iter().map(|id| gateway.kept(*id)).collect()),
+            Self::Other(link) => wire::kept(&**link, ids, TIMEOUTS).await.ok(),
+        }
+    }
+
+    /// See [`wire::published`].
+    pub(super) async fn published(&self, ids: &[ContentId]) -> Option<Vec<bool>> {
+        match self {
+            Self::Own(gateway) => Some(ids.iter().map(|id| gateway.is_published(*id)).collect()),
+            Self::Other(link) => wire::published(&**link, ids, TIMEOUTS).await.ok(),
+        }
+    }
+
+    /// See [`wire::stored`].
+    pub(super) async fn stored(&self, after: Option<ContentId>) -> Option<StoredPage> {
+        match self {
+            Self::Own(gateway) => gateway.stored_after(after).await.ok(),
+            Self::Other(link) => wire::stored(&**link, after, TIMEOUTS).await.ok(),
+        }
+    }
+}
+
+impl PeerLink {
+    async fn dial(&self) -> Option<Link> {
+        Link::dial(&self.directory.sources_among(vec![self.peer]).await.pop()?).await
+    }
+}
+
+impl RequestTransport for PeerLink {
+    fn activity(&self) -> Activity {
+        Activity::Unknown
+    }
+
+    async fn send(&self, frame: &[u8]) -> Result<ResponseReader, ExchangeError> {
+        match self.overlay.send(frame).await {
+            Ok(response) => Ok(response),
+            Err(error) => {
+                let quic = self.quic.get_or_init(|| Box::pin(self.dial())).await;
+                quic.as_ref().ok_or(error)?.send(frame).await
+            }
+        }
+    }
+}

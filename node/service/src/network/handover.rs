@@ -1,0 +1,202 @@
+//! Finds the films that would be lost with a node that leaves the network.
+//!
+//! It asks that node what it stores, and the others whether they have it. The census is not used: it knows only
+//! registered films, and its answers may be hours old.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    time::Duration,
+};
+
+use futures::{StreamExt as _, stream};
+use libp2p::PeerId;
+use nsn_overview::Role;
+use nsn_p2p::identity::key_of;
+use nsn_primitives::{
+    AccountId,
+    api::{HandoverFilm, HandoverPage},
+    catalogue::{Content, State},
+};
+use nsn_relay::{
+    BlobId, ContentId,
+    placement::plan::NEXT_IN_LINE,
+    wire::{StoredFilm, StoredPage, WHOLE},
+};
+use tokio::time::{sleep, timeout};
+
+use super::contact::{Contact, TIMEOUT};
+use crate::{
+    catalogue::{ReadError, text},
+    chain::storage,
+    handles::Handles,
+};
+
+/// Time for the answers of all other nodes. A call over HTTPS has 25 s in all.
+const ANSWERS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause until the leaving node is asked again. It may get the block with its unbinding a moment later.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Maximum number of nodes that are asked at a time, and of those that are asked about a film without storage nodes.
+const PARALLEL: usize = 32;
+const MAX_SUPER_NODES: usize = 64;
+
+/// Why it is unknown which films a node has.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HandoverError {
+    #[error("the node is not being unbound")]
+    NotLeaving,
+    #[error(
+        "the machine does not list its films: it is unreachable, drained, loading its index, or older than version 0.4.0"
+    )]
+    NoList,
+    #[error(transparent)]
+    Chain(#[from] ReadError),
+}
+
+/// A film of the leaving node.
+struct Film {
+    stored: StoredFilm,
+    /// Its registration, if that is active.
+    registration: Option<Content<AccountId>>,
+}
+
+/// Those of a page of the node's films of which no staying node has a whole copy.
+pub(crate) async fn handover(
+    node: &Handles,
+    peer: PeerId,
+    after: Option<ContentId>,
+) -> Result<HandoverPage, HandoverError> {
+    if !is_unbinding(node, peer) {
+        return Err(HandoverError::NotLeaving);
+    }
+    if !may_store(node, peer).await {
+        return Ok(HandoverPage::default());
+    }
+
+    let page =
+        timeout(TIMEOUT, list(node, peer, after)).await.map_err(|_| HandoverError::NoList)?;
+    let mut films = needed_films(node, page.films).await?;
+    let safe = kept_elsewhere(node, &films).await;
+    films.retain(|film| !safe.contains(&film.stored.id));
+
+    let next = page.next.map(|id| id.to_string());
+    Ok(HandoverPage { films: films.into_iter().map(describe).collect(), next })
+}
+
+fn is_unbinding(node: &Handles, peer: PeerId) -> bool {
+    let best = node.client.headers().info().best_hash;
+    key_of(&peer).is_some_and(|key| storage::is_unbinding(&node.client, best, &key))
+}
+
+/// Whether a node may have an origin. One whose shard service is down names no roles, so its earlier ones count.
+async fn may_store(node: &Handles, peer: PeerId) -> bool {
+    if let Some(overlay) = node.overlay.current()
+        && let Ok(Ok(record)) = timeout(TIMEOUT, overlay.peers.fresh_service_record(peer)).await
+    {
+        return record.roles.super_node;
+    }
+
+    let is_storage_node =
+        node.catalogue.nodes().list.iter().any(|it| Some(it.key) == key_of(&peer));
+    let peer_id = peer.to_string();
+    let overview = node.overview.borrow();
+    let seen = overview.nodes.iter().find(|it| it.peer_id == peer_id && it.seen_ms.is_some());
+    is_storage_node || seen.is_none_or(|it| it.roles.contains(&Role::SuperNode))
+}
+
+/// Asks a node for its films until it answers.
+async fn list(node: &Handles, peer: PeerId, after: Option<ContentId>) -> StoredPage {
+    loop {
+        if let Some(contact) = Contact::new(node, peer)
+            && let Some(page) = contact.stored(after).await
+        {
+            return page;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// The films that were published there, or are paid for.
+async fn needed_films(node: &Handles, stored: Vec<StoredFilm>) -> Result<Vec<Film>, ReadError> {
+    let registrations = node.catalogue.latest(stored.iter().map(|it| it.id).collect()).await?;
+    let active = registrations.into_iter().filter(|it| it.state == State::Active);
+    let mut active: HashMap<_, _> = active.map(|it| (ContentId(BlobId(it.id)), it)).collect();
+
+    let films =
+        stored.into_iter().map(|stored| Film { registration: active.remove(&stored.id), stored });
+    Ok(films.filter(|film| film.stored.is_published || film.registration.is_some()).collect())
+}
+
+/// The ids of those films that a staying node has whole.
+async fn kept_elsewhere(node: &Handles, films: &[Film]) -> HashSet<ContentId> {
+    let asking = questions(node, films).into_iter().map(|(peer, films)| kept_at(node, peer, films));
+    let mut answers = stream::iter(Vec::from_iter(asking)).buffer_unordered(PARALLEL);
+
+    let mut safe = HashSet::new();
+    let collecting = async {
+        while films.iter().any(|film| !safe.contains(&film.stored.id))
+            && let Some(kept) = answers.next().await
+        {
+            safe.extend(kept.unwrap_or_default());
+        }
+    };
+    // A film without an answer stays on the list.
+    let _ = timeout(ANSWERS_TIMEOUT, collecting).await;
+    safe
+}
+
+/// The films that each staying node is asked about.
+fn questions<'a>(node: &Handles, films: &'a [Film]) -> BTreeMap<PeerId, Vec<&'a Film>> {
+    let nodes = node.catalogue.nodes();
+    let mut questions = BTreeMap::<_, Vec<_>>::new();
+    for film in films {
+        let Some(Content { number, copies, .. }) = film.registration else { continue };
+        let line = nodes.view.placement.nodes_of(number, usize::from(copies) + NEXT_IN_LINE);
+        for peer in line.iter().filter_map(|index| nodes.view.peers.get(index)) {
+            questions.entry(*peer).or_default().push(film);
+        }
+    }
+    for peer in super_nodes(node) {
+        questions.insert(peer, films.iter().collect());
+    }
+
+    let retired: HashSet<_> = nodes.retired().map(|it| it.key).collect();
+    questions.retain(|peer, _| {
+        !is_unbinding(node, *peer) && key_of(peer).is_some_and(|key| !retired.contains(&key))
+    });
+    questions
+}
+
+/// The nodes at which an operator may have published a film again: first those that are no storage nodes.
+fn super_nodes(node: &Handles) -> Vec<PeerId> {
+    let overview = node.overview.borrow();
+    let with_role = |role| overview.nodes.iter().filter(move |it| it.roles.contains(&role));
+    let all = with_role(Role::SuperNode).chain(with_role(Role::Storage));
+    let up = all.filter(|it| !it.state.is_down()).take(MAX_SUPER_NODES);
+    up.filter_map(|it| it.peer_id.parse().ok()).collect()
+}
+
+/// The ids of those films that a node has whole, and will keep.
+async fn kept_at(node: &Handles, peer: PeerId, films: Vec<&Film>) -> Option<Vec<ContentId>> {
+    let contact = Contact::new(node, peer)?;
+    let ids = |films: &[&Film]| Vec::from_iter(films.iter().map(|film| film.stored.id));
+    let shares = contact.kept(&ids(&films)).await?;
+    let whole = films.into_iter().zip(shares).filter(|(_, share)| *share == WHOLE);
+    let (mut kept, unpaid): (Vec<_>, Vec<_>) =
+        whole.map(|(film, _)| film).partition(|film| film.registration.is_some());
+
+    // A storage node soon deletes its copy of a film that is no longer paid for.
+    let are_published = contact.published(&ids(&unpaid)).await.unwrap_or_default();
+    kept.extend(unpaid.into_iter().zip(are_published).filter_map(|(film, is)| is.then_some(film)));
+    Some(ids(&kept))
+}
+
+fn describe(Film { stored, registration }: Film) -> HandoverFilm {
+    let title = registration.as_ref().filter(|_| !stored.is_published).map(|it| text(&it.title));
+    HandoverFilm {
+        content_id: stored.id.to_string(),
+        title: title.unwrap_or(stored.name),
+        is_registered: registration.is_some(),
+    }
+}

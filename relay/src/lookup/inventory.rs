@@ -1,0 +1,49 @@
+//! The list of what the origin has, which a node that leaves the network gives to others.
+
+use super::Lookup;
+use crate::{
+    catalogue::{Catalogue, RegisteredContent},
+    content::ContentId,
+    error::Refusal,
+    wire::{MAX_STORED, StoredFilm, StoredPage},
+};
+
+impl Lookup {
+    /// The answer to [`Stored`](crate::wire::Request::Stored).
+    pub(crate) async fn stored_after(
+        &self,
+        after: Option<ContentId>,
+    ) -> Result<StoredPage, Refusal> {
+        // The names of files are not public otherwise.
+        let catalogue = self.judge.sources.catalogue.as_ref().ok_or(Refusal::NotAssigned)?;
+        if !catalogue.is_leaving().await {
+            return Err(Refusal::NotAssigned);
+        }
+        let Some(origin) = &self.origin else { return Ok(StoredPage::default()) };
+        if !origin.knows_all_contents() || !origin.is_present() {
+            return Err(Refusal::Requests);
+        }
+
+        let ids = origin.ids_after(after, MAX_STORED);
+        let mut page = StoredPage { films: Vec::new(), next: ids.get(MAX_STORED - 1).copied() };
+        for content in ids.into_iter().filter_map(|id| origin.content(id)) {
+            let mut id = content.content_id;
+            let is_published = origin.is_published(id);
+            if is_published {
+                id = self.registered_form(&**catalogue, id).await.unwrap_or(id);
+            }
+            page.films.push(StoredFilm { id, is_published, name: content.name });
+        }
+        Ok(page)
+    }
+
+    /// The newest active film that the worker has made of an upload. Viewers get that, so it stands for its original.
+    async fn registered_form(&self, catalogue: &dyn Catalogue, id: ContentId) -> Option<ContentId> {
+        let forms: Vec<_> = self.judge.sources.deny.uploads().borrow().other_forms(id).collect();
+        let mut active = Vec::new();
+        for form in forms {
+            active.extend(catalogue.content(form).await.ok()?.filter(RegisteredContent::is_active));
+        }
+        active.into_iter().max_by_key(|it| it.number).map(|it| it.id)
+    }
+}

@@ -1,0 +1,322 @@
+//! After random publications, registrations and orders, two relays serve what a simple model says.
+//!
+//! `NSN_SEED=7 NSN_SEEDS=100` runs other histories.
+
+use super::{
+    chain::{ACCOUNTS, Chain},
+    world::{Node, Options, Role, config, noise},
+};
+use crate::{
+    BlobId, Config, ContentState, Manifest, Takedowns,
+    gateway::GatewayRequest,
+    wire::{Encoding, Priority},
+};
+use rand::{prelude::*, rngs::StdRng};
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::Ipv4Addr,
+    path::Path,
+    time::{Duration, Instant},
+};
+use tokio::time::sleep;
+
+const SHARD_LEN: usize = 64 * 1024;
+
+/// The shards of each film. The last one is its own.
+const FILMS: [&[u64]; 5] = [&[0, 10], &[0, 11], &[0, 1, 12], &[1, 13], &[14]];
+
+const STEPS: usize = 40;
+
+/// What happens to a film or an account, which are named by index. A switch is also its own reversal.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    PublishOrRemove(usize),
+    Register { film: usize, account: usize },
+    SetState { number: usize, state: ContentState },
+    SwitchDenial(usize),
+    SwitchAccount(usize),
+    SwitchTakedown(usize),
+    SwitchSparing(usize),
+    Restart,
+}
+
+struct Registration {
+    film: usize,
+    account: usize,
+    state: ContentState,
+}
+
+/// The rules of the manual. All films were published at one super-node, of which the relays are partners.
+#[derive(Default)]
+struct Model {
+    removed: BTreeSet<usize>,
+    registrations: Vec<Registration>,
+    denied: BTreeSet<usize>,
+    accounts: BTreeSet<usize>,
+    barred: BTreeSet<usize>,
+    spared: BTreeSet<usize>,
+}
+
+fn switch(set: &mut BTreeSet<usize>, item: usize) {
+    if !set.remove(&item) {
+        set.insert(item);
+    }
+}
+
+impl Model {
+    fn latest(&self, film: usize) -> Option<usize> {
+        self.registrations.iter().rposition(|it| it.film == film)
+    }
+
+    fn is_active(&self, film: usize) -> bool {
+        self.latest(film).is_some_and(|it| self.registrations[it].state == ContentState::Active)
+    }
+
+    fn is_gone(&self, film: usize) -> bool {
+        self.removed.contains(&film) && !self.is_active(film)
+    }
+
+    fn denied_since(&self, film: usize) -> Option<usize> {
+        let is_denied = |it: &Registration| it.film == film && self.accounts.contains(&it.account);
+        self.registrations.iter().position(is_denied)
+    }
+
+    /// Whether a shard stops a film. `counts_gone`: whether a film that is gone protects its shards.
+    fn is_blocked(&self, film: usize, shard: u64, counts_gone: bool) -> bool {
+        let films = || (0..FILMS.len()).filter(|other| FILMS[*other].contains(&shard));
+        let is_unserved =
+            |it| self.is_gone(it) || self.denied.contains(&it) || self.barred.contains(&it);
+        let protecting = films().filter(|it| counts_gone || !is_unserved(*it));
+        let first = protecting.filter_map(|it| self.latest(it)).min().unwrap_or(usize::MAX);
+
+        films().any(|other| {
+            self.denied.contains(&other)
+                || self.denied_since(other).is_some_and(|since| since <= first)
+                || (self.barred.contains(&other) && !self.spared.contains(&film))
+        })
+    }
+
+    /// Whether a film plays; `None` if that depends on whether the relay still knows a film that it does not serve.
+    fn plays(&self, film: usize) -> Option<bool> {
+        let plays = |counts_gone| {
+            let is_blocked = FILMS[film].iter().any(|it| self.is_blocked(film, *it, counts_gone));
+            !self.is_gone(film) && !self.barred.contains(&film) && !is_blocked
+        };
+        (plays(true) == plays(false)).then(|| plays(true))
+    }
+
+    fn draw(&self, chance: &mut StdRng) -> Step {
+        // Orders are lifted as often as they are given, or soon nothing would play.
+        let mut pick = |given: &BTreeSet<usize>, len| {
+            let lifted = given.first().filter(|_| chance.random_bool(0.8));
+            lifted.copied().unwrap_or_else(|| chance.random_range(0..len))
+        };
+        let film = pick(&BTreeSet::new(), FILMS.len());
+        let account = pick(&BTreeSet::new(), ACCOUNTS.len());
+        let mut steps = vec![
+            Step::PublishOrRemove(film),
+            Step::PublishOrRemove(film),
+            Step::SwitchDenial(pick(&self.denied, FILMS.len())),
+            Step::SwitchAccount(pick(&self.accounts, ACCOUNTS.len())),
+            Step::SwitchAccount(account),
+            Step::SwitchTakedown(pick(&self.barred, FILMS.len())),
+            Step::SwitchSparing(film),
+            Step::Restart,
+        ];
+
+        if !self.is_active(film) {
+            steps.extend([Step::Register { film, account }; 4]);
+        }
+        if let Some(number) = self.latest(film) {
+            let states: &[_] = match self.registrations[number].state {
+                ContentState::Active => &[ContentState::Retired, ContentState::Ended],
+                ContentState::Ended => &[ContentState::Active],
+                _ => &[],
+            };
+            steps.extend(states.iter().map(|&state| Step::SetState { number, state }));
+        }
+        *steps.choose(chance).unwrap()
+    }
+}
+
+struct World {
+    dir: tempfile::TempDir,
+    chain: Chain,
+    origin: Node,
+    /// A relay that knows of no order or removal, and has all films in its cache.
+    outsider: Node,
+    relays: Vec<Node>,
+    films: Vec<Manifest>,
+    model: Model,
+}
+
+fn bytes_of(film: usize) -> Vec<u8> {
+    FILMS[film].iter().flat_map(|shard| noise(SHARD_LEN, *shard)).collect()
+}
+
+fn blobs_of(film: &Manifest) -> impl Iterator<Item = BlobId> {
+    [film.id().into()].into_iter().chain(film.shards().iter().map(|shard| shard.id.into()))
+}
+
+/// Whether a viewer gets the manifest; `None` if it does, but then lacks a shard.
+async fn plays(node: &Node, film: &Manifest) -> Option<bool> {
+    let gateway = node.relay.gateway().borrow().clone().unwrap();
+    let client = gateway.connect(Ipv4Addr::LOCALHOST.into()).unwrap();
+    let encoding = Encoding::Raw;
+    for id in blobs_of(film) {
+        let request =
+            GatewayRequest { id, range: None, encoding, priority: Priority::Play, fill: true };
+        let Ok(mut body) = client.get(request).await else {
+            return (id == film.id().into()).then_some(false);
+        };
+        while body.next().await.ok()?.is_some() {}
+    }
+    Some(true)
+}
+
+impl World {
+    async fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let chain = Chain::default();
+        let origin = Node::start_on_chain(&chain, Role::Origin, config()).await;
+        let outsider = Node::relay_of([origin.source()], config()).await;
+        let mut films = Vec::new();
+        for film in 0..FILMS.len() {
+            films.push(origin.publish(&bytes_of(film)).await);
+            assert_eq!(plays(&outsider, &films[film]).await, Some(true));
+        }
+
+        let model = Model::default();
+        let mut world = Self { dir, chain, origin, outsider, relays: Vec::new(), films, model };
+        world.write_deny_list();
+        for name in ["first", "second"] {
+            world.start_relay(&world.dir.path().join(name)).await;
+        }
+        world
+    }
+
+    async fn start_relay(&mut self, folder: &Path) {
+        let deny_list = Some(self.dir.path().join("denied.txt"));
+        let removals_file = Some(folder.join("removals.json"));
+        let settings = Config { deny_list, removals_file, ..config() };
+        let options = Options { chain: Some(&self.chain), ..Options::default() };
+
+        let relay = Node::start_at_with(folder, Role::Relay, settings, options).await;
+        relay.directory.add_everywhere(self.origin.source());
+        relay.directory.add_everywhere(self.outsider.source());
+        self.relays.push(relay);
+    }
+
+    fn write_deny_list(&self) {
+        let ids = self.model.denied.iter().map(|film| self.films[*film].id().to_string());
+        let accounts = self.model.accounts.iter().map(|account| ACCOUNTS[*account].to_owned());
+        let lines: Vec<_> = ids.chain(accounts).collect();
+
+        let draft = self.dir.path().join("draft");
+        fs::write(&draft, lines.join("\n")).unwrap();
+        fs::rename(draft, self.dir.path().join("denied.txt")).unwrap();
+    }
+
+    async fn take(&mut self, step: Step) {
+        let model = &mut self.model;
+        match step {
+            Step::PublishOrRemove(film) => {
+                switch(&mut model.removed, film);
+                self.publish_or_remove(film).await;
+            }
+            Step::Register { film, account } => {
+                model.registrations.push(Registration {
+                    film,
+                    account,
+                    state: ContentState::Active,
+                });
+                self.chain.publish_as(ACCOUNTS[account], &self.films[film]);
+            }
+            Step::SetState { number, state } => {
+                model.registrations[number].state = state;
+                self.chain.set_state(number.try_into().unwrap(), state);
+            }
+            Step::SwitchDenial(film) => switch(&mut model.denied, film),
+            Step::SwitchAccount(account) => switch(&mut model.accounts, account),
+            Step::SwitchTakedown(film) => switch(&mut model.barred, film),
+            Step::SwitchSparing(film) => switch(&mut model.spared, film),
+            Step::Restart => {
+                let relay = self.relays.pop().unwrap();
+                let folder = relay.path().to_owned();
+                relay.stop().await.unwrap();
+                self.start_relay(&folder).await;
+            }
+        }
+
+        match step {
+            Step::SwitchDenial(_) | Step::SwitchAccount(_) => self.write_deny_list(),
+            Step::SwitchTakedown(_) | Step::SwitchSparing(_) => {
+                let [barred, spared] = [&self.model.barred, &self.model.spared]
+                    .map(|films| films.iter().map(|film| self.films[*film].id()).collect());
+                self.chain.set_takedowns(Takedowns { barred, spared, is_incomplete: false });
+            }
+            _ => {}
+        }
+    }
+
+    async fn publish_or_remove(&self, film: usize) {
+        if !self.model.removed.contains(&film) {
+            return drop(self.origin.publish(&bytes_of(film)).await);
+        }
+
+        let origin = &self.origin.relay;
+        origin.remove_content(self.films[film].id()).await.unwrap().unwrap();
+        let list = origin.shared.judge.sources.removals.own();
+        for relay in &self.relays {
+            let removals = &relay.relay.shared.judge.sources.removals;
+            removals.add_of_partner(&origin.peer_id().to_string(), &list).await;
+        }
+    }
+
+    /// The first way in which a relay differs from the model.
+    async fn difference(&self) -> Option<String> {
+        let mut difference = None;
+        for (number, relay) in self.relays.iter().enumerate() {
+            for (film, manifest) in self.films.iter().enumerate() {
+                let Some(expected) = self.model.plays(film) else { continue };
+                let played = plays(relay, manifest).await;
+                let verdict = relay.relay.verdict(manifest.id().into());
+
+                if played != Some(expected) || verdict.is_served() != expected {
+                    difference.get_or_insert(format!(
+                        "film {film} at relay {number}: {played:?} and {verdict:?}, expected {expected}"
+                    ));
+                }
+            }
+        }
+        difference
+    }
+}
+
+async fn run(seed: u64) {
+    let mut chance = StdRng::seed_from_u64(seed);
+    let mut world = World::new().await;
+    let mut history = Vec::new();
+
+    for _ in 0..STEPS {
+        let step = world.model.draw(&mut chance);
+        history.push(step);
+        world.take(step).await;
+
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while let Some(difference) = world.difference().await {
+            assert!(Instant::now() < deadline, "seed {seed}: {difference}, after {history:?}");
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relays_serve_what_the_model_says() {
+    let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let first = setting("NSN_SEED").unwrap_or(0);
+    for seed in first..first + setting("NSN_SEEDS").unwrap_or(3) {
+        Box::pin(run(seed)).await;
+    }
+}
