@@ -139,6 +139,11 @@ async fn open(version: &str) {
         if facts["catalogue"]["barred"] == id {
             continue;
         }
+        // A removed upload stays registered until the worker retires it.
+        if strings(&facts["catalogue"]["removed"]).any(|removed| removed == id) {
+            assert!(get(id, &origin_addr, &dir.path().join("removed.mp4")).await.is_err());
+            continue;
+        }
         for from in [&origin_addr, &relay_addr] {
             let file = dir.path().join("film.mp4");
             if from == &relay_addr && denied.contains(&id) {

@@ -3,6 +3,7 @@
 
 mod bad_input;
 mod films;
+mod leaving;
 mod library;
 mod pasted_links;
 mod relays;
@@ -12,6 +13,7 @@ mod scale;
 mod takedown;
 mod undelivered;
 mod upgrade;
+mod verdicts;
 
 use std::{
     convert::Infallible,

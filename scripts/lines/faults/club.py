@@ -13,7 +13,7 @@ from network import Lab, require, until
 from faults.machine import DAY, Machine, set_clock
 
 # Four servers of the manual, and those that join later.
-HOSTS = 7
+HOSTS = 8
 
 # Time within which blocks are finalised again, and that for all other repairs, in seconds.
 FINALITY_TIME = 90
@@ -135,6 +135,15 @@ class Club:
         keys = f"--key-file {machine.account}.key --key-file root.key"
         printed = self.run(f"nsn-node network remove {machine.peer_id()} {keys} --rpc {other.url} --json")
         return json.loads(printed.splitlines()[-1])
+
+    def switch_off_when_allowed(self, machine: Machine) -> None:
+        """Ends a leaving machine as soon as `network remove` allows it, and checks that others have its blobs."""
+        self.wait("the end of the handover", lambda: not self.remove(machine)["needed"])
+        self.destroy(machine)
+
+        kept = set().union(*(it.blobs("shards") for it in self.members))
+        lost = [path.name for path in machine.blob_files("shards") if not path.suffix and path.read_bytes() not in kept]
+        require(not lost, f"{machine} may be switched off, but only it has {lost}")
 
     def destroy(self, machine: Machine) -> None:
         """Ends a machine for good. Its address answers nothing any more."""

@@ -1,5 +1,6 @@
 """Publishes and reads films, and compares the answers with the disks."""
 
+import json
 import random
 import subprocess
 import threading
@@ -8,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cached_property
 from http import HTTPStatus
 
 from network import require
@@ -15,8 +17,9 @@ from network import require
 from faults.club import Club
 from faults.machine import Machine
 
-# Length of a film. It is one shard, and so one file on a disk.
-FILM_BYTES = 40_000
+# Lengths of a whole shard, and of the last one of a film.
+SHARD_BYTES = 1 << 20
+LAST_BYTES = 40_000
 
 # Seconds from which a read is written to the history.
 SLOW_READ = 3
@@ -32,8 +35,12 @@ class Film:
     def __repr__(self) -> str:
         return self.id
 
+    @cached_property
+    def blobs(self) -> set[bytes]:
+        return {self.manifest, *(self.data[at : at + SHARD_BYTES] for at in range(0, len(self.data), SHARD_BYTES))}
+
     def is_among(self, blobs: set[bytes]) -> bool:
-        return self.data in blobs and self.manifest in blobs
+        return self.blobs <= blobs
 
 
 class Films:
@@ -57,14 +64,28 @@ class Films:
         self.send(film.data, film.copies, node)
         self.wait_for_copies([film])
 
-    def publish(self, copies: int, node: Machine) -> Film:
-        data = self.chance.randbytes(FILM_BYTES)
-        content = self.send(data, copies, node)
+    def make_data(self, shards: int) -> bytes:
+        return self.chance.randbytes((shards - 1) * SHARD_BYTES + LAST_BYTES)
 
+    def publish(self, copies: int, node: Machine, shards: int = 1) -> Film:
+        data = self.make_data(shards)
+        self.all.append(self.acknowledged(self.send(data, copies, node), data, copies))
+        return self.all[-1]
+
+    def upload(self, node: Machine, shards: int) -> Film:
+        """Uploads with curl. The film is not registered, and so not among `all`."""
+        data = self.make_data(shards)
+        (self.club.laptop.host.folder / "film.bin").write_bytes(data)
+        token = json.loads(node.run("nsn-node upload invite guest --json"))["token"]
+        self.club.run(f"curl -fsS --oauth2-bearer {token} -T film.bin {node.url}/v1/uploads/")
+
+        newest = max(node.rpc("content_v1_list"), key=lambda it: it["published_ms"])
+        return self.acknowledged(newest["content_id"], data, 1)
+
+    def acknowledged(self, content: str, data: bytes, copies: int) -> Film:
         files = [path for it in self.club.members for path in it.blob_files("shards") if path.name == content]
         require(len(files) >= copies, f"{content} is acknowledged, but on {len(files)} of {copies} disks")
         film = Film(content, data, files[0].read_bytes(), copies)
-        self.all.append(film)
         self.club.log(f"published {film} on {self.holders(film)}")
         return film
 

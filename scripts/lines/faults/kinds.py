@@ -143,8 +143,7 @@ def leave(club: Club, machine: Machine) -> Iterator[None]:
     add_successor(club, machine, f"{machine.account}_next")
     club.remove(machine)
     yield
-    club.wait("the end of the handover", lambda: not club.remove(machine)["needed"])
-    club.destroy(machine)
+    club.switch_off_when_allowed(machine)
 
 
 @dataclass(frozen=True)

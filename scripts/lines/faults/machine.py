@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 from contextlib import suppress
+from functools import lru_cache
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any
@@ -34,6 +35,12 @@ def set_clock(host: Host, offset: int) -> None:
             profile.write(faketime_variables(file))
     file.with_suffix(".new").write_text(f"+{offset}")
     file.with_suffix(".new").replace(file)
+
+
+@lru_cache(maxsize=512)
+def read_version(path: Path, changed_ns: int, size: int) -> bytes:
+    """The bytes of a file. Viewers compare each answer with all disks, so it is read only once after a change."""
+    return path.read_bytes()
 
 
 class Machine:
@@ -118,7 +125,8 @@ class Machine:
         found = set()
         for path in self.blob_files(store):
             with suppress(FileNotFoundError):
-                found.add(path.read_bytes())
+                status = path.stat()
+                found.add(read_version(path, status.st_ctime_ns, status.st_size))
         return found
 
     def resize_disk(self, size: str | int = DISK_SIZE) -> None:

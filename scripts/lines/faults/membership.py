@@ -146,6 +146,7 @@ def absence(lab: Lab) -> list[Result]:
     # Auditors go on asking for a film that a super-node has announced.
     leaving.run("head -c 9999 /dev/urandom >own.bin && nsn-node content publish own.bin")
     club.wait("an audit", lambda: row(leaving, one)["audits"]["passed"])
+    two.run(f"nsn-node content publish {leaving.host.folder}/own.bin")
     club.wait("the handover", lambda: not club.remove(leaving)["needed"])
     club.run(f"nsn-node storage claim --peer {leaving.peer_id()} --key-file four.key --rpc $rpc")
     club.destroy(leaving)

@@ -3,9 +3,10 @@
 import random
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, replace
 
 from network import Lab, require
 from results import Result
@@ -17,6 +18,9 @@ from faults.machine import Machine
 from faults.reports import Comparison, read_everywhere
 
 ROUNDS = 3
+
+# Shards of the longer films.
+SHARDS = 3
 
 # Seconds that two faults last at least.
 HOLD = 30
@@ -124,24 +128,49 @@ def live_through(club: Club, films: Films, faults: dict[Fault, Machine]) -> None
     Comparison(films).wait()
 
 
+@contextmanager
+def leaving_uploads(club: Club, films: Films) -> Iterator[None]:
+    """A machine has the only copy of an upload, and is leaving meanwhile. Afterwards the film is registered."""
+    relay = next(it for it in club.members if it.is_relay)
+    machine = club.join("uploads", "--region eu --uploads 1GiB", relay)
+    film = films.upload(machine, SHARDS)
+    club.wait("the upload in a cache", lambda: club.run(f"curl -fso /dev/null {relay.url}/v1/content/{film}; echo ok"))
+
+    def names_the_film() -> bool:
+        answer = club.remove(machine)
+        # Not `require`, since the wait would try again.
+        assert answer["needed"], f"{machine} may be switched off with the only copy of {film}"
+        return [it["content_id"] for it in answer["only_copies"] or []] == [film.id]
+
+    club.wait("the name of the upload", names_the_film)
+    yield
+    club.wait("the name of the upload", names_the_film)
+
+    require(films.send(film.data, 2, club.members[0]) == film.id, "the registered upload has another id")
+    club.switch_off_when_allowed(machine)
+    films.all.append(replace(film, copies=2))
+    club.wait("all films at all relays", films.play_all)
+
+
 def run(schedule: str, lab: Lab) -> list[Result]:
     rounds = parse(schedule)
     club = Club(lab, grace=GRACE)
     servers = dict(enumerate(club.found(), 1))
     restored = {fault.server for faults in rounds for fault in faults if fault.name == "restore"}
     films = Films(club)
-    films.publish(3, servers[1])
+    films.publish(3, servers[1], SHARDS)
 
     with films.watched():
         for faults in rounds:
             for machine in (servers[it] for it in restored if not (servers[it].host.folder / "snapshot").exists()):
                 take_snapshot(machine)
-            for copies in (2, 3):
-                film = films.publish(copies, club.members[-1])
+            for copies, shards in ((2, SHARDS), (3, 1)):
+                film = films.publish(copies, club.members[-1], shards)
                 for relay in (it for it in club.members if it.is_relay):
                     films.play(film, relay)
 
-            live_through(club, films, {fault: servers[fault.server] for fault in faults})
+            with leaving_uploads(club, films) if faults is rounds[-1] else nullcontext():
+                live_through(club, films, {fault: servers[fault.server] for fault in faults})
             servers |= {fault.server: club.members[-1] for fault in faults if fault.kind.is_for_good}
 
     counts: dict[str, float] = {"films": len(films.all), "reads": films.reads}

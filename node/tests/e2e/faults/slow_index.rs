@@ -85,7 +85,7 @@ async fn assert_says_loading(node: &Node, stored: &Film) {
     for method in ["content_v1_list", "storage_v1_status", "storage_v1_room"] {
         node.refuses(method, rpc_params![], LOADING).await;
     }
-    for method in ["content_v1_remove", "relay_v1_pin", "relay_v1_purge"] {
+    for method in ["relay_v1_pin", "relay_v1_purge"] {
         node.refuses(method, rpc_params![&stored.id], "loading").await;
     }
 }
@@ -150,4 +150,46 @@ async fn node_serves_while_its_index_loads() {
     assert!(stored_files(&setup).is_superset(&before));
     assert!(text_of(&node, "/v1/contents").await.contains(&stored.id));
     assert_eq!(node.query("relay_v1_status").await["indexing"], false);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_holds_while_the_index_loads_and_after_a_crash() {
+    let setup = Setup::origin().with_settings("http.upload.room = '1GiB'");
+    let Some(delayed) = delayed(&setup).filter(|_| has_clients()) else { return };
+
+    let node = Node::start(&setup);
+    let kept = node.publish_film("kept.mp4", FILM_LEN).await;
+    let stored =
+        || Vec::from_iter(files(&setup.base.join("shards")).into_iter().filter(|it| it.len() > 64));
+    let before = stored();
+    let removed = node.publish_film("removed.mp4", FILM_LEN).await;
+    let invited = node.call("upload_v1_invite", rpc_params!["anna", 1 << 20, 1]).await;
+    let upload = node.begin_upload(invited["token"].as_str().unwrap(), UPLOAD.len()).await;
+    node.continue_upload(&upload, 0, UPLOAD).await;
+    node.uploaded_text(&upload).await;
+    let uploaded = node.query("upload_v1_list").await[0]["films"][0]["content_id"].take();
+    assert!(node.stop().1.success());
+
+    let node = Node::start(&delayed);
+    let delay = DelayGuard::of(&node);
+    node.shard_addr().await;
+    stdout(node.run(&["upload", "revoke", "anna", "--remove"]).await);
+    assert_eq!(node.curl_content(uploaded.as_str().unwrap()).await.status, 404);
+    node.signal(Signal::SIGKILL);
+    drop(delay);
+    node.wait_exit();
+
+    let node = Node::start(&delayed);
+    let delay = DelayGuard::of(&node);
+    node.shard_addr().await;
+    assert_eq!(node.curl_content(&removed.id).await.status, 200);
+    stdout(node.run(&["content", "remove", &removed.id]).await);
+    for id in [&removed.id, uploaded.as_str().unwrap()] {
+        assert_eq!(node.curl_content(id).await.status, 404);
+    }
+
+    drop(delay);
+    node.query_until("relay_v1_status", |status| status["indexing"] == false).await;
+    assert_eq!(stored(), before);
+    kept.fetch_from(&node).await;
 }

@@ -15,11 +15,11 @@ impl Network {
         (network, nodes)
     }
 
-    /// Submits calls in one transaction of Alice, the chain's root.
-    async fn submit_all(&self, calls: Vec<RuntimeCall>) {
+    /// Submits calls in one transaction.
+    pub(super) async fn submit_all(&self, account: Sr25519Keyring, calls: Vec<RuntimeCall>) {
         let chain = Chain::connect(&self.validator.rpc_url).await.unwrap();
         let batch = RuntimeCall::Utility(pallet_utility::Call::batch_all { calls });
-        chain.submit(&Signer::new(Alice.pair()), batch, 0).await.unwrap();
+        chain.submit(&Signer::new(account.pair()), batch, 0).await.unwrap();
     }
 }
 
@@ -61,7 +61,7 @@ async fn relays_refuse_what_root_has_taken_down() {
     let take_down = RuntimeCall::Sudo(pallet_sudo::Call::sudo { call });
     let calls =
         vec![register(&watched, 100_000, "a"), register(&unwatched, 100_000, "b"), take_down];
-    network.submit_all(calls).await;
+    network.submit_all(Alice, calls).await;
     wait_status(&relay, &watched, 451).await;
 
     let shard = blake3::hash(&fs::read(&watched.file).unwrap());
@@ -177,7 +177,7 @@ async fn stranger_neither_renames_nor_hides_a_film() {
         register(&summer, 1000, "Forged"),
         register(&winter, 1000, ""),
     ];
-    network.submit_all(calls).await;
+    network.submit_all(Alice, calls).await;
     relay.call_until("content_v1_registration", rpc_params![&winter.id], Value::is_object).await;
 
     for (film, title) in [(&spring, "Spring"), (&summer, "Summer"), (&winter, "Winter")] {
