@@ -120,10 +120,10 @@ $ imports my_chain.json && ! imports rescued.json && ! imports fork.json
 # The pages of each story, in docs/. An entry of several lines is a console block.
 STORIES = {
     "readme": ["../README"],
-    "tutorial": ["tutorial", "watching", "http", "json-rpc", "troubleshooting", "public-node", "upgrading", "takedown"],
+    "tutorial": ["tutorial", "watching", "http", "json-rpc", "troubleshooting", "public-node", "upgrading"],
     "relay": [FILES, NETWORK, "relay", "reference/nodes", "install", "nat", "traffic", "network-status", "failover"],
     "super-node": [FILES, TRACKS, NETWORK, "super-node", "converting", "live"],
-    "storage": [FILES, STORAGE, "storage-node", "gateway", "publishing", "links", REPEATED, "private", "your-films", "barring"],
+    "storage": [FILES, STORAGE, "storage-node", "gateway", "publishing", "links", REPEATED, "private", "your-films", "takedown"],
     "uploads": [FILES, "uploads"],
     "chain": ["own-chain", ADDRESSES, "accounts", CANDIDATE, "validator"],
     "rescue": ["own-chain", BROKEN, "rescue", RESCUED],
