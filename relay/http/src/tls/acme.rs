@@ -5,21 +5,15 @@
 //! (TLS-ALPN-01, RFC 8737 and 8738), so nothing else has to listen. Account and certificate are kept
 //! in the node's data directory, since ACME servers limit how often they issue one.
 
-use crate::tls::{
-    Certificate, CertificateError, CertificateFiles, Certificates, PROBLEM,
-    client::{AcmeHttp, https_client},
-};
-use instant_acme::{
-    Account, AccountCredentials, AuthorizationState, AuthorizationStatus, ChallengeType,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
-};
-use nsn_base::{Problems, error_chain::causes};
-use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
-use rustls::{
-    crypto::aws_lc_rs,
-    pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject},
-    sign::CertifiedKey,
-};
+mod ledger;
+mod order;
+
+use crate::tls::{Certificate, CertificateError, CertificateFiles, Certificates, PROBLEM};
+use instant_acme::RetryPolicy;
+use nsn_base::{Problems, error_chain::causes, json_file};
+use order::IssuedFiles;
+use rcgen::{CertificateParams, CustomExtension, KeyPair};
+use rustls::{crypto::aws_lc_rs, pki_types::PrivatePkcs8KeyDer, sign::CertifiedKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -61,6 +55,9 @@ const ACCOUNT_PREFIX: &str = "account-";
 
 /// Longest sleep until the certificate is checked again, since the clock may jump.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
+
+/// Lead of this machine's clock that a renewal waits out without a report.
+const MAX_CLOCK_LEAD: Duration = Duration::from_secs(30);
 
 /// Settings of the ACME client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -148,6 +145,10 @@ enum AcmeError {
     Validation { name: String, reason: String },
     #[error("the ACME server did not finish the order in time")]
     Timeout,
+    #[error("the clock of this machine is ahead of that of the ACME server")]
+    Clock,
+    #[error("this node has ordered too often, and waits {minutes} minutes ({})", .path.display())]
+    Limit { minutes: u64, path: PathBuf },
     #[error("cannot create a key or request: {0}")]
     Request(#[from] rcgen::Error),
     #[error(transparent)]
@@ -174,6 +175,13 @@ impl AcmeError {
         match self {
             Self::Unreachable(_) => {
                 "check http.acme.directory and http.acme.server_ca, and that this machine has CA certificates and may connect to other hosts"
+            }
+            Self::Clock => "set the clock, and keep it synchronised",
+            Self::Limit { .. } => {
+                "find out why the node loses its certificate or restarts; to order at once, delete that file and restart the node"
+            }
+            Self::Server(instant_acme::Error::Api(problem)) if problem.status == Some(429) => {
+                "wait until the server's limit has ended; the node then orders by itself"
             }
             Self::File { .. } => "free some space, or let the node's user write there",
             _ => {
@@ -234,18 +242,24 @@ impl Client {
             None => UNIX_EPOCH,
         };
         let mut retry = FIRST_RETRY;
+        let mut unsaved = None;
         loop {
+            unsaved = unsaved.filter(|files| !self.try_save(files, problems));
             if let Ok(wait) = renew_at.duration_since(SystemTime::now()) {
-                sleep(wait.min(MAX_SLEEP)).await;
+                // A clock that was ahead may have been set.
+                if unsaved.is_none() {
+                    problems.clear(PROBLEM);
+                }
+                sleep(wait.min(if unsaved.is_some() { FIRST_RETRY } else { MAX_SLEEP })).await;
                 continue;
             }
-            let issued = timeout(ORDER_TIMEOUT, self.order()).await;
+
+            let renewed = timeout(ORDER_TIMEOUT, self.renew(renew_at, &mut unsaved)).await;
             self.certificates.clear_challenges();
-            match issued.unwrap_or(Err(AcmeError::Timeout)) {
+            match renewed.unwrap_or(Err(AcmeError::Timeout)) {
                 Ok(issued) => {
                     renew_at = self.present(issued);
                     retry = FIRST_RETRY;
-                    problems.clear(PROBLEM);
                     tracing::info!(target: "nsn::http", names = ?self.config.names, "certificate issued");
                 }
                 Err(error) => {
@@ -259,6 +273,41 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Gets the next certificate if the ACME server's clock has reached `renew_at`, and leaves its files in `unsaved`.
+    async fn renew(
+        &self,
+        renew_at: SystemTime,
+        unsaved: &mut Option<IssuedFiles>,
+    ) -> Result<Certificate, AcmeError> {
+        let mut now = self.server_time().await?;
+        if let Ok(early) = renew_at.duration_since(now) {
+            if early > MAX_CLOCK_LEAD {
+                return Err(AcmeError::Clock);
+            }
+            sleep(early).await;
+            now = renew_at;
+        }
+
+        // Saving it later would change the record of the next order.
+        *unsaved = None;
+        let files = Box::pin(self.obtain(now)).await?;
+        let certificate = files.parse()?;
+        *unsaved = Some(files);
+        Ok(certificate)
+    }
+
+    /// Saves the certificate that is presented, and returns whether that has worked.
+    fn try_save(&self, files: &IssuedFiles, problems: &Problems) -> bool {
+        let report = |error: &AcmeError| {
+            problems.report(
+                PROBLEM,
+                format!("the certificate is in use, but not saved: {error}"),
+                error.cure(),
+            );
+        };
+        self.save(files).inspect_err(report).is_ok()
     }
 
     /// Presents a certificate, and returns when to renew it.
@@ -300,102 +349,6 @@ impl Client {
         let _ = write_secret(&issuer_file, issuer.as_bytes());
         true
     }
-
-    async fn account(&self) -> Result<Account, AcmeError> {
-        let http =
-            https_client(self.config.server_ca.as_deref()).map_err(instant_acme::Error::Other)?;
-        let builder = Account::builder_with_http(Box::new(AcmeHttp(http)));
-        // Each ACME server has an account of its own.
-        let path = self.dir.join(account_file(&self.config.directory));
-        if let Ok(saved) = fs::read(&path)
-            && let Ok(credentials) = serde_json::from_slice::<AccountCredentials>(&saved)
-        {
-            return Ok(builder.from_credentials(credentials).await?);
-        }
-        let contact = self.config.email.as_ref().map(|email| format!("mailto:{email}"));
-        let contact: Vec<&str> = contact.as_deref().into_iter().collect();
-        let account = NewAccount {
-            contact: &contact,
-            terms_of_service_agreed: true,
-            only_return_existing: false,
-        };
-        let directory = self.config.directory.clone();
-        let (account, credentials) = builder.create(&account, directory, None).await?;
-        let saved = serde_json::to_vec(&credentials).unwrap_or_default();
-        write_secret(&path, &saved)?;
-        Ok(account)
-    }
-
-    async fn order(&self) -> Result<Certificate, AcmeError> {
-        let account = self.account().await?;
-        let identifier = |name: &String| match name.parse::<IpAddr>() {
-            Ok(ip) => Identifier::Ip(ip),
-            Err(_) => Identifier::Dns(name.clone()),
-        };
-        let identifiers: Vec<_> = self.config.names.iter().map(identifier).collect();
-        let mut order = NewOrder::new(&identifiers);
-        if let Some(profile) = self.config.profile(account.profiles().map(|profile| profile.name)) {
-            order = order.profile(profile);
-        }
-        let mut order = account.new_order(&order).await?;
-        let mut authorizations = order.authorizations();
-        while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization?;
-            let name = authorization.identifier().to_string();
-            match authorization.status {
-                AuthorizationStatus::Valid => continue,
-                AuthorizationStatus::Pending => {}
-                _ => return Err(validation_error(&authorization)),
-            }
-            let Some(mut challenge) = authorization.challenge(ChallengeType::TlsAlpn01) else {
-                return Err(AcmeError::Challenge(name));
-            };
-            let digest = challenge.key_authorization().digest().as_ref().to_vec();
-            self.certificates.set_challenge(server_name(&name), challenge_key(&name, &digest)?);
-            challenge.set_ready().await?;
-        }
-        wait_validated(&mut order).await?;
-
-        let key = KeyPair::generate()?;
-        let mut request = CertificateParams::new(self.config.names.clone())?;
-        request.distinguished_name = DistinguishedName::new();
-        order.finalize_csr(request.serialize_request(&key)?.der()).await?;
-        let chain = order.poll_certificate(&POLLING).await?;
-        let der: Result<_, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-        let der = der.map_err(|error| CertificateError::Encoding(error.to_string()))?;
-        let issued = Certificate::new(der, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;
-        write_secret(&self.dir.join("key.pem"), key.serialize_pem().as_bytes())?;
-        write_secret(&self.dir.join("certificate.pem"), chain.as_bytes())?;
-        write_secret(&self.dir.join("names"), self.config.names.join("\n").as_bytes())?;
-        write_secret(&self.dir.join(ISSUER_FILE), account_file(&self.config.directory).as_bytes())?;
-        Ok(issued)
-    }
-}
-
-/// Waits until the server has validated all names. The reason of a failure is with the name, not the order.
-async fn wait_validated(order: &mut Order) -> Result<(), AcmeError> {
-    let error = match order.poll_ready(&POLLING).await {
-        Ok(OrderStatus::Ready) => return Ok(()),
-        Ok(_) => instant_acme::Error::Str("the reason why the order is invalid"),
-        Err(error) => error,
-    };
-
-    let mut authorizations = order.authorizations();
-    while let Some(authorization) = authorizations.next().await {
-        let mut authorization = authorization?;
-        let state = authorization.refresh().await?;
-        if state.challenges.iter().any(|challenge| challenge.error.is_some()) {
-            return Err(validation_error(state));
-        }
-    }
-    Err(error.into())
-}
-
-/// Why the ACME server does not accept a name.
-fn validation_error(state: &AuthorizationState) -> AcmeError {
-    let mut reasons = state.challenges.iter().filter_map(|challenge| challenge.error.as_ref());
-    let reason = reasons.next().map_or_else(|| "no reason given".to_owned(), ToString::to_string);
-    AcmeError::Validation { name: state.identifier().to_string(), reason }
 }
 
 /// File name of the account at an ACME server: its address, with `_` for what a name may not have.
@@ -449,7 +402,8 @@ fn write_secret(path: &Path, bytes: &[u8]) -> Result<(), AcmeError> {
         let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&part)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(part, path)
+        fs::rename(part, path)?;
+        json_file::sync(path)
     };
     write().map_err(|source| AcmeError::File { path: path.to_owned(), source })
 }

@@ -1,6 +1,11 @@
 //! HTTP client for the ACME server, which trusts the system's CAs or one from a file.
 
 use bytes::Bytes;
+use http::{
+    Request,
+    header::{DATE, USER_AGENT},
+};
+use http_body_util::Empty;
 use hyper::body::Body;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
@@ -13,7 +18,7 @@ use rustls::{
     crypto::aws_lc_rs,
     pki_types::{CertificateDer, pem::PemObject},
 };
-use std::{path::Path, pin::Pin, sync::Arc};
+use std::{path::Path, pin::Pin, sync::Arc, time::SystemTime};
 
 /// The client of `instant_acme`, with this node's TLS provider.
 pub(crate) struct AcmeHttp(pub(crate) Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>);
@@ -50,10 +55,23 @@ pub(crate) fn https_client<B: Body<Data: Send> + Send>(
     Ok(Client::builder(TokioExecutor::new()).build(connector))
 }
 
+/// The time in the header `Date` of a server's answer; `None` if it has none.
+pub(crate) async fn server_time(
+    url: &str,
+    ca: Option<&Path>,
+) -> Result<Option<SystemTime>, BoxError> {
+    let request = Request::get(url).header(USER_AGENT, "nsn-node").body(Empty::<Bytes>::new())?;
+    let response = https_client(ca)?.request(request).await?;
+    Ok(response
+        .headers()
+        .get(DATE)
+        .and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok()))
+}
+
 impl HttpClient for AcmeHttp {
     fn request(
         &self,
-        request: http::Request<BodyWrapper<Bytes>>,
+        request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
         let response = self.0.request(request);
         Box::pin(async move {
