@@ -8,7 +8,7 @@
 mod tests;
 
 use crate::{
-    store::{Blob, MAX_GROUPS_PER_READ, OpenBlob, ReadError},
+    store::{Blob, DiskHealth, MAX_GROUPS_PER_READ, OpenBlob, ReadError},
     upstream::{BlobReader, FillError},
     wire::{Encoding, GROUP_LEN, GroupSpan, Piece, Walk, group_count},
 };
@@ -163,6 +163,14 @@ impl BodyEncoder {
         !matches!(self.body, Body::File(_))
     }
 
+    /// The disk from which the blob is read, if any.
+    pub(crate) fn disk(&self) -> Option<Arc<DiskHealth>> {
+        match &self.body {
+            Body::File(file) => Some(Arc::clone(file.disk())),
+            Body::Memory(_) | Body::Partial(_) => None,
+        }
+    }
+
     /// The blob, if all of it is in memory.
     pub(crate) fn blob_in_memory(&self) -> Option<Arc<Blob>> {
         match &self.body {
@@ -200,7 +208,7 @@ impl BodyEncoder {
     }
 
     /// The next pieces to send: up to 1 MiB of the blob, or all of it from memory, and at most what
-    /// [`Self::with_max_read`] permits. `None` at the end. Nothing is copied.
+    /// [`Self::with_max_read`] permits. `None` at the end. Nothing is copied. It is safe to cancel.
     ///
     /// # Errors
     /// See [`BodyError`]. The body ends with the first error.

@@ -27,7 +27,7 @@ use crate::{
     repair::Repairer,
     reputation::ViewerReputation,
     server::{self, Server, gateway::Gateway},
-    store::{DiskExecutor, Origin, films::Films, presence},
+    store::{DiskExecutor, DiskHealth, Origin, films::Films, presence},
     transport,
     upstream::{Connector, MemoryBudget, Siblings, Upstream, search::Search},
 };
@@ -162,28 +162,41 @@ impl Driver {
         let relay = self.relay.clone();
         let stores = relay.stores();
 
-        // The folder locks are kept to the end, so that no other process uses the folders
-        // meanwhile.
-        let Some(locks) = shutdown.run_until_cancelled(stores.lock()).await else { return Ok(()) };
-        let _locks = locks?;
-
-        let mut loading = Box::pin(stores.load_indexes()).fuse();
+        // It runs to the end, so that no other process uses the folders meanwhile.
+        let problems = self.problems.clone();
+        let mut watching = Box::pin(stores.watch_disks(&problems));
         let (upstream, mut subsystems) = tokio::select! {
             started = self.start() => started?,
-            Err(error) = &mut loading => return Err(error.into()),
+            error = &mut watching => return Err(error.into()),
             () = shutdown.cancelled() => return Ok(()),
         };
         let result = tokio::select! {
             () = shutdown.cancelled() => Ok(()),
             () = drain.cancelled() => Ok(()),
-            Err(error) = &mut loading => Err(error.into()),
+            error = &mut watching => return Err(error.into()),
             failed = subsystems.failed() => Err(failed),
         };
 
         phase.send_replace(Phase::Draining);
+        let stop_rest = subsystems.stop_rest.clone();
+        let mut draining = Box::pin(subsystems.drain());
+        let drained = async {
+            // Viewers may still need a disk that spins up. A drained node keeps its disks.
+            let stopping = async {
+                stop_rest.cancelled().await;
+                if result.is_ok() {
+                    shutdown.cancelled().await;
+                }
+            };
+            tokio::select! {
+                () = &mut draining => return,
+                () = stopping => stores.disks().for_each(DiskHealth::set_stopping),
+            }
+            draining.await;
+        };
         tokio::select! {
-            () = subsystems.drain() => {}
-            Err(error) = &mut loading => return Err(error.into()),
+            () = drained => {}
+            error = &mut watching => return Err(error.into()),
         }
         upstream.close().await;
         drop(upstream);
@@ -196,7 +209,7 @@ impl Driver {
             // The contents of a drained node can be listed and removed, which needs the index.
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                Err(error) = loading => return Err(error.into()),
+                error = watching => return Err(error.into()),
             }
         }
         result

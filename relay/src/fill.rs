@@ -500,7 +500,7 @@ async fn fill<U: Fetcher>(mut active: FillGuard, deps: Arc<Deps<U>>, unread: usi
     deps.cache.discover(id).await;
     // The request may have missed the cache just before the previous fill of this blob completed.
     if deps.cache.len_of(id).is_some()
-        && let Some(whole) = deps.cache.whole(id).await
+        && let Some(Some(whole)) = deps.cache.disk().unless_slow(deps.cache.whole(id)).await
     {
         partial.complete_with(whole);
         return;

@@ -15,7 +15,7 @@ use crate::{
     publisher::PublishQueue,
     region::{self, LocalRegion, Region},
     server::gateway::Gateway,
-    store::{Origin, OriginStatus, PublishedContent, RemoveError, RemovedContent},
+    store::{DiskHealth, Origin, OriginStatus, PublishedContent, RemoveError, RemovedContent},
     stores::Stores,
     upstream::{SiblingRelay, Siblings, SourceView, Upstream},
     verdict::{Audience, Verdict},
@@ -27,7 +27,10 @@ use std::{
     io,
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -60,6 +63,8 @@ pub(crate) struct Shared {
     pub(crate) storage: Option<StorageNode>,
     /// Cancelled to drain the service before the node stops.
     pub(crate) drain: CancellationToken,
+    /// Whether the operator has undone that, so that a new service has to replace this one.
+    pub(crate) is_resumed: AtomicBool,
 }
 
 /// Lifecycle phase of the service.
@@ -389,10 +394,36 @@ impl Relay {
     }
 
     /// Drains the service: it refuses new viewers, refers the present ones to other relays,
-    /// completes running responses, and then serves no requests until the node is restarted.
+    /// completes running responses, and then serves no requests until [`Self::resume`].
     /// [`Self::phase`] reports when this is done.
     pub fn drain(&self) {
+        self.shared.is_resumed.store(false, Relaxed);
         self.shared.drain.cancel();
+    }
+
+    /// Undoes [`Self::drain`] and [`Gateway::drain_by`]. If the drain has begun, the
+    /// [control](crate::traffic::Control) has this service replaced.
+    pub fn resume(&self) {
+        if let Some(gateway) = &*self.shared.gateway.borrow() {
+            gateway.cancel_drain();
+        }
+        self.shared.is_resumed.store(self.shared.drain.is_cancelled(), Relaxed);
+    }
+
+    /// Whether only a new service can do what is wanted: serve after a drain, or use a folder that was replaced.
+    pub(crate) fn needs_restart(&self) -> bool {
+        if self.shared.drain.is_cancelled() {
+            return self.shared.is_resumed.load(Relaxed);
+        }
+        let is_leaving = self.shared.gateway.borrow().as_ref().is_some_and(Gateway::is_leaving);
+        !is_leaving && self.stores().disks().any(DiskHealth::is_replaced)
+    }
+
+    /// Changes the cache's capacity, in bytes, and its maximum number of blobs.
+    pub fn set_cache_capacity(&self, capacity: u64, max_entries: usize) {
+        if let Some(cache) = &self.shared.cache {
+            cache.set_capacity(capacity, max_entries);
+        }
     }
 
     /// Protects a cached blob from eviction and expiry until [`Self::unpin`] or [`Self::purge`],

@@ -209,13 +209,14 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
     let tls = transport::server_config(&identity, &config.server.endpoint())?;
     // Each store has its own queue, so that a slow disk of one does not hold up the other.
     let queue = || DiskExecutor::new(config.store.parallel, metrics.store.clone());
+    // The files that are published may be on a third disk.
     let disk = queue();
-    let files = |root, queue| BlobStore::new(root, &config.store, queue);
+    let files = |root| BlobStore::new(root, &config.store, queue());
     let chain = catalogue.as_ref().map_or([0; 32], |catalogue| catalogue.chain());
-    let origin = origin_dir
-        .map(|dir| Arc::new(Origin::new(files(dir, disk.clone()), &config.store).for_chain(chain)));
+    let origin =
+        origin_dir.map(|dir| Arc::new(Origin::new(files(dir), &config.store).for_chain(chain)));
     let cache = cache_dir.map(|dir| {
-        let cache = Cache::new(files(dir, queue()), &config.cache, metrics.store.clone());
+        let cache = Cache::new(files(dir), &config.cache, metrics.store.clone());
         Arc::new(cache.with_problems(problems.clone()))
     });
     let (fills, fill_runner) = fill::build(&config.fill);
@@ -270,6 +271,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         explain_lock: tokio::sync::Mutex::default(),
         storage: storage.as_ref().map(|(node, _)| node.clone()),
         drain: drain.clone(),
+        is_resumed: false.into(),
     };
     let relay = Relay { shared: Arc::new(shared) };
     let driver = Driver {

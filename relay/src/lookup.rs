@@ -19,7 +19,7 @@ use crate::{
     metrics::Metrics,
     playback::Playback,
     quota::{ClientId, MemoryQuotas, QuotaGuard, SharedReservations},
-    store::{Blob, Origin, films::Films},
+    store::{Blob, DiskHealth, Origin, films::Films},
     upstream::{BlobReader, FetchError, FillError, MemoryBudget, Reservation},
     verdict::Audience,
     wire::{GROUP_LEN, GroupSpan, ServedFrom},
@@ -40,6 +40,9 @@ pub(crate) const MAX_CHECKS: usize = 16;
 
 /// Use of the memory for responses, in percent, from which on slow readers get temporary files.
 const TEMPORARY_FILES_ABOVE: u64 = 12;
+
+/// Time for which a response waits for a temporary file.
+const TEMPORARY_FILE_WAIT: Duration = Duration::from_secs(2);
 
 /// Use of that memory, in percent, from which on all players read files.
 const SCARCE_ABOVE: u64 = 25;
@@ -161,12 +164,14 @@ impl Lookup {
         file_buffer_len: u32,
     ) -> Option<LookupHit> {
         let cache = &self.relay.as_ref()?.cache;
-        let file = match cache.open_file(blob.id()).await {
+        let file = match cache.disk().unless_slow(Box::pin(cache.open_file(blob.id()))).await? {
             Some(file) => file,
             None if self.memory.used_percent() < TEMPORARY_FILES_ABOVE => return None,
             // The parts of a live stream stay in memory anyway.
             None if self.live.blob(blob.id()).is_some() => return None,
-            None => cache.temporary_file(blob).await?,
+            None => {
+                timeout(TEMPORARY_FILE_WAIT, Box::pin(cache.temporary_file(blob))).await.ok()??
+            }
         };
 
         let memory = self.memory.reserve(file_buffer_len);
@@ -199,19 +204,33 @@ impl Lookup {
             let held = self.reserve(request.client, Some(id), len, memory).await?;
             return Ok(LookupHit { body: Body::Memory(part), source: ServedFrom::Memory, held });
         }
-        let in_origin = self.in_origin(request).await;
+        let in_origin = match &self.origin {
+            Some(origin) => {
+                self.hedge(origin.disk(), pin!(self.in_origin(request)), request, fill).await
+            }
+            None => Ok(None),
+        };
         if let Some(relay) = self.relay.as_ref().filter(|_| fill)
             && matches!(in_origin, Err(Refusal::Internal))
         {
-            // The blob is stored here but the disk fails to read it; another node may have it.
-            return self.fetch(relay, request).await;
+            // The disk fails, and another node may have the blob. If none has, it may still be stored here.
+            return Box::pin(self.fetch(relay, request)).await.map_err(|refusal| match refusal {
+                Refusal::NotFound => Refusal::UpstreamFailed,
+                other => other,
+            });
         }
         if let Some(found) = in_origin? {
             return Ok(found);
         }
         let Some(relay) = &self.relay else { return Err(Refusal::NotFound) };
-        if let Some(found) = self.in_cache(relay, request).await? {
-            self.metrics.cache_hits_total.inc();
+        let in_cache = self
+            .hedge(relay.cache.disk(), pin!(self.in_cache(relay, request)), request, fill)
+            .await;
+        if let Some(found) = in_cache? {
+            match found.source {
+                ServedFrom::Upstream => self.metrics.cache_misses_total.inc(),
+                _ => self.metrics.cache_hits_total.inc(),
+            }
             return Ok(found);
         }
         self.metrics.cache_misses_total.inc();
@@ -221,7 +240,27 @@ impl Lookup {
         self.fetch(relay, request).await
     }
 
-    /// Fetches a blob from other nodes, because the local disk fails to read it.
+    /// Waits for a store. While its disk is slow, a relay fetches the blob too, and the first to have it wins.
+    async fn hedge(
+        &self,
+        disk: &DiskHealth,
+        stored: impl Future<Output = Result<Option<LookupHit>, Refusal>>,
+        request: LookupRequest<'_>,
+        fill: bool,
+    ) -> Result<Option<LookupHit>, Refusal> {
+        let fetched = async {
+            let relay = self.relay.as_ref().filter(|_| fill)?;
+            disk.slow().await;
+            Box::pin(self.fetch(relay, request)).await.ok()
+        };
+        tokio::select! {
+            biased;
+            stored = stored => stored,
+            Some(fetched) = fetched => Ok(Some(fetched)),
+        }
+    }
+
+    /// Fetches a blob from other nodes, because the local disk is slow or fails to read it.
     pub(crate) async fn fetch_upstream(
         &self,
         id: BlobId,
@@ -332,6 +371,10 @@ impl Lookup {
     async fn in_origin(&self, request: LookupRequest<'_>) -> Result<Option<LookupHit>, Refusal> {
         let id = request.id;
         let Some(origin) = self.origin_of(id) else { return Ok(None) };
+        if origin.disk().is_slow() {
+            // `Self::discover_unless_slow` has left this out.
+            Box::pin(origin.discover(id)).await.map_err(|_| Refusal::Internal)?;
+        }
         let len = match origin.len_of(id) {
             Some(len) => len,
             None => match origin.recover(id).await {
@@ -431,7 +474,7 @@ impl Lookup {
     /// Acquires the client's quota, then the reservation of `len` bytes. In this order, since a
     /// shared reservation is locked per blob, and a client that waits for its quota must not block
     /// the others.
-    async fn reserve(
+    pub(crate) async fn reserve(
         &self,
         client: Option<ClientId>,
         shared_blob: Option<BlobId>,

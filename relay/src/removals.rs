@@ -7,6 +7,7 @@ mod lists;
 pub use lists::{MAX_REMOVALS, RemovalKey};
 
 use crate::{content::ContentId, sync::lock};
+use bytes::Bytes;
 use lists::Lists;
 use nsn_base::json_file;
 use std::{
@@ -28,6 +29,8 @@ struct Shared {
     /// `None` keeps the lists in memory only.
     file: Option<PathBuf>,
     lists: Mutex<Lists>,
+    /// The own list as JSON, until it changes. It is locked before `lists`.
+    own_json: Mutex<Option<Bytes>>,
     loaded: OnceCell<()>,
     /// Locked while the file is written, so that an older version never replaces a newer one.
     writing: Mutex<()>,
@@ -45,6 +48,13 @@ impl Removals {
         lock(&self.0.lists).own().to_vec()
     }
 
+    /// [`Self::own`] as JSON, up to 274 kB.
+    pub fn own_json(&self) -> Bytes {
+        // Writing keys does not fail.
+        let encode = || serde_json::to_vec(&self.own()).unwrap_or_default().into();
+        lock(&self.0.own_json).get_or_insert_with(encode).clone()
+    }
+
     /// Adds the removals of the partner with this PeerId, oldest first.
     pub async fn add_of_partner(&self, peer_id: &str, keys: &[RemovalKey]) {
         self.load().await;
@@ -57,6 +67,7 @@ impl Removals {
     pub(crate) async fn add_own(&self, id: ContentId) {
         self.load().await;
         lock(&self.0.lists).add_own(RemovalKey::of(id));
+        lock(&self.0.own_json).take();
         self.save().await;
     }
 
@@ -80,6 +91,7 @@ impl Removals {
         let read = async {
             let saved = json_file::load(file).await;
             *lock(&self.0.lists) = Lists::new(saved);
+            lock(&self.0.own_json).take();
         };
         self.0.loaded.get_or_init(|| read).await;
     }

@@ -3,51 +3,30 @@
 use crate::{
     cache::Cache,
     content::{BlobId, ContentId, MAX_BLOB_LEN, Manifest},
-    store::{FolderLock, OpenStoreError, Origin},
+    store::{DiskHealth, OpenStoreError, Origin},
 };
+use futures::{FutureExt, future::select_all};
+use nsn_base::Problems;
 use std::io;
 
-/// The stores that a node has.
+/// The stores that a node has: at least one.
 #[derive(Clone, Copy)]
 pub(crate) struct Stores<'a> {
     pub(crate) origin: Option<&'a Origin>,
     pub(crate) cache: Option<&'a Cache>,
 }
 
-impl Stores<'_> {
-    /// Locks their folders against other processes.
-    pub(crate) async fn lock(self) -> Result<Vec<FolderLock>, OpenStoreError> {
-        let mut locks = Vec::new();
-        if let Some(origin) = self.origin {
-            locks.push(origin.lock().await?);
-        }
-        if let Some(cache) = self.cache {
-            locks.push(cache.lock().await?);
-        }
-        Ok(locks)
+impl<'a> Stores<'a> {
+    /// Keeps their folders locked, loads their indexes, and watches their disks. Returns only if the service cannot
+    /// start. A relay needs no disk, since it has other sources.
+    pub(crate) async fn watch_disks(self, problems: &Problems) -> OpenStoreError {
+        let origin = self.origin.map(|it| it.watch_disk(problems, self.cache.is_none()).boxed());
+        let cache = self.cache.map(|it| it.watch_disk().boxed());
+        select_all([origin, cache].into_iter().flatten()).await.0
     }
 
-    /// Loads both indexes at the same time, since they may be on different disks.
-    pub(crate) async fn load_indexes(self) -> Result<(), OpenStoreError> {
-        tokio::try_join!(self.load_origin(), self.load_cache()).map(drop)
-    }
-
-    async fn load_origin(self) -> Result<(), OpenStoreError> {
-        let Some(origin) = self.origin else { return Ok(()) };
-        origin.load_index().await?;
-
-        let status = origin.status();
-        tracing::info!(target: "nsn::shards", contents = status.contents, bytes = status.bytes, "origin opened");
-        Ok(())
-    }
-
-    async fn load_cache(self) -> Result<(), OpenStoreError> {
-        let Some(cache) = self.cache else { return Ok(()) };
-        cache.load_index().await?;
-
-        let status = cache.status();
-        tracing::info!(target: "nsn::shards", bytes = status.bytes, capacity = status.capacity, "cache opened");
-        Ok(())
+    pub(crate) fn disks(self) -> impl Iterator<Item = &'a DiskHealth> {
+        [self.origin.map(Origin::disk), self.cache.map(Cache::disk)].into_iter().flatten()
     }
 
     pub(crate) fn is_listed(self) -> bool {
@@ -82,6 +61,22 @@ impl Stores<'_> {
             Some(origin) => origin.discover(id).await,
             None => Ok(()),
         }
+    }
+
+    /// Whether the node can serve nothing, since its only store has failed.
+    pub(crate) fn has_failed(self) -> bool {
+        self.cache.is_none() && self.origin.is_some_and(|origin| !origin.disk().is_readable())
+    }
+
+    /// Like [`Self::manifest`], without waiting for a slow disk.
+    pub(crate) async fn manifest_unless_slow(self, id: ContentId) -> Option<Manifest> {
+        if let Some(origin) = self.origin
+            && let Some(Some(manifest)) = origin.disk().unless_slow(origin.manifest(id)).await
+        {
+            return Some(manifest);
+        }
+        let cache = self.cache?;
+        cache.disk().unless_slow(cache.manifest(id.into(), MAX_BLOB_LEN)).await??
     }
 
     /// The manifest of a content, from either store.

@@ -135,7 +135,7 @@ groups:
 
       - alert: NsnDiskFailing
         expr: |
-          max by (instance) (max_over_time(nsn_problem{kind=~"disk_full|disk_failed|storage_full"}[3m])) == 1
+          max by (instance) (max_over_time(nsn_problem{kind=~"disk_full|disk_failed|origin_unwritable|storage_full"}[3m])) == 1
             or sum by (instance) (
               increase(nsn_relay_disk_read_failures_total[15m]) + increase(nsn_relay_disk_write_failures_total[15m])
             ) > 0

@@ -57,8 +57,7 @@ pub(crate) struct Handles {
     pub(crate) http: watch::Receiver<nsn_http::Status>,
     /// The settings of the HTTP front.
     pub(crate) http_config: Arc<nsn_http::Config>,
-    /// What this node can carry.
-    pub(crate) limits: Arc<nsn_primitives::limits::Limits>,
+    pub(crate) settings: Arc<crate::live_settings::LiveSettings>,
     /// The traffic of the shard service in this month, and its limits.
     pub(crate) traffic: watch::Receiver<nsn_relay::traffic::Status>,
     /// The network as this node sees it.

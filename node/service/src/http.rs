@@ -21,7 +21,7 @@ use nsn_primitives::{
     catalogue::{Content, State},
 };
 use nsn_relay::{BlobId, ContentId, Relay, gateway::Gateway};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -40,9 +40,12 @@ const MAX_RELAYS: usize = 20;
 /// How long a list of the stored registrations is used, since making one takes long on a node with many.
 const STORED_LASTS: Duration = Duration::from_secs(1);
 
+/// Time for which a page waits for the disk to learn the name of a film.
+const DISCOVERY_WAIT: Duration = Duration::from_secs(5);
+
 /// Settings and dependencies from which the front is built at each start.
 pub(crate) struct Service {
-    pub(crate) config: nsn_http::Config,
+    pub(crate) config: watch::Receiver<nsn_http::Config>,
     /// Directory for certificates.
     pub(crate) data_dir: PathBuf,
     pub(crate) gateway: watch::Receiver<Option<Gateway>>,
@@ -61,6 +64,7 @@ impl Service {
     pub(crate) async fn run(self, policy: Policy, shutdown: CancellationToken) {
         let start = move |token| -> Result<((), ServiceFuture), BoxError> {
             let deps = nsn_http::Deps {
+                reloaded: self.config.clone(),
                 uploads: self.uploads.clone(),
                 gateway: self.gateway.clone(),
                 traffic: self.traffic.clone(),
@@ -73,7 +77,7 @@ impl Service {
                 network: self.network.clone(),
                 rpc: Some(self.rpc.clone()),
             };
-            let running = nsn_http::run(self.config.clone(), deps, token);
+            let running = nsn_http::run(self.config.borrow().clone(), deps, token);
             Ok(((), Box::pin(async move { Box::pin(running).await.map_err(Into::into) })))
         };
         supervise("http", policy, ServiceSlot::empty(), shutdown, start).await;
@@ -124,7 +128,7 @@ impl Catalogue for NodeCatalogue {
         Box::pin(async move {
             if let Some(relay) = self.relay.current() {
                 // If the disk fails, the request for the content itself reports that.
-                let _ = relay.discover(id.into()).await;
+                let _ = timeout(DISCOVERY_WAIT, relay.discover(id.into())).await;
             }
         })
     }

@@ -1,92 +1,78 @@
 //! Settings that can change while the services run.
 
-use libp2p::Multiaddr;
-use nsn_p2p::Overlay;
-use nsn_relay::traffic::Limits;
+use nsn_primitives::limits::Limits;
+use nsn_relay::traffic;
 use tokio::sync::watch;
 
-use crate::{
-    config::Settings,
-    supervisor::{ServiceSlot, next_change},
+use crate::config::{
+    Settings,
+    limits::{self, ExplicitKeys, Machine},
 };
 
-/// The values in effect of the settings [`LiveSettings::KEYS`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Names of the settings that [`copy`] sets.
+pub(crate) const KEYS: [&str; 13] = [
+    "http.partners",
+    "http.trusted_proxies",
+    "http.upload.accounts",
+    "overlay.bootstrap.bootnodes",
+    "shards.cache.capacity",
+    "shards.live.accept",
+    "shards.server.bytes_per_second",
+    "shards.server.bytes_per_second_per_viewer",
+    "shards.traffic.monthly_bytes",
+    "shards.traffic.month_begins",
+    "shards.traffic.hours.from",
+    "shards.traffic.hours.to",
+    "shards.traffic.hours.bytes_per_second",
+];
+
+/// Copies the settings [`KEYS`].
+pub(crate) fn copy(from: &Settings, to: &mut Settings) {
+    to.http.partners.clone_from(&from.http.partners);
+    to.http.trusted_proxies.clone_from(&from.http.trusted_proxies);
+    to.http.upload.accounts.clone_from(&from.http.upload.accounts);
+    to.overlay.bootstrap.bootnodes.clone_from(&from.overlay.bootstrap.bootnodes);
+    to.shards.cache.capacity = from.shards.cache.capacity;
+    to.shards.live.accept.clone_from(&from.shards.live.accept);
+    to.shards.server.bytes_per_second = from.shards.server.bytes_per_second;
+    to.shards.server.bytes_per_second_per_viewer = from.shards.server.bytes_per_second_per_viewer;
+    to.shards.traffic.clone_from(&from.shards.traffic);
+}
+
+/// The settings in effect.
+#[derive(Clone)]
 pub(crate) struct LiveSettings {
-    /// New bootnodes are dialled; removed ones are forgotten at the next start.
-    bootnodes: Vec<Multiaddr>,
-    /// Applied by the traffic control of the shard service.
-    pub(crate) limits: Limits,
+    /// As the operator has written them.
+    pub(crate) written: watch::Receiver<Settings>,
+    /// Those of the start, with the limits that follow the machine.
+    pub(crate) started: Settings,
+    pub(crate) explicit: ExplicitKeys,
+    pub(crate) machine: Machine,
 }
 
 impl LiveSettings {
-    /// Names of the settings.
-    pub(crate) const KEYS: [&str; 8] = [
-        "overlay.bootstrap.bootnodes",
-        "shards.server.bytes_per_second",
-        "shards.server.bytes_per_second_per_viewer",
-        "shards.traffic.monthly_bytes",
-        "shards.traffic.month_begins",
-        "shards.traffic.hours.from",
-        "shards.traffic.hours.to",
-        "shards.traffic.hours.bytes_per_second",
-    ];
+    pub(crate) fn current(&self) -> Settings {
+        let written = self.written.borrow();
+        let mut settings = self.started.clone();
+        copy(&written, &mut settings);
 
-    /// The values in `settings`.
-    pub(crate) fn of(settings: &Settings) -> Self {
-        Self {
-            bootnodes: settings.overlay.bootstrap.bootnodes.clone(),
-            limits: Limits {
-                traffic: settings.shards.traffic.clone(),
-                bytes_per_second: settings.shards.server.bytes_per_second,
-                bytes_per_second_per_viewer: settings.shards.server.bytes_per_second_per_viewer,
-            },
-        }
+        // The index follows the capacity.
+        let derived = limits::derive(&written, &self.explicit, &self.machine);
+        settings.shards.cache.max_entries = derived.shards.cache.max_entries;
+        settings
     }
 
-    /// Sets the values in `settings`.
-    pub(crate) fn store_in(&self, settings: &mut Settings) {
-        settings.overlay.bootstrap.bootnodes.clone_from(&self.bootnodes);
-        let Limits { traffic, bytes_per_second, bytes_per_second_per_viewer } = &self.limits;
-        settings.shards.traffic.clone_from(traffic);
-        settings.shards.server.bytes_per_second = *bytes_per_second;
-        settings.shards.server.bytes_per_second_per_viewer = *bytes_per_second_per_viewer;
+    /// What this node can carry.
+    pub(crate) fn limits(&self) -> Limits {
+        limits::describe(&self.current(), &self.explicit, &self.machine)
     }
-}
 
-/// Applies `settings` to the overlay whenever they change or it starts. Never returns.
-pub(crate) async fn apply(
-    mut settings: watch::Receiver<LiveSettings>,
-    overlay: &ServiceSlot<Overlay>,
-) {
-    let mut overlays = overlay.watch();
-    loop {
-        let live = settings.borrow_and_update().clone();
-        if let Some(overlay) = overlays.borrow_and_update().as_ref() {
-            overlay.add_bootnodes(live.bootnodes);
+    pub(crate) fn traffic_limits(&self) -> traffic::Limits {
+        let shards = &self.written.borrow().shards;
+        traffic::Limits {
+            traffic: shards.traffic.clone(),
+            bytes_per_second: shards.server.bytes_per_second,
+            bytes_per_second_per_viewer: shards.server.bytes_per_second_per_viewer,
         }
-        tokio::select! {
-            () = next_change(Some(&mut settings)) => {}
-            () = next_change(Some(&mut overlays)) => {}
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_copied_between_settings() {
-        let mut changed = Settings::default();
-        changed.shards.server.bytes_per_second = 7;
-        changed.shards.server.bytes_per_second_per_viewer = 3;
-        changed.shards.traffic.monthly_bytes = 9;
-        changed.overlay.bootstrap.bootnodes = vec!["/ip4/1.2.3.4/tcp/1".parse().unwrap()];
-        let live = LiveSettings::of(&changed);
-        let mut settings = Settings::default();
-        assert_ne!(LiveSettings::of(&settings), live);
-        live.store_in(&mut settings);
-        assert_eq!(LiveSettings::of(&settings), live);
     }
 }

@@ -41,8 +41,7 @@ pub(crate) struct Service {
     pub(crate) problems: Problems,
     pub(crate) slot: ServiceSlot<Relay>,
     pub(crate) misbehaviour: Option<nsn_relay::Misbehaviour>,
-    /// The limits of the traffic, which can change.
-    pub(crate) live_settings: watch::Receiver<LiveSettings>,
+    pub(crate) live_settings: Arc<LiveSettings>,
     /// File with the traffic of the last months.
     pub(crate) traffic_file: PathBuf,
     pub(crate) traffic: watch::Sender<traffic::Status>,
@@ -79,9 +78,11 @@ impl Service {
         };
         let (counted, reported) = (metrics.clone(), problems.clone());
         let mut control = traffic::Control::open(traffic_file, counted, reported, traffic).await;
+        let settings = Arc::clone(&live_settings);
         let mut build = move |token| -> Result<(Relay, ServiceFuture), BoxError> {
+            let nsn_relay::Config { cache, live, .. } = settings.current().shards;
             let (relay, driver) = nsn_relay::build(
-                config.clone(),
+                nsn_relay::Config { cache, live, ..config.clone() },
                 nsn_relay::Deps {
                     identity: Keypair::ed25519_from_bytes(secret)?,
                     directory: Arc::new(directory.clone()),
@@ -103,10 +104,9 @@ impl Service {
             Ok((relay, with_fault(running, &mut fault)))
         };
         while !shutdown.is_cancelled() {
-            // A drained service cannot serve again. So after one was drained at the month's cap, the
-            // control stops it when the cap does not apply any more, and a new one is started.
+            // A drained service cannot serve again, so the control stops it when a new one is needed.
             let stop = shutdown.child_token();
-            let limits = || live_settings.borrow().limits.clone();
+            let limits = || live_settings.traffic_limits();
             let supervised =
                 supervise("relay", policy.clone(), slot.clone(), stop.clone(), &mut build);
             let controlled = async {

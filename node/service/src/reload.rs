@@ -7,7 +7,7 @@ use tokio::{signal::unix::Signal, sync::watch};
 use crate::{
     config::limits::ExplicitKeys,
     config::{Args, ChainDefaults, EffectiveSettings, Error, Settings},
-    live_settings::LiveSettings,
+    live_settings,
 };
 
 /// Reads the settings again on request.
@@ -18,27 +18,26 @@ pub(crate) struct Reloader {
     /// Whether mDNS is allowed.
     mdns: bool,
     /// The settings in effect.
-    running: Settings,
+    running: watch::Sender<Settings>,
     /// The settings that the file named at the start.
     keys: ExplicitKeys,
-    live: watch::Sender<LiveSettings>,
 }
 
 impl Reloader {
-    /// `settings` are those of the start. The receiver gets later values of the live settings.
+    /// `settings` are those of the start. The receiver gets those in effect.
     pub(crate) fn new(
         settings: EffectiveSettings,
         config: &Configuration,
-    ) -> Result<(Self, watch::Receiver<LiveSettings>), Error> {
+    ) -> Result<(Self, watch::Receiver<Settings>), Error> {
         let EffectiveSettings { settings: running, args, keys, .. } = settings;
         let chain = ChainDefaults::of(&*config.chain_spec)?;
         let mdns = crate::config::has_mdns(config);
-        let (live, changes) = watch::channel(LiveSettings::of(&running));
-        Ok((Self { args, chain, mdns, running, keys, live }, changes))
+        let (running, changes) = watch::channel(running);
+        Ok((Self { args, chain, mdns, running, keys }, changes))
     }
 
     /// Reads the settings again on each `signal`. Never returns.
-    pub(crate) async fn run(mut self, mut signal: Signal) {
+    pub(crate) async fn run(self, mut signal: Signal) {
         while signal.recv().await.is_some() {
             let args = self.args.clone();
             let chain = self.chain.clone();
@@ -53,7 +52,7 @@ impl Reloader {
         std::future::pending().await
     }
 
-    fn update(&mut self, read: Result<EffectiveSettings, Error>) {
+    fn update(&self, read: Result<EffectiveSettings, Error>) {
         let EffectiveSettings { settings: new, keys, .. } = match read {
             Ok(new) => new,
             Err(error) => {
@@ -61,21 +60,19 @@ impl Reloader {
                 return;
             }
         };
-        let mut changed = changed_keys(&self.running, &new);
+        let mut changed = changed_keys(&self.running.borrow(), &new);
         changed.extend(self.keys.differences(&keys));
         changed.sort();
         changed.dedup();
 
         let (applied, later): (Vec<String>, Vec<String>) =
-            changed.into_iter().partition(|key| LiveSettings::KEYS.contains(&key.as_str()));
+            changed.into_iter().partition(|key| live_settings::KEYS.contains(&key.as_str()));
         if applied.is_empty() && later.is_empty() {
             tracing::info!(target: "nsn::services", "settings read again on SIGHUP: nothing has changed");
             return;
         }
         if !applied.is_empty() {
-            let live = LiveSettings::of(&new);
-            live.store_in(&mut self.running);
-            self.live.send_replace(live);
+            self.running.send_modify(|running| live_settings::copy(&new, running));
             tracing::info!(target: "nsn::services", "settings changed on SIGHUP: {}", applied.join(", "));
         }
         if !later.is_empty() {
@@ -127,37 +124,32 @@ mod tests {
         let args = Args { nsn_config: Some(file.clone()), ..Args::default() };
         let read = || EffectiveSettings::resolve(&args);
         fs::write(&file, "").unwrap();
-        let running = read().unwrap().settings;
-        let (live, applied) = watch::channel(LiveSettings::of(&running));
-        let before = running.shards.cache.capacity;
+        let (running, applied) = watch::channel(read().unwrap().settings);
         let chain = sc_service::ChainType::Live.into();
-        let mut reloader = Reloader {
+        let reloader = Reloader {
             args: args.clone(),
             chain,
             mdns: false,
             running,
             keys: ExplicitKeys::default(),
-            live,
         };
 
-        let text = "[shards]\nserver.bytes_per_second = 5\ncache.capacity = 12345678901\n";
+        let text = "[shards]\nserver.bytes_per_second = 5\ncache.capacity = 12345678901\ncache.writers = 1\n\
+                    [http]\npartners = []\ntrusted_proxies = ['192.0.2.1']\n";
         fs::write(&file, text).unwrap();
         reloader.update(read());
-        assert_eq!(reloader.running.shards.server.bytes_per_second, 5);
-        assert_eq!(*applied.borrow(), LiveSettings::of(&reloader.running));
-        assert_eq!(reloader.running.shards.cache.capacity, before, "needs a restart");
-        let later = changed_keys(&reloader.running, &read().unwrap().settings);
-        assert_eq!(later, ["shards.cache.capacity"], "reported again by the next reload");
+        let later = changed_keys(&applied.borrow(), &read().unwrap().settings);
+        assert_eq!(later, ["shards.cache.writers"], "reported again by the next reload");
 
         fs::write(&file, "unknown = 1").unwrap();
         reloader.update(read());
-        assert_eq!(reloader.running.shards.server.bytes_per_second, 5);
+        assert_eq!(applied.borrow().shards.server.bytes_per_second, 5);
     }
 
     #[test]
     fn live_settings_exist() {
         let settings = serde_json::to_value(Settings::default()).unwrap();
-        for key in LiveSettings::KEYS {
+        for key in live_settings::KEYS {
             let pointer = format!("/{}", key.replace('.', "/"));
             assert!(settings.pointer(&pointer).is_some(), "{key}");
         }

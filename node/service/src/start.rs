@@ -110,7 +110,10 @@ impl Metrics {
 const VALIDATOR_DRAIN_LIMIT: Duration = Duration::from_secs(5);
 const VALIDATOR_VIEWERS_LIMIT: Duration = Duration::from_secs(1);
 
-/// Builds the services and starts them on their own threads. `live_settings` has later values of the
+/// The end of `drain_limit` that viewers do not get: the services save their state and leave the overlay in it.
+const CLOSING_TIME: Duration = Duration::from_secs(3);
+
+/// Builds the services and starts them on their own threads. `reloaded` has later values of the
 /// settings that can change. `is_temporary`: whether the node's data is deleted when it stops.
 ///
 /// # Errors
@@ -121,7 +124,7 @@ pub(crate) fn start(
     chain: &ChainHandles,
     reputation: Box<dyn nsn_chain_view::Chain>,
     settings: config::EffectiveSettings,
-    live_settings: watch::Receiver<LiveSettings>,
+    reloaded: watch::Receiver<config::Settings>,
     protocol: AddressProtocol,
     is_temporary: bool,
 ) -> Result<Running, BoxError> {
@@ -141,14 +144,15 @@ pub(crate) fn start(
     let audits = is_validator && settings.audit.enabled && !settings.no_overlay;
     let metrics = Metrics::register(node_config.prometheus_registry(), audits)
         .map_err(|error| format!("metrics cannot be registered: {error}"))?;
-    let partner_accounts = settings.partner_accounts()?;
     let secret = network_secret(&node_config.network)?;
     let (view, view_driver) = nsn_chain_view::prepare(reputation, metrics.chain_view);
 
     let origin_dir = base_path.join("shards");
     let cache_dir = base_path.join("relay");
     let machine = Machine::of_node(&origin_dir, &cache_dir, is_validator);
-    let limits = limits::apply(&mut settings, &explicit, &machine, problems);
+    limits::apply(&mut settings, &explicit, &machine, problems);
+    let live_settings =
+        Arc::new(LiveSettings { written: reloaded, started: settings.clone(), explicit, machine });
 
     let overlay_config =
         nsn_p2p::Config { dir: Some(base_path.join("overlay")), ..settings.overlay.clone() };
@@ -170,10 +174,11 @@ pub(crate) fn start(
             false => relay::own_deny_list(base_path),
         };
     }
-    if is_validator {
-        let viewers = &mut shard_config.server.drain_timeout;
-        *viewers = VALIDATOR_VIEWERS_LIMIT.min(*viewers);
-    }
+    let viewers_limit = match is_validator {
+        true => VALIDATOR_VIEWERS_LIMIT,
+        false => drain_limit - CLOSING_TIME.min(drain_limit / 2),
+    };
+    shard_config.server.drain_timeout = shard_config.server.drain_timeout.min(viewers_limit);
 
     let no_threads =
         |error| format!("the threads of the off-chain services could not be started: {error}");
@@ -246,7 +251,7 @@ pub(crate) fn start(
         partner_links: nsn_http::PartnerLinks::default(),
         http: http_status.subscribe(),
         http_config: Arc::new(settings.http.clone()),
-        limits: Arc::new(limits),
+        settings: Arc::clone(&live_settings),
         traffic: traffic.subscribe(),
         overview: overview.subscribe(),
         announcements,
@@ -273,7 +278,7 @@ pub(crate) fn start(
             exposure: Exposure::of(&node_config.network),
             policy: address_policy,
         },
-        live_settings: live_settings.clone(),
+        reloaded_http: watch::Sender::new(settings.http.clone()),
         gateway: watch::Sender::new(None),
         http_config: settings.http.clone(),
         address_policy,
@@ -340,7 +345,7 @@ pub(crate) fn start(
     }
     if serves_shards && settings.http.enabled {
         let http = http::Service {
-            config: settings.http.clone(),
+            config: wiring.reloaded_http.subscribe(),
             data_dir: base_path.join("http"),
             gateway: wiring.gateway.subscribe(),
             traffic: node.traffic.clone(),
@@ -383,7 +388,6 @@ pub(crate) fn start(
         chain_name: node_config.chain_spec.name().to_owned(),
         is_validator,
         survey_every: settings.survey_every,
-        partner_accounts,
         partners,
         file: base_path.join("network.json"),
         metrics: metrics.network,

@@ -34,7 +34,6 @@ use crate::{
     http::https_addrs,
     https_addr::HTTPS_PORT,
     https_ports::PortChooser,
-    live_settings::{self, LiveSettings},
     region::find::FoundRelay,
     relay::follow_gateway,
     supervisor::{Policy, next_change, supervise_task},
@@ -68,7 +67,8 @@ pub(crate) struct Wiring {
     pub(crate) roles: Roles,
     pub(crate) first_peers: FirstPeers,
     pub(crate) block_peers: BlockPeers,
-    pub(crate) live_settings: watch::Receiver<LiveSettings>,
+    /// The settings of the HTTP front after the last reload.
+    pub(crate) reloaded_http: watch::Sender<nsn_http::Config>,
     /// Access to the running shard service, for this node's other services.
     pub(crate) gateway: watch::Sender<Option<Gateway>>,
     /// Settings of the HTTP front, whose addresses are in the service record.
@@ -107,8 +107,44 @@ impl Wiring {
             self.first_peers.run(),
             self.block_peers.run(),
             follow_gateway(&self.node.relay, &self.gateway),
-            live_settings::apply(self.live_settings.clone(), &self.node.overlay),
+            self.follow_settings(),
         );
+    }
+
+    /// Applies the settings whenever they change or a service starts.
+    async fn follow_settings(&self) {
+        let mut written = self.node.settings.written.clone();
+        let mut overlays = self.node.overlay.watch();
+        let mut gateways = self.gateway.subscribe();
+        loop {
+            self.apply_settings();
+            tokio::select! {
+                () = next_change(Some(&mut written)) => {}
+                () = next_change(Some(&mut overlays)) => {}
+                () = next_change(Some(&mut gateways)) => {}
+            }
+        }
+    }
+
+    fn apply_settings(&self) {
+        let settings = self.node.settings.current();
+        // Removed bootnodes are forgotten at the next start.
+        if let Some(overlay) = self.node.overlay.current() {
+            overlay.add_bootnodes(settings.overlay.bootstrap.bootnodes);
+        }
+        if let Some(relay) = self.node.relay.current() {
+            relay.set_cache_capacity(
+                settings.shards.cache.capacity,
+                settings.shards.cache.max_entries,
+            );
+        }
+        if let Some(gateway) = &*self.gateway.borrow() {
+            gateway.live().set_accepted(&settings.shards.live.accept);
+        }
+        if let Some(uploads) = &self.node.uploads {
+            uploads.set_accounts(settings.http.upload.accounts.clone());
+        }
+        self.reloaded_http.send_replace(settings.http);
     }
 
     /// On a relay: determines the region unless it is set, announces the relay there, and finds its

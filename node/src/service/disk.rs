@@ -6,6 +6,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
+    thread::{self, JoinHandle},
     time::Duration,
 };
 
@@ -77,28 +78,37 @@ impl Watch {
         Ok(Self { folder, base_path, free, size, problems })
     }
 
-    /// Sets the metrics of the folders that exist. Each may be a disk of its own.
-    fn measure(&self) {
-        let films = ["shards", "relay"].map(|name| (name, self.base_path.join(name)));
-        for (name, folder) in films.into_iter().chain([("chain", self.folder.clone())]) {
-            let Ok(space) = rustix::fs::statvfs(&folder) else { continue };
-            for (gauges, blocks) in [(&self.free, space.f_bavail), (&self.size, space.f_blocks)] {
+    /// Sets the metrics of a folder if it exists. That happens on a new thread, which a disk that hangs may keep.
+    fn measure(&self, name: &'static str) -> Option<JoinHandle<()>> {
+        let folder = if name == "chain" { self.folder.clone() } else { self.base_path.join(name) };
+        let free = self.free.clone();
+        let size = self.size.clone();
+        let measuring = thread::Builder::new().spawn(move || {
+            let Ok(space) = rustix::fs::statvfs(&folder) else { return };
+            for (gauges, blocks) in [(free, space.f_bavail), (size, space.f_blocks)] {
                 gauges.with_label_values(&[name]).set(blocks.saturating_mul(space.f_frsize));
             }
-        }
+        });
+        measuring.ok()
     }
 
     /// Reports a problem while little is free, and ends the node in good order before the disk is full.
-    /// Blocks its thread while a disk does not answer.
+    /// Blocks its thread while the database's disk does not answer.
     pub(super) async fn run(self, ending: Ending) {
         let mut timer = interval(INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut measurements = ["shards", "relay", "chain"].map(|name| (name, None));
         loop {
             timer.tick().await;
             if let Err(error) = check(&self.folder) {
                 return ending.end(1, error.to_string());
             }
-            self.measure();
+            for (name, measuring) in &mut measurements {
+                if measuring.as_ref().is_none_or(JoinHandle::is_finished) {
+                    *measuring = self.measure(name);
+                }
+            }
+
             let Ok(free) = free_bytes(&self.folder) else { continue };
             if free >> 20 >= LOW {
                 self.problems.clear(PROBLEM);

@@ -2,7 +2,10 @@
 //! service.
 
 use crate::{client::stall::StallWatch, content::ReadError, metrics::Metrics, route::upload_path};
-use http::{Request, StatusCode, Version};
+use http::{
+    HeaderValue, Request, StatusCode, Version,
+    header::{REFERER, USER_AGENT},
+};
 use nsn_base::sync::lock;
 use nsn_relay::{
     Refusal,
@@ -80,7 +83,7 @@ impl AccessLog {
             began: Instant::now(),
             progress: Mutex::default(),
             metrics,
-            access_log: gateway.map(|gateway| (gateway, first_line(request))),
+            access_log: gateway.map(|gateway| (gateway, logged_request(request))),
         }))
     }
 }
@@ -90,14 +93,16 @@ fn without_key<B>(request: &Request<B>) -> Option<&'static str> {
     upload_path(request.uri()).map(|_| "/v1/uploads")
 }
 
-fn first_line<B>(request: &Request<B>) -> HttpRequest {
+fn logged_request<B>(request: &Request<B>) -> HttpRequest {
     let version = match request.version() {
         Version::HTTP_10 => "HTTP/1.0",
         Version::HTTP_2 => "HTTP/2.0",
         _ => "HTTP/1.1",
     };
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+    let header = |name| request.headers().get(name).map(HeaderValue::as_bytes);
     HttpRequest::new(request.method().as_str(), without_key(request).unwrap_or(path), version)
+        .with_headers(header(REFERER), header(USER_AGENT))
 }
 
 impl LogEntry {

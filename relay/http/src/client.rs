@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName};
 use nsn_relay::gateway::GatewayClient;
 use std::{sync::Arc, time::Duration};
 
-/// Maximum length of a response that a drain lets end, in bytes. Segments are shorter.
+/// Maximum length of a response that any drain lets end, in bytes. Players do not recover from half a segment.
 const SHORT_RESPONSE: u64 = 8 << 20;
 
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -25,8 +25,8 @@ pub(crate) struct Client {
     pub(crate) send_buffer: SendBuffer,
     pub(crate) stall_watch: StallWatch,
     pub(crate) stall_timeout: Duration,
-    /// Whether a drain breaks its responses off at once, so that the viewer goes on at another address.
-    pub(crate) leaves_at_drain: bool,
+    /// Whether other relays answer under the same name.
+    pub(crate) has_shared_name: bool,
     pub(crate) _gauge: Arc<ConnectionGauge>,
 }
 
@@ -34,11 +34,16 @@ impl Client {
     /// This client for a response of `length` bytes, or for an endless one.
     pub(crate) fn for_response(&self, length: Option<u64>) -> Self {
         match length {
-            Some(..=SHORT_RESPONSE) => {
-                Self { gateway: self.gateway.finishing(), leaves_at_drain: false, ..self.clone() }
-            }
-            _ => self.clone(),
+            Some(_) => Self { gateway: self.gateway.finishing(), ..self.clone() },
+            None => self.clone(),
         }
+    }
+
+    /// Whether a drain breaks such a response off at once: because the viewer can go on at another address, or because
+    /// the month's traffic is used up.
+    pub(crate) fn leaves_at_drain(&self, length: Option<u64>) -> bool {
+        length.is_none_or(|length| length > SHORT_RESPONSE)
+            && (self.has_shared_name || self.gateway.service().is_traffic_capped())
     }
 
     /// The viewer that has sent a request: this client, or one behind it if it is a proxy.

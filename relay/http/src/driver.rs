@@ -8,6 +8,7 @@ use crate::{
         Front,
         json_rpc::{Endpoint, PublicRpc},
         pages::Pages,
+        removals::RemovalBudget,
         uploads,
     },
     metrics::Metrics,
@@ -15,6 +16,7 @@ use crate::{
     partners::{
         Checker, client::PartnerClient, probe::Prober, removals::RemovalPoller, shared_url,
     },
+    response::encoding::Encoder,
     server::{
         self,
         congestion::BbrSelector,
@@ -51,6 +53,8 @@ const FLUSH_TIME: Duration = Duration::from_millis(500);
 
 /// What the HTTP front needs from the node.
 pub struct Deps {
+    /// The settings as they are now. `partners` and `trusted_proxies` follow them.
+    pub reloaded: watch::Receiver<Config>,
     /// The running shard service; `None` while it restarts.
     pub gateway: watch::Receiver<Option<Gateway>>,
     /// The month's traffic, which explains a shard service that does not serve.
@@ -123,6 +127,7 @@ pub enum RunError {
 /// If the address for plain HTTP cannot be used.
 pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Result<(), RunError> {
     let Deps {
+        reloaded,
         gateway,
         traffic,
         catalogue,
@@ -183,30 +188,19 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
     if let Some(url) = config.public_url.clone() {
         tasks.spawn(url.watch(problems.clone()));
     }
-    let prober = || Prober::new(network.ca_file.as_deref());
     if let Some(url) = config.shared_url.clone() {
-        tasks.spawn(shared_url::watch(url, prober()?, problems.clone()));
+        tasks.spawn(shared_url::watch(
+            url,
+            Prober::new(network.ca_file.as_deref())?,
+            problems.clone(),
+        ));
     }
-    if config.partners.is_some() {
-        let client =
-            Arc::new(PartnerClient::new(prober()?, network.overview.clone(), network.policy));
-        network.links.set_client(Arc::clone(&client));
-        let poller = RemovalPoller {
-            client: Arc::clone(&client),
-            links: network.links.clone(),
-            gateway: gateway.clone(),
-        };
-        tasks.spawn(poller.run());
-
-        let checker = Checker {
-            partners: network.partners.clone(),
-            overview: network.overview.clone(),
-            gateway: gateway.clone(),
-            client,
-            gauge: metrics.partners.clone(),
-        };
-        tasks.spawn(checker.run());
-    }
+    tasks.spawn(follow_partners(
+        reloaded.clone(),
+        network.clone(),
+        gateway.clone(),
+        metrics.clone(),
+    ));
 
     let has_shared_name = config.shared_url.is_some();
     let pages = Pages::new(&config, Arc::clone(&catalogue), network.clone());
@@ -216,10 +210,11 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
         traffic,
         catalogue: CachedCatalogue::new(catalogue),
         metrics,
-        proxies: config.trusted_proxies,
+        reloaded,
+        encoder: Encoder::default(),
+        removal_budget: RemovalBudget::default(),
         access_log: AccessLog { is_enabled: config.access_log },
         overview: network.overview,
-        partners: config.partners.is_some().then_some(network.partners),
         json_rpc: rpc.filter(|_| config.json_rpc).map(Endpoint::new),
         uploads: uploads.filter(|_| config.upload.is_enabled()).map(uploads::Endpoint::new),
         has_shared_name,
@@ -287,6 +282,32 @@ pub async fn run(config: Config, deps: Deps, shutdown: CancellationToken) -> Res
     serving.shutdown().await;
     status.send_replace(Status::default());
     ended
+}
+
+/// Checks the partners and polls their removals, as soon as the settings have any. Returns only after a failure.
+async fn follow_partners(
+    mut settings: watch::Receiver<Config>,
+    network: Network,
+    gateway: watch::Receiver<Option<Gateway>>,
+    metrics: Metrics,
+) {
+    if settings.wait_for(|config| config.partners.is_some()).await.is_err() {
+        return std::future::pending().await;
+    }
+    let prober = match Prober::new(network.ca_file.as_deref()) {
+        Ok(prober) => prober,
+        Err(error) => {
+            return tracing::error!(target: "nsn::http", %error, "cannot set up the HTTPS client");
+        }
+    };
+
+    let Network { overview, partners, policy, links, .. } = network;
+    let client = Arc::new(PartnerClient::new(prober, overview.clone(), policy));
+    links.set_client(Arc::clone(&client));
+
+    let poller = RemovalPoller { client: Arc::clone(&client), links, gateway: gateway.clone() };
+    let checker = Checker { partners, overview, gateway, client, gauge: metrics.partners };
+    tokio::join!(Box::pin(poller.run()), Box::pin(checker.run()));
 }
 
 /// The second address of HTTPS, if the first has a low port and may need a port mapping.

@@ -1,6 +1,7 @@
 //! Answers HTTP requests.
 
 mod content;
+mod finish;
 pub(crate) mod json_rpc;
 mod links;
 mod lists;
@@ -8,18 +9,20 @@ mod live;
 pub(crate) mod pages;
 mod redirect;
 mod relays;
-mod removals;
+pub(crate) mod removals;
 pub(crate) mod uploads;
 
-use self::{json_rpc::Endpoint, pages::Pages};
+use self::{json_rpc::Endpoint, pages::Pages, removals::RemovalBudget};
 use crate::{
     access_log::{AccessLog, LogEntry},
     catalogue::CachedCatalogue,
-    client::{Client, forwarded::TrustedProxies},
+    client::Client,
+    config::Config,
     metrics::Metrics,
     partners::{Partners, Urgency},
     response::{
-        NSN_LOAD, ResponseBody, common_headers, empty,
+        NSN_LOAD, ResponseBody,
+        encoding::Encoder,
         failure::{Failure, failure_response},
         preflight, text,
     },
@@ -39,11 +42,12 @@ pub(crate) struct Front {
     pub(crate) catalogue: CachedCatalogue,
     pub(crate) pages: Pages,
     pub(crate) metrics: Metrics,
-    pub(crate) proxies: TrustedProxies,
+    /// See [`Deps::reloaded`](crate::Deps::reloaded).
+    pub(crate) reloaded: watch::Receiver<Config>,
+    pub(crate) encoder: Encoder,
+    pub(crate) removal_budget: RemovalBudget,
     pub(crate) access_log: AccessLog,
     pub(crate) overview: watch::Receiver<Arc<Overview>>,
-    /// `None` if viewers are not sent elsewhere.
-    pub(crate) partners: Option<Partners>,
     /// `None` if JSON-RPC is off.
     pub(crate) json_rpc: Option<Endpoint>,
     /// `None` if uploads are off.
@@ -53,6 +57,11 @@ pub(crate) struct Front {
 }
 
 impl Front {
+    /// `None` if viewers are not sent elsewhere.
+    fn partners(&self) -> Option<&Partners> {
+        self.reloaded.borrow().partners.is_some().then_some(&self.pages.network.partners)
+    }
+
     /// Answers a request. Never fails: errors are responses.
     pub(crate) async fn respond(
         self: &Arc<Self>,
@@ -61,7 +70,7 @@ impl Front {
     ) -> Response<ResponseBody> {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, ());
-        let client = client.viewer(request.headers(), &self.proxies);
+        let client = client.viewer(request.headers(), &self.reloaded.borrow().trusted_proxies);
         let watch = client.stall_watch.clone();
         let metrics = self.metrics.clone();
         let gateway = client.gateway.logs_requests().then(|| client.gateway.clone());
@@ -88,10 +97,7 @@ impl Front {
             response = redirect;
         }
 
-        common_headers(response.headers_mut());
-        if request.method() == Method::HEAD {
-            *response.body_mut() = empty();
-        }
+        let response = self.finish(Some(&client), &request, response).await;
         entry.set_status(response.status(), response.body().size_hint().exact());
         response
     }
@@ -145,11 +151,13 @@ impl Front {
                 Box::pin(live::answer(client, request, &address, quality, path, entry)).await
             }
             Route::Health => Ok(self.health()),
-            Route::Link(name, extension) => self.link(&name, extension.as_deref()).await,
+            Route::Link(name, extension) => {
+                self.link(client.addr, &name, extension.as_deref()).await
+            }
             Route::OwnLink(name) => self.own_link(&name).await,
-            Route::Removals => self.removals(request),
+            Route::Removals => self.removals(client.addr, request),
             Route::Page(page @ Page::Private { .. }) => {
-                self.private_page(Some(client), request, &page).await
+                self.private_page(Some(client), client.addr, request, &page).await
             }
             Route::Page(page) => Box::pin(self.pages.answer(client, request, page)).await,
         }
@@ -159,6 +167,9 @@ impl Front {
         match self.gateway.borrow().as_ref() {
             Some(gateway) if gateway.is_leaving() => {
                 text(StatusCode::SERVICE_UNAVAILABLE, "draining")
+            }
+            Some(gateway) if gateway.has_failed() => {
+                text(StatusCode::SERVICE_UNAVAILABLE, "the disk has failed")
             }
             Some(gateway) => {
                 let mut response = text(StatusCode::OK, "serving");

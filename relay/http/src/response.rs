@@ -1,11 +1,15 @@
 //! Responses from memory, and the headers that all responses have.
 
+pub(crate) mod encoding;
 pub(crate) mod failure;
 pub(crate) mod media;
 pub(crate) mod range;
 pub(crate) mod stream;
 
-use self::failure::{Failure, failure_response};
+use self::{
+    encoding::Document,
+    failure::{Failure, failure_response},
+};
 use crate::content::ReadError;
 use bytes::Bytes;
 use http::{
@@ -50,7 +54,9 @@ pub(crate) fn document(
     caching: &'static str,
     body: impl Into<Bytes>,
 ) -> Response<ResponseBody> {
-    let mut response = Response::new(full(body.into()));
+    let body = body.into();
+    let mut response = Response::new(full(body.clone()));
+    response.extensions_mut().insert(Document(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(caching));
     response

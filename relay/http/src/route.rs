@@ -90,7 +90,7 @@ pub(crate) enum Page {
     Network { from: u32 },
     /// `/upload`.
     Upload,
-    /// `/web/NAME`: a file of the pages.
+    /// `/web/NAME`: a file of the pages. Also `/robots.txt`.
     Asset(String),
 }
 
@@ -192,6 +192,7 @@ pub(crate) fn route(uri: &Uri) -> Result<Route, RouteError> {
             before: number("before")?,
             publisher: query(uri, "publisher").filter(|text| is_address(text)),
         }))),
+        ("robots.txt", "") => Ok(Route::Page(Page::Asset(first.to_owned()))),
         ("health", "") => Ok(Route::Health),
         ("watch", id) if id.ends_with(".m3u") => {
             Ok(Route::Page(Page::Playlist(FilmRef::Id(content_id(id)?))))

@@ -155,7 +155,7 @@ async fn serve_connection(stream: TcpStream, addr: IpAddr, handshake: Permit, se
     // until a third of that was read.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT);
-    server.bbr.apply(&stream, addr, &server.front.proxies);
+    server.bbr.apply(&stream, addr, &server.front.reloaded.borrow().trusted_proxies);
 
     let stream = Socket::new(stream);
     let front = Arc::clone(&server.front);
@@ -213,7 +213,7 @@ fn admit(addr: IpAddr, send_buffer: SendBuffer, server: &Server) -> Result<Clien
         front.metrics.count_refused("not_running");
         return Err(Reason::NotRunning);
     };
-    let connected = match front.proxies.contains(addr) {
+    let connected = match front.reloaded.borrow().trusted_proxies.contains(addr) {
         true => gateway.connect_proxy(addr),
         false => gateway.connect(addr),
     };
@@ -229,7 +229,7 @@ fn admit(addr: IpAddr, send_buffer: SendBuffer, server: &Server) -> Result<Clien
         send_buffer,
         stall_watch: StallWatch::default(),
         stall_timeout: gateway.stall_timeout(),
-        leaves_at_drain: front.has_shared_name,
+        has_shared_name: front.has_shared_name,
         _gauge: Arc::new(ConnectionGauge(front.metrics.clone())),
     })
 }
@@ -302,6 +302,7 @@ async fn serve_requests(
     let stall_watch = client.stall_watch.clone();
     let max_check_interval = client.stall_timeout.min(server.idle_timeout);
     let draining = client.gateway.draining();
+    let gateway = client.gateway.clone();
     let metrics = front.metrics.clone();
     let service = service_fn({
         let running = running.clone();
@@ -331,6 +332,7 @@ async fn serve_requests(
     let mut last_active = Instant::now();
     let mut is_idle = false;
     let mut closing_since = None;
+    let mut _drain_guard = None;
     // The connection belongs to this run of the shard service. A client that kept it open would be
     // refused for as long, also when the service has started again.
     let mut ending = std::pin::pin!(async {
@@ -386,6 +388,9 @@ async fn serve_requests(
                 checks.reset();
             }
             () = &mut ending, if closing_since.is_none() => {
+                // A body ends before a slow client has taken its last bytes from the connection.
+                let is_sending = !running.is_empty() && stall_watch.has_streamed();
+                _drain_guard = is_sending.then(|| gateway.delay_drain());
                 closing_since = Some(Instant::now());
                 checks.reset();
                 connection.as_mut().graceful_shutdown();

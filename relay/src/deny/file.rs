@@ -139,7 +139,8 @@ impl ListFile {
         Self { path, copy, seen: None, entries, fault: None }
     }
 
-    /// Reads the file if it has changed. Returns whether its entries have. Blocks.
+    /// Reads the file if it has changed, and returns whether it has. Its entries may be those of the last reading, and
+    /// still undo one that `relay deny` has added since. Blocks.
     pub(super) fn load(&mut self, account: impl Fn(&str) -> Option<Account>) -> bool {
         let version = fs::metadata(&self.path).map(|it| (it.len(), it.modified().ok())).ok();
         if version.is_some() && version == self.seen {
@@ -162,7 +163,7 @@ impl ListFile {
         if has_changed {
             self.save(&text);
         }
-        has_changed
+        true
     }
 
     /// Copies a version of the file. There is no copy of a file without entries.

@@ -76,7 +76,7 @@ pub(crate) fn open_files(
     files
 }
 
-/// Reads the files that have changed, and returns whether there are new entries.
+/// Reads the files that have changed, and returns whether there were any.
 fn load(files: &mut [ListFile], list: &DenyList, problems: &Problems) -> bool {
     let mut has_changed = false;
     for file in &mut *files {
@@ -111,7 +111,7 @@ impl DenyList {
     /// or two for each denied content while the indexes load.
     pub(crate) async fn load_stored(&self, stores: Stores<'_>) {
         for id in self.unresolved() {
-            if let Some(manifest) = stores.manifest(id).await {
+            if let Some(manifest) = stores.manifest_unless_slow(id).await {
                 self.change(|rules| rules.resolve(id, &manifest));
             }
         }

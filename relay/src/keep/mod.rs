@@ -296,7 +296,7 @@ impl StorageNode {
         Ok(answers.map_err(|_| Refusal::Internal)?.into_iter().map(u8::from).collect())
     }
 
-    /// Permits keeping the manifest of a barred content in memory while it is sent.
+    /// Permits reading the manifest of a barred content, and keeping it until its client's quota has it.
     pub(crate) fn reserve_manifest(&self) -> Result<SemaphorePermit<'_>, Refusal> {
         self.0.manifest_reads.try_acquire().map_err(|_| Refusal::Requests)
     }

@@ -12,6 +12,7 @@
 
 mod archive;
 mod channel;
+mod owners;
 mod parents;
 mod past;
 mod stored;
@@ -28,6 +29,7 @@ pub use nsn_live::{
 };
 pub use nsn_shard::live::channel_of;
 pub use nsn_shard::live::*;
+pub(crate) use owners::PartOwners;
 pub use past::{PartGuard, Past};
 pub use viewer::Viewer;
 
@@ -39,7 +41,7 @@ use crate::{
     error::Refusal,
     judge::Judge,
     metrics::Metrics,
-    quota::{ClientId, Slots},
+    quota::{ClientId, MemoryQuotas, Slots},
     store::{Blob, Origin},
     sync::lock,
     upstream::{Connector, Link, MemoryBudget, Source},
@@ -72,6 +74,9 @@ const MAX_READERS: usize = 4;
 
 /// Maximum bytes of old parts that are being fetched or written to the cache.
 const PAST_MEMORY: u64 = 32 * 1024 * 1024;
+
+/// Use of that memory, in percent, above which each client has a quota. One longest blob more leaves a quarter free.
+const PAST_SCARCE_ABOVE: u64 = 25;
 
 /// Time for purging old parts at shutdown.
 const PURGE_TIME: Duration = Duration::from_secs(2);
@@ -136,11 +141,13 @@ pub struct Live {
     config: Config,
     deps: Deps,
     /// The accounts of `config.accept`.
-    accepted: Vec<[u8; 32]>,
+    accepted: Mutex<Vec<[u8; 32]>>,
     channels: Mutex<HashMap<[u8; 32], Arc<SharedChannel>>>,
     /// The blobs of all windows, and old parts on their way into the cache.
     blobs: Mutex<HashMap<BlobId, Weak<Blob>>>,
     past_memory: MemoryBudget,
+    pub(crate) past_quotas: MemoryQuotas,
+    pub(crate) owners: Arc<PartOwners>,
     waiting: Slots,
     readers: Semaphore,
     health: Mutex<Health>,
@@ -151,18 +158,14 @@ pub struct Live {
 
 impl Live {
     pub(crate) fn new(config: Config, deps: Deps) -> Arc<Self> {
-        let parse = |address: &String| {
-            let account = deps.catalogue.as_ref()?.parse_account(address);
-            if account.is_none() {
-                tracing::warn!(target: "nsn::shards", ?address, "shards.live.accept has an invalid address: correct it");
-            }
-            account
-        };
-        Arc::new(Self {
-            accepted: config.accept.iter().filter_map(parse).collect(),
+        let past_memory = MemoryBudget::new(PAST_MEMORY);
+        let live = Arc::new(Self {
+            accepted: Mutex::default(),
             channels: Mutex::default(),
             blobs: Mutex::default(),
-            past_memory: MemoryBudget::new(PAST_MEMORY),
+            past_quotas: MemoryQuotas::above(past_memory.clone(), PAST_SCARCE_ABOVE),
+            past_memory,
+            owners: Arc::default(),
             waiting: Slots::new(config.waiting, Refusal::Waiting, Refusal::SourceRequests),
             readers: Semaphore::new(MAX_READERS),
             health: Mutex::default(),
@@ -171,7 +174,22 @@ impl Live {
             stop: CancellationToken::new(),
             config,
             deps,
-        })
+        });
+        live.set_accepted(&live.config.accept);
+        live
+    }
+
+    /// Replaces [`Config::accept`]. Running streams go on.
+    pub fn set_accepted(&self, addresses: &[String]) {
+        let parse = |address: &String| {
+            let account = self.deps.catalogue.as_ref()?.parse_account(address);
+            if account.is_none() {
+                tracing::warn!(target: "nsn::shards", ?address, "shards.live.accept has an invalid address: correct it");
+            }
+            account
+        };
+        *lock(&self.accepted) = addresses.iter().filter_map(parse).collect();
+        self.deps.published.notify_one();
     }
 
     /// Keeps metrics and problems up to date until `stop`. Then, or when it is dropped, the tasks end.
@@ -278,7 +296,7 @@ impl Live {
         connection: &Connection,
     ) -> Result<u64, Refusal> {
         let is_local = connection.remote_address().ip().to_canonical().is_loopback();
-        if self.deps.origin.is_none() || !(is_local || self.accepted.contains(&account)) {
+        if self.deps.origin.is_none() || !(is_local || lock(&self.accepted).contains(&account)) {
             return Err(Refusal::NotAssigned);
         }
         let channel = self.read(account).await?;
@@ -380,10 +398,11 @@ impl Live {
         let is_near =
             |shared: &SharedChannel| shared.window().is_some_and(|window| window.depth <= 2);
         let channels = lock(&self.channels);
+        let accepted = lock(&self.accepted);
         let near = channels
             .iter()
-            .filter(|(account, shared)| is_near(shared) && !self.accepted.contains(account));
-        near.map(|(account, _)| account).chain(&self.accepted).map(live_id).collect()
+            .filter(|(account, shared)| is_near(shared) && !accepted.contains(account));
+        near.map(|(account, _)| account).chain(&*accepted).map(live_id).collect()
     }
 
     fn full(&self, refusal: Refusal) -> Refusal {

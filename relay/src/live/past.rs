@@ -146,6 +146,7 @@ impl Past {
         if let Some(refusal) = self.shared.state.borrow().refusal {
             return Err(refusal);
         }
+        self.live.owners.insert(part.id.into(), self.shared.channel());
         if let Some(guard) = self.find_here(part.id.into()) {
             return Ok(guard);
         }

@@ -312,6 +312,10 @@ impl ChannelTask {
             0 => BlobKind::Ordinary,
             _ => BlobKind::Quality(self.shared.channel().account),
         };
+        for entry in &entries {
+            self.live.owners.insert(entry.id.into(), self.shared.channel());
+        }
+
         let parallel = if quality == 0 { PARALLEL } else { FURTHER_PARALLEL };
         let holding = stream::iter(entries).map(|entry| self.live.hold(link, entry, kind));
         let blobs: Vec<_> = match holding.buffered(parallel).try_collect().await {

@@ -38,6 +38,17 @@ impl Lookup {
         Box::pin(origin.discover(id)).await.map_err(|_| Refusal::Internal)
     }
 
+    /// Like [`Self::discover`], before [`Self::find`], which has other sources while the origin's disk is slow.
+    pub(crate) async fn discover_unless_slow(&self, id: BlobId) -> Result<(), Refusal> {
+        let Some(disk) = self.origin.as_ref().map(|origin| origin.disk()) else {
+            return self.discover(id).await;
+        };
+        match disk.unless_slow(self.discover(id)).await {
+            Some(Err(refusal)) if !disk.is_slow() => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+
     /// Prepares the answer to a question about blobs.
     pub(crate) async fn discover_blobs(&self, ids: &[BlobId]) -> Result<(), Refusal> {
         let all = async {

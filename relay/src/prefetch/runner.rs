@@ -90,7 +90,8 @@ struct LocalStores<'a> {
 
 impl CacheView for LocalStores<'_> {
     fn holds(&self, id: BlobId) -> bool {
-        let in_origin = self.origin.is_some_and(|origin| origin.len_of(id).is_some());
+        let in_origin =
+            self.origin.is_some_and(|origin| origin.len_of(id).is_some() && origin.is_present());
         // A blob that is not served is not fetched, as if it was stored already.
         in_origin || self.cache.len_of(id).is_some() || !self.judge.is_offered(id)
     }

@@ -40,6 +40,8 @@ pub(crate) struct MemoryQuotas(Arc<Inner>);
 
 struct Inner {
     memory: MemoryBudget,
+    /// Use of the memory, in percent, above which the quotas apply.
+    scarce_above: u64,
     table: Mutex<Table>,
     released: Notify,
 }
@@ -80,7 +82,17 @@ pub(crate) struct QuotaGuard {
 
 impl MemoryQuotas {
     pub(crate) fn new(memory: MemoryBudget) -> Self {
-        Self(Arc::new(Inner { memory, table: Mutex::default(), released: Notify::new() }))
+        Self::above(memory, 50)
+    }
+
+    /// Quotas that apply while more than `scarce_above` percent of the memory are in use.
+    pub(crate) fn above(memory: MemoryBudget, scarce_above: u64) -> Self {
+        Self(Arc::new(Inner {
+            memory,
+            scarce_above,
+            table: Mutex::default(),
+            released: Notify::new(),
+        }))
     }
 
     /// Waits until `client` may hold `len` bytes. `shared_blob` is the blob if its memory is shared
@@ -104,7 +116,7 @@ impl MemoryQuotas {
     }
 
     fn try_acquire(&self, client: ClientId, blob: Option<BlobId>, kib: u32) -> Option<QuotaGuard> {
-        let is_scarce = self.0.memory.used_percent() > 50;
+        let is_scarce = self.0.memory.used_percent() > self.0.scarce_above;
         let divisor = if client.is_bound() { BOUND_QUOTA_DIVISOR } else { QUOTA_DIVISOR };
         let max_kib = self.0.memory.kib_of(u32::MAX) / divisor;
         let mut table = lock(&self.0.table);
@@ -243,6 +255,16 @@ mod tests {
     fn quotas() -> (MemoryBudget, MemoryQuotas) {
         let memory = MemoryBudget::new(1024 * 1024);
         (memory.clone(), MemoryQuotas::new(memory))
+    }
+
+    #[tokio::test]
+    async fn lower_threshold_keeps_one_client_from_both_halves() {
+        let memory = MemoryBudget::new(1024 * 1024);
+        let quotas = MemoryQuotas::above(memory.clone(), 25);
+        let take = |host| quotas.acquire(at(host), None, 512 * KIB).now_or_never();
+
+        let _half = (take(1).unwrap(), memory.reserve(512 * KIB).await);
+        assert!(take(1).is_none() && take(2).is_some());
     }
 
     #[tokio::test]

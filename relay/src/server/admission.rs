@@ -88,6 +88,8 @@ pub(super) struct Admission {
     slots: Slots,
     /// Running requests.
     pub(super) requests: Slots,
+    /// Those of them that read the chain or its index.
+    pub(super) index_reads: Slots,
     /// Maximum of connections and requests together.
     descriptors: Option<usize>,
     rates: Mutex<RateLimiter<SourcePrefix>>,
@@ -106,6 +108,11 @@ impl Admission {
             limits: config.connection_limits(),
             slots: Slots::new(max, Refusal::Connections, Refusal::SourceConnections),
             requests: Slots::new(config.max_requests, Refusal::Requests, Refusal::SourceRequests),
+            index_reads: Slots::new(
+                config.max_requests,
+                Refusal::Requests,
+                Refusal::SourceRequests,
+            ),
             descriptors: config.descriptors,
             rates: rates(),
             relaxed_rates: rates(),

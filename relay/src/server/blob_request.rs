@@ -42,7 +42,7 @@ impl Shared {
         playback: Option<&Playback>,
     ) -> Result<LookupHit, Refusal> {
         let BlobRequest { id, range, fill, priority, file_buffer_len, .. } = request;
-        self.lookup.discover(id).await?;
+        self.lookup.discover_unless_slow(id).await?;
 
         let is_prefetch = priority == Priority::Prefetch;
         tracing::debug!(
@@ -157,7 +157,7 @@ impl PacedBody {
     /// cannot be read any further.
     pub(super) async fn next(&mut self, max_len: usize) -> Result<Option<PacedPiece>, Refusal> {
         while self.ready.is_empty() {
-            match self.encoder.next().await {
+            match self.read().await {
                 Ok(Some(read)) => {
                     self.ready = split_segments(read, self.shared.config.send_window);
                 }
@@ -181,6 +181,29 @@ impl PacedBody {
         }
         self.remaining = self.remaining.saturating_sub(bytes);
         Ok(Some(PacedPiece { chunks, bytes, queued }))
+    }
+
+    /// Reads the next pieces. While the disk is slow, a relay fetches the blob too, and the first to have them wins.
+    async fn read(&mut self) -> Result<Option<Vec<Bytes>>, BodyError> {
+        if let Some(disk) = self.encoder.disk() {
+            let BlobRequest { id, fill, .. } = self.request;
+            let rest = Some(self.encoder.rest());
+            let lookup = &self.shared.lookup;
+            let fetched = async {
+                disk.slow().await;
+                Box::pin(lookup.fetch_upstream(id, rest, fill)).await
+            };
+            let hit = tokio::select! {
+                biased;
+                read = self.encoder.next() => return read,
+                Ok(hit) = fetched => hit,
+            };
+
+            if self.encoder.resume_with(hit.body) {
+                self._reservation = Some(hit.held);
+            }
+        }
+        self.encoder.next().await
     }
 
     /// Continues with another copy of the blob after an error.

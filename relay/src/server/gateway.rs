@@ -10,7 +10,10 @@ pub use super::access::{
     masked, source_label,
 };
 
-pub use super::load::{BUSY_LOAD, FULL_LOAD};
+pub use super::{
+    documents::DocumentPermit,
+    load::{BUSY_LOAD, FULL_LOAD},
+};
 pub use crate::{pacing::PathStats, playback::Playback};
 
 use super::{
@@ -187,6 +190,29 @@ impl Gateway {
         *lock(&self.0.load.drain_deadline) = Some(deadline);
     }
 
+    pub(crate) fn cancel_drain(&self) {
+        *lock(&self.0.load.drain_deadline) = None;
+    }
+
+    /// Whether the node can serve nothing: it is no relay, and its disk has failed.
+    pub fn has_failed(&self) -> bool {
+        self.0.lookup.stores().has_failed()
+    }
+
+    /// Whether the month's traffic is used up.
+    pub fn is_traffic_capped(&self) -> bool {
+        self.0.load.is_traffic_capped.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_traffic_capped(&self, is_capped: bool) {
+        self.0.load.is_traffic_capped.store(is_capped, Ordering::Relaxed);
+    }
+
+    /// Counts a body for a client that was not admitted. See [`GatewayClient::admit_document`].
+    pub fn count_document(&self, len: usize) {
+        self.0.count_document(len);
+    }
+
     /// Sets whether the month's traffic is nearly used up. The load is then [`FULL_LOAD`].
     pub(crate) fn set_traffic_scarce(&self, is_scarce: bool) {
         self.0.load.is_traffic_scarce.store(is_scarce, Ordering::Relaxed);
@@ -281,8 +307,7 @@ impl GatewayClient {
         Self(Arc::new(ClientConnection { shared, viewer, addr, connection, finishing: None }))
     }
 
-    /// This client for one short response of several blobs, which a drain lets end. Players do not
-    /// recover from half a segment.
+    /// This client for one response of several blobs, which a drain lets end.
     pub fn finishing(&self) -> Self {
         let ClientConnection { shared, viewer, addr, connection, .. } = &*self.0;
         Self(Arc::new(ClientConnection {
@@ -292,6 +317,30 @@ impl GatewayClient {
             connection: Arc::clone(connection),
             finishing: (!shared.draining.is_cancelled()).then(|| InFlight::new(Arc::clone(shared))),
         }))
+    }
+
+    /// Makes a drain wait until the returned guard is dropped, but not beyond its timeout.
+    pub fn delay_drain(&self) -> impl Send + use<> {
+        InFlight::new(Arc::clone(&self.0.shared))
+    }
+
+    /// Its IP address.
+    pub fn addr(&self) -> IpAddr {
+        self.0.addr
+    }
+
+    /// Waits until a body of `len` bytes that is no blob may be sent. Keep the permit as long as the body.
+    ///
+    /// # Errors
+    /// If it is long, and this client or the service lacks memory.
+    pub async fn admit_document(&self, len: usize) -> Result<DocumentPermit, Refused> {
+        let ClientConnection { shared, viewer, .. } = &*self.0;
+        let admitting = async {
+            let permit = shared.reserve_document(viewer, len).await?;
+            shared.pace_document(viewer, len).await;
+            Ok(permit)
+        };
+        self.unless_aborted(admitting).await?.map_err(|refusal| self.refuse(refusal))
     }
 
     /// Whether its address was served within the last ten minutes.

@@ -42,6 +42,8 @@ pub(super) struct LoadState {
     sent_rate: AtomicU64,
     /// Whether the month's traffic is nearly used up.
     pub(super) is_traffic_scarce: AtomicBool,
+    /// Whether it is used up.
+    pub(super) is_traffic_capped: AtomicBool,
     /// When the drain begins at the latest, while the service waits for its viewers to leave.
     pub(super) drain_deadline: Mutex<Option<Instant>>,
 }
@@ -54,6 +56,7 @@ impl Shared {
         if refusal.is_some()
             || self.viewers() >= self.config.max_connections
             || self.is_leaving()
+            || self.lookup.stores().has_failed()
             || self.load.is_traffic_scarce.load(Relaxed)
         {
             return FULL_LOAD;

@@ -27,6 +27,7 @@ mod blob_request;
 mod config;
 mod connection;
 mod crowding;
+mod documents;
 pub mod gateway;
 mod listen;
 mod load;

@@ -1,11 +1,13 @@
 //! One request: reads it, looks up the blob and sends the response.
 
 mod live;
+mod shares;
 
 use super::{
     LOG_PREFIX_SPAN, Shared,
     access::End,
     blob_request::{BlobRequest, PacedBody, len},
+    documents::DocumentPermit,
     response::{ResponseStream, SendError},
     viewer::ViewerState,
 };
@@ -25,6 +27,7 @@ use bytes::Bytes;
 use codec::Encode;
 use libp2p::PeerId;
 use quinn::Connection;
+use shares::Share;
 use std::{sync::Arc, time::Instant};
 use tokio::time::timeout;
 use tracing::{Instrument, Span};
@@ -140,6 +143,8 @@ impl RequestHandler {
     }
 
     async fn answer(&mut self, request: wire::Request) -> Result<Result<(), SendError>, Refusal> {
+        let _share = Share::of(&request).acquire(&self.shared, &self.viewer).await?;
+
         let file_buffer_len = self.shared.config.file_buffer_len();
         match request {
             wire::Request::Get { .. }
@@ -167,7 +172,7 @@ impl RequestHandler {
                 self.shared.lookup.discover_blobs(&ids).await?;
                 let holds = |id: &BlobId| u8::from(self.shared.lookup.holds(*id));
                 let body: Bytes = ids.iter().map(holds).collect();
-                Ok(self.send_small(body).await)
+                Ok(self.send_document(body).await)
             }
             wire::Request::Kept { contents } => {
                 if contents.len() > MAX_HAS {
@@ -176,16 +181,20 @@ impl RequestHandler {
                 self.shared.lookup.discover_contents(&contents).await?;
                 let share = |id: &ContentId| self.shared.lookup.stored_share(*id);
                 let body: Bytes = contents.iter().map(share).collect();
-                Ok(self.send_small(body).await)
+                Ok(self.send_document(body).await)
             }
             wire::Request::Published { contents } => {
                 if contents.len() > MAX_HAS {
                     return Err(Refusal::TooManyIds);
                 }
                 self.shared.lookup.discover_contents(&contents).await?;
+                // Relays would evict a film that its publisher denies.
+                if self.shared.lookup.origin.as_ref().is_some_and(|origin| !origin.is_present()) {
+                    return Err(Refusal::Internal);
+                }
                 let is_published = |id: &ContentId| u8::from(self.shared.lookup.is_published(*id));
                 let body: Bytes = contents.iter().map(is_published).collect();
-                Ok(self.send_small(body).await)
+                Ok(self.send_document(body).await)
             }
             wire::Request::WasWhole { numbers } => {
                 if numbers.len() > MAX_HAS {
@@ -193,17 +202,21 @@ impl RequestHandler {
                 }
                 let storage = self.shared.storage.clone().ok_or(Refusal::NotAssigned)?;
                 let body = storage.was_whole(numbers).await?;
-                Ok(self.send_small(body).await)
+                Ok(self.send_document(body).await)
             }
             wire::Request::Barred { content } => {
                 let storage = self.shared.storage.clone().ok_or(Refusal::NotAssigned)?;
-                let _permit = storage.reserve_manifest()?;
+                let reading = storage.reserve_manifest()?;
                 let manifest = self.shared.lookup.judge.sources.deny.barred_manifest(content).await;
-                Ok(self.send_small(manifest.ok_or(Refusal::NotFound)?.encode().into()).await)
+                let body = Bytes::from(manifest.ok_or(Refusal::NotFound)?.encode());
+                let permit = self.shared.reserve_document(&self.viewer, body.len()).await?;
+                // A slow reader holds only its own quota.
+                drop(reading);
+                Ok(self.send_reserved(body, permit).await)
             }
             wire::Request::Stored { after } => {
                 let page = self.shared.lookup.stored_after(after).await?;
-                Ok(self.send_small(page.encode().into()).await)
+                Ok(self.send_document(page.encode().into()).await)
             }
             wire::Request::Offer { content } => self.accept(content).await,
             wire::Request::Follow { channel, after, viewers } => {
@@ -233,7 +246,7 @@ impl RequestHandler {
                     viewers: self.shared.viewers(),
                     max_viewers: self.shared.config.max_connections,
                 };
-                Ok(self.send_small(Bytes::from(status.encode())).await)
+                Ok(self.send_document(Bytes::from(status.encode())).await)
             }
         }
     }
@@ -248,7 +261,7 @@ impl RequestHandler {
             offer = storage.accept(content, connection) => offer?,
             () = self.reply.wait_cancelled() => return Ok(Err(SendError::Gone)),
         };
-        let sent = self.send_small(Bytes::new()).await;
+        let sent = self.send_document(Bytes::new()).await;
         if sent.is_ok() {
             tokio::select! {
                 () = offer.ended() => {}
@@ -333,7 +346,18 @@ impl RequestHandler {
         self.reply.send(&header, Bytes::new()).await
     }
 
-    async fn send_small(&mut self, body: Bytes) -> Result<(), SendError> {
+    /// Sends a body that is no blob.
+    async fn send_document(&mut self, body: Bytes) -> Result<(), SendError> {
+        let permit = self.shared.reserve_document(&self.viewer, body.len()).await;
+        self.send_reserved(body, permit.map_err(SendError::Refused)?).await
+    }
+
+    async fn send_reserved(
+        &mut self,
+        body: Bytes,
+        _permit: DocumentPermit,
+    ) -> Result<(), SendError> {
+        self.shared.pace_document(&self.viewer, body.len()).await;
         self.reply.send(&Response::ok(len(&body), 0, None), body).await
     }
 }

@@ -6,6 +6,7 @@ mod busy;
 pub(crate) mod chain;
 mod denied;
 pub(crate) mod directory;
+mod disks;
 mod edge;
 mod eviction;
 mod fetching;

@@ -119,8 +119,8 @@ impl Control {
         Self { file, ledger, counted: 0, is_changed: false, metrics, problems, status }
     }
 
-    /// Applies the limits to the service in `relay` until `stop`, or until one that was drained
-    /// because of the cap may serve again.
+    /// Applies the limits to the service in `relay` until `stop`, or until a new one has to start: after a
+    /// drain that the cap or the operator no longer wants, or because a store's folder was replaced.
     pub async fn enforce(
         &mut self,
         relay: watch::Receiver<Option<Relay>>,
@@ -141,7 +141,8 @@ impl Control {
             self.count(now);
             let status = limits.status(&self.ledger, now);
             self.report(&status);
-            if has_drained && !status.capped {
+            let needs_restart = relay.borrow().as_ref().is_some_and(Relay::needs_restart);
+            if (has_drained || needs_restart) && !status.capped {
                 return;
             }
             if let Some(relay) = relay.borrow().as_ref() {
@@ -154,6 +155,7 @@ impl Control {
                 if let Some(gateway) = relay.gateway().borrow().as_ref() {
                     gateway.set_rates(status.bytes_per_second, limits.bytes_per_second_per_viewer);
                     gateway.set_traffic_scarce(status.is_scarce());
+                    gateway.set_traffic_capped(status.capped);
                 }
             }
             if saved_at.elapsed() >= SAVE_INTERVAL {

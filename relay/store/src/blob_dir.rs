@@ -1,5 +1,6 @@
 //! Blocking file operations of a store.
 
+mod checks;
 mod metadata;
 mod quarantine;
 mod scan;
@@ -12,6 +13,7 @@ pub(super) use scan::KnownLen;
 use super::{
     FolderLock, OpenStoreError,
     blob_store::{Damage, ReadError},
+    disk::Closer,
     open_blob::OpenBlob,
     page_cache::{self, PageCacheReader, Piece},
 };
@@ -35,6 +37,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+const LOCK: &str = "lock";
 const TMP: &str = "tmp";
 const QUARANTINE: &str = "quarantine";
 const OUTBOARDS: &str = "outboards";
@@ -90,6 +93,9 @@ pub(super) struct BlobDir {
     /// Counter for unique names under `tmp`. Other processes are kept out by the lock.
     next: AtomicU64,
     page_cache: PageCacheReader,
+    /// The lock file, as it was first seen.
+    identity: OnceLock<fs::Metadata>,
+    pub(super) closer: Closer,
     pub(super) faults: Mutex<Option<Faults>>,
 }
 
@@ -104,6 +110,8 @@ impl BlobDir {
             quarantines: AtomicU64::new(0),
             next: AtomicU64::new(0),
             page_cache: PageCacheReader::default(),
+            identity: OnceLock::new(),
+            closer: Closer::default(),
             faults: Mutex::new(None),
         }
     }
@@ -137,7 +145,7 @@ impl BlobDir {
             move |source| OpenStoreError::Unusable { path, source }
         };
         fs::create_dir_all(&self.root).map_err(unusable(&self.root))?;
-        let path = self.root.join("lock");
+        let path = self.root.join(LOCK);
         let file = fs::OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let file = file.map_err(unusable(&path))?;
         match file.try_lock() {
@@ -150,6 +158,8 @@ impl BlobDir {
             }
             Err(fs::TryLockError::Error(source)) => return Err(unusable(&path)(source)),
         }
+        let _ = self.identity.set(file.metadata().map_err(unusable(&path))?);
+
         let tmp = self.tmp();
         // Interrupted writes were never reported as stored.
         if_found(fs::remove_dir_all(&tmp)).map_err(unusable(&tmp))?;

@@ -6,6 +6,7 @@
 //! ROOT/quarantine/            damaged files, named by blob id
 //! ROOT/ab/abcd...             a blob, named by its id, in a subfolder of its first two digits
 //! ROOT/outboards/ab/abcd...   its outboard, if the blob is longer than 2 MiB
+//! ROOT/probe                  written and read to check the disk
 //! ROOT/checked                progress of the periodic check
 //! ROOT/contents/abcd...       a content of the origin, named by its id
 //! ROOT/publishing/...         blobs written by an unfinished publication
@@ -22,12 +23,12 @@
 //! file, one wrong bit in the hashes would cost an origin the blob.
 
 use super::{
-    DiskExecutor,
+    DiskExecutor, DiskHealth,
     batch::NewBlob,
     blob_dir::{BlobDir, KnownLen, MetadataFiles, RestoreReport},
+    disk::{Fault, retry_on_shortage},
     inc_and_should_log,
     open_blob::{self, OpenBlob},
-    shortage::retry_on_shortage,
 };
 use crate::{
     Batch, Blob,
@@ -183,7 +184,7 @@ impl BlobStore {
 
     /// Creates the folder if needed, locks it, and deletes what interrupted writes left.
     pub(crate) async fn lock(&self) -> Result<FolderLock, OpenStoreError> {
-        self.run(|folder| Ok(folder.lock())).await.map_err(|source| self.unusable(source))?
+        self.change(|folder| Ok(folder.lock())).await.map_err(|source| self.unusable(source))?
     }
 
     /// Lists the blobs, and passes those of each subfolder to `found`. If the length of a blob is `known`, only its name
@@ -200,11 +201,17 @@ impl BlobStore {
             let known = Arc::clone(&known);
             let stop = stop.clone();
             let scanning = spawn_blocking(move || folder.scan(&prefix, &*known, &stop));
-            async { scanning.await.map_err(io::Error::other).flatten() }
+            async {
+                let found = scanning.await?;
+                match found {
+                    Err(error) => self.inspect(move |_| Err(error)).await,
+                    found => found,
+                }
+            }
         };
         let scan = &scan;
 
-        let prefixes = retry_on_shortage(|| self.run(BlobDir::subfolders)).await;
+        let prefixes = retry_on_shortage(|| self.inspect(BlobDir::subfolders)).await;
         let mut scans = stream::iter(prefixes.map_err(|source| self.unusable(source))?)
             .map(|prefix| retry_on_shortage(move || scan(prefix.clone())))
             .buffer_unordered(PARALLEL_SCANS);
@@ -216,7 +223,7 @@ impl BlobStore {
 
     /// The file of one blob, if there is one. Its bytes are not read.
     pub(crate) async fn blob_file(&self, id: BlobId) -> io::Result<Option<BlobFile>> {
-        self.run(move |folder| folder.blob_file(id)).await
+        self.inspect(move |folder| folder.blob_file(id)).await
     }
 
     /// Reports in the metrics whether the index of this store is loading.
@@ -227,13 +234,15 @@ impl BlobStore {
     /// Moves quarantined files that hash to their names back to their original paths. Reads the
     /// whole quarantine.
     pub(super) async fn restore(&self) -> io::Result<RestoreReport> {
-        self.run(BlobDir::restore).await
+        // This takes minutes, which in the queue would count as a disk that hangs.
+        let folder = Arc::clone(&self.folder);
+        spawn_blocking(move || folder.restore()).await?
     }
 
     /// Length of a blob, taken from its file instead of the index. Reads and verifies the whole
     /// file.
     pub(super) async fn verified_len(&self, id: BlobId) -> Result<u32, ReadError> {
-        self.record_read_error(id, self.run(move |folder| folder.verified_len(id)).await)
+        self.read_blob(id, move |folder| folder.verified_len(id)).await
     }
 
     /// Waits for the lock that the owner of the store holds while it changes a blob's file and entry.
@@ -267,28 +276,87 @@ impl BlobStore {
         OpenStoreError::Unusable { path: self.folder.root.clone(), source }
     }
 
-    /// Runs a file operation on a disk thread.
-    async fn run<T: Send + 'static, E: From<io::Error> + Send + 'static>(
+    pub(crate) fn folder(&self) -> &Arc<BlobDir> {
+        &self.folder
+    }
+
+    pub(crate) fn health(&self) -> &Arc<DiskHealth> {
+        self.disk.health()
+    }
+
+    /// Closes the files that no response reads.
+    pub(crate) fn close_files(&self) {
+        lock(&self.open).clear();
+    }
+
+    /// Reads names or metadata on a disk thread. What it does not find is really absent from the store.
+    pub(crate) async fn inspect<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&BlobDir) -> Result<T, E> + Send + 'static,
-    ) -> Result<T, E> {
+        work: impl FnOnce(&BlobDir) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let folder = Arc::clone(&self.folder);
-        self.disk.run(move || work(&folder)).await?
+        let read = self.disk.read(move || {
+            let found = work(&folder).map_err(|error| folder.explain(error))?;
+            folder.check_present().map(|()| found)
+        });
+        read.await?.inspect_err(|error| self.health().suspect(error))
+    }
+
+    /// Reads a blob on a disk thread. A fault of the whole disk is not blamed on its file.
+    async fn read_blob<T: Send + 'static>(
+        &self,
+        id: BlobId,
+        work: impl FnOnce(Arc<BlobDir>) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let folder = Arc::clone(&self.folder);
+        let read = self.disk.read(move || match work(Arc::clone(&folder)) {
+            Err(ReadError::Io(error)) => Err(folder.explain(error).into()),
+            Err(ReadError::Missing) => {
+                folder.check_present()?;
+                Err(ReadError::Missing)
+            }
+            other => other,
+        });
+        read.await.map_err(ReadError::Io).flatten().inspect_err(|error| {
+            lock(&self.open).pop(&id);
+            open_blob::record_read_error(&self.disk, self.place, id, error);
+        })
+    }
+
+    /// Changes files on a disk thread, unless the folder is not that of the store any more.
+    async fn change<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&BlobDir) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let folder = Arc::clone(&self.folder);
+        let writing =
+            Box::pin(self.disk.write(move || folder.check_present().and_then(|()| work(&folder))));
+        let written = match self.folder.is_cache.load(Ordering::Relaxed) {
+            // A change that happens late costs the cache a miss at most.
+            true => self.health().unless_failed(Fault::prevents_writes, writing).await,
+            false => writing.await,
+        };
+        written?.inspect_err(|error| self.health().suspect(error))
+    }
+
+    /// Tests whether the disk accepts data.
+    pub(crate) async fn write_probe(&self) -> io::Result<()> {
+        self.record_write_error(self.change(BlobDir::write_probe).await)
     }
 
     /// Writes and syncs blobs, and replaces existing files. After a failure some of them may be there, but none in part.
     pub(crate) async fn put_all(&self, blobs: Vec<NewBlob>) -> io::Result<()> {
-        self.record_write_error(self.run(move |folder| folder.put_all(&blobs)).await)
+        self.record_write_error(self.change(move |folder| folder.put_all(&blobs)).await)
     }
 
     /// Writes a blob that a power failure may lose or damage until [`Self::sync_blobs`].
     pub(crate) async fn put_unsynced(&self, blob: Blob) -> io::Result<()> {
-        self.record_write_error(self.run(move |folder| folder.put_unsynced(&blob)).await)
+        self.record_write_error(self.change(move |folder| folder.put_unsynced(&blob)).await)
     }
 
     /// Syncs those of these blobs that still have files.
     pub(crate) async fn sync_blobs(&self, ids: Vec<BlobId>) -> io::Result<()> {
-        self.record_write_error(self.run(move |folder| folder.sync_blobs(&ids)).await)
+        self.record_write_error(self.change(move |folder| folder.sync_blobs(&ids)).await)
     }
 
     /// Decodes a blob of `len` bytes as a manifest; `None` if it is none. Reads only the first group of other blobs.
@@ -297,7 +365,7 @@ impl BlobStore {
         id: BlobId,
         len: u32,
     ) -> Result<Option<Manifest>, ReadError> {
-        self.record_read_error(id, self.run(move |folder| folder.manifest(id, len)).await)
+        self.read_blob(id, move |folder| folder.manifest(id, len)).await
     }
 
     /// Reads and verifies a whole blob of `len` bytes.
@@ -305,7 +373,7 @@ impl BlobStore {
     /// # Errors
     /// See [`ReadError`]. A damaged file has been moved to the quarantine.
     pub async fn read(&self, id: BlobId, len: u32) -> Result<Bytes, ReadError> {
-        self.record_read_error(id, self.run(move |folder| folder.read(id, len)).await)
+        self.read_blob(id, move |folder| folder.read(id, len)).await
     }
 
     /// Verifies a whole blob of `len` bytes on the disk, without a trace in the page cache.
@@ -313,7 +381,7 @@ impl BlobStore {
     /// # Errors
     /// See [`ReadError`]. A damaged file has been moved to the quarantine.
     pub(crate) async fn verify(&self, id: BlobId, len: u32) -> Result<(), ReadError> {
-        self.record_read_error(id, self.run(move |folder| folder.verify(id, len)).await)
+        self.read_blob(id, move |folder| folder.verify(id, len)).await
     }
 
     /// Opens a blob of `len` bytes for reading by group. Recently read blobs are still open.
@@ -335,29 +403,23 @@ impl BlobStore {
             return Ok(blob);
         }
 
-        let folder = Arc::clone(&self.folder);
         let disk = self.disk.clone();
         let place = self.place;
-        let opened = self.disk.run(move || folder.open(id, len, next, disk, place)).await;
-        let blob = Arc::new(self.record_read_error(id, opened.map_err(ReadError::Io).flatten())?);
+        let opened = self.read_blob(id, move |folder| folder.open(id, len, next, disk, place));
+        let blob = Arc::new(opened.await?);
         lock(&self.open).put(id, Arc::clone(&blob));
         Ok(blob)
     }
 
     /// Writes a blob to a file that exists only as long as it is open.
     pub(crate) async fn put_temporary(&self, blob: &Blob) -> io::Result<Arc<OpenBlob>> {
-        let bytes = blob.bytes().clone();
-        let file = self.run(move |folder| folder.write_temporary(&bytes)).await?;
-
-        let folder = Arc::clone(&self.folder);
-        Ok(Arc::new(OpenBlob::new(
-            file,
-            blob.outboard().clone(),
-            folder,
-            self.disk.clone(),
-            self.place,
-            self.folder.quarantines(),
-        )))
+        let blob = blob.clone();
+        let Self { folder, disk, place, .. } = self.clone();
+        let written = self.change(move |dir| {
+            let file = dir.write_temporary(blob.bytes())?;
+            Ok(OpenBlob::new(file, blob.outboard().clone(), folder, disk, place, dir.quarantines()))
+        });
+        written.await.map(Arc::new)
     }
 
     fn still_open(&self, id: BlobId, len: u32) -> Option<Arc<OpenBlob>> {
@@ -368,17 +430,6 @@ impl BlobStore {
             return None;
         }
         Some(Arc::clone(blob))
-    }
-
-    fn record_read_error<T>(
-        &self,
-        id: BlobId,
-        result: Result<T, ReadError>,
-    ) -> Result<T, ReadError> {
-        result.inspect_err(|error| {
-            lock(&self.open).pop(&id);
-            open_blob::record_read_error(&self.disk, self.place, id, error);
-        })
     }
 
     /// Counts a failed write, and logs the first ones.
@@ -400,22 +451,22 @@ impl BlobStore {
     /// If the disk fails.
     pub async fn remove(&self, id: BlobId) -> io::Result<()> {
         lock(&self.open).pop(&id);
-        self.run(move |folder| folder.remove(id)).await
+        self.change(move |folder| folder.remove(id)).await
     }
 
     /// Ids of all blobs and outboards that have files in one of the 256 subfolders.
     pub(crate) async fn names(&self, first: u8) -> io::Result<HashSet<BlobId>> {
-        self.run(move |folder| folder.names(first)).await
+        self.inspect(move |folder| folder.names(first)).await
     }
 
     /// Free bytes of the folder's file system.
     pub(crate) async fn free_space(&self) -> io::Result<u64> {
-        self.run(BlobDir::free_space).await
+        self.inspect(BlobDir::free_space).await
     }
 
     /// Fails if a blob of `len` bytes would leave less than `reserve` bytes of the disk free.
     pub(crate) async fn check_free_space(&self, len: u32) -> io::Result<()> {
-        self.run(move |folder| folder.check_free_space(len as usize)).await
+        self.inspect(move |folder| folder.check_free_space(len as usize)).await
     }
 
     /// Free bytes of the file system beyond `store.reserve`, and that reserve.
@@ -426,18 +477,20 @@ impl BlobStore {
 
     /// Appends to a metadata file, which is created if needed. Not synced.
     pub(crate) async fn append_metadata(&self, name: String, bytes: Vec<u8>) -> io::Result<()> {
-        self.record_write_error(self.run(move |folder| folder.append_metadata(&name, &bytes)).await)
+        self.record_write_error(
+            self.change(move |folder| folder.append_metadata(&name, &bytes)).await,
+        )
     }
 
     /// Deletes a metadata file for good; a missing one is no error.
     pub(crate) async fn remove_metadata(&self, name: String) -> io::Result<()> {
-        self.run(move |folder| folder.remove_metadata(&name)).await
+        self.change(move |folder| folder.remove_metadata(&name)).await
     }
 
     /// Writes a metadata file, `ROOT/NAME`, as safely as a blob.
     pub(crate) async fn write_metadata(&self, name: String, bytes: Vec<u8>) -> io::Result<()> {
         let path = self.folder.root.join(name);
-        self.record_write_error(self.run(move |folder| folder.write(path, &bytes)).await)
+        self.record_write_error(self.change(move |folder| folder.write(path, &bytes)).await)
     }
 
     /// Reads at most `max_len` bytes of a metadata file; `None` if it does not exist.
@@ -447,12 +500,12 @@ impl BlobStore {
         max_len: u64,
     ) -> io::Result<Option<Vec<u8>>> {
         let name = name.to_owned();
-        self.run(move |folder| folder.read_metadata(&name, max_len)).await
+        self.inspect(move |folder| folder.read_metadata(&name, max_len)).await
     }
 
     /// Names of the files in `ROOT/FOLDER`, in the order in which a disk reads them fastest.
     pub(super) async fn metadata_names(&self, folder: &'static str) -> io::Result<Vec<String>> {
-        self.run(move |dir| dir.metadata_names(folder)).await
+        self.inspect(move |dir| dir.metadata_names(folder)).await
     }
 
     /// Names and contents of the files in `ROOT/FOLDER`, `max_len` bytes of each.
@@ -461,7 +514,7 @@ impl BlobStore {
         folder: &'static str,
         max_len: u64,
     ) -> io::Result<MetadataFiles> {
-        self.run(move |dir| dir.list_metadata(folder, max_len)).await
+        self.inspect(move |dir| dir.list_metadata(folder, max_len)).await
     }
 }
 

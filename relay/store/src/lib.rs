@@ -25,7 +25,6 @@ mod origin;
 mod page_cache;
 pub mod presence;
 pub mod publish;
-mod shortage;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -41,7 +40,7 @@ pub use blob::{Blob, ROUND_LEN};
 #[doc(hidden)]
 pub use blob_dir::{Faults, Step, before_each_change};
 pub use blob_store::{BlobFile, BlobStore, Damage, FolderLock, OpenStoreError, ReadError};
-pub use disk::DiskExecutor;
+pub use disk::{DiskExecutor, DiskHealth};
 pub use metrics::{MetricFactory, Metrics, inc_and_should_log};
 pub use open_blob::{MAX_GROUPS_PER_READ, OpenBlob};
 pub use origin::MAX_NAME;

@@ -1,9 +1,10 @@
 //! A blob on disk that is open for reading.
 
 use super::{
-    DiskExecutor,
+    DiskExecutor, DiskHealth,
     blob_dir::BlobDir,
     blob_store::{Damage, ReadError},
+    disk::FileGuard,
     inc_and_should_log,
     page_cache::{self, GROUPS_PER_PIECE},
 };
@@ -13,14 +14,14 @@ use crate::{
     wire::{GROUP_LEN, Outboard, group_count},
 };
 use bytes::{Bytes, BytesMut};
+use rustix::fs::{AtFlags, StatxFlags, statx};
 use std::{
     fmt, fs, io,
-    os::unix::fs::MetadataExt,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 use tokio::task::yield_now;
 
@@ -36,13 +37,13 @@ const VERIFIED_FOR: Duration = Duration::from_secs(60);
 /// It stays readable to the end if the blob is evicted, since the system frees a deleted file when
 /// it is closed. Of a long blob, only the groups that are read are verified.
 pub struct OpenBlob {
-    file: fs::File,
+    file: FileGuard,
     outboard: Outboard,
     folder: Arc<BlobDir>,
     disk: DiskExecutor,
     /// Value of the metrics' `place` label.
     place: &'static str,
-    /// A group did not match at the first read. The blob has to be opened again, if its file is
+    /// A group did not match at the first read, or could not be read. The blob has to be opened again, if its file is
     /// still there.
     damaged: AtomicBool,
     /// Whether the page cache probably has the whole blob: it had the beginning when the file was
@@ -51,7 +52,7 @@ pub struct OpenBlob {
     is_cached: AtomicBool,
     verified: Mutex<VerifiedGroups>,
     /// Modification time when the file was opened.
-    modified: Option<SystemTime>,
+    modified: Option<Duration>,
     /// [`BlobDir::quarantines`] before the file was opened.
     quarantines: u64,
 }
@@ -76,9 +77,9 @@ impl OpenBlob {
         let is_cached = AtomicBool::new(page_cache::has_beginning(&file));
         let damaged = AtomicBool::new(false);
         let verified = Mutex::new(VerifiedGroups::new(outboard.total(), Instant::now()));
-        let modified = file.metadata().and_then(|metadata| metadata.modified()).ok();
+        let modified = modified(&file);
         Self {
-            file,
+            file: folder.closer.guard(file),
             outboard,
             folder,
             disk,
@@ -112,16 +113,18 @@ impl OpenBlob {
         &self.outboard
     }
 
+    /// The disk that has the file.
+    pub fn disk(&self) -> &Arc<DiskHealth> {
+        self.disk.health()
+    }
+
     /// Whether the file is not known to be damaged, and was neither deleted nor changed since it was
     /// opened. The check uses the file descriptor and causes no disk access.
     pub(super) fn is_current(&self) -> bool {
-        let is_unchanged = |metadata: fs::Metadata| {
-            metadata.nlink() > 0 && metadata.modified().ok() == self.modified
-        };
         // Another reader may have opened the same file, and found it damaged.
         let may_be_damaged =
             self.damaged.load(Ordering::Relaxed) || self.folder.quarantines() != self.quarantines;
-        !may_be_damaged && self.file.metadata().is_ok_and(is_unchanged)
+        !may_be_damaged && self.modified.is_some() && modified(&self.file) == self.modified
     }
 
     /// Reads the groups `first..end`, at most [`MAX_GROUPS_PER_READ`] of them, or the first 8 if these
@@ -172,7 +175,7 @@ impl OpenBlob {
         end: u32,
     ) -> Result<Bytes, ReadError> {
         let this = Arc::clone(self);
-        self.disk.run(move || this.read(first, end)).await?
+        self.disk.read(move || this.read(first, end)).await?
     }
 
     /// Reads and verifies the whole blob.
@@ -231,6 +234,7 @@ impl OpenBlob {
             }
             Err(error) => error.into(),
         };
+        self.damaged.store(true, Ordering::Relaxed);
         record_read_error(&self.disk, self.place, self.id(), &result);
         Err(result)
     }
@@ -239,6 +243,15 @@ impl OpenBlob {
         self.damaged.store(true, Ordering::Relaxed);
         self.folder.quarantine(self.id(), &self.file, damage)
     }
+}
+
+/// Modification time of a file, since 1970; `None` if it was deleted. Unlike `fstat`, this never waits for the server of
+/// a network file system.
+fn modified(file: &fs::File) -> Option<Duration> {
+    let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+    let status = statx(file, c"", flags, StatxFlags::NLINK | StatxFlags::MTIME).ok()?;
+    let time = status.stx_mtime;
+    (status.stx_nlink > 0).then(|| Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec))
 }
 
 /// Groups that were verified less than [`VERIFIED_FOR`] ago. Without them, a film with many viewers
@@ -290,6 +303,7 @@ pub(super) fn record_read_error(
             disk.metrics().corrupt_blobs_total.with_label_values(&[place]).inc()
         }
         ReadError::Io(error) => {
+            disk.health().suspect(error);
             let failures = disk.metrics().disk_read_failures_total.with_label_values(&[place]);
             if inc_and_should_log(&failures) {
                 tracing::warn!(

@@ -32,7 +32,7 @@ pub use replicas::{Replica, ReplicaFetch};
 use super::{Batch, BlobStore, OpenBlob, ReadError, batch::NewBlob};
 use crate::{
     content::{BlobId, ContentId, Manifest, ProviderRecord, ShardId, manifest::ShardEntry},
-    shortage::is_shortage,
+    disk::is_shortage,
     sync::lock,
 };
 use bytes::Bytes;

@@ -10,7 +10,7 @@ use tokio::{task::spawn_blocking, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 /// Kind of the problem that is reported.
-const PROBLEM: &str = "contents_missing";
+pub(crate) const PROBLEM: &str = "contents_missing";
 
 /// Interval at which the disk is looked at.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -35,12 +35,14 @@ pub async fn watch(origin: Arc<Origin>, problems: Problems, stop: CancellationTo
         let present = origin.content_count();
         let earlier: usize = json_file::load(file.clone()).await;
         was_missing = is_missing(was_missing, earlier, present);
-        if was_missing {
+        if !origin.disk().is_readable() {
+            // The watch of the disk reports the cause.
+        } else if was_missing {
             problems.report(
                 PROBLEM,
                 format!("{folder} has {present} contents, but had {earlier} when the node stopped"),
                 format!(
-                    "mount the disk with the contents and restart the node; if they are lost, publish \
+                    "mount the disk with the contents; if they are lost, publish \
                      them again, or delete {} to end this message",
                     file.display()
                 ),

@@ -70,6 +70,8 @@ pub struct Deps {
 /// caller that can be cancelled spawns it.
 pub struct Uploads {
     config: Config,
+    /// [`Config::accounts`] as it is now.
+    accounts: watch::Sender<Vec<String>>,
     pub(crate) spool: Spool,
     node: Box<dyn SuperNode>,
     catalogue: Box<dyn Catalogue>,
@@ -170,6 +172,7 @@ impl Uploads {
     /// Creates them without any I/O. Films are stored only while [`Self::run`] runs.
     pub fn new(config: Config, deps: Deps) -> Arc<Self> {
         Arc::new(Self {
+            accounts: watch::Sender::new(config.accounts.clone()),
             bodies: Bodies::new(config.bytes_per_second),
             config,
             spool: Spool::new(deps.dir, deps.reserve),
@@ -182,7 +185,12 @@ impl Uploads {
         })
     }
 
-    /// The settings.
+    /// Replaces [`Config::accounts`].
+    pub fn set_accounts(&self, accounts: Vec<String>) {
+        self.accounts.send_replace(accounts);
+    }
+
+    /// The settings of the start.
     pub fn config(&self) -> &Config {
         &self.config
     }

@@ -1,4 +1,4 @@
-//! `nsn-node relay purge`, `deny` and `drain`.
+//! `nsn-node relay purge`, `deny`, `drain` and `resume`.
 
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,9 @@ use crate::{
 
 /// Interval at which the progress of a drain is checked.
 const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time for which a resumed service may be missing or starting.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `relay purge`.
 #[derive(Debug, Args)]
@@ -125,6 +128,7 @@ impl Drain {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let rpc = self.node.rpc()?;
         let began = Instant::now();
+        let mut known_resumptions = None;
         loop {
             // Each time, since a service that has failed and was restarted serves again.
             match self.wait.and_then(|wait| wait.checked_sub(began.elapsed())) {
@@ -135,14 +139,40 @@ impl Drain {
                 None => rpc.call("relay_v1_drain", rpc_params![]).await?,
             }
 
-            let Shards { phase, .. } = rpc.call("relay_v1_status", rpc_params![]).await?;
+            let Shards { phase, resumptions, .. } =
+                rpc.call("relay_v1_status", rpc_params![]).await?;
             if phase == "drained" {
                 let text = "drained; restart the node to serve again";
                 return self.node.print(json!({ "phase": phase }), text);
             }
+            let known = *known_resumptions.get_or_insert(resumptions);
+
             sleep(INTERVAL).await;
+            let status: Shards = rpc.call("relay_v1_status", rpc_params![]).await?;
+            if status.resumptions > known {
+                return Err(Error::Argument("not drained: `relay resume` has undone it".into()));
+            }
         }
     }
+}
+
+/// Undoes a drain, and waits until the shard service serves.
+pub(super) async fn resume(node: &ClientArgs) -> Result<(), Error> {
+    let rpc = node.rpc()?;
+    rpc.call_recent::<()>("relay_v1_resume", rpc_params![]).await?;
+
+    let mut deadline = Instant::now() + START_TIMEOUT;
+    while Instant::now() < deadline {
+        sleep(INTERVAL).await;
+        // There is no service between the drained one and the next.
+        let status: Shards = rpc.call("relay_v1_status", rpc_params![]).await.unwrap_or_default();
+        match status.phase.as_str() {
+            "serving" => return node.print(json!({ "phase": status.phase }), "serving"),
+            "draining" => deadline = Instant::now() + START_TIMEOUT,
+            _ => {}
+        }
+    }
+    Err(Error::Argument("the shard service does not serve again; see `nsn-node doctor`".into()))
 }
 
 #[cfg(test)]

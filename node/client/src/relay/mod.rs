@@ -36,6 +36,8 @@ pub enum Command {
     Deny(Deny),
     /// Stop serving video, and refer viewers to other relays. The chain keeps running.
     Drain(Drain),
+    /// Serve video again after `relay drain`.
+    Resume(ClientArgs),
 }
 
 /// Traffic such as `5.00 TB`, in decimal units like the limits of network providers.
@@ -52,6 +54,7 @@ impl Command {
             Self::Purge(command) => command.run().await,
             Self::Deny(command) => command.run().await,
             Self::Drain(command) => command.run().await,
+            Self::Resume(node) => changes::resume(node).await,
         }
     }
 }

@@ -41,6 +41,8 @@ struct Served {
 struct Content {
     id: String,
     name: Option<String>,
+    /// The address, if this is the live stream of a channel.
+    channel: Option<String>,
     viewers: u64,
     bytes: Bytes,
 }
@@ -154,10 +156,11 @@ fn describe(served: &Served) -> Vec<String> {
             // Rounded, so that the three parts are 100 % together in most cases.
             format!("{} %", (u128::from(part) * 100 + whole / 2) / whole)
         });
-        let id: String = content.id.chars().take(12).collect();
+        let id: String = content.channel.as_ref().unwrap_or(&content.id).chars().take(12).collect();
+        let live = if content.channel.is_some() { " (live)" } else { "" };
         let name = escape(content.name.as_deref().unwrap_or_default());
         let cells = [content.viewers.to_string(), rate(content.bytes), memory, disk, upstream];
-        row(&cells, format!("{id}  {name}").trim_end())
+        row(&cells, format!("{id}  {name}{live}").trim_end())
     }));
     lines
 }

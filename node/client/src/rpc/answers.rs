@@ -256,6 +256,7 @@ pub(crate) struct Shards {
     pub(crate) traffic: Option<traffic::Status>,
     pub(crate) denied: Option<Denied>,
     pub(crate) indexing: bool,
+    pub(crate) resumptions: u32,
     pub(crate) http: Option<Http>,
 }
 

@@ -32,7 +32,7 @@ use libp2p::PeerId;
 use nsn_base::{clock::unix_ms, json_file};
 use nsn_overview::Overview;
 use nsn_p2p::peers::{ServiceError, ServiceRecord};
-use nsn_primitives::{AccountId, Hash};
+use nsn_primitives::Hash;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
@@ -65,8 +65,6 @@ pub(crate) struct Service {
     pub(crate) is_validator: bool,
     /// The setting `survey_every`.
     pub(crate) survey_every: Duration,
-    /// The setting `http.partners`.
-    pub(crate) partner_accounts: Option<Vec<AccountId>>,
     pub(crate) partners: nsn_http::Partners,
     pub(crate) file: PathBuf,
     pub(crate) metrics: Metrics,
@@ -171,7 +169,9 @@ impl Service {
     fn update(&self, known: &mut Knowledge, census: &Census) {
         let block = crate::chain::settled(&self.chain.client);
         let Knowledge { roster, history, survey, .. } = known;
-        if roster.refresh(&self.node, block.hash, self.partner_accounts.as_deref()) {
+        // The settings were checked when they were read.
+        let partners = self.node.settings.written.borrow().partner_accounts().unwrap_or_default();
+        if roster.refresh(&self.node, block.hash, partners.as_deref()) {
             let ids: BTreeSet<&str> = roster.members.iter().map(|it| &*it.peer_id).collect();
             survey.retain(&ids);
             history.retain(&ids, roster);

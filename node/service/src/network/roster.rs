@@ -47,6 +47,7 @@ pub(super) struct Roster {
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Version {
     next_index: u32,
+    partners: Option<Vec<AccountId>>,
     pub(super) bound: usize,
     pub(super) validators: Vec<AccountId>,
 }
@@ -64,8 +65,12 @@ impl Roster {
         // There is no state during a warp sync.
         let Some(validators) = validators else { return false };
         let next_index = storage::next_binding_index(client, at).unwrap_or_default();
-        let version =
-            Version { next_index, bound: node.chain.snapshot().finalized.bound(), validators };
+        let version = Version {
+            next_index,
+            partners: partners.map(<[_]>::to_vec),
+            bound: node.chain.snapshot().finalized.bound(),
+            validators,
+        };
         if version == self.version {
             return false;
         }

@@ -4,6 +4,7 @@
 use std::{
     collections::HashSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -47,6 +48,8 @@ pub struct Status {
     pub denied: DenyStatus,
     /// Whether the index of the origin or the cache is still loading. Their figures are too low until then.
     pub indexing: bool,
+    /// Calls of `relay_v1_resume` since the node started. A program that waits for a drain ends if this rises.
+    pub resumptions: u32,
     /// Status of the shard service.
     #[serde(flatten)]
     pub service: nsn_relay::Status,
@@ -131,7 +134,7 @@ documented! {
 
         /// Drains the shard service and keeps the node running. The service withdraws its records,
         /// names other relays to its viewers, completes responses in progress, and then stays
-        /// closed until the node is restarted. Returns at once; `phase` of `relay_v1_status`
+        /// closed until `relay_v1_resume` or a restart. Returns at once; `phase` of `relay_v1_status`
         /// becomes `draining`, then `drained`. Unsafe.
         #[method(name = "relay_v1_drain", with_extensions)]
         async fn drain(&self) -> RpcResult<()>;
@@ -140,6 +143,11 @@ documented! {
         /// nothing for 30 seconds, or after `seconds`. Returns at once. Unsafe.
         #[method(name = "relay_v1_drainWithin", with_extensions)]
         async fn drain_within(&self, seconds: u32) -> RpcResult<()>;
+
+        /// Undoes `relay_v1_drain` and `relay_v1_drainWithin`. Returns at once; `phase` of
+        /// `relay_v1_status` becomes `serving`. Fails while the month's traffic is used up. Unsafe.
+        #[method(name = "relay_v1_resume", with_extensions)]
+        async fn resume(&self) -> RpcResult<()>;
     }
 }
 
@@ -148,12 +156,17 @@ pub struct RelayRpc {
     services: Handles,
     /// Limits concurrent explanations, since each one looks up the directory.
     explanations: Semaphore,
+    resumptions: AtomicU32,
 }
 
 impl RelayRpc {
     /// Creates the methods for the services in `services`.
     pub(crate) fn new(services: Handles) -> Self {
-        Self { services, explanations: Semaphore::new(MAX_EXPLANATIONS) }
+        Self {
+            services,
+            explanations: Semaphore::new(MAX_EXPLANATIONS),
+            resumptions: AtomicU32::new(0),
+        }
     }
 
     /// Expands an unspecified listen IP to loopback and the IPs that the overlay listens on.
@@ -220,13 +233,14 @@ impl RelayApiServer for RelayRpc {
         let indexing = !relay.is_indexed();
         // After the region, so that the measurements include those that it was chosen by.
         let (denied, service) = (relay.deny_status(), relay.status());
-        Ok(Status { listen_addrs, region, http, traffic, denied, indexing, service })
+        let resumptions = self.resumptions.load(Relaxed);
+        Ok(Status { listen_addrs, region, http, traffic, denied, indexing, resumptions, service })
     }
 
     async fn limits(&self, ext: &Extensions) -> RpcResult<Limits> {
         check_if_safe(ext)?;
         shard_service(&self.services)?;
-        Ok(Limits::clone(&self.services.limits))
+        Ok(self.services.settings.limits())
     }
 
     async fn find(&self, region: Option<String>, limit: Option<u32>) -> RpcResult<Vec<Relay>> {
@@ -321,6 +335,19 @@ impl RelayApiServer for RelayRpc {
             Some(gateway) => gateway.drain_by(Instant::now() + Duration::from_secs(seconds.into())),
             None => service.drain(),
         }
+        Ok(())
+    }
+
+    async fn resume(&self, ext: &Extensions) -> RpcResult<()> {
+        check_if_safe(ext)?;
+        if self.services.traffic.borrow().capped {
+            return Err(failed(
+                "cannot serve again: this month's traffic is used up; raise monthly_bytes in [shards.traffic], and reload the settings",
+            ));
+        }
+
+        shard_service(&self.services)?.resume();
+        self.resumptions.fetch_add(1, Relaxed);
         Ok(())
     }
 }

@@ -61,6 +61,11 @@ impl StallWatch {
         earliest.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now))
     }
 
+    /// Whether the connection has or had a streamed response.
+    pub(crate) fn has_streamed(&self) -> bool {
+        lock(&self.0).next_id > 0
+    }
+
     /// The result of the last check.
     pub(crate) fn has_stalled(&self) -> bool {
         lock(&self.0).has_stalled

@@ -7,8 +7,9 @@ use crate::{
     content::{ContentReader, ReadError, Reading},
     response::{
         ResponseBody, empty,
+        encoding::{Document, accepts_gzip, is_text, names_etag},
         failure::Failure,
-        header,
+        full, header,
         media::{self, MediaPolicy},
         range::{Requested, requested, select},
         redirect,
@@ -16,11 +17,13 @@ use crate::{
     },
     route::{RouteError, query},
 };
+use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode,
     header::{
-        ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE,
-        CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, IF_RANGE, RANGE,
+        ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH,
+        CONTENT_RANGE, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, IF_RANGE, RANGE,
+        VARY,
     },
 };
 use nsn_media::table::{PLAYLIST, WHOLE};
@@ -33,9 +36,12 @@ use nsn_relay::{
 };
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
-/// A year in seconds: the bytes of an id never change.
-const IMMUTABLE: HeaderValue =
-    HeaderValue::from_static("public, max-age=31536000, immutable, no-transform");
+/// Browsers keep the bytes of an id for a year, since they never change. A cache in front asks again after a minute,
+/// so that a denial reaches it.
+const IMMUTABLE: &str = "public, max-age=31536000, s-maxage=60, immutable, no-transform";
+
+/// Maximum length of a film's playlist or subtitles that is compressed, in bytes. It is read into memory for that.
+const MAX_TEXT_LEN: u64 = 256 * 1024;
 
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
@@ -59,7 +65,7 @@ impl Front {
             let groups = film.parts(0..1).map(|(id, _)| groups(id, 0, to, fill));
             wanted.extend(groups);
         }
-        self.blobs(client, &wanted, entry).await
+        self.blobs(client, request.headers(), &wanted, entry).await
     }
 
     /// The groups of a blob from `from` and before `to`, with the hashes to verify them.
@@ -79,7 +85,7 @@ impl Front {
             (_, None) => return Err(Failure::Route(RouteError::Query)),
             (from, Some(to)) => groups(id, from, to, fill),
         };
-        self.blobs(client, &[wanted], entry).await
+        self.blobs(client, request.headers(), &[wanted], entry).await
     }
 
     /// A content or a part of a film file, whole or in the requested range.
@@ -117,11 +123,7 @@ impl Front {
         }
         let etag = header(&etag)?;
         if names_etag(headers.get(IF_NONE_MATCH), &etag) {
-            let mut response = Response::new(empty());
-            *response.status_mut() = StatusCode::NOT_MODIFIED;
-            response.headers_mut().insert(ETAG, etag);
-            response.headers_mut().insert(CACHE_CONTROL, IMMUTABLE);
-            return Ok(response);
+            return Ok(not_modified(etag));
         }
         let total = ranges.iter().map(|range| range.end - range.start).sum();
         // With another `If-Range` the client has a part of something else, so it needs all of this.
@@ -141,6 +143,10 @@ impl Front {
 
         let mut response = Response::new(empty());
         *response.status_mut() = status;
+        let is_compressible = part.is_some() && is_text(media_type) && total <= MAX_TEXT_LEN;
+        if is_compressible {
+            response.headers_mut().insert(VARY, ACCEPT_ENCODING.into());
+        }
         if request.method() != Method::HEAD {
             let priority = if range.start == 0 { Priority::Play } else { Priority::Seek };
             entry.set_priority(priority);
@@ -157,7 +163,13 @@ impl Front {
             let x_cache = source.map_or("MISS", cache_label);
             response.headers_mut().insert(X_CACHE, HeaderValue::from_static(x_cache));
             entry.set_source(source);
-            *response.body_mut() = streamed(reader, Some(length), client, entry.clone());
+            if is_compressible && status == StatusCode::OK && accepts_gzip(headers) {
+                let text = Box::pin(read_all(reader)).await?;
+                response.extensions_mut().insert(Document(text.clone()));
+                *response.body_mut() = full(text);
+            } else {
+                *response.body_mut() = streamed(reader, Some(length), client, entry.clone());
+            }
         }
         let headers = response.headers_mut();
         let MediaPolicy { content_type, is_inline } = media::policy(media_type);
@@ -176,7 +188,7 @@ impl Front {
             headers.insert(CONTENT_DISPOSITION, header(&media::disposition("inline", &name))?);
         }
         headers.insert(ETAG, etag);
-        headers.insert(CACHE_CONTROL, IMMUTABLE);
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static(IMMUTABLE));
         headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         headers.insert(CONTENT_LENGTH, (range.end - range.start).into());
         if status == StatusCode::PARTIAL_CONTENT {
@@ -216,6 +228,7 @@ impl Front {
     async fn blobs(
         &self,
         client: &Client,
+        headers: &HeaderMap,
         requests: &[GatewayRequest],
         entry: &LogEntry,
     ) -> Result<Response<ResponseBody>, Failure> {
@@ -228,6 +241,12 @@ impl Front {
         else {
             return Err(Failure::Internal);
         };
+        // After the lookup, which refuses what is no longer served.
+        let etag = header(&format!("\"{}\"", request.id))?;
+        if names_etag(headers.get(IF_NONE_MATCH), &etag) {
+            return Ok(not_modified(etag));
+        }
+
         entry.set_priority(request.priority);
         entry.set_source(Some(last.source()));
         let mut response = Response::new(empty());
@@ -237,8 +256,8 @@ impl Front {
         let length = bodies.iter().map(BlobBody::length).sum::<u64>();
         headers.insert(CONTENT_LENGTH, length.into());
         headers.insert(FIRST_LENGTH, first.length().into());
-        headers.insert(CACHE_CONTROL, IMMUTABLE);
-        headers.insert(ETAG, header(&format!("\"{}\"", request.id))?);
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static(IMMUTABLE));
+        headers.insert(ETAG, etag);
         headers.insert(X_CACHE, HeaderValue::from_static(cache_label(last.source())));
         *response.body_mut() =
             streamed(BlobReader::new(bodies), Some(length), client, entry.clone());
@@ -281,14 +300,20 @@ pub(crate) fn is_only_if_cached(headers: &HeaderMap) -> bool {
     directives.any(|directive| directive.trim().eq_ignore_ascii_case("only-if-cached"))
 }
 
-/// Whether an `If-None-Match` header names the tag.
-pub(super) fn names_etag(header: Option<&HeaderValue>, etag: &HeaderValue) -> bool {
-    let (Some(header), Ok(etag)) = (header.and_then(|value| value.to_str().ok()), etag.to_str())
-    else {
-        return false;
-    };
-    let mut tags = header.split(',').map(str::trim);
-    tags.any(|tag| tag == "*" || tag.strip_prefix("W/").unwrap_or(tag) == etag)
+fn not_modified(etag: HeaderValue) -> Response<ResponseBody> {
+    let mut response = Response::new(empty());
+    *response.status_mut() = StatusCode::NOT_MODIFIED;
+    response.headers_mut().insert(ETAG, etag);
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(IMMUTABLE));
+    response
+}
+
+async fn read_all(mut reader: ContentReader) -> Result<Bytes, ReadError> {
+    let mut bytes = Vec::new();
+    while let Some(piece) = reader.next_piece().await? {
+        bytes.extend_from_slice(&piece);
+    }
+    Ok(bytes.into())
 }
 
 fn cache_label(source: ServedFrom) -> &'static str {

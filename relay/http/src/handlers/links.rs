@@ -10,6 +10,7 @@ use crate::{
 use http::{Request, Response, StatusCode, header::CACHE_CONTROL};
 use nsn_relay::{ContentId, Refusal, gateway::Refused};
 use nsn_site::{Link, LinkName};
+use std::net::IpAddr;
 
 /// `Cache-Control` of what a link leads to.
 const CHANGING: &str = "max-age=30";
@@ -18,10 +19,11 @@ impl Front {
     /// A link as JSON, or with an extension a redirect to its content.
     pub(crate) async fn link(
         &self,
+        viewer: IpAddr,
         name: &LinkName,
         extension: Option<&str>,
     ) -> Result<Response<ResponseBody>, Failure> {
-        let link = self.served_link(name).await.map_err(failure)?;
+        let link = self.served_link(viewer, name).await.map_err(failure)?;
 
         let mut response = match extension {
             Some(extension) => {
@@ -55,14 +57,22 @@ impl Front {
     }
 
     /// A link, unless this node withholds its content.
-    pub(super) async fn served_link(&self, name: &LinkName) -> Result<Link, Refusal> {
-        let link = find(&self.pages, name).await?;
+    pub(super) async fn served_link(
+        &self,
+        viewer: IpAddr,
+        name: &LinkName,
+    ) -> Result<Link, Refusal> {
+        let link = find(&self.pages, viewer, name).await?;
         self.check_served(link.content_id).await.map(|()| link)
     }
 
     /// The content that a path names, unless this node withholds it.
-    pub(super) async fn content_of(&self, film: &FilmRef) -> Result<ContentId, Refusal> {
-        let id = resolve(&self.pages, film).await?;
+    pub(super) async fn content_of(
+        &self,
+        viewer: IpAddr,
+        film: &FilmRef,
+    ) -> Result<ContentId, Refusal> {
+        let id = resolve(&self.pages, viewer, film).await?;
         self.check_served(id).await.map(|()| id)
     }
 
@@ -70,11 +80,12 @@ impl Front {
     pub(crate) async fn private_page(
         &self,
         client: Option<&Client>,
+        viewer: IpAddr,
         request: &Request<()>,
         page: &Page,
     ) -> Result<Response<ResponseBody>, Failure> {
         let id = match page {
-            Page::Private { film: Some(film), .. } => self.content_of(film).await,
+            Page::Private { film: Some(film), .. } => self.content_of(viewer, film).await,
             _ => Err(Refusal::BadFrame),
         };
         self.pages.private(client, request, page, id)
@@ -87,20 +98,24 @@ impl Front {
     }
 }
 
-pub(super) async fn resolve(pages: &Pages, film: &FilmRef) -> Result<ContentId, Refusal> {
+pub(super) async fn resolve(
+    pages: &Pages,
+    viewer: IpAddr,
+    film: &FilmRef,
+) -> Result<ContentId, Refusal> {
     match film {
         FilmRef::Id(id) => Ok(*id),
-        FilmRef::Link(name) => Ok(find(pages, name).await?.content_id),
+        FilmRef::Link(name) => Ok(find(pages, viewer, name).await?.content_id),
     }
 }
 
 /// A link of this node or the chain, or else of a partner.
-pub(super) async fn find(pages: &Pages, name: &LinkName) -> Result<Link, Refusal> {
+pub(super) async fn find(pages: &Pages, viewer: IpAddr, name: &LinkName) -> Result<Link, Refusal> {
     if let Some(link) = pages.cards.library.link(name).await.map_err(|_| Refusal::Requests)? {
         return Ok(link);
     }
 
-    match pages.network.links.find(name).await {
+    match pages.network.links.find(Some(viewer), name).await {
         Ok(link) => link.ok_or(Refusal::NotFound),
         Err(PartnerLinkError::Unreachable) => Err(Refusal::UpstreamFailed),
         Err(PartnerLinkError::Busy) => Err(Refusal::Requests),

@@ -101,8 +101,10 @@ fn media_response(mut reader: Reader, client: &Client, entry: &LogEntry) -> Resp
         document("video/mp4", if length.is_some() { "max-age=60" } else { "no-store" }, "");
     let headers = response.headers_mut();
     headers.extend(length.map(|length| (CONTENT_LENGTH, length.into())));
-    // nginx would hold the end of each part back until its buffer is full.
-    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    if length.is_none() {
+        // nginx would hold the end of each part back until its buffer is full. It caches nothing that it may not buffer.
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
     if let Some(first) = reader.next_part() {
         headers.insert(NSN_FIRST_PART, first.into());
         headers.append(ACCESS_CONTROL_EXPOSE_HEADERS, NSN_FIRST_PART.into());

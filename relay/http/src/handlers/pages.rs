@@ -39,7 +39,7 @@ const STREAM_WAIT: Duration = Duration::from_millis(700);
 const DELIVERY_TIME: Duration = Duration::from_hours(24);
 
 /// `Cache-Control` of what may change with this program, or with a publication.
-const SHORT_LIVED: &str = "max-age=300";
+const SHORT_LIVED: &str = "max-age=300, s-maxage=60";
 
 type Answer = Result<Response<ResponseBody>, Failure>;
 
@@ -82,7 +82,14 @@ impl Pages {
                 match self.player(site, gateway, film, audio.as_deref()).await {
                     Ok(response) => Ok(response),
                     Err(failure) => {
-                        self.no_player(site, &page, film, failure_response(&failure).status()).await
+                        self.no_player(
+                            site,
+                            gateway,
+                            &page,
+                            film,
+                            failure_response(&failure).status(),
+                        )
+                        .await
                     }
                 }
             }
@@ -168,7 +175,7 @@ impl Pages {
         Ok(match film {
             FilmRef::Id(id) => self.cards.one(gateway, *id).await?,
             FilmRef::Link(name) => {
-                let link = links::find(self, name).await.map_err(links::failure)?;
+                let link = links::find(self, gateway.addr(), name).await.map_err(links::failure)?;
                 let mut card = self.cards.one(gateway, link.content_id).await?;
                 card.has_picture |= self.picture_source(card.id).is_some();
                 with_link(card, link)
@@ -233,12 +240,13 @@ impl Pages {
     async fn no_player(
         &self,
         site: &Site,
+        gateway: &GatewayClient,
         page: &Page,
         film: &FilmRef,
         status: StatusCode,
     ) -> Answer {
         if status == StatusCode::NOT_FOUND
-            && let Ok(id) = links::resolve(self, film).await
+            && let Ok(id) = links::resolve(self, gateway.addr(), film).await
             && let Some(entry) = self.cards.library.entry(id).await
             && entry.number.is_some()
             && Duration::from_millis(site.now_ms.saturating_sub(entry.listed_ms)) < DELIVERY_TIME
@@ -356,6 +364,10 @@ fn playlist(site: &Site, card: &Card) -> Response<ResponseBody> {
 
 /// A file of the pages.
 pub(crate) fn asset(path: &str) -> Answer {
+    if path == "robots.txt" {
+        return Ok(document("text/plain; charset=utf-8", SHORT_LIVED, include_str!("robots.txt")));
+    }
+
     let asset = assets::find(path).ok_or(Failure::Route(RouteError::Unknown))?;
     Ok(document(asset.media_type, SHORT_LIVED, asset.text.into_owned()))
 }

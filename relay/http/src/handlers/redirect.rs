@@ -46,7 +46,7 @@ impl Front {
         client: &Client,
         request: &Request<()>,
     ) -> Option<Response<ResponseBody>> {
-        self.partners.as_ref()?;
+        self.partners()?;
         let urgency = match self.gateway.borrow().as_ref()?.load() {
             FULL_LOAD => Urgency::Full,
             BUSY_LOAD.. => Urgency::Busy,
@@ -72,8 +72,8 @@ impl Front {
 
         let Subject::Film(FilmRef::Link(name)) = movable(request)?.subject else { return None };
         // Without a partner for the video, the refusal says more than a player that does not start.
-        self.partners.as_ref().filter(|_| urgency == Urgency::Full)?.choose(&name, urgency)?;
-        let link = self.served_link(&name).await.ok()?;
+        self.partners().filter(|_| urgency == Urgency::Full)?.choose(&name, urgency)?;
+        let link = self.served_link(viewer, &name).await.ok()?;
         Box::pin(self.pages.without_shards(client, request, link)).await.ok()
     }
 
@@ -84,11 +84,11 @@ impl Front {
         request: &Request<()>,
         urgency: Urgency,
     ) -> Option<Response<ResponseBody>> {
-        let partners = self.partners.as_ref()?;
+        let partners = self.partners()?;
         let Movable { subject, .. } = movable(request)?;
         // The deny list is unknown until the shard service has started.
         let gateway = self.gateway.borrow().clone()?;
-        match check(self, &gateway, &subject).await {
+        match check(self, &gateway, viewer, &subject).await {
             Ok(()) => {}
             Err(refusal @ Refusal::Denied) => {
                 let refused = Refused { refusal, retry_after: None, others: Vec::new() };
@@ -120,15 +120,20 @@ fn query_at_partner(query: &str) -> String {
 }
 
 /// Fails unless this node would show the subject, and any relay can find it.
-async fn check(front: &Front, gateway: &Gateway, subject: &Subject) -> Result<(), Refusal> {
+async fn check(
+    front: &Front,
+    gateway: &Gateway,
+    viewer: IpAddr,
+    subject: &Subject,
+) -> Result<(), Refusal> {
     match subject {
         // A partner finds the link of an upload only if it has this node as its partner, and is of version 0.3.0 or later.
         Subject::Film(film @ FilmRef::Link(name)) if name.is_local() || name.may_be_upload() => {
-            let id = front.content_of(film).await?;
+            let id = front.content_of(viewer, film).await?;
             let on_chain = front.pages.cards.library.target_on_chain(name).await;
             if on_chain == Some(id) { Ok(()) } else { Err(Refusal::NotFound) }
         }
-        Subject::Film(film) => front.content_of(film).await.map(drop),
+        Subject::Film(film) => front.content_of(viewer, film).await.map(drop),
         Subject::Channel(address) => gateway.live().channel(address).await.map(drop),
         Subject::Site => Ok(()),
     }

@@ -15,6 +15,7 @@ use nsn_site::{Link, LinkName};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::HashMap,
+    net::IpAddr,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -75,15 +76,20 @@ impl PartnerLinks {
         lock(&self.0).client = Some(client);
     }
 
-    /// The link of an upload at a partner; `None` if no partner has it.
+    /// The link of an upload at a partner; `None` if no partner has it. A lookup counts for the address `viewer`, and
+    /// for one common client without it.
     ///
     /// # Errors
     /// See [`PartnerLinkError`].
-    pub async fn find(&self, name: &LinkName) -> Result<Option<Link>, PartnerLinkError> {
+    pub async fn find(
+        &self,
+        viewer: Option<IpAddr>,
+        name: &LinkName,
+    ) -> Result<Option<Link>, PartnerLinkError> {
         let client = lock(&self.0).client.clone();
         let Some(client) = client.filter(|_| name.may_be_upload()) else { return Ok(None) };
 
-        if let Some(mut lookup) = self.join_lookup(client, name) {
+        if let Some(mut lookup) = self.join_lookup(client, viewer, name) {
             let _ = lookup.changed().await;
         }
         lock(&self.0).cache.get(name, Instant::now())
@@ -102,6 +108,7 @@ impl PartnerLinks {
     fn join_lookup(
         &self,
         client: Arc<PartnerClient>,
+        viewer: Option<IpAddr>,
         name: &LinkName,
     ) -> Option<watch::Receiver<()>> {
         let mut state = lock(&self.0);
@@ -109,7 +116,7 @@ impl PartnerLinks {
         if let Some(lookup) = state.lookups.get(name) {
             return Some(lookup.clone());
         }
-        if !state.cache.admit_lookup(name, Instant::now()) {
+        if !state.cache.admit_lookup(viewer, name, Instant::now()) {
             return None;
         }
 

@@ -10,10 +10,7 @@ use bytes::Bytes;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use nsn_relay::{
-    Refusal,
-    gateway::{BlobBody, GatewayClient},
-};
+use nsn_relay::{Refusal, gateway::BlobBody};
 use std::{
     collections::VecDeque,
     pin::pin,
@@ -94,20 +91,21 @@ impl Pieces for BlobReader {
 /// A reader that fails when the shard service ends, instead of waiting for it for ever.
 struct Abortable<R> {
     reader: R,
-    client: GatewayClient,
-    /// Ends it before that, when the drain begins.
-    draining: Option<CancellationToken>,
+    client: Client,
+    length: Option<u64>,
+    draining: CancellationToken,
 }
 
 impl<R: Pieces> Pieces for Abortable<R> {
     async fn next_piece(&mut self) -> Result<Option<Bytes>, ReadError> {
-        if self.draining.as_ref().is_some_and(CancellationToken::is_cancelled) {
-            return Err(ReadError::Refused(self.client.refuse(Refusal::ShuttingDown)));
+        if self.draining.is_cancelled() && self.client.leaves_at_drain(self.length) {
+            return Err(ReadError::Refused(self.client.gateway.refuse(Refusal::ShuttingDown)));
         }
         let reading = pin!(self.reader.next_piece());
-        let piece = self.client.unless_aborted(reading).await.map_err(ReadError::Refused)?;
+        let piece =
+            self.client.gateway.unless_aborted(reading).await.map_err(ReadError::Refused)?;
         if let Err(ReadError::Refused(refused)) = &piece {
-            self.client.count_broken(refused.refusal);
+            self.client.gateway.count_broken(refused.refusal);
         }
         piece
     }
@@ -145,8 +143,8 @@ pub(crate) fn streamed(
 ) -> ResponseBody {
     entry.set_length(length.unwrap_or(u64::MAX));
     let guard = client.stall_watch.response(client.stall_timeout);
-    let draining = client.leaves_at_drain.then(|| client.gateway.draining());
-    let reader = Abortable { reader, client: client.gateway.clone(), draining };
+    let draining = client.gateway.draining();
+    let reader = Abortable { reader, client: client.clone(), length, draining };
     let state = (reader, client.send_buffer.clone(), guard, entry);
     let frames =
         stream::try_unfold(state, move |(mut reader, send_buffer, mut guard, entry)| async move {

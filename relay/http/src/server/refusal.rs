@@ -4,7 +4,7 @@ use crate::{
     handlers::{Front, pages},
     partners::Urgency,
     response::{
-        ResponseBody, common_headers, empty,
+        ResponseBody,
         failure::{Failure, failure_response},
         preflight, text,
     },
@@ -110,8 +110,9 @@ pub(crate) async fn serve(
             }
 
             let response = respond(&request, addr, reason, &front).await;
-            if response.status().is_success() && matches!(route(request.uri()), Ok(Route::Page(_)))
-            {
+            let is_served =
+                response.status().is_success() || response.status() == StatusCode::NOT_MODIFIED;
+            if is_served && matches!(route(request.uri()), Ok(Route::Page(_))) {
                 has_page.store(true, Relaxed);
             } else if !has_page.load(Relaxed) {
                 finished.cancel();
@@ -141,13 +142,14 @@ async fn respond(
     reason: Reason,
     front: &Front,
 ) -> Response<ResponseBody> {
-    let mut response = match (request.method(), route(request.uri())) {
+    let viewer =
+        front.reloaded.borrow().trusted_proxies.viewer(addr, request.headers()).unwrap_or(addr);
+    let response = match (request.method(), route(request.uri())) {
         // After a failed preflight, a page could not read the status.
         (&Method::OPTIONS, _) if upload_path(request.uri()).is_some() => front.upload_options(),
         (&Method::OPTIONS, _) => preflight(),
         // A refused client needs this list to go elsewhere.
         (&Method::GET, Ok(Route::Relays { region, with_others })) => {
-            let viewer = front.proxies.viewer(addr, request.headers()).unwrap_or(addr);
             let listed = timeout(TIMEOUT / 2, front.relays(viewer, region, with_others)).await;
             listed.unwrap_or_else(|_| explain(reason, front))
         }
@@ -157,32 +159,28 @@ async fn respond(
         }
         // A partner would get the key in the fragment. The page's script fetches only ciphertext there.
         (&Method::GET, Ok(Route::Page(page @ Page::Private { .. }))) => front
-            .private_page(None, request, &page)
+            .private_page(None, viewer, request, &page)
             .await
             .unwrap_or_else(|failure| failure_response(&failure)),
         (&Method::GET, Ok(Route::Link(name, extension))) => front
-            .link(&name, extension.as_deref())
+            .link(viewer, &name, extension.as_deref())
             .await
             .unwrap_or_else(|failure| failure_response(&failure)),
         (&Method::GET, Ok(Route::OwnLink(name))) => {
             front.own_link(&name).await.unwrap_or_else(|failure| failure_response(&failure))
         }
         (&Method::GET, Ok(Route::Removals)) => {
-            front.removals(request).unwrap_or_else(|failure| failure_response(&failure))
+            front.removals(viewer, request).unwrap_or_else(|failure| failure_response(&failure))
         }
-        _ => redirect_or_explain(request, addr, reason, front).await,
+        _ => redirect_or_explain(request, viewer, reason, front).await,
     };
 
-    common_headers(response.headers_mut());
-    if request.method() == Method::HEAD {
-        *response.body_mut() = empty();
-    }
-    response
+    front.finish(None, request, response).await
 }
 
 async fn redirect_or_explain(
     request: &Request<()>,
-    addr: IpAddr,
+    viewer: IpAddr,
     reason: Reason,
     front: &Front,
 ) -> Response<ResponseBody> {
@@ -192,7 +190,6 @@ async fn redirect_or_explain(
         return refusal;
     }
 
-    let viewer = front.proxies.viewer(addr, request.headers()).unwrap_or(addr);
     let redirect = front.hand_over(None, viewer, request, Urgency::Full).await;
     redirect.unwrap_or_else(|| front.pages.for_browser(request, refusal))
 }

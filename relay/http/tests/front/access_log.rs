@@ -47,3 +47,22 @@ async fn node_log_names_the_viewer_behind_a_proxy() {
     let log = fs::read_to_string(log.path()).unwrap();
     assert!(log.contains("203.0.113.0"), "{log}");
 }
+
+#[tokio::test]
+async fn referrer_and_agent_are_logged_on_request_and_stay_text() {
+    let headers =
+        [("referer", "https://blog.example/a?token=1"), ("user-agent", "Bot \"1\"\t\u{9b}")];
+    let named = r#" "https://blog.example/a" "Bot \x221\x22\x09\xC2\x9B" "#;
+    for (is_wanted, expected) in [(true, named), (false, r#" "-" "-" "#)] {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let node = Node::with_server(|server| {
+            server.access_log.file = Some(log.path().to_owned());
+            server.access_log.referrer_and_agent = is_wanted;
+        })
+        .await;
+        body(node.get("/health", &headers).await).await;
+
+        let read = || fs::read_to_string(log.path()).unwrap();
+        assert!(eventually(20, async || read().contains(expected)).await, "{}", read());
+    }
+}

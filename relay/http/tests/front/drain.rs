@@ -32,12 +32,13 @@ async fn load_counts_bandwidth() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn segment_of_several_shards_outlasts_a_drain() {
-    let (node, film) = paced(4_000_000).await;
+async fn response_of_many_shards_outlasts_a_drain() {
+    let node = Node::with_server(|server| server.bytes_per_second = 8_000_000).await;
+    let film = format!("/v1/content/{}", node.publish("film.mp4", &noise(12_000_000)).await);
     let response = node.get(&film, &[]).await;
 
     node.relay.drain();
-    assert!(body(response).await == noise(4_000_000));
+    assert!(body(response).await == noise(12_000_000));
 }
 
 #[tokio::test(flavor = "multi_thread")]

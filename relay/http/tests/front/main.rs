@@ -10,6 +10,7 @@
 
 mod access_log;
 mod acme;
+mod documents;
 mod drain;
 mod json_rpc;
 mod misbehaviour;

@@ -192,12 +192,13 @@ impl Node {
         shards.server.listen_addr = loopback;
         http.listen_addr = Some(loopback);
         let uploaded = Uploaded::default();
+        let registry = Registry::new();
         let deps = Deps {
             uploads: Some(uploaded.films.subscribe()),
             identity: Keypair::generate_ed25519(),
             standing: Arc::new(NoReputation),
             overlay: None,
-            metrics: nsn_relay::Metrics::unregistered(),
+            metrics: nsn_relay::Metrics::register(&registry).unwrap(),
             problems: Problems::default(),
             origin_dir: source.is_none().then(|| dir.path().join("shards")),
             cache_dir: source.is_some().then(|| dir.path().join("relay")),
@@ -214,11 +215,12 @@ impl Node {
         });
         relay.ready().await.unwrap();
         let (status, mut updates) = watch::channel(Status::default());
-        let (registry, problems) = (Registry::new(), Problems::default());
+        let problems = Problems::default();
         let traffic = watch::Sender::new(traffic::Status::default());
         let overview = watch::Sender::new(Arc::default());
         let uploaded = Arc::new(Mutex::new(uploaded));
         let deps = nsn_http::Deps {
+            reloaded: watch::channel(http.clone()).1,
             uploads: None,
             network: nsn_http::Network {
                 overview: overview.subscribe(),

@@ -94,6 +94,7 @@ impl Front {
     ) -> Result<Self, Failure> {
         let (status, mut updates) = watch::channel(Status::default());
         let deps = nsn_http::Deps {
+            reloaded: watch::channel(config.clone()).1,
             uploads: None,
             network: nsn_http::Network::default(),
             rpc: None,

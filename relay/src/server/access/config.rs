@@ -22,11 +22,21 @@ pub struct AccessLogConfig {
     pub format: LogFormat,
     /// Whether the addresses of clients are shortened to /24, and to /48 for IPv6. Default: true.
     pub mask_addresses: bool,
+    /// Whether the lines of HTTP requests have the headers Referer, without its query, and
+    /// User-Agent. They show which sites and crawlers use the traffic, but also say more about
+    /// viewers. Default: false.
+    pub referrer_and_agent: bool,
 }
 
 impl Default for AccessLogConfig {
     fn default() -> Self {
-        Self { lines: None, file: None, format: LogFormat::Text, mask_addresses: true }
+        Self {
+            lines: None,
+            file: None,
+            format: LogFormat::Text,
+            mask_addresses: true,
+            referrer_and_agent: false,
+        }
     }
 }
 

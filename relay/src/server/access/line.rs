@@ -38,6 +38,10 @@ pub(super) struct Line {
     duration_ms: f64,
     priority: Option<Priority>,
     end: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    referrer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<String>,
 }
 
 impl Line {
@@ -50,7 +54,7 @@ impl Line {
         // What is written for the shard protocol is the HTTP request for the same, since tools that
         // read the logs of web servers expect one.
         let (method, sent_path, version) = match &record.http {
-            Some(HttpRequest { method, path, version }) => {
+            Some(HttpRequest { method, path, version, .. }) => {
                 (method.as_str(), path.as_str(), *version)
             }
             None => ("GET", "/", "HTTP/3"),
@@ -81,7 +85,16 @@ impl Line {
             duration_ms: ms(record.took),
             priority: record.priority,
             end: record.end.label(),
+            referrer: None,
+            agent: None,
         }
+    }
+
+    /// Adds referrer and user agent.
+    pub(super) fn add_headers(&mut self, request: &HttpRequest) {
+        let with_spaces = |text: &str| text.split(' ').map(escaped).collect::<Vec<_>>().join(" ");
+        self.referrer = request.referrer.as_deref().map(escaped);
+        self.agent = request.agent.as_deref().map(with_spaces);
     }
 
     /// The line in the combined log format, with further fields at its end. A client without an
@@ -90,6 +103,8 @@ impl Line {
         let Self { method, path, version, status, bytes, way, duration_ms, end, .. } = self;
         let address = self.address.unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
         let peer = self.peer.as_deref().unwrap_or("-");
+        let referrer = self.referrer.as_deref().unwrap_or("-");
+        let agent = self.agent.as_deref().unwrap_or("-");
         let time = common_time(&self.time);
         let source = self.source.unwrap_or("-");
         let first_byte = self.first_byte_ms.map_or("-".to_owned(), |ms| ms.to_string());
@@ -101,7 +116,7 @@ impl Line {
         };
         format!(
             "{address} - {peer} [{time}] \"{method} {path} {version}\" {status} {bytes} \
-             \"-\" \"-\" way={way} source={source} first_byte_ms={first_byte} \
+             \"{referrer}\" \"{agent}\" way={way} source={source} first_byte_ms={first_byte} \
              duration_ms={duration_ms} priority={priority} end={end}"
         )
     }

@@ -71,6 +71,7 @@ impl AccessLog {
             lost: Arc::clone(&lost),
             last_minute: Arc::clone(&last_minute),
             films: Arc::clone(&lookup.films),
+            owners: Arc::clone(&lookup.live.owners),
             origin: lookup.origin.clone(),
             config,
             problems,

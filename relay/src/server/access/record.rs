@@ -65,19 +65,30 @@ pub enum Target {
     Blob(BlobId),
 }
 
-/// The first line of an HTTP request. Its texts are those of the client, up to 512 characters each.
+/// What the log has of an HTTP request. Its texts are those of the client, up to 512 characters each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpRequest {
     pub(super) method: String,
     pub(super) path: String,
     pub(super) version: &'static str,
+    pub(super) referrer: Option<String>,
+    pub(super) agent: Option<String>,
 }
 
 impl HttpRequest {
     /// `version` is, for example, `HTTP/1.1`.
     pub fn new(method: &str, path: &str, version: &'static str) -> Self {
         let [method, path] = [method, path].map(|text| text.chars().take(MAX_TEXT).collect());
-        Self { method, path, version }
+        Self { method, path, version, referrer: None, agent: None }
+    }
+
+    /// The same request with the values of `Referer` and `User-Agent`.
+    #[must_use]
+    pub fn with_headers(self, referrer: Option<&[u8]>, agent: Option<&[u8]>) -> Self {
+        let text = |bytes| String::from_utf8_lossy(bytes).chars().take(MAX_TEXT).collect();
+        // A query or fragment may hold a secret.
+        let page = referrer.and_then(|url| url.split(|byte| b"?#".contains(byte)).next());
+        Self { referrer: page.map(text), agent: agent.map(text), ..self }
     }
 }
 

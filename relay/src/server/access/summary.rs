@@ -2,6 +2,7 @@
 
 use super::record::{End, Record, Unit};
 use crate::{
+    catalogue::Channel,
     content::{BlobId, ContentId},
     wire::{GROUP_LEN, ServedFrom},
 };
@@ -14,6 +15,7 @@ use std::{
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     mem,
     ops::AddAssign,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -54,15 +56,18 @@ pub struct Summary {
     pub contents: Vec<ContentSummary>,
 }
 
-/// What was served of one content.
+/// What was served of one content, or of the live stream of one channel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "ServedContent")]
 pub struct ContentSummary {
-    /// Id of the content, or of a shard whose content is not known.
+    /// Id of the content, or of a shard whose content is not known. For a channel, the public key of its account.
     #[schemars(with = "String")]
     pub id: BlobId,
-    /// Name, on a super-node that stores the content.
+    /// Name of the channel, or of a content that this super-node stores.
     pub name: Option<String>,
+    /// Address of the channel; missing for a content.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub channel: Option<String>,
     /// Requests that were served.
     pub requests: u64,
     /// Clients that were served, without audits.
@@ -127,6 +132,7 @@ pub(super) struct Window {
 
 #[derive(Clone, Debug, Default)]
 struct ContentSums {
+    channel: Option<Arc<Channel>>,
     requests: u64,
     bytes: BytesBySource,
     /// Hashes of PeerIds.
@@ -162,6 +168,18 @@ impl Window {
         }
     }
 
+    /// Adds the record of a part of a live stream.
+    pub(super) fn add_live(&mut self, record: &Record, channel: Arc<Channel>) {
+        self.add(record, Some(ContentId(BlobId(channel.account))));
+        self.label(channel);
+    }
+
+    fn label(&mut self, channel: Arc<Channel>) {
+        if let Some(sums) = self.contents.get_mut(&BlobId(channel.account)) {
+            sums.channel = Some(channel);
+        }
+    }
+
     /// Adds records that were lost.
     pub(super) fn add_lost(&mut self, records: u64) {
         self.lost = self.lost.saturating_add(records);
@@ -176,8 +194,11 @@ impl Window {
         self.bytes += other.bytes;
         self.served += other.served;
         self.first_bytes = self.first_bytes.saturating_add(other.first_bytes);
-        for (id, ContentSums { requests, bytes, viewers }) in &other.contents {
+        for (id, ContentSums { channel, requests, bytes, viewers }) in &other.contents {
             self.add_to_content(*id, *requests, *bytes, viewers.iter().copied());
+            if let Some(channel) = channel {
+                self.label(Arc::clone(channel));
+            }
         }
     }
 
@@ -218,7 +239,12 @@ impl Window {
         contents.sort_unstable_by_key(|(id, sums)| (Reverse(sums.bytes.total()), **id));
         let listed = contents.into_iter().take(MAX_LISTED).map(|(id, sums)| ContentSummary {
             id: *id,
-            name: name_of(ContentId(*id)),
+            name: sums
+                .channel
+                .as_ref()
+                .map(|it| it.name.clone())
+                .or_else(|| name_of(ContentId(*id))),
+            channel: sums.channel.as_ref().map(|it| it.address.clone()),
             requests: sums.requests,
             viewers: count(sums.viewers.len()),
             bytes: sums.bytes,

@@ -8,6 +8,7 @@ use super::{
     summary::{LastMinute, Window},
 };
 use crate::{
+    live::PartOwners,
     store::{Origin, films::Films},
     sync::lock,
 };
@@ -56,6 +57,7 @@ pub(in crate::server) struct Writer {
     pub(super) lost: Arc<AtomicU64>,
     pub(super) last_minute: Arc<Mutex<LastMinute>>,
     pub(super) films: Arc<Films>,
+    pub(super) owners: Arc<PartOwners>,
     pub(super) origin: Option<Arc<Origin>>,
     pub(super) config: AccessLogConfig,
     pub(super) problems: Problems,
@@ -135,9 +137,19 @@ impl Writer {
                 }
                 _ => None,
             };
-            lock(&self.last_minute).current().add(&record, content);
+            // The parts of a stream become the shards of its film.
+            let part = record.blob().filter(|_| content.is_none());
+            match part.and_then(|id| self.owners.channel_of(id)) {
+                Some(channel) => lock(&self.last_minute).current().add_live(&record, channel),
+                None => lock(&self.last_minute).current().add(&record, content),
+            }
             if has_lines && record.unit != Unit::Part {
-                let line = Line::new(&record, content, self.config.mask_addresses);
+                let mut line = Line::new(&record, content, self.config.mask_addresses);
+                if let Some(request) =
+                    record.http.as_ref().filter(|_| self.config.referrer_and_agent)
+                {
+                    line.add_headers(request);
+                }
                 text += &match self.config.format {
                     LogFormat::Text => line.to_text(),
                     LogFormat::Json => json(&line),

@@ -24,14 +24,14 @@ impl RequestHandler {
     pub(super) async fn accept_sender(&mut self, channel: [u8; 32]) -> Outcome {
         let connection = self.connection.clone().ok_or(Refusal::NotAssigned)?;
         let rate = self.live().accept(channel, self.viewer.peer, &connection).await?;
-        Ok(self.send_small((unix_ms(), rate).encode().into()).await)
+        Ok(self.send_document((unix_ms(), rate).encode().into()).await)
     }
 
     /// Answers a sender that wants its film stored.
     pub(super) async fn film(&mut self, channel: [u8; 32], film: FilmRequest) -> Outcome {
         let connection = self.connection.as_ref().ok_or(Refusal::NotFound)?;
         let status = self.live().request_film(&channel, film, connection)?;
-        Ok(self.send_small(status.encode().into()).await)
+        Ok(self.send_document(status.encode().into()).await)
     }
 
     /// Sends the next head of the first quality. A relay that finds no place learns of others that have one.
@@ -80,7 +80,7 @@ impl RequestHandler {
         let Some(spans) = self.unless_gone(past.spans(query)).await else { return GONE };
 
         let heads: Vec<_> = spans?.iter().map(|span| span.to_wire()).collect();
-        Ok(self.send_small(heads.encode().into()).await)
+        Ok(self.send_document(heads.encode().into()).await)
     }
 
     /// Sends a blob of a further quality or of the past. Viewers wait for it, so it is not shed like a prefetch.
@@ -137,6 +137,6 @@ impl RequestHandler {
 
     async fn send_head(&mut self, window: Option<Arc<Window>>) -> Outcome {
         let body = window.map(|window| window.follow_answer());
-        Ok(self.send_small(body.unwrap_or_default()).await)
+        Ok(self.send_document(body.unwrap_or_default()).await)
     }
 }

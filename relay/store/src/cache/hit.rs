@@ -88,8 +88,8 @@ impl Cache {
         let _stripe = self.files.lock_blob(id).await;
         match self.files.open_blob(id, len).await {
             Ok(file) => Some(file),
-            Err(_) => {
-                // The file is gone or quarantined.
+            Err(ReadError::Io(_)) => None,
+            Err(ReadError::Missing | ReadError::Corrupt(_)) => {
                 drop(self.forget(id, AbsenceReason::Lost));
                 None
             }

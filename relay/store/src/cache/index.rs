@@ -323,6 +323,11 @@ impl Index {
         evicted
     }
 
+    /// Sets the limits for further blobs and pins. It evicts nothing.
+    pub(super) fn set_bounds(&mut self, bounds: Bounds) {
+        self.bounds = bounds;
+    }
+
     /// Capacity in bytes.
     pub fn capacity(&self) -> u64 {
         self.bounds.capacity

@@ -61,7 +61,9 @@ pub use hit::Hit;
 pub use index::{AdmitRefusal, Bounds, Index, PinError, TouchResult};
 pub use policy::{AdmitReason, PolicyKind};
 
-use crate::{Blob, BlobStore, Faults, Metrics, content::BlobId, sync::lock};
+use crate::{
+    Blob, BlobStore, DiskHealth, Faults, Metrics, content::BlobId, disk::Fault, sync::lock,
+};
 use memory::MemoryTier;
 use nsn_base::Problems;
 use schemars::JsonSchema;
@@ -76,7 +78,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, SetOnce, mpsc},
+    sync::{OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, watch},
     time::timeout,
 };
 use writes::{PendingWrite, PendingWrites};
@@ -84,10 +86,6 @@ use writes::{PendingWrite, PendingWrites};
 /// Kinds of the problems that are reported while the disk is full, or accepts no data for another reason.
 const DISK_FULL: &str = "disk_full";
 const DISK_FAILED: &str = "disk_failed";
-
-/// File written to test whether a failed disk accepts data again.
-const PROBE: &str = "probe";
-const PROBE_LEN: usize = 4096;
 
 /// Maximum number of blobs that wait to be promoted from memory to disk. Further ones are skipped.
 const PROMOTIONS: usize = 64;
@@ -100,6 +98,8 @@ pub struct Cache {
     files: BlobStore,
     metrics: Metrics,
     config: Config,
+    /// The settings with the present capacity.
+    resized: watch::Sender<Config>,
     index: Mutex<Index>,
     memory: Mutex<MemoryTier>,
     /// Blobs being loaded into memory. Each belongs to a request that has reserved memory for it,
@@ -179,6 +179,7 @@ impl Cache {
             files: files.for_cache(),
             metrics,
             config: config.clone(),
+            resized: watch::Sender::new(config.clone()),
             index: Mutex::new(Index::new(bounds, config.policy, rand::random())),
             memory: Mutex::new(MemoryTier::new(config.memory, config.memory_blob, bounds.ttl)),
             loading: Mutex::default(),
@@ -201,6 +202,11 @@ impl Cache {
     #[must_use]
     pub fn with_problems(self, problems: Problems) -> Self {
         Self { problems, ..self }
+    }
+
+    /// Whether the disk works.
+    pub fn disk(&self) -> &DiskHealth {
+        self.files.health()
     }
 
     /// Length of a blob in memory or on disk.
@@ -274,7 +280,7 @@ impl Cache {
     async fn check_disk(&self, len: u32) -> io::Result<()> {
         if self.failing.load(Ordering::Relaxed) {
             // Also checks the free space, since a full disk may still accept a small file.
-            self.files.write_metadata(PROBE.to_owned(), vec![0; PROBE_LEN]).await?;
+            self.files.write_probe().await?;
             self.files.check_free_space(len).await?;
             self.failing.store(false, Ordering::Relaxed);
         }
@@ -290,6 +296,9 @@ impl Cache {
     ) -> Result<(), AdmitError> {
         if !self.is_indexed() {
             return Err(AdmitError::Indexing);
+        }
+        if let Some(fault) = self.write_fault() {
+            return Err(AdmitError::Io(fault.into()));
         }
 
         let id = whole.id();
@@ -334,7 +343,15 @@ impl Cache {
         Ok(())
     }
 
+    fn write_fault(&self) -> Option<Fault> {
+        self.disk().fault().filter(Fault::prevents_writes)
+    }
+
     async fn report_disk(&self, error: &io::Error) {
+        // The watch of the disk reports it.
+        if Fault::of(error).is_some() {
+            return;
+        }
         if error.kind() != io::ErrorKind::StorageFull {
             let folder = self.files.root().display();
             let message = format!("the relay's cache cannot store blobs in {folder}: {error}");
@@ -367,10 +384,23 @@ impl Cache {
         }
     }
 
-    /// Adjusts the capacity to the free disk space.
+    /// Changes the capacity, in bytes, and the maximum number of blobs. The runner then evicts what no longer fits.
+    pub fn set_capacity(&self, capacity: u64, max_entries: usize) {
+        let new = Config { capacity, max_entries, ..self.config.clone() };
+        self.resized.send_if_modified(|config| {
+            let is_new = *config != new;
+            *config = new;
+            is_new
+        });
+    }
+
+    /// Adjusts the capacity to the settings and the free disk space.
     async fn resize_to_free_space(&self) {
-        if self.config.free_headroom == 0 {
+        if self.write_fault().is_some() {
             return;
+        }
+        if self.config.free_headroom == 0 {
+            return self.fit_to(u64::MAX).await;
         }
         match self.files.free_space().await {
             Ok(free) => self.fit_to(free).await,
@@ -384,7 +414,9 @@ impl Cache {
     async fn fit_to(&self, free: u64) {
         let evicted = {
             let mut index = lock(&self.index);
-            let capacity = size::target_size(&self.config, index.bytes(), free);
+            let config = self.resized.borrow();
+            index.set_bounds(bounds_of(&config));
+            let capacity = size::target_size(&config, index.bytes(), free);
             let evicted = index.resize(capacity, now());
             self.publish_size(&index);
             evicted

@@ -1,7 +1,7 @@
 //! Pinning and purging blobs on behalf of the operator.
 
 use super::{AbsenceReason, Cache, PinError};
-use crate::{content::BlobId, sync::lock};
+use crate::{content::BlobId, disk::retry_on_shortage, sync::lock};
 use std::{collections::HashSet, io};
 
 /// Name of the file with the concatenated ids of the pinned blobs.
@@ -55,7 +55,7 @@ impl Cache {
     /// The pins of the previous run.
     pub(super) async fn pinned(&self) -> HashSet<BlobId> {
         let max_len = u64::try_from(self.config.max_pins).unwrap_or(u64::MAX).saturating_mul(32);
-        match self.files.read_metadata(FILE, max_len).await {
+        match retry_on_shortage(|| self.files.read_metadata(FILE, max_len)).await {
             Ok(bytes) => {
                 let bytes = bytes.unwrap_or_default();
                 bytes.as_chunks::<32>().0.iter().copied().map(BlobId).collect()

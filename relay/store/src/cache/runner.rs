@@ -3,7 +3,10 @@
 use super::{Cache, Config, memory::MemoryEntry};
 use crate::{check_schedule::CheckSchedule, content::BlobId, sync::lock};
 use std::sync::Arc;
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 /// Scrubs the cache, adjusts its capacity, saves snapshots, and promotes blobs from memory to disk.
@@ -52,9 +55,10 @@ impl Runner {
     }
 
     async fn resize(&self) {
+        let mut resized = self.cache.resized.subscribe();
         self.cache.evict_surplus().await;
         loop {
-            sleep(self.config.resize_every).await;
+            let _ = timeout(self.config.resize_every, resized.changed()).await;
             self.cache.resize_to_free_space().await;
         }
     }

@@ -1,14 +1,16 @@
 //! Verifies the files on disk, to find damage before a request does.
 
 use super::{AbsenceReason, Cache, now};
-use crate::{ReadError, check_schedule::pause, content::BlobId, sync::lock};
+use crate::{
+    ReadError, check_schedule::pause, content::BlobId, disk::retry_on_shortage, sync::lock,
+};
 use std::collections::HashSet;
 
 impl Cache {
     /// Verifies all blobs of a subfolder, at most `rate` bytes per second, and deletes orphaned
     /// files.
     pub(super) async fn scrub(&self, folder: u8, rate: u64) {
-        let names = self.files.names(folder).await.unwrap_or_else(|error| {
+        let names = retry_on_shortage(|| self.files.names(folder)).await.unwrap_or_else(|error| {
             tracing::warn!(target: "nsn::shards", %error, "cache scrub cannot list a folder");
             HashSet::new()
         });
@@ -36,7 +38,7 @@ impl Cache {
         if let Err(ReadError::Missing | ReadError::Corrupt(_)) = read {
             let _stripe = self.files.lock_blob(id).await;
             // The blob may have been evicted or written again meanwhile.
-            if self.files.read(id, len).await.is_err()
+            if let Err(ReadError::Missing | ReadError::Corrupt(_)) = self.files.read(id, len).await
                 && self.forget(id, AbsenceReason::Lost).is_some()
             {
                 self.metrics.scrub_damaged_total.inc();

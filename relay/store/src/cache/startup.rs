@@ -4,12 +4,17 @@
 //! cache is unknown meanwhile, so no blob is written or deleted.
 
 use super::{
-    AbsenceReason, Cache, Config, Index, MAX_SCANNED, bounds_of, now,
+    AbsenceReason, Cache, Config, DISK_FAILED, Index, MAX_SCANNED, bounds_of, now,
     segmented::Size,
     snapshot::{self, RestoredEntry, Snapshot},
 };
-use crate::{FolderLock, OpenStoreError, ROUND_LEN, content::BlobId, sync::lock};
-use std::{collections::HashSet, io, mem, sync::Arc, time::SystemTime};
+use crate::{
+    FolderLock, OpenStoreError, ROUND_LEN,
+    content::BlobId,
+    disk::{DiskWatch, Fault, Report, retry_on_shortage},
+    sync::lock,
+};
+use std::{collections::HashSet, io, mem, path::Path, sync::Arc, time::SystemTime};
 
 /// The files of a cache, divided by whether they fit.
 struct LoadedIndex {
@@ -35,8 +40,21 @@ impl LoadedIndex {
     }
 }
 
+/// A full disk is reported when a blob does not fit, since the cache makes room by itself.
+fn describe(folder: &Path, fault: &Fault) -> Option<Report> {
+    let effect = format!("the relay's cache cannot store blobs in {}", folder.display());
+    fault.prevents_writes().then_some(Report { kind: DISK_FAILED, effect })
+}
+
 impl Cache {
-    /// Creates the folder if needed, and locks it. The cache can serve from now on.
+    /// Locks the folder, loads the index, and reports faults of the disk. The cache serves from memory while it has one.
+    /// Returns only if another process has the folder at the start.
+    pub async fn watch_disk(&self) -> OpenStoreError {
+        self.publish_size(&lock(&self.index));
+        DiskWatch::new(&self.files, &self.problems, describe).run(false, || self.load_index()).await
+    }
+
+    /// Creates the folder if needed, and locks it. For a cache that is not [watched](Self::watch_disk).
     ///
     /// # Errors
     /// See [`OpenStoreError`].
@@ -76,7 +94,7 @@ impl Cache {
         self.files.scan(known, |files| found.extend(files)).await?;
 
         let pins = self.pinned().await;
-        let config = self.config.clone();
+        let config = self.resized.borrow().clone();
         let build =
             move || LoadedIndex::new(&config, &snapshot::order(found, &snapshot, &pins), &pins);
         let loaded = tokio::task::spawn_blocking(build).await;
@@ -94,6 +112,9 @@ impl Cache {
             let _ = self.write_pins(pins).await;
         }
         self.files.set_indexing(false);
+
+        let status = self.status();
+        tracing::info!(target: "nsn::shards", bytes = status.bytes, capacity = status.capacity, "cache opened");
         Ok(())
     }
 
@@ -131,13 +152,14 @@ impl Cache {
         self.indexed.wait().await;
     }
 
-    /// Adds a blob to an incomplete index, if it is on the disk. If the disk fails, the blob is a miss.
+    /// Adds a blob to an incomplete index, if it is on the disk. If the disk fails or is slow, the blob is a miss.
     pub async fn discover(&self, id: BlobId) {
         if self.is_indexed() || self.len_of(id).is_some() {
             return;
         }
 
-        let Ok(Some(file)) = self.files.blob_file(id).await else { return };
+        let found = self.disk().unless_slow(self.files.blob_file(id)).await;
+        let Some(Ok(Some(file))) = found else { return };
         self.insert_early(id, file.len, file.used.map_or_else(now, snapshot::seconds));
     }
 
@@ -174,7 +196,8 @@ impl Cache {
     async fn read_snapshot(&self) -> Snapshot {
         let max_len = snapshot::max_len(self.config.max_entries);
         let read = async {
-            let Some(bytes) = self.files.read_metadata(snapshot::FILE, max_len).await? else {
+            let read = retry_on_shortage(|| self.files.read_metadata(snapshot::FILE, max_len));
+            let Some(bytes) = read.await? else {
                 return Ok(Snapshot::default());
             };
             let decoded = tokio::task::spawn_blocking(move || snapshot::decode(bytes)).await?;

@@ -2,6 +2,7 @@
 
 use super::{CONTENTS, Origin};
 use crate::{
+    DiskHealth,
     check_schedule::{CheckSchedule, pause},
     content::{BlobId, ContentId},
     sync::lock,
@@ -11,7 +12,6 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-use tokio::task::spawn_blocking;
 
 /// Number of contents of which the metadata files are looked for.
 const SAMPLE: usize = 8;
@@ -49,14 +49,19 @@ impl Origin {
             state.contents.keys().take(SAMPLE).map(|id| folder.join(id.to_string())).collect()
         };
         let is_gone = move || !sample.is_empty() && !sample.iter().any(|file| file.exists());
-        let has_vanished = spawn_blocking(is_gone).await.unwrap_or(false);
+        let has_vanished = self.files.inspect(move |_| Ok(is_gone())).await.unwrap_or(true);
         lock(&self.state).has_vanished = has_vanished;
         has_vanished
     }
 
-    /// Whether [`Self::has_vanished`] has found the contents when it last looked.
+    /// Whether the disk can be read, and [`Self::has_vanished`] has found the contents when it last looked.
     pub fn is_present(&self) -> bool {
-        !lock(&self.state).has_vanished
+        self.disk().is_readable() && !lock(&self.state).has_vanished
+    }
+
+    /// Whether the disk works.
+    pub fn disk(&self) -> &DiskHealth {
+        self.files.health()
     }
 
     /// Waits until a blob was lost or restored since the last call.

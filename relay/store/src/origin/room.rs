@@ -1,7 +1,7 @@
 //! Room for publications: refuses a content that does not fit before any of it is stored.
 
 use super::{Origin, OriginError, Room};
-use crate::sync::lock;
+use crate::{ReadError, sync::lock};
 use std::collections::BTreeSet;
 
 impl Origin {
@@ -76,9 +76,13 @@ impl Origin {
 
         let mut kept = BTreeSet::new();
         for (id, len) in &unused {
-            if let Ok(Some(manifest)) = self.files.manifest(*id, *len).await {
-                kept.insert(*id);
-                kept.extend(manifest.shards().iter().map(|part| part.id.0));
+            match self.files.manifest(*id, *len).await {
+                Ok(Some(manifest)) => {
+                    kept.insert(*id);
+                    kept.extend(manifest.shards().iter().map(|part| part.id.0));
+                }
+                Err(ReadError::Io(error)) => return Err(error.into()),
+                Ok(None) | Err(_) => {}
             }
         }
         let unused = unused.into_iter().map(|(id, _)| id).filter(|id| !kept.contains(id));

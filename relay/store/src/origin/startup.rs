@@ -13,17 +13,41 @@ use super::{CONTENTS, Content, ContentRecord, Origin, UNNAMED, replicas::Replica
 use crate::{
     BlobFile, FolderLock, OpenStoreError,
     content::{BlobId, ContentId},
-    shortage::retry_on_shortage,
+    disk::{DiskWatch, Fault, Report, retry_on_shortage},
+    presence,
     sync::lock,
 };
 use codec::DecodeAll;
-use std::{io, sync::Arc};
+use nsn_base::Problems;
+use std::{io, path::Path, sync::Arc};
 
 /// Maximum size of a content's record, in bytes. With the longest name and media type it is smaller.
 const MAX_RECORD: u64 = 512;
 
+/// Kind of the problem that is reported while the origin serves its contents, but cannot store any.
+const UNWRITABLE: &str = "origin_unwritable";
+
+fn describe(folder: &Path, fault: &Fault) -> Option<Report> {
+    let folder = folder.display();
+    Some(match fault.prevents_reads() {
+        true => Report {
+            kind: presence::PROBLEM,
+            effect: format!("the contents in {folder} cannot be read"),
+        },
+        false => {
+            Report { kind: UNWRITABLE, effect: format!("no content can be stored in {folder}") }
+        }
+    })
+}
+
 impl Origin {
-    /// Creates the folder if needed, and locks it. The origin can serve from now on.
+    /// Locks the folder, loads the index, and reports faults of the disk. Returns only at the start: if another process
+    /// has the folder, or if it cannot be read and `is_required`.
+    pub async fn watch_disk(&self, problems: &Problems, is_required: bool) -> OpenStoreError {
+        DiskWatch::new(&self.files, problems, describe).run(is_required, || self.load_index()).await
+    }
+
+    /// Creates the folder if needed, and locks it. For an origin that is not [watched](Self::watch_disk).
     ///
     /// # Errors
     /// See [`OpenStoreError`].
@@ -38,7 +62,11 @@ impl Origin {
     /// # Errors
     /// See [`OpenStoreError`].
     pub async fn load_index(&self) -> Result<(), OpenStoreError> {
-        let contents = self.list_contents().await;
+        let contents = match self.is_listed() {
+            // An earlier attempt has failed after this step.
+            true => self.ids_after(None, usize::MAX),
+            false => self.list_contents().await,
+        };
         let _ = self.listed.set(());
 
         self.scan_blobs().await?;
@@ -55,6 +83,9 @@ impl Origin {
         let _ = self.indexed.set(());
         lock(&self.state).removed.clear();
         self.files.set_indexing(false);
+
+        let status = self.status();
+        tracing::info!(target: "nsn::shards", contents = status.contents, bytes = status.bytes, "origin opened");
         Ok(())
     }
 

@@ -252,7 +252,7 @@ async fn replica_belongs_to_one_chain() {
 }
 
 #[tokio::test]
-async fn origin_serves_before_it_is_indexed_and_changes_nothing() {
+async fn origin_serves_before_it_is_indexed_and_stores_nothing() {
     let mut world = World::new().await;
     let bytes = noise(3000, 20);
     let (id, shards) = world.publish("mine.mp4", &bytes).await;
@@ -275,14 +275,14 @@ async fn origin_serves_before_it_is_indexed_and_changes_nothing() {
     }
     assert_eq!(world.read(id).await.1, bytes);
 
-    let changes = async { tokio::join!(origin.remove_content(id), world.publish("new", b"new")) };
-    let mut changes = Box::pin(changes);
-    let waited = tokio::time::timeout(std::time::Duration::from_millis(200), &mut changes).await;
+    let mut publishing = Box::pin(world.publish("new", b"new"));
+    let waited = tokio::time::timeout(std::time::Duration::from_millis(200), &mut publishing).await;
     assert!(waited.is_err());
 
     origin.load_index().await.unwrap();
     assert_eq!(origin.status(), status);
-    assert_eq!(changes.await.0.unwrap().unwrap().shards, 3);
+    publishing.await;
+    assert_eq!(origin.remove_content(id).await.unwrap().unwrap().shards, 3);
     assert_eq!(origin.contents()[0].name, "new");
 }
 

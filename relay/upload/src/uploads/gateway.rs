@@ -92,7 +92,7 @@ impl Uploads {
         id: ContentId,
         body: Body,
     ) -> Result<Option<String>, Error> {
-        if self.config.accounts.is_empty() {
+        if self.accounts.borrow().is_empty() {
             return Err(Error::Forbidden);
         }
         self.check_not_denied(id)?;
@@ -139,7 +139,7 @@ impl Uploads {
         let matches = |it: &String| {
             it == Config::ALL_ACCOUNTS || self.catalogue.normalize(it).as_deref() == Some(publisher)
         };
-        self.config.accounts.iter().any(matches).then_some(()).ok_or(Error::Forbidden)
+        self.accounts.borrow().iter().any(matches).then_some(()).ok_or(Error::Forbidden)
     }
 
     pub(super) async fn manifest(&self, upload: &Upload) -> Result<Manifest, Error> {

@@ -61,7 +61,7 @@ fn service(shards: &Shards) -> Finding {
         "draining" | "drained" => {
             let says = "The shard service was drained (relay_v1_drain) and serves no requests.";
             Finding::new("shard_service", Verdict::Warning, says)
-                .advise("restart the node to serve again")
+                .advise("run `nsn-node relay resume`, or restart the node to serve again")
         }
         "stopped" => {
             Finding::new("shard_service", Verdict::Problem, "The shard service has stopped.")

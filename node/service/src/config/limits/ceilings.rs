@@ -20,7 +20,7 @@ const PLAYER_BUFFER: u64 = 64 * 1024;
 const PLAYER_DESCRIPTORS: u64 = 2;
 
 /// Describes the `derived` settings.
-pub(super) fn describe(derived: &Settings, explicit: &ExplicitKeys, machine: &Machine) -> Limits {
+pub(crate) fn describe(derived: &Settings, explicit: &ExplicitKeys, machine: &Machine) -> Limits {
     let defaults = Settings::default();
     let mut unset = derived.clone();
     for limit in LIMITS {

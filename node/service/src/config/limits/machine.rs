@@ -4,7 +4,9 @@ use std::{
     fs,
     num::NonZero,
     path::{Component, Path, PathBuf},
+    sync::mpsc,
     thread,
+    time::Duration,
 };
 
 use rustix::process::{Resource, getrlimit};
@@ -16,6 +18,9 @@ const ASSUMED_MEMORY: u64 = 2 << 30;
 
 /// Descriptors that are assumed if the system states no limit: the usual maximum of Linux.
 const ASSUMED_DESCRIPTORS: u64 = 1 << 20;
+
+/// Time for which the start of the node waits for the size of a disk.
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The resources of a node.
 #[derive(Clone, Copy, Debug)]
@@ -56,8 +61,15 @@ impl Machine {
     }
 }
 
-/// Size of the file system of a folder that may not exist yet, in bytes.
+/// Size of the file system of a folder that may not exist yet, in bytes. `None` if its disk hangs.
 fn disk_size(folder: &Path) -> Option<u64> {
+    let folder = folder.to_owned();
+    let (sender, size) = mpsc::channel();
+    thread::Builder::new().spawn(move || sender.send(read_disk_size(&folder))).ok()?;
+    size.recv_timeout(DISK_TIMEOUT).ok()?
+}
+
+fn read_disk_size(folder: &Path) -> Option<u64> {
     let folder = std::path::absolute(folder).ok()?;
     let disk = folder.ancestors().find_map(|folder| rustix::fs::statvfs(folder).ok())?;
     Some(disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|size| *size > 0)

@@ -11,11 +11,11 @@ mod setting;
 mod tests;
 
 use nsn_base::Problems;
-use nsn_primitives::limits::Limits;
 
 use self::derive::{BUDGETS_DIVISOR, MIB, budgets};
 pub use self::machine::available_memory;
 pub(crate) use self::{
+    ceilings::describe,
     derive::derive,
     machine::Machine,
     setting::{ExplicitKeys, LIMITS, is_limit},
@@ -31,7 +31,7 @@ pub(crate) fn apply(
     explicit: &ExplicitKeys,
     machine: &Machine,
     problems: &Problems,
-) -> Limits {
+) {
     let wanted = budgets(settings);
     *settings = derive(settings, explicit, machine);
 
@@ -53,5 +53,4 @@ pub(crate) fn apply(
             ),
         );
     }
-    ceilings::describe(settings, explicit, machine)
 }

@@ -1,5 +1,6 @@
 //! Tests of the derived limits, on described machines.
 
+use nsn_primitives::limits::Limits;
 use proptest::{collection::vec, option, prelude::*, test_runner::RngSeed};
 
 use super::{derive::committed_memory, setting::*, *};
@@ -31,9 +32,19 @@ fn resolve(text: &str) -> EffectiveSettings {
     .unwrap()
 }
 
+fn apply_and_describe(
+    settings: &mut Settings,
+    explicit: &ExplicitKeys,
+    machine: &Machine,
+    problems: &Problems,
+) -> Limits {
+    apply(settings, explicit, machine, problems);
+    describe(settings, explicit, machine)
+}
+
 fn limits(mut effective: EffectiveSettings, machine: &Machine) -> Limits {
     let explicit = effective.explicit_keys();
-    apply(&mut effective.settings, &explicit, machine, &Problems::default())
+    apply_and_describe(&mut effective.settings, &explicit, machine, &Problems::default())
 }
 
 #[test]
@@ -95,7 +106,7 @@ fn lack_of_memory_is_reported() {
     let problems = Problems::default();
     let apply_with = |memory| {
         let machine = Machine { memory, ..SERVER };
-        apply(&mut resolve("").settings, &ExplicitKeys::default(), &machine, &problems)
+        apply_and_describe(&mut resolve("").settings, &ExplicitKeys::default(), &machine, &problems)
     };
     assert_eq!(apply_with(2 * GB).settings[CONNECTIONS.path], 4096);
     assert_eq!(problems.list(), []);
@@ -152,7 +163,7 @@ proptest! {
     fn derived_limits_are_valid_and_fit(settings in valid_settings(), machine in machines()) {
         let explicit = ExplicitKeys::default().with_changes(&settings);
         let mut derived = settings.clone();
-        let limits = apply(&mut derived, &explicit, &machine, &Problems::default());
+        let limits = apply_and_describe(&mut derived, &explicit, &machine, &Problems::default());
         prop_assert!(derived.shards.validate().is_ok());
         prop_assert!(limits.players.value <= limits.viewers.value);
         prop_assert!(limits.viewers.value <= machine.descriptors);
@@ -189,7 +200,7 @@ proptest! {
         };
         let [before, after] = [machine, larger].map(|machine| {
             let mut settings = Settings { super_node: true, ..Settings::default() };
-            apply(&mut settings, &ExplicitKeys::default(), &machine, &Problems::default())
+            apply_and_describe(&mut settings, &ExplicitKeys::default(), &machine, &Problems::default())
         });
 
         prop_assert!(after.viewers.value >= before.viewers.value);

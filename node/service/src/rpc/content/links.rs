@@ -39,7 +39,7 @@ async fn named(services: &Handles, name: LinkName) -> RpcResult<Option<Link>> {
         return Ok(Some(link));
     }
 
-    match services.partner_links.find(&name).await {
+    match services.partner_links.find(None, &name).await {
         // Programs ask whether a name of their account is free, which must not depend on partners.
         Err(_) if !name.is_local() => Ok(None),
         found => found.map_err(failed),

@@ -19,6 +19,12 @@ const VARIANT_WAIT: Duration = Duration::from_secs(3);
 
 const PLAYLIST_TYPE: &str = "application/vnd.apple.mpegurl";
 
+/// `Cache-Control` of a playlist. A cache in front asks once a second for all its viewers.
+const CHANGING: &str = "max-age=0, s-maxage=1";
+
+/// The same for the answer to a blocking reload, after which a player asks for another address.
+const AWAITED: &str = "max-age=0, s-maxage=4";
+
 /// Marks a refusal that a partner would give too.
 #[derive(Clone)]
 pub(crate) struct SenderPause;
@@ -58,7 +64,7 @@ pub(super) async fn multivariant<B>(
     let variants: Vec<_> = variants.collect();
     let playlist =
         if is_rewound { hls::rewind_multivariant(&variants) } else { hls::multivariant(&variants) };
-    Ok(document(PLAYLIST_TYPE, "no-store", playlist))
+    Ok(document(PLAYLIST_TYPE, CHANGING, playlist))
 }
 
 /// What follows the channel's address in the paths of a quality.
@@ -68,7 +74,7 @@ fn folder(quality: u8) -> String {
 
 /// The media playlist from the start of the stream on.
 pub(super) async fn rewind(watch: &Watch, stream: u64) -> Result<Response<ResponseBody>, Failure> {
-    Ok(document(PLAYLIST_TYPE, "no-store", rewind_text(watch, stream).await?))
+    Ok(document(PLAYLIST_TYPE, CHANGING, rewind_text(watch, stream).await?))
 }
 
 /// Its text, as soon as it has a segment.
@@ -114,7 +120,13 @@ pub(super) async fn media<B>(
         Cow::Borrowed(_) => with_reports(watch, &window),
         Cow::Owned(adapted) => adapted.media().into(),
     };
-    Ok(document(PLAYLIST_TYPE, "no-store", playlist))
+    let caching = match directives.segment {
+        // Other players must not get its short form.
+        _ if is_vlc(request) => "no-store",
+        Some(_) => AWAITED,
+        None => CHANGING,
+    };
+    Ok(document(PLAYLIST_TYPE, caching, playlist))
 }
 
 /// The form of a playlist that suits a request.
@@ -125,11 +137,15 @@ fn adapt<'a, B>(playlist: &'a Playlist, request: &Request<B>) -> Cow<'a, Playlis
     }
 
     // VLC begins up to 15 s before the end, so each further segment would add to its delay.
-    let agent = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok());
-    if agent.is_some_and(|agent| agent.contains("LibVLC")) {
+    if is_vlc(request) {
         playlist = Cow::Owned(playlist.shortened());
     }
     playlist
+}
+
+fn is_vlc<B>(request: &Request<B>) -> bool {
+    let agent = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok());
+    agent.is_some_and(|agent| agent.contains("LibVLC"))
 }
 
 /// The media playlist of a window, with the newest parts of the other qualities that its players can change to.

@@ -2,11 +2,12 @@
 
 use super::PartnerLinkError;
 use lru::LruCache;
-use nsn_base::token_bucket::{TokenBucket, TokenRate};
+use nsn_base::{address::SourcePrefix, rate_limiter::RateLimiter, token_bucket::TokenRate};
 use nsn_relay::{ContentId, RemovalKey};
 use nsn_site::{Link, LinkName};
 use std::{
     collections::HashSet,
+    net::IpAddr,
     num::NonZeroUsize,
     time::{Duration, Instant},
 };
@@ -20,9 +21,12 @@ const MAX_AGE: Duration = Duration::from_secs(5);
 /// Time for which a link is used while its partner does not answer.
 const MAX_STALE: Duration = Duration::from_hours(24);
 
-/// Rate limit of lookups, for known links and again for other names. Each opens a connection to a partner.
+/// Rate limit of one client's lookups, for known links and again for other names. Each opens a connection to a partner.
 const LOOKUPS_PER_SECOND: u32 = 5;
 const LOOKUP_BURST: u32 = 20;
+
+/// Number of clients that can use their limits at the same time.
+const CLIENTS: u32 = 4;
 
 /// The result of a lookup.
 pub(super) enum Answer {
@@ -57,29 +61,37 @@ pub(super) struct LinkCache {
     lookups: LruCache<LinkName, LastLookup>,
     /// PeerId of the partner that has the picture of a content.
     pictures: LruCache<ContentId, String>,
-    known_budget: TokenBucket,
-    other_budget: TokenBucket,
+    known_budget: RateLimiter<Option<SourcePrefix>>,
+    other_budget: RateLimiter<Option<SourcePrefix>>,
 }
 
 impl Default for LinkCache {
     fn default() -> Self {
+        let rate =
+            |clients| TokenRate::per_second(clients * LOOKUPS_PER_SECOND, clients * LOOKUP_BURST);
+        let budget = || RateLimiter::new(Some(rate(1)), Some(rate(CLIENTS)), MAX_ENTRIES.get());
         Self {
             links: LruCache::sparse(MAX_ENTRIES),
             lookups: LruCache::sparse(MAX_ENTRIES),
             pictures: LruCache::sparse(MAX_ENTRIES),
-            known_budget: TokenBucket::default(),
-            other_budget: TokenBucket::default(),
+            known_budget: budget(),
+            other_budget: budget(),
         }
     }
 }
 
 impl LinkCache {
     /// Whether a lookup is due and within the rate limit. If so, it is counted.
-    pub(super) fn admit_lookup(&mut self, name: &LinkName, now: Instant) -> bool {
+    pub(super) fn admit_lookup(
+        &mut self,
+        viewer: Option<IpAddr>,
+        name: &LinkName,
+        now: Instant,
+    ) -> bool {
         let is_due = self.recent_lookup(name, now).is_none();
         let budget =
             if self.links.contains(name) { &mut self.known_budget } else { &mut self.other_budget };
-        is_due && budget.try_take(TokenRate::per_second(LOOKUPS_PER_SECOND, LOOKUP_BURST), now)
+        is_due && budget.take(viewer.map(SourcePrefix::from_ip), now)
     }
 
     pub(super) fn record(&mut self, name: LinkName, answer: Answer, now: Instant) {
@@ -203,11 +215,12 @@ mod tests {
         let mut cache = cache_with_link(start);
         let now = start + MAX_AGE;
         cache.record(name(1), Answer::Absent, now);
-        assert!(!cache.admit_lookup(&name(1), now));
+        assert!(!cache.admit_lookup(None, &name(1), now));
 
-        let admitted = (2..100).filter(|it| cache.admit_lookup(&name(*it), now)).count();
+        let admitted = (2..100).filter(|it| cache.admit_lookup(None, &name(*it), now)).count();
         assert_eq!(admitted, LOOKUP_BURST as usize);
         assert_eq!(cache.get(&name(99), now), Err(PartnerLinkError::Busy));
-        assert!(cache.admit_lookup(&name(0), now));
+        assert!(cache.admit_lookup(None, &name(0), now));
+        assert!(cache.admit_lookup(Some([192, 0, 2, 1].into()), &name(99), now), "another client");
     }
 }
