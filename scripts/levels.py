@@ -272,6 +272,16 @@ FULL = Level(
             "redirects", f"{WITH_LINE} scripts/lines.sh link.rules --check", LINES, "--natlab --web", rights=(NETWORKS,)
         ),
         Step(
+            "an unattended relay",
+            f"{WITH_LINE} scripts/lines.sh disk.cache.errors disk.origin.missing change.stop change.resume"
+            " orders.unwritable_key front.nginx --check --parallel 2",
+            f"{LINES} docs/cdn.md",
+            "--natlab --web",
+            untested=CHAIN,
+            rights=(NETWORKS, DISKS),
+            alone=True,
+        ),
+        Step(
             "pictures",
             f'{WITH_FOLDER} scripts/pictures.sh "$folder"',
             "relay/web scripts/pictures.sh",

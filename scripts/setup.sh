@@ -11,10 +11,10 @@
 #   --tests        what the Rust tests run beside a node: ffmpeg, mpv, nginx, Caddy, coturn and strace
 #   --npm          Node.js, and the dependencies of the npm packages and examples
 #   --chromium     Node.js, Chromium and ffmpeg
-#   --web          those of --chromium, and mpv, VLC, h2load, nginx and Caddy
+#   --web          those of --chromium, and mpv, VLC, h2load, nginx, Varnish and Caddy
 #   --browsers     Firefox and WebKitGTK
 #   --nat          what makes the NATs of scripts/natlab.sh
-#   --natlab       those of --nat, routers with UPnP, Caddy and Pebble for ACME, and strace, faketime and locales for faults
+#   --natlab       those of --nat, routers with UPnP, Caddy and Pebble for ACME, and strace, FUSE, faketime and locales for faults
 #   --scale        nginx, and FUSE and the tools of ext4 for the model disk of scripts/scale.sh
 #   --zombienet    Node.js and zombienet
 #   --monitoring   Prometheus and Alertmanager

@@ -25,6 +25,7 @@ import uploads
 from faults import cases as faults
 from fetching import LOSSY
 from network import Failed, Lab, Line
+from operating import cases as operating
 from results import Result, Summary
 
 # What ends a case, but not the others.
@@ -81,6 +82,7 @@ SCENARIOS: dict[str, Callable[[Lab], list[Result]]] = {
     "first_node.firewall": first_node.firewall,
     "first_node.staging": first_node.staging,
     "first_node.port": first_node.port,
+    **operating.NAMED,
 }
 CASES |= SCENARIOS | faults.NAMED
 
