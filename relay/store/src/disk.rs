@@ -4,16 +4,13 @@ mod closer;
 mod condition;
 mod health;
 mod shortage;
-mod watch;
 
 pub(crate) use closer::{Closer, FileGuard};
-pub(crate) use condition::Fault;
+pub(crate) use condition::{Access, Fault};
 pub use health::DiskHealth;
 pub(crate) use shortage::{is_shortage, retry_on_shortage};
-pub(crate) use watch::{DiskWatch, Report};
 
 use super::Metrics;
-use condition::Access;
 use std::{future::poll_fn, io, sync::Arc, task::Poll, time::Instant};
 use tokio::{sync::Semaphore, task::JoinHandle};
 

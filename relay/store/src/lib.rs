@@ -16,6 +16,7 @@ mod check_schedule;
 #[cfg(test)]
 mod crash;
 mod disk;
+mod disk_watch;
 pub mod films;
 #[cfg(test)]
 mod killing;

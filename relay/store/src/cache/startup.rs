@@ -11,7 +11,8 @@ use super::{
 use crate::{
     FolderLock, OpenStoreError, ROUND_LEN,
     content::BlobId,
-    disk::{DiskWatch, Fault, Report, retry_on_shortage},
+    disk::{Fault, retry_on_shortage},
+    disk_watch::{DiskWatch, Report},
     sync::lock,
 };
 use std::{collections::HashSet, io, mem, path::Path, sync::Arc, time::SystemTime};

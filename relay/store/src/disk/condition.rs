@@ -75,7 +75,7 @@ pub(crate) struct Condition {
     read_seconds: u32,
     write_seconds: u32,
     /// The result of the last check.
-    pub(super) checked: Option<Fault>,
+    pub(crate) checked: Option<Fault>,
     pub(super) is_stopping: bool,
     /// Never reset: nothing may follow a write whose outcome is unknown.
     is_abandoned: bool,

@@ -16,7 +16,7 @@ pub struct DiskHealth {
     parallel: usize,
     condition: watch::Sender<Condition>,
     /// Signals a failed operation, after which the disk is checked.
-    pub(super) suspected: Notify,
+    pub(crate) suspected: Notify,
 }
 
 /// Counts an operation as running until dropped.
@@ -80,7 +80,7 @@ impl DiskHealth {
     }
 
     /// Whether an operation has been running for a second or longer.
-    pub(super) fn is_waited_for(&self) -> bool {
+    pub(crate) fn is_waited_for(&self) -> bool {
         self.condition.borrow().waited_seconds() > 0
     }
 
@@ -106,7 +106,7 @@ impl DiskHealth {
     }
 
     /// Wraps blocking `work`, so that it counts while it runs.
-    pub(super) fn track<T, F: FnOnce() -> T>(
+    pub(crate) fn track<T, F: FnOnce() -> T>(
         self: &Arc<Self>,
         access: Access,
         work: F,
@@ -128,7 +128,7 @@ impl DiskHealth {
     }
 
     /// Lets a second pass.
-    pub(super) fn tick(&self) {
+    pub(crate) fn tick(&self) {
         let mut running = lock(&self.running);
         let operations: Vec<_> = running.values().copied().collect();
         running.values_mut().for_each(|it| it.seconds = it.seconds.saturating_add(1));
@@ -137,7 +137,7 @@ impl DiskHealth {
         self.update(|condition| condition.observe(&operations, self.parallel));
     }
 
-    pub(super) fn update(&self, change: impl FnOnce(&mut Condition)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Condition)) {
         self.condition.send_if_modified(|condition| {
             let before = condition.clone();
             change(condition);

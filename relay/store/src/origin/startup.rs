@@ -13,7 +13,8 @@ use super::{CONTENTS, Content, ContentRecord, Origin, UNNAMED, replicas::Replica
 use crate::{
     BlobFile, FolderLock, OpenStoreError,
     content::{BlobId, ContentId},
-    disk::{DiskWatch, Fault, Report, retry_on_shortage},
+    disk::{Fault, retry_on_shortage},
+    disk_watch::{DiskWatch, Report},
     presence,
     sync::lock,
 };

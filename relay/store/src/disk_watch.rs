@@ -1,10 +1,11 @@
 //! Owns the lock of a store's folder: checks the disk, has the index loaded once it works, and reports its faults.
 
-use super::{
-    condition::{Access, Fault},
-    shortage::is_shortage,
+use crate::{
+    BlobStore, FolderLock, OpenStoreError,
+    blob_dir::BlobDir,
+    disk::{Access, Fault, is_shortage},
+    sync::lock,
 };
-use crate::{BlobStore, FolderLock, OpenStoreError, blob_dir::BlobDir, sync::lock};
 use nsn_base::Problems;
 use std::{
     convert::Infallible,
