@@ -1,7 +1,13 @@
 //! Starts the node: checks the settings, prepares the options that the SDK reads, and runs the
 //! services.
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{
+    fs,
+    path::PathBuf,
+    process::ExitCode,
+    thread,
+    time::{Duration, Instant},
+};
 
 use nsn_base::json_file;
 use nsn_client::node_key;
@@ -19,6 +25,10 @@ const LOG_LEVELS: &str = "libp2p_swarm=warn,sc_sysinfo=warn,txpool=warn,sc_basic
 
 /// Divisor of the memory that the SDK's trie cache may use by default. Its fixed default is 1 GiB.
 const TRIE_CACHE_DIVISOR: u64 = 16;
+
+/// Maximum time for the end of the RPC server, and the interval at which that is checked.
+const RPC_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const RPC_STOP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs the node until it is stopped, or stops itself.
 pub(crate) fn run(mut cli: Cli) -> sc_cli::Result<ExitCode> {
@@ -51,6 +61,8 @@ pub(crate) fn run(mut cli: Cli) -> sc_cli::Result<ExitCode> {
         }
         service::full(config, settings, options).map_err(sc_cli::Error::Service)
     });
+    wait_for_rpc_threads();
+
     if let Some(reason) = ending.reason() {
         tracing::error!(target: "nsn::services", "Error: {}", reason.message);
         return Ok(ExitCode::from(reason.status));
@@ -60,6 +72,20 @@ pub(crate) fn run(mut cli: Cli) -> sc_cli::Result<ExitCode> {
         service::check_disk(&data_dir)?;
     }
     done.map(|()| ExitCode::SUCCESS)
+}
+
+/// Waits until the RPC server, which the SDK ends in the background, has released its ports and the database.
+/// The kernel would keep them for as long as any thread of the process waits for a disk that hangs.
+fn wait_for_rpc_threads() {
+    let is_rpc = |thread: fs::DirEntry| {
+        fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"rpc\n")
+    };
+    let is_running = || fs::read_dir("/proc/self/task").is_ok_and(|all| all.flatten().any(is_rpc));
+
+    let deadline = Instant::now() + RPC_STOP_TIMEOUT;
+    while is_running() && Instant::now() < deadline {
+        thread::sleep(RPC_STOP_INTERVAL);
+    }
 }
 
 /// Shrinks the trie cache to fit `memory` bytes, unless an option concerns it. `--db-cache` needs no
@@ -164,8 +190,6 @@ fn explain(error: sc_cli::Error, cli: &Cli) -> sc_cli::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     fn parse(args: &[&str]) -> Cli {
