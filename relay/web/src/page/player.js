@@ -121,6 +121,17 @@ export function addSubtitles(video) {
     video.textTracks.addEventListener('change', () => select && (select.selectedIndex = showing()));
 }
 
+/** Jumps in a film, or moves the slider of a stream. @type {(video: HTMLVideoElement, seconds: number) => void} */
+function skip(video, seconds) {
+    const slider = document.querySelector('.timeline:not([hidden]) input');
+    if (slider instanceof HTMLInputElement) {
+        slider.valueAsNumber += seconds;
+        slider.dispatchEvent(new Event('change'));
+    } else {
+        video.currentTime += seconds;
+    }
+}
+
 /** @param {HTMLVideoElement} video */
 function addKeys(video) {
     const toggle = () => (video.paused ? video.play().catch(() => undefined) : video.pause());
@@ -131,7 +142,7 @@ function addKeys(video) {
         f: toggleFullscreen,
     };
     /** @type {Record<string, () => unknown>} */
-    const others = { ' ': toggle, ArrowLeft: () => (video.currentTime -= SKIP), ArrowRight: () => (video.currentTime += SKIP) };
+    const others = { ' ': toggle, ArrowLeft: () => skip(video, -SKIP), ArrowRight: () => skip(video, SKIP) };
     /** @param {KeyboardEvent} event */
     const onKey = (event) => {
         const { target, key } = event;
@@ -282,14 +293,15 @@ async function addPlayer(isChosen) {
     if (!video) return;
 
     hideMenusWhenIdle(video);
+    addKeys(video);
     if (video.dataset.live) {
+        if (!isEmbedded) addFullscreenButton();
         // A stream starts by itself, which another site has to ask for if it wants sound.
         video.muted = isEmbedded && !isAutoplay;
         return (await import('./live.js')).follow(video, page.signal);
     }
 
     void firstPicture(video).then(async () => (await import('../playback/stall.js')).resumeWhenStuck(video, () => false));
-    addKeys(video);
     // private.js gives it its source and its messages.
     if (video.dataset.private) return addPosition(video);
 

@@ -24,6 +24,10 @@ const MAX_FAILURES = 3;
 /** Milliseconds in which browsers skip a small gap themselves. WebKitGTK hangs at a jump while it starts. */
 const GAP_WAIT = 600;
 
+/** Seconds by which the starts of picture and sound may differ, which are skipped, and their ends, which must be loaded together. */
+const MAX_START_GAP = 2;
+const MAX_END_GAP = AHEAD_AT_REST - 2;
+
 /**
  * @import { Octets } from '../relays/request.js'
  * @import { Source } from './media-source.js'
@@ -37,6 +41,8 @@ const GAP_WAIT = 600;
  * @property {Pick<Renditions, 'rate' | 'playlist'> & { loader: Pick<Renditions['loader'], 'read' | 'relays'> }} renditions
  * @property {AbortSignal} signal
  * @property {(error: unknown) => void} onOutage Gets why segments fail, and `undefined` when one arrives again.
+ * @property {{ start: number, onFound: () => unknown }} [uneven] Is told if a track does not cover the film from second `start` on.
+ * A media source plays only what all tracks have.
  * @property {Retry} [retry] Replaces the feed's own handling of failures.
  *
  * @typedef {object} Retry
@@ -232,21 +238,37 @@ class Feed {
 }
 
 /**
+ * Whether one track begins much later, or ends much earlier, than another.
+ * @param {{ offset: number | undefined, duration: number }[]} tracks An offset is unknown until a segment was loaded.
+ * @param {number} start
+ */
+function isUneven(tracks, start) {
+    /** @param {number[]} times */
+    const spread = (times) => Math.max(...times) - Math.min(...times);
+    const starts = tracks.flatMap(({ offset }) => (offset === undefined ? [] : Math.max(offset, start)));
+    const ends = tracks.map(({ offset = 0, duration }) => Math.max(offset, 0) + duration);
+    return spread(starts) > MAX_START_GAP || spread(ends) > MAX_END_GAP;
+}
+
+/**
  * Begins to fill an open media source. Rejects if the browser or the playlists do not allow that.
  * @param {Playback} playback
  * @param {Choice[]} choices That of the pictures, and that of a separate sound track.
  * @returns {Promise<void>}
  */
 export async function feed(playback, choices) {
-    const { video, source, renditions } = playback;
-    const [playlist] = await Promise.all(choices.map((choose) => renditions.playlist(choose(renditions.rate, 0))));
-    source.duration = playlist?.duration ?? 0;
+    const { video, source, renditions, signal, uneven } = playback;
+    const playlists = await Promise.all(choices.map((choose) => renditions.playlist(choose(renditions.rate, 0))));
+    source.duration = playlists[0]?.duration ?? 0;
     /** @type {Feed[]} */
     const feeds = [];
     for (const choose of choices) feeds.push(new Feed(playback, choose, feeds[0]));
 
     let inGapSince = Infinity;
     const onStep = () => {
+        const tracks = playlists.map(({ duration }, at) => ({ duration, offset: feeds[at]?.offset }));
+        if (uneven && !signal.aborted && isUneven(tracks, uneven.start)) return void uneven.onFound();
+
         const now = video.currentTime;
         if (source.readyState === 'open' && feeds.every((it) => it.isComplete && !it.buffer.updating)) source.endOfStream();
 

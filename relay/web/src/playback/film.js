@@ -15,7 +15,7 @@ import { Failover } from './failover.js';
 import { feed } from './feed.js';
 import { attach, isSupported, setSource, untilWanted } from './media-source.js';
 import { firstPath, parseFilm } from './playlist.js';
-import { chooseQuality } from './quality.js';
+import { chooseQuality, usefulQualities } from './quality.js';
 import { Renditions } from './renditions.js';
 
 /** Seconds of film from which the index of its file delays the start: about a second at 2 Mbit/s. */
@@ -67,7 +67,7 @@ export class FilmPlayer {
     get qualities() {
         const { film } = this;
         const canPlay = film && this.mode !== 'file' && film.sounds.every(({ type }) => isSupported(type));
-        return canPlay ? film.qualities.filter(({ type }) => isSupported(type)) : [];
+        return canPlay ? usefulQualities(film.qualities.filter(({ type }) => isSupported(type))) : [];
     }
 
     /** The chosen sound track; unset if there is no such choice. @returns {Film['sounds'][number] | undefined} */
@@ -168,7 +168,8 @@ export class FilmPlayer {
         try {
             const opening = this.replaceSource(() => attach(video, signal, this.remote), 'loadeddata', signal);
             const [source, choices] = await Promise.all([opening, this.prepare(path, signal)]);
-            await feed({ video, source, renditions, signal, onOutage: (error) => this.report(error) }, choices);
+            const uneven = { start: this.film?.start ?? 0, onFound: () => this.playFile() };
+            await feed({ video, source, renditions, signal, uneven, onOutage: (error) => this.report(error) }, choices);
         } catch {
             if (!signal.aborted) await this.playFile();
         }

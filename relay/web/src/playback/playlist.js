@@ -4,7 +4,8 @@
  * @import { ByteRange, Document } from '../loaders/plain.js'
  * @typedef {{ range: ByteRange, start: number, end: number }} Segment Its times are seconds in the playlist.
  * @typedef {{ init: ByteRange, segments: Segment[], duration: number }} MediaPlaylist
- * @typedef {{ path: string, type: string, label: string, peak: number, average: number }} Rendition Its rates are bit/s.
+ * @typedef {{ path: string, type: string, label: string, peak: number, average: number, side?: number }} Rendition Its rates are bit/s,
+ * and `side` is the shorter side of its pictures.
  *
  * @typedef {object} Film What a content consists of. A plain file has only a type.
  * @property {string} type
@@ -60,9 +61,9 @@ export function parseFilm(playlist) {
         const average = Number(attribute(line, 'AVERAGE-BANDWIDTH')) || peak;
         const side = Math.min(...attribute(line, 'RESOLUTION').split('x').map(Number));
         const label = side ? `${side}p` : `${Math.round(peak / 1000)} kbit/s`;
-        return { path: resolve(name, path), type: `video/mp4; codecs="${codecs}"`, label, peak, average };
+        return { path: resolve(name, path), type: `video/mp4; codecs="${codecs}"`, label, peak, average, side };
     });
-    qualities.sort((one, other) => other.peak - one.peak);
+    qualities.sort((one, other) => other.side - one.side || other.peak - one.peak);
 
     const [poster] = linesOf(text, 'SESSION-DATA:DATA-ID="com.apple.hls.poster"');
     return {

@@ -16,6 +16,15 @@ const WINDOW = 700;
 const RESERVE = 2;
 
 /**
+ * The qualities that save bits. One with fewer pixels and a higher rate than another helps no viewer.
+ * @template {Rates & { side?: number }} T
+ * @param {T[]} qualities
+ * @returns {T[]}
+ */
+export const usefulQualities = (qualities) =>
+    qualities.filter(({ side = 0, average }) => !qualities.some((other) => (other.side ?? 0) > side && other.average <= average));
+
+/**
  * The best quality that the connection carries, or else the smallest.
  * @template {Rates} T
  * @param {T[]} qualities The best first; not empty.

@@ -101,6 +101,28 @@ for (const name of browsers()) {
             });
         }
 
+        await context.test('the page has the keys and the full screen of a film', { skip: name !== 'chromium' }, async () => {
+            await browser.goto(PLAYERS.page);
+            const { muted } = await playsLive(viewer, 'the stream');
+            await browser.press('m');
+            await viewer.state('a change of the sound', (now) => now.muted !== muted);
+
+            await browser.press('f');
+            await until('the full screen', () => browser.run(() => document.querySelector('#fullscreen').textContent === 'Exit'));
+            await browser.press('ArrowLeft');
+            await browser.press('ArrowLeft');
+            await viewer.state('the way back to live', ({ toLive }) => toLive !== '');
+            await browser.press(' ');
+            await viewer.state('a pause', ({ paused }) => paused);
+
+            const isOnTop = (selector) => {
+                const { x, y, width, height } = document.querySelector(selector).getBoundingClientRect();
+                return document.elementFromPoint(x + width / 2, y + height / 2)?.matches(selector);
+            };
+            for (const control of ['.timeline input', '#to-live', '#fullscreen']) assert.ok(await browser.run(isOnTop, control), control);
+            await browser.click('#fullscreen');
+        });
+
         await context.test('an element without autoplay starts near live when it is played later', async () => {
             await browser.goto(await siteWith(`src="${src}" relays="${node.url}" muted`));
             await sleep(BEHIND * 1000);
