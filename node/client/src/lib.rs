@@ -209,6 +209,9 @@ pub enum Error {
     /// An argument is well-formed but cannot be used.
     #[error("{0}")]
     Argument(String),
+    /// The ffmpeg of this machine is missing, or lacks a part. The file is not at fault.
+    #[error("{0}")]
+    Ffmpeg(String),
     /// Other members of root must sign. The text says what they do.
     #[error("{0}")]
     Waiting(String),

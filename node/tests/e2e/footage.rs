@@ -177,3 +177,33 @@ async fn conversion_keeps_the_number_of_pictures_of_a_recording_without_a_frame_
     let again = studio.publish("browser.webm", &["--convert"]).await.unwrap();
     assert_eq!(again["content_id"], published["content_id"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn folder_of_an_earlier_version_is_made_again_only_if_it_is_defective() {
+    if !has_clients() {
+        return;
+    }
+    let studio = Studio::new().await;
+
+    for (name, seconds_of_sound, is_kept) in [("whole.mkv", 8, true), ("short.mkv", 2, false)] {
+        studio.make(&format!(
+            "-i plain.mp4 -c:v copy -af atrim=end={seconds_of_sound} -c:a flac {name}"
+        ));
+        let folder = studio.folder().join(format!("{name}.converted"));
+        fs::create_dir(&folder).unwrap();
+
+        // As 910eca11 wrote it.
+        let options = "-map 0:0 -c:v copy -map 0:1 -c:a:0 aac";
+        studio.make(&format!("-i {name} {options} {name}.converted/film.mp4"));
+        let source = studio.folder().join(name).metadata().unwrap();
+        let films = [("film.mp4", options)];
+        let record =
+            format!("{} bytes, {:?}\n{films:?}\n[]\n", source.len(), source.modified().unwrap());
+        fs::write(folder.join("source.txt"), record).unwrap();
+
+        let written = || folder.join("film.mp4").metadata().unwrap().modified().unwrap();
+        let before = written();
+        studio.publish(name, &["--convert"]).await.unwrap();
+        assert_eq!(written() == before, is_kept, "{name}");
+    }
+}

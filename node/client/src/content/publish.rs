@@ -151,7 +151,10 @@ impl Publish {
                 let mut all = Vec::new();
                 for file in files {
                     let mut bar = Bar::new("converting", self.node.json);
-                    all.push(Ok(self.film.prepare_converted(file, &mut bar).await?));
+                    all.push(Ok(self
+                        .film
+                        .prepare_converted(file, convert::Threads::Automatic, &mut bar)
+                        .await?));
                     bar.finish();
                 }
                 all

@@ -1,191 +1,65 @@
 //! What the ffmpeg of this machine makes for a publication: a picture, files that all browsers play, smaller
 //! qualities, and subtitles from those within a file.
+//!
+//! ```text
+//! file ─▶ ffprobe, timeline ─▶ plan ─▶ recipe ─▶ encoding ─▶ verify
+//! ```
+//!
+//! Two runs of ffmpeg give different bytes, and so another id with its own rent. The results therefore stay in
+//! the folder `FILE.converted`, and are made again only if they are defective.
 
 mod encoding;
 mod ffprobe;
+mod plan;
+mod poster;
+mod recipe;
+mod timeline;
+mod trial;
 mod verify;
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
-use nsn_live::qualities::USUAL_QUALITIES;
-use tokio::time::timeout;
-
+pub(crate) use self::trial::Capability;
+pub(super) use self::{
+    encoding::Threads,
+    poster::{picture, picture_or_cover},
+};
 use self::{
-    encoding::{Encoding, Output, not_started},
-    ffprobe::{Media, command},
+    encoding::{Encoding, not_started},
+    ffprobe::Media,
+    plan::{MAX_DRIFT, plan},
+    recipe::{COPIED_VIDEO, Output, Recipe},
+    trial::first_complaint,
     verify::{Defect, Tracks},
 };
 use super::film::refused;
-use crate::{
-    Error,
-    progress::Bar,
-    x264::{X264_PARAMS, size_with_shorter_side},
-};
+use crate::{Error, progress::Bar};
 
-/// Codecs of subtitles that are text, by the names of ffmpeg.
-const TEXTS: [&str; 6] = ["ass", "mov_text", "ssa", "subrip", "text", "webvtt"];
+/// The file that says of what, and how, a folder was made. It is written last, so an interrupted conversion
+/// begins again.
+const RECORD: &str = "source.txt";
 
-/// Maximum time for taking a picture.
-const PICTURE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The most bytes of a lower quality, as a share of those of the next better one. More would not be worth its rent.
+const MAX_SHARE: f64 = 0.8;
+
+/// The same for a folder of version 0.3.0 or before. Its film may be paid for, and had all of its qualities.
+const MAX_EARLIER_SHARE: f64 = 1.0;
+
+/// The first word of the recipe in the record of a later version.
+const RECIPE_MARK: &str = "recipe ";
 
 /// The files that were made from one.
 pub(super) struct Converted {
     /// The film in its best quality, with all sound tracks.
     pub(super) main: PathBuf,
     pub(super) qualities: Vec<PathBuf>,
-    /// SubRip files with their languages; empty for a track without text. ffmpeg's own WebVTT loses what
-    /// follows a `<`.
+    /// SubRip files with their languages; empty for a track without text.
     pub(super) subtitles: Vec<(String, PathBuf)>,
     /// Lines for the publisher.
     pub(super) advice: Vec<String>,
-}
-
-impl Converted {
-    /// Fails unless each film is whole and plays in all browsers. Adds advice on what ffmpeg has written
-    /// to `log`.
-    async fn verified(mut self, file: &Path, source: &Media, log: &Path) -> Result<Self, Error> {
-        let logged = fs::read(log).unwrap_or_default();
-        let logged = String::from_utf8_lossy(&logged);
-        // A line begins with the name and address of a component of ffmpeg.
-        let complaint = logged.lines().next().and_then(|line| line.rsplit("] ").next());
-        let path = file.display();
-
-        let qualities = self.qualities.iter().map(|quality| (quality, Tracks::Video));
-        for (film, tracks) in [(&self.main, Tracks::All)].into_iter().chain(qualities) {
-            let result = Media::read(film).await?;
-            let Err(defect) = verify::check(source, &result, tracks) else { continue };
-            let found = format!("{} {defect}", film.display());
-
-            if !matches!(defect, Defect::Short { .. }) {
-                return Err(refused(
-                    file,
-                    format!("{found}: convert the file with another program"),
-                ));
-            }
-            if verify::has_exact_length(source) || (complaint.is_some() && !source.is_broadcast()) {
-                return Err(refused(
-                    file,
-                    format!(
-                        "it is incomplete or damaged, since {found}: get the whole file, or publish that one if the part is enough"
-                    ),
-                ));
-            }
-            if tracks == Tracks::All {
-                self.advice.push(format!("{path} may be incomplete: {found}"));
-            }
-        }
-
-        self.advice.extend(complaint.map(|line| {
-            format!("{path} may be damaged: ffmpeg says “{line}” (more in {})", log.display())
-        }));
-        Ok(self)
-    }
-}
-
-/// What ffmpeg is to write: names of files with their options.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Plan {
-    /// The best quality first.
-    films: Vec<(String, String)>,
-    /// By language.
-    subtitles: Vec<(String, String)>,
-    advice: Vec<String>,
-}
-
-/// Decides what is made of a file. What all browsers play is copied, not encoded again.
-fn plan(source: &Media, with_qualities: bool) -> Plan {
-    let (mut plan, mut main) = (Plan::default(), String::new());
-    if let Some(video) = source.video() {
-        // Players change the quality at complete pictures, so all have them at the same times.
-        let is_copied = video.is_common_video();
-        let keys = if is_copied { "source" } else { "expr:gte(t,n_forced*2)" };
-        let mut filters = String::from(if video.is_interlaced() { "yadif," } else { "" });
-        if video.is_hdr() {
-            filters += "zscale=t=linear:npl=100,format=gbrpf32le,zscale=p=bt709,tonemap=hable:desat=0,\
-                        zscale=t=bt709:m=bt709:r=tv,";
-            plan.advice.push("its HDR colours become ordinary ones, which all screens show".into());
-        }
-        let map = format!("-map 0:{}", video.index);
-        let encoded = |size: &str| {
-            format!(
-                "{map} -vf {filters}scale={size},format=yuv420p -c:v libx264 -preset fast -crf 22 \
-                 -force_key_frames {keys} {X264_PARAMS}"
-            )
-        };
-        main = if is_copied {
-            let aspect = source.uncoded_aspect().map(|aspect| {
-                format!(" -bsf:v h264_metadata=sample_aspect_ratio={}", aspect.replace(':', "/"))
-            });
-            format!("{map} -c:v copy{}", aspect.unwrap_or_default())
-        } else {
-            encoded("trunc(iw/2)*2:trunc(ih/2)*2")
-        };
-        let is_smaller = |(side, _): &(u32, u32)| {
-            with_qualities && side * 5 / 4 <= video.width.min(video.height)
-        };
-        plan.films.extend(USUAL_QUALITIES.into_iter().filter(is_smaller).map(|(side, rate)| {
-            let options = encoded(&size_with_shorter_side(side));
-            (format!("{side}p.mp4"), format!("{options} -maxrate {rate}k -bufsize {}k", 2 * rate))
-        }));
-    }
-    for (at, sound) in source.of_type("audio").enumerate() {
-        let codec = if sound.is_common_audio() { "copy" } else { "aac" };
-        main += &format!(" -map 0:{} -c:a:{at} {codec}", sound.index);
-        if !sound.has_aac_layout() {
-            main += &format!(" -filter:a:{at} aformat=channel_layouts=mono|stereo|5.1|7.1");
-        }
-    }
-    if !main.is_empty() {
-        plan.films.insert(0, ("film.mp4".into(), main));
-    }
-    for text in source.of_type("subtitle") {
-        let (language, index) = (text.language(), text.index);
-        if !TEXTS.contains(&text.codec_name.as_str()) {
-            plan.advice
-                .push(format!("its subtitles in {language:?} are pictures, and are left out"));
-        } else if plan.subtitles.iter().any(|(other, _)| *other == language) {
-            plan.advice.push(format!("of its subtitles in {language:?}, only the first are taken"));
-        } else {
-            plan.subtitles.push((language, format!("-map 0:{index} -c:s srt")));
-        }
-    }
-    if !source.chapters.is_empty() {
-        plan.advice.push(nsn_media::Loss::Chapters.to_string());
-    }
-    plan
-}
-
-/// A typical picture from the first part of a film, as JPEG. `None` if it is no film, or without ffmpeg.
-pub(super) async fn picture(film: &Path) -> Option<Vec<u8>> {
-    let probe =
-        nsn_media::probe(&mut fs::File::open(film).ok()?).ok().filter(|it| it.size.is_some())?;
-    let at = format!(
-        "{:.3}",
-        (probe.duration.unwrap_or_default() / 5).min(Duration::from_mins(5)).as_secs_f64()
-    );
-    take_jpeg(film, &["-ss", &at], "V").await
-}
-
-/// Like [`picture`], or else the cover in a file with sound alone.
-pub(super) async fn picture_or_cover(file: &Path) -> Option<Vec<u8>> {
-    let probe = nsn_media::probe(&mut fs::File::open(file).ok()?).ok()?;
-    let is_sound = probe.size.is_none() && probe.duration.is_some();
-    if is_sound { take_jpeg(file, &[], "v").await } else { picture(file).await }
-}
-
-/// A picture of the first stream of this type, by the stream specifiers of ffmpeg.
-async fn take_jpeg(file: &Path, input_options: &[&str], stream_type: &str) -> Option<Vec<u8>> {
-    let options = format!(
-        "-map 0:{stream_type}:0 -vf scale='min(960,iw*sar)':'ow/dar',setsar=1,thumbnail=12 -frames:v 1 -q:v 5 \
-         -pix_fmt yuvj420p -bitexact -f mjpeg pipe:1"
-    );
-    let taken = command("ffmpeg", input_options, file).args(options.split_whitespace()).output();
-    let taken = timeout(PICTURE_TIMEOUT, taken).await.ok()?.ok()?;
-    Some(taken.stdout).filter(|jpeg| taken.status.success() && !jpeg.is_empty())
 }
 
 /// Converts a file into the folder `FILE.converted`, unless that was done since its last change, and
@@ -193,90 +67,130 @@ async fn take_jpeg(file: &Path, input_options: &[&str], stream_type: &str) -> Op
 pub(super) async fn convert(
     file: &Path,
     with_qualities: bool,
+    threads: Threads,
     bar: &mut Bar,
 ) -> Result<Converted, Error> {
-    let source = Media::read(file).await.map_err(|error| not_started(file, error))?;
-    let Plan { films, subtitles, advice } = plan(&source, with_qualities);
+    let source = Box::pin(Media::scan(file)).await.map_err(|error| not_started(file, error))?;
+    let plan = plan(&source, with_qualities).map_err(|refusal| refused(file, refusal))?;
+    let recipe = Recipe::new(&plan, &source);
     let folder = file.with_added_extension("converted");
-    let log = folder.join("ffmpeg.log");
-    let mut paths = films.iter().map(|(name, _)| folder.join(name));
-    let converted = Converted {
-        main: paths
-            .next()
-            .ok_or_else(|| refused(file, "ffmpeg finds neither pictures nor sound in it"))?,
-        qualities: paths.collect(),
-        subtitles: subtitles
-            .iter()
-            .map(|(tag, _)| (tag.clone(), folder.join(format!("{tag}.srt"))))
-            .collect(),
-        advice: advice.iter().map(|line| format!("{}: {line}", file.display())).collect(),
-    };
-    // Written last, so that an interrupted conversion begins again.
-    let (done, metadata) = (folder.join("source.txt"), file.metadata()?);
-    let recipe =
-        format!("{} bytes, {:?}\n{films:?}\n{subtitles:?}\n", metadata.len(), metadata.modified()?);
-    let texts = converted.subtitles.iter().map(|(_, path)| path);
-    let paths = [&converted.main].into_iter().chain(&converted.qualities).chain(texts);
-    let outputs = films.iter().chain(&subtitles).zip(paths);
-    let outputs = outputs.map(|((_, options), path)| Output { options, path }).collect();
-    let encoding = Encoding { file, source: &source, outputs, log: &log };
+    let encoding = Encoding { file, source: &source, recipe: &recipe, folder: &folder, threads };
 
-    let is_done = fs::read_to_string(&done).is_ok_and(|known| known == recipe);
-    if is_done && encoding.has_usable_outputs().await? {
-        return converted.verified(file, &source, &log).await;
+    let record = Box::pin(fill_folder(&encoding, bar)).await?;
+    let max_share = if record.contains(RECIPE_MARK) { MAX_SHARE } else { MAX_EARLIER_SHARE };
+
+    let mut converted = Box::pin(verified(&encoding, max_share)).await?;
+    let advice = plan.advice.iter().map(|line| format!("{}: {line}", file.display()));
+    converted.advice.splice(..0, advice);
+    Ok(converted)
+}
+
+/// Runs ffmpeg, unless the folder has sound results. Returns the folder's record.
+async fn fill_folder(encoding: &Encoding<'_>, bar: &mut Bar) -> Result<String, Error> {
+    let Encoding { file, recipe, folder, .. } = encoding;
+    let metadata = file.metadata()?;
+    let version = format!("{} bytes, {:?}\n", metadata.len(), metadata.modified()?);
+    let outputs: Vec<_> = recipe.outputs().map(|it| (it.name(), &it.options)).collect();
+    let record = format!("{version}{RECIPE_MARK}{:?}\n{outputs:?}\n", recipe.graph);
+
+    let path = folder.join(RECORD);
+    let known = fs::read_to_string(&path).unwrap_or_default();
+    if known.starts_with(&version) {
+        if encoding.has_usable_outputs().await?
+            && (known == record || is_reusable(encoding, &known).await?)
+        {
+            return Ok(known);
+        }
+        bar.print_line(&format!(
+            "{} is incomplete or outdated, so the film may get a new id",
+            folder.display()
+        ));
     }
 
     let unwritable = |source| Error::File { path: folder.display().to_string(), source };
-    fs::create_dir_all(&folder).and_then(|()| fs::write(&done, "")).map_err(unwritable)?;
-    let names: Vec<_> = films.iter().map(|(name, _)| name.as_str()).collect();
+    fs::create_dir_all(folder).and_then(|()| fs::write(&path, "")).map_err(unwritable)?;
+    let names: Vec<_> = recipe.films().map(Output::name).collect();
     bar.print_line(&format!("making {} in {}", names.join(", "), folder.display()));
     Box::pin(encoding.run(bar)).await?;
 
-    fs::write(&done, recipe).map_err(unwritable)?;
-    converted.verified(file, &source, &log).await
+    fs::write(&path, &record).map_err(unwritable)?;
+    Ok(record)
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
+/// Whether the files that another recipe has made of the same source need no conversion themselves.
+async fn is_reusable(encoding: &Encoding<'_>, record: &str) -> io::Result<bool> {
+    let Encoding { recipe, source, .. } = encoding;
+    // A file that the record does not name is left from an earlier version of the source.
+    let has_qualities = recipe.films().all(|it| record.contains(&format!("{:?}", it.name())));
+    let is_wrongly_copied =
+        record.contains(COPIED_VIDEO) && !recipe.main.options.contains(COPIED_VIDEO);
 
-    use super::*;
+    let main = Media::scan(&encoding.path(&recipe.main)).await?;
+    let is_playable =
+        matches!(verify::check(source, &main, Tracks::All), Ok(()) | Err(Defect::Short { .. }));
+    let has_whole_sound =
+        plan(&main, false).is_ok_and(|it| it.sounds.iter().all(|sound| sound.is_copied));
+    Ok(has_qualities && !is_wrongly_copied && is_playable && has_whole_sound)
+}
 
-    fn planned(streams: Value) -> Plan {
-        plan(&serde_json::from_value(json!({ "streams": streams })).unwrap(), true)
+/// The results, without the qualities that have more than `max_share` of the bytes of the next better one. Fails
+/// unless each film is whole and plays in all browsers.
+async fn verified(encoding: &Encoding<'_>, max_share: f64) -> Result<Converted, Error> {
+    let Encoding { file, source, recipe, .. } = *encoding;
+    let log = encoding.log();
+    let logged = fs::read(&log).unwrap_or_default();
+    let logged = String::from_utf8_lossy(&logged);
+    let complaint = first_complaint(&logged);
+
+    // Returns what is missing, if that does not prove a damaged source.
+    let check = |film: &Path, result: &Media, tracks| {
+        let Err(defect) = verify::check(source, result, tracks) else { return Ok(None) };
+        let found = format!("{} {defect}", film.display());
+
+        if !matches!(defect, Defect::Short { .. }) {
+            return Err(refused(file, format!("{found}: convert the file with another program")));
+        }
+        if verify::has_exact_length(source) || (complaint.is_some() && !source.is_broadcast()) {
+            return Err(refused(
+                file,
+                format!(
+                    "it is incomplete or damaged, since {found}: get the whole file, or publish that one if the part is enough"
+                ),
+            ));
+        }
+        Ok(Some(found))
+    };
+
+    let name = file.display();
+    let main = encoding.path(&recipe.main);
+    let mut better = Media::scan(&main).await?;
+    let mut advice = Vec::new();
+    advice.extend(
+        check(&main, &better, Tracks::All)?
+            .map(|found| format!("{name} may be incomplete: {found}")),
+    );
+    if better.sounds().any(|sound| sound.timeline.drift > 2.0 * MAX_DRIFT) {
+        advice.push(format!(
+            "{name}: its sound has gaps that ffmpeg has not filled, and may play early"
+        ));
+    }
+    advice.extend(complaint.map(|line| {
+        format!("{name} may be damaged: ffmpeg says “{line}” (more in {})", log.display())
+    }));
+
+    let video_bytes = |film: &Media| film.video().map_or(0.0, |video| video.timeline.bytes);
+    let mut qualities = Vec::new();
+    for output in &recipe.qualities {
+        let path = encoding.path(output);
+        let quality = Media::scan(&path).await?;
+        check(&path, &quality, Tracks::Video)?;
+
+        if video_bytes(&quality) < max_share * video_bytes(&better) {
+            qualities.push(path);
+            better = quality;
+        }
     }
 
-    #[test]
-    fn only_what_is_missing_is_encoded() {
-        let video = |codec, height| json!({ "codec_type": "video", "codec_name": codec, "pix_fmt": "yuv420p", "width": 4000, "height": height });
-        let sound =
-            |index, codec| json!({ "index": index, "codec_type": "audio", "codec_name": codec });
-        let Plan { films, .. } =
-            planned(json!([video("h264", 1080), sound(1, "aac"), sound(2, "dts")]));
-        assert_eq!(films[0].1, "-map 0:0 -c:v copy -map 0:1 -c:a:0 copy -map 0:2 -c:a:1 aac");
-        assert_eq!(
-            films.iter().map(|it| &it.0).collect::<Vec<_>>(),
-            ["film.mp4", "720p.mp4", "360p.mp4"]
-        );
-        let Plan { films, .. } = planned(json!([video("hevc", 400)]));
-        assert!(matches!(&films[..], [(_, options)] if options.contains("libx264")), "{films:?}");
-        assert_eq!(planned(json!([])), Plan::default());
-    }
-
-    #[test]
-    fn subtitles_keep_their_languages() {
-        let text = |codec, code, forced| json!({ "codec_type": "subtitle", "codec_name": codec, "tags": { "language": code }, "disposition": { "forced": forced } });
-        let Plan { subtitles, advice, .. } = planned(json!([
-            text("subrip", "ger", 0),
-            text("ass", "ger", 1),
-            text("subrip", "deu", 0),
-            text("dvd_subtitle", "eng", 0),
-            text("subrip", "../x", 0),
-        ]));
-        assert_eq!(
-            subtitles.iter().map(|it| &it.0).collect::<Vec<_>>(),
-            ["de", "de-forced", "und"]
-        );
-        assert_eq!(advice.len(), 2, "{advice:?}");
-    }
+    let subtitles = recipe.subtitles.iter().map(|it| (it.stem.clone(), encoding.path(it)));
+    Ok(Converted { main, qualities, subtitles: subtitles.collect(), advice })
 }

@@ -18,7 +18,7 @@ use nsn_relay::content::{extension_of, media_type_of};
 
 use super::{
     advice::{Prepared, ffmpeg, findings, line},
-    convert::{self, Converted},
+    convert::{self, Converted, Threads},
 };
 use crate::{
     Error,
@@ -102,6 +102,7 @@ impl FilmArgs {
     pub(super) async fn prepare_converted(
         &self,
         file: &Path,
+        threads: Threads,
         bar: &mut Bar,
     ) -> Result<Prepared, Error> {
         // Before the work of hours.
@@ -111,12 +112,12 @@ impl FilmArgs {
         let mut other_advice = Vec::new();
         for other in args.qualities.iter_mut().chain(args.audio.iter_mut().map(|one| &mut one.file))
         {
-            let converted = convert::convert(other, false, bar).await?;
+            let converted = convert::convert(other, false, threads, bar).await?;
             *other = converted.main;
             other_advice.extend(converted.advice);
         }
         let Converted { main, qualities, subtitles, advice } =
-            convert::convert(file, self.qualities.is_empty(), bar).await?;
+            convert::convert(file, self.qualities.is_empty(), threads, bar).await?;
         args.qualities.extend(qualities);
         for (language, file) in subtitles {
             let is_named =

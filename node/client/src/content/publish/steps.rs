@@ -12,12 +12,13 @@ use std::{
 
 use nsn_relay::offer::LocalContent;
 
-use super::{film::FilmArgs, upload::identify};
 pub(crate) use super::{
+    convert::Capability,
     registration::{DEFAULT_COPIES, DEFAULT_WEEKS, registered_title},
     sharing::set_link,
     upload::offers::offer,
 };
+use super::{convert::Threads, film::FilmArgs, upload::identify};
 use crate::{
     Error,
     content::material::{Copying, Material},
@@ -50,7 +51,7 @@ impl Parts {
     ) -> Result<FilmBytes, Error> {
         let args = FilmArgs::with_parts(self.subtitles, self.poster);
         let prepared = match converts {
-            true => Box::pin(args.prepare_converted(file, bar)).await?,
+            true => Box::pin(args.prepare_converted(file, Threads::Fixed, bar)).await?,
             false => Box::pin(args.prepare(file)).await?,
         };
 

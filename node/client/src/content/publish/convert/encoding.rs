@@ -5,7 +5,12 @@
 //! options against both change the bytes of other films, and thus their ids, so they are used only after
 //! such a defect was seen.
 
-use std::{fs, io, path::Path, process::Stdio, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
 
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
@@ -13,7 +18,9 @@ use tokio::{
 };
 
 use super::{
-    ffprobe::{Media, as_file, command},
+    ffprobe::{LONG_ANALYSIS, Media, Stream, as_file, command},
+    recipe::{Output, Recipe},
+    trial::Capability,
     verify,
 };
 use crate::{Error, content::publish::film::refused, progress::Bar, x264::X264_PARAMS};
@@ -39,22 +46,37 @@ enum End {
     TooManyRepeats,
 }
 
-/// A file that ffmpeg writes.
-pub(super) struct Output<'a> {
-    pub(super) options: &'a str,
-    pub(super) path: &'a Path,
+/// Threads of the decoder, of the filters and of each encoder for [`Threads::Fixed`].
+pub(super) const FIXED_THREADS: &str = "4";
+
+/// How many threads ffmpeg uses. Each holds pictures of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::content::publish) enum Threads {
+    /// As many as suit the machine, for a person who waits.
+    Automatic,
+    /// The same number, and so the same memory, on each machine.
+    Fixed,
 }
 
 /// The work of ffmpeg for one file.
 pub(super) struct Encoding<'a> {
     pub(super) file: &'a Path,
     pub(super) source: &'a Media,
-    pub(super) outputs: Vec<Output<'a>>,
-    /// Receives the complaints of ffmpeg.
-    pub(super) log: &'a Path,
+    pub(super) recipe: &'a Recipe,
+    pub(super) folder: &'a Path,
+    pub(super) threads: Threads,
 }
 
 impl Encoding<'_> {
+    pub(super) fn path(&self, output: &Output) -> PathBuf {
+        self.folder.join(output.name())
+    }
+
+    /// The file with the complaints of ffmpeg.
+    pub(super) fn log(&self) -> PathBuf {
+        self.folder.join("ffmpeg.log")
+    }
+
     /// Writes all outputs.
     pub(super) async fn run(&self, bar: &mut Bar) -> Result<(), Error> {
         let end = self.attempt(Timing::Automatic, bar).await?;
@@ -66,39 +88,59 @@ impl Encoding<'_> {
 
     /// Whether all outputs of an earlier run are there. Those of version 0.2.0 may have too many pictures.
     pub(super) async fn has_usable_outputs(&self) -> io::Result<bool> {
-        Ok(self.outputs.iter().all(|output| output.path.exists()) && !self.is_mistimed().await?)
+        Ok(self.recipe.outputs().all(|output| self.path(output).exists())
+            && !self.is_mistimed().await?)
     }
 
     async fn is_mistimed(&self) -> io::Result<bool> {
         for film in self.encoded_films() {
-            if verify::is_mistimed(self.source, &Media::read(film).await?) {
+            if verify::is_mistimed(self.source, &Media::read(&film).await?) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    fn encoded_films(&self) -> Vec<&Path> {
-        let encoded = self.outputs.iter().filter(|output| output.options.contains(X264_PARAMS));
-        encoded.map(|output| output.path).collect()
+    fn encoded_films(&self) -> Vec<PathBuf> {
+        let encoded = self.recipe.films().filter(|output| output.options.contains(X264_PARAMS));
+        encoded.map(|output| self.path(output)).collect()
     }
 
     fn command(&self, timing: Timing) -> Command {
         let addition = if timing == Timing::Original { ORIGINAL_TIMES } else { "" };
-        let mut ffmpeg = command("ffmpeg", &["-y", "-progress", "pipe:1"], self.file);
-        for Output { options, path } in &self.outputs {
-            let options = options.replace(X264_PARAMS, &[X264_PARAMS, addition].concat());
+        let threads = if self.threads == Threads::Fixed { FIXED_THREADS } else { "0" };
+        let general = format!(
+            "-y -progress pipe:1 -filter_threads 1 -filter_complex_threads {threads} -threads {threads} {LONG_ANALYSIS}"
+        );
+
+        let mut ffmpeg = command("ffmpeg", &general.split(' ').collect::<Vec<_>>(), self.file);
+        if let Some(graph) = &self.recipe.graph {
+            ffmpeg.args(["-filter_complex", graph]);
+        }
+        for output in self.recipe.outputs() {
+            let options = output.options.replace(X264_PARAMS, &[X264_PARAMS, addition].concat());
             ffmpeg
                 .args(options.split_whitespace())
-                .args(["-map_chapters", "-1"])
-                .arg(as_file(path));
+                .args(["-threads", threads, "-map_chapters", "-1"])
+                .arg(as_file(&self.path(output)));
         }
         ffmpeg
     }
 
+    /// Fails if ffmpeg lacks a part that this recipe needs.
+    async fn require_capabilities(&self) -> Result<(), Error> {
+        if self.recipe.graph.is_some() {
+            Capability::Encoding.require(Command::new("ffmpeg")).await?;
+        }
+        if self.source.video().is_some_and(Stream::is_hdr) {
+            Capability::ToneMapping.require(Command::new("ffmpeg")).await?;
+        }
+        Ok(())
+    }
+
     async fn attempt(&self, timing: Timing, bar: &mut Bar) -> Result<End, Error> {
-        let log_name = self.log.display().to_string();
-        let log = fs::File::create(self.log)
+        let log_name = self.log().display().to_string();
+        let log = fs::File::create(self.log())
             .map_err(|source| Error::File { path: log_name.clone(), source })?;
         let running = self.command(timing).stdout(Stdio::piped()).stderr(log).spawn();
         let mut running = running.map_err(|error| not_started(self.file, error))?;
@@ -109,7 +151,9 @@ impl Encoding<'_> {
         if end == End::TooManyRepeats {
             running.kill().await?;
         } else if !running.wait().await?.success() {
-            let text = String::from_utf8_lossy(&fs::read(self.log)?).into_owned();
+            self.require_capabilities().await?;
+
+            let text = String::from_utf8_lossy(&fs::read(self.log())?).into_owned();
             let first = text.lines().next().unwrap_or("no reason given");
             let reason = format!("ffmpeg cannot convert it: {first} (more in {log_name})");
             return Err(refused(self.file, reason));
@@ -154,7 +198,7 @@ impl Encoding<'_> {
 pub(super) fn not_started(file: &Path, error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::NotFound => {
-            Error::Argument("--convert needs ffmpeg and ffprobe: install the package ffmpeg".into())
+            Error::Ffmpeg("--convert needs ffmpeg and ffprobe: install the package ffmpeg".into())
         }
         _ => refused(file, error),
     }

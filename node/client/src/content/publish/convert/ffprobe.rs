@@ -4,7 +4,18 @@ use std::{io, path::Path, process::Stdio};
 
 use nsn_media::language::{is_tag, tag_of};
 use serde::Deserialize;
-use tokio::process::Command;
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Command,
+};
+
+use super::timeline::{PACKET_FIELDS, Packet, Timeline};
+
+/// Options with which ffmpeg and ffprobe find the format of a track that begins up to a minute late.
+pub(super) const LONG_ANALYSIS: &str = "-analyzeduration 60M -probesize 200M";
+
+/// Samples in a frame of AAC. HE-AAC doubles them.
+const AAC_FRAME: f64 = 1024.0;
 
 /// The layouts that have a channel configuration in AAC, by the names of ffmpeg. Others, such as the
 /// `5.1(side)` of Dolby and DTS, need a program config element, which Chromium refuses in fragments.
@@ -29,6 +40,14 @@ pub(super) struct Media {
     coded_aspect: Option<String>,
     /// The number of pictures of video that states no plausible frame rate. Other video is not counted.
     pub(super) irregular_pictures: Option<u64>,
+    /// Whether the streams have their timelines.
+    is_scanned: bool,
+}
+
+/// The sides of a picture, in pixels.
+pub(super) struct Size {
+    pub(super) width: u32,
+    pub(super) height: u32,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -37,6 +56,7 @@ pub(super) struct Format {
     pub(super) format_name: String,
     /// Seconds.
     pub(super) duration: String,
+    start_time: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -45,6 +65,10 @@ pub(super) struct Stream {
     pub(super) index: u32,
     codec_type: String,
     pub(super) codec_name: String,
+    codec_tag_string: String,
+    /// Unknown if ffmpeg has no decoder for the sound.
+    sample_fmt: String,
+    sample_rate: String,
     profile: String,
     extradata_size: u32,
     channels: u32,
@@ -52,14 +76,15 @@ pub(super) struct Stream {
     pix_fmt: String,
     color_transfer: String,
     field_order: String,
-    pub(super) width: u32,
-    pub(super) height: u32,
+    /// Number of pictures that a decoder holds back to reorder them.
+    pub(super) has_b_frames: u32,
+    width: u32,
+    height: u32,
     sample_aspect_ratio: String,
     /// Seconds.
     start_time: String,
     duration: String,
     nb_frames: String,
-    nb_read_packets: String,
     time_base: String,
     /// The rate that fits the times of all pictures, and their average rate.
     r_frame_rate: String,
@@ -68,37 +93,78 @@ pub(super) struct Stream {
     disposition: serde_json::Value,
     tags: serde_json::Value,
     side_data_list: Vec<serde_json::Value>,
+    /// Empty unless the file was scanned.
+    pub(super) timeline: Timeline,
 }
 
 impl Media {
-    /// Runs ffprobe. A file that it cannot read has no streams.
+    /// Reads the headers. A file that ffprobe cannot read has no streams.
     pub(super) async fn read(file: &Path) -> io::Result<Self> {
-        let options = ["-of", "json", "-show_streams", "-show_format", "-show_chapters"];
-        let probed = command("ffprobe", &options, file).output().await?;
-        let mut media: Self = serde_json::from_slice(&probed.stdout).unwrap_or_default();
+        let probed =
+            ffprobe("-of json -show_streams -show_format -show_chapters", file).output().await?;
+        Ok(serde_json::from_slice(&probed.stdout).unwrap_or_default())
+    }
+
+    /// Reads the whole file, without decoding it.
+    pub(super) async fn scan(file: &Path) -> io::Result<Self> {
+        let mut media = Self::read(file).await?;
+        media.read_timelines(file).await?;
 
         if let Some(video) = media.video().filter(|video| video.codec_name == "h264") {
             media.coded_aspect = coded_aspect(file, video.index).await?;
         }
-        if let Some(video) = media.video().filter(|video| !video.has_plausible_rate()) {
-            media.irregular_pictures = count_pictures(file, video.index).await?;
-        }
+        let irregular = media.video().filter(|video| !video.has_plausible_rate());
+        media.irregular_pictures = irregular.map(|video| video.timeline.packets.into());
         Ok(media)
     }
 
-    /// The streams of a type, without covers.
+    async fn read_timelines(&mut self, file: &Path) -> io::Result<()> {
+        let mut ffprobe = ffprobe(&format!("-of csv=p=0 -show_entries {PACKET_FIELDS}"), file);
+        let mut running = ffprobe.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        let output = running.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+
+        let mut lines = BufReader::new(output).lines();
+        while let Some(line) = lines.next_line().await? {
+            if let Some(packet) = Packet::parse(&line)
+                && let Some(stream) = self.streams.get_mut(packet.stream as usize)
+            {
+                let frame_seconds = stream.frame_seconds();
+                stream.timeline.add(&packet, frame_seconds);
+            }
+        }
+
+        // Tracks would count as empty or short.
+        if running.wait().await?.code().is_none() {
+            return Err(io::Error::other("ffprobe was ended by a signal"));
+        }
+        self.is_scanned = true;
+        Ok(())
+    }
+
+    /// The streams of a type, without covers, and without those that a broadcast announces but does not send.
     pub(super) fn of_type(&self, kind: &'static str) -> impl Iterator<Item = &Stream> {
-        let all = self.streams.iter();
-        all.filter(move |stream| stream.codec_type == kind && !stream.is("attached_pic"))
+        let may_be_unsent = self.is_scanned && self.is_broadcast();
+        let sent = self.streams.iter().filter(move |it| !may_be_unsent || it.timeline.packets > 0);
+        sent.filter(move |stream| stream.codec_type == kind && !stream.is("attached_pic"))
     }
 
     pub(super) fn video(&self) -> Option<&Stream> {
         self.of_type("video").next()
     }
 
-    /// The streams that a conversion keeps: the first with video, and all with audio.
+    /// The sound tracks that ffmpeg can decode.
+    pub(super) fn sounds(&self) -> impl Iterator<Item = &Stream> {
+        self.of_type("audio").filter(|stream| stream.is_decodable_sound())
+    }
+
+    /// The video and the sound that a conversion keeps.
     pub(super) fn tracks(&self) -> impl Iterator<Item = &Stream> {
-        self.video().into_iter().chain(self.of_type("audio"))
+        self.video().into_iter().chain(self.sounds())
+    }
+
+    /// The second on the file's clock at which a result begins.
+    pub(super) fn start(&self) -> f64 {
+        self.format.start_time.parse().unwrap_or_default()
     }
 
     /// Whether it is an MPEG stream. A whole recording begins between keyframes there, so ffmpeg complains,
@@ -131,7 +197,7 @@ impl Media {
         let tagged = || {
             let mut fields = stream.tags.get("DURATION")?.as_str()?.split(':');
             let end = fields.try_fold(0.0, |sum, field| Some(sum * 60.0 + number(field)?))?;
-            Some(end - number(&stream.start_time).unwrap_or(0.0))
+            Some(end - stream.timeline.start.or_else(|| number(&stream.start_time)).unwrap_or(0.0))
         };
         let seconds = tagged().or_else(|| number(&stream.duration))?;
         Some(number(&self.format.duration).map_or(seconds, |whole| seconds.min(whole)))
@@ -165,6 +231,23 @@ impl Stream {
             && self.extradata_size <= MAX_AAC_CONFIG
     }
 
+    pub(super) fn is_decodable_sound(&self) -> bool {
+        !["", "unknown"].contains(&self.sample_fmt.as_str())
+    }
+
+    /// The name of its codec, or the container's tag for one that ffmpeg does not know.
+    pub(super) fn codec(&self) -> &str {
+        let is_known = !["", "unknown"].contains(&self.codec_name.as_str());
+        if is_known { &self.codec_name } else { &self.codec_tag_string }
+    }
+
+    /// The length of each packet of AAC.
+    fn frame_seconds(&self) -> Option<f64> {
+        let rate: f64 = self.sample_rate.parse().ok().filter(|_| self.codec_name == "aac")?;
+        let factor = if self.profile.starts_with("HE-AAC") { 2.0 } else { 1.0 };
+        Some(factor * AAC_FRAME / rate)
+    }
+
     pub(super) fn has_aac_layout(&self) -> bool {
         AAC_LAYOUTS.contains(&self.channel_layout.as_str())
             || (self.channel_layout.is_empty() && self.channels <= 2)
@@ -193,11 +276,28 @@ impl Stream {
         self.side_data_list.iter().find_map(|data| data.get("rotation")?.as_i64()).unwrap_or(0)
     }
 
+    fn is_on_its_side(&self) -> bool {
+        self.rotation().rem_euclid(180) == 90
+    }
+
+    /// The size of its pictures after their rotation.
+    pub(super) fn upright_size(&self) -> Size {
+        match self.is_on_its_side() {
+            true => Size { width: self.height, height: self.width },
+            false => Size { width: self.width, height: self.height },
+        }
+    }
+
+    /// Width by height of one pixel after the rotation.
+    pub(super) fn upright_sample_aspect(&self) -> f64 {
+        let aspect = ratio(&self.sample_aspect_ratio).unwrap_or(1.0);
+        if self.is_on_its_side() { aspect.recip() } else { aspect }
+    }
+
     /// Width by height, as a viewer sees it.
     pub(super) fn display_aspect(&self) -> f64 {
-        let of_sample = ratio(&self.sample_aspect_ratio).unwrap_or(1.0);
-        let aspect = of_sample * f64::from(self.width) / f64::from(self.height);
-        if self.rotation().rem_euclid(180) == 90 { aspect.recip() } else { aspect }
+        let Size { width, height } = self.upright_size();
+        self.upright_sample_aspect() * f64::from(width) / f64::from(height)
     }
 
     pub(super) fn is(&self, disposition: &str) -> bool {
@@ -244,14 +344,9 @@ async fn coded_aspect(file: &Path, index: u32) -> io::Result<Option<String>> {
     Ok(video.map(|video| video.sample_aspect_ratio.clone()))
 }
 
-/// The number of pictures of a stream. This reads the whole file, but does not decode it.
-async fn count_pictures(file: &Path, index: u32) -> io::Result<Option<u64>> {
-    let index = index.to_string();
-    let options = ["-of", "json", "-show_streams", "-count_packets", "-select_streams", &index];
-    let probed = command("ffprobe", &options, file).output().await?;
-
-    let media: Media = serde_json::from_slice(&probed.stdout).unwrap_or_default();
-    Ok(media.video().and_then(|video| video.nb_read_packets.parse().ok()))
+fn ffprobe(options: &str, file: &Path) -> Command {
+    let options: Vec<_> = options.split(' ').chain(LONG_ANALYSIS.split(' ')).collect();
+    command("ffprobe", &options, file)
 }
 
 /// ffmpeg or ffprobe with a file to read. It opens no address that the file may name.

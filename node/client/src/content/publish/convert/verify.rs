@@ -125,7 +125,7 @@ mod tests {
                     "color_transfer": "bt709", "width": 160, "height": 90, "sample_aspect_ratio": "1:1",
                     "duration": "8", "nb_frames": "200",
                 },
-                { "codec_type": "audio", "codec_name": "aac", "extradata_size": 5, "duration": "8" },
+                { "codec_type": "audio", "codec_name": "aac", "sample_fmt": "fltp", "extradata_size": 5, "duration": "8" },
             ],
         })
     }
