@@ -43,6 +43,7 @@ use self::{
 };
 use crate::{
     Error,
+    content::steps::Capability,
     content::{Registrar, addresses_of, parse_title},
     disk::free_bytes,
     print_remark,
@@ -150,6 +151,9 @@ impl Command {
         self.check_film_mode()?;
         if self.show.qualities.as_ref().is_some_and(|list| !list.sides.is_empty()) {
             ffmpeg::check().await?;
+        }
+        if self.show.film == FilmMode::Convert {
+            Capability::Encoding.require(tokio::process::Command::new("ffmpeg")).await?;
         }
 
         let (listen, inputs) = ingest::listen(self.listen, stream_key).map_err(|error| {
@@ -271,6 +275,7 @@ impl Command {
                 account,
                 title,
                 link: self.register_link.clone(),
+                folder: self.folder.clone(),
                 node: self.node.clone(),
             })),
             Err(error) => Err(error),

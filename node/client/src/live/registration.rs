@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use nsn_base::json_file;
 use nsn_live::film::start_time;
 use nsn_relay::{ContentId, Manifest, offer::LocalContent};
 use nsn_runtime::{
@@ -12,6 +13,7 @@ use nsn_runtime::{
     catalogue::{COPIES, MAX_TITLE},
 };
 
+use super::recording::Recording;
 use crate::{
     Error,
     content::{
@@ -32,6 +34,8 @@ pub(super) struct Registration {
     pub(super) account: PathBuf,
     pub(super) title: String,
     pub(super) link: Option<String>,
+    /// The folder of the recordings.
+    pub(super) folder: PathBuf,
     pub(super) node: ClientArgs,
 }
 
@@ -89,9 +93,22 @@ impl Registration {
             return Ok(());
         };
 
+        // A postponed recording is finished after later ones, and must not move a fixed link back.
+        let newest = (!link.contains(DATE)).then(|| self.folder.join(format!(".link-{link}.json")));
+        if newest.as_deref().and_then(json_file::read_or_quarantine::<u64>) > Some(stream) {
+            bar.finish();
+            return Ok(());
+        }
+
         let title = self.title(stream);
         let change = Change { id, title: Some(&title), description: None, first_title: "" };
-        set_link(registrar, &link_name(link, stream), &change, bar).await
+        set_link(registrar, &link_name(link, stream), &change, bar).await?;
+
+        let recordings = Recording::streams(&self.folder, registrar.signer.account());
+        match newest.filter(|_| recordings.iter().any(|other| *other < stream)) {
+            Some(path) => Ok(json_file::write(&path, &stream)?),
+            None => Ok(()),
+        }
     }
 
     fn title(&self, stream: u64) -> String {
