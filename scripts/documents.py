@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the examples of the README and of docs/ against real nodes, and compares what they print with the pages.
 
-  NSN_NODE=PATH scripts/documents.py [STORY ...]     by default all stories but those of dApps, which scripts/clients.sh runs
+  NSN_NODE=PATH scripts/documents.py [STORY ...]     by default all stories but those of dApps and of the upload worker
 
 The language of a code block says how it is tested:
 
@@ -125,12 +125,15 @@ STORIES = {
     "super-node": [FILES, TRACKS, NETWORK, "super-node", "converting", "live"],
     "storage": [FILES, STORAGE, "storage-node", "gateway", "publishing", "links", REPEATED, "private", "your-films", "takedown"],
     "uploads": [FILES, "uploads"],
+    "worker": [FILES, "upload-worker"],
     "chain": ["own-chain", ADDRESSES, "accounts", CANDIDATE, "validator"],
     "rescue": ["own-chain", BROKEN, "rescue", RESCUED],
     "dapps": ["examples/README"],
     "dapps-guide": ["dapps"],
     "dapps-overlay": ["messages", "discovery"],
 }
+# Stories that need npm or a sandbox, by the beginning of their names. Other steps of scripts/test.sh run them.
+ON_REQUEST = ("dapps", "worker")
 # Pages that are not checked here: the generated ones, and that of scripts/library.py.
 SKIPPED = ("settings", "settings-expert", "commands", "library")
 # Pages whose commands need several machines. scripts/lines.sh runs them, and compares their output.
@@ -142,7 +145,7 @@ PLACEHOLDERS = {
     "ADDRESS": "nsn-node key address account.key",
 }
 
-KEEPS_RUNNING = re.compile(r"nsn-node (--|live )|scripts/run.sh$")
+KEEPS_RUNNING = re.compile(r"nsn-node (--|live |upload work )|scripts/run.sh$")
 SIGNS = re.compile(r"key-file|bind.js")
 
 
@@ -290,7 +293,7 @@ def main():
         print(f"SKIPPED: the examples of the pages need {USER_NETWORKS.name}")
         return 1 if faults or os.environ.get("NSN_REQUIRE_NATLAB") else 0
     with ThreadPoolExecutor() as pool:
-        passed = list(pool.map(story_passes, sys.argv[1:] or [name for name in STORIES if not name.startswith("dapps")]))
+        passed = list(pool.map(story_passes, sys.argv[1:] or [name for name in STORIES if not name.startswith(ON_REQUEST)]))
     return 0 if all(passed) and not faults else 1
 
 

@@ -1,5 +1,6 @@
 //! `nsn-node upload`: invitations to upload films to a super-node, and the worker that finishes them.
 
+pub(crate) mod funds;
 mod pack;
 mod work;
 
@@ -28,6 +29,11 @@ pub enum Command {
     List(List),
     /// Revoke an invitation, and cancel its unfinished uploads.
     Revoke(Revoke),
+    /// Have the upload worker try failed films again.
+    ///
+    /// These are the films that it could not convert or register. A film that now converts is
+    /// registered anew, and costs its rent.
+    Retry(Retry),
     /// Convert uploaded films, and pay storage nodes to keep them.
     ///
     /// The upload worker runs beside your node until you stop it. It registers each new upload,
@@ -87,12 +93,24 @@ pub struct Revoke {
     node: ClientArgs,
 }
 
+/// `upload retry`.
+#[derive(Debug, Args)]
+pub struct Retry {
+    /// Name of one invitation, which may then also change films again [default: all that have not
+    /// reached their limit of changes].
+    name: Option<String>,
+
+    #[command(flatten)]
+    node: ClientArgs,
+}
+
 impl Command {
     pub(crate) async fn run(&self) -> Result<(), Error> {
         match self {
             Self::Invite(command) => invite(command).await,
             Self::List(command) => list(command).await,
             Self::Revoke(command) => revoke(command).await,
+            Self::Retry(command) => retry(command).await,
             Self::Work(command) => Box::pin(command.run()).await,
             Self::Pack(command) => command.run().await,
         }
@@ -206,4 +224,13 @@ async fn revoke(Revoke { name, remove, node }: &Revoke) -> Result<(), Error> {
     let films = count(revoked.films.len() as u64, "film");
     let fate = if *remove { "removed" } else { "kept" };
     node.print(json!(revoked), format_args!("{name} is revoked; {films} {fate}"))
+}
+
+async fn retry(Retry { name, node }: &Retry) -> Result<(), Error> {
+    let films: u64 = node.rpc()?.call_recent("upload_v1_retry", rpc_params![name]).await?;
+    let text = match films {
+        0 => "there is no failed film to try again".into(),
+        _ => format!("the upload worker will try {} again", count(films, "film")),
+    };
+    node.print(json!({ "films": films }), text)
 }

@@ -38,6 +38,7 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "page/films.js",
     "page/form.js",
     "page/invitation.js",
+    "page/languages.js",
     "page/live.js",
     "page/player.js",
     "page/poster.js",

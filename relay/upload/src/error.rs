@@ -34,6 +34,11 @@ pub enum Error {
         "the upload exceeds the invitation's quota, of which {0} bytes are left: remove a film, or ask the node's operator for more"
     )]
     InvitationFull(u64),
+    /// The upload worker pays for no further film of the invitation.
+    #[error(
+        "this invitation has reached its limit of changed and removed films: ask the node's operator to allow more"
+    )]
+    TooManyChanges,
     /// The upload is at this offset, not at that of the request.
     #[error("the offset is wrong: resume the upload at byte {0}")]
     Offset(u64),

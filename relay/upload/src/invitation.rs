@@ -14,6 +14,10 @@ const MAX_NAME: usize = 32;
 /// Maximum number of films, and of links, of an invitation.
 const MAX_FILMS: usize = 1_000;
 
+/// Number of paid films that an invitation may replace or remove, beyond one for each that it still has. Rent is not
+/// refunded, and the quota does not count what is gone.
+pub(crate) const MAX_CHANGES: usize = 20;
+
 /// An invitation to upload films.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "UploadInvitation")]
@@ -31,6 +35,10 @@ pub struct Invitation {
     /// Its finished films that the upload worker has yet to retire.
     #[serde(default)]
     pub retirements: Vec<Retirement>,
+    /// Number of films that the upload worker has paid for, and that were replaced or removed since the operator last
+    /// renewed the invitation. At 20 more than it has paid links, the worker gets no further film.
+    #[serde(default)]
+    pub changes: usize,
 }
 
 /// A film that the holder of an invitation may remove.
@@ -85,9 +93,18 @@ impl Invitation {
         }
     }
 
-    /// Sets the link of an upload. One that the worker registers stays registered.
-    pub(crate) fn set_version(&mut self, mut link: Link, now_ms: u64) {
+    /// Whether the worker may pay for one more film.
+    pub(crate) fn allows_change(&self) -> bool {
+        let paid_links = self.links.iter().filter(|link| link.finished_ids().next().is_some());
+        self.changes < MAX_CHANGES + paid_links.count()
+    }
+
+    /// Sets the link of an upload. One that the worker registers stays registered. The same bytes begin no revision,
+    /// unless the link's finished film `has_ended`.
+    pub(crate) fn set_version(&mut self, mut link: Link, has_ended: bool, now_ms: u64) {
+        let mut is_repeated = false;
         if let Ok(known) = self.link(&link.name) {
+            is_repeated = known.is_made_like(&link) && !has_ended;
             let is_same_film = known.content_id == link.content_id;
             link.replaced_ms = if is_same_film { known.replaced_ms } else { Some(now_ms) };
             link.publication = known.publication.clone().or(link.publication);
@@ -98,7 +115,15 @@ impl Invitation {
             retirement.is_link_removed = false;
         }
 
-        link.revise(now_ms);
+        if let Some(publication) = &mut link.publication {
+            publication.is_described = false;
+            if !is_repeated {
+                publication.revise(link.content_id, now_ms);
+            }
+            if !is_repeated && !self.allows_change() {
+                publication.fail(Error::TooManyChanges.to_string());
+            }
+        }
         self.set_link(link);
     }
 
@@ -142,6 +167,14 @@ impl Invitation {
             }));
         }
         self.retirements.extend(retirements);
+    }
+
+    /// Counts the paid films that a change has replaced or removed.
+    pub(crate) fn count_changes(&mut self, before: &Self) {
+        let newest = |link: &Link| link.finished_ids().last();
+        let kept: HashSet<_> = self.links.iter().filter_map(newest).collect();
+        self.changes +=
+            before.links.iter().filter_map(newest).filter(|id| !kept.contains(id)).count();
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -39,7 +39,9 @@ pub use config::Config;
 pub use error::Error;
 pub use invitation::{Invitation, UploadedFilm};
 pub use links::{Link, LinkChange, Listing};
-pub use publication::{FinishedFilm, Publication, PublicationState, Report, Retirement, Stage};
+pub use publication::{
+    FinishedFilm, NOT_CONVERTED, Publication, PublicationState, Report, Retirement, Stage,
+};
 pub use record::{NewUpload, Outcome, POSTER, Record, language_of};
 pub use uploads::{Body, Catalogue, Deps, Registration, SuperNode, Tasks, Uploads};
 pub use worker::{Activity, Worker, WorkerStatus};

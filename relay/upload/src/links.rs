@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use nsn_relay::{ContentId, UploadedFilms};
+use nsn_relay::{BlobId, ContentId, UploadedFilms};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::{Error, Invitation, Publication, Record, publication::ADOPTED, text};
+use crate::{Error, Invitation, Publication, PublicationState, Record, publication::ADOPTED, text};
 
 /// Maximum lengths in bytes, as for the links on the chain.
 const MAX_TITLE: usize = 400;
@@ -31,6 +31,9 @@ pub struct Link {
     /// Names and lengths of the poster and the subtitles that the node keeps for the upload worker.
     #[serde(default)]
     pub attachments: BTreeMap<String, u64>,
+    /// Their hashes, by which the same bytes are known again. Those of version 0.3.0 have none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub attachment_hashes: BTreeMap<String, String>,
     /// None unless the upload worker registers its film.
     #[serde(default)]
     pub publication: Option<Publication>,
@@ -46,6 +49,7 @@ impl Link {
             description,
             replaced_ms: None,
             attachments: BTreeMap::new(),
+            attachment_hashes: BTreeMap::new(),
             publication: account.map(|account| Publication::new(account, ADOPTED)),
         }
     }
@@ -74,6 +78,20 @@ impl Link {
     /// The films that the worker may have registered for it.
     pub fn finished_ids(&self) -> impl Iterator<Item = ContentId> {
         self.publication.iter().flat_map(|it| &it.films).map(|film| film.content_id)
+    }
+
+    /// Adds or replaces the poster or subtitles.
+    pub(crate) fn attach(&mut self, name: &str, bytes: &[u8]) {
+        self.attachments.insert(name.to_owned(), bytes.len() as u64);
+        self.attachment_hashes.insert(name.to_owned(), BlobId::of(bytes).to_string());
+    }
+
+    /// Whether the worker has made its film of the bytes that `other` has, or is about to.
+    pub(crate) fn is_made_like(&self, other: &Self) -> bool {
+        self.publication.as_ref().is_some_and(|it| it.state != PublicationState::Failed)
+            && self.content_id == other.content_id
+            && self.attachments == other.attachments
+            && self.attachment_hashes == other.attachment_hashes
     }
 
     /// Has the worker make its film anew.

@@ -120,6 +120,8 @@ impl Prepared {
 
         let mut source = File::open(&self.path)?;
         match lay_out(film, &mut source, record.len) {
+            // The worker adds the subtitles too, and needs all tracks of the original.
+            Ok(FilmFile { losses, .. }) if record.is_converted && !losses.is_empty() => {}
             Ok(FilmFile { pieces, media_type, losses }) => {
                 self.path = folder.join(PACKED);
                 self.len = write_pieces(&pieces, &source, &self.path)?;

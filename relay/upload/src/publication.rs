@@ -21,6 +21,11 @@ const MAX_MESSAGE: usize = 600;
 /// The revision of a link that was uploaded without asking for a registration.
 pub(crate) const ADOPTED: u64 = 0;
 
+/// How the message about a film begins that was registered without its conversion. Stored records and the upload
+/// page know such a film by these words, so they must not change.
+pub const NOT_CONVERTED: &str =
+    "The film could not be converted, so viewers get it as it was uploaded.";
+
 /// The registration of a link's film by the upload worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "UploadPublication")]
@@ -168,6 +173,21 @@ impl Publication {
         self.content_id = self.content_id.filter(is_made_of_it);
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.state == PublicationState::Failed || self.message.starts_with(NOT_CONVERTED)
+    }
+
+    /// Has the worker do this revision again. The revision is part of a film's id, so the same result costs nothing.
+    pub(crate) fn retry(&mut self) {
+        self.state = PublicationState::Waiting;
+        self.message.clear();
+    }
+
+    pub(crate) fn fail(&mut self, message: String) {
+        self.state = PublicationState::Failed;
+        self.set_message(message);
+    }
+
     /// Whether the worker may have paid for a film of this original that is not finished yet.
     pub(crate) fn is_begun(&self, original_id: ContentId) -> bool {
         self.films.last().is_some_and(|it| {
@@ -231,10 +251,7 @@ impl Report {
             // The answer to `Done` may have been lost.
             Self::Delayed { .. } if publication.state == PublicationState::Done => {}
             Self::Delayed { message } => publication.set_message(message),
-            Self::Failed { message } => {
-                publication.state = PublicationState::Failed;
-                publication.set_message(message);
-            }
+            Self::Failed { message } => publication.fail(message),
         }
         Some(link)
     }

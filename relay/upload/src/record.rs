@@ -77,6 +77,9 @@ pub struct Record {
     /// Address of the account with which the upload worker registers it.
     #[serde(default)]
     pub(crate) account: Option<String>,
+    /// Whether that worker converts it.
+    #[serde(default)]
+    pub(crate) is_converted: bool,
     /// Names of its poster and its subtitles.
     pub(crate) attachments: BTreeSet<String>,
     /// When it began, gained a shard or ended, in milliseconds since 1970.

@@ -208,7 +208,8 @@ impl Uploads {
         let invitation = state.authorize(token, unix_ms())?;
         let account = state.registering_account(invitation, &new, unix_ms());
         let record = Record::new(&invitation.name, invitation.complete(new)?, unix_ms())?;
-        let record = Record { account, ..record };
+        let is_converted = state.converts_for(account.as_deref(), unix_ms());
+        let record = Record { account, is_converted, ..record };
         let evicted = self.admit(&state, &record, invitation.free()).await?;
 
         let key = secret::generate();

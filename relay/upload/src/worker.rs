@@ -21,6 +21,9 @@ pub struct Worker {
     pub converts: bool,
     /// Whether it also registers the films of uploaders that have not asked for that.
     pub takes_all: bool,
+    /// Number of weeks that it pays ahead. Workers of version 0.3.0 do not say.
+    #[serde(default)]
+    pub weeks: Option<u32>,
 }
 
 /// The worker as the upload page shows it.

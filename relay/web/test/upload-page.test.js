@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { advise, withoutCovered } from '../src/page/advice.js';
+import { languageTag } from '../src/page/languages.js';
 import { statusOf } from '../src/page/publication.js';
 import { check } from '../src/upload/check.js';
 import { matroskaSeconds } from '../src/upload/duration.js';
@@ -69,4 +70,8 @@ test('the status of a link follows its publication and the worker', () => {
         assert.match(status.message, /A reason\.$/);
     }
     assert.equal(statusOf({ name: 'a', publication: null }, { worker: { is_running: true }, activity: null }), undefined);
+});
+
+test('the name of a language becomes its tag', () => {
+    assert.deepEqual(['German', ' deutsch', 'pt-BR', 'haw', ''].map(languageTag), ['de', 'de', 'pt-BR', 'haw', '']);
 });

@@ -6,19 +6,25 @@ use jsonrpsee::{core::ClientError, rpc_params};
 use nsn_base::clock::unix_ms;
 use nsn_primitives::limits::Limits;
 use nsn_runtime::catalogue::Earnings;
+use nsn_upload::Worker;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use super::report::NodeInfo;
 use crate::{
     Error,
     api::code,
+    content::steps::DEFAULT_WEEKS,
+    parse_account,
     rpc::{
         Rpc,
         answers::{Breaker, Health, Nat, Overlay, Problem, Shards},
         is_unsafe,
     },
     slots, storage,
+    tx::Chain,
+    upload::funds::Funds,
     validator::holdings::Holdings,
 };
 
@@ -80,6 +86,8 @@ pub(super) struct Answers {
     pub(super) earnings: Option<Earnings>,
     /// The session keys of a validator that allows unsafe methods.
     pub(super) holdings: Option<Holdings>,
+    /// The money of the upload worker of a node that allows unsafe methods.
+    pub(super) worker_funds: Option<Funds>,
 }
 
 impl Answers {
@@ -135,6 +143,10 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         network,
         roles,
         earnings: earnings(rpc).await,
+        worker_funds: timeout(REQUEST_TIMEOUT, Box::pin(worker_funds(rpc, &url)))
+            .await
+            .ok()
+            .flatten(),
         holdings: if is_validator { Holdings::read(rpc).await.ok() } else { None },
     };
     let peer_id = answers.overlay.received().and_then(|overlay| overlay.peer_id.clone());
@@ -145,6 +157,13 @@ async fn earnings(rpc: &Rpc) -> Option<Earnings> {
     let status: Value = rpc.request("storage_v1_status", rpc_params![]).await.ok()?;
     status.get("contents")?.as_u64().filter(|contents| *contents > 0)?;
     storage::status::earnings(rpc, &storage::target(rpc, None).await.ok()?.key).await
+}
+
+async fn worker_funds(rpc: &Rpc, url: &str) -> Option<Funds> {
+    let worker: Option<Worker> = rpc.request("upload_v1_worker", rpc_params![]).await.ok()?;
+    let Worker { account, weeks, .. } = worker?;
+    let chain = Chain::connect(url).await.ok()?;
+    Funds::read(&chain, &parse_account(&account).ok()?, weeks.unwrap_or(DEFAULT_WEEKS)).await.ok()
 }
 
 async fn text(rpc: &Rpc, method: &str) -> Option<String> {

@@ -28,7 +28,7 @@ use crate::{
 pub(super) const ORIGINAL: &str = "original";
 const CONVERTED: &str = "original.converted";
 
-/// Stack of each thread of ffmpeg, in bytes. It counts as memory, and a large machine gets hundreds of threads.
+/// Stack of each thread of ffmpeg, in bytes. It counts as memory.
 const STACK_LEN: u64 = 2 << 20;
 
 /// How much lower the priority of a conversion is, so that the node's viewers come first.
@@ -58,8 +58,14 @@ pub struct Pack {
 /// What the packer tells the worker.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Message {
-    Progress { percent: u8 },
+    Progress {
+        percent: u8,
+    },
     End(Outcome),
+    /// This machine cannot convert the film. The reason is for the operator.
+    Unable {
+        reason: String,
+    },
 }
 
 /// What the packer has made of a film. The sentences are for the uploader.
@@ -80,9 +86,11 @@ impl Pack {
         self.set_limits()?;
         send(&Message::Progress { percent: 0 });
 
-        let outcome = Box::pin(self.pack()).await;
-        let failed = |error: Error| Outcome::Failed { reason: sentence(&error.to_string()) };
-        send(&Message::End(outcome.unwrap_or_else(failed)));
+        send(&match Box::pin(self.pack()).await {
+            Ok(outcome) => Message::End(outcome),
+            Err(Error::Ffmpeg(reason)) => Message::Unable { reason },
+            Err(error) => Message::End(Outcome::Failed { reason: sentence(&error.to_string()) }),
+        });
         Ok(())
     }
 

@@ -52,6 +52,16 @@ documented! {
         /// Confirms that the upload worker has retired these films, at most 100. Unsafe.
         #[method(name = "upload_v1_retired", with_extensions)]
         async fn retired(&self, content_ids: Vec<String>) -> RpcResult<()>;
+
+        /// What the upload worker has last said about itself; null if none has run for a week. Unsafe.
+        #[method(name = "upload_v1_worker", with_extensions)]
+        async fn worker(&self) -> RpcResult<Option<Worker>>;
+
+        /// Gives the upload worker the films again that it could not convert or register, and returns their
+        /// number. With `name` these are the films of one invitation, whose count of changes begins anew.
+        /// Unsafe.
+        #[method(name = "upload_v1_retry", with_extensions)]
+        async fn retry(&self, name: Option<String>) -> RpcResult<u64>;
     }
 }
 
@@ -134,6 +144,16 @@ impl UploadApiServer for UploadRpc {
         let ids: Result<Vec<ContentId>, _> = content_ids.iter().map(|id| id.parse()).collect();
         let ids = ids.map_err(bad_argument)?;
         run(&self.0, |uploads| async move { uploads.confirm_retirements(&ids).await }).await
+    }
+
+    async fn worker(&self, ext: &Extensions) -> RpcResult<Option<Worker>> {
+        check_if_safe(ext)?;
+        run(&self.0, |uploads| async move { uploads.worker_settings().await }).await
+    }
+
+    async fn retry(&self, ext: &Extensions, name: Option<String>) -> RpcResult<u64> {
+        check_if_safe(ext)?;
+        run(&self.0, |uploads| async move { uploads.retry(name.as_deref()).await }).await
     }
 }
 

@@ -6,7 +6,7 @@ use nsn_relay::BlobId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Invitation, Record};
+use crate::{Invitation, Record, invitation::MAX_CHANGES};
 
 fn id(number: u64) -> ContentId {
     ContentId(BlobId::of(&number.to_le_bytes()))
@@ -21,11 +21,12 @@ impl Model {
         let before = self.0.clone();
         change(&mut self.0);
         self.0.record_retirements(&before);
+        self.0.count_changes(&before);
     }
 
     fn upload(&mut self, original: u64, now_ms: u64) {
         let record = Record { account: Some("worker".into()), ..Record::default() };
-        self.change(|it| it.set_version(Link::of_upload(&record, id(original)), now_ms));
+        self.change(|it| it.set_version(Link::of_upload(&record, id(original)), false, now_ms));
     }
 
     /// Returns whether the report was accepted.
@@ -40,6 +41,10 @@ impl Model {
 
     fn expire(&mut self, now_ms: u64) {
         self.change(|it| it.publications_mut().for_each(|it| it.drop_expired_films(now_ms)));
+    }
+
+    fn publication(&self) -> &Publication {
+        self.0.links[0].publication.as_ref().unwrap()
     }
 
     fn retired(&self) -> Vec<ContentId> {
@@ -75,7 +80,42 @@ fn replaced_film_is_retired_after_its_viewers_have_finished() {
     assert_eq!(model.retired(), [id(101)]);
 }
 
+#[test]
+fn same_bytes_are_a_revision_only_after_the_rent_has_ended() {
+    let mut model = Model::default();
+    model.upload(1, 10);
+    model.finish(10, id(101));
+    model.upload(1, 20);
+    assert_eq!(
+        (model.publication().revision, model.publication().state),
+        (10, PublicationState::Done)
+    );
+
+    model.change(|it| it.set_version(it.links[0].clone(), true, 30));
+    assert_eq!(
+        (model.publication().revision, model.publication().state),
+        (30, PublicationState::Waiting)
+    );
+}
+
 proptest! {
+    #[test]
+    fn replacing_and_removing_films_has_a_limited_cost(removals in prop::collection::vec(any::<bool>(), 60)) {
+        let mut model = Model::default();
+        let mut paid = 0;
+
+        for (number, is_removed) in (1..).zip(removals) {
+            model.upload(number, number);
+            if model.publication().state == PublicationState::Waiting {
+                paid += usize::from(model.finish(number, id(1000 + number)));
+            }
+            if is_removed {
+                model.change(|it| it.remove_film(id(number)));
+            }
+        }
+        prop_assert!((MAX_CHANGES..=MAX_CHANGES + 2).contains(&paid), "{paid}");
+    }
+
     #[test]
     fn each_paid_film_is_either_kept_or_retired(steps in prop::collection::vec((0..6, 0..3_u64), 0..60)) {
         let mut model = Model::default();
@@ -87,7 +127,7 @@ proptest! {
             match step {
                 0 => {
                     model.upload(original, now_ms);
-                    revision = now_ms;
+                    revision = model.publication().revision;
                 }
                 1 => model.change(|it| it.remove_film(id(original))),
                 2 => model.expire(u64::MAX),

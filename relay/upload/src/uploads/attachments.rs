@@ -1,6 +1,6 @@
 //! Posters and subtitles that are sent beside a film.
 
-use std::{collections::BTreeMap, fs};
+use std::fs;
 
 use nsn_base::clock::unix_ms;
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,8 @@ impl Uploads {
         self.save(&upload, record).await
     }
 
-    /// Adds or replaces the poster or subtitles of a link, whose film the worker then makes anew.
+    /// Adds or replaces the poster or subtitles of a link, whose film the worker then makes anew. The same bytes
+    /// change nothing.
     pub async fn attach_to_link(
         &self,
         token: &str,
@@ -50,12 +51,19 @@ impl Uploads {
 
         let mut state = self.state().await?;
         let invitation = state.authorize(token, unix_ms())?;
-        let mut link = invitation.link(link)?.clone();
-        check_link(&link, name)?;
+        let known = invitation.link(link)?;
+        check_link(known, name)?;
 
-        let len = bytes.len() as u64;
-        let replaced_len = link.attachments.insert(name.to_owned(), len).unwrap_or(0);
-        if len > invitation.free() + replaced_len {
+        let mut link = known.clone();
+        link.attach(name, &bytes);
+        if known.is_made_like(&link) {
+            return Ok(());
+        }
+        if !invitation.allows_change() {
+            return Err(Error::TooManyChanges);
+        }
+        let replaced_len = known.attachments.get(name).unwrap_or(&0);
+        if bytes.len() as u64 > invitation.free() + replaced_len {
             return Err(Error::InvitationFull(invitation.free()));
         }
         link.revise(unix_ms());
@@ -74,20 +82,20 @@ impl Uploads {
         }
     }
 
-    /// Keeps the attachments of a complete upload for the worker. Returns their names and lengths.
+    /// Keeps the attachments of a complete upload for the worker, and adds them to its link.
     pub(super) async fn keep_attachments(
         &self,
         upload: &Upload,
-    ) -> Result<BTreeMap<String, u64>, Error> {
+        link: &mut Link,
+    ) -> Result<(), Error> {
         let record = upload.record();
-        let mut kept = BTreeMap::new();
         for name in record.attachments {
             let path = self.spool.folder(&upload.id).join(&name);
             let bytes = self.spool.run(move || fs::read(path)).await?;
-            kept.insert(name.clone(), bytes.len() as u64);
+            link.attach(&name, &bytes);
             self.spool.save_link_attachment(&record.link, &name, bytes).await?;
         }
-        Ok(kept)
+        Ok(())
     }
 
     /// Deletes the attachments that an invitation had before a change, and has no longer.

@@ -50,6 +50,7 @@ impl Uploads {
             name: name.to_owned(),
             room,
             expires_ms,
+            changes: 0,
             ..known.cloned().unwrap_or_default()
         };
         let saved = SavedInvitation { token_hash: Some(secret::hash(&token)), invitation };
@@ -167,6 +168,7 @@ impl Uploads {
         let mut changed = saved.clone();
         change(&mut changed);
         changed.invitation.record_retirements(&saved.invitation);
+        changed.invitation.count_changes(&saved.invitation);
 
         self.spool.save_invitation(changed.clone()).await?;
         let before = std::mem::replace(saved, changed).invitation;

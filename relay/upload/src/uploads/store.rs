@@ -16,7 +16,7 @@ use tokio::{sync::watch, time::timeout};
 
 use super::{NO_UPLOAD, Upload, Uploads};
 use crate::{
-    Error, Link, Outcome, Record, UploadedFilm, admission, language_of,
+    Error, Link, Outcome, PublicationState, Record, UploadedFilm, admission, language_of,
     prepare::{Prepared, prepare},
 };
 
@@ -118,10 +118,10 @@ impl Uploads {
     ) -> Result<Outcome, Error> {
         let Prepared { mut notes, defects, media_type, .. } = prepared;
         let record = upload.record();
+        let has_ended = self.has_ended(&record.link).await;
         let mut state = self.state().await?;
 
-        let worker = state.worker_status(unix_ms());
-        if !worker.is_some_and(|it| it.converts && Some(it.account) == record.account) {
+        if !state.converts_for(record.account.as_deref(), unix_ms()) {
             notes.extend(defects);
         }
         let is_plain = !record.has_subtitles() && !is_film_file(&media_type);
@@ -133,12 +133,26 @@ impl Uploads {
 
         let mut link = Link::of_upload(&record, id);
         if link.publication.is_some() {
-            link.attachments = self.keep_attachments(upload).await?;
+            self.keep_attachments(upload, &mut link).await?;
         }
         let page = Some(link.page());
-        self.change(&mut state, &record.owner, |it| it.invitation.set_version(link, unix_ms()))
-            .await?;
+        self.change(&mut state, &record.owner, |it| {
+            it.invitation.set_version(link, has_ended, unix_ms())
+        })
+        .await?;
+
+        let publication = self.link(&record.link).and_then(|link| link.publication);
+        let refused = publication.filter(|it| it.state == PublicationState::Failed);
+        notes.extend(refused.map(|it| format!("The film gets no copies, since {}.", it.message)));
         Ok(Outcome { content_id: Some(id), message: notes.join(" "), page })
+    }
+
+    /// Whether the finished film of a link is no longer registered.
+    async fn has_ended(&self, link: &str) -> bool {
+        let Some(id) = self.link(link).and_then(|link| link.publication?.content_id) else {
+            return false;
+        };
+        matches!(self.catalogue.registration(id).await, Err(Error::NotRegistered))
     }
 
     /// Whether the uploader has given the film of a link subtitles or qualities.

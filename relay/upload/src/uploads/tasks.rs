@@ -51,6 +51,12 @@ impl State {
         self.worker.as_ref()?.status(now_ms)
     }
 
+    /// Whether the worker converts the films of this account.
+    pub(super) fn converts_for(&self, account: Option<&str>, now_ms: u64) -> bool {
+        self.worker_status(now_ms)
+            .is_some_and(|it| it.converts && Some(it.account.as_str()) == account)
+    }
+
     /// The account with which the worker will register an upload.
     pub(super) fn registering_account(
         &self,
@@ -115,6 +121,40 @@ impl Uploads {
     /// The worker that takes new uploads, if there is one.
     pub async fn worker(&self) -> Result<Option<WorkerStatus>, Error> {
         Ok(self.state().await?.worker_status(unix_ms()))
+    }
+
+    /// What that worker has said about itself.
+    pub async fn worker_settings(&self) -> Result<Option<Worker>, Error> {
+        let state = self.state().await?;
+        let saved = state.worker.as_ref().filter(|it| it.status(unix_ms()).is_some());
+        Ok(saved.map(|it| it.worker.clone()))
+    }
+
+    /// Gives the worker the failed films again, and returns their number. An invitation that has reached its limit
+    /// of changes must be named, which begins its count anew.
+    pub async fn retry(&self, invitation: Option<&str>) -> Result<u64, Error> {
+        let mut state = self.state().await?;
+        if let Some(name) = invitation {
+            self.change(&mut state, name, |saved| saved.invitation.changes = 0).await?;
+        }
+
+        let is_due = |it: &Invitation| {
+            invitation.is_none_or(|name| name == it.name)
+                && it.allows_change()
+                && it.links.iter().flat_map(|link| &link.publication).any(Publication::has_failed)
+        };
+        let mut films = 0;
+        for name in state.names_where(is_due) {
+            self.change(&mut state, &name, |saved| {
+                for publication in saved.invitation.publications_mut().filter(|it| it.has_failed())
+                {
+                    publication.retry();
+                    films += 1;
+                }
+            })
+            .await?;
+        }
+        Ok(films)
     }
 
     /// Notes that a worker runs, and returns its tasks.

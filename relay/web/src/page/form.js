@@ -5,6 +5,7 @@ import { advise } from './advice.js';
 import { create, field, part } from './dom.js';
 import { findLink, overview, refresh } from './invitation.js';
 import { convertPoster, POSTER } from './poster.js';
+import { languageTag } from './languages.js';
 import { isSameLanguage, presentSubtitles } from './subtitles.js';
 import { earlierUpload } from './unfinished.js';
 
@@ -125,7 +126,7 @@ export function adaptForm() {
 /** @returns {Subtitles[]} The present subtitles that the chosen ones do not replace; none if the new file has all their languages. */
 function keepableSubtitles() {
     const present = choice?.present?.found ?? [];
-    if (fileIn('subtitles')) return present.filter(({ language }) => !isSameLanguage(language, field('language').value.trim()));
+    if (fileIn('subtitles')) return present.filter(({ language }) => !isSameLanguage(language, languageTag(field('language').value)));
 
     const isInFile = present.every(({ language }) => choice?.facts.parts.includes(`subtitles.${language.toLowerCase()}.vtt`));
     return isInFile ? [] : present;
@@ -135,7 +136,7 @@ function keepableSubtitles() {
 function allSubtitles() {
     const kept = field('keep').checked ? keepableSubtitles() : [];
     const text = fileIn('subtitles');
-    return text ? [...kept, { language: field('language').value.trim(), text }] : kept;
+    return text ? [...kept, { language: languageTag(field('language').value), text }] : kept;
 }
 
 /** @returns {Advice} None for a resumed upload, which got its advice when it began. */

@@ -7,6 +7,9 @@ import { percent } from './progress.js';
  * @typedef {{ state: string, label: string, message: string, progress?: number }} Status `progress` is in percent.
  */
 
+/** How the worker's message about a film begins that it has registered as it was uploaded. */
+const NOT_CONVERTED = 'The film could not be converted';
+
 const STAGES = { converting: 'Converting', registering: 'Registering', copying: 'Copying to storage nodes' };
 
 /**
@@ -20,6 +23,8 @@ export function statusOf({ name, title, key, publication }, { worker, activity }
 
     if (state === 'done') {
         const label = copies > 0 ? `Copied to ${copies} storage node${copies === 1 ? '' : 's'}` : 'Registered for copies on storage nodes';
+        if (message.startsWith(NOT_CONVERTED)) return { state: 'unconverted', label: `Not converted. ${label}`, message };
+
         return { state, label, message };
     }
     if (worker?.is_running && activity?.link === name) {

@@ -7,6 +7,7 @@ import { field, keepFragment, part, sentence, setText } from './dom.js';
 import { rememberSecret, showFilms } from './films.js';
 import { adaptForm, changed, inspectChoice, isConfirmed, readAttachments, readTitleAndDescription, readUpload, resetForm } from './form.js';
 import { attachToLink, changeLink, findLink, overview, refresh, removeFilm, token, watch } from './invitation.js';
+import { languageOptions } from './languages.js';
 import { percent, progressView, showStage, size } from './progress.js';
 import { statusOf, statusView } from './publication.js';
 import { forget, unfinished } from './unfinished.js';
@@ -203,6 +204,7 @@ async function start() {
     if (token === '') return say("uploads need an invitation: open the whole link that this node's operator has sent you");
 
     await watch({ onAnswer: showInvitation, onExpiry: say });
+    part('languages').replaceChildren(...languageOptions());
     field('language').defaultValue = navigator.language.split('-')[0] ?? '';
     // Only pages with HTTPS have a clipboard and cryptography.
     part('copy').hidden = part('private-field').hidden = !isSecureContext;

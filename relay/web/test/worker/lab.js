@@ -95,6 +95,20 @@ class Uploader {
         return { link, id, name: basename(link), path: link.split('/film/')[1] };
     }
 
+    /** Uploads with tus, as the page does. `link` is the name of one that gets a new version. */
+    async uploadWithSubtitles(file, text, link) {
+        const bytes = await readFile(file);
+        const metadata = Object.entries({ filename: basename(file), register: 'yes', ...(link && { link }) }).map(([key, value]) => `${key} ${Buffer.from(value).toString('base64')}`);
+        const tus = { 'tus-resumable': '1.0.0' };
+        const headers = { ...tus, ...bearer(this.token), 'upload-length': bytes.length, 'upload-metadata': metadata.join() };
+        const created = await fetch(`${this.lab.url}/v1/uploads`, { method: 'POST', headers });
+
+        const url = new URL(created.headers.get('location'), created.url);
+        await fetch(`${url}/subtitles.en`, { method: 'PUT', body: text });
+        await fetch(url, { method: 'PATCH', body: bytes, headers: { ...tus, 'upload-offset': 0, 'content-type': 'application/offset+octet-stream' } });
+        return { name: basename(await until('the link', async () => (await (await fetch(url)).json()).link)) };
+    }
+
     status = async () => (await this.request('GET', '')).json();
     publication = async ({ name }) => (await this.status()).invitation.links.find((it) => it.name === name).publication;
     remove = ({ id }) => this.request('DELETE', `/films/${id}`);

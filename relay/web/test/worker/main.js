@@ -5,6 +5,7 @@ import { cp, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/pr
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { statusOf } from '../../src/page/publication.js';
 import { folder, stopAll, until } from '../nodes.js';
 import { keyFile, wallet } from '../publish/network.js';
 import { run } from '../uploads/clients.js';
@@ -21,10 +22,10 @@ async function makeFilm(name, { size = '854x480', seconds = 2 } = {}) {
     return join(folder, name);
 }
 
-/** Options for a worker whose ffmpeg runs `script` in place of a conversion. */
-async function withFfmpeg(script) {
+/** Options for a worker whose ffmpeg runs `script` in place of a conversion, or of each run with `option`. */
+async function withFfmpeg(script, option = '-progress') {
     const programs = await mkdtemp(join(folder, 'bin.'));
-    await writeFile(join(programs, 'ffmpeg'), `#!/bin/bash\n[[ $* = *-progress* ]] || exec /usr/bin/ffmpeg "$@"\n${script}`, { mode: 0o755 });
+    await writeFile(join(programs, 'ffmpeg'), `#!/bin/bash\n[[ $* = *${option}* ]] || exec /usr/bin/ffmpeg "$@"\n${script}`, { mode: 0o755 });
     return { wrapper: ['bwrap', '--die-with-parent', '--dev-bind', '/', '/', '--bind', programs, '/usr/local/bin'] };
 }
 
@@ -168,7 +169,8 @@ test('a takedown removes the original too, and a new poster does not bring the f
     await uploader.finished(film);
 
     await lab.command('content', 'take-down', film.link, '--key-file', await keyFile(folder, 'Alice'));
-    await until('the removal', async () => (await lab.get(`v1/content/${film.id}`)).status === 404);
+    await until('the removal', async () => !(await lab.list('content', 'list')).some((it) => it.content_id === film.id));
+    assert.equal((await lab.get(`v1/content/${film.id}`)).status, 451);
     await uploader.request('PUT', `/links/${film.name}/poster.jpg`, Buffer.from([0xff, 0xd8]));
     assert.match((await worker.event('failed')).message, /withdrawn/);
     assert.equal((await lab.get(`film/${film.path}`)).status, 451);
@@ -194,6 +196,84 @@ for (const { fault, options, make, reason } of [
         assert.ok((await readFile(file)).equals(await download(await played(film))));
     });
 }
+
+test('a failed conversion is a warning, and is tried again on request', async (context) => {
+    const broken = await lab.startWorker(context, ['--convert'], await withFfmpeg('exit 1'));
+    const uploader = await lab.invite('retried');
+    const film = await uploader.upload(await makeFilm('retried.mkv'));
+    const failed = await uploader.finished(film);
+    assert.equal(statusOf({ publication: failed }, {}).state, 'unconverted');
+
+    const calls = await lab.calls();
+    assert.equal(await lab.command('upload', 'retry', 'retried'), 'the upload worker will try 1 film again');
+    assert.equal((await uploader.finished(film)).content_id, failed.content_id);
+    assert.equal(await lab.calls(), calls, 'the same result costs nothing');
+
+    await broken.kill();
+    await lab.startWorker(context, ['--convert']);
+    await lab.command('upload', 'retry', 'retried');
+    assert.equal(statusOf({ publication: await uploader.finished(film) }, {}).state, 'done');
+    assert.match(await lab.text(`v1/content/${await played(film)}/film.m3u8`), /avc1/);
+    assert.deepEqual(await lab.list('upload', 'retry', 'retried'), [{ films: 0 }]);
+});
+
+test('what ffmpeg lacks is not blamed on a film', async (context) => {
+    const { wrapper } = await withFfmpeg('exit 1', 'libx264');
+    await assert.rejects(run(...wrapper, process.env.NSN_NODE, ...lab.workerArgs(), '--convert'), { code: 64, stderr: /ffmpeg with x264/ });
+
+    const lacking = await lab.startWorker(context, ['--convert'], await withFfmpeg('exit 1', 'zscale'));
+    const uploader = await lab.invite('hdr');
+    const calls = await lab.calls();
+    const file = join(folder, 'hdr.mp4');
+    await run('ffmpeg', ...'-f lavfi -i testsrc2=d=1 -color_primaries bt2020 -color_trc arib-std-b67 -colorspace bt2020nc'.split(' '), file);
+    const film = await uploader.upload(file);
+    assert.match((await lacking.event('delayed')).message, /the filter zscale/);
+    assert.equal(await lab.calls(), calls);
+
+    await lacking.kill();
+    await lab.startWorker(context, ['--convert']);
+    assert.match((await uploader.finished(film)).message, /^Its HDR colours/);
+});
+
+test('subtitles within a file stay beside attached ones, and the same bytes cost nothing', async (context) => {
+    await lab.startWorker(context, ['--convert']);
+    const uploader = await lab.invite('same');
+    const text = '1\n00:00:00,000 --> 00:00:01,000\nHello\n';
+    await writeFile(join(folder, 'inner.srt'), text);
+    const file = join(folder, 'inner.mp4');
+    await run('ffmpeg', '-i', join(folder, 'inner.srt'), ...'-f lavfi -i testsrc2=d=2 -c:s mov_text -metadata:s:s language=ger'.split(' '), file);
+
+    const film = await uploader.uploadWithSubtitles(file, text);
+    const { revision, content_id: id } = await uploader.finished(film);
+    assert.deepEqual((await lab.text(`v1/content/${id}/film.m3u8`)).match(/subtitles\.\w+/g).sort(), ['subtitles.de', 'subtitles.en']);
+
+    const calls = await lab.calls();
+    assert.ok((await uploader.request('PUT', `/links/${film.name}/subtitles.en`, text)).ok);
+    await uploader.uploadWithSubtitles(file, text, film.name);
+    assert.equal((await uploader.finished(film)).revision, revision);
+    assert.equal(await lab.calls(), calls);
+});
+
+test('an invitation has a limit of paid changes, which the operator can lift', async () => {
+    // The test reports in the place of a worker, which would take minutes for so many films.
+    await lab.node.call('upload_v1_tasks', { account: wallet('Eve').address, converts: false, takes_all: false });
+    const uploader = await lab.invite('restless');
+    const film = await uploader.upload(await makeFilm('restless.mkv'));
+    const change = (number) => uploader.request('PUT', `/links/${film.name}/poster.jpg`, Buffer.from([0xff, 0xd8, number]));
+
+    const statuses = [];
+    for (let number = 0; number < 22; number++) {
+        const report = { event: 'done', content_id: randomBytes(32).toString('hex'), copies: 1, message: '' };
+        await lab.node.call('upload_v1_report', film.name, (await uploader.publication(film)).revision, report);
+        statuses.push((await change(number)).status);
+    }
+    assert.equal(statuses.indexOf(403), 21);
+
+    const further = await uploader.upload(await makeFilm('further.mkv'));
+    assert.match((await uploader.publication(further)).message, /limit of changed and removed films/);
+    assert.deepEqual(await lab.list('upload', 'retry', 'restless'), [{ films: 1 }]);
+    assert.ok((await change(22)).ok);
+});
 
 test('ffmpeg reaches neither the key, nor other films, nor the node', async (context) => {
     const attempts = {
@@ -234,9 +314,12 @@ test('a film waits until the account has money', async (context) => {
     const film = await uploader.upload(await makeFilm('poor.mkv'));
     assert.match((await worker.event('delayed')).message, /send UNIT to/);
     await until('a message', async () => (await uploader.publication(film)).message.includes('operator'));
+    const doctor = () => lab.command('doctor').catch(({ stdout }) => stdout);
+    assert.match(await doctor(), /The upload worker has 0 UNIT/);
 
     await lab.command('account', 'send', wallet('Poor').address, '20', '--key-file', await keyFile(folder, 'Alice'));
     assert.equal((await uploader.finished(film)).message, '');
+    assert.doesNotMatch(await doctor(), /The upload worker has/);
 });
 
 test('a worker does not start without a sandbox, or twice', async (context) => {

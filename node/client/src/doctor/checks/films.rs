@@ -1,5 +1,6 @@
-//! Checks of registered films: their copies, the end of their rent, and the pay of a storage node. None of them is
-//! a problem, since this node need not be the cause. The node itself reports films that lack copies.
+//! Checks of registered films: their copies, the end of their rent, the money of the upload worker, and the pay of a
+//! storage node. None of them is a problem, since this node need not be the cause.
+//! The node itself reports films that lack copies.
 
 use nsn_overview::Overview;
 use nsn_runtime::catalogue::Earnings;
@@ -11,6 +12,8 @@ use crate::{
         query::Answers,
         report::{Finding, Verdict},
     },
+    text::units,
+    upload::funds::{Funds, RESERVED_WEEKS},
 };
 
 /// Unpaid audit windows of a week that are normal: this many, for a restart, or one in [`NORMAL_SHARE`].
@@ -19,7 +22,8 @@ const NORMAL_SHARE: u32 = 10;
 
 pub(super) fn findings(answers: &Answers) -> impl Iterator<Item = Finding> {
     let network = answers.network.received();
-    [network.and_then(copies), network.and_then(rent), answers.earnings.and_then(pay)]
+    let worker = answers.worker_funds.as_ref().and_then(worker_balance);
+    [network.and_then(copies), network.and_then(rent), worker, answers.earnings.and_then(pay)]
         .into_iter()
         .flatten()
 }
@@ -41,6 +45,21 @@ fn copies(network: &Overview) -> Option<Finding> {
 fn rent(network: &Overview) -> Option<Finding> {
     let finding = Finding::new("rent_ending", Verdict::Warning, network.rent_text()?);
     Some(finding.advise(renewal_advice(network)).facts(json!(network.ending_rent)))
+}
+
+fn worker_balance(
+    Funds { account, balance, renewals, deposits, reserve }: &Funds,
+) -> Option<Finding> {
+    let needed = renewals.saturating_add(*deposits).saturating_add(*reserve);
+    (*balance < needed).then(|| {
+        let [balance, renewals, needed] = [*balance, *renewals, needed].map(units);
+        let says = format!(
+            "The upload worker has {balance} UNIT. It needs {renewals} for the renewals of the next {RESERVED_WEEKS} weeks, and registers no film until it has more than {needed}."
+        );
+        Finding::new("worker_balance", Verdict::Warning, says)
+            .advise(format!("send UNIT to {account}"))
+            .facts(json!({ "account": account.to_string(), "balance": balance, "renewals": renewals, "needed": needed }))
+    })
 }
 
 fn pay(Earnings { delivered, windows, .. }: Earnings) -> Option<Finding> {

@@ -83,6 +83,7 @@ fn parse_answers(from: &Value) -> Answers {
     }
     Answers {
         holdings: None,
+        worker_funds: None,
         chain_type: one(from, "chain_type"),
         health: one(from, "health"),
         made_ms: from["slot"].as_u64().map(|slot| slot.saturating_mul(SLOT_MS)),

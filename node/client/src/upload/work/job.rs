@@ -23,10 +23,8 @@ use crate::{
     },
     progress::Bar,
     tx::Chain,
+    upload::funds::Funds,
 };
-
-/// The deposits for a film and for its link with the longest description, in deposits of a content.
-const MAX_DEPOSITS: Balance = 5;
 
 /// The failure of a film that root has taken down, or that the operator has retired by hand.
 const WITHDRAWN: &str = "The film was withdrawn from the network.";
@@ -188,11 +186,12 @@ impl<'a> Job<'a> {
             .copies)
     }
 
-    /// The most that a film of `len` bytes and its link cost.
+    /// The most that a film of `len` bytes and its link cost, and the renewals that come before new films.
     async fn price(&self, chain: &Chain, len: u64) -> Result<Balance, Error> {
         let args = self.worker.args;
         let rent = Terms::read(chain).await?.rent(len, args.copies, args.weeks);
-        Ok(rent.saturating_add(chain.deposits().content.saturating_mul(MAX_DEPOSITS)))
+        let funds = Funds::read(chain, &self.worker.account.id, args.weeks).await?;
+        Ok(rent.saturating_add(funds.deposits).saturating_add(funds.renewals))
     }
 
     async fn set_link(&self, id: ContentId) -> Result<(), Stop> {

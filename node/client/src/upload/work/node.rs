@@ -36,7 +36,12 @@ impl Node {
             ));
         }
 
-        let worker = Worker { account, converts: args.convert, takes_all: args.all_uploads };
+        let worker = Worker {
+            account,
+            converts: args.convert,
+            takes_all: args.all_uploads,
+            weeks: Some(args.weeks),
+        };
         let node = Self { rpc, worker };
         for other in node.tasks().await?.other_accounts {
             print_remark(escape(&format!(

@@ -14,7 +14,7 @@ use humantime_serde::re::humantime::format_duration;
 use nsn_base::json_file;
 use nsn_relay::content::extension_of;
 use nsn_runtime::catalogue::MAX_BYTES;
-use nsn_upload::{POSTER, language_of};
+use nsn_upload::{NOT_CONVERTED, POSTER, language_of};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
@@ -100,9 +100,7 @@ impl Job<'_> {
         let converts = self.worker.args.convert;
         let mut outcome = self.run_packer(converts, bar).await?;
         if converts && let Outcome::Failed { reason } = &outcome {
-            notes.push(format!(
-                "The film could not be converted, so viewers get it as it was uploaded. {reason}"
-            ));
+            notes.push(format!("{NOT_CONVERTED} {reason}"));
             outcome = self.run_packer(false, bar).await?;
         }
 
@@ -173,6 +171,7 @@ async fn follow(packer: &mut Child, bar: &mut Bar) -> Result<Outcome, Error> {
                 bar.set("converting", percent.into(), 100);
             }
             Ok(Message::End(outcome)) => return Ok(outcome),
+            Ok(Message::Unable { reason }) => return Err(Error::Ffmpeg(reason)),
             Err(_) => complaint = line,
         }
     }

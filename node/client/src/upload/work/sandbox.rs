@@ -13,7 +13,7 @@ use std::{
 use tokio::process::Command;
 
 use super::Work;
-use crate::{Error, upload::pack::ORIGINAL};
+use crate::{Error, content::steps::Capability, print_remark, upload::pack::ORIGINAL};
 
 /// What the sandbox can read, where it exists. Debian reaches some libraries through `/etc/alternatives`.
 const SYSTEM: [&str; 10] = [
@@ -66,12 +66,33 @@ impl Sandbox {
             })
         })?;
 
-        for program in ["ffmpeg", "ffprobe"].into_iter().filter(|_| args.convert) {
-            sandbox.check(program, "-version").await.map_err(|error| {
+        if args.convert {
+            sandbox.check_ffmpeg().await?;
+        }
+        Ok(sandbox)
+    }
+
+    /// Fails unless the sandbox has an ffmpeg that converts ordinary films.
+    async fn check_ffmpeg(&self) -> Result<(), Error> {
+        for program in ["ffmpeg", "ffprobe"] {
+            self.check(program, "-version").await.map_err(|error| {
                 Error::Usage(format!("--convert needs {program} in /usr/bin or /usr/local/bin: install the package ffmpeg ({error})"))
             })?;
         }
-        Ok(sandbox)
+
+        let ffmpeg = || {
+            let mut bwrap = self.command();
+            bwrap.arg("ffmpeg");
+            bwrap
+        };
+        Capability::Encoding
+            .require(ffmpeg())
+            .await
+            .map_err(|error| Error::Usage(error.to_string()))?;
+        if let Err(error) = Capability::ToneMapping.require(ffmpeg()).await {
+            print_remark(format_args!("warning: {error}. Until then, such films wait"));
+        }
+        Ok(())
     }
 
     /// The command `upload pack` for the file `original`. It can write only to `scratch`.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
-use nsn_overview::WARNING_WEEKS;
 use nsn_relay::{BlobId, ContentId};
 use nsn_runtime::{RuntimeCall, catalogue::State};
 use nsn_upload::{Report, Retirement};
@@ -16,10 +15,8 @@ use crate::{
     content::{BulkRenewal, Registrar, batch, link},
     text::{count, units},
     tx::Chain,
+    upload::funds::MIN_PAID_WEEKS,
 };
-
-/// A film is renewed when fewer whole weeks are paid for: one week before `doctor` would warn.
-const MIN_PAID_WEEKS: u32 = WARNING_WEEKS + 1;
 
 impl Worker<'_> {
     /// Retires the films whose removal the node has recorded. A film that the node merely lacks stays, or a lost
