@@ -4,6 +4,8 @@
 #   scripts/web.sh               in Chromium (two minutes)
 #   scripts/web.sh short         only uploading and watching, in Chromium (half a minute)
 #   scripts/web.sh --long        also in Firefox, WebKitGTK and the imitation of an iPhone
+#   scripts/web.sh films         only the conversion and playback of generated films (five minutes). NSN_FILMS is the
+#                                number of seeds, NSN_SEED the first one, and NSN_FFMPEG the folder of another ffmpeg
 #   scripts/web.sh layout        only each page at the width of a phone and of a desktop. NSN_SCREENSHOTS names a
 #                                folder for their pictures
 #   scripts/web.sh legacy        only pages that use the modules and the element as version 0.2.0 offered them
@@ -17,7 +19,8 @@
 # The films are published with the binary in NSN_NODE, or else come from relays of the tests. With that
 # binary, the browsers also use the node's own pages, and films are uploaded.
 #
-# NSN_BROWSERS chooses other browsers, such as `firefox,webkit,iphone`: with no argument, `--long`, `short` or `playback`.
+# NSN_BROWSERS chooses other browsers, such as `firefox,webkit,iphone`: with no argument, `--long`, `short`, `films`
+# or `playback`.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -26,12 +29,12 @@ browsers=chromium
 programs=(--web)
 case "${1:-}" in
     "" | publish) ;;
-    short | layout | worker | worker-short) programs=(--chromium) ;;
+    short | films | layout | worker | worker-short) programs=(--chromium) ;;
     legacy) programs=(--chromium --browsers) ;;
     ways) programs=(--chromium --browsers --nat) ;;
     --long) browsers=chromium,firefox,webkit,iphone ;;
     playback) browsers=chromium,iphone programs=(--chromium) ;;
-    *) die "unknown argument $1" "Usage: scripts/web.sh [short | --long | layout | legacy | playback | publish | worker | worker-short | ways]" ;;
+    *) die "unknown argument $1" "Usage: scripts/web.sh [short | --long | films | layout | legacy | playback | publish | worker | worker-short | ways]" ;;
 esac
 export NSN_BROWSERS=${NSN_BROWSERS:-$browsers}
 [[ ! $NSN_BROWSERS =~ firefox|webkit ]] || programs+=(--browsers)
@@ -58,6 +61,12 @@ case "${1:-}" in
         enter_copy relay/web
         npm run --silent "test:$1"
         exit
+        ;;
+    films)
+        require_node 'generated films'
+        cd relay/web
+        npm_packages
+        exec node --test --test-reporter=spec test/films/main.js
         ;;
     layout)
         require_node 'layout of pages'
