@@ -186,7 +186,7 @@ async function parameters() {
     const { peer_id: peer } = await relay.call('p2p_v1_status');
     return {
         ...{ account: bob.address, blob: film, content_id: film, name: 'inbox.txt', nonce: 0, payload: '0x01', peer },
-        ...{ address: peer, key: 'test/key' },
+        ...{ address: peer, peer_id: peer, key: 'test/key' },
         ...{ jpeg: '0xffd8ffd9', offset: 0, seconds: 1, subscription: '1', target: '203.0.113.9', topic: 'tasks' },
     };
 }
@@ -210,11 +210,14 @@ test('methods answer as described', async () => {
     const worker = { account: '5GrwvaEF5zXb26Fz9rcQpDWS57CtERHpNehXCPcNoHGKutQY', converts: false, takes_all: false };
     const report = { event: 'failed', message: '' };
     const invitation = { name: 'lectures', room: 1000, days: 1, worker, link: 'none', revision: 0, report, content_ids: [] };
-    const last = ['content_v1_remove', 'relay_v1_drainWithin', 'relay_v1_drain'];
+    const last = ['network_v1_handover', 'content_v1_remove', 'relay_v1_drainWithin', 'relay_v1_drain'];
     const methods = [...document.methods.entries()].sort(([, a], [, b]) => last.indexOf(a.name) - last.indexOf(b.name));
     for (const [index, { name, params }] of methods) {
         // Only a WebSocket has subscriptions.
         if (/ubscribe$/.test(name)) continue;
+        // Only a node that leaves has a handover.
+        if (name === 'network_v1_handover') await relay.command('peer', 'unbind', '--key-file', await keyFile('Bob'));
+
         const values = name.startsWith('upload_') ? invitation : name === 'relay_v1_deny' ? denied : known;
         const required = params.filter(({ required }) => required).map(({ name }) => [name, values[name]]);
         const named = Object.fromEntries(required);

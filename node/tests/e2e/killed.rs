@@ -107,7 +107,7 @@ impl World {
         assert!(contents.iter().all(|content| damaged(content) == 0), "{contents:?}");
         let listed: BTreeSet<_> =
             contents.iter().map(|content| content["content_id"].as_str().unwrap()).collect();
-        let mut expected = BTreeSet::from(["lock".into()]);
+        let mut expected = BTreeSet::from(["lock".into(), "probe".into()]);
         for film in &mut self.films {
             let is_listed = listed.contains(film.id.as_str());
             assert!(is_listed || !film.is_published, "content {} was lost", film.id);

@@ -82,7 +82,7 @@ async fn film_is_published_once_fetched_anywhere_and_removed() {
     let removed = outcome(node.run(&["content", "remove", id, "--json"]).await).unwrap();
     assert_eq!((&removed["name"], &removed["shards"]), (&"film.mp4".into(), &3.into()));
     assert_eq!(node.query("content_v1_list").await, serde_json::json!([]));
-    assert_eq!(files(&node.base.join("shards")), BTreeSet::from(["lock".into()]));
+    assert_eq!(files(&node.base.join("shards")), BTreeSet::from(["lock".into(), "probe".into()]));
     let error = get(id, &node.shard_addr().await, &folder.join("gone")).await.unwrap_err();
     assert!(error.contains("not found"), "{error}");
 }
