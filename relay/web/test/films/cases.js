@@ -16,6 +16,8 @@ export const NAMED = {
     'pictures that begin late': { container: 'flv', video: { start: 1 } },
     'pictures that end early': { video: LARGE, sounds: [{ end: 45 }] },
     'a gap in the sound': { container: 'mkv', video: LARGE, sounds: [{ codec: 'opus', gap: { start: 1.2, end: 2.4 } }] },
+    'pixels of 3:2': { video: { ...LARGE, sar: 1.5 } },
+    'pixels of 3:2 in VP8': { container: 'webm', video: { codec: 'vp8', sar: 1.5 }, sounds: [] },
     'only keyframes': { video: { ...LARGE, group: 1 } },
     'one keyframe': { video: { ...LARGE, group: 9999, end: 16 } },
     'H.264 in AVI': { container: 'avi', video: LARGE, sounds: [] },

@@ -288,9 +288,14 @@ impl Stream {
         }
     }
 
+    /// Width by height of one pixel.
+    pub(super) fn sample_aspect(&self) -> f64 {
+        ratio(&self.sample_aspect_ratio).unwrap_or(1.0)
+    }
+
     /// Width by height of one pixel after the rotation.
     pub(super) fn upright_sample_aspect(&self) -> f64 {
-        let aspect = ratio(&self.sample_aspect_ratio).unwrap_or(1.0);
+        let aspect = self.sample_aspect();
         if self.is_on_its_side() { aspect.recip() } else { aspect }
     }
 

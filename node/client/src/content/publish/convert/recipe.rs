@@ -13,6 +13,10 @@ pub(super) const TONE_MAPPING: &str = "zscale=t=linear:npl=100,format=gbrpf32le,
 /// The option of video that is not encoded again.
 pub(super) const COPIED_VIDEO: &str = "-c:v copy";
 
+/// A sample aspect ratio that Firefox shows 7 % too wide in H.264, and the one that results get instead.
+const MISREAD_ASPECT: f64 = 1.5;
+const NEARBY_ASPECT: &str = "299/200";
+
 /// Name of the best quality, which has all sound tracks.
 const MAIN: &str = "film";
 
@@ -109,11 +113,16 @@ fn constant_size(stream: &Stream) -> String {
     let change = format!("(dar/{aspect:.6})");
     let scaled_width = format!("if(lt({change},0.97),2*round({width}*{change}/2),{width})");
     let scaled_height = format!("if(gt({change},1.03),2*round({height}/{change}/2),{height})");
+    let sample_aspect = corrected_aspect(stream.upright_sample_aspect())
+        .map_or_else(|| format!("{:.6}", stream.upright_sample_aspect()), str::to_owned);
     format!(
         "scale='{scaled_width}':'{scaled_height}',format=yuv420p,pad={width}:{height}:-1:-1,\
-         setsar={:.6}:max=1000",
-        stream.upright_sample_aspect()
+         setsar={sample_aspect}:max=1000"
     )
+}
+
+fn corrected_aspect(aspect: f64) -> Option<&'static str> {
+    ((aspect - MISREAD_ASPECT).abs() < 0.001).then_some(NEARBY_ASPECT)
 }
 
 fn best_quality(video: &Video<'_>, source: &Media) -> String {
@@ -121,7 +130,8 @@ fn best_quality(video: &Video<'_>, source: &Media) -> String {
         return encoded(video, MAIN);
     }
 
-    let aspect = source.uncoded_aspect().map(|aspect| {
+    let aspect = corrected_aspect(video.stream.sample_aspect()).or_else(|| source.uncoded_aspect());
+    let aspect = aspect.map(|aspect| {
         format!(" -bsf:v h264_metadata=sample_aspect_ratio={}", aspect.replace(':', "/"))
     });
     format!("-map 0:{} {COPIED_VIDEO}{}", video.stream.index, aspect.unwrap_or_default())
