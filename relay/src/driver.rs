@@ -51,6 +51,9 @@ use tokio_util::sync::CancellationToken;
 const PORT_TIMEOUT: Duration = Duration::from_secs(3);
 const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Divisor of `upstream.memory` for the bytes that one source may have in flight.
+const RECEIVE_WINDOW_DIVISOR: u64 = 16;
+
 /// Time for which the start waits for the indexes. It suffices for most stores, whose nodes then have all functions
 /// from their first answer on.
 const INDEX_WAIT: Duration = Duration::from_secs(2);
@@ -277,7 +280,8 @@ impl Driver {
         let endpoint = transport::client_endpoint(self.config.server.socket_buffer)
             .map_err(RunError::Socket)?;
         let pool =
-            Pool::new(endpoint, self.identity.clone(), config.pool.clone(), config.max_connections);
+            Pool::new(endpoint, self.identity.clone(), config.pool.clone(), config.max_connections)
+                .with_window(config.memory / RECEIVE_WINDOW_DIVISOR);
         Ok(Connector::new(pool, self.overlay.clone(), config, self.metrics.upstream.clone()))
     }
 

@@ -62,8 +62,8 @@ pub struct Settings {
     #[schemars(with = "String")]
     pub service_failure: ServiceFailure,
     /// Number of threads for the services of the video network, at least 1. Where they compete with
-    /// the chain for a core, the chain gets three quarters of it. Default: half of the cores, at
-    /// least 2.
+    /// the chain for a core, the chain gets three quarters of it. Default: half of the cores on a
+    /// validator, all of them on other nodes, and at least 2.
     pub service_threads: usize,
     /// Maximum time that the services may take to shut down. The shutdown of the whole process is
     /// limited to 60 s. Default: 20 s.

@@ -165,7 +165,8 @@ pub struct Pool {
     endpoint: Endpoint,
     identity: Keypair,
     config: PoolConfig,
-    /// At most `max` entries, a parameter of the constructor. A connection may hold 16 MiB of
+    windows: transport::Windows,
+    /// At most `max` entries, a parameter of the constructor. A connection may hold its window of
     /// unread data, but has only as many streams as there are fetches.
     slots: Mutex<LruCache<PeerId, Arc<Slot>>>,
 }
@@ -194,7 +195,16 @@ impl Pool {
     /// this node as `identity`.
     pub fn new(endpoint: Endpoint, identity: Keypair, config: PoolConfig, max: usize) -> Self {
         let max = NonZeroUsize::new(max).unwrap_or(NonZeroUsize::MIN);
-        Self { endpoint, identity, config, slots: Mutex::new(LruCache::sparse(max)) }
+        let windows = transport::Windows::SHARDS;
+        Self { endpoint, identity, config, windows, slots: Mutex::new(LruCache::sparse(max)) }
+    }
+
+    /// Raises the bytes that a source may have in flight on its connection.
+    #[must_use]
+    pub fn with_window(mut self, bytes: u64) -> Self {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        self.windows.connection = self.windows.connection.max(bytes);
+        self
     }
 
     /// The connection to a source; dials if there is none.
@@ -215,9 +225,12 @@ impl Pool {
             _ => {}
         }
         let Source { peer, addrs, .. } = source;
-        let windows = transport::Windows::SHARDS;
-        let tls =
-            transport::client_config(&self.identity, *peer, windows, self.config.idle_timeout)?;
+        let tls = transport::client_config(
+            &self.identity,
+            *peer,
+            self.windows,
+            self.config.idle_timeout,
+        )?;
         let dialled = dial(&self.endpoint, &tls, addrs, &self.config)
             .await
             .map_err(|mut errors| errors.pop().unwrap_or(DialError::NoAddress(*peer)));

@@ -52,6 +52,13 @@ const MAX_DISK_OPERATIONS: u64 = 64;
 const MEMORY_PER_FILL: u64 = 4 * MIB;
 const FILLS_PER_CORE: u64 = 64;
 
+/// Divisor of `server.body_memory` for the send window of one connection, as in the defaults.
+const SEND_WINDOW_DIVISOR: u64 = 32;
+
+/// Fills for each prefetch, and the bytes a second for each: a shard in a round trip of 250 ms.
+const FILLS_PER_PREFETCH: u64 = 2;
+const RATE_PER_PREFETCH: u64 = 4 * MIB;
+
 /// New connections per second for each core. A handshake takes about 0.6 ms.
 const HANDSHAKES_PER_CORE: u64 = 500;
 
@@ -100,7 +107,9 @@ pub(crate) fn derive(settings: &Settings, explicit: &ExplicitKeys, machine: &Mac
         plan.grow_buffers();
         plan.grow_indexes();
     }
+    plan.raise(THREADS, plan.cores);
     plan.size_queues();
+    plan.size_transfers();
     plan.size_connections();
     plan.size_directory();
     plan.settings
@@ -224,6 +233,16 @@ impl Plan<'_> {
 
         let files = self.value(OPEN_FILES).max(self.memory / MEMORY_PER_OPEN_FILE);
         self.set(OPEN_FILES, files.min(self.machine.descriptors / DESCRIPTORS_PER_OPEN_FILE));
+    }
+
+    /// A relay has one connection to a source for all its viewers, so the defaults would limit its misses.
+    fn size_transfers(&mut self) {
+        self.raise(SEND_WINDOW, self.value(BODY_MEMORY) / SEND_WINDOW_DIVISOR);
+
+        if self.value(FILLS) > (FILLS.read)(&self.defaults) {
+            self.raise(PREFETCHES, self.value(FILLS) / FILLS_PER_PREFETCH);
+            self.raise(PREFETCH_RATE, self.value(PREFETCHES).saturating_mul(RATE_PER_PREFETCH));
+        }
     }
 
     fn size_connections(&mut self) {

@@ -15,11 +15,11 @@ pub(crate) struct Limit {
 }
 
 macro_rules! limits {
-    ($($name:ident: $type:ty = $table:ident $(.$key:ident)+;)*) => {
+    ($($name:ident: $type:ty = $table:ident $(.$key:ident)*;)*) => {
         $(pub(super) const $name: Limit = Limit {
-            path: concat!(stringify!($table), $(".", stringify!($key)),+),
-            read: |settings| convert(settings.$table$(.$key)+, u64::MAX),
-            write: |settings, value| settings.$table$(.$key)+ = convert(value, <$type>::MAX),
+            path: concat!(stringify!($table) $(, ".", stringify!($key))*),
+            read: |settings| convert(settings.$table$(.$key)*, u64::MAX),
+            write: |settings, value| settings.$table$(.$key)* = convert(value, <$type>::MAX),
         };)*
 
         /// All settings that follow the machine.
@@ -28,14 +28,18 @@ macro_rules! limits {
 }
 
 limits! {
+    THREADS: usize = service_threads;
     CONNECTIONS: u32 = shards.server.max_connections;
     REQUESTS: usize = shards.server.max_requests;
     SOURCE_TABLE: usize = shards.server.source_table;
     VIEWER_TABLE: usize = shards.server.viewer_table;
     BODY_MEMORY: u64 = shards.server.body_memory;
+    SEND_WINDOW: u64 = shards.server.send_window;
     LIVE_WAITING: usize = shards.live.waiting;
     FILLS: usize = shards.fill.parallel;
     FILL_MEMORY: u64 = shards.upstream.memory;
+    PREFETCHES: usize = shards.warm.parallel;
+    PREFETCH_RATE: u64 = shards.warm.bytes_per_second;
     CACHE_MEMORY: u64 = shards.cache.memory;
     CACHE_ENTRIES: usize = shards.cache.max_entries;
     DISK_OPERATIONS: usize = shards.store.parallel;

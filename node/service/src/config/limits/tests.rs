@@ -70,6 +70,24 @@ fn package_carries_20_000_players_and_20_tb_in_each_store() {
 }
 
 #[test]
+fn only_a_validator_reserves_cores() {
+    let threads = |is_validator| {
+        let machine = Machine { cores: 1024, is_validator, ..SERVER };
+        limits(resolve(""), &machine).settings[THREADS.path]
+    };
+    assert_eq!([false, true].map(threads), [1024, 512]);
+}
+
+#[test]
+fn large_server_fetches_two_gigabits_from_100_ms_away() {
+    let rate = 2 * GB / 8;
+    let Limits { settings, .. } = limits(resolve(""), &SERVER);
+    // Each priority has half of the window.
+    assert!(settings[SEND_WINDOW.path] / 2 >= rate / 10);
+    assert!(settings[PREFETCH_RATE.path] >= rate);
+}
+
+#[test]
 fn default_value_in_the_file_counts_as_set() {
     let effective =
         resolve("[shards]\nserver = { max_connections = 4096 }\nstore.origin_blobs = 1000000");
