@@ -136,36 +136,35 @@ impl UplinkPacer {
         len.unwrap_or(usize::MAX)
     }
 
-    /// Follows the uplink and grants turns. Never returns. `report` gets the rate after each reading, 0
-    /// for none. Readings are skipped while `is_late`: without CPU time, round trips seem long too.
-    pub async fn run(&self, is_late: impl Fn() -> bool, report: impl Fn(u64)) {
-        let govern = async {
-            let mut uplink = UplinkTracker::new(Reading::now(Uplink::read()));
-            let (mut governor, mut last) = (Governor::default(), Instant::now());
-            let mut saturation = Saturation::default();
-            loop {
-                tokio::time::sleep(INTERVAL).await;
-                if uplink.on_reading(Reading::now(Uplink::read())).is_some() {
-                    governor = Governor::default();
-                }
-                let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
-                let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
-                let per_second = |bytes: u64| bytes.saturating_mul(1000) / millis;
-                let mut losses = Losses::default();
-                let samples = self.read(per_second, &mut losses);
-                self.saturation.store(saturation.on_reading(&losses), Relaxed);
-                let granted = self.pacer.take_granted();
-                let unwatched = per_second(self.unwatched.swap(0, Relaxed));
-                if !is_late() {
-                    governor.on_reading(&samples, per_second(granted), unwatched);
-                }
-                let rate = governor.rate().unwrap_or(0);
-                self.pacer.adjust_total_rate(rate);
-                self.capacity.store(governor.capacity().unwrap_or(0), Relaxed);
-                report(rate);
+    /// Follows the uplink. Never returns. `report` gets the rate after each reading, 0 for none.
+    /// Readings are skipped while `is_late`: without CPU time, round trips seem long too.
+    ///
+    /// [`Self::pacer`] has to run in another task, since a reading of 20,000 sockets takes 40 ms.
+    pub async fn govern(&self, is_late: impl Fn() -> bool, report: impl Fn(u64)) {
+        let mut uplink = UplinkTracker::new(Reading::now(Uplink::read()));
+        let (mut governor, mut last) = (Governor::default(), Instant::now());
+        let mut saturation = Saturation::default();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if uplink.on_reading(Reading::now(Uplink::read())).is_some() {
+                governor = Governor::default();
             }
-        };
-        tokio::join!(self.pacer.run(), govern);
+            let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
+            let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
+            let per_second = |bytes: u64| bytes.saturating_mul(1000) / millis;
+            let mut losses = Losses::default();
+            let samples = self.read(per_second, &mut losses);
+            self.saturation.store(saturation.on_reading(&losses), Relaxed);
+            let granted = self.pacer.take_granted();
+            let unwatched = per_second(self.unwatched.swap(0, Relaxed));
+            if !is_late() {
+                governor.on_reading(&samples, per_second(granted), unwatched);
+            }
+            let rate = governor.rate().unwrap_or(0);
+            self.pacer.adjust_total_rate(rate);
+            self.capacity.store(governor.capacity().unwrap_or(0), Relaxed);
+            report(rate);
+        }
     }
 
     fn read(&self, per_second: impl Fn(u64) -> u64, losses: &mut Losses) -> Vec<Sample> {

@@ -318,6 +318,8 @@ impl Server {
             let pacer = Arc::clone(pacer);
             pacing.spawn(async move { pacer.run().await });
         }
+        let uplink = Arc::clone(&self.shared.uplink);
+        pacing.spawn(async move { uplink.pacer.run().await });
         let (mut logging, stop_logging) = (JoinSet::new(), CancellationToken::new());
         if let Some(writer) = self.log_writer.take() {
             logging.spawn(writer.run(stop_logging.clone()));
@@ -330,8 +332,9 @@ impl Server {
             let gauge = &shared.metrics.lateness_seconds;
             let delay = &shared.scheduling_delay;
             let report = |rate| shared.metrics.uplink_bytes_per_second.set(rate);
-            let uplink = shared.uplink.run(|| delay.get() > MAX_DELAY_OF_READINGS, report);
-            tokio::join!(delay.watch(|delay| gauge.set(delay.as_secs_f64())), uplink);
+            let uplink = shared.uplink.govern(|| delay.get() > MAX_DELAY_OF_READINGS, report);
+            let is_idle = || shared.viewers() == 0 && *shared.in_flight.borrow() == 0;
+            tokio::join!(delay.watch(is_idle, |delay| gauge.set(delay.as_secs_f64())), uplink);
         });
         loop {
             tokio::select! {

@@ -10,6 +10,10 @@ use tokio::time::{Instant, sleep_until};
 /// Interval between two measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The interval while there is no work, and the average is below [`NEGLIGIBLE`]. It lets the processor sleep.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const NEGLIGIBLE: Duration = Duration::from_millis(10);
+
 /// Weight of a new measurement in the average: 1/16. The average follows a lasting change within
 /// about two seconds, and one late timer changes it little.
 const SMOOTHING: u64 = 16;
@@ -33,9 +37,10 @@ impl SchedulingDelay {
     }
 
     /// Measures until dropped, and passes the average to `report` each time.
-    pub(super) async fn watch(&self, report: impl Fn(Duration)) {
+    pub(super) async fn watch(&self, is_idle: impl Fn() -> bool, report: impl Fn(Duration)) {
         loop {
-            let due = Instant::now() + MEASURE_INTERVAL;
+            let may_rest = is_idle() && self.get() < NEGLIGIBLE;
+            let due = Instant::now() + if may_rest { IDLE_INTERVAL } else { MEASURE_INTERVAL };
             sleep_until(due).await;
             self.record(due.elapsed());
             report(self.get());
