@@ -5,7 +5,7 @@ from results import Result
 
 from faults.club import Club
 from faults.films import Films
-from faults.reports import REPORT_TIME, Comparison, read_everywhere
+from faults.reports import REPORT_TIME, Comparison, read_blobs
 
 
 def losses(lab: Lab) -> list[Result]:
@@ -24,7 +24,7 @@ def losses(lab: Lab) -> list[Result]:
             path.write_bytes(flipped.data[::-1])
 
     for machine in club.members:
-        read_everywhere(films, machine)
+        read_blobs(machine)
     times = {"three lost films": Comparison(films).wait()}
     lost = [film for film in films.all if not films.holders(film)]
     require(lost == [deleted, flipped, removed], f"only {lost} are lost")

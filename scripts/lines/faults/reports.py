@@ -46,9 +46,10 @@ def read_reports(observer: Machine) -> dict[str, Report]:
     return {"command": of_text(status), "page": of_text(page), "doctor": of_text(doctor), "alert": alert}
 
 
-def read_everywhere(films: Films, machine: Machine) -> None:
-    """Reads each film at a machine, so that it finds what only a read can find."""
-    machine.run("; ".join(f"curl -sk -m5 -o /dev/null {machine.url}/v1/content/{it}" for it in films.all) + "; true")
+def read_blobs(machine: Machine) -> None:
+    """Reads each stored blob, so that the node finds all damage. A film's response would end at the first."""
+    names = ",".join(path.name for path in machine.blob_files("shards"))
+    machine.run(f"curl -sk -m5 '{machine.url}/v1/shard/{{{names}}}' >/dev/null; true")
 
 
 class Comparison:

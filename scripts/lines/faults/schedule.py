@@ -15,7 +15,7 @@ from faults.club import Club
 from faults.films import Films
 from faults.kinds import KINDS, Kind, take_snapshot
 from faults.machine import Machine
-from faults.reports import Comparison, read_everywhere
+from faults.reports import Comparison, read_blobs
 
 ROUNDS = 3
 
@@ -92,7 +92,7 @@ def check_reports(films: Films, faults: dict[Fault, Machine]) -> None:
     """Checks that the machines without a fault report the copies that the disks have."""
     for fault, machine in faults.items():
         if fault.name == "flip":
-            read_everywhere(films, machine)
+            read_blobs(machine)
 
     stopped = [machine for fault, machine in faults.items() if fault.kind.is_outage]
     Comparison(films, stopped, faults.values()).wait(may_stay_unknown=True)
