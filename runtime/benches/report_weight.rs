@@ -20,10 +20,12 @@
     clippy::expect_used,
     clippy::panic,
     clippy::indexing_slicing,
-    clippy::print_stdout,
     clippy::print_stderr,
     clippy::cast_possible_truncation
 )]
+
+#[path = "../../p2p/testnet/src/bench/outcome.rs"]
+pub mod outcome;
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -252,8 +254,13 @@ fn main() {
     }
     detail.insert("validators".into(), json!(VALIDATORS));
     detail.insert("peers".into(), json!(PEERS));
-    let detail = Value::Object(detail);
-    println!(
-        r#"{{"bench":"chain.report_block_weight","value":{worst:.2},"unit":"% of a block","better":"lower","target":{TARGET_PERCENT},"detail":{detail}}}"#
-    );
+    let result = outcome::Outcome {
+        bench: "chain.report_block_weight",
+        value: worst,
+        unit: "% of a block",
+        better: "lower",
+        target: Some(TARGET_PERCENT),
+        detail: Value::Object(detail),
+    };
+    result.print().unwrap();
 }

@@ -12,6 +12,7 @@ import { performance } from 'node:perf_hooks';
 import { clearInterval, setInterval } from 'node:timers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { WebSocket } from 'ws';
+import { report } from '../../../relay/web/test/pages/results.js';
 import { folder, startNode, stopAll, until } from './nodes.js';
 
 const SECONDS = Number(process.argv[2] ?? 60);
@@ -99,7 +100,7 @@ async function measure(bench, { validator, author, readers, seconds, disturb }) 
         unsent_mib: Math.round(Math.max(...taken.map(({ unsent }) => unsent)) / MIB),
         slots_missed: (await emptySlots(validator)) - slotsBefore,
     };
-    console.log(JSON.stringify({ bench, value: lost, unit: 'lost', better: 'lower', target: 0, detail }));
+    report(bench, [{ value: lost, unit: 'lost', atMost: 0, detail }]);
 
     assert.ok(detail.unsent_mib > 0, 'no subscriber has stalled');
     // The allocator keeps some of what the node has freed.

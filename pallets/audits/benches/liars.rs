@@ -21,7 +21,6 @@
     clippy::expect_used,
     clippy::panic,
     clippy::indexing_slicing,
-    clippy::print_stdout,
     clippy::print_stderr,
     clippy::cast_possible_truncation
 )]
@@ -29,6 +28,8 @@
 #[allow(dead_code)]
 #[path = "../src/mock.rs"]
 mod mock;
+#[path = "../../../p2p/testnet/src/bench/outcome.rs"]
+pub mod outcome;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -364,15 +365,26 @@ fn main() {
         .iter()
         .map(|(_, outcome)| last(&outcome.graylisted, bad).unwrap_or(size.windows + 1))
         .max();
-    line("chain.liars", json!(share), "share of changes", "higher", 0.999, &detail);
-    let rest = json!({});
-    line("chain.liars.honest_graylisted", json!(graylisted), "peers", "lower", 0.0, &rest);
-    line("chain.liars.windows_to_graylist", json!(windows), "windows", "lower", 20.0, &rest);
-}
-
-/// Prints one result.
-fn line(bench: &str, value: Value, unit: &str, better: &str, target: f64, detail: &Value) {
-    println!(
-        r#"{{"bench":"{bench}","value":{value},"unit":"{unit}","better":"{better}","target":{target},"detail":{detail}}}"#
+    let print = |bench, value, unit, better, target, detail| {
+        outcome::Outcome { bench, value, unit, better, target: Some(target), detail }
+            .print()
+            .unwrap();
+    };
+    print("chain.liars", share, "share of changes", "higher", 0.999, detail);
+    print(
+        "chain.liars.honest_graylisted",
+        graylisted.unwrap() as f64,
+        "peers",
+        "lower",
+        0.0,
+        json!({}),
+    );
+    print(
+        "chain.liars.windows_to_graylist",
+        windows.unwrap().into(),
+        "windows",
+        "lower",
+        20.0,
+        json!({}),
     );
 }

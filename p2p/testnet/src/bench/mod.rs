@@ -2,6 +2,7 @@
 
 pub mod memory;
 pub mod net;
+mod outcome;
 pub mod process;
 pub mod report;
 pub mod stats;

@@ -1,34 +1,10 @@
-//! Output and command line of the benchmark programs.
+//! The command line of the benchmark programs.
 
-use serde::Serialize;
-use serde_json::Value;
+pub use super::outcome::Outcome;
 use std::{
     error::Error,
-    io::{Write as _, stderr, stdout},
+    io::{Write as _, stderr},
 };
-
-/// Which build was measured.
-const BUILD: &str = if cfg!(debug_assertions) { "development" } else { "release" };
-
-/// A line of the output.
-#[derive(Serialize)]
-struct Line {
-    build: &'static str,
-    #[serde(flatten)]
-    outcome: Outcome,
-}
-
-/// A result.
-#[derive(Serialize)]
-pub struct Outcome {
-    pub bench: &'static str,
-    pub value: f64,
-    pub unit: &'static str,
-    pub better: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub target: Option<f64>,
-    pub detail: Value,
-}
 
 pub type Failure = Box<dyn Error + Send + Sync>;
 pub type Outcomes = Result<Vec<Outcome>, Failure>;
@@ -63,8 +39,7 @@ pub fn run(benches: &[Bench], args: impl Iterator<Item = String>) -> Result<(), 
         match run(quick) {
             Ok(outcomes) => {
                 for outcome in outcomes {
-                    let line = Line { build: BUILD, outcome };
-                    writeln!(stdout(), "{}", serde_json::to_string(&line)?)?;
+                    outcome.print()?;
                 }
             }
             // The other benchmarks can still run.

@@ -10,13 +10,14 @@
     missing_docs,
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    clippy::print_stdout,
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss
 )]
 
 mod chain;
 mod operators;
+#[path = "../../../../p2p/testnet/src/bench/outcome.rs"]
+pub mod outcome;
 mod world;
 
 use operators::Kind;
@@ -47,13 +48,10 @@ fn main() {
             mean(&|report| 100.0 * per_unit(report, *kind) / per_unit(report, Kind::DataCentre));
         (format!("{kind:?}"), relative.into())
     });
-    let print = |bench: &str, value: f64, unit: &str, target: f64, detail: Value| {
-        let build = if cfg!(debug_assertions) { "development" } else { "release" };
-        let line = json!({
-            "build": build, "bench": bench, "value": value, "unit": unit, "better": "lower",
-            "target": target, "detail": detail,
-        });
-        println!("{line}");
+    let print = |bench, value, unit, target, detail: Value| {
+        outcome::Outcome { bench, value, unit, better: "lower", target: Some(target), detail }
+            .print()
+            .unwrap();
     };
     let cheats = mean(&|report| 100.0 * rent(report, &Kind::cheats).1 / rent(report, &|_| true).1);
     let detail =

@@ -36,7 +36,7 @@ const ENCRYPTION_TIME: Duration = Duration::from_secs(1);
 
 /// Type of request.
 #[derive(Clone, Copy)]
-pub(crate) enum BodyKind {
+enum BodyKind {
     /// Only the bytes, which are discarded.
     Raw,
     /// With hashes; each chunk group is verified on arrival.
@@ -159,7 +159,7 @@ impl Servers {
 }
 
 /// Total throughput of `connections` viewers in MiB/s.
-pub(crate) fn measure(
+fn measure(
     viewing: &Runtime,
     ids: &Arc<Vec<BlobId>>,
     address: Address,

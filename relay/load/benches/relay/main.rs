@@ -15,7 +15,6 @@
 //! | `hit_ratio.rs` | `relay.hit_ratio`, `.scan`, `.quarter` |
 //! | `index.rs` | `relay.index.bytes_per_entry`, `relay.index.open_ms` |
 //! | `miss.rs` | `relay.miss.ttfb`, `.whole`, `.cold`, `.slow`, `relay.coalesce`, `relay.failover_ms`, `relay.hedge` |
-//! | `quic.rs` | `relay.quic` |
 //! | `reconnect.rs` | `relay.crash.all_back_s` |
 
 mod absent;
@@ -24,7 +23,6 @@ mod hit;
 mod hit_ratio;
 mod index;
 mod miss;
-mod quic;
 mod reconnect;
 
 use nsn_load::node;
@@ -35,7 +33,7 @@ pub(crate) use report::{Failure, Outcome, Outcomes};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const BENCHES: [Bench; 11] = [
+const BENCHES: [Bench; 10] = [
     (
         &[
             "relay.hit.memory.c1",
@@ -54,7 +52,6 @@ const BENCHES: [Bench; 11] = [
     (&["relay.index.bytes_per_entry", "relay.index.open_ms"], index::run),
     (&["relay.crash"], crash::run),
     (&["relay.crash.all_back_s"], reconnect::run),
-    (&["relay.quic"], quic::run),
 ];
 
 fn main() -> Result<(), Failure> {

@@ -6,6 +6,7 @@ import { once } from 'node:events';
 import { mkdtemp, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { report } from '../pages/results.js';
 import { browsers, open } from './launch.js';
 import { startSite } from './site.js';
 
@@ -18,9 +19,7 @@ for (const name of browsers()) {
     try {
         const [{ rates, failed }] = await once(site.reports, '0', { signal: AbortSignal.timeout(60_000) });
         if (failed) throw new Error(`${name}: ${failed}`);
-        const value = rates.toSorted((one, other) => one - other)[rates.length >> 1];
-        const result = { bench: `web.verifier_mb_s.${name}`, value, unit: 'MB/s', better: 'higher' };
-        console.log(JSON.stringify({ ...result, target: TARGETS[name], detail: { rates } }));
+        report(`web.verifier_mb_s.${name}`, rates.map((value) => ({ value, unit: 'MB/s', atLeast: TARGETS[name] })));
     } finally {
         close();
     }

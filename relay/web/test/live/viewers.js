@@ -8,6 +8,7 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { folder, startNode, stopAll, until } from '../nodes.js';
+import { report } from '../pages/results.js';
 import { ALICE, startLine, startSender } from './network.js';
 
 const [VIEWERS, SECONDS] = [1000, Number(process.argv[2] ?? 120)];
@@ -120,7 +121,7 @@ try {
         fetched_by_relays: fetched.map((bytes) => Number((bytes / size).toFixed(3))),
         sent_by_sender: Number((line.sent / film).toFixed(3)),
     };
-    console.log(JSON.stringify({ bench: 'relay.live_viewers', value: stalls, unit: 'stalls', better: 'lower', target: 0, detail }));
+    report('relay.live_viewers', [{ value: stalls, unit: 'stalls', atMost: 0, detail }]);
     const isOnce = Math.max(...detail.fetched_by_relays) <= 1 && detail.sent_by_sender < 1.2;
     if (stalls + lost + detail.slots_missed > 0 || !isOnce || detail.fewest_parts < SECONDS) process.exitCode = 1;
 } finally {

@@ -3,7 +3,7 @@ import { parseArgs } from 'node:util';
 
 /**
  * A result of one run. Its target is `atMost` or `atLeast`; a rival's has none.
- * @typedef {{ name: string, value: number, unit: string, atMost?: number, atLeast?: number, detail?: Record<string, number> }} Figure
+ * @typedef {{ name?: string, value: number, unit: string, atMost?: number, atLeast?: number, detail?: Record<string, number | number[]> }} Figure
  */
 
 /** Stands for a time that never came, since JSON has no infinity. */
@@ -51,7 +51,7 @@ export const batches = (items, size) => Array.from({ length: Math.ceil(items.len
  * scripts/bench.sh.
  * @type {(bench: string, runs: Figure[]) => void}
  */
-function report(bench, runs) {
+export function report(bench, runs) {
     const [{ unit, atLeast, detail: first = {} }] = runs;
     const values = runs.map(({ value }) => value);
     const value = median(values);
