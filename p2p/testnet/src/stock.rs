@@ -1,4 +1,4 @@
-//! Common parts of the peers in tests and benchmarks: standard libp2p, in process and over TCP.
+//! Common parts of the peers in tests and benchmarks: standard libp2p, in process and over sockets.
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a mistake in the calling test")]
 
@@ -6,10 +6,10 @@ use crate::wire::Bytes;
 use futures::StreamExt;
 use libp2p::{
     StreamProtocol, Swarm, Transport,
-    core::{transport::MemoryTransport, upgrade::Version},
+    core::{muxing::StreamMuxerBox, transport::MemoryTransport, upgrade::Version},
     identity::Keypair,
     multihash::Multihash,
-    noise,
+    noise, quic,
     request_response::{self, ProtocolSupport},
     swarm::{self, NetworkBehaviour, SwarmEvent},
     tcp, yamux,
@@ -56,6 +56,40 @@ pub fn swarm<B: NetworkBehaviour>(keypair: &Keypair, behaviour: B) -> Swarm<B> {
         .boxed();
     let settings =
         swarm::Config::with_tokio_executor().with_idle_connection_timeout(Duration::from_secs(300));
+    Swarm::new(transport, behaviour, keypair.public().to_peer_id(), settings)
+}
+
+/// Timeouts of a [`socket_swarm`].
+#[derive(Clone, Copy)]
+pub struct Timeouts {
+    /// For a handshake over TCP.
+    pub dial: Duration,
+    /// For a connection that no behaviour uses.
+    pub idle: Duration,
+}
+
+impl Timeouts {
+    /// The default of libp2p for dials, and connections that outlast a benchmark.
+    pub const KEEP: Self = Self { dial: Duration::from_secs(10), idle: Duration::from_hours(1) };
+}
+
+/// A swarm with QUIC and TCP, as libp2p's own builder sets it up.
+pub fn socket_swarm<B: NetworkBehaviour>(
+    keypair: &Keypair,
+    behaviour: B,
+    timeouts: Timeouts,
+) -> Swarm<B> {
+    let over_quic = quic::tokio::Transport::new(quic::Config::new(keypair))
+        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
+    let over_tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
+        .upgrade(Version::V1Lazy)
+        .authenticate(noise::Config::new(keypair).unwrap())
+        .multiplex(yamux::Config::default())
+        .timeout(timeouts.dial)
+        .boxed();
+    let transport = over_quic.or_transport(over_tcp).map(|either, _| either.into_inner()).boxed();
+
+    let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(timeouts.idle);
     Swarm::new(transport, behaviour, keypair.public().to_peer_id(), settings)
 }
 

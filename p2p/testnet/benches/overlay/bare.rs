@@ -12,17 +12,15 @@ use crate::{
 };
 use futures::StreamExt;
 use libp2p::{
-    Transport,
-    core::{muxing::StreamMuxerBox, upgrade::Version},
     gossipsub::{self, IdentTopic, MessageAuthenticity, MessageId, ValidationMode},
     identity::Keypair,
-    multiaddr::Protocol,
-    noise, quic,
-    swarm::{self, Swarm, SwarmEvent},
-    tcp, yamux,
+    swarm::{Swarm, SwarmEvent},
 };
 use nsn_p2p::{Config, Protocols, gossip::EnvelopeRef, identity::key_of};
-use nsn_testnet::{GENESIS, stock::listen};
+use nsn_testnet::{
+    GENESIS,
+    stock::{Timeouts, listen, socket_swarm},
+};
 use std::{
     sync::{
         Arc,
@@ -33,7 +31,7 @@ use std::{
 
 /// Runs the baseline until standard input is closed.
 pub(crate) async fn serve(setup: &Setup) -> Result<(), Failure> {
-    let mut swarm = build(setup)?;
+    let mut swarm = build()?;
     let address = listen(&mut swarm, &setup.listen.to_string()).await;
     let (received, connected) = (ReceivedMessages::default(), Arc::new(AtomicUsize::new(0)));
     let (sink, connected_count) = (received.clone(), connected.clone());
@@ -52,20 +50,8 @@ pub(crate) async fn serve(setup: &Setup) -> Result<(), Failure> {
     answer(&address, &received, || connected.load(Relaxed)).await
 }
 
-fn build(setup: &Setup) -> Result<Swarm<gossipsub::Behaviour>, Failure> {
+fn build() -> Result<Swarm<gossipsub::Behaviour>, Failure> {
     let keypair = Keypair::ed25519_from_bytes([1; 32])?;
-    let is_quic = setup.listen.iter().any(|part| part == Protocol::QuicV1);
-    let transport = if is_quic {
-        quic::tokio::Transport::new(quic::Config::new(&keypair))
-            .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
-            .boxed()
-    } else {
-        tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
-            .upgrade(Version::V1Lazy)
-            .authenticate(noise::Config::new(&keypair)?)
-            .multiplex(yamux::Config::default())
-            .boxed()
-    };
     let overlay = Config::default().gossip;
     let settings = gossipsub::ConfigBuilder::default()
         .protocol_id_prefix(Protocols::new(&GENESIS).control())
@@ -92,9 +78,7 @@ fn build(setup: &Setup) -> Result<Swarm<gossipsub::Behaviour>, Failure> {
     for topic in topics() {
         behaviour.subscribe(&IdentTopic::new(topic.name()))?;
     }
-    let config = swarm::Config::with_tokio_executor()
-        .with_idle_connection_timeout(Duration::from_secs(3600));
-    Ok(Swarm::new(transport, behaviour, peer, config))
+    Ok(socket_swarm(&keypair, behaviour, Timeouts::KEEP))
 }
 
 /// The payload of a message, if its author has signed it.

@@ -16,6 +16,7 @@
 //! | `graylist.rs` | `overlay.graylist` |
 //! | `connections.rs` | `overlay.churn`, `overlay.burst`, `overlay.bytes_per_connection` |
 //! | `slots.rs` | `overlay.slots_missed` |
+//! | `versus.rs`, `stock_net.rs` | `overlay.versus`, and its network of stock gossipsub |
 //! | `node.rs`, `bare.rs` | the measured node, and the baseline |
 //! | `process.rs` | control of both processes |
 
@@ -27,6 +28,8 @@ mod net100;
 mod node;
 mod process;
 mod slots;
+mod stock_net;
+mod versus;
 
 use nsn_testnet::bench::{memory, report, stats};
 use report::Bench;
@@ -35,7 +38,7 @@ pub(crate) use report::{Failure, Outcome, Outcomes};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const BENCHES: [Bench; 9] = [
+const BENCHES: [Bench; 11] = [
     (
         &[
             "overlay.net100",
@@ -56,6 +59,8 @@ const BENCHES: [Bench; 9] = [
     ),
     (&["overlay.bytes_per_connection"], connections::idle),
     (&["overlay.slots_missed"], slots::run),
+    (&["overlay.versus.quic"], versus::quic),
+    (&["overlay.versus.tcp"], versus::tcp),
 ];
 
 fn main() -> Result<(), Failure> {

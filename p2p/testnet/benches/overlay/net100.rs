@@ -25,12 +25,12 @@ use tokio::{
 
 /// Listen addresses.
 const IN_PROCESS: &str = "/memory/0";
-const TCP: &str = "/ip4/127.0.0.1/tcp/0";
+pub(crate) const TCP: &str = "/ip4/127.0.0.1/tcp/0";
 /// Target rate of all nodes in messages per second, and payload size in bytes.
 const RATE: f64 = 30.0;
-const SIZE: usize = 256;
+pub(crate) const SIZE: usize = 256;
 /// Rate at which CPU times are compared. It leaves the cores idle at times, also with signatures.
-const LOW_RATE: f64 = 10.0;
+pub(crate) const LOW_RATE: f64 = 10.0;
 /// Factor by which the rate is raised until messages are lost or late, and maximum number of steps.
 const RAISE: f64 = 1.5;
 const RAISES: i32 = 12;
@@ -46,7 +46,7 @@ const FEWEST: usize = 4;
 /// node.
 const SETTLED: Duration = Duration::from_secs(5);
 /// Timeout for the last messages to arrive.
-const DRAIN: Duration = Duration::from_secs(10);
+pub(crate) const DRAIN: Duration = Duration::from_secs(10);
 
 /// Each node runs the real driver and is configured with one bootnode.
 pub(crate) fn run(quick: bool) -> Outcomes {
@@ -90,9 +90,9 @@ pub(crate) fn strict_sign(quick: bool) -> Outcomes {
 /// Utilisation from which further work shows only as delay.
 const SATURATED: f64 = 0.95;
 
-struct Net {
-    nodes: Vec<Node>,
-    received: ReceivedMessages,
+pub(crate) struct Net {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) received: ReceivedMessages,
 }
 
 /// Results for one message rate.
@@ -228,7 +228,7 @@ async fn over_tcp(count: u8, time: Duration) -> Result<RateResult, Failure> {
 }
 
 impl Net {
-    async fn start(count: u8, listen: &str, strict_sign: bool) -> Result<Self, Failure> {
+    pub(crate) async fn start(count: u8, listen: &str, strict_sign: bool) -> Result<Self, Failure> {
         let reputation = Arc::new(StaticReputation::default());
         let mut net = Self { nodes: Vec::new(), received: ReceivedMessages::default() };
         let mut bootnodes = Vec::new();
@@ -277,7 +277,7 @@ impl Net {
 
     /// Waits until the number of connections is stable. Returns the utilisation of the two cores
     /// without messages.
-    async fn wait_until_settled(&self) -> Result<f64, Failure> {
+    pub(crate) async fn wait_until_settled(&self) -> Result<f64, Failure> {
         let connections = || async {
             let mut sum = 0;
             for node in &self.nodes {
