@@ -2,12 +2,14 @@
 # Builds the benchmarks in release mode and runs them. Prints one JSON object per line on standard
 # output, and progress on standard error.
 #
-#   scripts/bench.sh [GROUP] [NAME ...] [--quick] [--compare FILE]
+#   scripts/bench.sh [GROUP] [NAME ...] [--quick] [--runs N] [--compare FILE]
 #   scripts/bench.sh --check [NAME ...]
 #
 #   GROUP           chain, overlay, dht, relay, web, keep, nat, line, scale, or all [default: all]
+#                   versus is the table of docs/versus.md: each system beside another program, in three runs
 #   NAME            run only the benchmarks whose names begin with it, such as chain.feed
 #   --quick         run smaller benchmarks, under two minutes per group
+#   --runs N        repeat everything, and print the median and the spread of each result at the end
 #   --compare FILE  compare the results with the output of an earlier run, on standard error
 #   --check         measure what scripts/tolerances.txt lists, with the development build that the tests
 #                   use, and fail if a result is worse by more than its tolerance (15 minutes; needs root)
@@ -39,6 +41,7 @@ nat="nsn-testnet:nat:nat.leak,nat.dial100_s"
 line=
 scale=
 groups="chain overlay dht relay web keep nat line scale"
+versus=(overlay.versus dht.versus nat.versus line.versus)
 
 # Cells of the NAT matrix that --quick runs, with and without STUN, of 81. They are in one row,
 # which shares its super-node.
@@ -48,7 +51,7 @@ quick_nostun=port_restricted.port_restricted
 tolerances=scripts/tolerances.txt
 
 usage() {
-    sed -n '2,24s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
+    sed -n '2,/^set /s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
 }
 
 group=all
@@ -56,10 +59,11 @@ names=()
 quick=()
 compare=
 check=
+runs=
 # With the features of the whole workspace, so that all groups share one build of the dependencies.
 build=(--workspace --release)
 [ $# -eq 0 ] || case "$1" in
-    chain | overlay | dht | relay | web | keep | nat | line | scale | all)
+    chain | overlay | dht | relay | web | keep | nat | line | scale | versus | all)
         group=$1
         shift
         ;;
@@ -70,6 +74,11 @@ while [ $# -gt 0 ]; do
         --compare)
             compare=${2:?"--compare wants a file"}
             [ -r "$compare" ] || die "cannot read $compare" "--compare takes the output of an earlier run."
+            shift
+            ;;
+        --runs)
+            [[ ${2:-} =~ ^[1-9][0-9]?$ ]] || die "--runs wants a number from 1 to 99"
+            runs=$2
             shift
             ;;
         --check) check=yes build=(--workspace) quick=(--quick) ;;
@@ -86,6 +95,13 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
+
+if [ "$group" = versus ]; then
+    group=all
+    runs=${runs:-3}
+    [ ${#names[@]} -gt 0 ] || names=("${versus[@]}")
+fi
+runs=${runs:-1}
 
 # The expected results, as JSON.
 kept() {
@@ -149,6 +165,12 @@ if [ -n "$check" ]; then
 fi
 failed=()
 
+# What was measured, and where. It is added to each result. Of a program in NSN_NODE only the version is known.
+provenance=$(jq -cn --arg commit "$(git describe --always --dirty --abbrev=8 --exclude='*')" \
+    --arg build "$([ -n "$check" ] && echo development || echo release)" \
+    --arg processor "$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1)" --argjson cores "$(nproc)" \
+    --arg given_node "${NSN_NODE:+$("$NSN_NODE" --version)}" '$ARGS.named | map_values(select(. != ""))')
+
 # Builds and runs the programs of the group $1.
 run_group() {
     local program package target prints executable built programs=${!1} builds=()
@@ -173,14 +195,23 @@ run_group() {
 }
 
 # Prints and stores the requested results; other lines go to standard error. Works line by line, so
-# that each result appears at once.
+# that each result appears at once. Those of one run among several count as progress.
 take_results() {
     local line name
     while IFS= read -r line; do
         [[ $line == {* ]] || { printf '%s\n' "$line" >&2 && continue; }
         name=$(jq -r .bench <<<"$line")
-        ! asked "$name" || printf '%s\n' "$line" | tee -a "$results"
+        asked "$name" || continue
+        jq -c --argjson provenance "$provenance" \
+            '{bench, value, unit, better, target, detail} | del(.target | nulls) + $provenance' <<<"$line" |
+            tee -a "$results" >&$((runs > 1 ? 2 : 1))
     done
+}
+
+# Prints the median run of each result, with the lowest and highest value of all its runs.
+merge_runs() {
+    jq -cs 'group_by(.bench)[] | sort_by(.value)
+        | .[length / 2 | floor] + { runs: length, spread: [first.value, last.value] }' "$results"
 }
 
 # Builds nsn-node, unless NSN_NODE names one.
@@ -201,8 +232,10 @@ build_program() {
 # the times.
 run_nat() {
     local series name cells some few
-    wanted nat.matrix,nat.nostun,nat.cold_start_s,nat.rebind_s || return 0
+    wanted nat.matrix,nat.nostun,nat.cold_start_s,nat.rebind_s,nat.versus || return 0
     build_node
+    ! wanted nat.versus || NSN_REQUIRE_NATLAB=1 scripts/natlab.sh beside_kubo ${quick[@]+port_restricted} |
+        take_results || failed+=(nat.versus)
     for series in matrix nostun; do
         wanted "nat.$series" || continue
         cells=()
@@ -249,7 +282,11 @@ run_lines() {
     for name in ${names[@]+"${names[@]}"}; do
         [[ $name != line.* ]] || cases+=("${name#line.}")
     done
-    NSN_LINE=${NSN_LINE:-$(build_program nsn-line)}
+    if [ -z "${NSN_LINE:-}" ]; then
+        build_program nsn-load >/dev/null
+        build_program nsn-idle-peers >/dev/null
+        NSN_LINE=$(build_program nsn-line)
+    fi
     NSN_REQUIRE_NATLAB=1 NSN_LINE=$NSN_LINE scripts/lines.sh \
         ${cases[@]+"${cases[@]}"} ${quick[@]+"${quick[@]}"} | take_results || failed+=(line)
 }
@@ -273,7 +310,7 @@ build_player() {
 # Measures the verifier of the web player in each installed browser.
 run_verifier() {
     wanted web.verifier_mb_s || return 0
-    NSN_BROWSERS=installed node relay/web/test/browsers/speed.js | take_results || failed+=(web.verifier_mb_s)
+    NSN_ALLOW_MISSES=1 NSN_BROWSERS=installed node relay/web/test/browsers/speed.js | take_results || failed+=(web.verifier_mb_s)
 }
 
 # Measures the players of films and live streams.
@@ -292,7 +329,7 @@ run_subscribers() {
     NSN_ALLOW_MISSES=1 node node/js/test/subscribers.js ${quick[@]+30} | take_results || failed+=(overlay.subscribers)
 }
 
-for each in $groups; do
+for each in $(for _ in $(seq "$runs"); do echo "$groups"; done); do
     [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s,web.watch_page,web.adaptation || build_player
     run_group "$each"
     [ "$each" != overlay ] || run_subscribers
@@ -303,6 +340,10 @@ for each in $groups; do
     [ "$each" != line ] || run_lines
     [ "$each" != scale ] || run_scale
 done
+if [ "$runs" -gt 1 ]; then
+    merged=$(merge_runs)
+    [ -z "$merged" ] || tee "$results" <<<"$merged"
+fi
 
 worse=
 if [ -n "$compare" ]; then

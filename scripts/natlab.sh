@@ -48,6 +48,9 @@
 #                       ten viewers beside a greedy one at an uplink of 20 Mbit/s: http, quic,
 #                       http_late, quic_late; 40 seconds each
 #
+#   beside_kubo [KIND ...] [--keep]
+#                       the matrix of the four commonest kinds, with this node and with Kubo, as JSON
+#
 #   up SITE=KIND ...    create a lab and print its name. A site is a host behind a NAT of this kind:
 #                       open, full_cone, port_restricted, symmetric, double, udp_blocked, upnp;
 #                       with IPv6: ipv6, dual_stack, ds_lite
@@ -79,6 +82,7 @@ cd "$(dirname "$natlab")/.."
 PATH="$PATH:/usr/sbin:/sbin"
 # Keeps __pycache__ out of the checkout.
 export PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=$PWD/scripts/lines
 
 usage() {
     sed -n '2,/^set /s/^# \{0,1\}//p' "$natlab"
@@ -185,7 +189,7 @@ command=${1:-}
 [ $# -eq 0 ] || shift
 
 case "$command" in
-    selftest | matrix | times | doctor | uplink | home | share)
+    selftest | matrix | times | doctor | uplink | home | share | beside_kubo)
         # Installs missing programs, and checks again.
         can_run || [ "$(id -u)" != 0 ] || { scripts/setup.sh --nat && can_run; } || true
         [ -z "$reason" ] || skip_or_fail
@@ -218,7 +222,7 @@ case "$command" in
         step "measuring (about half a minute)"
         measure scripts/natlab/selftest.py "$lab_dir" "$natlab" "$lab_dir/machine"
         ;;
-    matrix | times | doctor | uplink | home | share)
+    matrix | times | doctor | uplink | home | share | beside_kubo)
         # Checks the arguments before building anything, and prints the sites.
         needed=$(python3 "scripts/natlab/$command.py" --check "$@")
         read -ra sites <<<"$needed"
@@ -244,6 +248,7 @@ case "$command" in
             doctor) step "starting nodes and running nsn-node doctor (about a minute)" ;;
             uplink) step "starting nodes behind routers, and changing their uplinks (about two minutes)" ;;
             home) step "starting nodes at home, and restarting them and their routers (about three minutes)" ;;
+            beside_kubo) step "transferring video with both programs (about six minutes)" ;;
             share) step "sharing an uplink (40 seconds per round)" ;;
         esac
         measure "scripts/natlab/$command.py" "$lab_dir" "$natlab" "$@"

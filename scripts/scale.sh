@@ -17,13 +17,13 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 PATH="$PATH:/usr/sbin:/sbin"
-export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$PWD/scripts:$PWD/scripts/lines
+export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$PWD/scripts
 
 case "${1:-}" in
     -h | --help) exec sed -n '2,/^set /s/^# \{0,1\}//p' scripts/scale.sh ;;
-    --list) exec python3 -m scale.main "$@" ;;
+    --list) exec python3 scripts/lines/main.py scale "$@" ;;
 esac
-python3 -m scale.main --list "$@" >/dev/null
+python3 scripts/lines/main.py scale --list "$@" >/dev/null
 
 # When the first process ends, the kernel removes all others, and the lab's networks and mounts with them.
 isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
@@ -53,7 +53,7 @@ clean_up() {
 
 # /tmp is often in memory. A session of its own keeps Ctrl-C from the model disks.
 folder=$(mktemp -d -p "${TMPDIR:-/var/tmp}")
-TMPDIR=$folder setsid "${isolated[@]}" python3 -m scale.main "$@" &
+TMPDIR=$folder setsid "${isolated[@]}" python3 scripts/lines/main.py scale "$@" &
 lab=$!
 trap clean_up EXIT
 wait "$lab"

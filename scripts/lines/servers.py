@@ -32,6 +32,11 @@ class Link:
         return f"http://{self.server}:{self.port}{self.path}"
 
 
+def load_tool(name: str) -> str:
+    """The path of a program that was built with nsn-line."""
+    return str(Path(os.environ["NSN_LINE"]).with_name(name))
+
+
 def make_film(lab: Lab, mib: int) -> Path:
     """A file in which no two shards are the same."""
     film = lab.folder / f"{os.urandom(4).hex()}.bin"
@@ -66,6 +71,10 @@ class Node:
         peer = self.shards.split("/")[-1]
         self.bootnodes: str = f" --bootnodes {chain}/p2p/{peer} --overlay-bootnodes {overlay}/p2p/{peer}"
         host.cleanup.callback(self.save_metrics)
+
+    @property
+    def pid(self) -> int:
+        return self.host.processes["node"].pid
 
     def start(self) -> None:
         self.host.start("node", self.program, *self.options.split())
@@ -126,8 +135,9 @@ class Pair:
 def start_nginx(host: Host, server: str, http: str = "") -> None:
     """Starts nginx with these directives in the blocks of the same names."""
     temporary = "".join(f"{name}_temp_path {name};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    # Without `multi_accept`, a busy nginx leaves new players waiting before its core is the limit.
     (host.folder / "nginx.conf").write_text(
-        "daemon off; master_process off; pid nginx.pid; events { worker_connections 4096; }"
+        "daemon off; master_process off; pid nginx.pid; events { worker_connections 20000; multi_accept on; }"
         f"http {{ {temporary} access_log off; sendfile on; {http} server {{ listen {NGINX_PORT}; {server} }} }}"
     )
     host.start("nginx", "nginx", "-e", "stderr", "-p", str(host.folder), "-c", "nginx.conf")
@@ -135,19 +145,21 @@ def start_nginx(host: Host, server: str, http: str = "") -> None:
 
 
 class NginxPair:
-    """nginx as an origin behind a line, and as a cache that fetches slices of 1 MiB over kept connections."""
+    """nginx as an origin behind a line, and as a cache with kept connections. `slice_mib=0` fetches whole files."""
 
-    def __init__(self, lab: Lab, line: Line, tcp: str) -> None:
-        self.name = f"nginx_{tcp}"
+    def __init__(self, lab: Lab, line: Line, tcp: str, slice_mib: int = 1) -> None:
+        self.name = f"nginx_{tcp}_slice{slice_mib}m" if slice_mib else f"nginx_{tcp}_whole"
         origin = lab.host(line, tcp)
         start_nginx(origin, f"root {lab.folder};")
 
+        sliced = f"slice {slice_mib}m; proxy_cache_key $uri$slice_range; proxy_set_header Range $slice_range;"
+        # Passes a seek on to the origin, instead of waiting for all bytes before it.
+        whole = "proxy_cache_max_range_offset 1m;"
         self.cache = lab.host()
         start_nginx(
             self.cache,
-            "location / { slice 1m; proxy_cache films; proxy_cache_key $uri$slice_range; proxy_cache_valid 200 206 1h;"
-            "proxy_set_header Range $slice_range; proxy_set_header Connection ''; proxy_http_version 1.1;"
-            "proxy_pass http://origin; }",
+            f"location / {{ {sliced if slice_mib else whole} proxy_cache films; proxy_cache_valid 200 206 1h;"
+            "proxy_set_header Connection ''; proxy_http_version 1.1; proxy_pass http://origin; }",
             "proxy_cache_path cache keys_zone=films:10m;"
             f"upstream origin {{ server {origin.address}:{NGINX_PORT}; keepalive 512; }}",
         )

@@ -24,6 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from lab import BOOT, BOOT_IPV6, BOOT_SECOND, STUN_PORT, TURN_PASSWORD, TURN_USER, Lab, say
+from results import print_result
 from selftest import IPV6_KINDS, KINDS as IPV4_KINDS, punchable
 
 KINDS = [*IPV4_KINDS, *IPV6_KINDS]
@@ -499,9 +500,7 @@ def main():
 
     def result(name, value, detail, target=target):
         if options.json:
-            line = {"bench": name, "value": round(value, 2), "unit": "s", "better": "lower",
-                    "target": target, "detail": detail}
-            print(json.dumps(line), flush=True)
+            print_result(name, value, "s", target, detail)
 
     def report(a, b, seconds, detail):
         detail["in_principle"] = best_possible(a, b)

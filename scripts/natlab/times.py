@@ -25,6 +25,7 @@ import time
 
 from lab import Lab, say
 from matrix import BEST, JOIN_LIMIT, Failed, Node, method, missed, state, stop, world_of
+from results import print_result
 from selftest import KINDS
 
 # Targets in seconds, and the timeout of a case.
@@ -222,10 +223,7 @@ def main():
                     idle.append(f"{name}.{kind}")
             worst = max(case["seconds"] for case in cases.values())
             if options.json:
-                print(json.dumps({
-                    "bench": f"nat.{name}_s", "value": worst, "unit": "s", "better": "lower",
-                    "target": target, "detail": cases,
-                }), flush=True)
+                print_result(f"nat.{name}_s", worst, "s", target, cases)
             else:
                 print(f"nat.{name}_s: {worst} s at most (target: {target} s)", flush=True)
         stop(started)

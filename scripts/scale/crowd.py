@@ -1,27 +1,21 @@
 """The case `viewers`: a relay with default settings and 15,000 connected viewers."""
 
-import os
 import resource
 import sys
 import time
 from dataclasses import dataclass
-from pathlib import Path
 
 from network import MIB, Lab
 from results import Result
 from servers import Node, make_film, opener
+from usage import KIB, Usage, read_usage
 
 from scale.audience import IdleViewers, Players, https_on_loopback
-
-KIB = 1024
 
 # No player reaches the film's end, where it would reconnect.
 FILM_MIB = 10
 FILM_MBIT = 1
 IDLE_REQUEST_BYTES = 16 * KIB
-
-# The fields utime and stime of /proc/PID/stat, counted from the end of the program's name.
-CPU_FIELDS = slice(11, 13)
 
 
 @dataclass(frozen=True)
@@ -36,27 +30,11 @@ FULL = Size(viewers=15_000, players=1000, idle_seconds=12, play_seconds=30)
 QUICK = Size(viewers=1000, players=50, idle_seconds=3, play_seconds=5)
 
 
-@dataclass(frozen=True)
-class Usage:
-    """What a node uses. `memory` is its anonymous memory in bytes."""
-
-    cpu_seconds: float
-    memory: int
-    descriptors: int
-
-
-def read_usage(node: Node) -> Usage:
-    folder = Path(f"/proc/{node.host.processes['node'].pid}")
-    ticks = sum(map(int, (folder / "stat").read_text().rpartition(")")[2].split()[CPU_FIELDS]))
-    memory = int((folder / "status").read_text().partition("RssAnon:")[2].split()[0]) * KIB
-    return Usage(ticks / os.sysconf("SC_CLK_TCK"), memory, len(os.listdir(folder / "fd")))
-
-
 def measure_cpu(node: Node, seconds: int) -> float:
     """Waits, and returns the node's CPU time meanwhile, in percent of a core."""
-    before = read_usage(node)
+    before = read_usage(node.pid)
     time.sleep(seconds)
-    return 100 * (read_usage(node).cpu_seconds - before.cpu_seconds) / seconds
+    return 100 * (read_usage(node.pid).cpu_seconds - before.cpu_seconds) / seconds
 
 
 def memory_for_each(name: str, count: int, before: Usage, after: Usage) -> Result:
@@ -86,20 +64,20 @@ def viewers(lab: Lab) -> list[Result]:
     with host.entered(), opener.open(relay.link(film).url, timeout=60) as response:
         response.read()
     empty_cpu = measure_cpu(relay, size.idle_seconds)
-    empty = read_usage(relay)
+    empty = read_usage(relay.pid)
 
     idle = IdleViewers(host, film, file.read_bytes()[:IDLE_REQUEST_BYTES])
     idle.connect(size.viewers - size.players)
     admitted = len(idle.connections)
     idle_cpu = measure_cpu(relay, size.idle_seconds)
-    connected = read_usage(relay)
+    connected = read_usage(relay.pid)
 
     players = Players(host, [film], size.players, FILM_MBIT, size.play_seconds)
     idle.request_again()
     players.wait_until_started()
     # The last players fill their buffers.
     time.sleep(2)
-    playing = read_usage(relay)
+    playing = read_usage(relay.pid)
     connections = relay.metric("nsn_http_connections")
     print_diagnosis(relay)
 

@@ -2,15 +2,11 @@
 
 import random
 import re
-from collections.abc import Callable
 from functools import partial
 
-from network import Lab
-from results import Result
+from results import Case
 
 from faults import losses, membership, schedule, shared_root, sources
-
-Case = Callable[[Lab], list[Result]]
 
 # Number of seeds that `faults.new` draws.
 NEW_SEEDS = 10

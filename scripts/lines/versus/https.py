@@ -1,0 +1,155 @@
+"""A relay and nginx serve a library over HTTPS, each on one core. Their clients run on another one."""
+
+import json
+import os
+import re
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from network import MIB, Host, Lab, require
+from results import Result
+from scale.audience import SITE, https_on_loopback
+from servers import HTTPS_PORT, Node, load_tool, make_film, start_nginx
+from usage import cpu_seconds
+from viewers import at_once, download
+
+from versus.ratios import OWN, over_highest, over_lowest
+
+FILMS = 200
+QUICK_FILMS = 20
+FILM_MIB = 20
+
+SERVER_CORE = str(min(os.sched_getaffinity(0)))
+CLIENT_CORE = str(max(os.sched_getaffinity(0)))
+
+NGINX_SETTINGS = {
+    "nginx": "",
+    "nginx_large_buffers": "ssl_buffer_size 64k; output_buffers 2 128k; http2_chunk_size 16k; open_file_cache max=999;",
+}
+
+PROTOCOLS = {"http1": ["--h1"], "http2": []}
+CONNECTIONS = 4
+
+# Seconds for which the relay does not verify the same bytes again. Each download waits that long.
+VERIFIED_SECONDS = 60
+
+# Players of the run whose CPU times are compared, the precision of the search, and a number that is not tried.
+FIRST_PLAYERS = 1000
+PLAYERS_STEP = 250
+TOO_MANY_PLAYERS = 9000
+
+# Players at 1 Mbit/s, of which 100 start in a second. Each pauses, seeks or leaves about once a minute.
+PLAYER_OPTIONS = "--rate 1 --ramp 100 --duration 20 --act-every 60"
+
+
+@dataclass(frozen=True)
+class Downloads:
+    mb_per_second: float
+    ns_per_byte: float
+
+
+@dataclass(frozen=True)
+class Playback:
+    is_smooth: bool
+    ns_per_byte: float
+
+
+@dataclass(frozen=True)
+class Server:
+    host: Host
+    pid: int
+    urls: list[str]
+
+    def download(self, options: list[str]) -> Downloads:
+        """Downloads each film once."""
+        command = ["taskset", "-c", CLIENT_CORE, "h2load", f"--requests={len(self.urls) // CONNECTIONS}", *options]
+        before = cpu_seconds(self.pid)
+        began = time.monotonic()
+        reports = at_once(lambda first: self.host.run(*command, *self.urls[first::CONNECTIONS]), range(CONNECTIONS))
+        seconds = time.monotonic() - began
+
+        size = sum(map(int, re.findall(r"\((\d+)\) data", "".join(reports))))
+        require(size == len(self.urls) * FILM_MIB * MIB, f"h2load did not get all bytes: {reports}")
+        return Downloads(size / 1e6 / seconds, 1e9 * (cpu_seconds(self.pid) - before) / size)
+
+    def play(self, count: int) -> Playback:
+        options = [*f"--ca cert.pem --players {count} {PLAYER_OPTIONS}".split(), *(f"--url={it}" for it in self.urls)]
+        before = cpu_seconds(self.pid)
+        output = self.host.run("taskset", "-c", CLIENT_CORE, load_tool("nsn-load"), "play", *options)
+
+        summary = json.loads(output.splitlines()[-1])
+        is_smooth = summary["failed"] + summary["stalls"] == 0 and summary["bytes_each"]["min"] >= MIB
+        return Playback(is_smooth, 1e9 * (cpu_seconds(self.pid) - before) / summary["bytes"])
+
+    def capacity(self, first: Playback) -> int:
+        """Doubles the players until one is refused or stalls, and then bisects."""
+        carried = FIRST_PLAYERS if first.is_smooth else 0
+        too_many = TOO_MANY_PLAYERS if first.is_smooth else FIRST_PLAYERS
+        while too_many - carried > PLAYERS_STEP:
+            count = min((carried + too_many) // 2, 2 * max(carried, FIRST_PLAYERS))
+            if self.play(count).is_smooth:
+                carried = count
+            else:
+                too_many = count
+        return carried
+
+
+def full_relay(lab: Lab, films: list[Path]) -> Server:
+    """A relay that has all films in its cache, and no source any more."""
+    source = Node(lab.host(), "--super-node")
+    host = lab.host()
+    relay = Node(host, "--relay", source, f"service_threads = 1\n{https_on_loopback(host)}")
+    relay.wait_for_overlay()
+
+    links = [relay.link(source.publish(film)) for film in films]
+    require(all(download(link, 60).is_complete for link in links), "the relay has not fetched all films")
+    source.stop()
+    return Server(host, relay.pid, [SITE + link.path for link in links])
+
+
+def nginx(lab: Lab, films: list[Path], settings: str) -> Server:
+    host = lab.host()
+    https_on_loopback(host)
+    tls = "ssl_protocols TLSv1.3; ssl_certificate cert.pem; ssl_certificate_key key.pem;"
+    # The cipher that the relay prefers.
+    cipher = "ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256;"
+    start_nginx(host, f"listen {HTTPS_PORT} ssl http2 backlog=4096; root {lab.folder}; {tls} {cipher} {settings}")
+    return Server(host, host.processes["nginx"].pid, [f"{SITE}/{film.name}" for film in films])
+
+
+def start_servers(lab: Lab) -> dict[str, Server]:
+    films = [make_film(lab, FILM_MIB) for _ in range(QUICK_FILMS if lab.is_quick else FILMS)]
+    servers = {name: nginx(lab, films, settings) for name, settings in NGINX_SETTINGS.items()}
+    servers[OWN] = full_relay(lab, films)
+    os.sync()
+
+    for server in servers.values():
+        server.host.run("taskset", "--all-tasks", "-cp", SERVER_CORE, str(server.pid))
+        # Fills the page cache.
+        server.download([])
+    return servers
+
+
+def downloads(lab: Lab) -> list[Result]:
+    servers = start_servers(lab)
+    results = []
+    for protocol, options in PROTOCOLS.items():
+        time.sleep(VERIFIED_SECONDS)
+        runs = {side: server.download(options) for side, server in servers.items()}
+        results += [
+            over_highest(protocol, "MB/s", {side: run.mb_per_second for side, run in runs.items()}),
+            over_lowest(f"{protocol}_cpu", "ns a byte", {side: run.ns_per_byte for side, run in runs.items()}),
+        ]
+    return results
+
+
+def players(lab: Lab) -> list[Result]:
+    """Only the setting of nginx that takes the least CPU time is tried with more players."""
+    servers = start_servers(lab)
+    first = {side: server.play(FIRST_PLAYERS) for side, server in servers.items()}
+    best = min(NGINX_SETTINGS, key=lambda side: first[side].ns_per_byte)
+    return [
+        over_lowest("cpu", "ns a byte", {side: run.ns_per_byte for side, run in first.items()}),
+        over_highest("count", "players", {side: servers[side].capacity(first[side]) for side in (OWN, best)}),
+    ]
