@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks what needs no build: format, links and quotes in documents, direction of
-# the crates, and the version of the runtime. Takes seconds.
+# the crates, the version of the runtime, and tests that nothing runs. Takes seconds.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
@@ -10,3 +10,4 @@ scripts/quotes.py
 scripts/links.py
 scripts/crates.py
 scripts/spec_version.py
+scripts/orphans.py

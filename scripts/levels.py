@@ -73,7 +73,7 @@ CHAIN = "pallets runtime"
 OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/testnet"
 
 # Inputs that several steps share.
-NAT_LAB = "scripts/natlab scripts/natlab.sh"
+NAT_LAB = "scripts/natlab scripts/natlab.sh scripts/lines/results.py"
 LINES = "scripts/lines scripts/lines.sh scripts/transcripts.py"
 SCALE = f"{LINES} scripts/scale scripts/scale.sh"
 FAULTS = f"{LINES} docs/network.md docs/machines.md"
@@ -430,6 +430,14 @@ RELEASE = [
     Step("losses of storage nodes", f"{{ignored}} -E '{LOSSES}'", alone=True),
     Step("upgrade of storage nodes", f"{WITH_RELEASED} {{ignored}} -E '{UPGRADE}'", alone=True),
     Step("rent of storage nodes", f"NSN_WINDOWS={{windows}} {{ignored}} -E '{RENT}'", alone=True),
+    Step(
+        "a large server",
+        "scripts/scale.sh read write check start isolation viewers small_machine --check {lines}",
+        needs="--scale",
+        rights=(NETWORKS, DISKS),
+        alone=True,
+    ),
+    Step("changes of quality", "scripts/web.sh adaptation", alone=True),
     Step("benchmarks", "scripts/bench.sh --check", alone=True),
     Step("soak test", "NSN_LOAD=$CARGO_TARGET_DIR/debug/nsn-load scripts/soak.sh --hours {hours}", alone=True),
 ]

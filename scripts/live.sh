@@ -16,8 +16,8 @@
 #   scripts/live.sh versions           each program of version 0.2.0 among new ones (needs NSN_RELEASED)
 #   scripts/live.sh compatibility      VLC, mpv, HLS libraries and the released element play a stream and its recording
 #                                      (two minutes; needs the repository's history)
-#   scripts/live.sh --long             the first, `shows`, `hls`, `recordings`, `compatibility` and `versions`; also Firefox, an imitated
-#                                      iPhone, full disks, a lost sender, and the registration of films
+#   scripts/live.sh --long             the first, `shows`, `hls`, `recordings`, `conversion`, `compatibility` and `versions`; also
+#                                      Firefox, an imitated iPhone, full disks, a lost sender, and the registration of films
 #
 # NSN_BROWSERS names other browsers for these tests, separated by commas: chromium, firefox, iphone.
 #
@@ -72,7 +72,7 @@ case "${1:-}" in
     delay | viewers | recording-start | rewind-start) node "test/live/$1.js" "${@:2}" ;;
     --long)
         npm run --silent test:live
-        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,hls,recordings,compatibility,versions}.js
+        NSN_LONG=1 node --test --test-concurrency=1 --test-reporter=spec test/live/{shows,register,hls,recordings,conversion,compatibility,versions}.js
         ;;
     "") npm run --silent test:live ;;
     *) node --test --test-reporter=spec "test/live/$1.js" ;;

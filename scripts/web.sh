@@ -4,6 +4,7 @@
 #   scripts/web.sh               in Chromium (two minutes)
 #   scripts/web.sh short         only uploading and watching, in Chromium (half a minute)
 #   scripts/web.sh --long        also in Firefox, WebKitGTK and the imitation of an iPhone
+#   scripts/web.sh adaptation    only one run of the benchmark of qualities on changing lines
 #   scripts/web.sh films         only the conversion and playback of generated films (five minutes). NSN_FILMS is the
 #                                number of seeds, NSN_SEED the first one, and NSN_FFMPEG the folder of another ffmpeg
 #   scripts/web.sh layout        only each page at the width of a phone and of a desktop. NSN_SCREENSHOTS names a
@@ -29,12 +30,12 @@ browsers=chromium
 programs=(--web)
 case "${1:-}" in
     "" | publish) ;;
-    short | films | layout | worker | worker-short) programs=(--chromium) ;;
+    short | adaptation | films | layout | worker | worker-short) programs=(--chromium) ;;
     legacy) programs=(--chromium --browsers) ;;
     ways) programs=(--chromium --browsers --nat) ;;
     --long) browsers=chromium,firefox,webkit,iphone ;;
     playback) browsers=chromium,iphone programs=(--chromium) ;;
-    *) die "unknown argument $1" "Usage: scripts/web.sh [short | --long | films | layout | legacy | playback | publish | worker | worker-short | ways]" ;;
+    *) die "unknown argument $1" "Usage: scripts/web.sh [short | --long | adaptation | films | layout | legacy | playback | publish | worker | worker-short | ways]" ;;
 esac
 export NSN_BROWSERS=${NSN_BROWSERS:-$browsers}
 [[ ! $NSN_BROWSERS =~ firefox|webkit ]] || programs+=(--browsers)
@@ -60,6 +61,13 @@ case "${1:-}" in
     publish | worker)
         enter_copy relay/web
         npm run --silent "test:$1"
+        exit
+        ;;
+    adaptation)
+        require_node 'changes of quality'
+        enter_copy relay/web
+        node build.js
+        node test/pages/adaptation.js --runs 1
         exit
         ;;
     films)
