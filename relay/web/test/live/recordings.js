@@ -233,6 +233,31 @@ test('a registered recording is linked, listed and served at a relay', async (co
     await until('the link', async () => (await text(`${node.url}/film/${ALICE}/news`)).includes(id));
 });
 
+test('a postponed recording does not move a fixed link back', async () => {
+    const key = join(folder, 'moved.key');
+    const secret = await readFile(join(folder, 'account.key'));
+    const settings = { account: 'moved.key', options: '--register-title Latest --register-link latest --folder postponed' };
+    const target = async () => (await node.call('content_v1_link', `${ALICE}/latest`))?.content_id;
+    await writeFile(key, secret);
+    const sender = await send(await live(settings), '-t 5');
+
+    // Other tracks end the first stream, which cannot be registered without the key.
+    await writeFile(key, '');
+    await send(sender, '-t 6 -an');
+    await says(sender, 'the next start registers this film');
+    await writeFile(key, secret);
+    sender.kill('SIGINT');
+    await sender.ended;
+    const [first, second] = (await sender.log()).match(/^[0-9a-f]{64}$/gm);
+    await until('the link', async () => (await target()) === second);
+
+    const again = await live(settings);
+    assert.deepEqual(await end(again), [first]);
+    await until('the registration', () => node.call('content_v1_registration', first));
+    assert.doesNotMatch(await again.log(), /\/latest/);
+    assert.equal(await target(), second);
+});
+
 test('a released super-node gets the plain form, and its end is named in words', { skip: !RELEASED }, async (context) => {
     const old = await startNode('old', '--super-node', { program: RELEASED });
     context.after(() => old.kill());
