@@ -105,6 +105,6 @@ export async function make(film, stem) {
     if (film.turnsAt) return turn(film, file);
     if (!film.cut && !film.isRotated) return file;
 
-    await ffmpeg(`${film.cut ? `-ss ${film.cut}` : ''} -i ${file} -map 0 -c copy ${film.isRotated ? '-metadata:s:v rotate=90' : ''} edited-${file}`);
+    await ffmpeg(`${film.cut ? `-seek_timestamp 1 -ss ${film.cut}` : ''} -i ${file} -map 0 -c copy ${film.isRotated ? '-metadata:s:v rotate=90' : ''} edited-${file}`);
     return `edited-${file}`;
 }

@@ -129,7 +129,7 @@ async fn is_reusable(encoding: &Encoding<'_>, record: &str) -> io::Result<bool> 
     let is_playable =
         matches!(verify::check(source, &main, Tracks::All), Ok(()) | Err(Defect::Short { .. }));
     let has_whole_sound =
-        plan(&main, false).is_ok_and(|it| it.sounds.iter().all(|sound| sound.is_copied));
+        plan(&main, false).is_ok_and(|it| it.sounds.iter().all(|sound| sound.is_tolerable));
     Ok(has_qualities && !is_wrongly_copied && is_playable && has_whole_sound)
 }
 

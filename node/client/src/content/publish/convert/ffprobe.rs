@@ -40,6 +40,8 @@ pub(super) struct Media {
     coded_aspect: Option<String>,
     /// The number of pictures of video that states no plausible frame rate. Other video is not counted.
     pub(super) irregular_pictures: Option<u64>,
+    /// Whether a cut lies within a picture, and ffmpeg shows the later ones noticeably early by dropping its rest.
+    pub(super) loses_first_picture: bool,
     /// Whether the streams have their timelines.
     is_scanned: bool,
 }
@@ -113,6 +115,13 @@ impl Media {
         if let Some(video) = media.video().filter(|video| video.codec_name == "h264") {
             media.coded_aspect = coded_aspect(file, video.index).await?;
         }
+        if let Some(video) = media.video().filter(|video| video.timeline.hidden > 0.0) {
+            let stated = first_packet(file, video.index, "-advanced_editlist 0").await?;
+            let moved = first_packet(file, video.index, "-advanced_editlist 1").await?;
+            media.loses_first_picture =
+                stated.zip(moved).is_some_and(|(stated, moved)| moved.is_a_picture_before(&stated));
+        }
+
         let irregular = media.video().filter(|video| !video.has_plausible_rate());
         media.irregular_pictures = irregular.map(|video| video.timeline.packets.into());
         Ok(media)
@@ -347,6 +356,13 @@ async fn coded_aspect(file: &Path, index: u32) -> io::Result<Option<String>> {
     let media: Media = serde_json::from_slice(&probed.stdout).unwrap_or_default();
     let video = media.video().filter(|video| video.width > 0);
     Ok(video.map(|video| video.sample_aspect_ratio.clone()))
+}
+
+async fn first_packet(file: &Path, index: u32, options: &str) -> io::Result<Option<Packet>> {
+    let entries = format!("-of csv=p=0 -show_entries {PACKET_FIELDS}");
+    let options = format!("{options} -select_streams {index} -read_intervals %+#1 {entries}");
+    let probed = ffprobe(&options, file).output().await?;
+    Ok(Packet::parse(&String::from_utf8_lossy(&probed.stdout)))
 }
 
 fn ffprobe(options: &str, file: &Path) -> Command {

@@ -68,6 +68,8 @@ pub(super) struct Quality {
 pub(super) struct Sound<'a> {
     pub(super) stream: &'a Stream,
     pub(super) is_copied: bool,
+    /// Whether it plays well enough that a film which may be paid for is not converted again.
+    pub(super) is_tolerable: bool,
     /// Whether silence is added before it.
     pub(super) is_late: bool,
     /// The second of the result up to which silence is added after it.
@@ -159,6 +161,7 @@ impl<'a> Video<'a> {
         let start = timeline.start.map_or(0.0, |start| start - source.start());
         let is_copied = stream.is_common_video()
             && start <= if stream.has_b_frames > 0 { MAX_REORDERED_START } else { MAX_START }
+            && !source.loses_first_picture
             && !timeline.lacks_times
             && timeline.hidden <= MAX_START
             && timeline.longest_group <= MAX_GROUP
@@ -189,19 +192,21 @@ impl<'a> Sound<'a> {
         let timeline = &stream.timeline;
         let pictures = source.video().map(|video| &video.timeline);
         let starts = timeline.start.zip(pictures.and_then(|it| it.start));
-        let is_late = starts.is_some_and(|(sound, pictures)| sound > pictures + MAX_START);
+        let delay = starts.map_or(0.0, |(sound, pictures)| sound - pictures);
+        // Firefox can drop the time before the first frame, and then plays all of it early.
+        let is_late = delay > MAX_DRIFT;
 
         // ffmpeg closes the jumps of a broadcast, so the end of its result is not known.
         let pictures = pictures.filter(|it| !(source.is_broadcast() && it.has_clock_jump));
         let longer = pictures.filter(|it| it.end > timeline.end + MAX_EARLY_END);
         let padded_end = longer.map(|it| it.end - source.start());
 
-        let is_copied = stream.is_common_audio()
-            && !is_late
+        let is_tolerable = stream.is_common_audio()
+            && delay <= MAX_START
             && padded_end.is_none()
             && timeline.hidden <= MAX_START
             && timeline.drift <= MAX_DRIFT;
-        Self { stream, is_copied, is_late, padded_end }
+        Self { stream, is_copied: is_tolerable && !is_late, is_tolerable, is_late, padded_end }
     }
 }
 

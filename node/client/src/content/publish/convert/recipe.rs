@@ -66,7 +66,7 @@ impl Recipe {
         });
 
         Self {
-            graph: plan.video.as_ref().and_then(graph),
+            graph: plan.video.as_ref().and_then(|video| graph(video, source)),
             main: Output::film(MAIN, main.join(" ")),
             qualities: qualities.collect(),
             subtitles: subtitles.collect(),
@@ -83,7 +83,7 @@ impl Recipe {
 }
 
 /// The filters of all qualities. Those that work at full size run only once.
-fn graph(Video { stream, is_copied, qualities, .. }: &Video<'_>) -> Option<String> {
+fn graph(Video { stream, is_copied, qualities, .. }: &Video<'_>, source: &Media) -> Option<String> {
     let mut branches: Vec<_> = qualities.iter().map(|it| format!("[for{}]", it.side)).collect();
     branches.extend((!is_copied).then(|| format!("[{MAIN}]")));
     if branches.is_empty() {
@@ -93,6 +93,7 @@ fn graph(Video { stream, is_copied, qualities, .. }: &Video<'_>) -> Option<Strin
     let mut filters = Vec::new();
     filters.extend(stream.is_interlaced().then(|| "yadif".to_owned()));
     filters.extend(stream.is_hdr().then(|| TONE_MAPPING.to_owned()));
+    filters.extend(source.loses_first_picture.then(|| "tpad=start=1:start_mode=clone".to_owned()));
     filters.push(constant_size(stream));
     filters.push(format!("split={}{}", branches.len(), branches.concat()));
 
@@ -154,7 +155,7 @@ fn encoded(video: &Video<'_>, label: &str) -> String {
 }
 
 /// The options for the sound track at this place of the result.
-fn sound(at: usize, Sound { stream, is_copied, is_late, padded_end }: &Sound<'_>) -> String {
+fn sound(at: usize, Sound { stream, is_copied, is_late, padded_end, .. }: &Sound<'_>) -> String {
     let map = format!("-map 0:{}", stream.index);
     if *is_copied {
         return format!("{map} -c:a:{at} copy");

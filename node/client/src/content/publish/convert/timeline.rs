@@ -9,6 +9,9 @@ pub(super) const PACKET_FIELDS: &str =
 /// Seconds between two packets from which ffmpeg takes the clock of a broadcast as reset.
 const CLOCK_JUMP: f64 = 10.0;
 
+/// Seconds by which pictures may be early without a correction.
+const MAX_LEAD: f64 = 0.05;
+
 /// A picture, or a frame of sound. Times are seconds.
 #[derive(Debug)]
 pub(super) struct Packet {
@@ -37,6 +40,13 @@ impl Packet {
             is_keyframe: flags.contains('K'),
             is_hidden: flags.contains('D'),
         })
+    }
+
+    /// Whether it is noticeably earlier than `other`, by most of its length.
+    pub(super) fn is_a_picture_before(&self, other: &Self) -> bool {
+        let leads = MAX_LEAD.max(self.duration / 2.0)..self.duration;
+        let times = self.presentation_time.zip(other.presentation_time);
+        times.is_some_and(|(own, other)| leads.contains(&(other - own)))
     }
 }
 

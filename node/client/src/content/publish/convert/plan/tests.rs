@@ -106,8 +106,8 @@ proptest! {
         prop_assert!(tags.len() == subtitles.len() && tags.iter().all(|tag| is_tag(tag)));
 
         let Some(Video { stream, is_copied, qualities, .. }) = video else { return Ok(()) };
-        for Sound { stream, is_copied, is_late, padded_end } in sounds {
-            prop_assert!(is_late || stream.timeline.start <= Some(MAX_START));
+        for Sound { stream, is_copied, is_late, padded_end, .. } in sounds {
+            prop_assert!(is_late || stream.timeline.start <= Some(MAX_DRIFT));
             prop_assert!(padded_end.unwrap_or(stream.timeline.end) >= LENGTH - MAX_EARLY_END);
             let needs_filter = is_late || padded_end.is_some() || stream.timeline.drift > MAX_DRIFT;
             prop_assert_eq!(is_copied, stream.codec_name == "aac" && !needs_filter);
