@@ -1,7 +1,7 @@
 """The matrix of the four commonest kinds of NAT, with this node and with Kubo.
 
 Both are timed from the fetching node's first peer until its command has written 1 MiB. Kubo gets four public nodes,
-since it believes an observed address only from four networks. It is also told whether it is behind a NAT, and which
+since it believes an observed address only from four networks. It is also told whether it is reachable, and which
 circuit relay to use. That spares it the seconds that AutoNAT takes.
 """
 
@@ -59,11 +59,14 @@ class KuboNetwork:
             self.bootnodes += [node.address(world.lab.sites()[name].address, it) for it in TRANSPORTS]
 
     def start(self, site: str) -> Kubo:
-        is_public = self.world.lab.sites()[site].kind == "open"
+        is_public = self.world.lab.sites()[site].kind in ("open", "full_cone")
         settings = {
             "Bootstrap": self.bootnodes,
+            # By default it asks only its neighbours in the first second.
+            "Internal.Bitswap.ProviderSearchDelay": "10ms",
             "Internal.Libp2pForceReachability": "public" if is_public else "private",
-            "Swarm.RelayClient.StaticRelays": self.bootnodes[: len(TRANSPORTS)],
+            # With two addresses of one relay, Kubo would wait for a second relay.
+            "Swarm.RelayClient.StaticRelays": self.bootnodes[:1],
         }
         folder = Path(self.world.folder, f"kubo-{site}-{self.world.next_number()}")
         return Kubo(partial(self.world.lab.inside, site), folder, self.cleanup, settings)
@@ -102,6 +105,8 @@ def compare(own: dict[str, Cell], kubo: dict[str, Cell]) -> None:
         print_result(f"nat.versus.{name}", counts["nsn"], f"of {len(own)} pairs", counts["kubo"], counts, "higher")
 
     shared = [name for name in own if None not in (own[name].seconds, kubo[name].seconds)]
+    if not shared:
+        sys.exit("no video has arrived with both programs, so there is no time to compare")
     mean = {side: round(statistics.mean(cells[it].seconds for it in shared), 2) for side, cells in sides.items()}
     print_result("nat.versus.time", mean["nsn"] / mean["kubo"], "x Kubo's mean seconds where both arrive", 0.5, mean)
 

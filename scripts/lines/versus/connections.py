@@ -20,7 +20,10 @@ EMPTY_SECONDS = 10
 HOLD_SECONDS = 30
 
 # Both programs would close most of these connections.
-NODE_SETTINGS = f"overlay.peers.max_connections = {2 * PEERS}\noverlay.peers.idle_timeout = '1h'"
+NODE_SETTINGS = f"""
+overlay.peers = {{ max_connections = {2 * PEERS}, idle_timeout = '1h' }}
+overlay.admission.source_rate = 100
+"""
 KUBO_SETTINGS = {"Swarm.ConnMgr.Type": "none"}
 
 NODE_ADDRESSES = {"quic": "/ip4/127.0.0.1/udp/9100/quic-v1", "tcp": "/ip4/127.0.0.1/tcp/9100"}
@@ -34,14 +37,14 @@ class Cost:
     cpu_ms: float
 
 
-def measure(host: Host, pid: int, address: str, connected: Callable[[], float]) -> Cost:
+def measure(host: Host, pid: int, address: str, version: str, connected: Callable[[], float]) -> Cost:
     settled = read_usage(pid)
     time.sleep(EMPTY_SECONDS)
     empty = read_usage(pid)
     empty_cores = (empty.cpu_seconds - settled.cpu_seconds) / EMPTY_SECONDS
 
     began = time.monotonic()
-    log = host.start("peers", load_tool("nsn-idle-peers"), address, str(PEERS))
+    log = host.start("peers", load_tool("nsn-idle-peers"), address, str(PEERS), version)
     until("the peers", log.read_text)
     time.sleep(HOLD_SECONDS)
     full = read_usage(pid)
@@ -62,8 +65,11 @@ def cost(transport: str, lab: Lab) -> list[Result]:
     kubo = Kubo(host.entered, host.folder / "kubo", lab.cleanup, KUBO_SETTINGS)
     time.sleep(SETTLE_SECONDS)
 
-    own = measure(node.host, node.pid, NODE_ADDRESSES[transport], lambda: node.metric("nsn_p2p_connected_peers"))
-    other = measure(host, kubo.process.pid, kubo.address("127.0.0.1", transport), lambda: len(kubo.connections()))
+    version = f"/nsn/{node.rpc('chain_getBlockHash', 0)[2:10]}"
+    address = NODE_ADDRESSES[transport]
+    own = measure(node.host, node.pid, address, version, lambda: node.metric("nsn_p2p_connected_peers"))
+    address = kubo.address("127.0.0.1", transport)
+    other = measure(host, kubo.process.pid, address, "ipfs/0.1.0", lambda: len(kubo.connections()))
     return [
         over_lowest("memory", "KiB", {OWN: own.kib, "kubo": other.kib}),
         over_lowest("cpu", "ms", {OWN: own.cpu_ms, "kubo": other.cpu_ms}),

@@ -32,6 +32,8 @@ struct Args {
     address: Multiaddr,
     /// Number of peers.
     peers: u16,
+    /// What the peers send with identify. An overlay disconnects those of another chain.
+    protocol_version: String,
 }
 
 #[derive(NetworkBehaviour)]
@@ -40,9 +42,9 @@ struct Behaviour {
     ping: ping::Behaviour,
 }
 
-async fn connect(address: Multiaddr) -> Result<(), Failure> {
+async fn connect(address: Multiaddr, protocol_version: String) -> Result<(), Failure> {
     let keypair = Keypair::generate_ed25519();
-    let identify = identify::Config::new("ipfs/0.1.0".into(), keypair.public());
+    let identify = identify::Config::new(protocol_version, keypair.public());
     let behaviour = Behaviour {
         identify: identify::Behaviour::new(identify),
         ping: ping::Behaviour::default(),
@@ -62,14 +64,14 @@ async fn connect(address: Multiaddr) -> Result<(), Failure> {
 }
 
 fn main() -> Result<(), Failure> {
-    let Args { address, peers } = Args::parse();
+    let Args { address, peers, protocol_version } = Args::parse();
     if !matches!(address.iter().next(), Some(Protocol::Ip4(ip)) if ip.is_loopback()) {
         return Err("the address must begin with /ip4/127.".into());
     }
 
     block_on(async {
         for _ in 0..peers {
-            Box::pin(connect(address.clone())).await?;
+            Box::pin(connect(address.clone(), protocol_version.clone())).await?;
             sleep(PAUSE).await;
         }
         writeln!(stdout(), "{peers} peers are connected")?;
