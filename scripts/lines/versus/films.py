@@ -7,10 +7,10 @@ from pathlib import Path
 
 from fetching import SECONDS, seek
 from kubo import GATEWAY_PORT, TRANSPORTS, Kubo, has_kubo
-from network import MBIT, MIB, Lab, Line
+from network import MBIT, MIB, Failed, Lab, Line
 from results import Result
 from servers import Link, NginxPair, Pair, make_film
-from viewers import at_once, download
+from viewers import Download, at_once, download
 
 from versus.ratios import OWN, over_highest, over_lowest
 
@@ -70,9 +70,19 @@ def far_source(lab: Lab) -> list[Result]:
     pair = Pair(lab, FAR_LINE)
     links = {lab.folder / f"copy{it}": pair.link(make_film(lab, FAR_FILM_MIB)) for it in range(FAR_VIEWERS)}
     seconds = FAR_START + SECONDS
+    end = time.monotonic() + seconds
+    failures = []
+
+    def watch(copy: Path) -> Download:
+        """A viewer tries once more, so that a failure does not hide the rate."""
+        try:
+            return download(links[copy], seconds, to=str(copy))
+        except Failed as error:
+            failures.append(error)
+            return download(links[copy], max(1, end - time.monotonic()), to=str(copy))
 
     with ThreadPoolExecutor(FAR_VIEWERS) as viewers:
-        downloads = [viewers.submit(download, link, seconds, to=str(copy)) for copy, link in links.items()]
+        downloads = [viewers.submit(watch, copy) for copy in links]
         time.sleep(FAR_START)
         early = sum(copy.stat().st_size for copy in links if copy.exists())
 
@@ -83,4 +93,7 @@ def far_source(lab: Lab) -> list[Result]:
         "mbit_with_start": sum(sizes) / seconds / MBIT,
         "slowest_mbit_with_start": min(sizes) / seconds / MBIT,
     }
-    return [Result("use", mbit / FAR_LINE.mbit, "x the line", at_least=0.7, detail=detail)]
+    return [
+        Result("use", mbit / FAR_LINE.mbit, "x the line", at_least=0.7, detail=detail),
+        Result("failed", len(failures), "viewers", at_most=0),
+    ]
