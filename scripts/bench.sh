@@ -166,8 +166,10 @@ fi
 failed=()
 
 # What was measured, and where. It is added to each result. Of a program in NSN_NODE only the version is known.
+build_name=release
+[ -z "$check" ] || build_name=development
 provenance=$(jq -cn --arg commit "$(git describe --always --dirty --abbrev=8 --exclude='*')" \
-    --arg build "$([ -n "$check" ] && echo development || echo release)" \
+    --arg build "$build_name${NSN_NODE:+, except for given_node}" \
     --arg processor "$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1)" --argjson cores "$(nproc)" \
     --arg given_node "${NSN_NODE:+$("$NSN_NODE" --version)}" '$ARGS.named | map_values(select(. != ""))')
 
