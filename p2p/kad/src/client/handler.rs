@@ -60,6 +60,7 @@ pub struct Handler {
     /// Timer of the idle stream that expires first.
     close_idle: Option<Pin<Box<Sleep>>>,
     done: VecDeque<FinishedRequest>,
+    last_response: Option<Instant>,
 }
 
 impl Handler {
@@ -74,7 +75,17 @@ impl Handler {
             idle: Vec::new(),
             close_idle: None,
             done: VecDeque::new(),
+            last_response: None,
         }
+    }
+
+    /// The time at which a request that gets a stream now fails.
+    ///
+    /// Waiting behind answered requests is no fault of the peer, so it has its whole timeout from its last response.
+    fn deadline(&self, job: &QueuedRequest) -> Instant {
+        let given = Instant::from(job.deadline);
+        let renewed = self.last_response.map_or(given, |at| at + self.limits.peer_timeout);
+        renewed.clamp(given, given + self.limits.max_queueing)
     }
 
     fn start_exchange(&mut self, job: QueuedRequest, mut stream: Stream, reused: bool) {
@@ -83,10 +94,11 @@ impl Handler {
             let count = u64::try_from(count).unwrap_or(u64::MAX);
             counter.with_label_values(&[reason.label()]).inc_by(count);
         };
+        let deadline = self.deadline(&job);
         self.exchanges.push(
             async move {
                 let response = exchange(&mut stream, &job.request, policy, dropped);
-                let result = timeout_at(job.deadline.into(), response).await;
+                let result = timeout_at(deadline, response).await;
                 let result = result.unwrap_or(Err(ExchangeError::Failed(RequestFailure::Timeout)));
                 let stream = result.is_ok().then_some(stream);
                 FinishedExchange { job, result, stream, reused }
@@ -100,6 +112,7 @@ impl Handler {
         FinishedExchange { job, result, stream, reused }: FinishedExchange,
     ) {
         if let Some(stream) = stream {
+            self.last_response = Some(Instant::now());
             self.keep(stream);
         }
         let result = match result {
@@ -126,9 +139,9 @@ impl Handler {
 
     /// The oldest queued request that has not timed out.
     fn next_job(&mut self) -> Option<QueuedRequest> {
-        let now = std::time::Instant::now();
+        let now = Instant::now();
         while let Some(job) = self.queue.pop_front() {
-            if job.deadline > now {
+            if self.deadline(&job) > now {
                 return Some(job);
             }
             self.done

@@ -134,6 +134,8 @@ struct Limits {
     streams: usize,
     stream_idle: Duration,
     peer_timeout: Duration,
+    /// Most time that a request gains by waiting for a stream. By then its lookup has ended.
+    max_queueing: Duration,
 }
 
 /// A connection.
@@ -217,6 +219,7 @@ impl Behaviour {
                 streams: config.streams_per_connection,
                 stream_idle: config.stream_idle,
                 peer_timeout: config.peer_timeout,
+                max_queueing: config.query_timeout.saturating_sub(config.peer_timeout),
             },
             max_requests: config.max_questions,
             max_dials: config.max_dials,

@@ -362,6 +362,30 @@ async fn requests_per_peer_are_limited() {
 }
 
 #[tokio::test]
+async fn requests_do_not_time_out_behind_answered_ones() {
+    let timeout = Duration::from_secs(1);
+    let slow = Raw::server(100, move |question| {
+        if message_type(question) == GET_PROVIDERS {
+            std::thread::sleep(timeout / 10);
+        }
+        Some(answer(message_type(question), &[]))
+    })
+    .await;
+    let one_stream = |config: &mut Config| {
+        config.dht.streams_per_connection = 1;
+        config.dht.peer_timeout = timeout;
+        config.dht.min_patience = timeout;
+    };
+    let node = start_with_peers(vec![slow.addr.clone()], one_stream).await;
+
+    let lookups = (0..15).map(|n| node.overlay.dht.find_providers(key(n), 1));
+    for found in futures::future::join_all(lookups).await {
+        assert_eq!(found, Ok(vec![]));
+    }
+    node.stop().await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn closed_stream_is_replaced_and_idle_connection_closed() {
     // It closes each stream after its response, although the node keeps the stream for the next
     // request.
