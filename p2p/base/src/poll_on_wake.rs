@@ -145,7 +145,8 @@ impl Wake for WakeFlag {
 /// A connection handler that is polled only while its flag is set. Takes 100 bytes more than the
 /// inner handler.
 pub struct Handler<H> {
-    inner: H,
+    /// Boxed, since the task of a connection reserves room for several copies of its handlers.
+    inner: Box<H>,
     flag: Arc<WakeFlag>,
     /// Sets the flag and wakes the connection's task.
     waker: Waker,
@@ -158,7 +159,7 @@ impl<H> Handler<H> {
         let flag = Arc::new(WakeFlag::default());
         // The first poll needs no wake: the inner handler has not stored a waker yet.
         flag.set();
-        Self { inner, waker: Waker::from(Arc::clone(&flag)), flag, broken: false }
+        Self { inner: Box::new(inner), waker: Waker::from(Arc::clone(&flag)), flag, broken: false }
     }
 }
 

@@ -18,7 +18,10 @@ use std::{
 };
 
 /// Maximum number of concurrent streams that a peer may open, as in libp2p-quic.
-const MAX_STREAMS: u32 = 256;
+pub(super) const MAX_STREAMS: u32 = 256;
+
+/// The limit until the peer has opened half as many. quinn reserves 90 bytes for each stream that it allows.
+pub(super) const FIRST_STREAMS: u32 = 48;
 
 /// Flow control in bytes: unread data of one stream, unread data of a connection, and sent data
 /// that is not acknowledged. With a round trip of 100 ms they allow 10 and 20 MB/s. Worst case: 256
@@ -143,7 +146,7 @@ fn transport(idle_timeouts: IdleTimeouts) -> Result<TransportConfig, VarIntBound
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .max_concurrent_bidi_streams(VarInt::from_u32(MAX_STREAMS))
+        .max_concurrent_bidi_streams(VarInt::from_u32(FIRST_STREAMS))
         .datagram_receive_buffer_size(None)
         .keep_alive_interval(Some(idle_timeouts.quic_keep_alive))
         .max_idle_timeout(Some(idle_timeouts.quic_idle.try_into()?))

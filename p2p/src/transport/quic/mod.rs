@@ -378,6 +378,33 @@ mod tests {
         stream
     }
 
+    async fn accept(quic: &mut Quic) -> Muxer {
+        loop {
+            let event = poll_fn(|cx| Pin::new(&mut *quic).poll(cx)).await;
+            if let TransportEvent::Incoming { upgrade, .. } = event {
+                return upgrade.await.unwrap().1;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn peer_opens_the_maximum_of_streams_and_no_more() {
+        let (mut first, ..) = listening(1).await;
+        let (mut second, _, second_addr) = listening(2).await;
+        let dialled = first.dial(second_addr, opts(Role::Dialer)).unwrap();
+        let (near, mut far) = join(dialled, accept(&mut second)).await;
+        let (_, mut near) = near.unwrap();
+
+        let mut open = Vec::new();
+        for _ in 0..config::MAX_STREAMS {
+            open.push(tokio::time::timeout(LIMIT, open_stream(&mut near)).await.unwrap());
+            open.push(poll_fn(|cx| Pin::new(&mut far).poll_inbound(cx)).await.unwrap());
+        }
+
+        let further = tokio::time::timeout(Duration::from_millis(200), open_stream(&mut near));
+        assert!(further.await.is_err());
+    }
+
     #[tokio::test]
     async fn silent_peer_times_out_and_busy_one_stays() {
         let response_timeout = Duration::from_millis(400);
@@ -388,16 +415,8 @@ mod tests {
         let (mut second, _, second_addr) = listening_with(2, limits).await;
         let (proxy_addr, forwarding) = start_proxy(quic_socket(&second_addr).unwrap()).await;
         let dialled = first.dial(quic_addr(proxy_addr), opts(Role::Dialer)).unwrap();
-        let coming = async {
-            loop {
-                let event = poll_fn(|cx| Pin::new(&mut second).poll(cx)).await;
-                if let TransportEvent::Incoming { upgrade, .. } = event {
-                    return upgrade.await;
-                }
-            }
-        };
-        let (near, far) = join(dialled, coming).await;
-        let ((_, mut near), _far) = (near.unwrap(), far.unwrap());
+        let (near, _far) = join(dialled, accept(&mut second)).await;
+        let (_, mut near) = near.unwrap();
 
         // The stream is not accepted, but QUIC acknowledges it.
         let _unread = open_stream(&mut near).await;

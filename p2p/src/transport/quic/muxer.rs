@@ -2,6 +2,7 @@
 
 use super::{
     Error,
+    config::{FIRST_STREAMS, MAX_STREAMS},
     liveness::{LivenessCheck, Verdict},
 };
 use futures::{AsyncRead, AsyncWrite, FutureExt, future::BoxFuture, ready};
@@ -57,7 +58,11 @@ impl StreamMuxer for Muxer {
             let connection = connection.clone();
             async move { connection.accept_bi().await }.boxed()
         };
-        poll_opening(inbound, begin, cx)
+        let stream = ready!(poll_opening(inbound, begin, cx))?;
+        if stream.recv.id().index() == u64::from(FIRST_STREAMS / 2) {
+            connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
+        }
+        Poll::Ready(Ok(stream))
     }
 
     fn poll_outbound(
