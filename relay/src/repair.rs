@@ -114,8 +114,23 @@ impl Repairer {
                     break;
                 }
             }
+            self.check_repaired(&damaged).await;
+
             // Looking for the damaged contents takes a fifth of the time at most.
             sleep(SETTLE.max(took * 4)).await;
+        }
+    }
+
+    /// Verifies repaired contents before they count as whole again, since a viewer finds only the first damaged shard.
+    async fn check_repaired(&self, damaged: &[DamagedContent]) {
+        if self.check_rate == 0 {
+            return;
+        }
+
+        for content in damaged {
+            if content.missing.iter().all(|id| self.origin.len_of(*id).is_some()) {
+                self.origin.check_content(content.id).await;
+            }
         }
     }
 

@@ -159,6 +159,29 @@ async fn damaged_shard_is_fetched_from_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn repair_finds_the_damaged_shards_that_were_not_read() {
+    let mut checking = config();
+    checking.cache.scrub_rate = u64::MAX;
+    let origin = Node::start(Role::Origin, checking).await;
+    let other = Node::start(Role::Origin, config()).await;
+    origin.directory.add_everywhere(other.source());
+    until(|| origin.metrics.store.origin_checks_total.get() == 1).await;
+
+    let bytes = noise(300_000, 66);
+    other.publish(&bytes).await;
+    let manifest = origin.publish(&bytes).await;
+    let [read, unread] = [1, 3].map(|index| BlobId::from(manifest.shards()[index].id));
+    damage(&origin.file("shards", read));
+    damage(&origin.file("shards", unread));
+
+    let viewer = origin.viewer().await;
+    viewer.fetch(read).await.unwrap_err();
+    let repairs = &origin.metrics.store.origin_repairs_total;
+    until(|| repairs.with_label_values(&["fetched"]).get() == 2).await;
+    viewer.fetch(unread).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unreadable_shard_is_damage_until_it_can_be_read() {
     let origin = Node::start(Role::Origin, config()).await;
     let id = BlobId::from(origin.publish(&noise(300_000, 68)).await.shards()[1].id);

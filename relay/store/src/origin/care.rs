@@ -130,6 +130,16 @@ impl Origin {
         !matches!(verified, Ok(Some(()))) && self.len_of(id).is_none()
     }
 
+    /// Verifies the stored shards of a content.
+    pub async fn check_content(&self, id: ContentId) {
+        let Some(manifest) = self.manifest(id).await else { return };
+        for shard in manifest.shards() {
+            if self.is_present() {
+                self.check_blob(shard.id.into()).await;
+            }
+        }
+    }
+
     /// Verifies all blobs on the disk, at most `rate` bytes per second and once in each `interval`. Never returns.
     pub async fn check_periodically(&self, rate: u64, interval: Duration) {
         let mut schedule = CheckSchedule::load(&self.files, interval).await;
