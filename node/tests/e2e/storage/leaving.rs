@@ -72,6 +72,17 @@ async fn super_node_is_needed_until_a_staying_one_has_its_films() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn removal_of_a_super_node_that_was_never_seen_serving_warns() {
+    let network = Network::new().await;
+    let node = start(network.setup("drained", &["--super-node", "--rpc-methods=unsafe"])).await;
+    stdout(node.run(&["relay", "drain", "--wait"]).await);
+
+    let remove = network.enrol(&node, Bob).await;
+    let said = network.say(Bob, &remove).await;
+    assert!(said.contains("none were looked for"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn storage_node_holds_its_film_after_the_grace_period() {
     let network = Network::new().await;
     let nodes = network.add_storage_nodes(&[Bob, Charlie], &[]).await;
