@@ -14,7 +14,7 @@
 #   --check         measure what scripts/tolerances.txt lists, with the development build that the tests
 #                   use, and fail if a result is worse by more than its tolerance (15 minutes; needs root)
 #
-# overlay.slots_missed, overlay.subscribers, web.slots_missed, web.capacity and half of keep run a complete node: the binary in
+# overlay.slots_missed, overlay.subscribers, web.slots_missed and half of keep run a complete node: the binary in
 # NSN_NODE, or one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
 # web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
 # (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
@@ -34,7 +34,7 @@ chain="nsn-chain-view:chain:chain.feed,chain.snapshot,chain.slash_to_score_ms
 overlay="nsn-testnet:overlay:overlay."
 dht="nsn-testnet:dht:dht."
 relay="nsn-load:relay:relay.hit,relay.miss,relay.coalesce,relay.failover_ms,relay.hedge,relay.crash,relay.absent,relay.index"
-web="nsn-load:web:web.players,web.capacity,web.download,web.first_frame,web.seek,web.fair_share,web.slots_missed"
+web="nsn-load:web:web.players,web.first_frame,web.seek,web.fair_share,web.slots_missed"
 keep="nsn-placement:placement:keep.assign,keep.churn pallet-catalogue:year:keep.year
     nsn-load:keep:keep.announce,keep.slots_missed"
 nat="nsn-testnet:nat:nat.leak,nat.dial100_s"

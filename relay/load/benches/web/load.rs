@@ -38,8 +38,6 @@ pub(crate) struct Run {
     summary: Value,
     /// CPU time of the server in nanoseconds per byte that the players got.
     pub(crate) ns_per_byte: f64,
-    /// Cores that the server used after the last player's start.
-    pub(crate) cores: f64,
     /// Memory of the server in KiB, shortly before the players leave.
     pub(crate) kib: f64,
 }
@@ -70,14 +68,11 @@ impl Load {
         let mut tool = PipedProcess::start(&mut command)?;
         tool.read_line()?;
 
-        let after_ramp = cpu_ns(server)?;
-        let steady = Duration::from_secs(self.seconds.into()).saturating_sub(BEFORE_END);
-        sleep(steady);
-        let cores = (cpu_ns(server)? - after_ramp) / 1e9 / steady.as_secs_f64();
+        sleep(Duration::from_secs(self.seconds.into()).saturating_sub(BEFORE_END));
         let kib = resident_kib(server)?.into();
         let summary = tool.read_json()?;
         tool.finish()?;
-        let mut run = Run { summary, ns_per_byte: 0.0, cores, kib };
+        let mut run = Run { summary, ns_per_byte: 0.0, kib };
         run.ns_per_byte = (cpu_ns(server)? - before) / run.number("/bytes");
         Ok(run)
     }

@@ -4,8 +4,6 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `players.rs` | `web.players` |
-//! | `capacity.rs` | `web.capacity` |
-//! | `download.rs` | `web.download` |
 //! | `frames.rs` | `web.first_frame`, `web.seek` |
 //! | `fair_share.rs` | `web.fair_share` |
 //! | `slots.rs` | `web.slots_missed` |
@@ -15,9 +13,7 @@
 //! | `nginx.rs`, `servers.rs` | nginx, a super-node, and relays with HTTP fronts |
 
 mod browser;
-mod capacity;
 mod delay;
-mod download;
 mod fair_share;
 mod frames;
 mod load;
@@ -35,7 +31,7 @@ pub(crate) use report::{Failure, Outcome, Outcomes};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const BENCHES: [Bench; 6] = [
+const BENCHES: [Bench; 4] = [
     (
         &[
             "web.players.content",
@@ -57,8 +53,6 @@ const BENCHES: [Bench; 6] = [
         ],
         frames::run,
     ),
-    (&["web.capacity.players", "web.capacity.cpu"], capacity::run),
-    (&["web.download.http1", "web.download.http2"], download::run),
     (&["web.fair_share"], fair_share::run),
     (&["web.slots_missed"], slots::run),
 ];
