@@ -13,6 +13,7 @@ use std::{
 };
 
 use libp2p::{PeerId, multiaddr::Protocol};
+use nsn_base::clock::tick;
 use nsn_p2p::{
     Overlay, OverlayKey,
     gossip::{ContentAnnouncement, Topic},
@@ -224,7 +225,7 @@ impl Wiring {
     /// Waits until these addresses or their proofs change.
     async fn https_change(&self, known: &[Option<ServiceAddress>; 2]) {
         loop {
-            tokio::time::sleep(HTTPS_EVERY).await;
+            tick(HTTPS_EVERY).await;
             if self.public_https_addrs().await != *known {
                 return;
             }

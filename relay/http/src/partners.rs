@@ -21,7 +21,10 @@ use crate::{
 };
 use futures::future::join_all;
 use http::StatusCode;
-use nsn_base::{clock::unix_ms, sync::lock};
+use nsn_base::{
+    clock::{tick, unix_ms},
+    sync::lock,
+};
 use nsn_overview::{Node, Overview, State, Tally, alternate_regions};
 use nsn_relay::gateway::{BUSY_LOAD, Gateway};
 use prometheus_endpoint::{Gauge, U64};
@@ -31,7 +34,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 /// Maximum number of partners that are checked.
 pub const MAX_PARTNERS: usize = 32;
@@ -181,7 +184,7 @@ impl Checker {
             }
 
             self.gauge.set(serving(&lock(&self.partners.0)).count() as u64);
-            sleep(BUSY_INTERVAL).await;
+            tick(BUSY_INTERVAL).await;
         }
     }
 

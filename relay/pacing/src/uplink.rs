@@ -10,6 +10,7 @@ use crate::{
 use nsn_base::{
     AddressPolicy,
     address::IpGroup,
+    clock::tick,
     uplink::{Reading, Uplink, UplinkTracker},
 };
 use std::{
@@ -142,10 +143,11 @@ impl UplinkPacer {
     /// [`Self::pacer`] has to run in another task, since a reading of 20,000 sockets takes 40 ms.
     pub async fn govern(&self, is_late: impl Fn() -> bool, report: impl Fn(u64)) {
         let mut uplink = UplinkTracker::new(Reading::now(Uplink::read()));
-        let (mut governor, mut last) = (Governor::default(), Instant::now());
+        let mut governor = Governor::default();
+        let mut last = Instant::now();
         let mut saturation = Saturation::default();
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tick(INTERVAL).await;
             if uplink.on_reading(Reading::now(Uplink::read())).is_some() {
                 governor = Governor::default();
             }

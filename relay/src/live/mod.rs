@@ -49,7 +49,7 @@ use crate::{
 };
 use channel::SharedChannel;
 use libp2p::{PeerId, identity::ed25519};
-use nsn_base::Problems;
+use nsn_base::{Problems, clock::tick};
 use nsn_live::health::Health;
 use quinn::Connection;
 use schemars::JsonSchema;
@@ -62,7 +62,7 @@ use std::{
 use task::ChannelTask;
 use tokio::{
     sync::{Notify, Semaphore, broadcast},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -195,7 +195,7 @@ impl Live {
     /// Keeps metrics and problems up to date until `stop`. Then, or when it is dropped, the tasks end.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let tasks = self.stop.clone().drop_guard();
-        while stop.run_until_cancelled(sleep(Duration::from_secs(1))).await.is_some() {
+        while stop.run_until_cancelled(tick(Duration::from_secs(1))).await.is_some() {
             lock(&self.blobs).retain(|_, blob| blob.strong_count() > 0);
             self.report();
         }

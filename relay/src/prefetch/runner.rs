@@ -17,6 +17,7 @@ use crate::{
     store::{Blob, Origin, films::Films},
     upstream::{BlobReader, FillError},
 };
+use nsn_base::clock::next_tick;
 use std::{
     collections::HashMap,
     sync::Arc,
@@ -24,7 +25,7 @@ use std::{
 };
 use tokio::{
     task::JoinSet,
-    time::{interval, sleep_until},
+    time::{interval_at, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -117,7 +118,7 @@ impl Runner {
         let mut running =
             PrefetchTasks { tasks: JoinSet::new(), cancel: HashMap::new(), is_checking: false };
         let mut last_expiry = Instant::now();
-        let mut upload_timer = interval(UPLOAD_RATE_INTERVAL);
+        let mut upload_timer = interval_at(next_tick(UPLOAD_RATE_INTERVAL), UPLOAD_RATE_INTERVAL);
         loop {
             let wake = self
                 .start_due(&mut plan, &mut running)

@@ -5,6 +5,7 @@ use super::{
     shed::{self, Utilization},
 };
 use crate::{sync::lock, wire::Priority};
+use nsn_base::clock::tick;
 use std::{
     collections::VecDeque,
     sync::{
@@ -13,7 +14,6 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
 
 /// Load of a service that wants no new viewers. One that takes them has at most 240.
 pub const FULL_LOAD: u8 = u8::MAX;
@@ -100,7 +100,7 @@ impl Shared {
             if self.drain_deadline().is_some_and(|deadline| is_quiet || now >= deadline) {
                 drain();
             }
-            sleep(INTERVAL).await;
+            tick(INTERVAL).await;
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Scheduling delay: how late timers fire. It reveals CPU overload, which no other counter of the
 //! service shows.
 
+use nsn_base::clock::next_tick;
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
@@ -40,7 +41,8 @@ impl SchedulingDelay {
     pub(super) async fn watch(&self, is_idle: impl Fn() -> bool, report: impl Fn(Duration)) {
         loop {
             let may_rest = is_idle() && self.get() < NEGLIGIBLE;
-            let due = Instant::now() + if may_rest { IDLE_INTERVAL } else { MEASURE_INTERVAL };
+            let due =
+                if may_rest { next_tick(IDLE_INTERVAL) } else { Instant::now() + MEASURE_INTERVAL };
             sleep_until(due).await;
             self.record(due.elapsed());
             report(self.get());

@@ -12,7 +12,7 @@ pub use config::{Config, Hours};
 use crate::{Metrics, Relay};
 use chrono::{Local, NaiveDateTime};
 use ledger::Ledger;
-use nsn_base::Problems;
+use nsn_base::{Problems, clock::next_tick};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -20,11 +20,7 @@ use std::{
     path::PathBuf,
     time::{Duration, Instant},
 };
-use tokio::{
-    sync::watch,
-    task::spawn_blocking,
-    time::{MissedTickBehavior, interval},
-};
+use tokio::{sync::watch, task::spawn_blocking, time::interval};
 use tokio_util::sync::CancellationToken;
 
 /// Interval at which the limits are applied.
@@ -128,12 +124,11 @@ impl Control {
         stop: &CancellationToken,
     ) {
         let mut ticks = interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut saved_at = Instant::now();
         let mut has_drained = false;
         loop {
             tokio::select! {
-                _ = ticks.tick() => {}
+                _ = ticks.tick() => ticks.reset_at(next_tick(INTERVAL)),
                 () = stop.cancelled() => return,
             }
             let limits = limits();

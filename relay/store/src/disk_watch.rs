@@ -6,7 +6,7 @@ use crate::{
     disk::{Access, Fault, is_shortage},
     sync::lock,
 };
-use nsn_base::Problems;
+use nsn_base::{Problems, clock::tick};
 use std::{
     convert::Infallible,
     future::pending,
@@ -85,7 +85,7 @@ impl<'a> DiskWatch<'a> {
 
     async fn tick(&self) -> Infallible {
         loop {
-            sleep(TICK).await;
+            tick(TICK).await;
             self.files.health().tick();
             self.report();
         }

@@ -10,7 +10,7 @@ use crate::{
     wire::{ExchangeTimeouts, PathKind, Request, send_request},
 };
 use libp2p::PeerId;
-use nsn_base::backoff::backoff;
+use nsn_base::{backoff::backoff, clock::tick};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::{task::JoinSet, time::sleep, time::timeout};
+use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Settings of health checks.
@@ -187,7 +187,7 @@ impl Upstream {
             self.publish(now);
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = sleep(SCHEDULE_INTERVAL) => {}
+                () = tick(SCHEDULE_INTERVAL) => {}
                 () = self.schedule_changed.notified() => {}
                 // The panic hook has reported a panic; other checks are not affected.
                 Some(_) = checks.join_next(), if !checks.is_empty() => {}

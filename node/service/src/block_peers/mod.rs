@@ -16,6 +16,7 @@ use std::{
 
 use futures::future::join_all;
 use libp2p::Multiaddr;
+use nsn_base::clock::tick;
 use nsn_p2p::{AddressPolicy, Overlay, peers::PeerView};
 use rand::seq::SliceRandom as _;
 use sc_network::{PeerId, config::NetworkConfiguration};
@@ -87,7 +88,7 @@ impl BlockPeers {
                 self.name_own_addrs(&overlay).await;
                 self.offer_peers(&overlay, &mut schedule, &mut offers).await;
             }
-            tokio::time::sleep(INTERVAL).await;
+            tick(INTERVAL).await;
         }
     }
 

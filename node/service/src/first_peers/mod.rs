@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use libp2p::{Multiaddr, PeerId};
+use nsn_base::clock::tick;
 use nsn_p2p::{AddressPolicy, Overlay};
 use nsn_primitives::Block;
 use sc_network::{
@@ -124,7 +125,7 @@ impl FirstPeers {
     async fn ask_peers(&self) {
         let mut schedule = Schedule::default();
         loop {
-            tokio::time::sleep(CHECK_EVERY).await;
+            tick(CHECK_EVERY).await;
             let Some(overlay) = self.overlay.current() else { continue };
             let Ok(status) = overlay.peers.status().await else { continue };
             if status.connected_peers >= self.min_peers {

@@ -29,7 +29,10 @@ use std::{
 };
 
 use libp2p::PeerId;
-use nsn_base::{clock::unix_ms, json_file};
+use nsn_base::{
+    clock::{tick, unix_ms},
+    json_file,
+};
 use nsn_overview::Overview;
 use nsn_p2p::peers::{ServiceError, ServiceRecord};
 use nsn_primitives::Hash;
@@ -37,7 +40,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
     task::{JoinSet, spawn_blocking},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -155,7 +158,7 @@ impl Service {
             }
         }
 
-        let (peers, ()) = tokio::join!(timeout(TICK, self.chain.sync.peers_info()), sleep(TICK));
+        let (peers, ()) = tokio::join!(timeout(TICK, self.chain.sync.peers_info()), tick(TICK));
         for (peer, info) in peers.ok().and_then(Result::ok).unwrap_or_default() {
             survey.set_authority(&peer.to_base58(), info.roles.is_authority());
         }

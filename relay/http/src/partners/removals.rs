@@ -7,13 +7,14 @@ use super::{
 };
 use futures::future::join_all;
 use http::{HeaderValue, StatusCode, header::ETAG};
+use nsn_base::clock::tick;
 use nsn_relay::{MAX_REMOVALS, RemovalKey, Removals, gateway::Gateway};
 use std::{
     collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 /// Interval at which each partner is polled, and that at which new partners are noticed.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -41,7 +42,7 @@ impl RemovalPoller {
     pub(crate) async fn run(self) {
         let mut polls = HashMap::new();
         loop {
-            sleep(TICK).await;
+            tick(TICK).await;
             let removals = self.gateway.borrow().as_ref().map(Gateway::removals);
             let Some(removals) = &removals else { continue };
 

@@ -87,7 +87,8 @@ impl GatewayClient {
         if shared.is_returning(&viewer.peer) {
             viewer.set_served();
         }
-        let (shared, viewer) = (Arc::clone(shared), Arc::new(viewer));
+        let shared = Arc::clone(shared);
+        let viewer = Arc::new(viewer);
         Self(Arc::new(ClientConnection { shared, viewer, addr, connection, finishing: None }))
     }
 
