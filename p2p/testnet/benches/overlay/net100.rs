@@ -277,7 +277,7 @@ impl Net {
 
     /// Waits until the number of connections is stable. Returns the utilisation of the two cores
     /// without messages.
-    pub(crate) async fn wait_until_settled(&self) -> Result<f64, Failure> {
+    async fn wait_until_settled(&self) -> Result<f64, Failure> {
         let connections = || async {
             let mut sum = 0;
             for node in &self.nodes {

@@ -11,7 +11,7 @@ use crate::{
 };
 use nsn_p2p::gossip::Topic;
 use nsn_testnet::{
-    bench::net::{block_on, cpu_us},
+    bench::net::{at_rest, block_on, cpu_us},
     stock::{stamped, unix_now},
 };
 use serde_json::{Map, Value};
@@ -23,8 +23,8 @@ use tokio::time::{interval, sleep};
 
 const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 
-/// Time in which the overlay closes the connections of joining, and ends its first lookups.
-const JOINING: Duration = Duration::from_secs(20);
+/// Time in which the overlay closes the connections of joining.
+const CLOSING: Duration = Duration::from_secs(20);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -91,8 +91,9 @@ impl Load {
 
     async fn on_overlay(self) -> Result<Side, Failure> {
         let net = Net::start(self.nodes, self.address, true).await?;
-        sleep(JOINING).await;
-        net.wait_until_settled().await?;
+        // The handshakes of 100 joining nodes can fill two cores for a minute.
+        at_rest().await?;
+        sleep(CLOSING).await;
 
         // A refused message counts as lost.
         self.carry("nsn", &net.nodes, &net.received, |node, Message { topic, payload }| {
