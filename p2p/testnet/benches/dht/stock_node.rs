@@ -88,6 +88,9 @@ impl StockNode {
     ) -> Result<Self, Failure> {
         let mut swarm = build(settings);
         let address = listen(&mut swarm, LISTEN).await;
+        // Without an address in its records, only peers that have it in their tables name it as a provider.
+        swarm.add_external_address(address.clone());
+
         if let Some(bootnode) = bootnode {
             let Some(libp2p::multiaddr::Protocol::P2p(peer)) = bootnode.iter().last() else {
                 return Err("the bootnode has no PeerId".into());

@@ -2,15 +2,11 @@
 
 use crate::{
     Failure, Outcome, Outcomes,
-    net::{Work, all_announced, block_on, key, provide},
+    net::{Work, all_announced, at_rest, block_on, key, provide},
     stats::{quantile, real, rounded},
     stock_node::{self, LISTEN, Query, Settings, StockNode},
 };
-use futures::{
-    StreamExt,
-    future::{join_all, try_join_all},
-    stream,
-};
+use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use nsn_p2p::{AddressPolicy, Config, Multiaddr, Standing};
 use nsn_testnet::{GENESIS, Node, StaticReputation, numbered};
 use serde_json::{Map, Value, json};
@@ -37,6 +33,9 @@ const ABSENT: Lookups = Lookups { keys: 200..260, pause: Duration::from_millis(2
 
 /// Keys that the stock node provides at a time. It has 32 streams to each peer.
 const PROVIDED_AT_ONCE: usize = 16;
+
+/// Nodes that provide a key at a time. More would fill the cores, and nodes would learn long response times.
+const PROVIDERS_AT_ONCE: usize = 4;
 
 struct Lookups {
     keys: Range<usize>,
@@ -117,6 +116,7 @@ impl Program {
             sleep(START_PAUSE).await;
         }
 
+        at_rest().await?;
         sleep(SETTLE).await;
         Ok(network)
     }
@@ -127,7 +127,8 @@ impl Program {
         block_on(async {
             let network = self.start_network(quick, stoppable.handle()).await?;
             let providers = network.answering.iter().rev().cycle().zip(PRESENT.keys);
-            try_join_all(providers.map(|(node, key)| node.provide(key..key + 1))).await?;
+            let providing = stream::iter(providers).map(|(node, key)| node.provide(key..key + 1));
+            providing.buffer_unordered(PROVIDERS_AT_ONCE).try_collect::<()>().await?;
             sleep(SETTLE).await;
 
             // Blocks the only thread of that runtime until the lookups have ended.
