@@ -75,7 +75,7 @@ async fn super_node_is_needed_until_a_staying_one_has_its_films() {
 async fn removal_of_a_super_node_that_was_never_seen_serving_warns() {
     let network = Network::new().await;
     let node = start(network.setup("drained", &["--super-node", "--rpc-methods=unsafe"])).await;
-    stdout(node.run(&["relay", "drain", "--wait"]).await);
+    stdout(node.run(&["relay", "drain"]).await);
 
     let remove = network.enrol(&node, Bob).await;
     let said = network.say(Bob, &remove).await;
