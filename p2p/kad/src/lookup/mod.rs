@@ -21,8 +21,8 @@
 //! **Late responses.** A response that is late by the measured response times no longer blocks the
 //! lookup: the next peer is queried in the meantime. It still counts when it arrives. Measured
 //! times mean nothing while this node itself is slow, so a lookup without any response gives up no
-//! query because of them. Nor does one that has found no provider among few peers: the late one may
-//! hold the only record.
+//! query because of them. Nor does one that has found no provider and lacks a quorum of the closest
+//! peers: the late one may hold the only record.
 
 mod providers;
 mod response_timeout;
@@ -335,12 +335,12 @@ impl Lookup {
         (!has_next && !progress.is_waiting && !awaits_late).then_some(End::Converged)
     }
 
-    /// Whether it has found anything that it looks for. Until then a query is awaited until it fails,
-    /// since callers take an empty result as proof of absence, and cache it.
+    /// Whether it has found anything that it looks for, or knows that there is no provider. Until then a
+    /// query is awaited until it fails, since callers take an empty result as proof of absence, and cache it.
     fn has_result(&self) -> bool {
         match self.goal {
-            Goal::Providers(_) => self.responses > 0 && !self.providers.is_empty(),
-            Goal::Closest | Goal::Peer(_) => self.responses > 0,
+            Goal::Providers(_) if self.providers.is_empty() => self.candidates.has_quorum(),
+            Goal::Providers(_) | Goal::Closest | Goal::Peer(_) => self.responses > 0,
         }
     }
 

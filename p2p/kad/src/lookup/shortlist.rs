@@ -361,6 +361,17 @@ impl Shortlist {
         progress
     }
 
+    /// Whether more than half of a full set of closest contacts have responded. Late and failed ones
+    /// belong to the set. A key is announced to more than half of it, so one of these has its record.
+    pub(super) fn has_quorum(&self) -> bool {
+        let mut networks = Networks::new(self.max_group);
+        let counted = self.by_distance.values().filter(|it| networks.admit(&it.groups));
+        let closest: Vec<_> = counted.take(self.width).collect();
+
+        let responses = closest.iter().filter(|it| it.state == State::Responded).count();
+        closest.len() == self.width && responses > self.width / 2
+    }
+
     /// The closest contacts that responded, each with the number of queries that led to it.
     pub(super) fn closest(&self) -> Vec<(Contact, u32)> {
         let mut networks = Networks::new(self.max_group);

@@ -349,6 +349,31 @@ fn lookup_without_providers_ends_when_the_late_query_fails() {
 }
 
 #[test]
+fn absence_needs_a_quorum_of_the_closest_peers() {
+    let target = target(1);
+    let now = Instant::now();
+    let end_with = |peers: u32, silent: usize| {
+        let settings = Settings { parallelism: 20, ..settings(1) };
+        let seeds = (1..=peers).map(|n| contact(n, 1));
+        let mut lookup = Lookup::new(settings, Goal::Providers(8), peer(0), target, seeds, now);
+        for _ in 0..silent {
+            lookup.next(now, |_| TIMEOUT).unwrap();
+        }
+        while let Some(prompt) = lookup.next(now + TIMEOUT, |_| TIMEOUT) {
+            lookup.on_answer(&prompt.peer, None, KadResponse::default(), |_| {});
+        }
+
+        assert_eq!(lookup.end(now + TIMEOUT), None, "late peers are awaited for a while");
+        lookup.end(now + TIMEOUT * GIVE_UP_FACTOR)
+    };
+
+    assert_eq!(end_with(20, 9), Some(End::Converged));
+    assert_eq!(end_with(20, 10), None);
+    assert_eq!(end_with(25, 10), None, "farther peers do not count");
+    assert_eq!(end_with(19, 1), None, "a small network");
+}
+
+#[test]
 fn lookup_times_out() {
     let (local, target, now) = (peer(0), target(1), Instant::now());
     let seeds = (1..50).map(|n| contact(n, 1));
