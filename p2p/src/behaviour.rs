@@ -4,7 +4,7 @@ use crate::{
     Config, Deps, PeerId, Protocols, RunError, block_addrs,
     connections::{self, ConnectionGate},
     dht, gossip, nat,
-    peers::Codec,
+    peers::{Codec, origin_protocol},
     poll_on_wake::PollOnWake,
     shards,
 };
@@ -76,6 +76,10 @@ impl Behaviour {
         } else {
             None
         };
+        let origin = origin_protocol(protocols)
+            .filter(|_| config.has_origin)
+            .map(|name| (name, ProtocolSupport::Inbound));
+
         Ok(Self {
             path_selection: nat::PathSelection::new(paths, gate.clone()),
             gate: connections::Behaviour::new(
@@ -98,7 +102,7 @@ impl Behaviour {
             gossip_control: PollOnWake(gossip(gossip::Channel::Control)?),
             gossip_bulk: PollOnWake(gossip(gossip::Channel::Bulk)?),
             services: PollOnWake(request_response::Behaviour::new(
-                [(protocols.services(), ProtocolSupport::Full)],
+                [(protocols.services(), ProtocolSupport::Full)].into_iter().chain(origin),
                 request_response::Config::default()
                     .with_request_timeout(config.peers.service_timeout),
             )),

@@ -45,6 +45,9 @@ pub struct Config {
     /// Without a folder, nothing is saved. The node sets it to `overlay` under its base path.
     #[serde(skip)]
     pub dir: Option<PathBuf>,
+    /// Whether peers learn by identify that this node keeps films. The node sets it for a super-node.
+    #[serde(skip)]
+    pub has_origin: bool,
     /// Period of housekeeping: scores, expiry and retries. Default: 1 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
@@ -91,6 +94,7 @@ impl Default for Config {
             address_policy: AddressPolicy::Global,
             agent: concat!("nsn-node/", env!("CARGO_PKG_VERSION")).to_owned(),
             dir: None,
+            has_origin: false,
             tick: Duration::from_secs(1),
             close_timeout: Duration::from_secs(2),
             command_queue: 1024,

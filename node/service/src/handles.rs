@@ -33,6 +33,8 @@ pub(crate) struct Handles {
     pub(crate) overlay: ServiceSlot<Overlay>,
     /// Whether the node has an overlay, running or not (`--no-overlay`).
     pub(crate) has_overlay: bool,
+    /// Whether it is a super-node, serving or not.
+    pub(crate) has_origin: bool,
     /// The recent messages of gossip.
     pub(crate) logs: Logs,
     /// The keys that applications provide in the directory.

@@ -154,8 +154,11 @@ pub(crate) fn start(
     let live_settings =
         Arc::new(LiveSettings { written: reloaded, started: settings.clone(), explicit, machine });
 
-    let overlay_config =
-        nsn_p2p::Config { dir: Some(base_path.join("overlay")), ..settings.overlay.clone() };
+    let overlay_config = nsn_p2p::Config {
+        dir: Some(base_path.join("overlay")),
+        has_origin: settings.super_node,
+        ..settings.overlay.clone()
+    };
     let mut shard_config = settings.shards.clone();
     // The timeout has to cover all steps of a directory lookup; otherwise sources found early are
     // lost.
@@ -240,6 +243,7 @@ pub(crate) fn start(
         chain: view,
         overlay,
         has_overlay: !settings.no_overlay,
+        has_origin: settings.super_node,
         logs: nsn_p2p::gossip::Logs::new(&overlay_config.gossip, &metrics.overlay.gossip),
         application_keys: Arc::new(ApplicationKeys::new(overlay_config.dht.record_ttl)),
         relay,

@@ -4,8 +4,15 @@
 //! SCALE-encoded optional signed record. Each message ends when its sender closes its side of the
 //! stream, and is read up to a maximum length.
 
+use crate::Protocols;
 use codec::{Decode, Encode};
+use libp2p::StreamProtocol;
 use nsn_base::scale_codec::{Message, ScaleCodec};
+
+/// A second name of this protocol, which marks a super-node also while it has no service record.
+pub(crate) fn origin_protocol(protocols: &Protocols) -> Option<StreamProtocol> {
+    StreamProtocol::try_from_owned(format!("{}/origin/1", protocols.chain())).ok()
+}
 
 /// Request for the service record of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -45,7 +52,7 @@ mod tests {
     use super::*;
     use codec::DecodeAll;
     use futures::{executor::block_on, io::Cursor};
-    use libp2p::{StreamProtocol, request_response::Codec as _};
+    use libp2p::request_response::Codec as _;
     use proptest::prelude::*;
 
     const PROTOCOL: StreamProtocol = StreamProtocol::new("/test");

@@ -16,6 +16,7 @@ pub(crate) struct Peer {
     /// The address at which this node last dialled the peer successfully.
     pub(crate) dialled: Option<Multiaddr>,
     pub(crate) agent: Option<String>,
+    pub(crate) has_origin: Option<bool>,
     pub(crate) addresses: Vec<Multiaddr>,
     pub(crate) ping: Option<Duration>,
 }

@@ -19,7 +19,7 @@ mod record_lookups;
 mod task;
 mod views;
 
-pub(crate) use self::codec::Codec;
+pub(crate) use self::codec::{Codec, origin_protocol};
 pub(crate) use book::{Book, BookWriter, DROPPED};
 pub use book::{BookView, Config as BookConfig};
 pub use config::Config;

@@ -126,6 +126,7 @@ impl Peers {
                     direction: oldest.direction.label(),
                     connected_secs: now.saturating_duration_since(oldest.since).as_secs(),
                     agent: entry.agent.clone(),
+                    has_origin: entry.has_origin,
                     ping_ms: entry.ping.map(|rtt| rtt.as_secs_f64() * 1000.0),
                     reputation: self.reputation.standing(&key),
                     gossip_score: gossip.score(peer),
@@ -257,7 +258,11 @@ impl Peers {
             return None;
         }
         let entry = self.table.get_mut(peer);
-        let change = entry.map(|entry| entry.identified(&info.agent_version, &info.listen_addrs));
+        let change = entry.map(|entry| {
+            let mark = super::origin_protocol(&self.protocols);
+            entry.has_origin = mark.map(|name| info.protocols.contains(&name));
+            entry.identified(&info.agent_version, &info.listen_addrs)
+        });
         let change = change.unwrap_or_default();
         if change.moved {
             // Its cached service record may contain the old addresses.

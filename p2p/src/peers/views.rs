@@ -58,6 +58,9 @@ pub struct PeerView {
     pub connected_secs: u64,
     /// Agent version that the peer reports.
     pub agent: Option<String>,
+    /// Whether it is marked as a super-node, drained or not; `None` until it has identified itself.
+    #[serde(skip)]
+    pub has_origin: Option<bool>,
     /// Last round-trip time, in milliseconds.
     pub ping_ms: Option<f64>,
     /// Reputation of the account that the peer is bound to; `None` if it is unbound.

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use libp2p::PeerId;
-use nsn_overview::{Node, Overview, Role};
+use nsn_overview::{Node, Overview};
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
 use serde_json::json;
 
@@ -102,14 +102,6 @@ impl Remove {
         let handover =
             if is_lost { Handover::Complete } else { Handover::read(chain.rpc(), peer).await };
         handover.warnings().into_iter().for_each(print_remark);
-
-        // A drained super-node answers like a node that has never served films.
-        let shows_no_service = node.roles.iter().all(|role| *role == Role::Validator);
-        if shows_no_service && !is_lost && handover.is_complete() {
-            print_remark(
-                "warning: this machine serves no films now, so none were looked for; if it is a drained super-node, run `nsn-node relay resume` there and repeat this command before you switch it off",
-            );
-        }
 
         // An unbound node is no longer asked for its films.
         if membership.may_withdraw() && !matches!(handover, Handover::Incomplete { .. }) {

@@ -11,7 +11,7 @@ use std::{
 use futures::{StreamExt as _, stream};
 use libp2p::PeerId;
 use nsn_overview::Role;
-use nsn_p2p::identity::key_of;
+use nsn_p2p::{Overlay, identity::key_of};
 use nsn_primitives::{
     AccountId,
     api::{HandoverFilm, HandoverPage},
@@ -33,6 +33,9 @@ use crate::{
 
 /// Time for the answers of all other nodes. A call over HTTPS has 25 s in all.
 const ANSWERS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time in which a newly connected peer has identified itself.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause until the leaving node is asked again. It may get the block with its unbinding a moment later.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -89,12 +92,19 @@ fn is_unbinding(node: &Handles, peer: PeerId) -> bool {
     key_of(&peer).is_some_and(|key| storage::is_unbinding(&node.client, best, &key))
 }
 
-/// Whether a node may have an origin. One whose shard service is down names no roles, so its earlier ones count.
+/// Whether a node may have an origin. One whose shard service is down names no roles, so its mark in identify counts.
+/// Earlier versions have no mark, so their earlier roles count too.
 async fn may_store(node: &Handles, peer: PeerId) -> bool {
-    if let Some(overlay) = node.overlay.current()
-        && let Ok(Ok(record)) = timeout(TIMEOUT, overlay.peers.fresh_service_record(peer)).await
-    {
-        return record.roles.super_node;
+    if peer == node.identity.peer_id() && node.has_origin {
+        return true;
+    }
+    if let Some(overlay) = node.overlay.current() {
+        if let Ok(Ok(record)) = timeout(TIMEOUT, overlay.peers.fresh_service_record(peer)).await {
+            return record.roles.super_node;
+        }
+        if timeout(IDENTIFY_TIMEOUT, is_marked(&overlay, peer)).await.unwrap_or(true) {
+            return true;
+        }
     }
 
     let is_storage_node =
@@ -103,6 +113,20 @@ async fn may_store(node: &Handles, peer: PeerId) -> bool {
     let overview = node.overview.borrow();
     let seen = overview.nodes.iter().find(|it| it.peer_id == peer_id && it.seen_ms.is_some());
     is_storage_node || seen.is_none_or(|it| it.roles.contains(&Role::SuperNode))
+}
+
+/// Whether a peer is connected, and marked as a super-node. Waits until it has identified itself.
+async fn is_marked(overlay: &Overlay, peer: PeerId) -> bool {
+    let peer_id = peer.to_string();
+    loop {
+        if let Ok(peers) = overlay.peers.connected_peers().await {
+            let Some(view) = peers.iter().find(|it| it.peer_id == peer_id) else { return false };
+            if let Some(has_origin) = view.has_origin {
+                return has_origin;
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Asks a node for its films until it answers.

@@ -72,14 +72,14 @@ async fn super_node_is_needed_until_a_staying_one_has_its_films() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn removal_of_a_super_node_that_was_never_seen_serving_warns() {
+async fn drained_super_node_that_was_never_seen_serving_is_needed() {
     let network = Network::new().await;
     let node = start(network.setup("drained", &["--super-node", "--rpc-methods=unsafe"])).await;
     stdout(node.run(&["relay", "drain"]).await);
 
     let remove = network.enrol(&node, Bob).await;
     let said = network.say(Bob, &remove).await;
-    assert!(said.contains("none were looked for"), "{said}");
+    assert!(said.contains("cannot know") && !said.contains(MAY_GO), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
