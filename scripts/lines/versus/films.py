@@ -31,7 +31,11 @@ def kubo_link(lab: Lab, line: Line, transport: str, film: Path) -> Link:
     """A film at a gateway that is connected to its source already. TCP uses BBR."""
     far = lab.host(line, "bbr")
     near = lab.host()
-    settings = {"Addresses.Swarm": [f"/ip4/0.0.0.0/{TRANSPORTS[transport]}"]}
+    settings = {
+        "Addresses.Swarm": [f"/ip4/0.0.0.0/{TRANSPORTS[transport]}"],
+        # By default it asks only peers that the DHT names, or that have delivered before.
+        "Internal.Bitswap.BroadcastControl.Enable": False,
+    }
     source = Kubo(far.entered, far.folder / "kubo", lab.cleanup, settings)
     gateway = Kubo(near.entered, near.folder / "kubo", lab.cleanup, settings)
 
