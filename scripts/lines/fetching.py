@@ -136,10 +136,13 @@ def miss(lab: Lab) -> list[Result]:
         times.append(1000 * download(relay.link(content), 10, "0-0").seconds)
         # For the rest of the shard.
         time.sleep(0.5)
+    lookups = relay.metric(LOOKUPS) - before
 
+    hits = [1000 * download(relay.link(content), 10, "0-0").seconds for content in contents]
     return [
         Result("first_byte", max(times), "ms, the slowest", at_most=500, detail={"median": statistics.median(times)}),
-        Result("lookups", (relay.metric(LOOKUPS) - before) / len(contents), "for each film", at_least=1),
+        Result("lookups", lookups / len(contents), "for each film", at_least=1),
+        Result("then_hit", max(hits), "ms, the slowest", at_most=50, detail={"median": statistics.median(hits)}),
     ]
 
 
