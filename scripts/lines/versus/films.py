@@ -19,6 +19,10 @@ FILM_MIB = 180
 # Places that neither the download nor an earlier seek has fetched, at different offsets in slices and shards.
 SEEK_OFFSETS = [round(mib * MIB) for mib in (175.1, 161.3, 147.5, 132.7, 118.9)]
 
+# Seconds between seeks. Kubo goes on fetching after a request, so it gets more, and seeks before its download.
+SEEK_PAUSE = 1
+KUBO_SEEK_PAUSE = 4
+
 FAR_LINE = Line(300, 600)
 FAR_VIEWERS = 20
 FAR_FILM_MIB = 80
@@ -43,11 +47,11 @@ def kubo_link(lab: Lab, line: Line, transport: str, film: Path) -> Link:
     return Link(near, GATEWAY_PORT, f"/ipfs/{source.add(film)}")
 
 
-def median_seek(link: Link) -> float:
+def median_seek(link: Link, pause: float) -> float:
     times = []
     for offset in SEEK_OFFSETS:
-        time.sleep(1)
         times.append(seek(link, offset))
+        time.sleep(pause)
     return statistics.median(times)
 
 
@@ -57,15 +61,24 @@ def cold_film(line: Line, lab: Lab) -> list[Result]:
     rates: dict[str, float] = {}
     seeks: dict[str, float] = {}
 
-    def measure(links: dict[str, Link]) -> None:
+    def measure_rates(links: dict[str, Link]) -> None:
         rates.update(at_once(lambda side: (side, download(links[side], SECONDS).mbit), list(links)))
-        seeks.update(at_once(lambda side: (side, median_seek(links[side])), list(links)))
+
+    def measure_seeks(links: dict[str, Link], pause: float) -> None:
+        seeks.update(at_once(lambda side: (side, median_seek(links[side], pause)), list(links)))
+
+    def measure(links: dict[str, Link]) -> None:
+        measure_rates(links)
+        time.sleep(SEEK_PAUSE)
+        measure_seeks(links, SEEK_PAUSE)
 
     measure({OWN: Pair(lab, line).link(film)})
     pairs = [NginxPair(lab, line, "bbr", slice_mib) for slice_mib in (1, 8, 0)]
     measure({pair.name: pair.link(film) for pair in pairs})
     if has_kubo():
-        measure({f"kubo_{it}": kubo_link(lab, line, it, film) for it in TRANSPORTS})
+        links = {f"kubo_{it}": kubo_link(lab, line, it, film) for it in TRANSPORTS}
+        measure_seeks(links, KUBO_SEEK_PAUSE)
+        measure_rates(links)
     return [over_highest("rate", "Mbit/s", rates), over_lowest("seek", "seconds", seeks)]
 
 
