@@ -11,7 +11,6 @@ NAMED: dict[str, Case] = {
     **{f"versus.film.{it}pct": partial(films.cold_film, Line(50, 100, it)) for it in (0, 1)},
     "versus.far_source": films.far_source,
     **{f"versus.connections.{it}": partial(connections.cost, it) for it in ("quic", "tcp")},
-    "versus.https.downloads": https.downloads,
-    "versus.https.players": https.players,
+    "versus.https": https.serving,
     "versus.idle": idle.cost,
 }

@@ -3,7 +3,9 @@
 import json
 import os
 import re
+import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,6 +21,7 @@ from versus.ratios import OWN, over_highest, over_lowest
 FILMS = 200
 QUICK_FILMS = 20
 FILM_MIB = 20
+CACHED_AT_ONCE = 2
 
 SERVER_CORE = str(min(os.sched_getaffinity(0)))
 CLIENT_CORE = str(max(os.sched_getaffinity(0)))
@@ -60,10 +63,17 @@ class Server:
     host: Host
     pid: int
     urls: list[str]
+    files: list[Path]
+
+    def fill_page_cache(self) -> None:
+        """Reads all its files, since some systems drop pages that were unused for a minute."""
+        subprocess.run(["cat", *self.files], stdout=subprocess.DEVNULL, check=True)
 
     def download(self, options: list[str]) -> Downloads:
         """Downloads each film once."""
         command = ["taskset", "-c", CLIENT_CORE, "h2load", f"--requests={len(self.urls) // CONNECTIONS}", *options]
+        self.fill_page_cache()
+
         before = cpu_seconds(self.pid)
         began = time.monotonic()
         reports = at_once(lambda first: self.host.run(*command, *self.urls[first::CONNECTIONS]), range(CONNECTIONS))
@@ -75,6 +85,8 @@ class Server:
 
     def play(self, count: int) -> Playback:
         options = [*f"--ca cert.pem --players {count} {PLAYER_OPTIONS}".split(), *(f"--url={it}" for it in self.urls)]
+        self.fill_page_cache()
+
         before = cpu_seconds(self.pid)
         output = self.host.run("taskset", "-c", CLIENT_CORE, load_tool("nsn-load"), "play", *options)
 
@@ -102,10 +114,18 @@ def full_relay(lab: Lab, films: list[Path]) -> Server:
     relay = Node(host, "--relay", source, f"service_threads = 1\n{https_on_loopback(host)}")
     relay.wait_for_overlay()
 
-    links = [relay.link(source.publish(film)) for film in films]
-    require(all(download(link, 60).is_complete for link in links), "the relay has not fetched all films")
+    def cache(film: Path) -> str:
+        link = relay.link(source.publish(film))
+        require(download(link, 60).is_complete, f"the relay has not fetched {film.name}")
+        return SITE + link.path
+
+    with ThreadPoolExecutor(CACHED_AT_ONCE) as pool:
+        urls = list(pool.map(cache, films))
     source.stop()
-    return Server(host, relay.pid, [SITE + link.path for link in links])
+
+    shards = [it for it in host.folder.glob("data/**/relay/**/*") if it.stat().st_size >= MIB]
+    require(len(shards) >= len(films) * FILM_MIB, f"the relay has only {len(shards)} shards in its cache")
+    return Server(host, relay.pid, urls, shards)
 
 
 def nginx(lab: Lab, films: list[Path], settings: str) -> Server:
@@ -115,7 +135,7 @@ def nginx(lab: Lab, films: list[Path], settings: str) -> Server:
     # The cipher that the relay prefers.
     cipher = "ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256;"
     start_nginx(host, f"listen {HTTPS_PORT} ssl http2 backlog=4096; root {lab.folder}; {tls} {cipher} {settings}")
-    return Server(host, host.processes["nginx"].pid, [f"{SITE}/{film.name}" for film in films])
+    return Server(host, host.processes["nginx"].pid, [f"{SITE}/{film.name}" for film in films], films)
 
 
 def start_servers(lab: Lab) -> dict[str, Server]:
@@ -126,17 +146,20 @@ def start_servers(lab: Lab) -> dict[str, Server]:
 
     for server in servers.values():
         server.host.run("taskset", "--all-tasks", "-cp", SERVER_CORE, str(server.pid))
-        # Fills the page cache.
-        server.download([])
     return servers
 
 
-def downloads(lab: Lab) -> list[Result]:
-    servers = start_servers(lab)
+def downloads(servers: dict[str, Server]) -> list[Result]:
+    # The relay opens its files for the first time.
+    servers[OWN].download([])
+
     results = []
     for protocol, options in PROTOCOLS.items():
-        time.sleep(VERIFIED_SECONDS)
-        runs = {side: server.download(options) for side, server in servers.items()}
+        verified_until = time.monotonic() + VERIFIED_SECONDS
+        runs = {side: servers[side].download(options) for side in NGINX_SETTINGS}
+        time.sleep(max(0, verified_until - time.monotonic()))
+        runs[OWN] = servers[OWN].download(options)
+
         results += [
             over_highest(protocol, "MB/s", {side: run.mb_per_second for side, run in runs.items()}),
             over_lowest(f"{protocol}_cpu", "ns a byte", {side: run.ns_per_byte for side, run in runs.items()}),
@@ -144,12 +167,16 @@ def downloads(lab: Lab) -> list[Result]:
     return results
 
 
-def players(lab: Lab) -> list[Result]:
+def players(servers: dict[str, Server]) -> list[Result]:
     """Only the setting of nginx that takes the least CPU time is tried with more players."""
-    servers = start_servers(lab)
     first = {side: server.play(FIRST_PLAYERS) for side, server in servers.items()}
     best = min(NGINX_SETTINGS, key=lambda side: first[side].ns_per_byte)
     return [
-        over_lowest("cpu", "ns a byte", {side: run.ns_per_byte for side, run in first.items()}),
-        over_highest("count", "players", {side: servers[side].capacity(first[side]) for side in (OWN, best)}),
+        over_lowest("players_cpu", "ns a byte", {side: run.ns_per_byte for side, run in first.items()}),
+        over_highest("players", "players", {side: servers[side].capacity(first[side]) for side in (OWN, best)}),
     ]
+
+
+def serving(lab: Lab) -> list[Result]:
+    servers = start_servers(lab)
+    return downloads(servers) + players(servers)
