@@ -21,7 +21,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from lab import BOOT, BOOT_IPV6, BOOT_SECOND, STUN_PORT, TURN_PASSWORD, TURN_USER, Lab, say
 from results import print_result
@@ -308,7 +308,8 @@ class World:
                     raise Failed("; ".join(filter(None, reasons))[:400])
                 if detail["connected_s"] is None and relay.knows(provider.peer):
                     detail["connected_s"] = round(time.monotonic() - start, 2)
-                time.sleep(POLL)
+                with suppress(subprocess.TimeoutExpired):
+                    client.communicate(timeout=POLL)
             complaint = client.communicate()[1].strip().removeprefix("Error: ")
             if client.returncode == 0:
                 return time.monotonic() - start
