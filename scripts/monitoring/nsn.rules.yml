@@ -280,7 +280,7 @@ groups:
       # they only cost speed, and last for ever on small machines and in containers.
       - alert: NsnProblem
         expr: |
-          max_over_time(nsn_problem{kind!~"finality_stalled|no_block_production|session_keys_.*|clock_wrong|content_damaged|disk_low|disk_full|storage_full|relay_not_listed|certificate_expire.|validator_removed|storage_node_dropped|socket_buffer|bbr_missing|memory_limit|traffic_cap|responses_broken|source_slow|copies_missing|score_fallen|.*_failed"}[3m]) == 1
+          max_over_time(nsn_problem{kind!~"finality_stalled|no_block_production|session_keys_.*|clock_wrong|content_damaged|disk_low|disk_full|origin_unwritable|storage_full|relay_not_listed|certificate_expire.|validator_removed|storage_node_dropped|socket_buffer|bbr_missing|memory_limit|traffic_cap|responses_broken|source_slow|copies_missing|score_fallen|.*_failed"}[3m]) == 1
         for: 15m
         labels: { severity: warning }
         annotations:
