@@ -15,7 +15,7 @@ use nsn_relay::{
     ContentId, Manifest, Progress, Stage,
     client::{self as viewer, Address, DownloadError, DownloadSummary, SourceCounts, Viewer},
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 use super::{
     file_name::{local_name, name_by_id},
@@ -32,6 +32,10 @@ use crate::{
     progress::{Bar, refreshing},
     text::{escape, size},
 };
+
+/// Time to send the close of a connection. Draining it would add 100 ms or more to each file. If the close is lost,
+/// the relay drops the connection as idle.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// `content get`.
 #[derive(Debug, Args)]
@@ -161,7 +165,7 @@ impl Get {
             download(&viewer, id, parallel, output, bar).await
         };
         let fetched = fetched.await;
-        viewer.close().await;
+        let _ = timeout(CLOSE_TIMEOUT, viewer.close()).await;
         fetched
     }
 
