@@ -95,16 +95,12 @@ fn is_unbinding(node: &Handles, peer: PeerId) -> bool {
 /// Whether a node may have an origin. One whose shard service is down names no roles, so its mark in identify counts.
 /// Earlier versions have no mark, so their earlier roles count too.
 async fn may_store(node: &Handles, peer: PeerId) -> bool {
-    if peer == node.identity.peer_id() && node.has_origin {
-        return true;
-    }
+    let mut mark = (peer == node.identity.peer_id()).then_some(node.has_origin);
     if let Some(overlay) = node.overlay.current() {
         if let Ok(Ok(record)) = timeout(TIMEOUT, overlay.peers.fresh_service_record(peer)).await {
             return record.roles.super_node;
         }
-        if timeout(IDENTIFY_TIMEOUT, is_marked(&overlay, peer)).await.unwrap_or(true) {
-            return true;
-        }
+        mark = mark.or(timeout(IDENTIFY_TIMEOUT, is_marked(&overlay, peer)).await.ok().flatten());
     }
 
     let is_storage_node =
@@ -112,17 +108,21 @@ async fn may_store(node: &Handles, peer: PeerId) -> bool {
     let peer_id = peer.to_string();
     let overview = node.overview.borrow();
     let seen = overview.nodes.iter().find(|it| it.peer_id == peer_id && it.seen_ms.is_some());
-    is_storage_node || seen.is_none_or(|it| it.roles.contains(&Role::SuperNode))
+    let Some(roles) = seen.map(|it| &it.roles) else { return true };
+
+    // Of a silent node, only an earlier record shows that it has no origin.
+    let may_be_marked = mark.unwrap_or(!roles.contains(&Role::Relay));
+    may_be_marked || is_storage_node || roles.contains(&Role::SuperNode)
 }
 
-/// Whether a peer is connected, and marked as a super-node. Waits until it has identified itself.
-async fn is_marked(overlay: &Overlay, peer: PeerId) -> bool {
+/// Whether a peer is marked as a super-node; `None` if it is not connected. Waits until it has identified itself.
+async fn is_marked(overlay: &Overlay, peer: PeerId) -> Option<bool> {
     let peer_id = peer.to_string();
     loop {
         if let Ok(peers) = overlay.peers.connected_peers().await {
-            let Some(view) = peers.iter().find(|it| it.peer_id == peer_id) else { return false };
-            if let Some(has_origin) = view.has_origin {
-                return has_origin;
+            let view = peers.iter().find(|it| it.peer_id == peer_id)?;
+            if view.has_origin.is_some() {
+                return view.has_origin;
             }
         }
         sleep(RETRY_PAUSE).await;

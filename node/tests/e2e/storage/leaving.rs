@@ -80,6 +80,13 @@ async fn drained_super_node_that_was_never_seen_serving_is_needed() {
     let remove = network.enrol(&node, Bob).await;
     let said = network.say(Bob, &remove).await;
     assert!(said.contains("cannot know") && !said.contains(MAY_GO), "{said}");
+
+    let peer = node.peer_id().await;
+    node.stop();
+    network
+        .validator
+        .refuses("network_v1_handover", rpc_params![peer], "does not list its films")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
