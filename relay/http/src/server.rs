@@ -64,8 +64,9 @@ const MAX_HEADERS: u32 = 16 * 1024;
 /// request too.
 const BUFFER: usize = 64 * 1024;
 
-/// Encrypted data that a connection may hold while its client reads slowly, in bytes.
-const TLS_BUFFER: usize = joined::CAPACITY;
+/// Encrypted data that a connection may hold while its client reads slowly, in bytes. With four records,
+/// the headers of a piece's frames would cause a second write.
+const TLS_BUFFER: usize = 5 * joined::RECORD_LEN;
 
 /// Bytes of a response that an HTTP/2 stream holds until its client accepts them: two pieces.
 const MAX_STREAM_BUFFER: usize = 128 * 1024;

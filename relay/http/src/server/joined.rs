@@ -1,4 +1,4 @@
-//! Joins the frames of an HTTP/2 connection before they are encrypted.
+//! Joins the frames of an HTTP/2 connection into full TLS records, and those into one write.
 //!
 //! h2 flushes after each frame of 16 KiB. Passed on, each flush would cost a system call, a wake-up of
 //! the client, and a second TLS record for the nine bytes of the frame's header. So these flushes do
@@ -6,16 +6,16 @@
 
 use nsn_base::sync::lock;
 use std::{
-    io::{self, IoSlice},
+    io::{self, IoSlice, Write as _},
     pin::Pin,
     sync::{Arc, Mutex},
     task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::server::TlsStream;
 
-/// Bytes that are written at once: five TLS records of maximum length. With four, the headers of a
-/// piece's frames would cause a second write.
-pub(super) const CAPACITY: usize = 5 * 16 * 1024;
+/// Maximum plaintext of a TLS record, in bytes.
+pub(super) const RECORD_LEN: usize = 16 * 1024;
 
 /// A connection whose writes are joined. Its flushes do nothing.
 pub(crate) struct Joined<S>(Shared<S>);
@@ -27,59 +27,79 @@ pub(crate) struct Flusher<S>(Shared<S>);
 type Shared<S> = Arc<Mutex<Buffered<S>>>;
 
 struct Buffered<S> {
-    stream: S,
-    buffer: Vec<u8>,
-    /// Bytes at the beginning of the buffer that were written already.
-    written: usize,
+    /// Holds the encrypted records, up to its buffer limit.
+    stream: TlsStream<S>,
+    /// The beginning of the next record. Only these bytes are copied before they are encrypted.
+    begun: Vec<u8>,
 }
 
 /// Joins the writes to `stream`.
-pub(crate) fn joined<S>(stream: S) -> (Joined<S>, Flusher<S>) {
-    let shared = Arc::new(Mutex::new(Buffered { stream, buffer: Vec::new(), written: 0 }));
+pub(crate) fn joined<S>(stream: TlsStream<S>) -> (Joined<S>, Flusher<S>) {
+    let shared = Arc::new(Mutex::new(Buffered { stream, begun: Vec::new() }));
     (Joined(Arc::clone(&shared)), Flusher(shared))
 }
 
-impl<S: AsyncWrite + Unpin> Buffered<S> {
-    /// Adds as many bytes as the buffer can hold. A full buffer is written first.
+impl<S: AsyncRead + AsyncWrite + Unpin> Buffered<S> {
+    /// Adds bytes up to the end of the next record.
     fn poll_add(&mut self, cx: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        if self.buffer.len() == CAPACITY {
-            ready!(self.poll_write_all(cx))?;
-        }
-        let before = self.buffer.len();
-        self.buffer.reserve_exact(CAPACITY - before);
-        for part in parts {
-            let len = part.len().min(CAPACITY - self.buffer.len());
-            self.buffer.extend_from_slice(part.get(..len).unwrap_or_default());
-        }
-        Poll::Ready(Ok(self.buffer.len() - before))
-    }
-
-    fn poll_write_all(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let Some(rest) = self.buffer.get(self.written..)
-            && !rest.is_empty()
-        {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, rest))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.written += written,
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        while self.begun.len() + len >= RECORD_LEN {
+            let taken = ready!(self.poll_encrypt(cx, parts))?;
+            if taken > 0 {
+                return Poll::Ready(Ok(taken));
             }
         }
-        self.buffer.clear();
-        self.written = 0;
-        Poll::Ready(Ok(()))
-    }
-}
 
-impl<S: AsyncWrite + Unpin> Flusher<S> {
+        parts.iter().for_each(|part| self.begun.extend_from_slice(part));
+        Poll::Ready(Ok(len))
+    }
+
+    /// Encrypts one record of the begun bytes and `parts`, or writes the stream's buffer if that is full.
+    /// Returns how many bytes of `parts` it took.
+    fn poll_encrypt(
+        &mut self,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut record = vec![IoSlice::new(&self.begun)];
+        let mut room = RECORD_LEN - self.begun.len();
+        for part in parts {
+            let fitting = part.get(..room).unwrap_or(part);
+            room -= fitting.len();
+            record.push(IoSlice::new(fitting));
+        }
+
+        let (_, connection) = self.stream.get_mut();
+        let encrypted = connection.writer().write_vectored(&record)?;
+        if encrypted == 0 {
+            if !connection.wants_write() {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        }
+
+        let of_begun = encrypted.min(self.begun.len());
+        self.begun.drain(..of_begun);
+        Poll::Ready(Ok(encrypted - of_begun))
+    }
+
     /// Writes everything, and frees the buffer, which an idle connection does not need.
-    pub(crate) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut shared = lock(&self.0);
-        ready!(shared.poll_write_all(cx))?;
-        shared.buffer = Vec::new();
-        Pin::new(&mut shared.stream).poll_flush(cx)
+    fn poll_write_all(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.begun.is_empty() {
+            ready!(self.poll_encrypt(cx, &[]))?;
+        }
+        self.begun = Vec::new();
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Joined<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Flusher<S> {
+    pub(crate) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        lock(&self.0).poll_write_all(cx)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Joined<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -89,7 +109,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Joined<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Joined<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Joined<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -124,29 +144,64 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Joined<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::{cell::RefCell, future::poll_fn};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, sink};
-    use tokio_util::io::InspectWriter;
+    use futures::FutureExt;
+    use rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs::default_provider};
+    use std::future::poll_fn;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+    use tokio_rustls::{TlsAcceptor, TlsConnector, client};
+
+    /// Header, content type and tag of a record, in bytes.
+    const RECORD_OVERHEAD: usize = 22;
+
+    /// Both ends of a TLS connection over a pipe of so many bytes.
+    async fn connect(pipe: usize) -> (TlsStream<DuplexStream>, client::TlsStream<DuplexStream>) {
+        let made = rcgen::generate_simple_self_signed(["relay".to_owned()]).unwrap();
+        let key = made.key_pair.serialize_der().try_into().unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+
+        let mut server = ServerConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![made.cert.der().clone()], key)
+            .unwrap();
+        server.send_tls13_tickets = 0;
+        let client = ClientConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+
+        let (near, far) = duplex(pipe);
+        let accepting = TlsAcceptor::from(Arc::new(server)).accept(near);
+        let connecting =
+            TlsConnector::from(Arc::new(client)).connect("relay".try_into().unwrap(), far);
+        tokio::try_join!(accepting, connecting).unwrap()
+    }
 
     #[tokio::test]
     async fn frames_fill_whole_records() {
-        let writes = RefCell::new(Vec::new());
-        let record = |bytes: &[u8]| writes.borrow_mut().push(bytes.len());
-        let (mut connection, flusher) = joined(InspectWriter::new(sink(), record));
-        let frame = vec![0; 16 * 1024 + 9];
-        for _ in 0..10 {
+        let (near, far) = connect(1 << 20).await;
+        let (mut connection, flusher) = joined(near);
+        let (mut wire, _) = far.into_inner();
+        let mut received = vec![0; 1 << 20];
+
+        let frame = vec![0; RECORD_LEN + 9];
+        for _ in 0..3 {
             connection.write_all(&frame).await.unwrap();
             connection.flush().await.unwrap();
         }
-        assert_eq!(*writes.borrow(), [CAPACITY; 2]);
+        assert!(wire.read(&mut received).now_or_never().is_none());
+
         poll_fn(|cx| flusher.poll_flush(cx)).await.unwrap();
-        assert_eq!(*writes.borrow(), [CAPACITY, CAPACITY, 10 * frame.len() - 2 * CAPACITY]);
-        assert_eq!(lock(&flusher.0).buffer.capacity(), 0);
+        assert_eq!(wire.read(&mut received).await.unwrap(), 3 * frame.len() + 4 * RECORD_OVERHEAD);
+        assert_eq!(lock(&flusher.0).begun.capacity(), 0);
     }
 
     #[tokio::test]
     async fn bytes_arrive_in_order_at_a_slow_reader() {
-        let (near, mut far) = duplex(1000);
+        let (near, mut far) = connect(1000).await;
         let (mut connection, flusher) = joined(near);
         let sent: Vec<u8> = (0..300_000u32).flat_map(u32::to_be_bytes).collect();
         let reading = tokio::spawn(async move {
@@ -156,7 +211,10 @@ mod tests {
         });
         connection.write_all(&sent[..500_000]).await.unwrap();
         poll_fn(|cx| flusher.poll_flush(cx)).await.unwrap();
-        connection.write_all(&sent[500_000..]).await.unwrap();
+        // The buffer limit then falls within the begun bytes.
+        for short in sent[500_000..].chunks(7) {
+            connection.write_all(short).await.unwrap();
+        }
         connection.shutdown().await.unwrap();
         assert!(reading.await.unwrap() == sent);
     }
