@@ -26,6 +26,12 @@ CACHED_AT_ONCE = 2
 SERVER_CORE = str(min(os.sched_getaffinity(0)))
 CLIENT_CORE = str(max(os.sched_getaffinity(0)))
 
+# All shards stay open, as by default with the package's descriptors and 18 GiB. The lab may have fewer descriptors.
+RELAY_SETTINGS = """
+service_threads = 1
+shards.store.open_files = 4500
+"""
+
 NGINX_SETTINGS = {
     "nginx": "",
     "nginx_large_buffers": "ssl_buffer_size 64k; output_buffers 2 128k; http2_chunk_size 16k; open_file_cache max=999;",
@@ -111,7 +117,7 @@ def full_relay(lab: Lab, films: list[Path]) -> Server:
     """A relay that has all films in its cache, and no source any more."""
     source = Node(lab.host(), "--super-node")
     host = lab.host()
-    relay = Node(host, "--relay", source, f"service_threads = 1\n{https_on_loopback(host)}")
+    relay = Node(host, "--relay", source, RELAY_SETTINGS + https_on_loopback(host))
     relay.wait_for_overlay()
 
     def cache(film: Path) -> str:
