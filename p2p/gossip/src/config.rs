@@ -6,6 +6,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// Numbers of peers in a mesh: gossipsub's D_low, D and D_high.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MeshSizes {
+    pub(crate) low: usize,
+    pub(crate) target: usize,
+    pub(crate) high: usize,
+}
+
+/// With the two neighbours on the ring, the target is gossipsub's usual six. A `high` of 5 would prune a
+/// peer for each one that joins.
+const DEFAULT_MESH: MeshSizes = MeshSizes { low: 4, target: 4, high: 6 };
+
 /// Gossip settings. Durations are written like `10s`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -19,25 +31,25 @@ pub struct Config {
     pub bulk_max_payload: usize,
     /// Send queue for each peer on the control topics, in messages. If it is full, the message is
     /// dropped for that peer, which also lowers the peer's score. Default: 128. Worst case:
-    /// forwarded messages go to at most 7 mesh peers and 2 neighbours, 9 * 128 * 1 MiB = 1.1 GiB,
+    /// forwarded messages go to at most 6 mesh peers and 2 neighbours, 8 * 128 * 1 MiB = 1 GiB,
     /// and those of up to 64 KiB to 64 leaves, 0.5 GiB; messages published here go to all 256
     /// peers, 32 GiB if 128 of full size are published within the 10 s after which they expire.
     pub control_queue: usize,
     /// Send queue for each peer on topic `video`, in messages. Default: 8. Worst case: a message
-    /// goes to at most 7 mesh peers and 2 neighbours, 9 * 8 * 16 MiB = 1.1 GiB.
+    /// goes to at most 6 mesh peers and 2 neighbours, 8 * 8 * 16 MiB = 1 GiB.
     pub bulk_queue: usize,
     /// Heartbeat interval of gossipsub, between 100 ms and 60 s. Default: 1 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub heartbeat: Duration,
-    /// Target number of peers in the mesh of each topic (gossipsub's D). Default: 5. With
-    /// gossipsub's defaults of 6 (5 to 12), each message arrives a third more often, and what the
-    /// mesh loses is recovered by gossip (IHAVE) anyway.
+    /// Target number of peers in the mesh of each topic (gossipsub's D). A node also forwards each
+    /// message to its two neighbours on the ring. Default: 4, or `mesh_low` if that is higher.
     pub mesh: usize,
     /// Minimum number of peers in a mesh, 4 or more; below it, the node grafts further peers.
     /// Default: 4.
     pub mesh_low: usize,
-    /// Maximum number of peers in a mesh; above it, the node prunes some. Default: 7.
+    /// Number of peers at which the node prunes a mesh to its target. Default: 6, or `mesh` if that
+    /// is higher.
     pub mesh_high: usize,
     /// Interval at which accepted messages are forwarded, together. Neighbours that receive a
     /// message at the same time then do not send it to each other. Delays a message by half the
@@ -132,9 +144,9 @@ impl Default for Config {
             control_queue: 128,
             bulk_queue: 8,
             heartbeat: Duration::from_secs(1),
-            mesh: 5,
-            mesh_low: 4,
-            mesh_high: 7,
+            mesh: DEFAULT_MESH.target,
+            mesh_low: DEFAULT_MESH.low,
+            mesh_high: DEFAULT_MESH.high,
             forward_within: Duration::from_millis(100),
             forward_together: 32,
             ttl: Duration::from_secs(60),
@@ -182,11 +194,21 @@ impl Config {
         }
     }
 
+    /// The mesh sizes in force. One that has its default rises with the smaller ones, since released
+    /// versions had higher defaults and so accepted files that raise only `mesh_low` or `mesh`.
+    pub(crate) fn mesh_sizes(&self) -> MeshSizes {
+        let raised = |size: usize, default, min| if size == default { size.max(min) } else { size };
+        let target = raised(self.mesh, DEFAULT_MESH.target, self.mesh_low);
+        let high = raised(self.mesh_high, DEFAULT_MESH.high, target);
+        MeshSizes { low: self.mesh_low, target, high }
+    }
+
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
         // A smaller mesh does not survive the loss of a few peers.
+        let mesh = self.mesh_sizes();
         require(
-            (4..=self.mesh).contains(&self.mesh_low) && self.mesh <= self.mesh_high,
+            (4..=mesh.target).contains(&mesh.low) && mesh.target <= mesh.high,
             "gossip.mesh",
             "mesh_low (4 or more) <= mesh <= mesh_high must hold",
         )?;
@@ -238,5 +260,49 @@ impl Config {
             "ttl <= max_ttl <= 24h must hold",
         )?;
         require(self.max_skew <= self.max_ttl, "gossip.max_skew", "must be at most max_ttl")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mesh_sizes_that_released_versions_accept_stay_valid() {
+        let released = MeshSizes { low: 4, target: 5, high: 7 };
+        let default = Config::default();
+        let choices = || (3..=9).map(Some).chain([None]);
+
+        for low in choices() {
+            for target in choices() {
+                for high in choices() {
+                    let old_sizes = [
+                        4,
+                        low.unwrap_or(released.low),
+                        target.unwrap_or(released.target),
+                        high.unwrap_or(released.high),
+                    ];
+                    if !old_sizes.is_sorted() {
+                        continue;
+                    }
+
+                    let config = Config {
+                        mesh_low: low.unwrap_or(default.mesh_low),
+                        mesh: target.unwrap_or(default.mesh),
+                        mesh_high: high.unwrap_or(default.mesh_high),
+                        ..Config::default()
+                    };
+                    config.validate().unwrap();
+                    let sizes = config.mesh_sizes();
+                    assert!(target.is_none_or(|it| it == sizes.target), "{sizes:?}");
+                    assert!(high.is_none_or(|it| it == sizes.high), "{sizes:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn mesh_above_its_chosen_maximum_is_refused() {
+        assert!(Config { mesh: 8, mesh_high: 7, ..Config::default() }.validate().is_err());
     }
 }

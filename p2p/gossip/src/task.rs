@@ -40,7 +40,7 @@ use std::{
 };
 
 /// Maximum number of mesh members from one network if only global addresses are used, see
-/// [`Config::mesh_per_group`]. Less than half of a mesh.
+/// [`Config::mesh_per_group`]. At most half of a mesh.
 const PER_GROUP: usize = 2;
 
 /// Both gossipsub behaviours, selected by topic or channel.
