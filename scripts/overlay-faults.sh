@@ -19,7 +19,8 @@ seeds=("$@")
 
 scripts/setup.sh --build --nat
 nsn_env
-program=$(cargo build --release --locked -p nsn-testnet --test faults --message-format json-render-diagnostics |
+# With the features of the whole workspace, it shares the build of the benchmarks.
+program=$(cargo build --release --locked --workspace --test faults --message-format json-render-diagnostics |
     jq -r 'select(.target.name == "faults") | .executable // empty')
 ulimit -n "$(ulimit -Hn)"
 
