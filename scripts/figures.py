@@ -72,6 +72,7 @@ ROWS = [
     Row("line.versus.film.0pct.rate", "an uncached film without loss", "{:.1f} Mbit/s"),
     Row("line.versus.film.0pct.seek", "a seek in it", "{:.2f} s"),
     Row("line.versus.far_source.use", "20 viewers of a source 600 ms away: their share of its line"),
+    Row("line.versus.far_source.failed", "viewers that it fails"),
     Row("line.versus.https.players", "HTTPS players at 1 Mbit/s on one core", is_in_readme=True),
     Row("line.versus.https.players_cpu", "their CPU time for a byte", "{:.1f} ns"),
     Row("line.versus.https.http1", "HTTPS downloads with HTTP/1.1", "{:.0f} MB/s"),
