@@ -9,6 +9,7 @@ pub mod directory;
 mod explain;
 mod file;
 pub(crate) mod limits;
+mod mesh;
 mod parse;
 mod schema;
 
@@ -210,6 +211,7 @@ impl EffectiveSettings {
         http.https_listen_addr = args.https_listen_addr.or(http.https_listen_addr);
         settings.region = args.region.clone().or(settings.region);
         settings.service_failure = args.service_failure.unwrap_or(settings.service_failure);
+        mesh::raise_defaults(&mut settings, &keys);
         settings.check()?;
         let misbehaviour = match args {
             Args { test_withhold: true, .. } => Some(Misbehaviour::Withhold),
@@ -276,6 +278,9 @@ impl EffectiveSettings {
         {
             return Err(Error(format!("{flag} works on development and local chains only")));
         }
+
+        // A host may have changed a size since the file was read.
+        mesh::raise_defaults(&mut self.settings, &self.keys);
         self.settings.overlay.validate().map_err(|error| Error::in_table("overlay", error))?;
         Ok(self)
     }
@@ -397,7 +402,7 @@ fn replace<T: Clone>(setting: &mut Vec<T>, arguments: &[T]) {
 mod tests {
     use super::*;
 
-    fn with_file(text: &str, args: Args) -> Result<EffectiveSettings, Error> {
+    pub(super) fn with_file(text: &str, args: Args) -> Result<EffectiveSettings, Error> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("nsn.toml");
         fs::write(&path, text).unwrap();

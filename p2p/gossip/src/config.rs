@@ -6,18 +6,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Numbers of peers in a mesh: gossipsub's D_low, D and D_high.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MeshSizes {
-    pub(crate) low: usize,
-    pub(crate) target: usize,
-    pub(crate) high: usize,
-}
-
-/// With the two neighbours on the ring, the target is gossipsub's usual six. A `high` of 5 would prune a
-/// peer for each one that joins.
-const DEFAULT_MESH: MeshSizes = MeshSizes { low: 4, target: 4, high: 6 };
-
 /// Gossip settings. Durations are written like `10s`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -144,9 +132,11 @@ impl Default for Config {
             control_queue: 128,
             bulk_queue: 8,
             heartbeat: Duration::from_secs(1),
-            mesh: DEFAULT_MESH.target,
-            mesh_low: DEFAULT_MESH.low,
-            mesh_high: DEFAULT_MESH.high,
+            // With the two neighbours on the ring, this is gossipsub's usual six.
+            mesh: 4,
+            mesh_low: 4,
+            // With 5, a mesh would prune a peer for each one that joins.
+            mesh_high: 6,
             forward_within: Duration::from_millis(100),
             forward_together: 32,
             ttl: Duration::from_secs(60),
@@ -194,21 +184,11 @@ impl Config {
         }
     }
 
-    /// The mesh sizes in force. One that has its default rises with the smaller ones, since released
-    /// versions had higher defaults and so accepted files that raise only `mesh_low` or `mesh`.
-    pub(crate) fn mesh_sizes(&self) -> MeshSizes {
-        let raised = |size: usize, default, min| if size == default { size.max(min) } else { size };
-        let target = raised(self.mesh, DEFAULT_MESH.target, self.mesh_low);
-        let high = raised(self.mesh_high, DEFAULT_MESH.high, target);
-        MeshSizes { low: self.mesh_low, target, high }
-    }
-
     /// Checks the values and how they fit together.
     pub fn validate(&self) -> Result<(), BuildError> {
         // A smaller mesh does not survive the loss of a few peers.
-        let mesh = self.mesh_sizes();
         require(
-            (4..=mesh.target).contains(&mesh.low) && mesh.target <= mesh.high,
+            (4..=self.mesh).contains(&self.mesh_low) && self.mesh <= self.mesh_high,
             "gossip.mesh",
             "mesh_low (4 or more) <= mesh <= mesh_high must hold",
         )?;
@@ -260,49 +240,5 @@ impl Config {
             "ttl <= max_ttl <= 24h must hold",
         )?;
         require(self.max_skew <= self.max_ttl, "gossip.max_skew", "must be at most max_ttl")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mesh_sizes_that_released_versions_accept_stay_valid() {
-        let released = MeshSizes { low: 4, target: 5, high: 7 };
-        let default = Config::default();
-        let choices = || (3..=9).map(Some).chain([None]);
-
-        for low in choices() {
-            for target in choices() {
-                for high in choices() {
-                    let old_sizes = [
-                        4,
-                        low.unwrap_or(released.low),
-                        target.unwrap_or(released.target),
-                        high.unwrap_or(released.high),
-                    ];
-                    if !old_sizes.is_sorted() {
-                        continue;
-                    }
-
-                    let config = Config {
-                        mesh_low: low.unwrap_or(default.mesh_low),
-                        mesh: target.unwrap_or(default.mesh),
-                        mesh_high: high.unwrap_or(default.mesh_high),
-                        ..Config::default()
-                    };
-                    config.validate().unwrap();
-                    let sizes = config.mesh_sizes();
-                    assert!(target.is_none_or(|it| it == sizes.target), "{sizes:?}");
-                    assert!(high.is_none_or(|it| it == sizes.high), "{sizes:?}");
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn mesh_above_its_chosen_maximum_is_refused() {
-        assert!(Config { mesh: 8, mesh_high: 7, ..Config::default() }.validate().is_err());
     }
 }

@@ -121,7 +121,6 @@ fn settings(
         Channel::Control => (protocols.control(), true),
         Channel::Bulk => (protocols.bulk(), false),
     };
-    let mesh = config.mesh_sizes();
     let mut settings = gossipsub::ConfigBuilder::default();
     settings
         .protocol_id_prefix(prefix)
@@ -133,10 +132,10 @@ fn settings(
         .max_control_messages_sent(limits.ids)
         .connection_handler_queue_len(config.queue_on(channel))
         .flood_publish(flood)
-        .mesh_n(mesh.target)
-        .mesh_n_low(mesh.low)
-        .mesh_n_high(mesh.high)
-        .mesh_outbound_min((mesh.target / 3).min(mesh.low))
+        .mesh_n(config.mesh)
+        .mesh_n_low(config.mesh_low)
+        .mesh_n_high(config.mesh_high)
+        .mesh_outbound_min((config.mesh / 3).min(config.mesh_low))
         .heartbeat_interval(config.heartbeat)
         .heartbeat_initial_delay(config.heartbeat)
         .history_gossip(GOSSIPED_HEARTBEATS)
@@ -262,7 +261,7 @@ fn scoring(channel: Channel, config: &Config) -> PeerScoreParams {
 ///   It does not depend on the rate, since an honest peer sends none.
 fn topic_scoring(topic: Topic, config: &Config) -> TopicScoreParams {
     let delivery_decay = score_parameter_decay(DELIVERY_DECAY);
-    let share = expected_rate(topic) / as_f64(config.mesh_sizes().target);
+    let share = expected_rate(topic) / as_f64(config.mesh);
     let expected_deliveries = steady_state(share, delivery_decay);
     TopicScoreParams {
         topic_weight: topic.weight(),
@@ -336,7 +335,7 @@ mod tests {
             let params = topic_scoring(topic, &config);
             let mut counters = Counters::default();
             for _ in 0..1000 {
-                counters.first += expected_rate(topic) / as_f64(config.mesh_sizes().target);
+                counters.first += expected_rate(topic) / as_f64(config.mesh);
                 counters.decay(&params);
             }
             let earned = counters.score(&params) / topic.weight();

@@ -221,7 +221,7 @@ impl Gossip {
             .collect();
         let is_bound = self.reputation.standing(&self.key).is_some();
         let limits = MeshLimits {
-            mesh: self.config.mesh_sizes().target,
+            mesh: self.config.mesh,
             mesh_low: self.config.mesh_low,
             unbound_slots: is_bound.then(|| self.config.unbound_mesh * Topic::ALL.len()),
             per_group: self.per_group,
