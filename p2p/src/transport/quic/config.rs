@@ -1,10 +1,10 @@
 //! Configuration of sockets, TLS and QUIC.
 
+use super::runtime::Supervised;
 use crate::{Identity, IdleTimeouts, RunError, nat::RelayedSocket};
 use nsn_base::{ResetSecrets, Tasks, address::any_port_towards};
 use quinn::{
-    AsyncTimer, AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, TokioRuntime, TransportConfig,
-    VarInt, VarIntBoundsExceeded,
+    Endpoint, EndpointConfig, TransportConfig, VarInt, VarIntBoundsExceeded,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
     rustls,
 };
@@ -12,9 +12,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use std::{
     io,
     net::{SocketAddr, UdpSocket},
-    pin::Pin,
     sync::Arc,
-    time::Instant,
 };
 
 /// Maximum number of concurrent streams that a peer may open, as in libp2p-quic.
@@ -42,28 +40,6 @@ pub(super) struct Settings {
     client: quinn::ClientConfig,
     identity: Identity,
     runtime: Arc<Supervised>,
-}
-
-/// Runs the tasks of quinn like those of the overlay, so that a panic in one is noticed.
-#[derive(Debug)]
-struct Supervised(Tasks);
-
-impl Runtime for Supervised {
-    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        TokioRuntime.new_timer(at)
-    }
-
-    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        self.0.spawn_detached(task);
-    }
-
-    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        TokioRuntime.wrap_udp_socket(socket)
-    }
-
-    fn now(&self) -> Instant {
-        TokioRuntime.now()
-    }
 }
 
 impl Settings {
@@ -99,7 +75,7 @@ impl Settings {
         let tls = QuicClientConfig::try_from(tls).map_err(setup)?;
         let mut client = quinn::ClientConfig::new(Arc::new(tls));
         client.transport_config(transport);
-        let runtime = Arc::new(Supervised(tasks.clone()));
+        let runtime = Arc::new(Supervised::new(tasks));
         Ok(Self { server, client, identity: identity.clone(), runtime })
     }
 

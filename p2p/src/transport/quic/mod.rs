@@ -14,6 +14,7 @@ mod listener;
 mod liveness;
 mod muxer;
 mod punch;
+mod runtime;
 
 use self::{config::Settings, listener::Listener, muxer::Muxer, punch::Punches};
 use crate::{
