@@ -61,7 +61,7 @@ mod tests {
     fn contradictory_sizes_are_refused() {
         for set in [[Some(5), Some(4), None], [None, Some(7), Some(6)]] {
             let error = sizes_at_start(read(set)).unwrap_err().to_string();
-            assert!(error.contains("overlay.gossip.mesh"), "{error}");
+            assert!(error.contains("`gossip.mesh`"), "{error}");
         }
     }
 
