@@ -31,7 +31,10 @@ use crate::{
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::{Body, Incoming};
 use nsn_overview::Overview;
-use nsn_relay::{gateway::Gateway, traffic};
+use nsn_relay::{
+    gateway::{FULL_LOAD, Gateway},
+    traffic,
+};
 use std::{pin::pin, sync::Arc};
 use tokio::sync::watch;
 
@@ -172,8 +175,12 @@ impl Front {
                 text(StatusCode::SERVICE_UNAVAILABLE, "the disk has failed")
             }
             Some(gateway) => {
+                // The status stays, or a load balancer would drop the last relay with all that it has cached.
+                let is_cut_off = self.overview.borrow().is_cut_off_relay();
+                let load = if is_cut_off { FULL_LOAD } else { gateway.load() };
+
                 let mut response = text(StatusCode::OK, "serving");
-                response.headers_mut().insert(NSN_LOAD, u16::from(gateway.load()).into());
+                response.headers_mut().insert(NSN_LOAD, u16::from(load).into());
                 response
             }
             None => text(StatusCode::SERVICE_UNAVAILABLE, "not running"),

@@ -266,6 +266,16 @@ impl Overview {
         alternate_regions(relays, |node| node.region.as_deref())
     }
 
+    /// Whether the answering node is a relay that has lost all other nodes, so that it cannot fill its cache.
+    /// The only node of a network has lost none.
+    pub fn is_cut_off_relay(&self) -> bool {
+        let others = || self.nodes.iter().filter(|node| !node.is_self && !node.is_removed);
+
+        others().all(|node| node.state.is_down())
+            && others().any(|node| node.state == State::Unreachable)
+            && self.nodes.iter().any(|node| node.is_self && node.roles.contains(&Role::Relay))
+    }
+
     /// Accounts of the validators that have no listed node.
     pub fn unlisted_validators(&self) -> Vec<&String> {
         let validating = self.nodes.iter().filter(|node| node.roles.contains(&Role::Validator));
@@ -333,6 +343,25 @@ mod tests {
 
         let names: Vec<_> = overview.relays().iter().map(|node| &node.account).collect();
         assert_eq!(names, ["b", "c", "a"]);
+    }
+
+    #[test]
+    fn relay_is_cut_off_only_after_losing_all_others() {
+        let is_cut_off_after = |change: fn(&mut Vec<Node>)| {
+            let mut overview = network(&[("own", "eu", 500), ("a", "eu", 500), ("b", "us", 500)]);
+            overview.nodes[0].is_self = true;
+            overview.nodes[1].state = State::Unreachable;
+            overview.nodes[2].state = State::Paused;
+            change(&mut overview.nodes);
+            overview.is_cut_off_relay()
+        };
+
+        assert!(is_cut_off_after(|_| {}));
+        assert!(!is_cut_off_after(|nodes| nodes[2].state = State::Up));
+        assert!(!is_cut_off_after(|nodes| nodes[2].state = State::Unknown));
+        assert!(!is_cut_off_after(|nodes| nodes[1].is_removed = true));
+        assert!(!is_cut_off_after(|nodes| nodes[0].roles = vec![Role::Storage]));
+        assert!(!is_cut_off_after(|nodes| nodes.truncate(1)));
     }
 
     #[test]

@@ -114,6 +114,9 @@ def cut_off(lab: Lab) -> list[Result]:
         nodes = relay.rpc("network_v1_status")["nodes"]
         return dict(next(it for it in nodes if it["is_partner"])["https_checks"])
 
+    def wants_viewers() -> bool:
+        return "nsn-load: 255" not in club.laptop.host.run("curl", "-sfI", "-m10", f"{relay.url}/health")
+
     club.wait("a check of the partner", lambda: checks()["passed"])
     with severed(club, relay, club.members):
         films.play(film, relay)
@@ -121,6 +124,8 @@ def cut_off(lab: Lab) -> list[Result]:
         began = time.monotonic()
         films.play(film, relay)
         took = time.monotonic() - began
+        club.wait("the full load in /health", lambda: not wants_viewers())
+    club.wait("the true load in /health", wants_viewers)
 
     with contextmanager(fast_clock)(club, relay):
         club.wait("the film with a fast clock", films.play_all)

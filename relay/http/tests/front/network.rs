@@ -74,6 +74,19 @@ async fn thousand_nodes_are_shown_without_asking_them() {
 }
 
 #[tokio::test]
+async fn relay_without_other_nodes_asks_for_no_viewers() {
+    let node = Node::start().await;
+    let mut overview = simulated(2, "https://films.example");
+    overview.nodes[0].state = State::Unreachable;
+    overview.nodes[1].is_self = true;
+    node.overview.send_replace(Arc::new(overview));
+
+    let health = node.get("/health", &[]).await;
+    assert_eq!(health.status(), 200);
+    assert_eq!(health.headers()["nsn-load"], "255");
+}
+
+#[tokio::test]
 async fn texts_of_others_stay_text() {
     let node = Node::start().await;
     let mut overview = simulated(1, "https://<b>");
