@@ -45,6 +45,7 @@ if [ "$cases" = faults.short ]; then
 else
     scripts/setup.sh --natlab ${lines:+--web} >&2
 fi
+[[ $cases != *upgrade* ]] || scripts/setup.sh --chromium --npm >&2
 [[ $cases != *founding* ]] || scripts/setup.sh --monitoring >&2
 [[ ! ${cases/link.rules/} =~ link|founding ]] || (cd relay/web && npm_packages && node build.js) >&2
 nsn_env

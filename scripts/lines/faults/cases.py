@@ -6,7 +6,7 @@ from functools import partial
 
 from results import Case
 
-from faults import losses, membership, schedule, shared_root, sources
+from faults import losses, membership, schedule, shared_root, sources, upgrade
 
 # Number of seeds that `faults.new` draws.
 NEW_SEEDS = 10
@@ -15,6 +15,7 @@ NAMED: dict[str, Case] = {
     "faults.absence": membership.absence,
     "faults.founder": membership.founder,
     "faults.released": membership.released,
+    "faults.upgrade_released": upgrade.run,
     "faults.seats": membership.seats,
     "faults.shared_root": shared_root.run,
     "faults.addresses": membership.addresses,
