@@ -31,7 +31,7 @@ wrong=(
     "$refused,topic=tasks,reason=allowence,==0"
     "$refused,topic=tasks,topic=video,==0"
     "$refused"
-    "nsn_p2p_kademlia_routing_checks_total,==0"
+    "nsn_p2p_connections_established_total,==0"
     "nsn_p2p_connected_peers,>=99"
 )
 printf 'bob: js-script ./js/metric.js with "%s" within 3 seconds\n' "${wrong[@]}" >>relays.zndsl
