@@ -155,6 +155,7 @@ COMMON = [
         program=False,
         fast=True,
     ),
+    Step("released npm packages", "scripts/api.sh npm", f"{API} relay/web node/js", "--npm", program=False),
     Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", "--lint --npm", program=False),
 ]
 LIVE_STREAM = Step("a live stream", "scripts/live.sh short", LIVE, "--chromium --npm")
@@ -312,7 +313,6 @@ FULL = Level(
             untested=f"{CHAIN} {OVERLAY}",
             fast=True,
         ),
-        Step("released npm packages", "scripts/api.sh npm", f"{API} relay/web node/js", "--npm", program=False),
         Step(
             "released web modules",
             "scripts/api.sh modules && scripts/web.sh legacy",

@@ -22,7 +22,7 @@ pub struct Worker {
     /// Whether it also registers the films of uploaders that have not asked for that.
     pub takes_all: bool,
     /// Number of weeks that it pays ahead. Workers of version 0.3.0 do not say.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weeks: Option<u32>,
 }
 
