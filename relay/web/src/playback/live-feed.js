@@ -366,6 +366,9 @@ export class LiveFeed {
     /** @type {() => void} */
     steer() {
         const { show, playhead } = this;
+        // A part can arrive before the event of a viewer's jump. The time before the buffer would then be skipped as a gap.
+        if (this.video.seeking) playhead.reportSeek((time) => this.onSeek(time));
+
         if (show.hasPast || this.isRewound) this.buffer.setSeekable(Math.max(show.edge, playhead.time));
         if (!Number.isNaN(this.cursor.end)) playhead.steer(this.isAtEdge);
     }

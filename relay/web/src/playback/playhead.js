@@ -20,6 +20,7 @@ const INSIDE = 0.001;
 const canChangeSpeed = () => !navigator.vendor.startsWith('Apple');
 
 export class Playhead {
+    /** The target of the running jump, once the player knows of it. */
     jumpedTo = NaN;
     speed = 1;
 
@@ -41,9 +42,17 @@ export class Playhead {
     /** Calls a function with the time of each jump that the viewer makes. @type {(onSeek: (time: number) => void, signal: AbortSignal) => void} */
     watchSeeks(onSeek, signal) {
         const { video } = this;
-        const isOwn = () => Math.abs(video.currentTime - this.jumpedTo) <= JUMP_ERROR;
-        video.addEventListener('seeking', () => isOwn() || onSeek(video.currentTime), { signal });
+        video.addEventListener('seeking', () => this.reportSeek(onSeek), { signal });
         video.addEventListener('seeked', () => video.seeking || (this.jumpedTo = NaN), { signal });
+    }
+
+    /** Calls a function with the target of the running jump, unless that is known. @type {(onSeek: (time: number) => void) => void} */
+    reportSeek(onSeek) {
+        const { currentTime } = this.video;
+        if (Math.abs(currentTime - this.jumpedTo) <= JUMP_ERROR) return;
+
+        this.jumpedTo = currentTime;
+        onSeek(currentTime);
     }
 
     /** Sets speed and position. Only while the newest parts arrive, the pacer knows the live edge. @type {(isAtEdge: boolean) => void} */

@@ -142,6 +142,22 @@ test('the quality adapts in the past, and sound alone keeps the time', async (co
     assert.match((await playsHeight(viewer, PICTURE.height)).toLive, /behind/);
 });
 
+test('a jump back holds if a part arrives before its event', async (context) => {
+    const viewer = await open(context, 'page', 50, relay);
+    await viewer.browser.run(() => {
+        const video = document.querySelector('video');
+        const { appendBuffer } = SourceBuffer.prototype;
+        SourceBuffer.prototype.appendBuffer = function (bytes) {
+            SourceBuffer.prototype.appendBuffer = appendBuffer;
+            this.addEventListener('update', () => (video.currentTime = 5), { once: true });
+            this.appendBuffer(bytes);
+        };
+    });
+
+    await viewer.state('the earlier time', ({ time, seeking }) => time < 40 && !seeking);
+    await playsAt(viewer, 5);
+});
+
 test('the element refuses a wrong past, and goes on at another relay', async (context) => {
     const liars = await Promise.all([startLiar(relay), startLiar(relay)]);
     const viewer = await open(context, 'element', 0, ...liars);
