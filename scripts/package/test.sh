@@ -242,7 +242,8 @@ step "starting the fresh Debian"
 mkdir $dir/{root,changes,work}
 mount -t overlay -o lowerdir=$dir/debian,upperdir=$dir/changes,workdir=$dir/work overlay $dir/root
 cp $dir/1/*.deb $dir/chain/account.key $dir/root/root/
-offline systemd-nspawn --quiet --register=no --keep-unit --console=pipe -D $dir/root --boot \
+# The systemd of Debian 13 needs CAP_NET_ADMIN to move a service to the test's second network.
+offline systemd-nspawn --quiet --register=no --keep-unit --console=pipe --capability=CAP_NET_ADMIN -D $dir/root --boot \
     </dev/null >$dir/boot.log 2>&1 &
 await 30 "systemd" pgrep -x systemd
 init=$(pgrep -o -x systemd)
