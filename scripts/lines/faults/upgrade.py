@@ -78,7 +78,9 @@ def run(lab: Lab) -> list[Result]:
     one, _, relay, partner = club.found()
     films = Films(club)
     films.publish(3, one, shards=3)
-    video = films.send(make_video(lab, FILM_SECONDS).read_bytes(), 3, one)
+
+    file = make_video(lab, FILM_SECONDS)
+    video = club.run(f"nsn-node content publish {file} --key-file one.key --rpc {one.url}").split()[-1]
     browser = Browser(lab.host(), f"{relay.url}/watch/{video}")
     browser.wait_playing()
     began = time.time()
