@@ -400,7 +400,7 @@ RELEASE = [
     Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
     Step("example chain", "scripts/zombienet.sh example", builds=True),
     Step("reputation of relays", "scripts/zombienet.sh reputation"),
-    Step("earlier versions", f"{WITH_RELEASED} {{ignored}} -E '{VERSIONS}' -j 1"),
+    Step("earlier versions", f"{WITH_RELEASED} {{ignored}} -E '{VERSIONS}' -j 1", alone=True),
     Step("publishing from dApps", f"{WITH_RELEASED} scripts/web.sh publish"),
     Step("clients of dApps", "scripts/clients.sh --long", builds=True),
     Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),
