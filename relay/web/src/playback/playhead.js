@@ -39,6 +39,12 @@ export class Playhead {
         return this.pending ?? this.video.currentTime;
     }
 
+    /** Whether the browser wants more data before it starts a live stream. WebKitGTK would wait for ever in front of a gap. @returns {boolean} */
+    get awaitsAutoplay() {
+        const { autoplay, paused, seeking, played, readyState } = this.video;
+        return autoplay && paused && !seeking && !this.isShifted && played.length === 0 && readyState < this.video.HAVE_ENOUGH_DATA;
+    }
+
     /** Calls a function with the time of each jump that the viewer makes. @type {(onSeek: (time: number) => void, signal: AbortSignal) => void} */
     watchSeeks(onSeek, signal) {
         const { video } = this;
@@ -69,7 +75,7 @@ export class Playhead {
         if (pending !== undefined && !isAtOrigin) return this.jump(Math.max(pending, ranges[0].start + INSIDE));
         const next = ranges.find(({ start }) => start > time);
         const hasData = ranges.some(({ start, end }) => start <= time && time < end - NEAR_END * Math.max(1, video.playbackRate));
-        if (next && !hasData && isWaiting) return this.jump(next.start + INSIDE);
+        if (next && ((!hasData && isWaiting) || this.awaitsAutoplay)) return this.jump(next.start + INSIDE);
 
         if (this.isShifted && isAtEdge && !paused && !pacer.isLineSlow && !pacer.isFar(time, now())) {
             this.isShifted = false;
