@@ -28,6 +28,8 @@ RPC_CONTEXT = re.compile(r", (\w+: )?&'life1 [\w:]+::Extensions")
 MAY_GAIN_FIELDS = re.compile(r"nsn_service::(config|rpc)::|\w+::pallet::GenesisConfig")
 # The modules in the path of another crate's type. They may be private, and users do not write them.
 INNER_MODULES = re.compile(r"\b(nsn_(?!service)\w+)(?:::[a-z_0-9]+)+(?=::[A-Z])")
+# A line that says that a type lacks an auto trait, such as `Sync`. No user's code can rely on that.
+NEGATIVE_IMPL = re.compile(r"impl(<.*>)? !")
 
 
 @dataclass(frozen=True)
@@ -196,7 +198,8 @@ def compare(released: Version, today: Version, name: str) -> list[str]:
     """The breaking changes of a crate."""
     before = released.lines(name)
     after = today.lines(name)
-    breaks = [f"gone or changed: {line}" for line in before - after if not has_gained_parameters(line, after)]
+    gone = [line for line in before - after if not NEGATIVE_IMPL.match(line)]
+    breaks = [f"gone or changed: {line}" for line in gone if not has_gained_parameters(line, after)]
 
     items = today.items(name)
     for path, old in released.items(name).items():

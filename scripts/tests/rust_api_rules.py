@@ -18,6 +18,7 @@ CRATES = {
     "nsn_service": """
         pub use nsn_http::Problems;
         pub struct Host { pub client: u8 }
+        pub struct Services { state: std::cell::Cell<u8> }
         pub enum Cause { Audit { window: u8 }, Duty }
         pub trait Audits { type Ledger: Send; fn record() -> u16; fn weight() {} }
         pub mod config { pub struct Settings { pub http: nsn_http::Config } }
@@ -39,12 +40,14 @@ PASSING = [
     ("fn weight", "fn limit() {} fn weight"),
     ("fn record() -> u16;", "fn record() -> u16 { 0 }"),
     ("pub fn internal() {}", ""),
+    ("std::cell::Cell<u8>", "u8"),
 ]
 BREAKING = [
     ("pub room: u64", "pub quota: u64"),
     ("pub room: u64", "pub room: Option<u64>"),
     ("pub viewers: u32", "pub viewers: u32, hidden: bool"),
     ("pub client: u8", "pub client: u8, pub pool: u8"),
+    ("std::cell::Cell<u8>", "std::rc::Rc<u8>"),
     ("pub fn clear", "pub fn end"),
     ("Duty", "Absence, Duty"),
     ("window: u8", "window: u8, step: u8"),
