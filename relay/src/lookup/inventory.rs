@@ -1,4 +1,4 @@
-//! The list of what the origin has, which a node that leaves the network gives to others.
+//! The answers to questions about what the origin has.
 
 use super::Lookup;
 use crate::{
@@ -9,6 +9,23 @@ use crate::{
 };
 
 impl Lookup {
+    /// The answer to [`Kept`](crate::wire::Request::Kept).
+    pub(crate) async fn kept(&self, ids: &[ContentId]) -> Result<Vec<u8>, Refusal> {
+        self.discover_contents(ids).await?;
+        Ok(ids.iter().map(|id| self.stored_share(*id)).collect())
+    }
+
+    /// The answer to [`Published`](crate::wire::Request::Published).
+    pub(crate) async fn published(&self, ids: &[ContentId]) -> Result<Vec<bool>, Refusal> {
+        self.discover_contents(ids).await?;
+        // Relays would evict a film that its publisher denies.
+        if self.origin.as_ref().is_some_and(|origin| !origin.is_present()) {
+            return Err(Refusal::Internal);
+        }
+
+        Ok(ids.iter().map(|id| self.is_published(*id)).collect())
+    }
+
     /// The answer to [`Stored`](crate::wire::Request::Stored).
     pub(crate) async fn stored_after(
         &self,

@@ -176,19 +176,20 @@ impl Gateway {
         self.0.lookup.judge.sources.removals.clone()
     }
 
-    /// See [`Relay::is_listed`](crate::Relay::is_listed).
-    pub fn is_listed(&self) -> bool {
-        self.0.lookup.stores().is_listed()
-    }
-
-    /// What this service answers to [`Kept`](crate::wire::Request::Kept), once it [is listed](Self::is_listed).
-    pub fn kept(&self, id: ContentId) -> u8 {
-        self.0.lookup.stored_share(id)
+    /// What this service answers to [`Kept`](crate::wire::Request::Kept).
+    ///
+    /// # Errors
+    /// If the index is not loaded, and the disk fails or is slow.
+    pub async fn kept(&self, ids: &[ContentId]) -> Result<Vec<u8>, Refusal> {
+        self.0.lookup.kept(ids).await
     }
 
     /// What it answers to [`Published`](crate::wire::Request::Published).
-    pub fn is_published(&self, id: ContentId) -> bool {
-        self.0.lookup.is_published(id)
+    ///
+    /// # Errors
+    /// Like [`Self::kept`], and if the disk is gone.
+    pub async fn published(&self, ids: &[ContentId]) -> Result<Vec<bool>, Refusal> {
+        self.0.lookup.published(ids).await
     }
 
     /// What it answers to [`Stored`](crate::wire::Request::Stored).

@@ -178,22 +178,15 @@ impl RequestHandler {
                 if contents.len() > MAX_HAS {
                     return Err(Refusal::TooManyIds);
                 }
-                self.shared.lookup.discover_contents(&contents).await?;
-                let share = |id: &ContentId| self.shared.lookup.stored_share(*id);
-                let body: Bytes = contents.iter().map(share).collect();
+                let body = Bytes::from(self.shared.lookup.kept(&contents).await?);
                 Ok(self.send_document(body).await)
             }
             wire::Request::Published { contents } => {
                 if contents.len() > MAX_HAS {
                     return Err(Refusal::TooManyIds);
                 }
-                self.shared.lookup.discover_contents(&contents).await?;
-                // Relays would evict a film that its publisher denies.
-                if self.shared.lookup.origin.as_ref().is_some_and(|origin| !origin.is_present()) {
-                    return Err(Refusal::Internal);
-                }
-                let is_published = |id: &ContentId| u8::from(self.shared.lookup.is_published(*id));
-                let body: Bytes = contents.iter().map(is_published).collect();
+                let published = self.shared.lookup.published(&contents).await?;
+                let body: Bytes = published.into_iter().map(u8::from).collect();
                 Ok(self.send_document(body).await)
             }
             wire::Request::WasWhole { numbers } => {

@@ -36,11 +36,10 @@ pub(super) struct PeerLink {
 }
 
 impl Contact {
-    /// `None` for this node while it does not know its contents, like another node that is busy.
+    /// `None` for this node while its shard service does not run.
     pub(super) fn new(node: &Handles, peer: PeerId) -> Option<Self> {
         if peer == node.identity.peer_id() {
-            let gateway = node.relay.current()?.gateway().borrow().clone()?;
-            return gateway.is_listed().then_some(Self::Own(gateway));
+            return node.relay.current()?.gateway().borrow().clone().map(Self::Own);
         }
 
         let overlay = Link::over(Arc::new(Substreams::new(node.overlay.clone())), peer, TIMEOUT);
@@ -51,7 +50,7 @@ impl Contact {
     /// See [`wire::kept`].
     pub(super) async fn kept(&self, ids: &[ContentId]) -> Option<Vec<u8>> {
         match self {
-            Self::Own(gateway) => Some(ids.iter().map(|id| gateway.kept(*id)).collect()),
+            Self::Own(gateway) => gateway.kept(ids).await.ok(),
             Self::Other(link) => wire::kept(&**link, ids, TIMEOUTS).await.ok(),
         }
     }
@@ -59,7 +58,7 @@ impl Contact {
     /// See [`wire::published`].
     pub(super) async fn published(&self, ids: &[ContentId]) -> Option<Vec<bool>> {
         match self {
-            Self::Own(gateway) => Some(ids.iter().map(|id| gateway.is_published(*id)).collect()),
+            Self::Own(gateway) => gateway.published(ids).await.ok(),
             Self::Other(link) => wire::published(&**link, ids, TIMEOUTS).await.ok(),
         }
     }
