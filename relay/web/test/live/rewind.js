@@ -1,5 +1,5 @@
 /** Rewinding a live stream in the channel's page, its frame and the element: `scripts/live.sh rewind`. */
-/* global axe, evictMedia */
+/* global axe, evictMedia, SourceBuffer */
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import axeCore from 'axe-core';
