@@ -1,6 +1,6 @@
 /**
  * Checks the description of the methods, the examples of `docs/examples` and client libraries at real nodes:
- * `NSN_NODE=PATH npm test`. `NSN_BLOCKS` is the number of blocks that each client decodes, by default all so far.
+ * `NSN_NODE=PATH npm test`. Each client decodes all blocks so far, and at least `NSN_BLOCKS`.
  * `NSN_SUBXT` is the path of the client in `scripts/subxt`.
  */
 import assert from 'node:assert/strict';
@@ -252,7 +252,7 @@ test('smoldot follows the chain to a finalised block', async () => {
 test('clients sign, and decode each call and event', async (context) => {
     const names = await fill(api);
     const height = async () => (await api.rpc.chain.getHeader()).number.toNumber();
-    const blocks = Number(process.env.NSN_BLOCKS ?? (await height()));
+    const blocks = Math.max(Number(process.env.NSN_BLOCKS ?? 0), await height());
     while ((await height()) < blocks) await new Promise((resolve) => setTimeout(resolve, 1000));
     const script = (name) => ['node', join(import.meta.dirname, 'clients', name)];
     const clients = { 'polkadot.js': script('polkadot.js'), 'polkadot-api': script('papi.js') };
