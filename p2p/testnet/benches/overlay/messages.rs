@@ -108,8 +108,9 @@ pub(crate) fn node1000(quick: bool) -> Outcomes {
 
 /// Alternates between the overlay and gossipsub alone, with the same load.
 pub(crate) fn cpu_vs_bare(quick: bool) -> Outcomes {
-    let (rounds, time) = if quick { (1, 3) } else { (5, 20) };
-    let time = Duration::from_secs(time);
+    // Single short rounds differ by more than the tolerance of `scripts/bench.sh --check`.
+    let rounds = if quick { 3 } else { 5 };
+    let time = Duration::from_secs(if quick { 3 } else { 20 });
     let (mut ours, mut bare, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     let mut lost = [0, 0];
     for _ in 0..rounds {
