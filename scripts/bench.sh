@@ -5,7 +5,7 @@
 #   scripts/bench.sh [GROUP] [NAME ...] [--quick] [--runs N] [--compare FILE]
 #   scripts/bench.sh --check [NAME ...]
 #
-#   GROUP           chain, overlay, dht, relay, web, keep, nat, line, scale, or all [default: all]
+#   GROUP           chain, overlay, dht, relay, web, keep, nat, line, scale, soak, or all [default: all]
 #                   versus is the table of docs/versus.md: each system beside another program, in three runs
 #   NAME            run only the benchmarks whose names begin with it, such as chain.feed
 #   --quick         run smaller benchmarks, under two minutes per group
@@ -19,7 +19,8 @@
 # web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
 # (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
 # and address changes run one kind of NAT. line needs root too, and takes an hour with --quick.
-# scale (scripts/scale.sh) needs root, FUSE and loop devices.
+# scale (scripts/scale.sh) needs root, FUSE and loop devices. soak (scripts/soak.sh) takes two hours, and six minutes
+# with --quick.
 #
 # A missed target is not an error. Exit status 1 means that a benchmark could not run or that --check found
 # a worse result, 2 that no benchmark matches. docs/benchmarks.md explains the results.
@@ -40,7 +41,8 @@ keep="nsn-placement:placement:keep.assign,keep.churn pallet-catalogue:year:keep.
 nat="nsn-testnet:nat:nat.leak,nat.dial100_s"
 line=
 scale=
-groups="chain overlay dht relay web keep nat line scale"
+soak=
+groups="chain overlay dht relay web keep nat line scale soak"
 versus=(overlay.versus dht.versus nat.versus line.versus)
 
 # Cells of the NAT matrix that --quick runs, with and without STUN, of 81. They are in one row,
@@ -63,7 +65,7 @@ runs=
 # With the features of the whole workspace, so that all groups share one build of the dependencies.
 build=(--workspace --release)
 [ $# -eq 0 ] || case "$1" in
-    chain | overlay | dht | relay | web | keep | nat | line | scale | versus | all)
+    chain | overlay | dht | relay | web | keep | nat | line | scale | soak | versus | all)
         group=$1
         shift
         ;;
@@ -86,7 +88,7 @@ while [ $# -gt 0 ]; do
             usage
             exit
             ;;
-        chain.* | overlay.* | dht.* | relay.* | web.* | keep.* | nat.* | line.* | scale.*) names+=("$1") ;;
+        chain.* | overlay.* | dht.* | relay.* | web.* | keep.* | nat.* | line.* | scale.* | soak.*) names+=("$1") ;;
         *)
             say "unknown benchmark or option: $1"
             usage >&2
@@ -301,6 +303,15 @@ run_scale() {
     run_cases scale scripts/scale.sh ${quick[@]+"${quick[@]}"}
 }
 
+# Runs the soak test.
+run_soak() {
+    wanted soak. || return 0
+    build_node
+    local hours=2
+    [ ${#quick[@]} -eq 0 ] || hours=0.1
+    scripts/soak.sh --hours $hours | take_results || failed+=(soak)
+}
+
 # Builds the web player, which the browsers of the benchmarks load.
 build_player() {
     scripts/setup.sh --web
@@ -341,6 +352,7 @@ for each in $(for _ in $(seq "$runs"); do echo "$groups"; done); do
     [ "$each" != nat ] || run_nat
     [ "$each" != line ] || run_lines
     [ "$each" != scale ] || run_scale
+    [ "$each" != soak ] || run_soak
 done
 if [ "$runs" -gt 1 ]; then
     merged=$(merge_runs)
