@@ -2,7 +2,7 @@
 # Builds what is published of a version: the program with the licences of its crates, a Debian package and
 # their checksums. Prints the path of the package.
 #
-#   scripts/release.sh             build everything (about an hour on 2 cores)
+#   scripts/release.sh             build everything (60 to 90 minutes on 2 cores)
 #     --chain FILE                 put the specification of a chain into the package, so that it joins this
 #                                  chain without further settings
 #     --program FILE               package this program instead of building one
@@ -57,7 +57,7 @@ scripts/book.sh --markdown "$tree/doc"
 
 if [ -z "$program" ]; then
     scripts/setup.sh --build
-    step "building nsn-node for production (cold: about an hour on 2 cores)"
+    step "building nsn-node for production (cold: 60 to 90 minutes on 2 cores)"
     cargo build --locked --profile production -p nsn-node
     git diff --quiet HEAD || is_changed=yes
     program="$CARGO_TARGET_DIR/production/nsn-node"
