@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Checks that the comparisons in the README and in docs/versus.md are those of docs/results.jsonl.
+"""Checks that the tables in the README, docs/versus.md and docs/benchmarks.md are those of docs/results.jsonl.
 
-That file is the output of scripts/bench.sh. A comparison that it lacks has no row. With --write, this replaces the
+That file is the output of scripts/bench.sh. A result that it lacks has no row. With --write, this replaces the
 tables. Exit status 1 if one differs.
 """
 
@@ -9,6 +9,7 @@ import argparse
 import json
 import re
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -44,12 +45,12 @@ LIBRARIES = {"overlay": "gossipsub", "dht": "libp2p-kad"}
 class Row:
     bench: str
     what: str
-    # Format of each side's figure.
+    # Format of a figure.
     figure: str = "{:,.0f}"
     is_in_readme: bool = False
 
 
-ROWS = [
+COMPARISONS = [
     Row("overlay.versus.quic.bytes", "gossip among 100 nodes over QUIC: bytes for a delivery", is_in_readme=True),
     Row("overlay.versus.quic.p99", "its delay, p99", "{:.2f} s", is_in_readme=True),
     Row("overlay.versus.quic.lost", "its lost deliveries"),
@@ -83,6 +84,21 @@ ROWS = [
     Row("line.versus.idle.wakeups", "its wake-ups in a second"),
 ]
 
+# Results of this node alone. One run of each is enough, since most are the worst of many cases.
+OWN_RESULTS = [
+    Row("line.miss.then_hit", "first byte of a cached film", "{:.0f} ms"),
+    Row("line.miss.first_byte", "first byte of a film that the relay must first find", "{:.0f} ms"),
+    Row("nat.cold_start_s", "from a node's start behind a NAT to its first connection", "{:.1f} s"),
+    Row("nat.matrix.worst_s", "until 1 MiB has arrived and the path is the best possible", "{:.1f} s"),
+    Row("nat.nostun.worst_s", "the same without STUN", "{:.1f} s"),
+    Row("nat.rebind_s", "from a new public address to the next film", "{:.1f} s"),
+    Row("soak.memory.relay", "growth of a relay's memory in an hour", "{:.1f} MB"),
+    Row("soak.memory.validator", "that of a validator that is also the super-node", "{:.1f} MB"),
+    Row("soak.descriptors.relay", "growth of the relay's open descriptors in an hour", "{:.1f}"),
+    Row("soak.descriptors.validator", "that of the validator's", "{:.1f}"),
+    Row("soak.latency", "growth of the time to the first byte in an hour, p99", "{:.1f} ms"),
+]
+
 
 def side_cells(row: Row, result: Result) -> list[str]:
     """The figures of this node and of the best other side. Both are empty if no program is compared."""
@@ -101,16 +117,28 @@ def rounded(value: float) -> str:
     return f"{round(value, 2) or round(value, 4):g}"
 
 
+def bold_if_missed(figure: str, result: Result) -> str:
+    target = result.get("target", result["value"])
+    is_met = result["value"] >= target if result["better"] == "higher" else result["value"] <= target
+    return figure if is_met else f"**{figure}**"
+
+
+def goal(result: Result, show: Callable[[float], str]) -> str:
+    if "target" not in result:
+        return ""
+    return f"{'at least' if result['better'] == 'higher' else 'at most'} {show(result['target'])}"
+
+
 def goal_cells(result: Result) -> list[str]:
     """The median, the spread and the goal."""
-    is_higher_better = result["better"] == "higher"
-    is_met = result["value"] >= result["target"] if is_higher_better else result["value"] <= result["target"]
     median = rounded(result["value"]) + (" ×" if result["unit"].startswith("x ") else "")
-    return [
-        median if is_met else f"**{median}**",
-        " to ".join(dict.fromkeys(map(rounded, result["spread"]))),
-        f"{'at least' if is_higher_better else 'at most'} {rounded(result['target'])}",
-    ]
+    spread = " to ".join(dict.fromkeys(map(rounded, result["spread"])))
+    return [bold_if_missed(median, result), spread, goal(result, rounded)]
+
+
+def own_cells(row: Row, result: Result) -> list[str]:
+    show = row.figure.format
+    return [row.what, bold_if_missed(show(result["value"]), result), goal(result, show), f"`{row.bench}`"]
 
 
 def table(heads: list[str], rows: list[list[str]]) -> str:
@@ -120,12 +148,14 @@ def table(heads: list[str], rows: list[list[str]]) -> str:
 def tables(results: dict[str, Result]) -> dict[str, str]:
     """The table of each page."""
     heads = ["what", "this node", "the other side at its best"]
-    rows = [row for row in ROWS if row.bench in results]
+    rows = [row for row in COMPARISONS if row.bench in results]
     sides = {row: [row.what, *side_cells(row, results[row.bench])] for row in rows}
     with_goals = [sides[row] + goal_cells(results[row.bench]) for row in rows]
+    own = [own_cells(row, results[row.bench]) for row in OWN_RESULTS if row.bench in results]
     return {
         "README.md": table(heads, [sides[row] for row in rows if row.is_in_readme]),
         "docs/versus.md": table([*heads, "result", "spread", "goal"], with_goals),
+        "docs/benchmarks.md": table(["what", "result", "goal", "benchmark"], own),
     }
 
 
@@ -136,7 +166,7 @@ def main() -> None:
 
     lines = (ROOT / "docs/results.jsonl").read_text(encoding="utf-8").splitlines()
     results = {result["bench"]: result for result in map(json.loads, lines)}
-    single = [name for name, result in results.items() if "spread" not in result]
+    single = [name for name, result in results.items() if ".versus." in name and "spread" not in result]
     if single:
         sys.exit(f"docs/results.jsonl has only one run of {', '.join(single)}; repeat it with --runs 3")
 
