@@ -221,7 +221,7 @@ FULL = Level(
             "package",
             "scripts/package/test.sh $NSN_NODE",
             f"scripts/package scripts/release.sh scripts/monitoring {BOOK}"
-            " docs/install.md docs/live.md docs/live-server.md docs/backup.md docs/containers.md",
+            " docs/install.md docs/live.md docs/live-server.md docs/backup.md docs/containers.md docs/upload-worker.md",
             "--package --natlab --web --monitoring",
             rights=(NETWORKS,),
         ),

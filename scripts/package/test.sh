@@ -421,7 +421,7 @@ printf '[Service]\nNetworkNamespacePath=/proc/%s/ns/net\n' "$(inside cat second/
 inside systemctl daemon-reload
 cp $dir/chain/root.key $dir/root/root/films.key
 echo 'NSN_OPTIONS="--convert --copies 2"' >$dir/root/etc/nsn-node/upload-worker.options
-inside bash -ec "$(example reference/package "The upload worker")" || fail "the upload worker could not be set up"
+inside bash -ec "$(example upload-worker "2. Start the worker")" || fail "the upload worker could not be set up"
 await 30 "the worker's refusal" inside systemctl is-failed nsn-upload-worker
 [ "$(worker ExecMainStatus)" = 64 ] || fail "the worker has ended for another reason"
 
