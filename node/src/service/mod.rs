@@ -4,6 +4,7 @@
 pub mod benchmark;
 mod clock;
 mod consensus;
+mod database;
 #[cfg(target_os = "linux")]
 mod dead_connections;
 mod disk;
@@ -87,7 +88,7 @@ fn start<N: sc_network::NetworkBackend<Block, nsn_runtime::Hash>>(
     let relay_region = settings.settings.region.clone().filter(|_| settings.settings.relay);
     let is_validator = config.role.is_authority();
 
-    let database = partial::open_database(&config)?;
+    let database = database::open(&config)?;
     let prefers_warp = settings.settings.relay && !options.has_sync_mode;
     config.network.sync_mode = first_sync::mode(&config, &database, prefers_warp);
 

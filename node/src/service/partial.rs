@@ -17,7 +17,7 @@ use sp_runtime::{BuildStorage, Storage};
 use super::{
     Backend, Client, GrandpaLink, Pool, SelectChain,
     clock::{Clock, ClockVerifier},
-    disk,
+    database,
     final_state::FinalStatePin,
     signing::VoteSelector,
     spawner::Spawner,
@@ -68,17 +68,7 @@ pub struct Other {
 /// If the disk is full, the database or the keystore cannot be opened, the runtime has no wasm, or
 /// telemetry or a metric cannot be set up.
 pub fn partial(config: &Configuration) -> Result<Partial, ServiceError> {
-    with_database(config, open_database(config)?)
-}
-
-/// Opens the chain's database, or creates it.
-pub(super) fn open_database(config: &Configuration) -> Result<Arc<Backend>, ServiceError> {
-    disk::check(&data_dir(config))?;
-
-    let mut settings = config.db_config();
-    // `--blocks-pruning` must keep the justifications of which warp proofs consist.
-    settings.pruning_filters.push(Arc::new(sc_consensus_grandpa::GrandpaPruningFilter));
-    sc_service::new_db_backend(settings).map_err(|error| explain(error.into()))
+    with_database(config, database::open(config)?)
 }
 
 /// A client for the commands that only read or revert blocks.
@@ -96,7 +86,7 @@ pub struct StoredChain {
 /// # Errors
 /// If the disk is full, or the database or the keystore cannot be opened.
 pub fn stored_chain(config: &Configuration) -> Result<StoredChain, ServiceError> {
-    let (client, backend, _, task_manager) = open_client(config, open_database(config)?, None)?;
+    let (client, backend, _, task_manager) = open_client(config, database::open(config)?, None)?;
     Ok(StoredChain { client: Arc::new(client), backend, task_manager })
 }
 
@@ -228,16 +218,4 @@ pub(super) fn with_database(
 /// The folder of this chain's database and keys.
 pub(super) fn data_dir(config: &Configuration) -> PathBuf {
     config.base_path.config_dir(config.chain_spec.id())
-}
-
-/// Explains the refusal of a database that was created with another `--state-pruning`. The SDK passes
-/// no other sign of it on than the text.
-fn explain(error: ServiceError) -> ServiceError {
-    if !error.to_string().contains("Incompatible pruning modes") {
-        return error;
-    }
-    io::Error::other(
-        "the database was created with another --state-pruning: start without this option, or delete the database by `nsn-node purge-chain`, which keeps the keys, and sync again",
-    )
-    .into()
 }

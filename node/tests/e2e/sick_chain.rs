@@ -1,6 +1,8 @@
 //! Databases and keys that do not fit a node, and commands that sign while the chain stands still or another
 //! command signs.
 
+use std::{fs, path::Path, process::Output};
+
 use codec::Decode as _;
 use futures::future::join_all;
 use jsonrpsee::rpc_params;
@@ -11,7 +13,7 @@ use sp_core::crypto::Ss58Codec as _;
 use sp_keyring::Sr25519Keyring::{Alice, Bob};
 
 use crate::{
-    harness::{Node, Setup, fast, files, key_file, make_file, run, signed, stdout},
+    harness::{Node, Setup, fast, files, key_file, make_file, outcome, run, signed, stdout},
     tx,
 };
 
@@ -31,6 +33,46 @@ async fn archive_stays_one_without_its_option() {
     assert!(!refused.status.success());
     let text = String::from_utf8(refused.stderr).unwrap();
     assert!(text.contains("purge-chain") && text.contains("--state-pruning"), "{text}");
+}
+
+/// The database of the chain `dev`, in a base path.
+const DATABASE: &str = "chains/nsn_dev/paritydb/full";
+
+/// Runs a command that opens or creates the database, and reads block 0 from it.
+async fn read_genesis(base: &Path) -> Output {
+    run(&["export-blocks", "--chain=dev", "--from=0", "--base-path", base.to_str().unwrap()]).await
+}
+
+/// Creates a database, and deletes those of its files whose names `is_lost` accepts.
+async fn damaged_database(is_lost: fn(&str) -> bool) -> tempfile::TempDir {
+    let base = tempfile::tempdir().unwrap();
+    stdout(read_genesis(base.path()).await);
+
+    let folder = base.path().join(DATABASE);
+    for name in files(&folder).iter().filter(|name| is_lost(name)) {
+        fs::remove_file(folder.join(name)).unwrap();
+    }
+    base
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_first_start_is_repeated() {
+    // A kill at the beginning of the first start leaves only these files.
+    let base = damaged_database(|name| !["lock", "metadata"].contains(&name)).await;
+
+    assert!(stdout(read_genesis(base.path()).await).contains("parentHash"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_database_with_blocks_is_kept() {
+    // Column 2 has the pruning mode. Without it, the SDK gives the same error as for an unfinished database.
+    let base = damaged_database(|name| name.contains("_02_")).await;
+    let folder = base.path().join(DATABASE);
+    let before = files(&folder);
+
+    let refusal = outcome(read_genesis(base.path()).await).unwrap_err();
+    assert!(refusal.contains("PRUNING_MODE"), "{refusal}");
+    assert!(files(&folder).is_superset(&before));
 }
 
 #[tokio::test(flavor = "multi_thread")]
