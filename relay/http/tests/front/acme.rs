@@ -61,6 +61,10 @@ impl AcmeServer {
         let directory = format!("https://localhost:{port}/acme/local/directory");
         let ca = dir.join("pki/authorities/local/root.crt");
         assert!(eventually(20, async || ca.exists()).await, "caddy has no CA");
+
+        // Caddy listens before it has its own certificate, and a node repeats an order only after a minute.
+        let answers = async || tls::client(&ca, true).get(directory.parse().unwrap()).await.is_ok();
+        assert!(eventually(20, answers).await, "caddy has no certificate");
         Some(Self { _process: process, directory, ca })
     }
 }
