@@ -33,7 +33,8 @@ export const NAMED = {
 export const PUBLISHED = {
     'a lower quality with more bits': { video: LEAN, lowerKbit: 800 },
     'sound that ends early': { ...SHORT_SOUND, lowerKbit: 100 },
-    'sound that begins late': { ...LATE_SOUND, lowerKbit: 100 },
+    // Firefox ignores the late start, also in the original file (docs/reference/films.md).
+    'sound that begins late': { ...LATE_SOUND, lowerKbit: 100, isSoundOffIn: 'firefox' },
 };
 
 /** What each container holds. AVI has no times, so its tracks have neither a late start nor gaps. */

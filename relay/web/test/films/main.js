@@ -110,6 +110,7 @@ async function checkPlayback(context, name, film, id) {
     const end = Math.max(film.video.end, ...film.sounds.map((sound) => sound.end));
     const seen = await browser.run(watch, { start: film.marks.at(-1) + 2, end: end - 1.5 });
     checkPictures(film, seen);
+    if (name === film.isSoundOffIn) return assert.notEqual(seen.beeps.length, 0, 'it has no sound');
 
     const offsets = soundOffsets(film, film.sounds[labels.length - 1], seen);
     const report = `the sound is late by ${offsets.map((it) => Math.round(1000 * it)).join(', ')} ms in ${name}`;
