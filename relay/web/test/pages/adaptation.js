@@ -117,6 +117,9 @@ async function measureLine(line, film) {
     const outcomes = {};
     for (const batch of batches([...playersOf(line), ...RIVALS], parallel)) {
         const browsers = await Promise.all(batch.map(() => startObserver('chromium')));
+        // New browsers stay busy for some seconds, which would delay the first players.
+        await sleep(batch.length * STAGGER);
+
         const play = async (player, at) => {
             await sleep(at * STAGGER);
             outcomes[player] = await watch(browsers[at], player, film, LINES[line]);
