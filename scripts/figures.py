@@ -92,11 +92,11 @@ OWN_RESULTS = [
     Row("nat.matrix.worst_s", "until 1 MiB has arrived and the path is the best possible", "{:.1f} s"),
     Row("nat.nostun.worst_s", "the same without STUN", "{:.1f} s"),
     Row("nat.rebind_s", "from a new public address to the next film", "{:.1f} s"),
-    Row("soak.memory.relay", "growth of a relay's memory in an hour", "{:.1f} MB"),
+    Row("soak.memory.relay", "growth of a relay's memory in an hour, beyond that of the chain", "{:.1f} MB"),
     Row("soak.memory.validator", "that of a validator that is also the super-node", "{:.1f} MB"),
     Row("soak.descriptors.relay", "growth of the relay's open descriptors in an hour", "{:.1f}"),
     Row("soak.descriptors.validator", "that of the validator's", "{:.1f}"),
-    Row("soak.latency", "growth of the time to the first byte in an hour, p99", "{:.1f} ms"),
+    Row("dht.flood", "memory of a directory that 1,000 peers have flooded with records", "{:.0f} MB"),
 ]
 
 
