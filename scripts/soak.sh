@@ -329,7 +329,7 @@ result() {
         '{bench: $bench, value: $value, unit: $unit, better: "lower", target: $target, detail: $detail}'
 }
 
-# The chain's database also keeps its log in memory until it reaches 64 MiB, which takes about two
+# The chain's database also keeps its log in memory until it reaches 64 MiB, which takes several
 # hours with a block every six seconds.
 least "$dir/bare.samples" >"$dir/bare.least"
 for name in validator relay; do
