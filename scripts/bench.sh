@@ -45,6 +45,9 @@ soak=
 groups="chain overlay dht relay web keep nat line scale soak"
 versus=(overlay.versus dht.versus nat.versus line.versus)
 
+# The benchmarks of these programs that run a complete node, whose first build takes an hour.
+with_node=overlay.slots_missed,web.slots_missed,keep.slots_missed,keep.announce.start_s
+
 # Cells of the NAT matrix that --quick runs, with and without STUN, of 81. They are in one row,
 # which shares its super-node.
 quick_matrix="port_restricted.port_restricted port_restricted.symmetric port_restricted.udp_blocked"
@@ -183,7 +186,7 @@ run_group() {
         ! wanted "$prints" || builds+=(--bench "$target")
     done
     [ ${#builds[@]} -gt 0 ] || return 0
-    [[ $1 != overlay && $1 != web && $1 != keep ]] || build_node
+    [[ $with_node != *"$1".* ]] || ! wanted $with_node || build_node
     step "building the benchmarks of $1 with ${build[*]} (cold: about 25 minutes on 2 cores, warm: seconds)"
     built=$(cargo build "${build[@]}" --locked --message-format json-render-diagnostics "${builds[@]}" |
         jq -r 'select(.executable != null) | "\(.target.kind[0]):\(.target.name):\(.executable)"') ||
