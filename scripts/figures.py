@@ -76,7 +76,7 @@ COMPARISONS = [
     Row("line.versus.far_source.failed", "viewers that it fails"),
     Row("line.versus.https.players", "HTTPS players at 1 Mbit/s on one core", is_in_readme=True),
     Row("line.versus.https.players_cpu", "their CPU time for a byte", "{:.1f} ns"),
-    Row("line.versus.https.http1", "HTTPS downloads with HTTP/1.1", "{:.0f} MB/s"),
+    Row("line.versus.https.http1", "HTTPS downloads with HTTP/1.1", "{:.0f} MB/s", is_in_readme=True),
     Row("line.versus.https.http1_cpu", "their CPU time for a byte", "{:.1f} ns"),
     Row("line.versus.https.http2", "HTTPS downloads with HTTP/2", "{:.0f} MB/s"),
     Row("line.versus.https.http2_cpu", "their CPU time for a byte", "{:.1f} ns"),
