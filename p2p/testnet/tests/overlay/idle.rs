@@ -7,7 +7,7 @@
 use crate::{
     hidden::{Hidden, PeerEvent},
     nat::method,
-    nodes::{self, stop_all},
+    nodes::{self, TIMEOUT, stop_all},
     raw::Raw,
 };
 use nsn_p2p::{Config, Standing, dht::Key, nat::Strategy};
@@ -17,6 +17,7 @@ use nsn_testnet::{
     wire::{GET_PROVIDERS, answer},
 };
 use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
 
 const IDLE: Duration = Duration::from_secs(1);
 
@@ -114,9 +115,11 @@ async fn pending_request_keeps_its_connection() {
         config.dht.peer_timeout = Duration::from_secs(60);
     });
     node.overlay.peers.connect(silent.addr.clone()).await.unwrap();
+    node.wait_for("the silent peer", |c| c.routing_table == 1).await.unwrap();
+
     let dht = node.overlay.dht.clone();
     let lookup = tokio::spawn(async move { dht.find_providers(Key::shard(&[1; 32]), 1).await });
-    requests.recv().await.unwrap();
+    timeout(TIMEOUT, requests.recv()).await.unwrap().unwrap();
     let_two_peers_time_out(&node).await;
     assert_eq!(node.metric("nsn_p2p_kademlia_questions_in_flight"), 1.0);
     node.stop().await.unwrap().unwrap();
