@@ -4,6 +4,7 @@
 
 use std::{fs, path::Path};
 
+use jsonrpsee::rpc_params;
 use serde_json::{Value, json};
 use sp_keyring::Sr25519Keyring::{Dave, Ferdie};
 
@@ -165,7 +166,8 @@ pub(super) async fn collect(origin: &Node, relay: &Node, dir: &Path, lines: &mut
 
     let film = values.fill("FILM");
     let is_whole = async || {
-        let status = origin.query("storage_v1_status").await;
+        // The call fails until the node has made a block, since those of the released data are old.
+        let status = origin.try_call("storage_v1_status", rpc_params![]).await.ok()?;
         let is_served = origin.curl_content(&film).await.status == 200;
         (is_served && status["whole"] == status["contents"]).then_some(())
     };
