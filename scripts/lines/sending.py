@@ -18,7 +18,7 @@ from viewers import at_once, download
 CHAIN = "--chain dev-fast"
 VALIDATOR = f"{CHAIN} --alice --validator --force-authoring --super-node"
 ALICE = "5GrwvaEF5zXb26Fz9rcQpDWS57CtERHpNehXCPcNoHGKutQY"
-RELEASES = ("2c9b1cb", "6e46441", "b303d338", "622e5927", "910eca11")
+RELEASES = ("2c9b1cb", "6e46441", "b303d338", "622e5927", "910eca11", "e4dc9869")
 LIVE_MBIT = 6
 
 

@@ -482,6 +482,7 @@ mod tests {
             include_str!("../../tests/released/b303d338/interface.txt"),
             include_str!("../../tests/released/622e5927/interface.txt"),
             include_str!("../../tests/released/910eca11/interface.txt"),
+            include_str!("../../tests/released/e4dc9869/interface.txt"),
         ];
         let lines = released.iter().flat_map(|interfaces| interfaces.lines());
         let names = lines.filter_map(|line| line.strip_prefix("metric ")?.split(' ').next());
@@ -489,8 +490,9 @@ mod tests {
         let is_free = |name: &str| {
             register(Counter::<U64>::new(name, "released").unwrap(), &registry).is_ok()
         };
-        // The chain node registers those on validators and disks, and always exports them.
-        let is_of_chain = |name: &str| name.contains("validator") || name.starts_with("nsn_disk_");
+        // The chain node registers those on validators, disks and its JSON-RPC server, and always exports them.
+        let is_of_chain =
+            |name: &str| ["validator", "nsn_disk_", "nsn_rpc_"].iter().any(|it| name.contains(it));
         let names = names.filter(|name| name.starts_with("nsn_") && !is_of_chain(name));
         let missing: Vec<&str> = names.filter(|name| is_free(name)).collect();
         assert!(missing.is_empty(), "released metrics were removed:\n{}", missing.join("\n"));

@@ -175,12 +175,16 @@ upload = { room = "1GiB", accounts = ["*"] }
 /// as a bootnode has a dial backoff.
 const BANNED: &str = "12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2kj6vnc6iDEp";
 
+/// An application's key in the directory.
+const KEY: &str = "example/workers";
+
 /// Lines of `released` that `found` lacks. Metrics of the video network are exported only after
 /// their first use, so a unit test of the services checks the rest of them, except for those on
-/// validators and disks.
+/// validators, disks and the JSON-RPC server.
 fn missing<'a>(released: &'a Lines, found: &'a Lines) -> Vec<&'a str> {
     let missing = released.difference(found).map(String::as_str);
-    let is_of_chain = |line: &str| line.contains("validator") || line.contains(" nsn_disk_");
+    let is_of_chain =
+        |line: &str| ["validator", " nsn_disk_", " nsn_rpc_"].iter().any(|it| line.contains(it));
     missing
         .filter(|line| match line.starts_with("metric nsn_") && !is_of_chain(line) {
             true => has_value(found, line),
@@ -349,7 +353,12 @@ async fn exercise(origin: &Node, relay: &Node, dir: &Path, lines: &mut Lines) ->
         (origin, "content_v1_remove", rpc_params![other]),
         (origin, "upload_v1_invite", rpc_params!["anna", 1_000, 1]),
         (origin, "upload_v1_revoke", rpc_params!["anna"]),
+        (origin, "upload_v1_retry", rpc_params![]),
         (origin, "p2p_v1_bindProof", rpc_params![account, 0]),
+        (origin, "p2p_v1_provide", rpc_params![KEY]),
+        (relay, "p2p_v1_provide", rpc_params![KEY]),
+        (relay, "p2p_v1_stopProviding", rpc_params![KEY]),
+        (relay, "p2p_v1_connect", rpc_params![origin.peer_id().await]),
         (relay, "relay_v1_deny", rpc_params!["11".repeat(32), "test"]),
         (relay, "relay_v1_pin", rpc_params![&id]),
         (relay, "relay_v1_unpin", rpc_params![&id]),
@@ -396,6 +405,8 @@ async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
         ("p2p_v1_bans", rpc_params![]),
         ("p2p_v1_breakers", rpc_params![]),
         ("p2p_v1_dhtStatus", rpc_params![]),
+        ("p2p_v1_findProviders", rpc_params![KEY]),
+        ("p2p_v1_messages", rpc_params!["tasks"]),
         ("p2p_v1_natStatus", rpc_params![]),
         ("p2p_v1_peer", rpc_params![&other]),
         ("p2p_v1_peer", rpc_params![BANNED]),
@@ -409,6 +420,7 @@ async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
         ("relay_v1_status", rpc_params![]),
         ("storage_v1_status", rpc_params![]),
         ("upload_v1_list", rpc_params![]),
+        ("upload_v1_worker", rpc_params![]),
     ] {
         if let Ok(answer) = node.try_call(method, params).await {
             fields("answer", method, &answer, lines);

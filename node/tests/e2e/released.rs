@@ -2,6 +2,7 @@
 
 mod catalogue;
 mod founded;
+mod root;
 mod sharing;
 
 use std::{
@@ -23,7 +24,8 @@ use crate::{
 };
 
 /// Released versions, oldest first. Each has a folder in `tests/released`; see the README there.
-pub(crate) const VERSIONS: [&str; 5] = ["2c9b1cb", "6e46441", "b303d338", "622e5927", "910eca11"];
+pub(crate) const VERSIONS: [&str; 6] =
+    ["2c9b1cb", "6e46441", "b303d338", "622e5927", "910eca11", "e4dc9869"];
 
 /// A file that was recorded for a released version.
 pub(crate) fn recorded(version: &str, file: &str) -> PathBuf {
@@ -97,6 +99,9 @@ async fn open(version: &str) {
         assert_eq!(status["denied"][kind], denied, "denied {kind}");
     }
     assert_eq!(relay.query("p2p_v1_bans").await, facts["bans"]);
+    if facts["retired"].is_object() && has_clients() {
+        catalogue::check_retired(&relay, &facts["retired"]).await;
+    }
     for entry in book["peers"].as_array().unwrap() {
         let known = relay.call("p2p_v1_peer", rpc_params![&entry["peer"]]).await;
         let known: Vec<_> = strings(&known["book"]["addresses"]).collect();
@@ -168,6 +173,9 @@ async fn open(version: &str) {
     }
     if facts["sharing"].is_object() && has_clients() {
         sharing::check(&origin, &facts["sharing"], dir.path()).await;
+    }
+    if facts["root"].is_object() {
+        root::check(&origin, &facts["root"], dir.path()).await;
     }
     // The chain continues.
     let height = origin.height().await;

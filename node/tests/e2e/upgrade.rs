@@ -13,7 +13,7 @@ use nsn_runtime::{RuntimeCall, VERSION, WASM_BINARY};
 use serde_json::{Value, json};
 use sp_core::H256;
 use sp_io::hashing::blake2_256;
-use sp_keyring::Sr25519Keyring::Alice;
+use sp_keyring::Sr25519Keyring::{Alice, Bob};
 
 use crate::{
     audits::seeder_of,
@@ -24,11 +24,21 @@ use crate::{
 /// Key of the runtime's code in the state: `:code`.
 const CODE: &str = "0x3a636f6465";
 
-/// Runs `nsn-node chain upgrade` with the runtime in `file`. Returns standard error if it fails.
+/// Exit status of a command that needs another member of root.
+const WAITING: i32 = 4;
+
+/// Runs `nsn-node chain upgrade` with the runtime in `file`, as Alice, and then as Bob if root is a group. Returns
+/// standard error if it fails.
 pub(crate) async fn upgrade(node: &Node, file: &Path) -> Result<(), String> {
-    let root = key_file(file.parent().unwrap(), Alice);
-    let [file, root] = [file, &root].map(|path| path.to_str().unwrap());
-    let out = node.run(&["chain", "upgrade", file, "--key-file", root]).await;
+    let run_as = async |member| {
+        let key = key_file(file.parent().unwrap(), member);
+        let [file, key] = [file, &key].map(|path| path.to_str().unwrap());
+        node.run(&["chain", "upgrade", file, "--key-file", key]).await
+    };
+    let mut out = run_as(Alice).await;
+    if out.status.code() == Some(WAITING) {
+        out = run_as(Bob).await;
+    }
     if out.status.success() { Ok(()) } else { Err(String::from_utf8(out.stderr).unwrap()) }
 }
 

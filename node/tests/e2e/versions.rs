@@ -20,7 +20,7 @@ use crate::{
         subscribe,
     },
     pacing::flood,
-    released::VERSIONS,
+    released::{VERSIONS, spec_version},
     upgrade::slot,
 };
 
@@ -79,7 +79,8 @@ impl Peer {
 async fn start(dir: &Path, creator: &str, programs: Vec<String>, settings: &str) -> Vec<Peer> {
     let fifth = ("--eve", Sr25519Keyring::Eve, Ed25519Keyring::Eve);
     let sixth = ("--ferdie", Sr25519Keyring::Ferdie, Ed25519Keyring::Ferdie);
-    let validators = &[&VALIDATORS[..], &[fifth, sixth]].concat()[..programs.len()];
+    let seventh = ("--one", Sr25519Keyring::One, Ed25519Keyring::One);
+    let validators = &[&VALIDATORS[..], &[fifth, sixth, seventh]].concat()[..programs.len()];
     let spec =
         chain_spec(dir, creator, "local", |genesis| set_validators(genesis, validators)).await;
 
@@ -265,7 +266,9 @@ async fn versions_share_a_new_chain() {
 #[ignore = "needs a released program; scripts/test.sh --long runs it"]
 async fn validators_of_the_last_release_report_after_the_upgrade() {
     let dir = tempfile::tempdir().unwrap();
-    let released = released_program(VERSIONS[VERSIONS.len() - 1]);
+    // The last release has today's runtime until that first changes.
+    let is_older = |version: &&str| spec_version(version) < nsn_runtime::VERSION.spec_version;
+    let released = released_program(VERSIONS.into_iter().rfind(is_older).unwrap());
     let peers = start(dir.path(), &released, vec![released.clone(); 3], "").await;
 
     let runtime = dir.path().join("runtime.wasm");

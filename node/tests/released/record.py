@@ -19,6 +19,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from pathlib import Path
 
 # Maximum seconds for any step. An audit window of the dev chain takes 5 minutes.
 LIMIT = 900
@@ -42,6 +43,7 @@ FILMS = {
     "withdrawn.mp4": f"-f lavfi -i pal75bars=size=160x90:rate=25 -t 1 {CLIP}",
     "removed.wav": "-f lavfi -i sine=frequency=882:sample_rate=44100 -t 0.1",
     "spared.wav": "-f lavfi -i sine=frequency=882:sample_rate=44100 -t 0.2",
+    "retired.wav": "-f lavfi -i sine=frequency=882:sample_rate=44100 -t 0.3",
     "tone.wav": "-f lavfi -i sine=frequency=441:sample_rate=44100 -t 13",
     "denied.wav": "-f lavfi -i sine=frequency=441:sample_rate=44100 -t 1",
 }
@@ -50,6 +52,13 @@ SUBTITLES = "1\n00:00:00,000 --> 00:00:02,000\nThese are colour bars.\n"
 SETTINGS = 'http.upload.room = "1GiB"'
 # An upload of which the node gets only the first part.
 UNFINISHED = {"sent": "sent to the released program, ", "rest": "and to a later one"}
+# The members of the group that becomes root, its referee, and the payment that waits for a second member.
+MEMBERS = ("Alice", "Bob", "Charlie")
+REFEREE = "Eve"
+PAYEE = "Dave"
+PAYMENT_UNITS = 500
+# Exit status of a command that needs another member of root.
+WAITING = 4
 
 
 class Node:
@@ -91,11 +100,13 @@ class Node:
             time.sleep(0.5)
         sys.exit(f"error: {method} did not get ready: {last}; see {self.log}")
 
-    def run(self, *args):
-        """Runs a command on this node, and returns its output."""
+    def run(self, *args, status=0):
+        """Runs a command on this node, and returns its output. It must end with this exit status."""
         print("nsn-node", *args, file=sys.stderr)
-        command = [self.program, *args, "--rpc-url", self.url]
-        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+        done = subprocess.run([self.program, *args, "--rpc-url", self.url], stdout=subprocess.PIPE, text=True)
+        if done.returncode != status:
+            sys.exit(f"error: the command has ended with status {done.returncode}; see {self.log}")
+        return done.stdout
 
     def stop(self):
         self.process.terminate()
@@ -231,6 +242,9 @@ def share(node, folder, finished):
         target = f"{site}/v1/uploads/{film}?title=Uploaded&description=By+curl"
         urls.append(curl("--oauth2-bearer", tokens[name], "-T", f"{folder}/{film}", target).split()[-2])
     node.run("upload", "revoke", "revoked")
+    invitations = node.call("upload_v1_list")
+    if not any(invitation["changes"] for invitation in invitations):
+        sys.exit("error: no invitation has counted a paid change")
 
     films = {}
     for number, url in enumerate(urls):
@@ -244,8 +258,42 @@ def share(node, folder, finished):
         "token": tokens["lectures"],
         "revoked_token": tokens["revoked"],
         "unfinished": UNFINISHED | {"path": begin_upload(site, tokens["lectures"])},
-        "invitations": node.call("upload_v1_list"),
+        "invitations": invitations,
     }
+
+
+def retire_pinned_film(origin: Node, relay: Node, folder: str) -> dict:
+    """Pins a film at the relay, and ends its registration while the super-node still publishes it. Returns its facts."""
+    publish = ["content", "publish", f"{folder}/retired.wav", "--json"]
+    film = json.loads(origin.run(*publish))["content_id"]
+    relay.until("content_v1_findProviders", [film], bool)
+    relay.run("relay", "pin", film)
+    origin.run(*publish, "--copies=2", "--register", f"{folder}/Bob")
+    origin.run("content", "retire", film, f"--key-file={folder}/Bob")
+
+    relay.until("content_v1_registration", [film], lambda registration: registration["state"] == "retired")
+    publishers = Path(folder, "r/publishers.json")
+    relay.until("system_health", [], lambda _: publishers.exists() and film in publishers.read_text(encoding="utf-8"))
+    shards = json.loads(relay.run("content", "show", film, "--json"))["shards"]
+    return {"content_id": film, "pinned": [film, *(shard["id"] for shard in shards)]}
+
+
+def share_root(node: Node, folder: str) -> dict:
+    """Appoints a referee, makes a group root, and proposes a payment. Returns their facts."""
+
+    def address(name: str) -> str:
+        return subprocess.check_output([node.program, "key", "address", f"{folder}/{name}"], text=True).strip()
+
+    def sign(name: str, *args: str, status: int = 0) -> None:
+        node.run("root", *args, f"--key-file={folder}/{name}", status=status)
+
+    root, proposer, _ = MEMBERS
+    hand_over = ["hand-over", *map(address, MEMBERS)]
+    sign(root, "referee", address(REFEREE))
+    sign(proposer, *hand_over, status=WAITING)
+    sign(root, *hand_over)
+    sign(proposer, "send", address(PAYEE), str(PAYMENT_UNITS), status=WAITING)
+    return {"shown": json.loads(node.run("root", "show", "--json")), "payee": address(PAYEE), "units": PAYMENT_UNITS}
 
 
 def found(program, folder):
@@ -286,6 +334,8 @@ def record(program, commit, folder):
     stream(origin, folder, film, signal.SIGTERM, "--qualities=90")
     catalogue = change_catalogue(origin, folder)
     sharing = share(origin, folder, f"{catalogue['worker']['account']}/{catalogue['finished']}")
+    retired = retire_pinned_film(origin, relay, folder)
+    root = share_root(origin, folder)
     for node in (origin, relay):
         node.until("storage_v1_status", [], lambda status: status["whole"] == status["contents"] > 0)
 
@@ -325,6 +375,8 @@ def record(program, commit, folder):
         "registered": registered,
         "denied": [denied["content_id"]],
         "pinned": pinned,
+        "retired": retired,
+        "root": root,
         "storage": origin.call("storage_v1_status"),
         "bans": relay.call("p2p_v1_bans"),
         "relay": relay.call("relay_v1_status"),

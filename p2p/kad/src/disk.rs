@@ -311,6 +311,7 @@ mod tests {
             ("b303d338", 1_798_512_800_000, 20),
             ("622e5927", 1_798_782_400_000, 28),
             ("910eca11", 1_798_849_900_000, 35),
+            ("e4dc9869", 1_799_095_800_000, 37),
         ] {
             let (dir, file) = (tempfile::tempdir().unwrap(), "r/overlay/directory.redb");
             let archive = format!(

@@ -34,6 +34,12 @@ def runtime_commands() -> list[str]:
     return [line for block in blocks for line in textwrap.dedent(block).splitlines()]
 
 
+def spec_version() -> int:
+    """The version of today's runtime."""
+    source = (REPOSITORY / "runtime/src/lib.rs").read_text()
+    return int(re.findall(r"^ *spec_version: (\d+),", source, re.MULTILINE)[0])
+
+
 def run_script(machine: Machine, command: str) -> None:
     """Runs a script of the repository in the machine's folder."""
     script, *arguments = command.split()
@@ -93,7 +99,9 @@ def run(lab: Lab) -> list[Result]:
     one.run(export.replace("chain.json", "nsn/chain.json").replace("DIR", "nsn/data"))
     start(club, one)
     run_script(one, rehearse)
-    one.run(submit.replace("root.key", f"{club.laptop.host.folder}/root.key"))
+    # The last release has today's runtime until that first changes.
+    if one.rpc("state_getRuntimeVersion")["specVersion"] < spec_version():
+        one.run(submit.replace("root.key", f"{club.laptop.host.folder}/root.key"))
     club.wait_for_finality(seconds=REPAIR_TIME)
     for machine in club.members:
         follow(steps_of("upgrading.md")[0], machine.run)

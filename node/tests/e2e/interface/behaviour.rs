@@ -73,6 +73,24 @@ const COMMANDS: &[&str] = &[
     "content spare FILM --key-file STRANGER --rpc-url ORIGIN",
     "key address STRANGER",
     "upload list --links --rpc-url ORIGIN",
+    "gossip publish tasks hello --allow-no-peers --rpc-url ORIGIN",
+    "gossip publish tasks 0x6869 --hex --allow-no-peers --json --rpc-url ORIGIN",
+    "gossip publish tasks 0x686 --hex --allow-no-peers --rpc-url ORIGIN",
+    "gossip publish weather hello --rpc-url ORIGIN",
+    "gossip follow tasks --own --count 1 --json --rpc-url ORIGIN",
+    "peer list --json --rpc-url ORIGIN",
+    "peer explain PEER --json --rpc-url ORIGIN",
+    "peer explain nope --rpc-url ORIGIN",
+    "relay resume --rpc-url RELAY",
+    "root show --rpc-url ORIGIN",
+    "root show --json --rpc-url ORIGIN",
+    "root approve UNKNOWN --key-file STRANGER --rpc-url ORIGIN",
+    "root cancel UNKNOWN --key-file STRANGER --rpc-url ORIGIN",
+    "root hand-over ACCOUNT --key-file STRANGER --rpc-url ORIGIN",
+    "root referee ACCOUNT --undo --key-file STRANGER --json --rpc-url ORIGIN",
+    "root send ACCOUNT 1 --key-file STRANGER --rpc-url ORIGIN",
+    "upload retry --rpc-url ORIGIN",
+    "upload retry --json --rpc-url ORIGIN",
 ];
 
 /// Addresses for curl, with its options.
@@ -140,6 +158,7 @@ impl Values {
             ("DENIED", id_of("denied.wav")),
             ("UNKNOWN", "ab".repeat(32)),
             ("ORIGIN", origin.rpc_url.clone()),
+            ("PEER", relay.peer_id().await.as_str().unwrap().to_owned()),
             ("RELAY", relay.rpc_url.clone()),
             ("NO_NODE", format!("http://127.0.0.1:{}", free_port())),
             ("SITE", origin.url("").await),
@@ -222,7 +241,7 @@ async fn add_command(command: &str, values: &Values, lines: &mut Lines) {
         fields("output", &words[..2].join("-"), value, lines);
     }
     // The same files must keep their id, or publishing them again would cost a second rent.
-    if words[1] == "publish" {
+    if words[..2] == ["content", "publish"] {
         let ids: Value = printed.iter().map(|value| value["content_id"].clone()).collect();
         lines.insert(format!("ids {command}: {ids}"));
     }

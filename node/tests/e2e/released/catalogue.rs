@@ -35,3 +35,15 @@ pub(super) async fn check(origin: &Node, relay: &Node, facts: &Value) {
         assert_eq!(origin.call("upload_v1_attachment", params).await, *released, "{name}");
     }
 }
+
+/// Checks that the relay has kept a pinned film whose registration is over. Its super-node must be off, so that only
+/// `publishers.json` says that the film is still published.
+pub(super) async fn check_retired(relay: &Node, facts: &Value) {
+    for blob in strings(&facts["pinned"]) {
+        assert_eq!(relay.call("relay_v1_explain", rpc_params![blob]).await["pinned"], true);
+    }
+
+    let id = facts["content_id"].as_str().unwrap();
+    let is_served = async || (relay.curl_content(id).await.status == 200).then_some(());
+    until(TIMEOUT, "the retired film", is_served).await;
+}

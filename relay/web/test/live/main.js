@@ -154,7 +154,7 @@ test('live', async (context) => {
         assert.deepEqual(found, { faults: [], names: [NAME, NAME], films: [film, film] });
     });
 
-    for (const version of process.env.NSN_RELEASED ? ['2c9b1cb', '6e46441', 'b303d338', '622e5927', '910eca11'] : []) {
+    for (const version of process.env.NSN_RELEASED ? ['2c9b1cb', '6e46441', 'b303d338', '622e5927', '910eca11', 'e4dc9869'] : []) {
         await step(`${version} keeps and serves the film`, async () => {
             await cp(join(folder, 'second', 'shards'), join(folder, version, 'shards'), { recursive: true });
             const options = { chain: 'dev', program: released(version) };
