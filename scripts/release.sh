@@ -9,7 +9,7 @@
 #     --version VERSION            version of the package [default: see below]
 #     --to DIR                     folder for the results [default: ~/.cache/nsn-node/release]
 #
-# If the program prints the version 0.4.0-HASH, that of its package is 0.4.0+gitTIME.HASH, with
+# If the program prints the version 0.5.0-HASH, that of its package is 0.5.0+gitTIME.HASH, with
 # the time of the commit. So later commits have greater versions, which upgrades need. A development build and
 # changed sources get the time of packaging.
 #
