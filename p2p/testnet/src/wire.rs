@@ -71,10 +71,14 @@ pub async fn read_framed(stream: &mut (impl AsyncRead + Unpin), max: usize) -> i
     Err(io::ErrorKind::InvalidData.into())
 }
 
-/// A gossipsub `RPC` message that publishes data, without its length.
+/// A gossipsub `RPC` message that publishes data without gossipsub's signature. It lacks its length.
 pub fn publication(author: &[u8], data: &[u8], sequence: &[u8], topic: &str) -> Vec<u8> {
-    let fields = [field(1, author), field(2, data), field(3, sequence), field(4, topic.as_bytes())];
-    field(2, &fields.concat())
+    field(2, &message_fields(author, data, sequence, topic))
+}
+
+/// The fields of a gossipsub message that its signature covers.
+pub fn message_fields(author: &[u8], data: &[u8], sequence: &[u8], topic: &str) -> Vec<u8> {
+    [field(1, author), field(2, data), field(3, sequence), field(4, topic.as_bytes())].concat()
 }
 
 /// A Kademlia message of this type and these fields, with its length.

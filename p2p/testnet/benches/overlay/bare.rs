@@ -1,9 +1,8 @@
 //! The baseline: gossipsub alone, on the same transport and with the overlay's gossipsub settings.
 //!
-//! Like the overlay, it receives signed messages and verifies each of them once, not every copy. It
-//! uses the same 20-byte message ids, mesh sizes, flood publishing, heartbeat, queues and caches.
-//! Unlike the overlay, it has no peer scores, no directory, no identify, no byte counters, and no
-//! validation except of the signature, which happens after a message was forwarded. It reads
+//! It verifies gossipsub's signature of each message, and uses the same 20-byte message ids, mesh
+//! sizes, flood publishing, heartbeat, queues and caches. Unlike the overlay, it does not verify the
+//! envelope's signature too, and has no peer scores, directory, identify or byte counters. It reads
 //! messages without copying them.
 
 use crate::{
@@ -16,7 +15,7 @@ use libp2p::{
     identity::Keypair,
     swarm::{Swarm, SwarmEvent},
 };
-use nsn_p2p::{Config, Protocols, gossip::EnvelopeRef, identity::key_of};
+use nsn_p2p::{Config, Protocols, gossip::EnvelopeRef};
 use nsn_testnet::{
     GENESIS,
     stock::{Timeouts, listen, socket_swarm},
@@ -35,14 +34,13 @@ pub(crate) async fn serve(setup: &Setup) -> Result<(), Failure> {
     let address = listen(&mut swarm, &setup.listen.to_string()).await;
     let (received, connected) = (ReceivedMessages::default(), Arc::new(AtomicUsize::new(0)));
     let (sink, connected_count) = (received.clone(), connected.clone());
-    let chain = Protocols::new(&GENESIS);
     tokio::spawn(async move {
         loop {
             if let SwarmEvent::Behaviour(gossipsub::Event::Message { message, .. }) =
                 swarm.select_next_some().await
-                && let Some(payload) = signed_payload(&message, &chain)
+                && let Ok(envelope) = EnvelopeRef::parse(&message.data)
             {
-                sink.message(payload);
+                sink.message(envelope.payload);
             }
             connected_count.store(swarm.network_info().num_peers(), Relaxed);
         }
@@ -70,22 +68,15 @@ fn build() -> Result<Swarm<gossipsub::Behaviour>, Failure> {
         .duplicate_cache_time(overlay.max_ttl + overlay.max_skew)
         .publish_queue_duration(Duration::from_secs(10))
         .forward_queue_duration(Duration::from_secs(5))
-        .validation_mode(ValidationMode::Permissive)
+        .validation_mode(ValidationMode::Strict)
         .message_id_fn(message_id)
         .build()?;
-    let peer = keypair.public().to_peer_id();
-    let mut behaviour = gossipsub::Behaviour::new(MessageAuthenticity::Author(peer), settings)?;
+    let mut behaviour =
+        gossipsub::Behaviour::new(MessageAuthenticity::Signed(keypair.clone()), settings)?;
     for topic in topics() {
         behaviour.subscribe(&IdentTopic::new(topic.name()))?;
     }
     Ok(socket_swarm(&keypair, behaviour, Timeouts::KEEP))
-}
-
-/// The payload of a message, if its author has signed it.
-fn signed_payload<'a>(message: &'a gossipsub::Message, chain: &Protocols) -> Option<&'a [u8]> {
-    let view = EnvelopeRef::parse(&message.data).ok()?;
-    let author = key_of(message.source.as_ref()?)?;
-    view.is_signed_by(&author, chain, message.topic.as_str()).then_some(view.payload)
 }
 
 /// Like the overlay's message id: the first 20 bytes of `BLAKE3(topic, author, data)`.

@@ -13,7 +13,7 @@ use std::{thread::sleep, time::Duration};
 /// Number of publishing peers, and their messages per second in total.
 const PEERS: u32 = 100;
 const RATE: u32 = 1000;
-/// Payload of a message, in bytes; about 430 bytes on the wire with envelope, signature and author.
+/// Payload of a message, in bytes; about 500 bytes on the wire with envelope, author and both signatures.
 const SIZE: u32 = 256;
 /// Time before the measurement. Peers connect within 2.5 s, 40 per second, and meshes form in the
 /// next heartbeats.

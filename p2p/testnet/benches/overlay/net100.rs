@@ -138,8 +138,10 @@ async fn net(quick: bool) -> Outcomes {
     // Overload must not slow the network down permanently, so the target rate is measured again at
     // the end.
     let (mut ceiling, mut beyond) = (None, None);
-    for n in 1..=raises {
-        let measured = net.carry(RATE * RAISE.powi(n), Duration::from_secs(step)).await?;
+    let lowest = if first.carried() { RATE * RAISE } else { LOW_RATE };
+    net.wait_until_settled().await?;
+    for n in 0..raises {
+        let measured = net.carry(lowest * RAISE.powi(n), Duration::from_secs(step)).await?;
         if !measured.carried() {
             beyond = Some(measured);
             break;

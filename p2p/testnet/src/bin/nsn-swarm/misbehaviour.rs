@@ -37,28 +37,28 @@ impl Author {
         size: usize,
         now: Duration,
     ) -> Result<Message, SigningError> {
-        self.at(topic, sequence, size, now, now)
+        self.with_data(topic, sequence, &self.envelope(topic, size, now, now)?)
     }
 
-    /// A message with `created` as its time of creation.
-    fn at(
+    /// A signed envelope with `created` as its time of creation.
+    fn envelope(
         &self,
         topic: &str,
-        sequence: u64,
         size: usize,
         now: Duration,
         created: Duration,
-    ) -> Result<Message, SigningError> {
+    ) -> Result<Vec<u8>, SigningError> {
         let created_ms = u64::try_from(created.as_millis()).unwrap_or(u64::MAX);
-        let envelope = Envelope::new(stamped(now, size), created_ms, TTL_MS);
-        let data = envelope.sign(&self.chain, topic, &self.keypair)?;
-        Ok(self.with_data(topic, sequence, data))
+        Envelope::new(stamped(now, size), created_ms, TTL_MS).sign(
+            &self.chain,
+            topic,
+            &self.keypair,
+        )
     }
 
-    /// A message with arbitrary content.
-    fn with_data(&self, topic: &str, sequence: u64, data: Vec<u8>) -> Message {
-        let author = self.keypair.public().to_peer_id();
-        Message { author, data, sequence, topic: topic.to_owned() }
+    /// A message with arbitrary content. gossipsub's signature is valid, so that the overlay gets to judge it.
+    fn with_data(&self, topic: &str, sequence: u64, data: &[u8]) -> Result<Message, SigningError> {
+        Message::sign(&self.keypair, topic, sequence, data)
     }
 }
 
@@ -80,35 +80,37 @@ impl Frames {
     pub(crate) fn frame(&self, n: u64, now: Duration) -> Result<Vec<u8>, SigningError> {
         let topic = self.topic(n);
         let sequence = self.sequence.wrapping_add(n);
-        let honest = |sequence| self.author.honest(topic, sequence, self.size, now);
-        let skewed = |created| self.author.at(topic, sequence, self.size, now, created);
-        let publish = |message: &Message| frame(&[Part::Publish(message)]);
+        let envelope = |created| self.author.envelope(topic, self.size, now, created);
+        let publish = |data: &[u8]| {
+            let message = self.author.with_data(topic, sequence, data);
+            message.map(|message| frame(&[Part::Publish(&message)]))
+        };
         Ok(match self.kind {
             Misbehaviour::Malformed => {
                 // Begins with the version of an envelope, but does not continue as one.
                 let mut data = vec![Envelope::VERSION];
                 data.extend_from_slice(&n.to_be_bytes());
-                publish(&self.author.with_data(topic, sequence, data))
+                publish(&data)?
             }
             Misbehaviour::BadSignature => {
-                let mut message = honest(sequence)?;
+                let mut data = envelope(now)?;
                 // The signature is at the end.
-                if let Some(last) = message.data.last_mut() {
+                if let Some(last) = data.last_mut() {
                     *last ^= 1;
                 }
-                publish(&message)
+                publish(&data)?
             }
-            Misbehaviour::Future => publish(&skewed(now + HOUR)?),
-            Misbehaviour::Expired => publish(&skewed(now.saturating_sub(HOUR))?),
+            Misbehaviour::Future => publish(&envelope(now + HOUR)?)?,
+            Misbehaviour::Expired => publish(&envelope(now.saturating_sub(HOUR))?)?,
             Misbehaviour::UnknownTopic => {
                 let topic = format!("/nsn/nowhere-{n}/1.0.0");
-                let data = honest(sequence)?.data;
-                let message = self.author.with_data(&topic, sequence, data);
+                let message = self.author.with_data(&topic, sequence, &envelope(now)?)?;
                 frame(&[Part::Subscribe(&topic), Part::Publish(&message)])
             }
             Misbehaviour::Replay => {
-                let (topic, sequence, created) = (self.topic(0), self.sequence, self.began);
-                publish(&self.author.honest(topic, sequence, self.size, created)?)
+                let first =
+                    self.author.honest(self.topic(0), self.sequence, self.size, self.began)?;
+                frame(&[Part::Publish(&first)])
             }
             Misbehaviour::Ihave => {
                 let ids: Vec<[u8; 20]> =
@@ -129,7 +131,7 @@ impl Frames {
             Misbehaviour::Flood
             | Misbehaviour::Trickle
             | Misbehaviour::NeverRead
-            | Misbehaviour::ConnectDisconnect => publish(&honest(sequence)?),
+            | Misbehaviour::ConnectDisconnect => publish(&envelope(now)?)?,
         })
     }
 

@@ -15,20 +15,19 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Starts a bare gossipsub node; also returns its address.
+/// Starts a bare gossipsub node, which drops unsigned messages; also returns its address.
 async fn gossipsub() -> (Swarm<gossipsub::Behaviour>, Target) {
     let keypair = stock::keypair(9);
-    let peer = keypair.public().to_peer_id();
     let config = gossipsub::ConfigBuilder::default()
         .protocol_id_prefix(Protocols::new(&testnet::GENESIS).control())
         .heartbeat_interval(Duration::from_millis(100))
         .heartbeat_initial_delay(Duration::from_millis(100))
         .flood_publish(true)
-        .validation_mode(ValidationMode::Permissive)
+        .validation_mode(ValidationMode::Strict)
         .build()
         .unwrap();
     let mut behaviour =
-        gossipsub::Behaviour::new(MessageAuthenticity::Author(peer), config).unwrap();
+        gossipsub::Behaviour::new(MessageAuthenticity::Signed(keypair.clone()), config).unwrap();
     behaviour.subscribe(&IdentTopic::new(Topic::Tasks.name())).unwrap();
     let mut swarm = stock::swarm(&keypair, behaviour);
     let address = stock::listen(&mut swarm, "/ip4/127.0.0.1/tcp/0").await;
@@ -43,6 +42,12 @@ async fn run_against(options: &str) -> Value {
     let run = swarm::run(args, target, &mut out, CancellationToken::new());
     stock::run_until(&mut node, run).await.unwrap();
     serde_json::from_str(String::from_utf8(out).unwrap().lines().last().unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn messages_have_the_signature_that_nodes_add() {
+    let summary = run_against("--peers 2 --rate 20 --duration 2 --linger 0.5").await;
+    assert!(summary["delivered"].as_u64().unwrap() >= 1, "{summary}");
 }
 
 #[tokio::test]

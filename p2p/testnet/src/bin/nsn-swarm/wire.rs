@@ -3,8 +3,8 @@
 //!
 //! Field numbers are those of `rpc.proto` in the gossipsub specification (libp2p/specs, pubsub).
 
-use libp2p::PeerId;
-use nsn_testnet::wire::{field, framed, nest, publication};
+use libp2p::identity::{Keypair, SigningError};
+use nsn_testnet::wire::{field, framed, message_fields, nest};
 
 /// Maximum size of a received frame, in bytes: the largest control message with some reserve.
 pub(crate) const MAX_FRAME: usize = 2 << 20;
@@ -15,17 +15,27 @@ const FIXED64: u64 = 1;
 const BYTES: u64 = 2;
 const FIXED32: u64 = 5;
 
-/// A gossip message.
+/// What gossipsub puts before the fields of a message when it signs them.
+const SIGNING_PREFIX: &[u8] = b"libp2p-pubsub:";
+
+/// An encoded gossip message with gossipsub's signature, as a node with default settings sends it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Message {
-    /// The claimed author.
-    pub(crate) author: PeerId,
-    /// The content: an envelope signed by the author, if the peer is honest.
-    pub(crate) data: Vec<u8>,
-    /// The author's sequence number of the message.
-    pub(crate) sequence: u64,
-    /// Name of the topic.
-    pub(crate) topic: String,
+pub(crate) struct Message(Vec<u8>);
+
+impl Message {
+    /// Signs `data`, which is an envelope signed by the author if the peer is honest.
+    pub(crate) fn sign(
+        author: &Keypair,
+        topic: &str,
+        sequence: u64,
+        data: &[u8],
+    ) -> Result<Self, SigningError> {
+        let peer = author.public().to_peer_id().to_bytes();
+        let fields = message_fields(&peer, data, &sequence.to_be_bytes(), topic);
+        let signature = author.sign(&[SIGNING_PREFIX, &fields].concat())?;
+        // The PeerId contains an ed25519 key, so the field for the key stays out.
+        Ok(Self([fields, field(5, &signature)].concat()))
+    }
 }
 
 /// A part of an `RPC` message.
@@ -51,10 +61,7 @@ pub(crate) fn frame(parts: &[Part<'_>]) -> Vec<u8> {
             Part::Subscribe(topic) => {
                 body.extend(field(1, &[vec![0x08, 1], field(2, topic.as_bytes())].concat()));
             }
-            Part::Publish(Message { author, data, sequence, topic }) => {
-                let (author, sequence) = (author.to_bytes(), sequence.to_be_bytes());
-                body.extend(publication(&author, data, &sequence, topic));
-            }
+            Part::Publish(Message(message)) => body.extend(field(2, message)),
             Part::IHave(topic, ids) => {
                 let mut have = field(1, topic.as_bytes());
                 have.extend(ids.iter().flat_map(|id| field(2, id)));
@@ -143,9 +150,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn message(topic: &str, sequence: u64, data: Vec<u8>) -> Message {
-        let author = nsn_p2p::identity::peer_id_of(&[1; 32]).unwrap();
-        Message { author, data, sequence, topic: topic.to_owned() }
+    fn message(topic: &str, sequence: u64, data: &[u8]) -> Message {
+        Message::sign(&nsn_testnet::stock::keypair(1), topic, sequence, data).unwrap()
     }
 
     fn body(mut frame: &[u8]) -> &[u8] {
@@ -155,7 +161,7 @@ mod tests {
 
     #[test]
     fn parts_are_counted_by_kind() {
-        let message = message("t", 7, b"data".to_vec());
+        let message = message("t", 7, b"data");
         let bytes = frame(&[
             Part::Subscribe("t"),
             Part::Graft("t"),
@@ -188,7 +194,7 @@ mod tests {
         #[test]
         fn published_messages_are_decoded(data: Vec<Vec<u8>>, sequence: u64, topic: String) {
             let messages: Vec<Message> =
-                data.iter().map(|data| message(&topic, sequence, data.clone())).collect();
+                data.iter().map(|data| message(&topic, sequence, data)).collect();
             let parts: Vec<Part<'_>> = messages.iter().map(Part::Publish).collect();
             let bytes = frame(&parts);
             let received = Received::read(body(&bytes)).unwrap();
