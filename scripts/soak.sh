@@ -34,6 +34,8 @@ while [ $# -gt 0 ]; do
     shift
 done
 
+# It has a block each second, so that the trie cache fills three times as soon as on a real network.
+chain=dev-fast
 # Length of a round in seconds. At its end, the second relay is stopped.
 round=60
 # Number of rounds between two publications.
@@ -51,8 +53,8 @@ live_watched=25
 # Number of contents to choose from.
 newest=16
 # Warm-up in seconds, after which growth is measured: half of the test, but at least two rounds and
-# at most half an hour. By then the chain keeps the states of 256 blocks of six seconds in memory,
-# its maximum.
+# at most half an hour. By then the chain keeps the states of 256 blocks in memory, its maximum, and
+# the trie cache is full.
 seconds=$(awk -v h="$hours" 'BEGIN { printf "%d", h * 3600 }')
 warm=$((seconds / 2))
 [ $warm -le 1800 ] || warm=1800
@@ -112,15 +114,13 @@ for name in validator relay second bare; do
     peer[$name]=$("$node" key inspect-node-key --file "$dir/$name.key")
 done
 
-# Starts the node $1 with the given options, and appends to its log. Substrate's caches are small,
-# so that they are full before growth is measured.
+# Starts the node $1 with the given options, and appends to its log. The chain's caches have their default sizes.
 start() {
     local name=$1
     shift
-    "$node" --chain dev --name "$name" --base-path "$dir/$name" --node-key-file "$dir/$name.key" \
+    "$node" --chain "$chain" --name "$name" --base-path "$dir/$name" --node-key-file "$dir/$name.key" \
         --port "${p2p[$name]}" --rpc-port "${rpc[$name]}" --no-prometheus --no-mdns --no-telemetry \
-        --detailed-log-output --trie-cache-size $((1024 * 1024)) --db-cache 16 \
-        --nsn-config "$dir/$name.toml" \
+        --detailed-log-output --nsn-config "$dir/$name.toml" \
         --overlay-listen-addr "/ip4/127.0.0.1/udp/${overlay[$name]}/quic-v1" \
         --overlay-listen-addr "/ip4/127.0.0.1/tcp/${overlay[$name]}" \
         --shard-listen-addr "127.0.0.1:${shards[$name]}" "$@" >>"$dir/$name.log" 2>&1 &
@@ -241,7 +241,7 @@ printf '[http]\nlisten_addr = "127.0.0.1:%s"\nupload.room = "1GiB"\n' "$uploads"
 # All nodes begin with copies of one database. A database keeps what is not in its files yet in tables that
 # double when they are full, and a random salt decides when. With the same salt, the tables of all nodes double
 # at the same block, so that their growth can be subtracted.
-"$node" export-state --chain dev --base-path "$dir/bare" >/dev/null 2>"$dir/bare.log"
+"$node" export-state --chain "$chain" --base-path "$dir/bare" >/dev/null 2>"$dir/bare.log"
 for name in validator relay second; do
     cp -r "$dir/bare" "$dir/$name"
 done
@@ -329,8 +329,8 @@ result() {
         '{bench: $bench, value: $value, unit: $unit, better: "lower", target: $target, detail: $detail}'
 }
 
-# The chain's database also keeps its log in memory until it reaches 64 MiB, which takes several
-# hours with a block every six seconds.
+# The chain's database also keeps its log in memory until it reaches 64 MiB, which takes more than
+# an hour.
 least "$dir/bare.samples" >"$dir/bare.least"
 for name in validator relay; do
     samples=$dir/$name.samples

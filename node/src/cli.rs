@@ -7,6 +7,7 @@ mod links;
 pub(crate) mod reference;
 #[cfg(test)]
 mod testing;
+mod trie_cache;
 
 use std::path::Path;
 
@@ -39,10 +40,6 @@ pub struct Cli {
     /// Whether `--sync` was given, which [`RunCmd`] does not tell from its default.
     #[arg(skip)]
     has_sync_mode: bool,
-
-    /// Whether `--trie-cache-size` was given.
-    #[arg(skip)]
-    pub(crate) has_trie_cache_size: bool,
 }
 
 /// The options of off-chain workers that the SDK lacks.

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nsn_base::json_file;
+use nsn_base::{input::parse_hex_array, json_file};
 use nsn_client::node_key;
 use nsn_service::config::{self, EffectiveSettings, Settings};
 use sc_cli::SubstrateCli;
@@ -23,9 +23,6 @@ use crate::{
 /// of the node; the SDK describes the machine and the transaction pool, and each step of building a block.
 const LOG_LEVELS: &str = "libp2p_swarm=warn,sc_sysinfo=warn,txpool=warn,sc_basic_authorship=warn";
 
-/// Divisor of the memory that the SDK's trie cache may use by default. Its fixed default is 1 GiB.
-const TRIE_CACHE_DIVISOR: u64 = 16;
-
 /// Maximum time for the end of the RPC server, and the interval at which that is checked.
 const RPC_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const RPC_STOP_INTERVAL: Duration = Duration::from_millis(10);
@@ -35,9 +32,6 @@ pub(crate) fn run(mut cli: Cli) -> sc_cli::Result<ExitCode> {
     // Validated before anything is opened or started, so that a bad setting gives a one-line error.
     let settings = EffectiveSettings::resolve(&cli.nsn).map_err(application)?;
     let new_key = prepare(&mut cli)?;
-    if let Some(memory) = nsn_service::available_memory() {
-        fit_trie_cache(&mut cli, memory);
-    }
     let runner = journal::create_runner(&cli).map_err(|error| explain(error, &cli))?;
     if let Some(file) = new_key {
         // The SDK does not sync it: a power failure could leave an empty file.
@@ -88,16 +82,6 @@ fn wait_for_rpc_threads() {
     }
 }
 
-/// Shrinks the trie cache to fit `memory` bytes, unless an option concerns it. `--db-cache` needs no
-/// change, since ParityDB ignores it and uses the page cache.
-fn fit_trie_cache(cli: &mut Cli, memory: u64) {
-    let options = &mut cli.run.import_params;
-    if !cli.has_trie_cache_size && options.warm_up_trie_cache.is_none() {
-        let quota = usize::try_from(memory / TRIE_CACHE_DIVISOR).unwrap_or(usize::MAX);
-        options.trie_cache_size = options.trie_cache_size.min(quota);
-    }
-}
-
 /// Logs what this node is and does.
 fn log_roles(is_validator: bool, settings: &Settings) {
     let Settings { super_node, relay, .. } = *settings;
@@ -141,7 +125,7 @@ fn prepare(cli: &mut Cli) -> sc_cli::Result<Option<PathBuf>> {
     }
 
     let secret = match &cli.run.network_params.node_key_params.node_key {
-        Some(key) => node_key::parse_hex(key).map_err(|error| {
+        Some(key) => parse_hex_array(key).map_err(|error| {
             sc_cli::Error::Application(format!("--node-key is not a network key: {error}").into())
         })?,
         None => match network_key_file(cli)? {
@@ -198,15 +182,6 @@ mod tests {
 
     fn key_of(cli: &Cli) -> Option<&str> {
         cli.run.network_params.node_key_params.node_key.as_deref()
-    }
-
-    #[test]
-    fn trie_cache_follows_the_memory_unless_it_is_given() {
-        for (option, expected) in [("--dev", 64 << 20), ("--trie-cache-size=1073741824", 1 << 30)] {
-            let mut cli = crate::cli::parse(&["nsn-node".into(), option.into()]).unwrap();
-            fit_trie_cache(&mut cli, 1 << 30);
-            assert_eq!(cli.run.import_params.trie_cache_size, expected, "{option}");
-        }
     }
 
     #[test]

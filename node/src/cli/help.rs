@@ -8,7 +8,7 @@ use clap::{
 };
 use sc_cli::SubstrateCli as _;
 
-use super::{Cli, groups, guides, links};
+use super::{Cli, groups, guides, links, trie_cache};
 
 /// Heading of the SDK's options.
 pub(super) const SDK: &str = "Chain (Polkadot SDK)";
@@ -55,7 +55,7 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     let mut root = command();
     let matches =
         root.try_get_matches_from_mut(links::mark_as_values(args)).map_err(|mut error| {
-            links::hide_keys_in(&mut error);
+            links::trim_quotes(&mut error);
             if error.kind() == ErrorKind::InvalidSubcommand {
                 let mut parent = &root;
                 for arg in args.iter().skip(1) {
@@ -70,12 +70,9 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
             error
         })?;
 
-    let is_given = |id| matches.value_source(id) == Some(clap::parser::ValueSource::CommandLine);
-    Ok(Cli {
-        has_sync_mode: is_given("sync"),
-        has_trie_cache_size: is_given("trie_cache_size"),
-        ..Cli::from_arg_matches(&matches)?
-    })
+    let has_sync_mode =
+        matches.value_source("sync") == Some(clap::parser::ValueSource::CommandLine);
+    Ok(Cli { has_sync_mode, ..Cli::from_arg_matches(&matches)? })
 }
 
 /// The command line with its complete help.
@@ -86,6 +83,7 @@ pub(super) fn command() -> Command {
     let hide = |arg: Arg| if is_rare(&arg, &OF_DOCTOR) { arg.hide(true) } else { arg };
     let root = Cli::setup_command(Cli::command())
         .mut_args(|arg| if is_rare(&arg, &COMMON) { arg.hide_short_help(true) } else { arg })
+        .mut_args(trie_cache::set_default)
         .mut_subcommands(|it| if it.get_name() == "doctor" { it.mut_args(hide) } else { it });
     let root = complete(root, "nsn-node");
 

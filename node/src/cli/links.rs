@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue};
+use nsn_base::input::shorten;
 use nsn_client::hide_keys;
 
 /// The arguments with a space before each `-/NAME`, the link of an upload, which clap would refuse as the unknown
@@ -17,12 +18,12 @@ pub(super) fn mark_as_values(args: &[OsString]) -> Vec<OsString> {
     args
 }
 
-/// Hides the keys of private films in an error, which quotes the refused argument.
-pub(super) fn hide_keys_in(error: &mut clap::Error) {
+/// Hides the keys of private films in an error, which quotes the refused argument, and shortens that argument.
+pub(super) fn trim_quotes(error: &mut clap::Error) {
     for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand]
     {
         if let Some(ContextValue::String(text)) = error.get(kind) {
-            error.insert(kind, ContextValue::String(hide_keys(text)));
+            error.insert(kind, ContextValue::String(shorten(&hide_keys(text))));
         }
     }
 }
