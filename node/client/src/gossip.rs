@@ -4,6 +4,7 @@ use std::{num::NonZeroU64, time::Duration};
 
 use clap::{Args, Subcommand};
 use jsonrpsee::rpc_params;
+use nsn_base::input::{HexError, parse_hex};
 use nsn_p2p::gossip::Topic;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -152,9 +153,15 @@ impl Publish {
             return Ok(self.message.clone().into_bytes());
         }
 
-        let digits: String = self.message.split_whitespace().collect();
-        hex::decode(digits.strip_prefix("0x").unwrap_or(&digits))
-            .map_err(|error| Error::Usage(format!("the message is not hexadecimal: {error}")))
+        let parsed = match parse_hex(&self.message, usize::MAX) {
+            // Released versions join such digits.
+            Err(error @ HexError::SplitByte) => {
+                print_remark(format_args!("warning: {error}. The digits are sent as if joined."));
+                parse_hex(&self.message.split_whitespace().collect::<String>(), usize::MAX)
+            }
+            parsed => parsed,
+        };
+        parsed.map_err(|error| Error::Usage(format!("the message is not hexadecimal: {error}")))
     }
 }
 

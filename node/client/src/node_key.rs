@@ -7,7 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nsn_base::{json_file, text_file};
+use nsn_base::{
+    input::{HexError, parse_hex_array},
+    json_file, text_file,
+};
 
 /// Maximum size of a key file in bytes. A key takes 67 at most, or twice that in UTF-16.
 const MAX_FILE: u64 = 4096;
@@ -29,12 +32,9 @@ pub enum KeyError {
     /// The file is binary or damaged.
     #[error("it contains neither 64 hexadecimal digits nor 32 raw bytes")]
     Binary,
-    /// The text has another character than hexadecimal digits; its position, not counting spaces.
-    #[error("character {0} is not a hexadecimal digit; 64 of them are expected")]
-    Character(usize),
-    /// The text has too few or too many digits.
-    #[error("it has {0} hexadecimal digits; 64 are expected")]
-    Length(usize),
+    /// The text is not 64 hexadecimal digits.
+    #[error(transparent)]
+    Digits(#[from] HexError),
 }
 
 /// Writes a key file. A new file is readable only for its owner.
@@ -79,23 +79,7 @@ pub fn parse(content: &[u8]) -> Result<[u8; 32], KeyError> {
     if let Ok(secret) = content.try_into() {
         return Ok(secret);
     }
-    parse_hex(&text_file::decode(content).map_err(|_| KeyError::Binary)?)
-}
-
-/// Parses 32 bytes from 64 hexadecimal digits, with or without `0x`. White space is ignored.
-///
-/// # Errors
-/// See [`KeyError`].
-pub fn parse_hex(text: &str) -> Result<[u8; 32], KeyError> {
-    let text: String = text.chars().filter(|c| !c.is_whitespace()).collect();
-    let digits = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")).unwrap_or(&text);
-    let prefix = text.len() - digits.len();
-    if let Some(wrong) = digits.chars().position(|c| !c.is_ascii_hexdigit()) {
-        return Err(KeyError::Character(prefix + wrong + 1));
-    }
-    let mut bytes = [0; 32];
-    hex::decode_to_slice(digits, &mut bytes).map_err(|_| KeyError::Length(digits.len()))?;
-    Ok(bytes)
+    Ok(parse_hex_array(&text_file::decode(content).map_err(|_| KeyError::Binary)?)?)
 }
 
 #[cfg(test)]
@@ -133,7 +117,7 @@ mod tests {
         for (content, cause) in [
             (&b""[..], "0 hexadecimal digits"),
             (&b"abcd\n"[..], "4 hexadecimal digits"),
-            (&[b'a'; 65][..], "65 hexadecimal digits"),
+            (&[b'a'; 65][..], "65 characters"),
             (&b"correct horse battery staple"[..], "character 2 is not"),
             (&[0xff; 33][..], "neither 64 hexadecimal digits nor 32 raw bytes"),
         ] {
@@ -158,7 +142,7 @@ mod tests {
         #[test]
         fn arbitrary_content_never_panics(content: Vec<u8>, text in "[0-9a-fxX \\PC]{0,80}") {
             let _ = parse(&content);
-            let _ = parse_hex(&text);
+            let _ = parse(text.as_bytes());
         }
     }
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use jsonrpsee::rpc_params;
+use nsn_base::input::parse_hex_array;
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
 use serde::Deserialize;
 use serde_json::json;
@@ -198,7 +199,7 @@ impl BindProof {
     }
 
     fn sign(&self) -> Result<NodeProof, Error> {
-        let genesis = node_key::parse_hex(&self.genesis)
+        let genesis = parse_hex_array(&self.genesis)
             .map_err(|error| Error::Argument(format!("--genesis is not a block hash: {error}")))?;
         let pair = ed25519::Pair::from_seed(&node_key::read(&self.node_key_file)?);
         let key = pair.public().0;

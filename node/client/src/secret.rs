@@ -3,6 +3,9 @@
 //!
 //! The SDK derives a publicly known key from an empty text, and from a text that begins with `/`, so
 //! from the path of a missing file too. Here both are errors.
+//!
+//! It also takes a note such as `// root of the club` for a derivation. That gives a warning instead, since the
+//! account that results may hold money.
 
 use std::{fs::File, io, path::Path};
 
@@ -10,7 +13,7 @@ use nsn_base::text_file::{self, TextError};
 use serde::{Deserialize, de::IgnoredAny};
 use sp_core::{Pair as _, sr25519};
 
-use crate::node_key::read_all;
+use crate::{node_key::read_all, print_remark};
 
 /// A secret of which a key pair can be made.
 pub struct Secret {
@@ -19,6 +22,8 @@ pub struct Secret {
     /// Public key that the file states, `0x` and hexadecimal digits. It shows which scheme the key
     /// was made for.
     pub(crate) public_key: Option<String>,
+    /// Whether its derivation seems to be a note.
+    has_stray_text: bool,
 }
 
 /// Why something is no secret. The messages contain nothing of it.
@@ -99,17 +104,27 @@ impl Input {
             return Self::from_file(path);
         }
         // Anything else may be a secret with a mistake.
-        let shown = if argument.starts_with(['/', '.']) { argument } else { "the argument" };
+        let is_path = argument.starts_with(['/', '.']) && !has_stray_text(argument);
+        let shown = if is_path { argument } else { "the argument" };
         let name = format!("{shown}, which names no file");
         Ok(Self { name, text: argument.trim().to_owned() })
     }
 
-    /// The secret.
+    /// The secret. Warns on standard error if stray text has become a part of it.
     ///
     /// # Errors
     /// If the text is none.
     pub fn secret(self) -> Result<Secret, InputError> {
-        parse(&self.text).map_err(|cause| InputError { name: self.name, cause })
+        let Self { name, text } = self;
+        let secret = parse(&text).map_err(|cause| InputError { name: name.clone(), cause })?;
+        if secret.has_stray_text {
+            print_remark(format_args!(
+                "warning: stray text in {name}. A note that begins with / counts as part of the secret, so the \
+                 secret alone gives another account. Do not edit the note while you use this one: see \
+                 docs/accounts.md#a-note-in-a-key-file"
+            ));
+        }
+        Ok(secret)
     }
 }
 
@@ -125,9 +140,22 @@ fn parse(text: &str) -> Result<Secret, SecretError> {
         }
         Err(_) => (text.to_owned(), None),
     };
+    let has_stray_text = has_stray_text(&uri);
     let uri = normalise(&uri).ok_or(SecretError::Other)?;
     sr25519::Pair::from_string(&uri, None).map_err(|_| SecretError::Other)?;
-    Ok(Secret { uri, public_key })
+    Ok(Secret { uri, public_key, has_stray_text })
+}
+
+/// Whether the derivation of a secret URI looks like a note: it stands apart from the phrase, has a line break, or
+/// has white space beside a slash. Of a password, only the beginning counts.
+fn has_stray_text(uri: &str) -> bool {
+    let Some((secret, derivation)) = uri.trim().split_once('/') else { return false };
+    let (path, password) = derivation.split_once("///").unwrap_or((derivation, ""));
+
+    secret.ends_with(char::is_whitespace)
+        || derivation.contains(['\n', '\r'])
+        || path.split('/').chain([password]).any(|name| name.starts_with(char::is_whitespace))
+        || path.split('/').any(|name| name.ends_with(char::is_whitespace))
 }
 
 /// The secret URI without line breaks, capitals and other things that people add to a phrase or a
@@ -195,7 +223,26 @@ mod tests {
             let secret = Input::from_file(&file).and_then(Input::secret);
             let secret = secret.unwrap_or_else(|error| panic!("{uri}: {error}"));
             assert_eq!(public(&secret.uri), public(uri), "{uri}");
+            assert!(!secret.has_stray_text, "{uri}");
         }
+    }
+
+    #[test]
+    fn note_is_recognised_and_keeps_its_account() {
+        let json = serde_json::json!({ "secretPhrase": PHRASE });
+        for (text, uri) in [
+            (format!("// root\n{PHRASE}"), format!("// root\n{PHRASE}")),
+            (format!("//root\n{json}"), format!("//root\n{json}")),
+            (format!("{PHRASE}\n// root"), format!("{PHRASE}// root")),
+            (format!("{PHRASE} //root"), format!("{PHRASE}//root")),
+            (format!("{PHRASE}/// root"), format!("{PHRASE}/// root")),
+            (format!("{PHRASE}//one //root"), format!("{PHRASE}//one //root")),
+        ] {
+            let secret = parse(&text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
+            assert!(secret.has_stray_text, "{text:?}");
+            assert_eq!(public(&secret.uri), public(&uri), "{text:?}");
+        }
+        assert!(!parse(&format!("{PHRASE}//my account///my password")).unwrap().has_stray_text);
     }
 
     /// The SDK makes a publicly known key of most of these.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, value_parser};
 use jsonrpsee::{core::ClientError, rpc_params};
 use libp2p::PeerId;
+use nsn_base::input::parse_peer;
 use nsn_p2p::identity::key_of;
 use nsn_primitives::{
     limits::{Ceiling, Limits},
@@ -103,7 +104,7 @@ pub struct Register {
 #[derive(Debug, Args)]
 pub struct Change {
     /// PeerId of the node, if it no longer runs [default: the node at --rpc].
-    #[arg(long, value_name = "PEER_ID")]
+    #[arg(long, value_name = "PEER_ID", value_parser = parse_peer)]
     pub(super) peer: Option<PeerId>,
 
     #[command(flatten)]

@@ -17,7 +17,7 @@ const MAX_NAME: usize = 255;
 /// Why a file in the inbox cannot be published.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The name is not that of a file directly in the inbox.
+    /// The name, of which this is the beginning, is not that of a file directly in the inbox.
     #[error(
         "{0:?} is not the name of a file in the inbox: give the bare name of a file that you put \
          there, without folders"
@@ -105,7 +105,7 @@ fn check_name(name: &str) -> Result<(), Error> {
     if single && name.len() <= MAX_NAME && !name.starts_with('.') && !name.contains('\0') {
         Ok(())
     } else {
-        Err(Error::Name(name.to_owned()))
+        Err(Error::Name(name.chars().take(MAX_NAME).collect()))
     }
 }
 

@@ -3,15 +3,16 @@
 //! The types of blocks and accounts are those of the SDK's templates. They are fixed, so that no service needs
 //! a type parameter.
 
+mod account;
 pub mod api;
 pub mod inbox;
 pub mod limits;
 pub mod site;
 mod size;
 
-use sp_core::crypto::Ss58Codec as _;
 use sp_runtime::{OpaqueExtrinsic, generic, traits::BlakeTwo256};
 
+pub use account::parse_account;
 pub use pallet_catalogue_runtime_api as catalogue;
 pub use size::parse_size;
 
@@ -23,12 +24,3 @@ pub type Hash = sp_core::H256;
 pub type Header = generic::Header<u32, BlakeTwo256>;
 /// A block whose transactions are opaque bytes.
 pub type Block = generic::Block<Header, OpaqueExtrinsic>;
-
-/// Parses an SS58 address.
-///
-/// # Errors
-/// If the text is none.
-pub fn parse_account(text: &str) -> Result<AccountId, String> {
-    AccountId::from_ss58check(text.trim())
-        .map_err(|error| format!("it is not an SS58 address: {error:?}"))
-}

@@ -196,7 +196,7 @@ impl Services {
     /// Passes all methods of the node to the HTTP front. With the setting `http.json_rpc`, it offers a fixed
     /// list of safe ones to publishers on other machines. Only the first call has an effect.
     pub fn set_front_rpc(&self, methods: &Methods) {
-        self.running.public_rpc.connect(methods.clone());
+        self.running.public_rpc.connect(rpc::check_sdk_input(methods));
     }
 
     /// A task that reads the settings file again on each `signal`, and applies what can change while the node

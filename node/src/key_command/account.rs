@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::Args;
-use nsn_base::json_file;
+use nsn_base::{input::parse_hex, json_file};
 use nsn_client::{network::read_signer, print_as, secret::Input};
 use sc_cli::{
     CryptoScheme, CryptoSchemeFlag, GenerateCmd, KeystoreParams, NetworkSchemeFlag, OutputType,
@@ -234,7 +234,9 @@ fn expect_public<P: sp_core::Pair>(
     let public = P::from_string(secret.phrase.expose_secret(), password).map(|pair| pair.public());
     let public = public.map_err(invalid)?;
     let wanted = match expected.strip_prefix("0x") {
-        Some(digits) => hex::decode(digits).ok().and_then(|key| P::Public::from_slice(&key).ok()),
+        Some(digits) => {
+            parse_hex(digits, P::Public::LEN).ok().and_then(|key| P::Public::from_slice(&key).ok())
+        }
         None => P::Public::from_string_with_version(expected).ok().map(|(key, _)| key),
     };
     if wanted.is_some_and(|wanted| wanted == public) {

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use jsonrpsee::RpcModule;
 use nsn_runtime::opaque::Block;
 use sc_client_api::UsageProvider;
 use sc_network_transactions::TransactionsHandlerController;
@@ -135,12 +136,14 @@ pub(super) fn spawn(
     // This node's server keeps web pages away from unsafe methods.
     module.merge(params.video.rpc_with_unsafe_methods()).map_err(application)?;
     params.video.set_front_rpc(&module);
+    let mut checked = RpcModule::new(());
+    checked.merge(nsn_service::rpc::check_sdk_input(&module)).map_err(application)?;
     let registry = config.prometheus_registry().cloned();
     let server = rpc_server::start(
         &mut config.rpc,
         options.has_rpc_port,
         registry.as_ref(),
-        module,
+        checked,
         runtime,
     )?;
 

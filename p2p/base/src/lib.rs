@@ -14,6 +14,7 @@ pub mod fair_pool;
 pub mod host;
 pub mod human_duration;
 pub mod identity;
+pub mod input;
 pub mod json_file;
 pub mod metrics_builder;
 pub mod poll_on_wake;

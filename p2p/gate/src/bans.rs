@@ -1,6 +1,7 @@
 //! Bans of peers and IP addresses, set by the operator, temporary or permanent.
 
 use crate::{Closed, PeerId};
+use nsn_base::input::parse_peer;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -69,15 +70,16 @@ impl fmt::Display for BanTarget {
     }
 }
 
-/// The text is neither a PeerId nor an IP address.
+/// The text is neither a peer nor an IP address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("give a PeerId, an IPv4 address, or an IPv6 address, which stands for its /64")]
+#[error("give a PeerId or its key, an IPv4 address, or an IPv6 address, which stands for its /64")]
 pub struct ParseBanTargetError;
 
 impl FromStr for BanTarget {
     type Err = ParseBanTargetError;
 
     fn from_str(text: &str) -> Result<Self, ParseBanTargetError> {
+        let text = text.trim();
         if let Ok(ip) = text.strip_suffix("/64").unwrap_or(text).parse::<IpAddr>() {
             let is_invalid = ip.is_ipv4() && text.ends_with("/64");
             return if is_invalid {
@@ -86,7 +88,7 @@ impl FromStr for BanTarget {
                 Ok(Self::Ip(ip).canonical())
             };
         }
-        text.parse().map(Self::Peer).map_err(|_| ParseBanTargetError)
+        parse_peer(text).map(Self::Peer).map_err(|_| ParseBanTargetError)
     }
 }
 
@@ -305,6 +307,7 @@ mod tests {
     fn targets_are_normalised() {
         for (text, written) in [
             ("8.8.8.8", "8.8.8.8"),
+            (" 8.8.8.8\n", "8.8.8.8"),
             ("::ffff:8.8.8.8", "8.8.8.8"),
             ("2001:db8::5", "2001:db8::/64"),
             ("2001:db8::/64", "2001:db8::/64"),

@@ -3,8 +3,7 @@
 //! stays denied, also after a restart: the node keeps a copy.
 
 use crate::content::ContentId;
-use libp2p::PeerId;
-use nsn_base::{json_file, text_file};
+use nsn_base::{input::parse_peer, json_file, text_file};
 use std::{
     collections::BTreeSet,
     fs,
@@ -77,7 +76,7 @@ impl Entry {
         if let Ok(id) = text.parse() {
             return Ok(Self::Content(id));
         }
-        let is_peer = || text.parse::<PeerId>().is_ok();
+        let is_peer = || parse_peer(text).is_ok();
         match account(text) {
             Some(account) => Ok(Self::Account(account)),
             None if is_peer() => Err(DenyError::Peer),
@@ -246,7 +245,7 @@ mod tests {
         assert_eq!((entries.contents.len(), entries.accounts.len(), fault), (2, 1, None));
         assert!(entries.contents.contains(&id.parse().unwrap()));
         assert!(entries.accounts.contains(&[b'B'; 32]));
-        let peer = PeerId::random().to_string();
+        let peer = libp2p::PeerId::random().to_string();
         assert!(matches!(Entry::parse(&peer, account), Err(DenyError::Peer)));
     }
 

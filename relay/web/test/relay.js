@@ -6,7 +6,7 @@ import { build } from 'esbuild';
 /** Bundles a source file and imports it. */
 export async function load(file) {
     const entryPoints = [new URL(`../src/${file}`, import.meta.url).pathname];
-    const { outputFiles } = await build({ entryPoints, bundle: true, format: 'esm', write: false });
+    const { outputFiles } = await build({ entryPoints, bundle: true, format: 'esm', write: false, external: ['node:*'] });
     return import(`data:text/javascript;base64,${Buffer.from(outputFiles[0].text).toString('base64')}`);
 }
 

@@ -3,7 +3,7 @@
 use std::{fs::File, path::Path};
 
 use libp2p::identity::ed25519::{Keypair, SecretKey};
-use nsn_base::text_file;
+use nsn_base::{input::parse_hex_array, text_file};
 use nsn_runtime::{AccountId, catalogue::Profile};
 
 use crate::{
@@ -39,7 +39,7 @@ impl LiveKey {
     fn parse(bytes: &[u8]) -> Option<Self> {
         let text = text_file::decode(bytes).ok()?;
         let (address, secret) = text.trim().split_once(char::is_whitespace)?;
-        let secret = SecretKey::try_from_bytes(node_key::parse_hex(secret).ok()?).ok()?;
+        let secret = SecretKey::try_from_bytes(parse_hex_array::<32>(secret).ok()?).ok()?;
         Some(Self { account: parse_account(address).ok()?, pair: secret.into() })
     }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use codec::Encode as _;
 use jsonrpsee::rpc_params;
+use nsn_base::input::parse_hex_array;
 use nsn_primitives::site::{LinkKind, Sites};
 use nsn_runtime::{AccountId, Balance, RuntimeCall};
 use serde_json::json;
@@ -17,7 +18,7 @@ use crate::{
     Error,
     amount::parse_units,
     api::SpecificationPiece,
-    node_key, parse_account, print_remark,
+    parse_account, print_remark,
     root::{Root, sudo},
     rpc::ClientArgs,
     text::{escape, exact_units},
@@ -154,7 +155,7 @@ async fn make_token(chain: &Chain, inviter: &Signer, name: &str) -> Result<Token
     let rpc = chain.rpc();
     let piece: SpecificationPiece =
         rpc.call_recent("network_v1_specification", rpc_params![0]).await?;
-    let hash = node_key::parse_hex(&piece.hash)
+    let hash = parse_hex_array(&piece.hash)
         .map_err(|error| Error::Argument(format!("the node's answer: {error}")))?;
 
     let asked =

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use libp2p::PeerId;
+use nsn_base::input::parse_peer;
 use nsn_overview::{Node, Overview};
 use nsn_runtime::{AccountId, BlockNumber, Runtime, RuntimeCall};
 use serde_json::json;
@@ -79,7 +80,7 @@ impl Remove {
         let find = || {
             machine::find(&overview, &self.machine).map_err(|text| Error::Argument(escape(&text)))
         };
-        let peer: PeerId = match self.machine.parse() {
+        let peer: PeerId = match parse_peer(&self.machine) {
             Ok(peer) => peer,
             Err(_) => find()?.peer_id.parse().map_err(|_| CallError::Unreadable("the PeerId"))?,
         };

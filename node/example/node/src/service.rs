@@ -116,8 +116,10 @@ pub(crate) fn start(
     // JSON-RPC on the SDK's server, and the SDK's other tasks.
     let mut module = RpcModule::new(());
     let name_taken = |error| Error::Application(Box::new(error));
-    module.merge(System::new(client.clone(), pool.clone()).into_rpc()).map_err(name_taken)?;
-    module.merge(TransactionPayment::new(client.clone()).into_rpc()).map_err(name_taken)?;
+    let system = System::new(client.clone(), pool.clone()).into_rpc();
+    let payment = TransactionPayment::new(client.clone()).into_rpc();
+    module.merge(nsn_service::rpc::check_sdk_input(&system)).map_err(name_taken)?;
+    module.merge(nsn_service::rpc::check_sdk_input(&payment)).map_err(name_taken)?;
     module.merge(video_rpc).map_err(name_taken)?;
 
     // The worker publishes, which is an unsafe method.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use nsn_base::input::parse_padded_hex;
 use nsn_p2p::gossip::{self, Delivery, Filter, Start};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use sp_core::Bytes;
 
 use super::OverlayError;
@@ -33,11 +34,22 @@ pub struct ReadOptions {
     /// The `position` of the last message that the reader has got, or the `next` of a page.
     pub after: Option<String>,
     /// The first bytes of the wanted payloads, at most 256. In JSON, `0x` and hexadecimal digits.
-    #[serde(with = "sp_core::bytes")]
+    #[serde(serialize_with = "sp_core::bytes::serialize", deserialize_with = "deserialize_hex")]
     #[schemars(with = "String")]
     pub prefix: Vec<u8>,
     /// Whether the reader also gets the messages that this node publishes.
     pub own: bool,
+}
+
+/// Reads hexadecimal bytes from JSON. The SDK's `Bytes` would count white space as digits, and so shift the others.
+pub(crate) fn deserialize_hex<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: From<Vec<u8>>,
+{
+    let text = String::deserialize(deserializer)?;
+    let invalid = |error| D::Error::custom(format!("invalid hexadecimal bytes: {error}"));
+    parse_padded_hex(&text).map(T::from).map_err(invalid)
 }
 
 /// Corrects the schema of a parameter. The generator is set up for answers, which have all their fields.

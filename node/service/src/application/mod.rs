@@ -1,14 +1,15 @@
 //! The overlay for applications. A native service uses [`OverlayHandle`], and JSON-RPC wraps it.
 //!
-//! Its interface names peers and addresses by their text, so that it depends on no version of libp2p.
+//! Its interface names peers and addresses by their text, so that it depends on no version of libp2p. An overlay key
+//! in hexadecimal digits can stand for a PeerId.
 
 pub(crate) mod messages;
-pub(crate) mod peer;
 
 use std::{sync::Arc, time::Duration};
 
+use nsn_base::input::{parse_overlay_key, parse_peer_address};
 use nsn_p2p::{
-    Multiaddr, Overlay,
+    Overlay,
     connections::Ban,
     gossip::{Mode, Page, PageLimits, Start, Topic},
     identity::key_of,
@@ -157,16 +158,7 @@ impl OverlayHandle {
     /// # Errors
     /// If the address is invalid or not allowed, or the peer cannot be reached.
     pub async fn connect(&self, address: &str) -> Result<String, OverlayError> {
-        let address = address.trim();
-        let address = match address.starts_with('/') {
-            true => address.parse::<Multiaddr>(),
-            false => format!("/p2p/{address}").parse(),
-        };
-        let address = address.map_err(|_| {
-            OverlayError::invalid(
-                "invalid address: pass a PeerId, or a multiaddress such as /ip4/192.0.2.7/udp/9000/quic-v1/p2p/PEER_ID",
-            )
-        })?;
+        let address = parse_peer_address(address).map_err(OverlayError::invalid)?;
         Ok(self.running()?.peers.connect(address).await?.to_string())
     }
 
@@ -190,7 +182,7 @@ impl OverlayHandle {
     /// # Errors
     /// If `peer` is neither a PeerId nor an overlay key.
     pub fn reputation(&self, peer: &str) -> Result<Option<Scores>, OverlayError> {
-        let key = peer::overlay_key(peer).map_err(OverlayError::invalid)?;
+        let key = parse_overlay_key(peer).map_err(OverlayError::invalid)?;
         Ok(self.node.chain.scores(&key))
     }
 }

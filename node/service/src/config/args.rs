@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use libp2p::Multiaddr;
-use nsn_base::region::Region;
+use nsn_base::{input::parse_multiaddr, region::Region};
 
 use super::{PanicInjection, ServiceFailure, parse_fault, parse_size};
 
@@ -36,15 +36,15 @@ pub struct Args {
     /// Listen address of the overlay; can be repeated [default: UDP (QUIC) and TCP port 9000].
     ///
     /// On dev and local chains the default is a free port if 9000 is taken.
-    #[arg(long, value_name = "MULTIADDR")]
+    #[arg(long, value_name = "MULTIADDR", value_parser = parse_multiaddr)]
     pub overlay_listen_addr: Vec<Multiaddr>,
 
     /// Public address of the overlay, if it differs from the listen address; can be repeated.
-    #[arg(long, value_name = "MULTIADDR")]
+    #[arg(long, value_name = "MULTIADDR", value_parser = parse_multiaddr)]
     pub overlay_public_addr: Vec<Multiaddr>,
 
     /// Bootnode of the overlay, with `/p2p/PEER_ID`; can be repeated.
-    #[arg(long, value_name = "MULTIADDR")]
+    #[arg(long, value_name = "MULTIADDR", value_parser = parse_multiaddr)]
     pub overlay_bootnodes: Vec<Multiaddr>,
 
     /// UDP listen address of the shard service [default: port 9003 on all addresses].

@@ -10,6 +10,7 @@ use jsonrpsee::{
     proc_macros::rpc,
     types::{ErrorObject, ErrorObjectOwned},
 };
+use nsn_base::input::parse_hex;
 use nsn_p2p::identity::key_of;
 use nsn_primitives::{
     AccountId,
@@ -39,6 +40,9 @@ const MAX_LOOKUPS: usize = 16;
 /// Default and maximum number of entries of `content_v1_list` and `content_v1_registered`.
 const DEFAULT_PAGE: usize = 100;
 const MAX_PAGE: usize = 1_000;
+
+/// Maximum length of a picture, in bytes.
+const MAX_PICTURE_LEN: usize = 1 << 20;
 
 /// A provider of a content, according to the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -252,9 +256,11 @@ impl ContentApiServer for Content {
     ) -> RpcResult<()> {
         check_if_safe(ext)?;
         let id = content_id.parse::<ContentId>().map_err(bad_argument)?;
-        let jpeg = hex::decode(jpeg.trim_start_matches("0x")).map_err(bad_argument)?;
-        if jpeg.len() > 1024 * 1024 || !jpeg.starts_with(&[0xff, 0xd8]) {
-            return Err(bad_argument("the picture is no JPEG file of up to 1 MiB"));
+        let refusal = "the picture is no JPEG file of up to 1 MiB";
+        let jpeg = parse_hex(&jpeg, MAX_PICTURE_LEN)
+            .map_err(|error| bad_argument(format!("{refusal}: {error}")))?;
+        if !jpeg.starts_with(&[0xff, 0xd8]) {
+            return Err(bad_argument(refusal));
         }
 
         let origin = super::origin(&self.services)?;

@@ -26,6 +26,7 @@ pub mod p2p;
 mod parameters;
 pub mod relay;
 mod safety;
+mod sdk_input;
 pub mod storage;
 pub mod upload;
 
@@ -40,6 +41,7 @@ use nsn_primitives::api::code;
 use tokio::time::timeout;
 
 pub(crate) use self::safety::deny_unsafe;
+pub use self::sdk_input::check_sdk_input;
 use crate::{OverlayHandle, handles::Handles};
 
 /// Time that a call waits for a starting shard service, which loads the index of small stores before it serves.

@@ -6,7 +6,10 @@ use std::{
 };
 
 use jsonrpsee::{core::RpcResult, proc_macros::rpc};
-use nsn_base::address::{is_circuit, strip_peer_id};
+use nsn_base::{
+    address::{is_circuit, strip_peer_id},
+    input::parse_peer,
+};
 use nsn_overview::{Overview, State};
 use nsn_primitives::api::{HandoverPage, MAX_SPECIFICATION, Relay, SpecificationPiece};
 use nsn_relay::ContentId;
@@ -188,7 +191,7 @@ impl NetworkApiServer for Network {
     }
 
     async fn handover(&self, peer_id: String, after: Option<String>) -> RpcResult<HandoverPage> {
-        let peer = peer_id.parse().map_err(|_| bad_argument("`peer_id` is no PeerId"))?;
+        let peer = parse_peer(&peer_id).map_err(bad_argument)?;
         let after = after.map(|id| id.parse::<ContentId>()).transpose().map_err(bad_argument)?;
         let busy = "too many handovers are being checked: try again in a few seconds";
         let permit = Arc::clone(&self.handovers).try_acquire_owned().map_err(|_| failed(busy))?;

@@ -12,25 +12,25 @@ use jsonrpsee::{
     proc_macros::rpc,
     types::{ErrorObject, ErrorObjectOwned},
 };
-use nsn_base::send_budget::SendQuota;
+use nsn_base::{
+    input::{parse_overlay_key, parse_peer},
+    send_budget::SendQuota,
+};
 use nsn_p2p::{
     Overlay,
     connections::{self, BanTarget},
     dht, gossip, nat, peers,
 };
-use nsn_primitives::AccountId;
+use nsn_primitives::parse_account;
 use pallet_reputation_runtime_api::bind_payload;
 use sc_rpc_api::check_if_safe;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sp_core::crypto::Ss58Codec as _;
 use tokio::sync::Mutex;
 
 use super::{bad_argument, code, failed, openrpc::documented, service_down};
 use crate::{
-    KeyProvider, OverlayError, OverlayHandle, PublishOptions, ReadOptions,
-    application::peer::{overlay_key, peer_id},
-    handles::Handles,
+    KeyProvider, OverlayError, OverlayHandle, PublishOptions, ReadOptions, handles::Handles,
     runtime::SideThread,
 };
 use encoder::Encoder;
@@ -132,6 +132,7 @@ documented! {
         /// 7 MiB, raise `--rpc-max-request-size` to 34. Returns null when the message is queued for a
         /// peer, which does not guarantee delivery. Within the rate limit, a call can wait for up to
         /// 32 s. Beyond it, the error is -33002, and its `data.retry_after_ms` has the time to wait.
+        /// A message that waits is sent even if its caller has gone, so a retry can repeat it.
         /// Unsafe, since it signs messages as this node.
         #[method(name = "p2p_v1_publish", with_extensions)]
         async fn publish(
@@ -257,7 +258,7 @@ impl P2p {
 
     /// The account that a peer is bound to.
     fn account_of(&self, peer: &str) -> Option<String> {
-        self.services.address_of(&overlay_key(peer).ok()?)
+        self.services.address_of(&parse_overlay_key(peer).ok()?)
     }
 }
 
@@ -289,14 +290,15 @@ impl P2pApiServer for P2p {
 
     async fn peer(&self, ext: &Extensions, peer: String) -> RpcResult<Peer> {
         check_if_safe(ext)?;
-        let id = peer_id(&peer).map_err(bad_argument)?;
+        let id = parse_peer(&peer).map_err(bad_argument)?;
+        let key = parse_overlay_key(&peer).map_err(bad_argument)?;
         let Overlay { gossip, peers, .. } = self.overlay()?;
         let bans = peers.bans().await.map_err(failed)?;
         Ok(Peer {
             known: peers.known_peer(id).await.map_err(failed)?,
             ban: bans.into_iter().find(|ban| ban.target == BanTarget::Peer(id)),
             gossip: gossip.explain_score(id).await.map_err(failed)?,
-            account: self.account_of(&peer),
+            account: self.services.address_of(&key),
         })
     }
 
@@ -306,7 +308,7 @@ impl P2pApiServer for P2p {
     }
 
     async fn reputation(&self, peer: Option<String>) -> RpcResult<Reputation> {
-        let key = peer.map(|peer| overlay_key(&peer)).transpose().map_err(bad_argument)?;
+        let key = peer.map(|peer| parse_overlay_key(&peer)).transpose().map_err(bad_argument)?;
         // The guard moves into the task, which continues if the caller disconnects. The snapshot is
         // taken after locking, so that waiting calls keep no snapshot in memory.
         let guard = self.digest_lock.clone().lock_owned().await;
@@ -327,8 +329,7 @@ impl P2pApiServer for P2p {
         nonce: u32,
     ) -> RpcResult<BindProof> {
         check_if_safe(ext)?;
-        let account = AccountId::from_ss58check(account.trim())
-            .map_err(|error| bad_argument(format!("{account:?} is not an account: {error}")))?;
+        let account = parse_account(&account).map_err(bad_argument)?;
         let identity = &self.services.identity;
         let payload = bind_payload(&self.services.genesis.0, &account, &identity.key(), nonce);
         let proof = identity.keypair().sign(&payload).map_err(failed)?;

@@ -9,6 +9,7 @@ use jsonrpsee::{
     core::RegisterMethodError,
     types::{ErrorObject, ErrorObjectOwned, Id, Params, error::INVALID_PARAMS_CODE},
 };
+use nsn_base::input::shorten;
 use serde::de::IgnoredAny;
 
 use super::openrpc::{Document, Method};
@@ -54,7 +55,7 @@ fn checked(callback: MethodCallback, method: Signature) -> MethodCallback {
     }
 }
 
-fn refused(
+pub(super) fn refused(
     id: Id<'_>,
     error: ErrorObjectOwned,
     extensions: Extensions,
@@ -83,8 +84,8 @@ impl Signature {
         let json = passed.as_str().unwrap_or_default();
         let refusal = if passed.is_object() {
             let named = serde_json::from_str::<Named<'_>>(json).unwrap_or_default();
-            let unknown = named.keys().find(|name| !self.has(name));
-            unknown.map(|name| match self.nearest(name) {
+            let unknown = named.keys().map(|name| shorten(name)).find(|name| !self.has(name));
+            unknown.map(|name| match self.nearest(&name) {
                 Some(nearest) => {
                     format!("{method} has no parameter {name:?}; the nearest one is {nearest:?}")
                 }

@@ -1,7 +1,10 @@
 //! Addresses of shard services: `/ip4/203.0.113.7/udp/9003/quic-v1/p2p/12D3Koo...`.
 
 use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
-use nsn_base::address::{peer_of, quic_addr, quic_socket};
+use nsn_base::{
+    address::{peer_of, quic_addr, quic_socket},
+    input::{parse_multiaddr, shorten},
+};
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::SocketAddr, str::FromStr};
 
@@ -35,8 +38,7 @@ impl FromStr for Address {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        let addr: Multiaddr =
-            text.parse().map_err(|_| AddressError::NotMultiaddr(text.to_owned()))?;
+        let addr = parse_multiaddr(text).map_err(|_| AddressError::NotMultiaddr(shorten(text)))?;
         Self::try_from(&addr)
     }
 }

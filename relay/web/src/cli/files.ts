@@ -66,6 +66,12 @@ export function readAccount(path: string): PolkadotApiSigner {
     const words = isTestAccount ? DEV_PHRASE : (secret ?? '').toLowerCase().trim().split(/\s+/).join(' ');
     const isSeed = /^0x[0-9a-f]{64}$/.test(words);
     if (!isSeed && !validateMnemonic(words)) throw new Error(`${path} has neither a secret phrase nor a seed`);
+    if (derivation && secret !== secret?.trimEnd()) {
+        console.error(
+            `warning: stray text in the key file ${path}. A note that begins with / counts as part of the secret, so the secret alone ` +
+                'gives another account. Do not edit the note while you use this one.',
+        );
+    }
 
     const pair = createDerive({ seed: isSeed ? words : mnemonicToMiniSecret(words), curve: sr25519, derive: sr25519Derive })(derivation);
     return getTxCreator(pair.publicKey, 'Sr25519', (message) => pair.sign(message));

@@ -25,7 +25,11 @@ use sp_core::Bytes;
 use tokio::time::sleep;
 
 use super::encoder::Encoder;
-use crate::{application::messages::TopicMessage, handles::Handles, rpc::failed};
+use crate::{
+    application::messages::{TopicMessage, deserialize_hex},
+    handles::Handles,
+    rpc::failed,
+};
 
 /// Maximum number of topic subscriptions on one connection: one for each topic.
 const MAX_PER_CONNECTION: usize = 6;
@@ -44,7 +48,11 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]
-pub struct Payload(#[schemars(with = "String")] pub Bytes);
+pub struct Payload(
+    #[schemars(with = "String")]
+    #[serde(deserialize_with = "deserialize_hex")]
+    pub Bytes,
+);
 
 /// Answer of `p2p_v1_messages`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
