@@ -107,8 +107,9 @@ impl DenyList {
     /// Adds an entry to the file, with the reason as a comment, and to the list. Returns the path of
     /// the file.
     pub(crate) async fn add(&self, entry: &str, reason: &str) -> Result<PathBuf, DenyError> {
-        let entry = entry.trim().to_owned();
-        let parsed = Entry::parse(&entry, |address| self.account(address))?;
+        let parsed = Entry::parse(entry, |address| self.account(address))?;
+        // An id may be wrapped, and the file has one entry a line.
+        let entry: String = entry.split_whitespace().collect();
         let account = self.account(&entry);
         let path = self.0.file.clone().ok_or(DenyError::NoFile)?;
         let comment = format!("{} {reason}", Local::now().date_naive());

@@ -43,6 +43,8 @@ async fn node_takes_the_bytes_that_were_meant() {
     node.call("offchain_localStorageSet", rpc_params!["PERSISTENT", "01\n", "68 69"]).await;
     let stored = node.call("offchain_localStorageGet", rpc_params!["PERSISTENT", "0x01"]).await;
     assert_eq!(stored, "0x6869");
+    let genesis = format!("{}\n", node.block_hash(0).await.as_str().unwrap());
+    assert_eq!(node.call("chain_getHeader", rpc_params![genesis]).await["number"], "0x0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,6 +79,27 @@ async fn methods_and_commands_take_the_same_peers_and_accounts() {
             String::from_utf8(node.run(&[command, &[&long]].concat()).await.stderr).unwrap();
         assert!(error.contains("10000") && error.len() < 500, "{command:?}: {error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deny_list_gets_one_line_for_all_spellings() {
+    const ALICE_ON_POLKADOT: &str = "15oF4uVJwmo4TdGW7VfQxNLavjCXviqxT9S1MgbjMNHr6Sp5";
+
+    let node = origin();
+    node.shard_addr().await;
+    let id = "ab".repeat(32);
+    let wrapped = format!("{}\n{}\n", &id[..60], &id[60..]);
+    let account = Alice.to_account_id().to_string();
+    for text in [&wrapped, &id.to_uppercase(), &account, ALICE_ON_POLKADOT] {
+        node.call("relay_v1_deny", rpc_params![text]).await;
+    }
+    let unknown = node.run(&["relay", "deny", &wrapped]).await;
+    assert!(String::from_utf8_lossy(&unknown.stderr).contains("peer's key"), "{unknown:?}");
+
+    let list = fs::read_to_string(node.base.join("denied.txt")).unwrap();
+    let entries = list.lines().filter(|line| !line.starts_with('#'));
+    let entries: Vec<_> = entries.filter_map(|line| line.split_whitespace().next()).collect();
+    assert_eq!(entries, [id, account]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

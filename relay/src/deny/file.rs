@@ -212,8 +212,9 @@ pub(super) fn append(
 ) -> io::Result<()> {
     let bytes = read_bytes(path)?;
     let text = decode(&bytes);
-    Entries::parse(&text, account).map_err(io::Error::other)?;
-    if text.lines().any(|line| without_comment(line) == entry) {
+    let (mut listed, _) = Entries::parse(&text, &account).map_err(io::Error::other)?;
+    // A second line in another spelling would keep the entry denied when the first is removed.
+    if !listed.insert(Entry::parse(entry, account).map_err(io::Error::other)?) {
         return Ok(());
     }
     // The last line may have no end.

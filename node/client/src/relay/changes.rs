@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::{
     Error,
     content::{GivenId, PartsArgs, describe_known, for_each},
-    hide_keys,
+    hide_keys, print_remark,
     rpc::{ClientArgs, Rpc, answers::Shards},
 };
 
@@ -106,18 +106,22 @@ impl Deny {
             }
             // The node checks the address of an account.
             Err(_) => {
-                return Ok(vec![[
-                    given.to_owned(),
-                    given.to_owned(),
-                    deny(given.to_owned()).await?,
-                ]]);
+                let file = deny(given.to_owned()).await?;
+                return Ok(vec![[given.to_owned(), given.trim().to_owned(), file]]);
             }
         };
 
         let mut entries = Vec::new();
-        for id in self.parts.find_some(rpc, id.whole(rpc).await?).await {
+        let whole = id.whole(rpc).await?;
+        for id in self.parts.find_some(rpc, whole).await {
             let file = deny(id.to_string()).await?;
-            entries.push([id.to_string(), describe_known(rpc, id).await, file]);
+            let described = describe_known(rpc, id).await;
+            if described == whole.to_string() {
+                print_remark(format_args!(
+                    "the node knows no title of {id}, and denies it as a content. If it is a peer's key, ban that peer: see docs/json-rpc.md#bans"
+                ));
+            }
+            entries.push([id.to_string(), described, file]);
         }
         Ok(entries)
     }

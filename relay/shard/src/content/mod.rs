@@ -5,6 +5,7 @@
 //! convert to [`BlobId`].
 
 use codec::{Decode, Encode};
+use nsn_base::input::parse_hex_array;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{fmt, str::FromStr};
@@ -53,28 +54,29 @@ pub enum IdError {
     },
 }
 
+impl IdError {
+    /// The fault of a text that is no id.
+    fn of(text: &str) -> Self {
+        let text = text.trim();
+        let text = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")).unwrap_or(text);
+        let count = text.chars().count();
+        let wrong = text.chars().take(64).enumerate().find(|(_, it)| !it.is_ascii_hexdigit());
+        match wrong {
+            Some((position, found)) if count == 64 => Self::Digit { position, found },
+            _ => Self::Length(count),
+        }
+    }
+}
+
 impl BlobId {
     /// The id of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(*blake3::hash(bytes).as_bytes())
     }
 
-    /// Accepts what people paste: white space around the digits, `0x` before them, and upper case.
+    /// Accepts what people paste: white space, `0x` before the digits, and upper case.
     fn parse(text: &str) -> Result<Self, IdError> {
-        let text = text.trim();
-        let text = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")).unwrap_or(text);
-        let count = text.chars().count();
-        if count != 64 {
-            return Err(IdError::Length(count));
-        }
-        if let Some((position, found)) =
-            text.chars().enumerate().find(|(_, c)| !c.is_ascii_hexdigit())
-        {
-            return Err(IdError::Digit { position, found });
-        }
-        let mut id = [0; 32];
-        hex::decode_to_slice(text, &mut id).map_err(|_| IdError::Length(count))?;
-        Ok(Self(id))
+        parse_hex_array(text).map(Self).map_err(|_| IdError::of(text))
     }
 }
 
