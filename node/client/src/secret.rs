@@ -40,6 +40,9 @@ pub(crate) enum SecretError {
         "it is the encrypted export of a wallet; save the account's secret phrase in a file instead"
     )]
     Encrypted,
+    /// JSON that is damaged, or has text after it.
+    #[error("its JSON has a mistake or stray text in line {line}")]
+    Json { line: usize },
     /// Anything else.
     #[error("it is neither a secret phrase of 12 to 24 words nor a seed of 64 hexadecimal digits")]
     Other,
@@ -138,6 +141,9 @@ fn parse(text: &str) -> Result<Secret, SecretError> {
             let uri = seed.or(key.secret_key_uri).or(key.secret_phrase);
             (uri.ok_or(SecretError::Other)?, key.public_key)
         }
+        Err(error) if text.starts_with('{') => {
+            return Err(SecretError::Json { line: error.line() });
+        }
         Err(_) => (text.to_owned(), None),
     };
     let has_stray_text = has_stray_text(&uri);
@@ -146,16 +152,17 @@ fn parse(text: &str) -> Result<Secret, SecretError> {
     Ok(Secret { uri, public_key, has_stray_text })
 }
 
-/// Whether the derivation of a secret URI looks like a note: it stands apart from the phrase, has a line break, or
-/// has white space beside a slash. Of a password, only the beginning counts.
+/// Whether the derivation of a secret URI looks like a note: it stands apart from the phrase, or has white space. A
+/// password may have spaces, except at its beginning.
 fn has_stray_text(uri: &str) -> bool {
     let Some((secret, derivation)) = uri.trim().split_once('/') else { return false };
-    let (path, password) = derivation.split_once("///").unwrap_or((derivation, ""));
+    let derivation = format!("/{derivation}");
+    let (path, password) = derivation.split_once("///").unwrap_or((&derivation, ""));
 
     secret.ends_with(char::is_whitespace)
-        || derivation.contains(['\n', '\r'])
-        || path.split('/').chain([password]).any(|name| name.starts_with(char::is_whitespace))
-        || path.split('/').any(|name| name.ends_with(char::is_whitespace))
+        || path.contains(char::is_whitespace)
+        || password.starts_with(char::is_whitespace)
+        || password.contains(['\n', '\r'])
 }
 
 /// The secret URI without line breaks, capitals and other things that people add to a phrase or a
@@ -236,13 +243,18 @@ mod tests {
             (format!("{PHRASE}\n// root"), format!("{PHRASE}// root")),
             (format!("{PHRASE} //root"), format!("{PHRASE}//root")),
             (format!("{PHRASE}/// root"), format!("{PHRASE}/// root")),
+            (format!("{PHRASE}//one (cold)"), format!("{PHRASE}//one (cold)")),
             (format!("{PHRASE}//one //root"), format!("{PHRASE}//one //root")),
         ] {
             let secret = parse(&text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
             assert!(secret.has_stray_text, "{text:?}");
             assert_eq!(public(&secret.uri), public(&uri), "{text:?}");
         }
-        assert!(!parse(&format!("{PHRASE}//my account///my password")).unwrap().has_stray_text);
+        for derivation in ["///my password", "//one///my password"] {
+            assert!(!parse(&format!("{PHRASE}{derivation}")).unwrap().has_stray_text);
+        }
+        let below_json = parse(&format!("{json}\n// root"));
+        assert!(matches!(below_json, Err(SecretError::Json { line: 2 })));
     }
 
     /// The SDK makes a publicly known key of most of these.

@@ -103,7 +103,7 @@ pub struct Register {
 /// `storage retire`, `storage claim` and `peer unbind`.
 #[derive(Debug, Args)]
 pub struct Change {
-    /// PeerId of the node, if it no longer runs [default: the node at --rpc].
+    /// PeerId or key of the node, if it no longer runs [default: the node at --rpc].
     #[arg(long, value_name = "PEER_ID", value_parser = parse_peer)]
     pub(super) peer: Option<PeerId>,
 

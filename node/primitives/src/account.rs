@@ -15,8 +15,12 @@ const MAX_LEN: usize = 128;
 pub fn parse_account(text: &str) -> Result<AccountId, String> {
     let text = text.trim();
     let refusal = |cause: &str| format!("it is not an SS58 address: {cause}");
-    let wrong_length =
-        || refusal(&format!("it has {} characters, and an address about 48", text.chars().count()));
+    let wrong_length = || {
+        refusal(&format!(
+            "its length is {}, and that of an address about 48 characters",
+            text.chars().count()
+        ))
+    };
     if text.len() > MAX_LEN {
         return Err(wrong_length());
     }
@@ -52,8 +56,8 @@ mod tests {
     #[test]
     fn refusal_names_the_cause_and_not_the_text() {
         for (text, cause) in [
-            ("0".repeat(10_000), "10000 characters"),
-            (ALICE[..40].to_owned(), "40 characters"),
+            ("0".repeat(10_000), "length is 10000"),
+            (ALICE[..40].to_owned(), "length is 40"),
             (format!("{ALICE} {ALICE}"), "white space"),
             (format!("0x{}", "ab".repeat(32)), "hexadecimal"),
             (ALICE.replace('Q', "O"), "base58"),

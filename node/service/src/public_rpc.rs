@@ -7,6 +7,7 @@ use jsonrpsee::{
     Methods,
     types::error::{INTERNAL_ERROR_CODE, INVALID_REQUEST_CODE, PARSE_ERROR_CODE},
 };
+use nsn_base::input::parse_padded_hex;
 use nsn_primitives::api::code;
 use sc_rpc_api::DenyUnsafe;
 use serde_json::{Value, json};
@@ -70,8 +71,8 @@ const RUNTIME_FUNCTIONS: &[&str] = &[
 /// The maps whose keys `state_getKeysPaged` lists: the waiting calls of multisigs, and approved validators.
 const LISTED_MAPS: [[&str; 2]; 2] = [["Multisig", "Multisigs"], ["Validators", "Approved"]];
 
-/// Least number of characters of a pallet's storage key. Shorter keys name the runtime's megabytes of code.
-const MIN_KEY_LEN: usize = 64;
+/// Least length of a pallet's storage key, in bytes. Shorter keys name the runtime's megabytes of code.
+const MIN_KEY_LEN: usize = 31;
 
 /// Maximum number of calls at a time. The chain keeps eight instances of its runtime.
 const MAX_CALLS: usize = 4;
@@ -151,12 +152,11 @@ fn check(request: &Value) -> Result<&str, Refusal> {
     };
 
     let first = request.get("params").and_then(|params| params.get(0)?.as_str());
+    let key = || parse_padded_hex(first?).ok();
     let is_allowed = match method {
         "state_call" => first.is_some_and(|function| RUNTIME_FUNCTIONS.contains(&function)),
-        "state_getStorage" => {
-            first.is_some_and(|key| key.len() >= MIN_KEY_LEN && !key.contains(char::is_whitespace))
-        }
-        "state_getKeysPaged" => first.is_some_and(is_in_listed_map),
+        "state_getStorage" => key().is_some_and(|key| key.len() >= MIN_KEY_LEN),
+        "state_getKeysPaged" => key().is_some_and(|key| is_in_listed_map(&key)),
         _ => METHODS.contains(&method),
     };
     is_allowed.then_some(method).ok_or(Refusal {
@@ -165,10 +165,9 @@ fn check(request: &Value) -> Result<&str, Refusal> {
     })
 }
 
-fn is_in_listed_map(key: &str) -> bool {
+fn is_in_listed_map(key: &[u8]) -> bool {
     LISTED_MAPS.iter().any(|names| {
-        let prefix = names.map(|name| hex::encode(sp_io::hashing::twox_128(name.as_bytes())));
-        key.starts_with(&format!("0x{}", prefix.concat()))
+        key.starts_with(&names.map(|name| sp_io::hashing::twox_128(name.as_bytes())).concat())
     })
 }
 
@@ -191,6 +190,8 @@ mod tests {
 
         assert!(is_allowed("state_getStorage", json!([format!("0x{}", "ab".repeat(32))])));
         assert!(!is_allowed("state_getStorage", json!(["0x3a636f6465"])));
+        assert!(is_allowed("state_getStorage", json!(["ab ".repeat(32)])));
+        assert!(!is_allowed("state_getStorage", json!([format!("0x3a636f6465{:64}", "")])));
         assert!(!is_allowed("state_getKeysPaged", json!(["0x", 1000])));
         assert!(!is_allowed("state_getStorageAt", json!(["0x3a636f6465"])));
     }

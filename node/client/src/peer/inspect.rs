@@ -17,7 +17,7 @@ const HEADINGS: [&str; 6] = ["PEER", "PATH", "PING", "REPUTATION", "GOSSIP", "AC
 /// `peer explain`.
 #[derive(Debug, Args)]
 pub struct Explain {
-    /// The peer, connected or not.
+    /// The peer, connected or not: its PeerId or its key.
     #[arg(value_name = "PEER_ID")]
     peer: String,
 

@@ -24,10 +24,11 @@ const MAX_CID_LEN: usize = 1024;
 /// Maximum length of log directives, of a secret URI and of the filters of a trace, in bytes.
 const MAX_TEXT_LEN: usize = 16 << 10;
 
-/// The SDK's groups of methods that take bytes.
-const GROUPS_WITH_BYTES: [&str; 10] = [
+/// The SDK's groups of methods that take bytes or hashes.
+const GROUPS_WITH_BYTES: [&str; 11] = [
     "archive",
     "author",
+    "chain",
     "chainHead",
     "childstate",
     "offchain",
