@@ -72,7 +72,7 @@ impl fmt::Display for BanTarget {
 
 /// The text is neither a peer nor an IP address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("give a PeerId or its key, an IPv4 address, or an IPv6 address, which stands for its /64")]
+#[error("give a PeerId, an IPv4 address, or an IPv6 address, which stands for its /64")]
 pub struct ParseBanTargetError;
 
 impl FromStr for BanTarget {

@@ -158,7 +158,11 @@ impl OverlayHandle {
     /// # Errors
     /// If the address is invalid or not allowed, or the peer cannot be reached.
     pub async fn connect(&self, address: &str) -> Result<String, OverlayError> {
-        let address = parse_peer_address(address).map_err(OverlayError::invalid)?;
+        let address = parse_peer_address(address).map_err(|error| {
+            OverlayError::invalid(format!(
+                "invalid address: {error}. Pass a PeerId, or a multiaddress that ends with /p2p/PEER_ID"
+            ))
+        })?;
         Ok(self.running()?.peers.connect(address).await?.to_string())
     }
 
