@@ -10,7 +10,7 @@
 # from that of the others. Prints one JSON object per line on standard output, in the format of
 # scripts/bench.sh, and progress on standard error. The test fails if a node exits unexpectedly or logs
 # an error, if a film, a stream or an upload does not arrive, or if a player stalls. Growth beyond its target is no
-# error. Use `--hours 0.2` for a quick check, and at least one hour for valid results.
+# error. Use `--hours 0.2` for a quick check, and two hours for results with full caches.
 #
 # NSN_NODE and NSN_LOAD select the programs nsn-node and nsn-load instead of building them.
 set -euo pipefail
@@ -53,11 +53,11 @@ live_watched=25
 # Number of contents to choose from.
 newest=16
 # Warm-up in seconds, after which growth is measured: half of the test, but at least two rounds and
-# at most half an hour. By then the chain keeps the states of 256 blocks in memory, its maximum, and
-# the trie cache is full.
+# at most an hour. By then the chain keeps the states of 256 blocks in memory, its maximum, and the
+# trie cache is full.
 seconds=$(awk -v h="$hours" 'BEGIN { printf "%d", h * 3600 }')
 warm=$((seconds / 2))
-[ $warm -le 1800 ] || warm=1800
+[ $warm -le 3600 ] || warm=3600
 [ $warm -ge $((2 * round)) ] || warm=$((2 * round))
 [ "$seconds" -ge $((6 * round)) ] || die "--hours is too small" "0.1 hours at least."
 
