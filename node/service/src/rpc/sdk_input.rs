@@ -21,8 +21,9 @@ use super::parameters::refused;
 /// Maximum length of a CID, in bytes. In base 2, its longest form, one has 300.
 const MAX_CID_LEN: usize = 1024;
 
-/// Maximum length of log directives, of a secret URI and of the filters of a trace, in bytes.
-const MAX_TEXT_LEN: usize = 16 << 10;
+/// Maximum length of log directives, of a secret URI and of the filters of a trace, in bytes. A filter of 8,000 storage
+/// keys fits. Only unsafe methods take these texts.
+const MAX_TEXT_LEN: usize = 512 << 10;
 
 /// The SDK's groups of methods that take bytes or hashes.
 const GROUPS_WITH_BYTES: [&str; 11] = [
