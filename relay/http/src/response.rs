@@ -28,6 +28,10 @@ const TIMING_ALLOW_ORIGIN: HeaderName = HeaderName::from_static("timing-allow-or
 const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName =
     HeaderName::from_static("cross-origin-resource-policy");
 
+/// `Cache-Control` of pages and lists, which a cache must not use without asking. Fastly ignores `no-cache`,
+/// and keeps a response without `max-age` for an hour.
+pub(crate) const REVALIDATE: &str = "no-cache, max-age=0";
+
 /// Body of a response. An error breaks the connection, so that a truncated body never looks
 /// complete.
 pub(crate) type ResponseBody = UnsyncBoxBody<Bytes, ReadError>;
@@ -65,7 +69,7 @@ pub(crate) fn document(
 /// A value as JSON.
 pub(crate) fn json(value: &impl serde::Serialize) -> Response<ResponseBody> {
     let Ok(body) = serde_json::to_vec(value) else { return failure_response(&Failure::Internal) };
-    document("application/json", "no-cache", body)
+    document("application/json", REVALIDATE, body)
 }
 
 /// A permanent redirect to a relative address.

@@ -37,6 +37,10 @@ pub(super) async fn collect(node: &Node, id: &str, lines: &mut Lines) {
         lines.insert(format!("http {path} {status}"));
         for header in head {
             let (name, value) = header.split_once(": ").unwrap();
+            if name == "cache-control" {
+                // Fastly keeps any other response for an hour.
+                assert!(value.contains("max-age=") || value == "no-store", "{path}: {value}");
+            }
             match name {
                 "content-type" => lines.insert(format!("http {path} {name} {value}")),
                 _ if COMMON.contains(&name) => false,

@@ -10,7 +10,7 @@ use crate::{
     network::Network,
     public_url::PublicUrl,
     response::{
-        ResponseBody, document,
+        REVALIDATE, ResponseBody, document,
         failure::{Failure, failure_response, refusal_status},
         header, json, redirect,
     },
@@ -359,7 +359,7 @@ fn player_page(site: &Site, player: Player<'_>, newest: Vec<Card>) -> Answer {
 }
 
 fn playlist(site: &Site, card: &Card) -> Response<ResponseBody> {
-    document("audio/x-mpegurl; charset=utf-8", "no-cache", nsn_site::playlist(site, card))
+    document("audio/x-mpegurl; charset=utf-8", REVALIDATE, nsn_site::playlist(site, card))
 }
 
 /// A file of the pages.
@@ -432,5 +432,5 @@ fn html(site: &Site, page: &impl Template) -> Answer {
 
 fn render(media_type: &'static str, view: &impl Template) -> Answer {
     let text = view.render().map_err(|_| Failure::Internal)?;
-    Ok(document(media_type, "no-cache", text))
+    Ok(document(media_type, REVALIDATE, text))
 }

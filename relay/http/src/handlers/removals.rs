@@ -2,7 +2,7 @@
 
 use super::{Front, links::failure};
 use crate::response::{
-    ResponseBody, document,
+    REVALIDATE, ResponseBody, document,
     encoding::{etag_of, names_etag},
     failure::Failure,
 };
@@ -52,6 +52,6 @@ impl Front {
         if !is_admitted {
             return Err(failure(Refusal::SourceRequests));
         }
-        Ok(document("application/json", "no-cache", list))
+        Ok(document("application/json", REVALIDATE, list))
     }
 }
