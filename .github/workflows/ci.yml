@@ -9,6 +9,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # A runner has 14 GB of disk, and never uses the 5 GB of incremental state again.
+  CARGO_INCREMENTAL: 0
+
 jobs:
   test:
     runs-on: ubuntu-24.04
@@ -23,7 +27,7 @@ jobs:
           apt-get update
           apt-get install --yes ca-certificates git
           git config --system --add safe.directory '*'
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # The checks compare with released commits.
           fetch-depth: 0

@@ -20,7 +20,7 @@ jobs:
           apt-get update
           apt-get install --yes ca-certificates gh git
           git config --system --add safe.directory '*'
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
