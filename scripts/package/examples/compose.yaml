@@ -1,4 +1,4 @@
-# A node with Docker Compose; see docs/containers.md. nsn.toml must exist beside this file.
+# A node with Docker Compose; see docs/containers.md. The folder nsn beside this file has nsn.toml and chain.json.
 services:
   nsn-node:
     image: nsn-node
@@ -9,9 +9,8 @@ services:
     stop_grace_period: 90s
     volumes:
       - data:/var/lib/nsn-node
-      - ./nsn.toml:/etc/nsn-node/nsn.toml:ro
-      # If the package contains no chain:
-      # - ./chain.json:/etc/nsn-node/chain.json:ro
+      # The folder, since a mount of one file keeps the old file when an editor replaces it.
+      - ./nsn:/etc/nsn-node:ro
     cap_drop: [ALL]
     ulimits:
       nofile: 524288
