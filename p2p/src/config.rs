@@ -29,10 +29,12 @@ pub struct Config {
     #[serde(skip)]
     pub free_port_if_taken: bool,
     /// External addresses that the node cannot discover itself, for example behind a router with a
-    /// static port forwarding. They are advertised without dial-backs. Listen addresses that
-    /// `address_policy` allows need no entry: they are advertised until dial-backs fail. Port
-    /// mappings and observed addresses are advertised once a dial-back confirms them. A node
-    /// without any external address does not serve the directory. Default: none.
+    /// static port forwarding. They are advertised without dial-backs. One may begin with
+    /// `/dns/NAME`; the node then also advertises the name's IP addresses until dial-backs fail, and
+    /// follows changes of them. Listen addresses that `address_policy` allows need no entry: they
+    /// are advertised until dial-backs fail. Port mappings and observed addresses are advertised once
+    /// a dial-back confirms them. A node without any external address does
+    /// not serve the directory. Default: none.
     #[schemars(with = "Vec<String>")]
     pub public_addrs: Vec<Multiaddr>,
     /// Which addresses are dialled and stored: `global` (only those of the public Internet) or

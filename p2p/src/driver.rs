@@ -5,6 +5,7 @@ mod commands;
 mod dials;
 mod effects;
 mod events;
+mod inbound_checks;
 mod inputs;
 mod listen;
 mod lookup_eviction;
@@ -14,7 +15,7 @@ mod tests;
 
 use crate::{
     AddressPolicy, Config, Deps, Metrics, Multiaddr, PeerId, Protocols, Reputation, RunError,
-    address::{ip_of, is_circuit},
+    address::{has_name, ip_of, is_circuit},
     behaviour::Behaviour,
     bootstrap::{self, Bootstrap, Probes},
     clock::{sleep_until, unix_ms},
@@ -24,8 +25,10 @@ use crate::{
     gossip::{self, Gossip},
     identity::key_of,
     nat::{self, Nat},
+    own_names::OwnNames,
     peers::{self, Book, BookWriter, Changes, Context, MovedPeers, Peers},
-    shards, transport,
+    shards,
+    transport::{self, IpEndpoints, ResolvedAddrs},
 };
 use futures::StreamExt;
 pub(crate) use inputs::Inputs;
@@ -33,7 +36,7 @@ use libp2p::{
     kad::Mode,
     swarm::{self, Swarm},
 };
-use nsn_base::{Tasks, uplink::Uplink};
+use nsn_base::{Tasks, failed_dials::FailedDials, uplink::Uplink};
 pub use peers_handle::PeersHandle;
 use std::{
     num::NonZeroU8,
@@ -49,6 +52,8 @@ use tokio_util::sync::CancellationToken;
 /// Number of addresses of one dial that may be in progress at once. Higher than any dial has: at
 /// most 16 from the routing table and 6 circuit addresses.
 const DIAL_CONCURRENCY: NonZeroU8 = NonZeroU8::new(32).unwrap();
+
+type OverlaySwarm = Swarm<IpEndpoints<Behaviour>>;
 
 /// The overlay's task, before it runs.
 pub struct Driver {
@@ -122,6 +127,7 @@ impl Driver {
                 event = overlay.nat.next_background_event() => {
                     overlay.nat.on_background_event(event, Instant::now());
                 }
+                Ok(()) = overlay.named_addrs.changed() => overlay.on_named_addrs(),
                 _ = ticks.tick() => overlay.on_tick(),
                 () = sleep_until(wakes_at) => {}
             }
@@ -159,7 +165,7 @@ impl Driver {
 }
 
 /// The listen addresses of this node, without those at circuit relays.
-fn listen_addrs(swarm: &Swarm<Behaviour>) -> impl Iterator<Item = &Multiaddr> {
+fn listen_addrs(swarm: &OverlaySwarm) -> impl Iterator<Item = &Multiaddr> {
     swarm.listeners().filter(|addr| !is_circuit(addr))
 }
 
@@ -181,7 +187,7 @@ pub(crate) struct DomainChannels {
 
 /// The swarm and the state of each domain.
 pub(crate) struct RunningOverlay {
-    swarm: Swarm<Behaviour>,
+    swarm: OverlaySwarm,
     gossip: Gossip,
     dht: Dht,
     peers: Peers,
@@ -196,6 +202,10 @@ pub(crate) struct RunningOverlay {
     has_new_listeners: bool,
     /// External addresses from the configuration.
     public_addrs: Vec<Multiaddr>,
+    /// The addresses to which their names lead.
+    named_addrs: watch::Receiver<Vec<Multiaddr>>,
+    failed_dials: FailedDials,
+    inbound_checks: inbound_checks::InboundChecks,
     gate: ConnectionGate,
     reputation: Arc<dyn Reputation>,
 }
@@ -214,8 +224,17 @@ impl RunningOverlay {
         let policy = config.address_policy;
         let paths = nat::SharedPaths::new(&config.nat.strategies, metrics.nat.clone());
         let sockets = nat::RelayedSockets::default();
-        let shared =
-            transport::Deps { gate: &gate, paths: &paths, sockets: &sockets, metrics, tasks };
+        let resolved = ResolvedAddrs::default();
+        let failed_dials = FailedDials::default();
+        let shared = transport::Deps {
+            gate: &gate,
+            paths: &paths,
+            sockets: &sockets,
+            resolved: &resolved,
+            failures: &failed_dials,
+            metrics,
+            tasks,
+        };
         let (transport, relay_client) = transport::build(&config, identity, &protocols, shared)?;
         let nat_deps = nat::NatDeps {
             identity: identity.clone(),
@@ -247,13 +266,26 @@ impl RunningOverlay {
         tasks.spawn(validation.run());
         let nat = Nat::start(&config.nat, nat_deps, metrics.nat.clone(), tasks, Instant::now());
         let duplicate_key = DuplicateKeyDetector::new(&config, &deps, &gate, tasks, Instant::now());
+        let own_names = OwnNames {
+            local: identity.peer_id(),
+            names: config.public_addrs.iter().filter(|addr| has_name(addr)).cloned().collect(),
+            policy,
+            failures: failed_dials.clone(),
+        };
+        let (named_sender, named_addrs) = watch::channel(Vec::new());
+        tasks.spawn(own_names.run(named_sender));
         let tasks = tasks.clone();
         let settings = swarm::Config::with_executor(move |task| tasks.spawn(task))
             .with_idle_connection_timeout(config.peers.idle_timeout)
-            // The swarm starts all addresses of a dial at once; `nat::HappyEyeballs` decides when each
-            // is tried.
+            // The swarm starts all addresses of a dial at once; `nat::Attempt` decides when each is
+            // tried.
             .with_dial_concurrency_factor(DIAL_CONCURRENCY);
-        let mut swarm = Swarm::new(transport, behaviour, identity.peer_id(), settings);
+        let mut swarm = Swarm::new(
+            transport,
+            IpEndpoints::new(behaviour, resolved),
+            identity.peer_id(),
+            settings,
+        );
         listen::listen_on_all(&mut swarm, &config)?;
         Ok(Self {
             nat,
@@ -275,6 +307,9 @@ impl RunningOverlay {
             block_addrs: Default::default(),
             has_new_listeners: true,
             public_addrs: config.public_addrs,
+            named_addrs,
+            failed_dials,
+            inbound_checks: Default::default(),
             gate,
             reputation: deps.reputation,
         })
@@ -295,11 +330,12 @@ impl RunningOverlay {
         // That the overlay's port is reachable does not mean that the shard service's is. So listen
         // addresses apply to both on local chains only.
         let is_local = self.peers.policy == AddressPolicy::Any;
+        let named = if is_local { self.named_addrs.borrow().clone() } else { Vec::new() };
         let listeners = self.swarm.listeners().filter(|_| is_local);
         let uplink = if is_local { self.nat.uplink() } else { Uplink::default() };
-        let hosts = peers::host_ips(self.public_addrs.iter(), listeners, uplink);
+        let hosts = peers::host_ips(self.public_addrs.iter().chain(&named), listeners, uplink);
         let shard_addrs = peers::ShardAddrs { hosts, found: self.nat.shard_addrs().collect() };
-        let behaviour = self.swarm.behaviour_mut();
+        let behaviour = &mut **self.swarm.behaviour_mut();
         let cx = Context {
             services: &mut behaviour.services,
             backoff: &behaviour.gate.backoff,
@@ -308,6 +344,12 @@ impl RunningOverlay {
             now_ms: unix_ms(),
         };
         (&mut self.peers, cx)
+    }
+
+    fn on_named_addrs(&mut self) {
+        let addrs = self.named_addrs.borrow_and_update().clone();
+        tracing::info!(target: "nsn::nat", ?addrs, "the names of this node lead to these addresses");
+        self.nat.set_named_addrs(addrs, Instant::now());
     }
 
     fn on_validation_results(&mut self, batch: Vec<gossip::ValidatedMessage>) {

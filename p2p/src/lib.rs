@@ -56,6 +56,7 @@ mod driver;
 mod duplicate_key;
 mod metrics;
 mod overlay;
+mod own_names;
 pub mod peers;
 pub mod shards;
 pub mod testnet;

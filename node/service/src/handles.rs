@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nsn_base::Problems;
+use nsn_base::{Problems, failed_dials::FailedDials};
 use nsn_chain_view::ChainView;
 use nsn_p2p::{Overlay, OverlayKey, gossip::Logs};
 use nsn_relay::Relay;
@@ -68,6 +68,8 @@ pub(crate) struct Handles {
     pub(crate) announcements: Announcements,
     /// Lasting problems that the operator can fix.
     pub(crate) problems: Problems,
+    /// The configured addresses of the block network that give no peer.
+    pub(crate) failed_block_dials: FailedDials,
     /// The services' runtime, for RPC calls that would block the chain's threads too long.
     pub(crate) threads: tokio::runtime::Handle,
     pub(crate) client: Arc<Client>,

@@ -52,6 +52,7 @@ mod announcer;
 mod application;
 mod application_keys;
 mod audit;
+mod block_bootnodes;
 mod block_peers;
 mod catalogue;
 mod chain;

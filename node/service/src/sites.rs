@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
-use nsn_base::address::ip_of;
+use nsn_base::{address::ip_of, resolver::Resolver};
 use nsn_http::PublicUrl;
 use nsn_primitives::site::{LinkKind, Sites, local_site};
 use nsn_relay::{ContentId, content::PRIVATE_TYPE};
-use tokio::{net::lookup_host, time::timeout};
+use tokio::time::timeout;
 
 use crate::{handles::Handles, https_addr};
 
@@ -87,8 +87,8 @@ async fn first_leading_here(urls: Vec<String>, public: &[IpAddr]) -> Option<Stri
     let is_here = |ip: IpAddr| public.contains(&ip) || UdpSocket::bind((ip, 0)).is_ok();
     for url in urls {
         let host = PublicUrl::try_from(url.clone()).ok()?.host().to_owned();
-        let found = lookup_host((host, 0)).await;
-        if found.is_ok_and(|mut addrs| addrs.any(|addr| is_here(addr.ip()))) {
+        let found = Resolver::for_settings().sockets(&host, 0).await;
+        if found.is_ok_and(|addrs| addrs.iter().any(|addr| is_here(addr.ip()))) {
             return Some(url);
         }
     }

@@ -41,6 +41,7 @@ use crate::{
     announcer::{self, Announcer},
     application_keys::ApplicationKeys,
     audit,
+    block_bootnodes::BlockBootnodes,
     block_peers::{BlockPeers, Exposure},
     catalogue,
     chain::ChainHandles,
@@ -260,6 +261,7 @@ pub(crate) fn start(
         overview: overview.subscribe(),
         announcements,
         problems: problems.clone(),
+        failed_block_dials: Default::default(),
         threads: threads.handle(),
         client: client.clone(),
     };
@@ -276,6 +278,12 @@ pub(crate) fn start(
             policy: address_policy,
             min_peers: overlay_config.bootstrap.min_peers,
         },
+        block_bootnodes: BlockBootnodes::new(
+            chain.clone(),
+            &node_config.network,
+            node.identity.peer_id(),
+            node.failed_block_dials.clone(),
+        ),
         block_peers: BlockPeers {
             chain: chain.clone(),
             overlay: node.overlay.clone(),

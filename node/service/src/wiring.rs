@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use self::region::RegionAnnouncer;
 use crate::{
     announcer::Announcer,
+    block_bootnodes::BlockBootnodes,
     block_peers::BlockPeers,
     first_peers::FirstPeers,
     handles::Handles,
@@ -67,6 +68,7 @@ pub(crate) struct Wiring {
     pub(crate) announce_every: Duration,
     pub(crate) roles: Roles,
     pub(crate) first_peers: FirstPeers,
+    pub(crate) block_bootnodes: BlockBootnodes,
     pub(crate) block_peers: BlockPeers,
     /// The settings of the HTTP front after the last reload.
     pub(crate) reloaded_http: watch::Sender<nsn_http::Config>,
@@ -106,6 +108,7 @@ impl Wiring {
             self.announcer.announce_waiting(),
             self.join_region(),
             self.first_peers.run(),
+            self.block_bootnodes.run(),
             self.block_peers.run(),
             follow_gateway(&self.node.relay, &self.gateway),
             self.follow_settings(),

@@ -22,6 +22,10 @@ use toml_edit::{Array, DocumentMut, Item, Table, Value};
 const BOOTNODES: &str = "overlay.bootstrap.bootnodes";
 const MAX_BOOTNODES: usize = 48;
 
+/// The setting with the overlay's public addresses, and how those with the default ports end.
+const PUBLIC_ADDRS: &str = "overlay.public_addrs";
+const OVERLAY_PORTS: [&str; 2] = ["/udp/9000/quic-v1", "/tcp/9000"];
+
 /// The setting with the disk space for unfinished uploads.
 pub(super) const UPLOAD_SPACE: &str = "http.upload.room";
 
@@ -126,10 +130,12 @@ impl SettingsArgs {
         file.set("region", self.region.as_str());
 
         // The first node has no peer that could prove its address.
-        if let Host::Ip(_) = self.host {
-            let ip = self.host.multiaddr();
-            let addrs = [format!("{ip}/udp/9000/quic-v1"), format!("{ip}/tcp/9000")];
-            file.set("overlay.public_addrs", Array::from_iter(addrs));
+        if matches!(self.host, Host::Ip(_)) || !file.has_other_public_ports() {
+            let host = self.host.multiaddr();
+            file.set(
+                PUBLIC_ADDRS,
+                Array::from_iter(OVERLAY_PORTS.map(|port| format!("{host}{port}"))),
+            );
         }
 
         if !roles.serves_video() {
@@ -239,6 +245,14 @@ impl SettingsFile {
         self.get(path).is_some()
     }
 
+    /// Whether the operator has listed a public address with another port than the default.
+    fn has_other_public_ports(&self) -> bool {
+        let listed = self.get(PUBLIC_ADDRS).and_then(Item::as_array).into_iter().flatten();
+        listed
+            .filter_map(Value::as_str)
+            .any(|addr| !OVERLAY_PORTS.iter().any(|it| addr.ends_with(it)))
+    }
+
     fn set_default(&mut self, path: &str, value: impl Into<Value>) {
         if !self.has(path) {
             self.set(path, value);
@@ -337,6 +351,31 @@ mod tests {
         assert_eq!(host(&apply(&named)).unwrap(), "11.1.0.1");
         assert_eq!(host(&apply("")), None);
         assert_eq!(host(&apply("http.certificate = 'both.pem'")).unwrap(), "11.1.0.1");
+    }
+
+    #[test]
+    fn name_becomes_the_public_address_unless_other_ports_are_listed() {
+        let public_addrs = |text: &str| -> Vec<String> {
+            let args = SettingsArgs {
+                host: "one.example".parse().unwrap(),
+                region: "eu".parse().unwrap(),
+                partner: Vec::new(),
+                certificate: None,
+                certificate_key: None,
+            };
+            let edited = args.apply(text, Roles { relay: true, room: None, uploads: None }, "club");
+            let settings: Settings = toml::from_str(&edited.unwrap()).unwrap();
+            settings.overlay.public_addrs.iter().map(ToString::to_string).collect()
+        };
+
+        for text in ["", &apply("")] {
+            assert_eq!(
+                public_addrs(text),
+                ["/dns/one.example/udp/9000/quic-v1", "/dns/one.example/tcp/9000"]
+            );
+        }
+        let own = "/ip4/11.1.0.1/tcp/19000";
+        assert_eq!(public_addrs(&format!("overlay.public_addrs = ['{own}']")), [own]);
     }
 
     #[test]

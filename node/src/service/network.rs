@@ -53,27 +53,31 @@ pub(super) struct Network {
 /// there.
 ///
 /// # Errors
-/// If a peer is given by name then. Both backends read the name servers only once.
+/// If a peer is given with `/wss` and a name then. The services resolve all other names, but these stay with the
+/// backend, which reads the name servers only once.
 pub(super) fn backend(config: &NetworkConfiguration) -> Result<NetworkBackendType, ServiceError> {
     let resolvers = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let has_name_server = resolvers.lines().any(|line| line.trim_start().starts_with("nameserver"));
-    if has_name_server || matches!(config.network_backend, NetworkBackendType::Libp2p) {
+    if matches!(config.network_backend, NetworkBackendType::Libp2p) {
+        tracing::warn!(target: "nsn::services", "with --network-backend libp2p, a malformed reply for any name that a peer advertises ends the node; remove that option");
         return Ok(config.network_backend);
     }
-    let is_name = |part| {
-        matches!(
-            part,
-            Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_) | Protocol::Dnsaddr(_)
-        )
-    };
+    if has_name_server {
+        return Ok(config.network_backend);
+    }
+    let is_name =
+        |part: Protocol| matches!(part, Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_));
+    let has_tls = |part: Protocol| matches!(part, Protocol::Wss(_) | Protocol::Tls);
+    let needs_name =
+        |addr: &sc_network::Multiaddr| addr.iter().any(is_name) && addr.iter().any(has_tls);
     let mut peers = config.boot_nodes.iter().chain(&config.default_peers_set.reserved_nodes);
-    if let Some(peer) = peers.find(|peer| peer.multiaddr.iter().any(is_name)) {
+    if let Some(peer) = peers.find(|peer| needs_name(&peer.multiaddr)) {
         return Err(ServiceError::Other(format!(
             "/etc/resolv.conf names no name server, which the peer {} needs; start the node once the network is up",
             peer.multiaddr
         )));
     }
-    tracing::warn!(target: "nsn::services", "/etc/resolv.conf names no name server: the block network runs on libp2p, and resolves no names until a restart");
+    tracing::warn!(target: "nsn::services", "/etc/resolv.conf names no name server: the block network runs on libp2p, and resolves only the names of its boot nodes and reserved nodes until a restart");
     Ok(NetworkBackendType::Libp2p)
 }
 

@@ -104,6 +104,7 @@ async fn safe_rpc_refuses_unsafe_methods() {
         ("content_v1_publishProgress", rpc_params!["x"]),
         ("content_v1_cancelPublish", rpc_params!["x"]),
         ("content_v1_remove", rpc_params!["00".repeat(32)]),
+        ("node_v1_failedDials", rpc_params![]),
         ("node_v1_problems", rpc_params![]),
         ("p2p_v1_peers", rpc_params![]),
         ("p2p_v1_peer", rpc_params!["00".repeat(32)]),

@@ -401,6 +401,7 @@ async fn observe(node: &Node, other: &Node, content: &str, lines: &mut Lines) {
         ("live_v1_channel", rpc_params![&publisher]),
         ("network_v1_relays", rpc_params![8]),
         ("network_v1_status", rpc_params![]),
+        ("node_v1_failedDials", rpc_params![]),
         ("node_v1_problems", rpc_params![]),
         ("p2p_v1_bans", rpc_params![]),
         ("p2p_v1_breakers", rpc_params![]),

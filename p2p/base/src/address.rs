@@ -64,14 +64,23 @@ impl AddressPolicy {
         }
         match self {
             Self::Any => true,
-            Self::Global => match ip {
+            Self::Global => match canonical_ip(ip) {
                 IpAddr::V4(ip) => global_v4(ip),
-                IpAddr::V6(ip) => match ip.to_ipv4_mapped() {
-                    Some(ip) => global_v4(ip),
-                    None => global_v6(ip),
-                },
+                IpAddr::V6(ip) => global_v6(ip),
             },
         }
+    }
+}
+
+/// The IPv4 address for which an IPv6 address stands, or else the address itself. That applies to mapped
+/// addresses, and to those that DNS64 makes with the well-known prefix `64:ff9b::/96` (RFC 6052).
+pub fn canonical_ip(ip: IpAddr) -> IpAddr {
+    match ip {
+        IpAddr::V6(v6) => match v6.octets() {
+            [0, 0x64, 0xff, 0x9b, 0, 0, 0, 0, 0, 0, 0, 0, a, b, c, d] => [a, b, c, d].into(),
+            _ => ip.to_canonical(),
+        },
+        IpAddr::V4(_) => ip,
     }
 }
 
@@ -141,6 +150,16 @@ pub fn strip_peer_id(addr: &Multiaddr) -> Multiaddr {
 /// Whether this is a circuit address.
 pub fn is_circuit(addr: &Multiaddr) -> bool {
     addr.iter().any(|part| matches!(part, Protocol::P2pCircuit))
+}
+
+/// Whether the address begins with a domain name. False for circuit addresses, whose name is that of the
+/// relay.
+pub fn has_name(addr: &Multiaddr) -> bool {
+    let is_name = matches!(
+        addr.iter().next(),
+        Some(Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_) | Protocol::Dnsaddr(_))
+    );
+    is_name && !is_circuit(addr)
 }
 
 /// The parts of a circuit address: `<relay_addr>/p2p/<relay>/p2p-circuit[/p2p/<peer>]`.
@@ -256,7 +275,7 @@ pub struct SourcePrefix([u8; 8]);
 impl SourcePrefix {
     /// The key of an IP address.
     pub fn from_ip(ip: IpAddr) -> Self {
-        Self(match ip.to_canonical() {
+        Self(match canonical_ip(ip) {
             IpAddr::V4(ip) => {
                 let [a, b, c, d] = ip.octets();
                 // In 0::/8, which is not assigned.
@@ -295,7 +314,7 @@ pub struct IpGroup([u8; 4]);
 impl IpGroup {
     /// The network of an IP address.
     pub fn from_ip(ip: IpAddr) -> Self {
-        Self(match ip.to_canonical() {
+        Self(match canonical_ip(ip) {
             IpAddr::V4(ip) => {
                 let [a, b, ..] = ip.octets();
                 [0, 0, a, b]
@@ -320,9 +339,12 @@ mod tests {
     #[test]
     fn public_networks_take_only_global_addresses() {
         let policy = AddressPolicy::Global;
-        for good in
-            ["/ip4/8.8.8.8/tcp/9000", "/ip6/2606:4700::1/udp/9000/quic-v1", "/dns/a.org/tcp/1"]
-        {
+        for good in [
+            "/ip4/8.8.8.8/tcp/9000",
+            "/ip6/2606:4700::1/udp/9000/quic-v1",
+            "/ip6/64:ff9b::8.8.8.8/tcp/9000",
+            "/dns/a.org/tcp/1",
+        ] {
             assert!(policy.allows(&addr(good)), "{good}");
         }
         for bad in [
@@ -340,6 +362,8 @@ mod tests {
             "/ip6/fd00::1/tcp/9000",
             "/ip6/::ffff:10.0.0.1/tcp/9000",
             "/ip6/2002:0a00:0001::1/tcp/9000",
+            "/ip6/64:ff9b::10.0.0.1/tcp/9000",
+            "/dnsaddr/a.org",
             "/memory/7",
             "/tcp/9000",
             "/ip4/8.8.8.8",
@@ -430,6 +454,7 @@ mod tests {
         assert_eq!(same("8.8.8.8", "8.8.8.9"), (false, true));
         assert_eq!(same("8.8.8.8", "8.9.8.8"), (false, false));
         assert_eq!(same("8.8.8.8", "::ffff:8.8.8.8"), (true, true));
+        assert_eq!(same("8.8.8.8", "64:ff9b::8.8.8.8"), (true, true));
         assert_eq!(same("2606:4700::1", "2606:4700::2"), (true, true));
         assert_eq!(same("2606:4700::1", "2606:4700:1::1"), (false, true));
         assert_eq!(same("2606:4700::1", "2606:4701::1"), (false, false));

@@ -1,6 +1,6 @@
 //! Classification of dial errors: whether a failure concerns the peer, and its kind.
 
-use crate::{error_chain::causes, relay_error::RelayError};
+use crate::{error_chain::causes, relay_error::RelayError, resolver::ResolveError};
 use libp2p::{
     TransportError,
     swarm::{ConnectionError, DialError},
@@ -91,7 +91,7 @@ fn classify_transport_error(error: &TransportError<io::Error>) -> Option<Failure
         // Not supported by the transport, or not allowed by the address policy.
         return None;
     };
-    if causes(error).any(is_own_refusal) {
+    if is_own_refusal(error) {
         return None;
     }
     Some(match kind_of(error) {
@@ -102,10 +102,15 @@ fn classify_transport_error(error: &TransportError<io::Error>) -> Option<Failure
     })
 }
 
-/// Whether this node did not dial the address for lack of a route, or because of a limit, its
-/// strategies or a ban.
-fn is_own_refusal(cause: &(dyn Error + 'static)) -> bool {
-    cause.is::<DialBudgetExceeded>() || cause.is::<AttemptSkipped>() || cause.is::<AddressBanned>()
+/// Whether this node did not dial the address: for lack of a route or of a name server, or because of a
+/// limit, its strategies or a ban.
+pub fn is_own_refusal(error: &io::Error) -> bool {
+    causes(error).any(|cause| {
+        cause.is::<DialBudgetExceeded>()
+            || cause.is::<AttemptSkipped>()
+            || cause.is::<AddressBanned>()
+            || cause.downcast_ref().is_some_and(|it: &ResolveError| *it != ResolveError::NotFound)
+    })
 }
 
 /// Classifies a transport error: refused, timed out, unreachable, not permitted or not supported;
@@ -140,8 +145,8 @@ fn typed_kind(error: &(dyn Error + 'static)) -> Option<ErrorKind> {
 /// libp2p-core 0.44 returns them in an `Either` whose `source` skips them, and which cannot be
 /// downcast because its type contains the private `UpgradeError`. The texts are those of the
 /// operating system ("Connection refused", "No route to host", "Address family not supported by
-/// protocol"), of libp2p-core 0.44 ("Timeout has been reached"), and of hickory-resolver 0.26 and
-/// quinn-proto 0.11 ("timed out", "the server refused to accept a new connection").
+/// protocol"), of libp2p-core 0.44 ("Timeout has been reached"), and of quinn-proto 0.11
+/// ("timed out", "the server refused to accept a new connection").
 fn kind_of_text(text: &str) -> ErrorKind {
     let text = text.to_lowercase();
     let contains = |words: &[&str]| words.iter().any(|word| text.contains(word));
@@ -167,7 +172,7 @@ mod tests {
     use std::convert::Infallible;
 
     fn of(error: impl Into<Box<dyn Error + Send + Sync>>) -> DialError {
-        // Nested as deeply as with a transport behind DNS.
+        // Nested as in a boxed transport.
         let wrapped = io::Error::other(io::Error::other(error));
         DialError::Transport(vec![("/memory/1".parse().unwrap(), TransportError::Other(wrapped))])
     }
@@ -207,6 +212,8 @@ mod tests {
     fn own_refusals_are_no_failures_of_the_peer() {
         assert_eq!(classify_dial_error(&of(DialBudgetExceeded)), None);
         assert_eq!(classify_dial_error(&of(AddressBanned)), None);
+        assert_eq!(classify_dial_error(&of(ResolveError::NoAnswer)), None);
+        assert_eq!(classify_dial_error(&of(ResolveError::NotFound)), Some(FailureKind::Transport));
         assert_eq!(kind_of(&io::Error::other(AddressBanned)), ErrorKind::PermissionDenied);
         assert_eq!(classify_dial_error(&DialError::NoAddresses), None);
         assert_eq!(classify_dial_error(&DialError::Aborted), None);

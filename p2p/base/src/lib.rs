@@ -1,5 +1,5 @@
-//! What the crates of the overlay share: keys, addresses, protocol names, errors, the creation of
-//! metrics, and small helpers.
+//! What the crates of the overlay share: keys, addresses, the resolver, protocol names, errors, the
+//! creation of metrics, and small helpers.
 
 pub mod address;
 pub mod arrivals;
@@ -10,6 +10,7 @@ pub mod coturn;
 pub mod dial_error;
 pub mod error;
 pub mod error_chain;
+pub mod failed_dials;
 pub mod fair_pool;
 pub mod host;
 pub mod human_duration;
@@ -25,6 +26,7 @@ pub mod region;
 pub mod relay_error;
 pub mod reputation;
 pub mod reset_secrets;
+pub mod resolver;
 pub mod routes;
 pub mod scale_codec;
 pub mod send_budget;

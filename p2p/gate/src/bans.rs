@@ -44,12 +44,12 @@ mod peer_text {
 }
 
 impl BanTarget {
-    /// Normalises the target: an IPv6 address becomes its /64, and an IPv4-mapped address becomes
-    /// IPv4.
+    /// Normalises the target: an IPv6 address becomes its /64, or the IPv4 address for which it
+    /// stands.
     pub(super) fn canonical(self) -> Self {
         match self {
             Self::Peer(_) => self,
-            Self::Ip(ip) => Self::Ip(match ip.to_canonical() {
+            Self::Ip(ip) => Self::Ip(match nsn_base::address::canonical_ip(ip) {
                 IpAddr::V6(ip) => {
                     let [a, b, c, d, ..] = ip.segments();
                     Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0).into()

@@ -4,18 +4,24 @@
 use super::breaker::{Config, DialBreakers};
 use crate::{
     ConnectionGate, PeerId,
+    address::is_udp,
     dial_error::{DialBudgetExceeded, FailureKind, classify_dial_error},
     metrics_builder::gauge,
 };
 use libp2p::swarm::{ConnectionClosed, ConnectionDenied, ConnectionError, ConnectionId, FromSwarm};
+use lru::LruCache;
 use std::{
     collections::HashMap,
+    num::NonZeroUsize,
     time::{Duration, Instant},
 };
 
 const BREAKER_OPEN: &str = "breaker_open";
 /// Labels of refused dials, exported as metric labels from the start.
 pub(crate) const DENIALS: [&str; 2] = [BREAKER_OPEN, DialBudgetExceeded::LABEL];
+
+/// Maximum number of peers whose last QUIC connection has ended at once; 120 bytes each.
+const MAX_EXCUSED: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 /// A recent connection, which does not count as a success yet.
 #[derive(Debug)]
@@ -37,6 +43,8 @@ pub struct DialBackoff {
     unsettled: HashMap<ConnectionId, UnsettledConnection>,
     /// Pending dials. Bounded by the limit of pending connections.
     dials: HashMap<ConnectionId, PeerId>,
+    /// Peers with one early end of a QUIC connection that did not count as their failure.
+    excused: LruCache<PeerId, ()>,
 }
 
 impl DialBackoff {
@@ -47,6 +55,7 @@ impl DialBackoff {
             settle: config.settle,
             unsettled: HashMap::new(),
             dials: HashMap::new(),
+            excused: LruCache::sparse(MAX_EXCUSED),
         }
     }
 
@@ -67,6 +76,7 @@ impl DialBackoff {
             let settled = now.saturating_duration_since(connection.since) >= settle;
             if settled {
                 breakers.succeeded(&connection.peer);
+                self.excused.pop(&connection.peer);
             }
             !settled
         });
@@ -87,7 +97,12 @@ impl DialBackoff {
         // A peer may close one of several connections. A close by this node is not a failure of the
         // peer.
         let closed_by_peer = matches!(closed.cause, Some(ConnectionError::IO(_)));
-        if connection.dialled && closed_by_peer && closed.remaining_established == 0 {
+        let has_hung_up = connection.dialled && closed_by_peer && closed.remaining_established == 0;
+        // A filter may pass only QUIC's handshake. The next dial prefers TCP, and shows whose fault it is.
+        let is_excused = has_hung_up
+            && is_udp(closed.endpoint.get_remote_address())
+            && self.excused.put(connection.peer, ()).is_none();
+        if has_hung_up && !is_excused {
             self.failed(&connection.peer, closed.connection_id, FailureKind::HungUp, now);
         } else {
             self.breakers.abandoned(&connection.peer, closed.connection_id);

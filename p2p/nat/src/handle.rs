@@ -27,6 +27,9 @@ pub struct Status {
     pub dial_back_servers: bool,
     /// Addresses of this node, advertised ones first.
     pub addresses: Vec<AddressView>,
+    /// Whether the last QUIC connections to several peers have carried no data after their handshakes, so
+    /// that TCP is preferred.
+    pub is_quic_filtered: bool,
     /// Active port mappings on the router.
     pub mappings: Vec<MappingView>,
     /// Last mapping attempt for each port and method; empty if port mapping is disabled.

@@ -70,7 +70,7 @@ pub use relay_client::NatDeps;
 pub use service_addrs::{AddressSource, ServiceAddress};
 pub use services::ServicePorts;
 pub use strategies::{
-    AttemptView, Behaviour as PathSelection, Config as StrategiesConfig, HappyEyeballs, Method,
+    Attempt, AttemptView, Behaviour as PathSelection, Config as StrategiesConfig, Method,
     SharedPaths, Strategy,
 };
 pub use task::{BackgroundEvent, Nat};

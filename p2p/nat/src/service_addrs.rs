@@ -7,7 +7,10 @@
 
 use crate::{Config, Multiaddr, PeerId, address::quic_addr, backoff, reachability::DialBack};
 use libp2p::multiaddr::Protocol;
-use nsn_base::{arrivals::Service, uplink::Family};
+use nsn_base::{
+    arrivals::Service,
+    uplink::{Family, Uplink},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
@@ -22,8 +25,8 @@ use std::{
 pub enum AddressSource {
     /// The IP address of `public_addrs`. Always advertised.
     Operator,
-    /// A public address of this machine. IPv4 is advertised until dial-backs fail, IPv6 only after a
-    /// proof, since home routers block it.
+    /// A public address of this machine, or of its name in `public_addrs`. IPv4 is advertised until
+    /// dial-backs fail, IPv6 only after a proof, since home routers block it.
     Listener,
     /// A port mapping on the router.
     Router,
@@ -158,9 +161,13 @@ impl ServiceAddrs {
     }
 
     /// The IPv4 address at which a service was reached without a mapping, behind a NAT.
-    pub(crate) fn forwarded_ip(&self) -> Option<IpAddr> {
+    pub(crate) fn forwarded_ip(&self, uplink: Uplink) -> Option<IpAddr> {
         let proven = self.candidates.values().filter(|it| it.proven_at.is_some());
-        let forwarded = proven.filter(|it| it.source == AddressSource::Peers);
+        let forwarded = proven.filter(|it| match it.source {
+            AddressSource::Peers => true,
+            AddressSource::Listener => !uplink.contains(it.addr.ip()),
+            AddressSource::Operator | AddressSource::Router => false,
+        });
         forwarded.map(|it| it.addr.ip()).find(IpAddr::is_ipv4)
     }
 

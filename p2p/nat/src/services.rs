@@ -165,7 +165,7 @@ impl Nat {
         let ips = |operator| {
             let own = addresses.iter().filter(move |(_, it)| match operator {
                 true => it.operator,
-                false => it.listened && it.status.is_advertised(),
+                false => (it.listened || it.named) && it.status.is_advertised(),
             });
             own.filter_map(|(addr, _)| ip_of(addr)).filter(is_usable)
         };

@@ -17,7 +17,7 @@ impl Nat {
             standing: info.status,
             for_secs: secs(info.since),
             known_from: [
-                (info.operator, "operator"),
+                (info.operator || info.named, "operator"),
                 (info.listened, "listener"),
                 (info.mapped, "router"),
                 (!info.observers.is_empty() || info.forwarded.is_some(), "peers"),
@@ -44,7 +44,9 @@ impl Nat {
                 https: self.service_addrs.get(Service::Https, family),
             })
         });
+        let is_quic_filtered = self.relayed.shared.lock().is_quic_filtered();
         Status {
+            is_quic_filtered,
             ipv4,
             ipv6,
             is_ipv6_hidden: nsn_base::uplink::is_ipv6_hidden(),

@@ -268,6 +268,17 @@ impl Nat {
         self.apply_event(Event::ListenerClosed(addr.clone()), now);
     }
 
+    /// Sets the addresses to which the names among the operator's addresses lead now.
+    pub fn set_named_addrs(&mut self, addrs: Vec<Multiaddr>, now: Instant) {
+        self.apply_event(Event::Named(addrs), now);
+        self.update_candidates(now);
+    }
+
+    /// Whether peers can open a connection to this node; `None` while no peer can test that.
+    pub fn accepts_inbound(&self, behaviour: &Behaviour) -> Option<bool> {
+        behaviour.autonat_client.has_servers().then(|| self.reachability.has_working_address())
+    }
+
     /// Requests port mappings for the current listen ports.
     pub(super) fn map_ports(&mut self) {
         let mut ports: Vec<Port> = self.ports.keys().copied().collect();
@@ -354,6 +365,7 @@ impl Nat {
         info: &identify::Info,
         now: Instant,
     ) {
+        self.relayed.shared.lock().on_identified(id);
         self.on_observed(id, &info.observed_addr, now);
         if self.observed_ports.take_dial(id) && !self.keeps_mapping(id) {
             self.finished_probes.push(id);
@@ -414,6 +426,7 @@ impl Nat {
         tracing::info!(target: "nsn::nat", ?v4, ?v6, "uplink changed, or the machine has slept");
         self.metrics.count_network_change();
         self.forwarding = None;
+        self.relayed.shared.lock().forget_quic_failures();
         self.observed_ports.on_network_change(now);
         self.is_addr_outdated = true;
         self.turn.on_network_change();
@@ -437,7 +450,7 @@ impl Nat {
             None => self.update_candidates(now),
         }
         self.forwarding =
-            self.forwarding.or(self.service_addrs.forwarded_ip().map(Forwarding::new));
+            self.forwarding.or(self.service_addrs.forwarded_ip(self.uplink()).map(Forwarding::new));
         self.due = true;
         let verdict = self.reachability.verdict(now);
         let (state, nat) = (verdict.state, verdict.nat);

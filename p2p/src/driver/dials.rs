@@ -9,6 +9,7 @@ use libp2p::swarm::{
     ConnectionId, DialError,
     dial_opts::{DialOpts, PeerCondition},
 };
+use nsn_base::failed_dials::FailedDial;
 use std::time::Instant;
 
 /// A span that prefixes the log lines of one dial with its peer. It is named so because Substrate's
@@ -67,7 +68,7 @@ impl RunningOverlay {
 
     /// Dials peers whose addresses have changed, if requests wait for them.
     pub(super) fn dial_moved_peers(&mut self, now: Instant) {
-        let Behaviour { kad_client: client, shards, gate, .. } = self.swarm.behaviour();
+        let Behaviour { kad_client: client, shards, gate, .. } = &**self.swarm.behaviour();
         let peers = &self.peers;
         let awaited = |peer: &PeerId| {
             let awaited =
@@ -102,6 +103,7 @@ impl RunningOverlay {
         let now = Instant::now();
         let shown = peer.map(tracing::field::display);
         tracing::debug!(target: "nsn::overlay", peer = shown, %error, "dialling failed");
+        self.on_check_failed(id, error);
         if self.probes.dials.remove(&id)
             && let Some(peer) = peer.filter(|_| classify_dial_error(error).is_some())
         {
@@ -123,6 +125,18 @@ impl RunningOverlay {
         }
         self.bootstrap.on_failed(id);
         self.dht.on_dial_failed(&peer, id, error, &mut self.swarm.behaviour_mut().kad, now);
+    }
+
+    /// The failed addresses that concern the operator: those of this node's names and of bootnodes, and
+    /// all of them while no peer is connected.
+    pub(super) fn list_failed_dials(&self, now: Instant) -> Vec<FailedDial> {
+        let is_wanted = |peer: &PeerId| {
+            let is_bootnode = self.bootstrap.addresses_of(peer).next().is_some();
+            peer == self.swarm.local_peer_id()
+                || self.peers.connected_count() == 0
+                || (is_bootnode && !self.peers.is_connected(peer))
+        };
+        self.failed_dials.list(is_wanted, now)
     }
 
     /// Adds circuit addresses of a peer. Its backoff is cut short, since earlier dials may have lacked them.

@@ -36,6 +36,8 @@ impl RunningOverlay {
                 num_established,
                 ..
             } => {
+                let endpoint = self.swarm.behaviour().endpoint(connection_id, endpoint);
+                self.on_check_connected(connection_id);
                 if endpoint.is_listener() {
                     self.duplicate_key.on_inbound(&peer_id);
                 }
@@ -217,6 +219,7 @@ impl RunningOverlay {
         let Some(identified) = self.peers.on_identified(peer, info, now, unix_ms()) else {
             return self.disconnect(peer, now);
         };
+        self.failed_dials.forget_peer(peer);
         self.gossip.on_identified(peer, identified.role);
         let kad = &mut self.swarm.behaviour_mut().kad;
         match identified.server {

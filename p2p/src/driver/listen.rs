@@ -1,7 +1,8 @@
 //! Listening on the configured addresses.
 
-use crate::{Config, Multiaddr, RunError, address::ip_of, behaviour::Behaviour};
-use libp2p::{Swarm, TransportError, multiaddr::Protocol};
+use super::OverlaySwarm;
+use crate::{Config, Multiaddr, RunError, address::ip_of};
+use libp2p::{TransportError, multiaddr::Protocol};
 use nsn_base::error_chain::causes;
 use nsn_base::host;
 use socket2::{Domain, Socket, Type};
@@ -9,7 +10,7 @@ use std::{io, net::SocketAddr};
 
 /// Listens on all addresses. Skips `/ip6/::` on a machine without IPv6 if there are others, so that
 /// the default addresses and a copied configuration work there too.
-pub(super) fn listen_on_all(swarm: &mut Swarm<Behaviour>, config: &Config) -> Result<(), RunError> {
+pub(super) fn listen_on_all(swarm: &mut OverlaySwarm, config: &Config) -> Result<(), RunError> {
     let mut has_free_port = false;
     for address in usable(&config.listen, host::has_ipv6()) {
         // If another node has the first port, it is about to bind the others.
@@ -59,7 +60,7 @@ fn usable(addresses: &[Multiaddr], has_ipv6: bool) -> Vec<&Multiaddr> {
     usable
 }
 
-fn listen(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Result<(), RunError> {
+fn listen(swarm: &mut OverlaySwarm, address: &Multiaddr) -> Result<(), RunError> {
     let failed = |source| RunError::Listen { address: address.clone(), source };
     if let Some(tcp) = tcp_of(address) {
         check_port(tcp).map_err(failed)?;

@@ -11,6 +11,7 @@ use crate::{
         ServiceRecord, Status, StatusError,
     },
 };
+use nsn_base::failed_dials::FailedDial;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -54,6 +55,21 @@ impl PeersHandle {
     /// [`BreakerConfig::peers`](crate::peers::BreakerConfig::peers).
     pub async fn breakers(&self) -> Result<Vec<BreakerView>, StatusError> {
         self.ask(StatusError::Busy, |overlay, now| overlay.breakers().views(now)).await
+    }
+
+    /// The addresses whose last dial has failed: those of bootnodes that are not connected, and of all
+    /// peers while none is. The names in `public_addrs` that lead nowhere are among them.
+    pub async fn failed_dials(&self) -> Result<Vec<FailedDial>, StatusError> {
+        self.ask(StatusError::Busy, |overlay, now| overlay.list_failed_dials(now)).await
+    }
+
+    /// Whether a connected peer accepts a new connection at an address that it advertises. For this node's
+    /// PeerId, dial-backs decide. `None` if this node cannot tell.
+    pub async fn accepts_inbound(&self, peer: PeerId) -> Option<bool> {
+        let (answer, answered) = oneshot::channel();
+        self.send(StatusError::Busy, move |overlay, now| overlay.check_inbound(peer, answer, now))
+            .ok()?;
+        answered.await.ok()
     }
 
     /// Watches the overlay's state. The sender is dropped when the driver ends.

@@ -72,7 +72,15 @@ impl Search {
             config,
             &identity,
             protocols,
-            transport::Deps { gate, paths: &paths, sockets: &sockets, metrics: &metrics, tasks },
+            transport::Deps {
+                gate,
+                paths: &paths,
+                sockets: &sockets,
+                resolved: &Default::default(),
+                failures: &Default::default(),
+                metrics: &metrics,
+                tasks,
+            },
         )?;
         let client =
             client::Behaviour::new(&config.dht, config.address_policy, protocols, &metrics.dht);

@@ -323,6 +323,11 @@ impl Peers {
         self.table.contains_key(peer)
     }
 
+    /// The addresses that a connected peer advertises; `None` until it has identified itself.
+    pub(crate) fn advertised_by(&self, peer: &PeerId) -> Option<&[Multiaddr]> {
+        self.table.get(peer).filter(|entry| entry.agent.is_some()).map(|entry| &*entry.addresses)
+    }
+
     /// Whether callers wait for the peer's service record.
     pub(crate) fn is_awaited(&self, peer: &PeerId) -> bool {
         self.lookups.is_pending(peer)

@@ -47,7 +47,9 @@ fn network(n: u8, sockets: &RelayedSockets) -> (PeerId, Network) {
     let paths = SharedPaths::new(&config.nat.strategies, metrics.nat.clone());
     let protocols = Protocols::new(&testnet::GENESIS);
     let tasks = &nsn_base::Tasks::default();
-    let shared = transport::Deps { gate, paths: &paths, sockets, metrics, tasks };
+    let (resolved, failures) = (&Default::default(), &Default::default());
+    let shared =
+        transport::Deps { gate, paths: &paths, sockets, resolved, failures, metrics, tasks };
     (identity.peer_id(), transport::build(&config, identity, &protocols, shared).unwrap().0)
 }
 

@@ -13,12 +13,12 @@ use super::{
     socket::RelayedSockets,
 };
 use crate::AddressPolicy;
+use nsn_base::{resolver::Resolver, uplink::has_route};
 use std::{
     net::{IpAddr, SocketAddr},
     time::Instant,
 };
 use tokio::{
-    net::lookup_host,
     sync::{mpsc, watch},
     time::{sleep_until, timeout},
 };
@@ -207,7 +207,7 @@ impl Worker {
         }
     }
 
-    /// Uses a server, and those to which it redirects, until there is a reason to stop.
+    /// Uses the first address of a server that answers, until there is a reason to stop.
     async fn use_server(
         &mut self,
         server: &TurnServer,
@@ -226,9 +226,29 @@ impl Worker {
             resolved = self.resolve(server) => resolved,
             () = events.closed() => return StopReason::Closed,
         };
-        let Some(mut addr) = resolved else {
-            return StopReason::Failed(TurnOutcome::Unresolved, false);
-        };
+
+        // One at a time, since each that answers would make an allocation.
+        let mut reason = StopReason::Failed(TurnOutcome::Unresolved, false);
+        for addr in resolved {
+            reason = self.use_address(server, addr, credentials.as_ref()).await;
+            if !matches!(
+                reason,
+                StopReason::Failed(TurnOutcome::Timeout | TurnOutcome::Unreachable, false)
+            ) {
+                break;
+            }
+        }
+        reason
+    }
+
+    /// Uses an address of a server, and those to which it redirects.
+    async fn use_address(
+        &mut self,
+        server: &TurnServer,
+        mut addr: SocketAddr,
+        credentials: Option<&Credentials>,
+    ) -> StopReason {
+        let events = self.channels.events.clone();
         let mut tried = vec![addr];
         loop {
             let opened = tokio::select! {
@@ -240,7 +260,7 @@ impl Worker {
                 Err(outcome) => return StopReason::Failed(outcome, false),
             };
             let rules = self.rules(server.transport, addr);
-            let client = Client::new(rules, credentials.clone(), Instant::now());
+            let client = Client::new(rules, credentials.cloned(), Instant::now());
             match Session::new(self, client, socket).run().await {
                 Ok(reason) => return reason,
                 Err(next) => {
@@ -258,12 +278,14 @@ impl Worker {
         }
     }
 
-    /// Resolves the server's address.
-    async fn resolve(&self, server: &TurnServer) -> Option<SocketAddr> {
-        let name = (server.host.trim_matches(['[', ']']).to_owned(), server.port);
-        let found = timeout(self.config.resolve_timeout, lookup_host(name)).await;
-        // Prefers IPv4, since that is where NATs are.
-        found.ok()?.ok()?.min_by_key(|addr| !addr.is_ipv4())
+    /// The addresses of a server. Those with a route come first, then IPv4, since that is where NATs are.
+    async fn resolve(&self, server: &TurnServer) -> Vec<SocketAddr> {
+        let lookup = Resolver::for_settings().sockets(&server.host, server.port);
+        let found = timeout(self.config.resolve_timeout, lookup).await;
+
+        let mut addrs = found.ok().and_then(Result::ok).unwrap_or_default();
+        addrs.sort_by_cached_key(|addr| (!has_route(addr.ip()), !addr.is_ipv4()));
+        addrs
     }
 
     fn rules(&self, transport: TurnTransport, server: SocketAddr) -> AllocationRules {

@@ -104,6 +104,10 @@ pub struct Node {
     /// Whether it is down, and its account has asked to unbind it. It is listed until the deposit is withdrawn.
     #[serde(default)]
     pub is_removed: bool,
+    /// Whether it is up, but answers only over connections that it has opened itself: its overlay advertises no
+    /// direct address, or two dials to those have failed.
+    #[serde(default)]
+    pub is_outbound_only: bool,
 }
 
 /// What a node does.

@@ -9,6 +9,9 @@ use std::fmt::{self, Display};
 /// Number of characters by which people tell ids apart.
 const SHORT_LEN: usize = 6;
 
+/// Maximum number of nodes that a sentence names.
+const MAX_NAMED: usize = 5;
+
 /// Age from which that of the count of copies is stated, in milliseconds.
 const OLD_COUNT_MS: u64 = 90_000;
 
@@ -99,6 +102,19 @@ impl Overview {
         }
     }
 
+    /// Which nodes accept no connections, and what to do, as sentences; `None` if all do.
+    pub fn outbound_only_text(&self) -> Option<String> {
+        let closed = self.nodes.iter().filter(|node| node.is_outbound_only);
+        let names: Vec<_> = closed.map(Node::short_id).collect();
+        let more = names.len().saturating_sub(MAX_NAMED);
+        let rest = if more > 0 { format!(" and {more} more") } else { String::new() };
+        let named = names.get(..MAX_NAMED).unwrap_or(&names).join(", ");
+
+        (!names.is_empty()).then(|| {
+            format!("No connection can be opened to {named}{rest}. On such a server, `nsn-node doctor` names the ports to open.")
+        })
+    }
+
     /// How many further validators may fail, as a sentence. More than two thirds have to vote.
     pub fn finality_text(&self) -> String {
         if self.halt.is_some() {
@@ -141,6 +157,7 @@ impl Node {
         match (self.state, self.seen_ms) {
             _ if self.is_removed => "removed".into(),
             (State::Unknown, _) => "not asked yet".into(),
+            (State::Up, _) if self.is_outbound_only => "outbound only".into(),
             (State::Up, _) if lacks_https => "up, no HTTPS".into(),
             (State::Up, _) => "up".into(),
             (State::NotServing, _) => "not serving".into(),

@@ -4,9 +4,12 @@
 //! and this side retransmits until then. So a connection on which nothing at all arrives for much
 //! longer is dead, for example because the source has moved. The idle timeout would detect that
 //! too, but much later.
+//!
+//! A new connection may never have worked: some firewalls pass only QUIC's handshake, in one direction or
+//! in both. So until it has carried data, only an acknowledgement counts as a sign of life.
 
 use crate::wire::{Code, ExchangeError};
-use quinn::{Connection, ConnectionError};
+use quinn::{Connection, ConnectionError, ConnectionStats};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -47,7 +50,7 @@ async fn wait_for_silence(connection: &Connection, within: Duration) {
     loop {
         sleep(interval).await;
         let now = connection.stats();
-        if now.udp_rx.datagrams != start.udp_rx.datagrams {
+        if has_responded(&start, &now) {
             return std::future::pending().await;
         }
         checks += 1;
@@ -56,4 +59,21 @@ async fn wait_for_silence(connection: &Connection, within: Duration) {
             return;
         }
     }
+}
+
+/// Whether the peer has shown between two readings that it receives what this side sends.
+pub(crate) fn has_responded(before: &ConnectionStats, after: &ConnectionStats) -> bool {
+    if after.frame_rx.stream == 0 {
+        return after.frame_rx.acks != before.frame_rx.acks;
+    }
+    after.udp_rx.datagrams != before.udp_rx.datagrams
+}
+
+/// Whether a connection has ended for silence before it has carried any data of the peer.
+pub fn has_died_unused(connection: &Connection) -> bool {
+    let is_silent = matches!(
+        connection.close_reason(),
+        Some(ConnectionError::LocallyClosed | ConnectionError::TimedOut)
+    );
+    is_silent && connection.stats().frame_rx.stream == 0
 }

@@ -125,6 +125,12 @@ pub enum DialError {
         /// Cause.
         source: OpenStreamError,
     },
+    /// The handshake succeeded, but a request got no answer.
+    #[error("no data from {addr} after the handshake; a firewall may pass only QUIC's handshake")]
+    NoData {
+        /// The address.
+        addr: SocketAddr,
+    },
     /// The handshake timed out.
     #[error(
         "no answer from {addr} within {within:?}; check that the service runs, that no firewall \

@@ -99,8 +99,13 @@ impl Peers {
         let answer = async {
             let source =
                 self.catalogue.sources(vec![peer]).await.pop().unwrap_or(Source::unresolved(peer));
-            let link = self.connect(&source).await?;
-            match self.kept(&link, id).await {
+            let mut link = self.connect(&source).await?;
+            let mut kept = self.kept(&link, id).await;
+            if link.has_died_unused() {
+                link = self.connect(&source).await?;
+                kept = self.kept(&link, id).await;
+            }
+            match kept {
                 Ok(kept) => Some((link, kept)),
                 // A program without this request, or a node that is busy.
                 Err(ExchangeError::Refused { .. }) => Some((link, 0)),

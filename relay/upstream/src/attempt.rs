@@ -23,15 +23,16 @@ pub(super) enum AttemptError {
     Exchange {
         #[source]
         error: ExchangeError,
-        /// The connection came from the pool, so the source may have closed it meanwhile.
-        reused: bool,
+        /// Whether a new connection may work. The source may have closed one from the pool meanwhile, and
+        /// a firewall may be the cause if one has carried no data.
+        may_redial: bool,
     },
 }
 
 impl From<DialError> for AttemptError {
     fn from(error: DialError) -> Self {
         match error.into_refusal() {
-            Ok(error) => Self::Exchange { error, reused: false },
+            Ok(error) => Self::Exchange { error, may_redial: false },
             Err(error) => Self::Dial(error),
         }
     }
@@ -111,7 +112,7 @@ async fn step(
     stage: Stage,
 ) -> Result<Option<(AttemptEvent, Stage)>, AttemptError> {
     let AttemptRequest { connector, source, id, range, priority, timeouts } = request;
-    let failed = |reused| move |error| AttemptError::Exchange { error, reused };
+    let failed = |may_redial| move |error| AttemptError::Exchange { error, may_redial };
     match stage {
         Stage::Dial => {
             let ConnectedLink { link, reused } = connector.connect(source).await?;
@@ -121,7 +122,8 @@ async fn step(
         Stage::Ask(link, reused) => {
             let response =
                 get_groups_with_priority(&link, *priority, *id, *range, false, *timeouts);
-            let groups = connector.exchange(&link, response).await.map_err(failed(reused))?;
+            let groups = connector.exchange(&link, response).await;
+            let groups = groups.map_err(failed(reused || link.has_died_unused()))?;
             let len = groups.span().total();
             Ok(Some((AttemptEvent::Header { len }, Stage::Groups(Box::new(groups), reused))))
         }

@@ -1,5 +1,9 @@
 //! Connects to sources: tries the paths in the order of [`paths`](super::paths), the next one in
 //! parallel when the first exceeds its head start.
+//!
+//! A QUIC connection normally counts as open after its handshake. Some firewalls pass nothing else, so once a
+//! connection has died unused, it also has to answer a request. Otherwise it would win each race against
+//! the overlay, which can use TCP.
 
 use super::{
     Config, DialError, Source,
@@ -9,12 +13,19 @@ use crate::{
     metrics::Metrics,
     overlay::{OpenStreamError, Overlay, Substream},
     sync::lock,
-    wire::{Activity, ExchangeError, PathKind, RequestTransport, ResponseReader},
+    wire::{
+        Activity, ExchangeError, ExchangeTimeouts, PathKind, Request, RequestTransport,
+        ResponseReader, send_request,
+    },
 };
 use libp2p::PeerId;
 use lru::LruCache;
 use nsn_base::backoff::backoff;
-use nsn_shard::{liveness::unless_dead, pool::Pool, race::staggered};
+use nsn_shard::{
+    liveness::{has_died_unused, unless_dead},
+    pool::Pool,
+    race::staggered,
+};
 use quinn::Connection;
 use std::{
     io,
@@ -28,6 +39,9 @@ use tokio::time::{sleep, timeout};
 const FIRST_REDIAL_PAUSE: Duration = Duration::from_secs(1);
 const MAX_REDIAL_PAUSE: Duration = Duration::from_secs(60);
 
+/// Time for which new QUIC connections have to answer a request, after one has died unused.
+const SUSPICION_LASTS: Duration = Duration::from_mins(10);
+
 /// Connects to sources and records how each path performed.
 pub struct Connector {
     pub(super) pool: Pool,
@@ -37,6 +51,10 @@ pub struct Connector {
     overlay_activity: Mutex<LruCache<PeerId, Activity>>,
     config: OverlayConfig,
     unanswered: Duration,
+    /// Timeout of the request that proves a QUIC connection.
+    proof_timeout: Duration,
+    /// When a QUIC connection has last died before it carried data.
+    died_unused_at: Mutex<Option<Instant>>,
     metrics: Metrics,
 }
 
@@ -87,6 +105,12 @@ impl Link {
         let identity = libp2p::identity::Keypair::generate_ed25519();
         let pool = Pool::new(endpoint, identity, nsn_shard::pool::PoolConfig::default(), 1);
         Some(Self::Quic(pool.connection(source).await.ok()?.connection))
+    }
+
+    /// Whether it has died before it carried any data. That may be the fault of a firewall, so the source
+    /// deserves another try.
+    pub fn has_died_unused(&self) -> bool {
+        matches!(self, Self::Quic(connection) if has_died_unused(connection))
     }
 
     /// Smoothed round-trip time; zero over the overlay, which does not report it.
@@ -165,10 +189,21 @@ impl Connector {
     ) -> Self {
         let overlay = overlay.filter(|_| config.overlay.enabled);
         let paths = Mutex::new(PathStats::new(config));
+        let proof_timeout = config.header_timeout;
         let (config, unanswered) = (config.overlay.clone(), config.pool.unanswered);
         let book = NonZeroUsize::new(config.book).unwrap_or(NonZeroUsize::MIN);
         let overlay_activity = Mutex::new(LruCache::sparse(book));
-        Self { pool, overlay, paths, overlay_activity, config, unanswered, metrics }
+        Self {
+            pool,
+            overlay,
+            paths,
+            overlay_activity,
+            config,
+            unanswered,
+            proof_timeout,
+            died_unused_at: Mutex::default(),
+            metrics,
+        }
     }
 
     /// Opens a link to a source over the path that is ready first.
@@ -221,10 +256,13 @@ impl Connector {
     ) -> Result<ConnectedLink, DialError> {
         let peer = source.peer;
         match (path, &self.overlay) {
-            (PathKind::Quic, _) => self.pool.connection(source).await.map(|pooled| ConnectedLink {
-                link: Link::Quic(pooled.connection),
-                reused: pooled.reused,
-            }),
+            (PathKind::Quic, _) => {
+                let pooled = self.pool.connection(source).await?;
+                if self.needs_proof(&pooled.connection) {
+                    Box::pin(self.prove(&pooled.connection)).await?;
+                }
+                Ok(ConnectedLink { link: Link::Quic(pooled.connection), reused: pooled.reused })
+            }
             (PathKind::Overlay, Some(overlay)) => {
                 let within = self.config.open_timeout;
                 let opened = open(overlay, peer, within).await;
@@ -241,6 +279,23 @@ impl Connector {
         }
     }
 
+    fn needs_proof(&self, connection: &Connection) -> bool {
+        let is_suspect =
+            lock(&self.died_unused_at).is_some_and(|at| at.elapsed() < SUSPICION_LASTS);
+        is_suspect && connection.stats().frame_rx.stream == 0
+    }
+
+    /// Sends a request over a new connection. Any reaction proves the path, also a refusal.
+    async fn prove(&self, connection: &Connection) -> Result<(), DialError> {
+        let link = Link::Quic(connection.clone());
+        let timeouts = ExchangeTimeouts { header: self.proof_timeout, stall: self.proof_timeout };
+        let _ = self.exchange(&link, send_request(&link, &Request::Status, timeouts)).await;
+        match link.has_died_unused() {
+            true => Err(DialError::NoData { addr: connection.remote_address() }),
+            false => Ok(()),
+        }
+    }
+
     /// Awaits the response to a request over a link. If the connection turns out to be dead, it is
     /// closed, so that the next request opens a new one.
     ///
@@ -252,10 +307,12 @@ impl Connector {
         exchange: impl Future<Output = Result<T, ExchangeError>>,
     ) -> Result<T, ExchangeError> {
         // The overlay monitors its own connections.
-        match link {
-            Link::Quic(connection) => unless_dead(connection, self.unanswered, exchange).await,
-            Link::Overlay(_) => exchange.await,
+        let Link::Quic(connection) = link else { return exchange.await };
+        let result = unless_dead(connection, self.unanswered, exchange).await;
+        if result.is_err() && has_died_unused(connection) {
+            *lock(&self.died_unused_at) = Some(Instant::now());
         }
+        result
     }
 
     /// The paths available to a source, QUIC first.
@@ -267,7 +324,8 @@ impl Connector {
     /// Whether a QUIC connection to a source is open, and the next request would use it.
     pub(super) fn is_quic_ready(&self, source: &Source, now: Instant) -> bool {
         let order = || lock(&self.paths).order(source.peer, &self.available_paths(source), now);
-        self.pool.open(source.peer).is_some() && order().first() == Some(&PathKind::Quic)
+        self.pool.open(source.peer).is_some_and(|open| !self.needs_proof(&open))
+            && order().first() == Some(&PathKind::Quic)
     }
 
     /// The paths to a source, for operators.

@@ -448,7 +448,7 @@ impl<'a> BlobFetch<'a> {
             if claimed != len {
                 let running = self.running.remove(index);
                 let error = ExchangeError::Promise { length: 0, total: u64::from(len) };
-                let error = AttemptError::Exchange { error, reused: false };
+                let error = AttemptError::Exchange { error, may_redial: false };
                 self.on_failure(running, error, Instant::now());
             }
             return;

@@ -314,7 +314,7 @@ mod tests {
     use crate::content::BlobId;
 
     fn failed(error: ExchangeError) -> AttemptError {
-        AttemptError::Exchange { error, reused: false }
+        AttemptError::Exchange { error, may_redial: false }
     }
 
     #[test]

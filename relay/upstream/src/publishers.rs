@@ -120,13 +120,19 @@ impl Upstream {
     }
 
     async fn is_publisher(&self, source: &Source, id: ContentId) -> Option<bool> {
-        let connected = self.connector.connect(source).await.ok()?;
         let timeouts = ExchangeTimeouts {
             header: self.config.header_timeout,
             stall: self.config.stall_timeout,
         };
 
-        let answer = is_published(&connected.link, id, timeouts);
-        self.connector.exchange(&connected.link, answer).await.ok()
+        // The second try follows a link that has carried no data.
+        for _ in 0..2 {
+            let link = self.connector.connect(source).await.ok()?.link;
+            let answer = self.connector.exchange(&link, is_published(&link, id, timeouts)).await;
+            if answer.is_ok() || !link.has_died_unused() {
+                return answer.ok();
+            }
+        }
+        None
     }
 }

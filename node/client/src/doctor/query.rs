@@ -19,7 +19,7 @@ use crate::{
     parse_account,
     rpc::{
         Rpc,
-        answers::{Breaker, Health, Nat, Overlay, Problem, Shards},
+        answers::{Breaker, FailedDials, Health, Nat, Overlay, Problem, Shards},
         is_unsafe,
     },
     slots, storage,
@@ -78,6 +78,8 @@ pub(super) struct Answers {
     pub(super) limits: RpcAnswer<Limits>,
     /// `node_v1_problems`. Older nodes lack it.
     pub(super) problems: RpcAnswer<Vec<Problem>>,
+    /// `node_v1_failedDials`. Older nodes lack it.
+    pub(super) failed_dials: RpcAnswer<FailedDials>,
     /// The first page of `network_v1_status`. Older nodes lack it.
     pub(super) network: RpcAnswer<nsn_overview::Overview>,
     /// `system_nodeRoles`.
@@ -121,7 +123,8 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         call(rpc, "relay_v1_status"),
         call(rpc, "node_v1_problems"),
     );
-    let (network, roles, limits) = tokio::join!(
+    let (failed_dials, network, roles, limits) = tokio::join!(
+        call(rpc, "node_v1_failedDials"),
         call(rpc, "network_v1_status"),
         call::<Vec<String>>(rpc, "system_nodeRoles"),
         call(rpc, "relay_v1_limits")
@@ -140,6 +143,7 @@ pub(super) async fn query_node(rpc: &Rpc, url: String) -> Result<(NodeInfo, Answ
         shards,
         limits,
         problems,
+        failed_dials,
         network,
         roles,
         earnings: earnings(rpc).await,

@@ -100,6 +100,7 @@ pub(crate) struct Sweep {
 #[serde(default)]
 pub(crate) struct Nat {
     pub(crate) is_ipv6_hidden: bool,
+    pub(crate) is_quic_filtered: bool,
     pub(crate) state: String,
     pub(crate) confidence: u64,
     pub(crate) nat: String,
@@ -232,6 +233,25 @@ pub(crate) struct Router {
     pub(crate) protocol: String,
     pub(crate) external_ip: Option<String>,
     pub(crate) failed: Option<String>,
+}
+
+/// `node_v1_failedDials`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct FailedDials {
+    pub(crate) blocks: Vec<FailedDial>,
+    pub(crate) overlay: Vec<FailedDial>,
+}
+
+/// An address whose last dial has failed.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct FailedDial {
+    pub(crate) peer_id: String,
+    pub(crate) address: String,
+    pub(crate) resolved: Option<String>,
+    pub(crate) reason: String,
+    pub(crate) ago_secs: u64,
 }
 
 /// Dial backoff of a peer.

@@ -20,6 +20,7 @@ use nsn_p2p::{
     AddressPolicy, OverlayKey,
     dht::Key,
     identity::{key_of, peer_id_of},
+    nat,
     peers::{ServiceError, ServiceRecord},
 };
 use nsn_primitives::catalogue::State;
@@ -144,6 +145,14 @@ impl AuditNetwork for ProbeNetwork {
 
     async fn is_online(&self, subject: OverlayKey) -> bool {
         let Some(overlay) = self.node.overlay.current() else { return false };
+        // Probes need QUIC, while the overlay also works over TCP alone.
+        let lacks_quic = |nat: nat::Status| {
+            nat.is_quic_filtered || nat.verdict.state == nat::ReachabilityState::UdpBlocked
+        };
+        if overlay.nat.status().await.is_ok_and(lacks_quic) {
+            return false;
+        }
+
         let endpoint = lock(&self.cache).endpoint(&subject);
         let addrs = endpoint.map(|endpoint| endpoint.addrs).unwrap_or_default();
         // A peer on this host responds without any line, as all subjects of a test network do.

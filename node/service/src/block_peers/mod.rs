@@ -165,7 +165,7 @@ fn parse(addrs: &[String]) -> Vec<Multiaddr> {
 }
 
 /// An address in the type of the block network.
-fn block_addr(addr: &Multiaddr) -> Option<sc_network::Multiaddr> {
+pub(crate) fn block_addr(addr: &Multiaddr) -> Option<sc_network::Multiaddr> {
     addr.to_vec().try_into().ok()
 }
 

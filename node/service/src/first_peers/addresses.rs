@@ -74,9 +74,7 @@ pub(super) fn dialable_addrs(
         Some(Protocol::Ip4(Ipv4Addr::UNSPECIFIED) | Protocol::Ip6(Ipv6Addr::UNSPECIFIED)) => {
             chain.iter().filter_map(|host| at_host_of(&addr, host)).collect()
         }
-        Some(Protocol::Ip4(_) | Protocol::Ip6(_)) => vec![addr],
-        // A name could resolve to an address that the policy forbids.
-        _ => Vec::new(),
+        _ => vec![addr],
     };
     let addrs = answer.into_iter().take(MAX_ADDRS).flat_map(complete);
     let addrs = addrs.filter(|addr| policy.allows(addr));
@@ -175,10 +173,10 @@ mod tests {
     }
 
     #[test]
-    fn names_and_addresses_of_other_peers_are_dropped() {
+    fn forbidden_addresses_and_those_of_other_peers_are_dropped() {
         let (peer, other) = (PeerId::random(), PeerId::random());
         let foreign = format!("/ip4/1.2.3.4/tcp/1/p2p/{other}");
-        let answer = addrs(&[&foreign, "/dns/films.example/tcp/1", "/ip4/10.0.0.1/tcp/1"]);
+        let answer = addrs(&[&foreign, "/dnsaddr/films.example", "/ip4/10.0.0.1/tcp/1"]);
         assert!(dialable_addrs(answer, peer, &[], AddressPolicy::Global).is_empty());
     }
 

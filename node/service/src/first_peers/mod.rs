@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use libp2p::{Multiaddr, PeerId};
-use nsn_base::clock::tick;
+use nsn_base::{clock::tick, resolver::Resolver};
 use nsn_p2p::{AddressPolicy, Overlay};
 use nsn_primitives::Block;
 use sc_network::{
@@ -162,11 +162,19 @@ impl FirstPeers {
                 None
             }
         };
-        let known = self.bootnodes.iter().filter(|bootnode| bootnode.peer_id == peer);
-        let known: Vec<_> = known.filter_map(|it| overlay_addr(&it.multiaddr)).collect();
+        let known = self.bootnode_addrs(peer).await;
         let found = addrs.zip(overlay_id(&peer));
         let found = found.map(|(addrs, id)| dialable_addrs(addrs, id, &known, self.policy));
         (peer, found)
+    }
+
+    /// The configured addresses of a chain peer, and in place of a `/dnsaddr` those that it lists.
+    async fn bootnode_addrs(&self, peer: sc_network::PeerId) -> Vec<Multiaddr> {
+        let known = self.bootnodes.iter().filter(|bootnode| bootnode.peer_id == peer);
+        let known: Vec<_> = known.filter_map(|it| overlay_addr(&it.concat())).collect();
+        let listed =
+            join_all(known.iter().map(|it| Resolver::for_settings().expand_dnsaddr(it))).await;
+        listed.into_iter().flatten().flatten().collect()
     }
 }
 

@@ -124,6 +124,7 @@ impl Service {
             is_self: member.relation == Relation::Own,
             is_partner: member.relation == Relation::Trusted && services.is_relay,
             https_checks: self.partners.checks(&member.peer_id),
+            is_outbound_only: observed.is_some_and(|it| it.is_outbound_only()),
             is_removed: answered.is_down()
                 && storage::is_unbinding(&self.chain.client, block.hash, &member.key),
         }

@@ -89,6 +89,8 @@ struct Knowledge {
 struct Answer {
     peer: PeerId,
     record: Result<ServiceRecord, ServiceError>,
+    /// Whether the node accepts connections; `None` if that was not checked, or is unknown.
+    accepts_inbound: Option<bool>,
 }
 
 impl Service {
@@ -151,9 +153,17 @@ impl Service {
         if let Some(overlay) = self.node.overlay.current() {
             for peer in survey.take_due(&roster.members, self.survey_every, Instant::now()) {
                 let peers = overlay.peers.clone();
+                let needs_check = survey.take_inbound_check(peer, Instant::now());
                 requests.spawn(async move {
                     let record = timeout(RECORD_TIMEOUT, peers.fresh_service_record(peer)).await;
-                    Answer { peer, record: record.unwrap_or(Err(ServiceError::Timeout)) }
+                    let record = record.unwrap_or(Err(ServiceError::Timeout));
+                    let has_answered = matches!(record, Ok(_) | Err(ServiceError::NotOffered));
+                    let accepts_inbound = if needs_check && has_answered {
+                        peers.accepts_inbound(peer).await
+                    } else {
+                        None
+                    };
+                    Answer { peer, record, accepts_inbound }
                 });
             }
         }
@@ -163,8 +173,11 @@ impl Service {
             survey.set_authority(&peer.to_base58(), info.roles.is_authority());
         }
         survey.set_authority(&self.node.identity.peer_id().to_base58(), self.is_validator);
-        while let Some(Ok(Answer { peer, record })) = requests.try_join_next() {
+        while let Some(Ok(Answer { peer, record, accepts_inbound })) = requests.try_join_next() {
             survey.on_answer(peer, record, unix_ms());
+            if let Some(accepts) = accepts_inbound {
+                survey.on_inbound_check(peer, accepts);
+            }
         }
     }
 

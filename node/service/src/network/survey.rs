@@ -17,12 +17,16 @@ use crate::https_addr;
 /// Interval for partners, and until a first failure is confirmed.
 const SHORT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Minimum interval of the checks whether a node accepts connections. Each takes two dials of the ten that an IP
+/// address gets in a minute.
+const INBOUND_INTERVAL: Duration = Duration::from_secs(50);
+
 /// Requests per second to strangers and to partners, whatever their number, and the burst of each.
 const STRANGER_RATE: u32 = 1;
 const PARTNER_RATE: u32 = 3;
 const BURST: u32 = 16;
 
-/// Successive failures from which a node is unreachable.
+/// Successive failures from which a node is unreachable, or accepts no connections.
 const MAX_FAILURES: u8 = 2;
 
 /// Time after which a node that answers without a record has given up its roles: a week, in milliseconds.
@@ -59,6 +63,18 @@ pub(super) struct Observation {
     failures: u8,
     #[serde(skip)]
     asked_at: Option<Instant>,
+    /// Successive checks in which it has accepted no connection, and when the last check began.
+    #[serde(skip)]
+    inbound_failures: u8,
+    #[serde(skip)]
+    inbound_checked_at: Option<Instant>,
+}
+
+impl Observation {
+    /// Whether it answers only over connections that it has opened itself.
+    pub(super) fn is_outbound_only(&self) -> bool {
+        self.state == State::Up && self.inbound_failures >= MAX_FAILURES
+    }
 }
 
 /// The last service record of a node. The overlay has removed addresses that its policy forbids.
@@ -130,6 +146,27 @@ impl Survey {
             }
         }
         peers
+    }
+
+    /// Whether a check of a node's open ports is due. If so, it counts as begun.
+    pub(super) fn take_inbound_check(&mut self, peer: PeerId, now: Instant) -> bool {
+        let Some(node) = self.nodes.get_mut(&peer.to_string()) else { return false };
+        // A node that has just started gets its addresses within seconds.
+        let is_suspect = (1..MAX_FAILURES).contains(&node.inbound_failures);
+        let interval = if is_suspect { SHORT_INTERVAL } else { INBOUND_INTERVAL };
+        let is_due = node.inbound_checked_at.is_none_or(|at| now - at >= interval);
+        if is_due {
+            node.inbound_checked_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Records whether a node accepts connections.
+    pub(super) fn on_inbound_check(&mut self, peer: PeerId, accepts: bool) {
+        if let Some(node) = self.nodes.get_mut(&peer.to_string()) {
+            node.inbound_failures =
+                if accepts { 0 } else { node.inbound_failures.saturating_add(1) };
+        }
     }
 
     /// Records whether a peer of the block network runs as a validator.
@@ -213,6 +250,29 @@ mod tests {
         assert_eq!(BTreeSet::from_iter(&asked).len(), members.len());
         assert_eq!(asked.iter().filter(|peer| **peer == members[1000].peer).count(), 100);
         assert!(asked.len() <= 1000 + 100 + BURST as usize);
+    }
+
+    #[test]
+    fn node_is_outbound_only_after_two_failed_checks() {
+        let members = [member(Relation::Stranger)];
+        let peer = members[0].peer;
+        let mut survey = Survey::default();
+        let start = Instant::now();
+        survey.take_due(&members, EVERY, start);
+        survey.on_answer(peer, Err(ServiceError::NotOffered), 0);
+        let is_outbound_only = |survey: &Survey| survey.nodes[&peer.to_string()].is_outbound_only();
+
+        for now in [start, start + SHORT_INTERVAL] {
+            assert!(!is_outbound_only(&survey));
+            assert!(survey.take_inbound_check(peer, now));
+            survey.on_inbound_check(peer, false);
+        }
+        assert!(is_outbound_only(&survey));
+
+        assert!(!survey.take_inbound_check(peer, start + INBOUND_INTERVAL));
+        assert!(survey.take_inbound_check(peer, start + SHORT_INTERVAL + INBOUND_INTERVAL));
+        survey.on_inbound_check(peer, true);
+        assert!(!is_outbound_only(&survey));
     }
 
     #[test]

@@ -149,7 +149,12 @@ pub(crate) fn module(
     use upload::UploadApiServer;
 
     let mut module = RpcModule::new(());
-    module.merge(node::Node::new(services.problems.clone()).into_rpc())?;
+    let node = node::Node {
+        problems: services.problems.clone(),
+        failed_block_dials: services.failed_block_dials.clone(),
+        overlay: services.overlay.clone(),
+    };
+    module.merge(node.into_rpc())?;
     module.merge(p2p::P2p::new(services.clone(), overlay).into_rpc())?;
     module.merge(relay::RelayRpc::new(services.clone()).into_rpc())?;
     module.merge(content::Content::new(services.clone()).into_rpc())?;

@@ -41,7 +41,12 @@ mod tests {
 
     #[tokio::test]
     async fn server_cannot_allow_denied_methods() {
-        let all = Node::new(Default::default()).into_rpc().remove_context();
+        let node = Node {
+            problems: Default::default(),
+            failed_block_dials: Default::default(),
+            overlay: crate::supervisor::ServiceSlot::empty(),
+        };
+        let all = node.into_rpc().remove_context();
         let safe = deny_unsafe(&all).unwrap();
 
         assert!(call(all).await.contains(r#""result":[]"#));

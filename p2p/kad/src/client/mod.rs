@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     AddressPolicy, Multiaddr, PeerId, Protocols,
-    address::{CircuitAddr, IpGroup, circuit_relay, ip_of, is_circuit, is_udp},
+    address::{CircuitAddr, IpGroup, circuit_relay, has_name, ip_of, is_circuit, is_udp},
 };
 use handler::{FinishedRequest, Handler};
 use libp2p::{
@@ -532,13 +532,16 @@ impl Behaviour {
 ///
 /// Direct addresses come before circuits, which the relay may close at any time, and loopback
 /// addresses last. One address of each transport and IP version, or through each circuit relay, comes
-/// before a second one. Equal addresses keep their order.
+/// before a second one. Of equal addresses, those with a name come last, and the others keep their order.
 pub(crate) fn rank_addresses<'a>(known: impl Iterator<Item = &'a Multiaddr>) -> Vec<&'a Multiaddr> {
     // Also true for a circuit whose relay is named by IPv6.
     let is_ipv6 = |address: &Multiaddr| matches!(address.iter().next(), Some(Protocol::Ip6(_)));
     let is_loopback = |address: &Multiaddr| ip_of(address).is_some_and(|ip| ip.is_loopback());
     let (mut relays, mut kinds) = (HashMap::new(), HashMap::new());
+    let mut known: Vec<_> = known.collect();
+    known.sort_by_key(|address| has_name(address));
     let mut ranked: Vec<_> = known
+        .into_iter()
         .map(|address| {
             // QUIC over IPv4 and TCP over IPv6 differ in both.
             let preference = match (is_udp(address), is_ipv6(address)) {

@@ -368,12 +368,14 @@ mod tests {
 
     #[test]
     fn stored_addresses_of_a_peer_are_limited() {
-        let long: Multiaddr = format!("/dns/{}/tcp/1", "a".repeat(250)).parse().unwrap();
+        let long = |port| format!("/dns/{}/tcp/{port}", "a".repeat(250)).parse().unwrap();
         let other = tcp(1).with(Protocol::P2p(peer(2)));
-        let mut advertised = vec![long, other];
-        advertised.extend((1..100).map(tcp));
+        let mut advertised = vec![long(1), other, long(2)];
         let accepted = allowed_addresses(&peer(1), &advertised, AddressPolicy::Global);
         assert_eq!(accepted.len(), 1, "the first took most of the bytes");
+        advertised.extend((1..100).map(tcp));
+        let accepted = allowed_addresses(&peer(1), &advertised, AddressPolicy::Global);
+        assert!(accepted.len() >= 5, "a name displaces no IP address: {accepted:?}");
         let advertised: Vec<_> = (1..100).chain(1..100).map(tcp).collect();
         let mut table = Table::new(AddressPolicy::Global);
         table.admit(1, &advertised).unwrap();

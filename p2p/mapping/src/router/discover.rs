@@ -34,7 +34,7 @@ pub(crate) async fn discover_routers(config: &Config, policy: AddressPolicy) -> 
     };
     let upnp = async {
         let address = timeout(limit, upnp::external_address(config)).await;
-        view(MappingProtocol::Upnp, address.unwrap_or(Err(MappingError::Timeout)).map(Some))
+        view(MappingProtocol::Upnp, address.unwrap_or(Err(MappingError::Timeout)))
     };
     let pcp = async {
         let answer = timeout(limit, pcp::external_address(config)).await;

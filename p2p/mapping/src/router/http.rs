@@ -1,5 +1,7 @@
-//! Minimal HTTP client for UPnP with a size limit. The client of igd-next reads responses of any
-//! size.
+//! Minimal HTTP client for UPnP, with a size limit.
+//!
+//! The client of igd-next sends the names of headers in lower case, and some routers refuse a request
+//! with `soapaction` (syncthing#1696, jupnp#120).
 
 use std::{io, net::SocketAddr};
 use tokio::{

@@ -131,19 +131,22 @@ pub(crate) enum MappingError {
     /// The reported public address is not allowed by the address policy: the router is behind
     /// another NAT, or the response is false.
     Impossible,
+    /// The router has mapped the port, but reports no public address.
+    NoAddress,
     /// The uplink does not lead through the router, as with a VPN. A mapping would not work, and its
     /// dial-backs would reveal the router's address.
     Bypassed,
 }
 
 impl MappingError {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::NoRouter,
         Self::Timeout,
         Self::Refused,
         Self::Malformed,
         Self::Io,
         Self::Impossible,
+        Self::NoAddress,
         Self::Bypassed,
     ];
 
@@ -156,6 +159,7 @@ impl MappingError {
             Self::Malformed => "malformed",
             Self::Io => "io",
             Self::Impossible => "impossible",
+            Self::NoAddress => "no_address",
             Self::Bypassed => "bypassed",
         }
     }
@@ -359,11 +363,11 @@ impl Leases {
         true
     }
 
-    /// Marks a granted mapping whose address is not public. It is kept and renewed, since it works if the
-    /// router is the exposed host of a modem.
-    pub(super) fn on_private_address(&mut self, key: LeaseKey) {
+    /// Marks a granted mapping whose address is missing or not public. It is kept and renewed, since it
+    /// may work at the address that peers observe, as when the router is the exposed host of a modem.
+    pub(super) fn on_unusable_address(&mut self, key: LeaseKey, error: MappingError) {
         if let Some(lease) = self.leases.get_mut(&key) {
-            lease.last = Some(MappingError::Impossible.label());
+            lease.last = Some(error.label());
         }
     }
 

@@ -217,6 +217,45 @@ async fn permanent_mapping_is_still_renewed() {
 }
 
 #[tokio::test]
+async fn odd_routers_keep_the_port_and_remove_it() {
+    let (add, add_permanent, delete) =
+        ("AddPortMapping 9000 3600", "AddPortMapping 9000 0", "DeletePortMapping 9000");
+    for (behaviour, outcome, expected) in [
+        (
+            RouterBehaviour::PermanentBy402,
+            "mapped",
+            &[add, add_permanent, add, add_permanent, delete][..],
+        ),
+        (RouterBehaviour::ConflictAtRenewal, "mapped", &[add, add, delete, add, delete]),
+        (RouterBehaviour::EmptyAddress, "no_address", &[add, add, delete]),
+    ] {
+        let (search, requests) = upnp(behaviour).await;
+        let running = TestWorker::upnp(search);
+        running.send(MappingCommand::MapPorts(vec![UDP])).await;
+        running.wait_for_outcome(outcome, 1).await;
+        running.send(MappingCommand::Retry).await;
+        running.wait_for_outcome(outcome, 2).await;
+        running.stop().await;
+
+        let mut changes = calls(&requests);
+        changes.retain(|call| !call.starts_with("Get"));
+        assert_eq!(changes, expected, "{behaviour:?}");
+    }
+}
+
+#[tokio::test]
+async fn removal_does_not_wait_for_a_slow_search() {
+    let (search, requests) = upnp(RouterBehaviour::SlowSearch).await;
+    let config = Config { pcp: false, upnp_search: search, ..config() };
+    let mut running = TestWorker::start(config, AddressPolicy::Global);
+    running.send(MappingCommand::MapPorts(vec![UDP])).await;
+    assert_eq!(running.next_event().await, mapped(9000));
+
+    running.stop().await;
+    assert_eq!(calls(&requests).last().unwrap(), "DeletePortMapping 9000");
+}
+
+#[tokio::test]
 async fn invalid_upnp_responses_are_counted() {
     for (behaviour, error) in [
         (RouterBehaviour::HugeDescription, MappingError::Malformed),

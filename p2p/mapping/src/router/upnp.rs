@@ -1,14 +1,14 @@
 //! Port mapping by UPnP IGD: finds the router, and the service through which it is connected.
 //!
-//! igd-next's own search reads responses of any size, so it is replaced. The caller limits the time
-//! of each call.
+//! igd-next's own search takes the first device that responds and its first service, which may be an
+//! access point or an unused uplink, so it is replaced. The caller limits the time of each call.
 
 use super::{
     gateway::{default_gateway, local_towards},
     http,
     leases::{ActiveMapping, Granted, MappingError, MappingProtocol, Port},
     upnp_description,
-    upnp_service::{Service, io_error},
+    upnp_service::{MappingRequest, Service, io_error},
 };
 use crate::{AddressPolicy, config::MappingConfig as Config};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -35,38 +35,42 @@ const SEARCHES: u32 = 3;
 /// Versions of `InternetGatewayDevice` to search for. Some devices respond only to their own one.
 const VERSIONS: [u8; 2] = [2, 1];
 
-/// Creates a mapping, or renews the active one.
+/// Creates a mapping, or renews the active one. Also returns the service that has granted it.
 pub(super) async fn map(
     config: &Config,
     uplink: Uplink,
     port: Port,
     mapping: Option<ActiveMapping>,
-) -> Result<Granted, MappingError> {
+) -> Result<(Granted, Service), MappingError> {
     let (service, ip) = connected_service(config).await?;
     let local = local_towards(service.router(), uplink)?;
     let local = SocketAddr::new(local, port.port);
-    let seconds = u32::try_from(config.lease.as_secs()).unwrap_or(u32::MAX);
+    let request = MappingRequest { transport: port.transport, local, lease: config.lease };
 
     let current = mapping.map(|mapping| mapping.external.port());
     let others = port.external_ports().filter(|other| Some(*other) != current);
     let preferred: Vec<u16> = current.into_iter().chain(others).collect();
-    let external_port = service.add(port.transport, &preferred, local, seconds).await?;
-    Ok(Granted {
-        external: SocketAddr::new(ip, external_port),
-        lease: config.lease,
-        protocol: MappingProtocol::Upnp,
-    })
+    let mapping = service.add(request, &preferred).await?;
+    let external = SocketAddr::new(ip, mapping.external_port);
+    Ok((Granted { external, lease: mapping.lease, protocol: MappingProtocol::Upnp }, service))
 }
 
-/// Searches for a router and returns the public address that it reports. Creates no mapping.
-pub(super) async fn external_address(config: &Config) -> Result<IpAddr, MappingError> {
-    Ok(connected_service(config).await?.1)
+/// Searches for a router and returns the public address that it reports, if any. Creates no mapping.
+pub(super) async fn external_address(config: &Config) -> Result<Option<IpAddr>, MappingError> {
+    let (_, ip) = connected_service(config).await?;
+    Ok(Some(ip).filter(|ip| !ip.is_unspecified()))
 }
 
-/// Removes a mapping. It may belong to any of the router's services.
-pub(super) async fn remove(config: &Config, mapping: ActiveMapping) {
+/// Removes a mapping at the service that has granted it. A search could take longer than a shutdown allows,
+/// so it follows only if that fails: a router may serve another port after a restart.
+pub(super) async fn remove(config: &Config, granting: &Service, mapping: ActiveMapping) {
+    let transport = mapping.port.transport;
+    let port = mapping.external.port();
+    if granting.remove(transport, port).await {
+        return;
+    }
     for service in find_services(config).await.unwrap_or_default() {
-        if service.remove(mapping.port.transport, mapping.external.port()).await {
+        if service.remove(transport, port).await {
             return;
         }
     }
@@ -95,7 +99,8 @@ pub(super) async fn connected_service(config: &Config) -> Result<(Service, IpAdd
             Ok((ip, true)) if AddressPolicy::Global.allows_ip(ip) => return Ok((service, ip)),
             // It may be behind another NAT, or have no status to report.
             Ok((ip, is_connected)) => {
-                let rank = (AddressPolicy::Global.allows_ip(ip), is_connected);
+                let rank =
+                    (AddressPolicy::Global.allows_ip(ip), is_connected, !ip.is_unspecified());
                 if best.as_ref().is_none_or(|(best, ..)| *best < rank) {
                     best = Some((rank, service, ip));
                 }

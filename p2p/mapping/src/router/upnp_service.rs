@@ -1,9 +1,5 @@
-//! A port mapping service of a UPnP router. The crate igd-next encodes and decodes SOAP, over our
-//! own size-limited HTTP.
-//!
-//! igd-next names the service `WANIPConnection:1` in all messages, and many routers refuse a
-//! message that names another service than the one at its URL. So the URL that igd-next gets ends
-//! with the right name as its fragment, and [`ServiceHttp`] writes it into the message.
+//! A port mapping service of a UPnP router. The crate igd-next encodes and decodes SOAP, over
+//! [our own HTTP](http).
 
 use super::{
     http,
@@ -18,21 +14,18 @@ use nsn_base::host::MIN_UNPRIVILEGED_PORT;
 use std::{
     collections::HashMap,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::Duration,
 };
 
 /// Description of the mapping on the router.
 const DESCRIPTION: &str = "nsn-node";
 
-/// The service that igd-next names in its messages.
-const IGD_NEXT_SERVICE: &str = "urn:schemas-upnp-org:service:WANIPConnection:1";
+/// The duration that asks for a mapping without expiry, in seconds.
+const PERMANENT: u32 = 0;
 
 /// Error code for a mapping that does not exist (WANIPConnection:1, section 2.4.15).
 const NO_SUCH_ENTRY: &str = "714";
-
-/// Maximum number of tags in a SOAP response, which normally has about 20. igd-next parses nested
-/// elements recursively, so 64 KiB of them would overflow the stack and abort the process.
-const MAX_TAGS: usize = 128;
 
 /// Arguments of the SOAP actions, from the service specification (WANIPConnection:1, sections
 /// 2.4.16 and 2.4.18). igd-next fills in those that are listed here.
@@ -48,36 +41,48 @@ const ADD: [&str; 8] = [
 ];
 const DELETE: [&str; 3] = ["NewRemoteHost", "NewExternalPort", "NewProtocol"];
 
-/// Size-limited HTTP provider for igd-next, which names the service from the URL's fragment.
+/// [Our own HTTP](http) as the provider of igd-next.
 #[derive(Clone, Copy, Debug)]
 struct ServiceHttp;
 
 impl Provider for ServiceHttp {
     async fn send_async(url: &str, action: &str, body: &str) -> Result<String, RequestError> {
-        let request = url
-            .rsplit_once('#')
-            .and_then(|(url, service)| Some((upnp_description::split(url)?, service)));
-        let Some(((addr, path), service)) = request else {
-            return Err(io::Error::from(io::ErrorKind::InvalidInput).into());
-        };
-        let name_service = |text: &str| text.replace(IGD_NEXT_SERVICE, service);
-        Ok(call(addr, &path, &name_service(action), &name_service(body)).await?)
+        let (addr, path) =
+            upnp_description::split(url).ok_or(io::Error::from(io::ErrorKind::InvalidInput))?;
+        Ok(call(addr, &path, action, body).await?)
     }
 }
 
-/// Calls a SOAP action. Returns a response that is safe to parse.
+/// Calls a SOAP action.
 async fn call(addr: SocketAddr, path: &str, action: &str, body: &str) -> io::Result<String> {
-    let response = String::from_utf8(http::post(addr, path, action, body).await?);
-    response
-        .ok()
-        .filter(|response| is_safe_to_parse(response))
-        .ok_or_else(|| io::ErrorKind::InvalidData.into())
+    let response = http::post(addr, path, action, body).await?;
+    String::from_utf8(response).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
-/// Whether a response is safe to parse. SOAP forbids document type declarations (SOAP 1.1, section
-/// 3), whose entities could expand to more tags.
-fn is_safe_to_parse(response: &str) -> bool {
-    response.matches('<').count() <= MAX_TAGS && !response.contains("<!DOCTYPE")
+/// A mapping that is asked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MappingRequest {
+    pub(super) transport: Transport,
+    /// Where it leads.
+    pub(super) local: SocketAddr,
+    /// Time until it is renewed or no longer needed.
+    pub(super) lease: Duration,
+}
+
+impl MappingRequest {
+    /// The durations to ask for, in seconds. Routers that grant only permanent mappings refuse the first
+    /// with various errors: 725 as specified, but also 402 or 501.
+    fn durations(self) -> [u32; 2] {
+        [u32::try_from(self.lease.as_secs()).unwrap_or(u32::MAX), PERMANENT]
+    }
+}
+
+/// A mapping that the router has.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mapping {
+    pub(super) external_port: u16,
+    /// Time for which it lasts at least.
+    pub(super) lease: Duration,
 }
 
 /// A port mapping service of a router.
@@ -99,9 +104,10 @@ impl Service {
         let gateway = Gateway {
             addr: found.addr,
             root_url: String::new(),
-            control_url: format!("{}#{}", found.path, found.service_type),
+            control_url: found.path.clone(),
             control_schema_url: String::new(),
             control_schema,
+            service_type: found.service_type.to_owned(),
             provider: ServiceHttp,
         };
         Self { found, gateway }
@@ -112,12 +118,19 @@ impl Service {
         self.found.addr.ip()
     }
 
-    /// The public address that the router reports for this service.
+    /// The public address that the router reports for this service; unspecified if it knows none.
     pub(super) async fn external_ip(&self) -> Result<IpAddr, MappingError> {
-        self.gateway.get_external_ip().await.map_err(|error| match error {
-            GetExternalIpError::RequestError(error) => request_error(&error),
-            GetExternalIpError::ActionNotAuthorized => MappingError::Refused,
-        })
+        match self.gateway.get_external_ip().await {
+            Ok(ip) => Ok(ip),
+            // IGD 2 prescribes an empty address then, which igd-next takes for an invalid response.
+            Err(GetExternalIpError::RequestError(RequestError::InvalidResponse(response)))
+                if has_empty_address(&response) =>
+            {
+                Ok(Ipv4Addr::UNSPECIFIED.into())
+            }
+            Err(GetExternalIpError::RequestError(error)) => Err(request_error(&error)),
+            Err(GetExternalIpError::ActionNotAuthorized) => Err(MappingError::Refused),
+        }
     }
 
     /// Whether the router is connected to the internet through this service.
@@ -129,13 +142,31 @@ impl Service {
 
     /// Whether the router says that it has no mapping of this external port.
     pub(super) async fn lacks_mapping(&self, transport: Transport, port: u16) -> bool {
+        self.mapping_entry(transport, port).await.is_ok_and(|response| {
+            upnp_description::element(&response, "errorCode") == Some(NO_SUCH_ENTRY)
+        })
+    }
+
+    /// The time that is left of the mapping of an external port, if that leads to the requested address.
+    async fn own_lease(&self, request: MappingRequest, port: u16) -> Option<Duration> {
+        let entry = self.mapping_entry(request.transport, port).await.ok()?;
+        let field = |name| upnp_description::element(&entry, name);
+        let ip = field("NewInternalClient")?.parse().ok()?;
+        let internal = SocketAddr::new(ip, field("NewInternalPort")?.parse().ok()?);
+
+        let left = match field("NewLeaseDuration")?.parse().ok()? {
+            PERMANENT => Duration::MAX,
+            seconds => Duration::from_secs(seconds.into()),
+        };
+        (internal == request.local).then_some(left)
+    }
+
+    async fn mapping_entry(&self, transport: Transport, port: u16) -> io::Result<String> {
         let protocol = protocol(transport);
         let arguments = format!(
             "<NewRemoteHost></NewRemoteHost><NewExternalPort>{port}</NewExternalPort><NewProtocol>{protocol}</NewProtocol>"
         );
-        self.query("GetSpecificPortMappingEntry", &arguments).await.is_ok_and(|response| {
-            upnp_description::element(&response, "errorCode") == Some(NO_SUCH_ENTRY)
-        })
+        self.query("GetSpecificPortMappingEntry", &arguments).await
     }
 
     /// Calls an action of WANIPConnection:1 that igd-next lacks.
@@ -150,43 +181,82 @@ impl Service {
         call(*addr, path, &format!("\"{service_type}#{action}\""), body.trim_end()).await
     }
 
-    /// Maps the first possible one of the preferred external ports, or else any. Returns the mapped port.
+    /// Maps the first possible one of the preferred external ports, or else any.
     pub(super) async fn add(
         &self,
-        transport: Transport,
+        request: MappingRequest,
         preferred_ports: &[u16],
-        local: SocketAddr,
-        seconds: u32,
-    ) -> Result<u16, MappingError> {
-        let protocol = protocol(transport);
-        // A router that supports only permanent mappings may say so before or after it says that
-        // the port is in use. 0 means permanent.
-        'lease: for seconds in [seconds, 0] {
-            for &port in preferred_ports {
-                match self.gateway.add_port(protocol, port, local, seconds, DESCRIPTION).await {
-                    Ok(()) => return Ok(port),
-                    Err(AddPortError::OnlyPermanentLeasesSupported) if seconds != 0 => {
-                        continue 'lease;
-                    }
-                    Err(AddPortError::RequestError(error @ RequestError::IoError(_))) => {
-                        return Err(request_error(&error));
-                    }
-                    Err(_) => {}
-                }
-            }
-            // The node also listens on a high port then, for which a fixed external one is likelier.
-            if local.port() < MIN_UNPRIVILEGED_PORT {
-                break;
-            }
-            match self.gateway.add_any_port(protocol, local, seconds, DESCRIPTION).await {
-                Ok(0) => return Err(MappingError::Malformed),
-                Ok(port) => return Ok(port),
-                Err(error) if seconds != 0 && needs_permanent_lease(&error) => {}
-                Err(AddAnyPortError::RequestError(error)) => return Err(request_error(&error)),
-                Err(_) => return Err(MappingError::Refused),
+    ) -> Result<Mapping, MappingError> {
+        for &external_port in preferred_ports {
+            if let Some(lease) = self.add_or_renew(request, external_port).await? {
+                return Ok(Mapping { external_port, lease });
             }
         }
-        Err(MappingError::Refused)
+        // The node also listens on a high port then, for which a fixed external one is likelier.
+        if request.local.port() < MIN_UNPRIVILEGED_PORT {
+            return Err(MappingError::Refused);
+        }
+        Ok(Mapping { external_port: self.add_any_port(request).await?, lease: request.lease })
+    }
+
+    /// Maps an external port, and returns the lease; `None` if the router refuses.
+    async fn add_or_renew(
+        &self,
+        request: MappingRequest,
+        port: u16,
+    ) -> Result<Option<Duration>, MappingError> {
+        let mut result = self.add_port(request, port).await;
+
+        // Some routers report a conflict with this node's own mapping, and renew it only by way of a removal.
+        if matches!(result, Err(AddPortError::PortInUse))
+            && let Some(left) = self.own_lease(request, port).await
+        {
+            if left >= request.lease || !self.remove(request.transport, port).await {
+                return Ok(Some(left.min(request.lease)));
+            }
+            result = self.add_port(request, port).await;
+        }
+
+        match result {
+            Ok(()) => Ok(Some(request.lease)),
+            Err(AddPortError::RequestError(RequestError::IoError(error))) => Err(io_error(&error)),
+            Err(_) => Ok(None),
+        }
+    }
+
+    async fn add_port(&self, request: MappingRequest, port: u16) -> Result<(), AddPortError> {
+        let protocol = protocol(request.transport);
+        let add =
+            |seconds| self.gateway.add_port(protocol, port, request.local, seconds, DESCRIPTION);
+        let [limited, permanent] = request.durations();
+        match add(limited).await {
+            result @ (Ok(())
+            | Err(
+                AddPortError::PortInUse | AddPortError::RequestError(RequestError::IoError(_)),
+            )) => result,
+            Err(_) => add(permanent).await,
+        }
+    }
+
+    async fn add_any_port(&self, request: MappingRequest) -> Result<u16, MappingError> {
+        let protocol = protocol(request.transport);
+        let mut failure = MappingError::Refused;
+        for seconds in request.durations() {
+            failure = match self
+                .gateway
+                .add_any_port(protocol, request.local, seconds, DESCRIPTION)
+                .await
+            {
+                Ok(0) => MappingError::Malformed,
+                Ok(port) => return Ok(port),
+                Err(AddAnyPortError::RequestError(error)) => request_error(&error),
+                Err(_) => MappingError::Refused,
+            };
+            if failure != MappingError::Refused {
+                break;
+            }
+        }
+        Err(failure)
     }
 
     /// Removes a mapping. Returns whether the router has done so.
@@ -195,12 +265,10 @@ impl Service {
     }
 }
 
-fn needs_permanent_lease(error: &AddAnyPortError) -> bool {
-    matches!(
-        error,
-        AddAnyPortError::OnlyPermanentLeasesSupported
-            | AddAnyPortError::RequestError(RequestError::ErrorCode(725, _))
-    )
+/// Whether this is a response to `GetExternalIPAddress` without an address.
+fn has_empty_address(response: &str) -> bool {
+    response.contains("GetExternalIPAddressResponse")
+        && upnp_description::element(response, "NewExternalIPAddress").is_none_or(str::is_empty)
 }
 
 fn protocol(transport: Transport) -> PortMappingProtocol {
@@ -223,18 +291,5 @@ fn request_error(error: &RequestError) -> MappingError {
         RequestError::IoError(error) => io_error(error),
         RequestError::InvalidResponse(_) | RequestError::Utf8Error(_) => MappingError::Malformed,
         _ => MappingError::Refused,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn deeply_nested_responses_are_not_parsed() {
-        assert!(is_safe_to_parse("<s:Envelope><!-- hello --><s:Body/></s:Envelope>"));
-        assert!(is_safe_to_parse(&"<a>".repeat(MAX_TAGS)));
-        assert!(!is_safe_to_parse(&"<a>".repeat(MAX_TAGS + 1)));
-        assert!(!is_safe_to_parse("<!DOCTYPE a [<!ENTITY b '&c;&c;'>]><a>&b;</a>"));
     }
 }

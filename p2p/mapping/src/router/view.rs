@@ -31,7 +31,8 @@ pub struct MappingAskView {
     /// Listen port of this node.
     pub port: u16,
     /// `mapped` or the reason of the failure: `no_router`, `timeout`, `refused`, `malformed`, `io`,
-    /// `impossible` or `bypassed` (by a VPN); null while there is no result.
+    /// `impossible`, `no_address` (mapped, but the router reports no public address) or `bypassed` (by a VPN);
+    /// null while there is no result.
     pub last: Option<&'static str>,
 }
 

@@ -9,6 +9,7 @@ use super::{
     monitor,
     pcp::{self, PcpFailure},
     pinhole, upnp,
+    upnp_service::Service,
 };
 use crate::{AddressPolicy, Event, Multiaddr, config::MappingConfig as Config};
 use crab_nat::PortMapping;
@@ -40,7 +41,8 @@ pub(crate) enum MappingCommand {
 
 /// What is needed to remove a mapping.
 enum Removal {
-    Upnp,
+    /// The service that has granted it.
+    Upnp(Box<Service>),
     Pcp(PortMapping),
     /// The address from which it was requested.
     Pinhole(Ipv6Addr),
@@ -176,7 +178,9 @@ impl Worker {
             let attempt = async {
                 match key.method {
                     MappingMethod::Upnp => {
-                        Ok((upnp::map(&config, uplink, key.port, active).await?, Removal::Upnp))
+                        let (granted, service) =
+                            upnp::map(&config, uplink, key.port, active).await?;
+                        Ok((granted, Removal::Upnp(Box::new(service))))
                     }
                     MappingMethod::Pcp => {
                         let mapped = pcp::map(&config, uplink, &nonce_key, key.port, active).await;
@@ -205,14 +209,16 @@ impl Worker {
             Err(PcpFailure { error, lasts }) => (Err(error), lasts),
         };
         let granted = result.ok();
-        let is_private =
-            granted.is_some_and(|granted| !self.policy.allows_ip(granted.external.ip()));
-        let error = result.err().or(is_private.then_some(MappingError::Impossible));
+        let address_error = granted.and_then(|granted| match granted.external.ip() {
+            ip if ip.is_unspecified() => Some(MappingError::NoAddress),
+            ip => (!self.policy.allows_ip(ip)).then_some(MappingError::Impossible),
+        });
+        let error = result.err().or(address_error);
         let label = error.map_or("mapped", MappingError::label);
         self.outcomes.with_label_values(&[label]).inc();
         let wanted = self.leases.on_result(key, result, Instant::now());
-        if is_private {
-            self.leases.on_private_address(key);
+        if let Some(error) = address_error {
+            self.leases.on_unusable_address(key, error);
         }
         if let Some(lasts) = refused_for {
             self.leases.on_refused_for(key, lasts, Instant::now());
@@ -233,7 +239,7 @@ impl Worker {
             let removed = async {
                 match removal {
                     Removal::Pcp(mapping) => drop(mapping.try_drop().await),
-                    Removal::Upnp => upnp::remove(&config, active).await,
+                    Removal::Upnp(service) => upnp::remove(&config, &service, active).await,
                     Removal::Pinhole(own) => {
                         pinhole::remove(&config, &nonce_key, own, key.port).await
                     }

@@ -7,17 +7,20 @@ use super::{
 };
 use crate::{AddressPolicy, config::StunConfig};
 use futures::future::join_all;
-use nsn_base::address::any_port_towards;
+use nsn_base::{address::any_port_towards, resolver::Resolver, uplink::has_route};
 use prometheus_endpoint::{CounterVec, U64};
 use std::{net::SocketAddr, time::Instant};
 use tokio::{
-    net::{UdpSocket, lookup_host},
+    net::UdpSocket,
     sync::mpsc,
     time::{sleep_until, timeout},
 };
 
 /// Datagrams read before the round is polled again, so that a flood cannot keep it from ending.
 const MAX_READS: usize = 64;
+
+/// Maximum number of failed addresses that are remembered: 16 for each of 16 servers.
+const MAX_FAILED: usize = 256;
 
 /// Result of a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +38,8 @@ pub(crate) struct Worker {
     policy: AddressPolicy,
     outcomes: CounterVec<U64>,
     socket: Option<UdpSocket>,
+    /// Addresses of servers that have failed, the latest last.
+    failed: Vec<SocketAddr>,
 }
 
 impl Worker {
@@ -43,7 +48,7 @@ impl Worker {
         policy: AddressPolicy,
         outcomes: CounterVec<U64>,
     ) -> Self {
-        Self { config: config.clone(), policy, outcomes, socket: None }
+        Self { config: config.clone(), policy, outcomes, socket: None, failed: Vec::new() }
     }
 
     /// Runs a round for each request, which says whether to discover. Ends when either channel
@@ -81,7 +86,10 @@ impl Worker {
                     && self.policy.allows_ip(addr.ip())
                     && addr.port() != 0
             };
-            let addr = resolved.into_iter().find(is_suitable);
+            // The addresses of a name take turns until one answers.
+            let failed_at = |addr: &SocketAddr| self.failed.iter().position(|it| it == addr);
+            let suitable = resolved.into_iter().filter(is_suitable);
+            let addr = suitable.min_by_key(|addr| (!has_route(addr.ip()), failed_at(addr)));
             match addr {
                 Some(addr) if servers.contains(&addr) => {}
                 Some(addr) => servers.push(addr),
@@ -94,6 +102,7 @@ impl Worker {
             self.socket = None;
         }
         let Some(first) = servers.first() else { return result };
+        self.socket.take_if(|it| it.local_addr().is_ok_and(|own| own.is_ipv4() != first.is_ipv4()));
         result.is_new_socket = self.socket.is_none();
         let socket = match self.socket.take() {
             Some(socket) => socket,
@@ -111,11 +120,20 @@ impl Worker {
         };
         let round = StunRound::new(rules, &servers, discover, Instant::now());
         result.report = self.exchange(&socket, round).await;
+        self.note_failures(&result.report);
         // If there was no response at all, the socket may be the cause, so it is not reused.
         if result.report.results.iter().any(|server| server.result.is_ok()) {
             self.socket = Some(socket);
         }
         result
+    }
+
+    fn note_failures(&mut self, report: &StunReport) {
+        for server in &report.results {
+            self.failed.retain(|addr| *addr != server.server);
+            self.failed.extend(server.result.is_err().then_some(server.server));
+        }
+        self.failed.drain(..self.failed.len().saturating_sub(MAX_FAILED));
     }
 
     async fn exchange(&self, socket: &UdpSocket, mut round: StunRound) -> StunReport {
@@ -154,8 +172,12 @@ impl Worker {
 
     /// Resolves the name of a server. IPv4 comes first, where NATs are common.
     async fn resolve(&self, name: &str) -> Vec<SocketAddr> {
-        let found = timeout(self.config.resolve_timeout, lookup_host(name)).await;
-        let mut addrs: Vec<SocketAddr> = found.into_iter().flatten().flatten().take(16).collect();
+        let Some((host, port)) = name.rsplit_once(':') else { return Vec::new() };
+        let Ok(port) = port.parse() else { return Vec::new() };
+        let lookup = Resolver::for_settings().sockets(host, port);
+        let found = timeout(self.config.resolve_timeout, lookup).await;
+
+        let mut addrs = found.ok().and_then(Result::ok).unwrap_or_default();
         addrs.sort_by_key(|at| !at.is_ipv4());
         addrs
     }

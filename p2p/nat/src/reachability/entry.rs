@@ -40,6 +40,9 @@ impl AddressStatus {
 pub(crate) struct AddressEntry {
     /// Whether the operator configured it.
     pub(crate) operator: bool,
+    /// Whether a name that the operator configured leads to it. The name's records may be outdated, so
+    /// the address is advertised only until dial-backs fail.
+    pub(crate) named: bool,
     /// Whether it is a listen address.
     pub(crate) listened: bool,
     /// Whether the router reports a port mapping with this external address.
@@ -70,6 +73,7 @@ impl AddressEntry {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             operator: false,
+            named: false,
             listened: false,
             mapped: false,
             forwarded: None,
@@ -88,11 +92,7 @@ impl AddressEntry {
 
     /// Whether there is any source for the address.
     pub(super) fn has_source(&self) -> bool {
-        self.operator
-            || self.listened
-            || self.mapped
-            || self.forwarded.is_some()
-            || !self.observers.is_empty()
+        self.is_own() || self.mapped || self.forwarded.is_some() || !self.observers.is_empty()
     }
 
     /// Whether only a mapping or a forwarded port explains that it can be reached.
@@ -102,7 +102,7 @@ impl AddressEntry {
 
     /// Whether the address is exempt from the limit of candidates.
     pub(super) fn is_own(&self) -> bool {
-        self.operator || self.listened
+        self.operator || self.named || self.listened
     }
 
     pub(super) fn set_status(&mut self, status: AddressStatus, now: Instant) {
@@ -174,16 +174,17 @@ impl AddressEntry {
         self.failures = 0;
         self.avoid.clear();
         self.next_test = now;
-        if self.status.is_advertised() {
+        // A server whose last peer has left would have no way to prove its address again.
+        if self.status.is_advertised() && !self.named {
             self.deadline.get_or_insert(now + config.prove_within);
         }
     }
 
     /// Forgets all that was learned through a previous uplink, and withdraws the address.
     pub(super) fn reset(&mut self, now: Instant) {
-        let (operator, listened) = (self.operator, self.listened);
+        let Self { operator, named, listened, .. } = *self;
         let status = if operator { AddressStatus::Trusted } else { AddressStatus::Withdrawn };
-        *self = Self { operator, listened, status, ..Self::new(now) };
+        *self = Self { operator, named, listened, status, ..Self::new(now) };
     }
 
     /// Applies expiry and deadlines.

@@ -1,8 +1,8 @@
 //! State machine that determines the external addresses and the reachability of this node. Pure: no
 //! clock, I/O or randomness.
 //!
-//! Candidates come from the operator, the listeners, the router's port mappings and the addresses
-//! that peers observe. The first two are advertised without a test. Others are advertised only
+//! Candidates come from the operator and its names, the listeners, the router's port mappings and the
+//! addresses that peers observe. The first two are advertised without a test. Others are advertised only
 //! after a dial-back has reached them, and as long as dial-backs keep succeeding. So a false report
 //! by a router or a peer costs only a dial-back.
 //!
@@ -25,7 +25,7 @@ pub use self::{
 use super::Config;
 use crate::{
     AddressPolicy, Multiaddr, PeerId,
-    address::{IpGroup, ip_of},
+    address::{IpGroup, has_name, ip_of},
 };
 use libp2p::multiaddr::Protocol;
 use nsn_base::uplink::{Family, Uplink, UplinkChange};
@@ -57,6 +57,8 @@ pub(crate) enum Event {
     Listening(Multiaddr),
     /// The node no longer listens on this address.
     ListenerClosed(Multiaddr),
+    /// The names among the operator's addresses lead to exactly these.
+    Named(Vec<Multiaddr>),
     /// A peer in this network observes this address, on a connection dialled from the listen port.
     Observed { addr: Multiaddr, network: IpGroup },
     /// An observed IP address with a listen port, which the operator may have forwarded.
@@ -162,6 +164,7 @@ impl Reachability {
         match event {
             Event::Listening(addr) => self.on_listening(addr, now),
             Event::ListenerClosed(addr) => self.on_listener_closed(&addr, now),
+            Event::Named(addrs) => self.on_named(&addrs, now),
             Event::Observed { addr, network } => self.on_observed(addr, network, now),
             Event::MaybeForwarded(addr) => self.on_maybe_forwarded(&addr, now),
             Event::RouterBack(test_at) => {
@@ -221,7 +224,7 @@ impl Reachability {
             let is_trusted = before.is_none() || uplink.contains(ip);
             self.update_entry(&addr, |entry, _| {
                 entry.reset(now);
-                if entry.listened && is_trusted {
+                if (entry.listened && is_trusted) || (entry.named && ip.is_ipv4()) {
                     entry.set_status(AddressStatus::Trusted, now);
                 }
             });
@@ -246,6 +249,25 @@ impl Reachability {
         entry.set_status(AddressStatus::Trusted, now);
         if !was_advertised {
             self.actions.push(Action::Advertise(addr));
+        }
+    }
+
+    fn on_named(&mut self, addrs: &[Multiaddr], now: Instant) {
+        for (_, entry) in
+            self.entries.iter_mut().filter(|(addr, it)| it.named && !addrs.contains(addr))
+        {
+            entry.named = false;
+            entry.schedule_recheck(&self.config, now);
+        }
+        for addr in addrs {
+            let is_trusted = !is_hidden(self.uplink, addr);
+            self.entries.entry(addr.clone()).or_insert_with(|| AddressEntry::new(now));
+            self.update_entry(addr, |entry, _| {
+                if !std::mem::replace(&mut entry.named, true) && is_trusted {
+                    entry.set_status(AddressStatus::Trusted, now);
+                    entry.next_test = now;
+                }
+            });
         }
     }
 
@@ -476,15 +498,32 @@ impl Reachability {
         self.entries.iter().filter(|(_, entry)| entry.status.is_advertised()).map(|(addr, _)| addr)
     }
 
+    /// The entries that show how reachable this node is. A name cannot be tested, so its addresses stand for
+    /// it if any is known.
+    fn telling_entries(&self) -> impl Iterator<Item = (&Multiaddr, &AddressEntry)> + Clone {
+        let has_named = self.entries.values().any(|entry| entry.named);
+        self.entries.iter().filter(move |(addr, _)| !(has_named && has_name(addr)))
+    }
+
+    /// Whether an address is advertised whose dial-backs do not keep failing.
+    pub(crate) fn has_working_address(&self) -> bool {
+        let max_failures = self.config.withdraw_after;
+        self.telling_entries()
+            .any(|(_, it)| it.status.is_advertised() && it.failures < max_failures)
+    }
+
     /// How peers reach this node directly.
     pub(crate) fn reach(&self) -> Reach {
         let mut reach = Reach::default();
-        for (addr, entry) in self.entries.iter().filter(|(_, entry)| entry.status.is_advertised()) {
+        for (addr, entry) in
+            self.telling_entries().filter(|(_, entry)| entry.status.is_advertised())
+        {
             let is_ipv6 = matches!(addr.iter().next(), Some(Protocol::Ip6(_) | Protocol::Dns6(_)));
             reach.ipv4 |= !is_ipv6 || self.policy == AddressPolicy::Any;
             reach.has_own_ipv4 |= !is_ipv6 && entry.listened;
-            reach.ipv6 |= is_ipv6 && (entry.operator || !entry.reached_by.is_empty());
-            reach.is_configured |= entry.operator;
+            let is_configured = entry.operator || entry.named;
+            reach.ipv6 |= is_ipv6 && (is_configured || !entry.reached_by.is_empty());
+            reach.is_configured |= is_configured;
         }
         reach
     }
@@ -499,7 +538,7 @@ impl Reachability {
     /// Returns the reachability status.
     pub(crate) fn verdict(&self, now: Instant) -> ReachabilityStatus {
         let described = |addr| ip_of(addr).is_none_or(|ip| is_described(self.uplink, ip));
-        let entries = self.entries.iter().filter(|(addr, _)| described(addr));
+        let entries = self.telling_entries().filter(|(addr, _)| described(addr));
         self.evidence.verdict(&self.config, &self.local, entries, now)
     }
 

@@ -185,6 +185,29 @@ fn listen_address_is_withdrawn_while_dial_backs_fail() {
 }
 
 #[test]
+fn addresses_of_a_name_are_advertised_until_they_fail_or_change() {
+    let name = addr("/dns/one.example/tcp/9000");
+    let (old, new) = (addr("/ip4/9.9.9.9/tcp/9000"), addr("/ip4/9.9.9.10/tcp/9000"));
+    let mut scene =
+        Scene::with(Config::default(), AddressPolicy::Global, std::slice::from_ref(&name));
+
+    scene.on_event(Event::Named(vec![old.clone()]));
+    assert_eq!(scene.advertised, BTreeSet::from([name.clone(), old.clone()]));
+    assert!(scene.machine.has_working_address());
+
+    for n in 1..=2 {
+        scene.finish_test(&old, DialBack::Failed(server(n)));
+        scene.wait(secs(10));
+    }
+    assert_eq!(scene.advertised, BTreeSet::from([name.clone()]));
+    assert!(!scene.machine.has_working_address(), "the name leads only to that address");
+
+    scene.on_event(Event::Named(vec![new.clone()]));
+    assert_eq!(scene.advertised, BTreeSet::from([name, new]));
+    assert!(scene.machine.has_working_address());
+}
+
+#[test]
 fn configured_address_is_never_withdrawn() {
     let configured = addr("/ip4/9.9.9.9/tcp/9000");
     let mut scene =

@@ -251,7 +251,7 @@ impl Evidence {
             let is_local = entry.is_own() || ip.is_some_and(|ip| local.contains_key(&ip));
             // Local chains also advertise private addresses, which prove nothing behind a NAT.
             let global = ip.is_some_and(|ip| AddressPolicy::Global.allows_ip(ip));
-            if is_local && translated && !entry.operator && !global {
+            if is_local && translated && !entry.operator && !entry.named && !global {
                 continue;
             }
             let state = match (is_local, entry.is_opened_by_router()) {
@@ -260,7 +260,8 @@ impl Evidence {
                 // Reachable thanks to the NAT's filtering behaviour; classified below.
                 (false, false) => continue,
             };
-            let confidence = match (entry.operator, entry.status) {
+            let is_configured = entry.operator || (entry.named && entry.failures == 0);
+            let confidence = match (is_configured, entry.status) {
                 (true, _) => 100,
                 (false, AddressStatus::Trusted) => confidence_of(entry.reached_by.len() + 1),
                 (false, AddressStatus::Failing) => confidence_of(entry.reached_by.len().max(1)) / 2,

@@ -2,19 +2,19 @@
 
 use super::{
     AttemptView, Config, Strategy,
-    paths::{Action, ConnectionOrigin, Paths},
+    paths::{Action, CloseCause, ConnectionOrigin, Paths},
 };
 use crate::{
     ConnectionGate, Multiaddr, NatMetrics, PeerId,
-    address::{CircuitHint, is_circuit, strip_peer_id},
+    address::{CircuitHint, is_circuit, is_udp, strip_peer_id},
     dial_error::is_timeout,
     metrics_builder::gauge,
 };
 use libp2p::{
     core::{ConnectedPoint, Endpoint, transport::PortUse},
     swarm::{
-        CloseConnection, ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler,
-        THandlerInEvent, THandlerOutEvent, ToSwarm,
+        CloseConnection, ConnectionDenied, ConnectionError, ConnectionId, FromSwarm,
+        NetworkBehaviour, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
         dial_opts::{DialOpts, PeerCondition},
         dummy,
     },
@@ -77,6 +77,10 @@ impl Behaviour {
     /// Runs the periodic actions.
     pub fn on_tick(&mut self, now: Instant) {
         let actions = self.shared.lock().poll(now);
+        self.execute(actions);
+    }
+
+    fn execute(&mut self, actions: impl IntoIterator<Item = Action>) {
         for action in actions {
             self.events.push_back(match action {
                 Action::Close(peer_id, id) => {
@@ -88,7 +92,7 @@ impl Behaviour {
                         .condition(PeerCondition::Always)
                         .addresses(addresses)
                         .build();
-                    // The peer is connected already, so a failure concerns only this address.
+                    // The peer has answered at another address, so a failure concerns only these.
                     self.gate.register_address_probe(opts.connection_id());
                     ToSwarm::Dial { opts }
                 }
@@ -160,6 +164,7 @@ impl NetworkBehaviour for Behaviour {
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         let mut paths = self.shared.lock();
+        let mut replacement = None;
         match event {
             FromSwarm::ConnectionEstablished(opened) => {
                 let relayed = opened.endpoint.is_relayed();
@@ -168,7 +173,11 @@ impl NetworkBehaviour for Behaviour {
                 {
                     paths.mark_turn_dial(opened.connection_id);
                 }
-                let origin = ConnectionOrigin { relayed, inbound: opened.endpoint.is_listener() };
+                let origin = ConnectionOrigin {
+                    relayed,
+                    inbound: opened.endpoint.is_listener(),
+                    is_udp: is_udp(opened.endpoint.get_remote_address()),
+                };
                 paths.on_established(opened.connection_id, opened.peer_id, origin, Instant::now());
                 if let ConnectedPoint::Dialer { address, .. } = opened.endpoint
                     && is_circuit(address)
@@ -180,17 +189,24 @@ impl NetworkBehaviour for Behaviour {
             }
             FromSwarm::ConnectionClosed(closed) => {
                 let (id, now) = (closed.connection_id, Instant::now());
-                if closed.endpoint.is_relayed() && closed.cause.is_some_and(is_timeout) {
+                let cause = match closed.cause {
+                    Some(error) if is_timeout(error) => CloseCause::Timeout,
+                    Some(ConnectionError::IO(_)) => CloseCause::Remote,
+                    Some(ConnectionError::KeepAliveTimeout) | None => CloseCause::Local,
+                };
+                if closed.endpoint.is_relayed() && cause == CloseCause::Timeout {
                     let (ConnectedPoint::Dialer { address: circuit_addr, .. }
                     | ConnectedPoint::Listener { local_addr: circuit_addr, .. }) = closed.endpoint;
                     paths.on_circuit_timeout(id, &strip_peer_id(circuit_addr), now);
                     self.shared.metrics.count_circuit_timeout();
                 }
-                paths.on_closed(id, now);
+                replacement = paths.on_closed(id, cause, now);
             }
             _ => return,
         }
         self.update_metrics(&paths);
+        drop(paths);
+        self.execute(replacement);
     }
 
     fn on_connection_handler_event(

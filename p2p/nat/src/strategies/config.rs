@@ -67,13 +67,14 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub upgrade_after: Duration,
-    /// Time after a failed direct attempt during which other strategies start without delay.
-    /// Default: 5 min.
+    /// Time after a failed direct attempt during which other strategies start without delay. For as
+    /// long, TCP is preferred after a QUIC connection has carried no data. Default: 5 min.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub forget_failure: Duration,
     /// Delay before a peer that is reached only through a relay or a TURN server is dialled
-    /// directly; it doubles with each attempt. At most 2 min. Default: 30 s.
+    /// directly, and before QUIC is tried again after a change to TCP; it doubles with each attempt.
+    /// At most 2 min. Default: 30 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub retry: Duration,
@@ -85,7 +86,7 @@ pub struct Config {
     /// Number of direct dials to a relayed peer, per connection. Default: 10.
     pub retries: u32,
     /// Peers whose attempts and addresses are stored; the least recently used is dropped first.
-    /// Takes up to 4 KB per peer. Default: 1,024.
+    /// Takes up to 5 KB per peer. Default: 1,024.
     pub max_peers: usize,
 }
 

@@ -1,60 +1,72 @@
-//! A transport wrapper that staggers connection attempts (RFC 8305), applies their timeouts and
-//! counts the results.
+//! Connection attempts as the transport runs them: staggered (RFC 8305), with their timeouts, and counted.
 
 use super::{
     CONNECTED, SharedPaths,
-    paths::{AttemptId, AttemptTransport, StartTime},
+    paths::{AttemptId, StartTime},
 };
 use crate::{
-    Multiaddr, PeerId,
-    address::{is_circuit, is_udp, peer_of},
+    Multiaddr,
+    address::peer_of,
     dial_error::{AttemptSkipped, kind_of},
     relay_error::RelayError,
 };
-use futures::{FutureExt, future::BoxFuture};
-use libp2p::{
-    Transport,
-    core::{
-        muxing::StreamMuxerBox,
-        transport::{Boxed, DialOpts, ListenerId, TransportError, TransportEvent},
-    },
-};
-use std::{
-    io,
-    pin::Pin,
-    task::{Context, Poll},
-    time::Instant,
-};
+use std::{io, time::Instant};
 
-type Connection = (PeerId, StreamMuxerBox);
-
-/// A transport that staggers its connection attempts.
-pub struct HappyEyeballs {
-    inner: Boxed<Connection>,
-    shared: SharedPaths,
-}
-
-impl HappyEyeballs {
-    /// Wraps a transport. `shared` assigns its attempts to dials.
-    pub fn new(inner: Boxed<Connection>, shared: SharedPaths) -> Self {
-        Self { inner, shared }
-    }
-}
-
-/// A registered attempt. Dropping it ends it as `overtaken`.
-struct Attempt {
-    id: AttemptId,
+/// An attempt at one address. Dropping it ends it as `overtaken`.
+pub struct Attempt {
+    /// `None` outside of a dial of a known peer. Such an attempt starts at once, and is not counted.
+    id: Option<AttemptId>,
     shared: SharedPaths,
 }
 
 impl Attempt {
-    /// Waits until the attempt may start.
-    async fn wait_for_turn(&self, since: Instant) {
+    /// Registers an attempt of the dial whose addresses the swarm is passing to the transport.
+    ///
+    /// # Errors
+    /// If the strategy is disabled, or there are too many attempts.
+    pub fn new(shared: &SharedPaths, addr: &Multiaddr) -> Result<Self, AttemptSkipped> {
+        let id = match peer_of(addr) {
+            Some(peer) => shared.lock().attempt(peer, addr)?,
+            None => None,
+        };
+        Ok(Self { id, shared: shared.clone() })
+    }
+
+    /// Registers an attempt at one of the addresses to which the name of this attempt has led. This
+    /// attempt only keeps their place in the dial meanwhile, and is not run.
+    ///
+    /// # Errors
+    /// If the dial has that address already, or there are too many attempts.
+    pub fn at_resolved(&self, addr: &Multiaddr) -> Result<Self, AttemptSkipped> {
+        let id = self.id.map(|name| self.shared.lock().attempt_resolved(name, addr)).transpose()?;
+        Ok(Self { id, shared: self.shared.clone() })
+    }
+
+    /// Waits for this attempt's turn, and then runs `dial` until the timeout of its strategy.
+    ///
+    /// # Errors
+    /// Those of `dial`, and the timeout.
+    pub async fn run<T>(self, dial: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let Some(id) = self.id else { return dial.await };
+        self.wait_for_turn(id, Instant::now()).await;
+        let started = self.shared.lock().begin(id, Instant::now());
+        let Some((strategy, limit)) = started else { return dial.await };
+
+        self.shared.metrics.count_attempt(strategy);
+        let result = match tokio::time::timeout(limit, dial).await {
+            Ok(result) => result,
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "connection attempt timed out")),
+        };
+        self.finish(result.as_ref().map_or_else(reason, |_| CONNECTED));
+        result
+    }
+
+    async fn wait_for_turn(&self, id: AttemptId, since: Instant) {
         loop {
             let notified = self.shared.attempt_ended.notified();
             tokio::pin!(notified);
             notified.as_mut().enable();
-            let start_time = self.shared.lock().start_time(self.id, since, Instant::now());
+            let start_time = self.shared.lock().start_time(id, since, Instant::now());
             match start_time {
                 StartTime::Now => return,
                 StartTime::At(at) => tokio::select! {
@@ -67,7 +79,8 @@ impl Attempt {
     }
 
     fn finish(&self, outcome: &'static str) {
-        let result = self.shared.lock().end(self.id, outcome, Instant::now());
+        let Some(id) = self.id else { return };
+        let result = self.shared.lock().end(id, outcome, Instant::now());
         if let Some((strategy, duration)) = result {
             self.shared.metrics.count_attempt_result(strategy, outcome, duration);
         }
@@ -82,26 +95,6 @@ impl Drop for Attempt {
     }
 }
 
-async fn run_attempt(
-    attempt: Attempt,
-    since: Instant,
-    dial: BoxFuture<'static, io::Result<Connection>>,
-) -> io::Result<Connection> {
-    attempt.wait_for_turn(since).await;
-    let started = attempt.shared.lock().begin(attempt.id, Instant::now());
-    let Some((strategy, limit)) = started else { return dial.await };
-    attempt.shared.metrics.count_attempt(strategy);
-    let result = match tokio::time::timeout(limit, dial).await {
-        Ok(result) => result,
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "connection attempt timed out")),
-    };
-    attempt.finish(match &result {
-        Ok(_) => CONNECTED,
-        Err(error) => reason(error),
-    });
-    result
-}
-
 /// The metric label of a failed attempt, one of [`REASONS`](super::REASONS).
 fn reason(error: &io::Error) -> &'static str {
     if let Some(refusal) = RelayError::find(error) {
@@ -113,52 +106,6 @@ fn reason(error: &io::Error) -> &'static str {
         io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => "unreachable",
         io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported => "not_allowed",
         _ => "transport",
-    }
-}
-
-impl Transport for HappyEyeballs {
-    type Output = Connection;
-    type Error = io::Error;
-    type ListenerUpgrade = <Boxed<Connection> as Transport>::ListenerUpgrade;
-    type Dial = BoxFuture<'static, io::Result<Connection>>;
-
-    fn listen_on(
-        &mut self,
-        id: ListenerId,
-        addr: Multiaddr,
-    ) -> Result<(), TransportError<io::Error>> {
-        self.inner.listen_on(id, addr)
-    }
-
-    fn remove_listener(&mut self, id: ListenerId) -> bool {
-        self.inner.remove_listener(id)
-    }
-
-    fn dial(
-        &mut self,
-        addr: Multiaddr,
-        opts: DialOpts,
-    ) -> Result<Self::Dial, TransportError<io::Error>> {
-        let (peer, relayed) = (peer_of(&addr), is_circuit(&addr));
-        let transport = if is_udp(&addr) { AttemptTransport::Quic } else { AttemptTransport::Tcp };
-        let dial = self.inner.dial(addr, opts)?;
-        let Some(peer) = peer else { return Ok(dial) };
-        let registered = self.shared.lock().attempt(peer, relayed, transport);
-        match registered {
-            Ok(Some(id)) => {
-                let attempt = Attempt { id, shared: self.shared.clone() };
-                Ok(run_attempt(attempt, Instant::now(), dial).boxed())
-            }
-            Ok(None) => Ok(dial),
-            Err(AttemptSkipped) => Err(TransportError::Other(io::Error::other(AttemptSkipped))),
-        }
-    }
-
-    fn poll(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
-        Pin::new(&mut self.inner).poll(cx)
     }
 }
 

@@ -1,7 +1,8 @@
-//! Schedule of connection attempts, and choice between [`connections`]. Pure: no clock, I/O or
-//! randomness.
+//! Schedule of connection attempts, choice between [`connections`], and the [`tcp_fallback`]. Pure: no
+//! clock, I/O or randomness.
 
 mod connections;
+mod tcp_fallback;
 
 use super::{
     Config,
@@ -9,11 +10,11 @@ use super::{
 };
 use crate::{
     Multiaddr, PeerId,
-    address::{CircuitAddr, CircuitHint, is_circuit, strip_peer_id},
+    address::{CircuitAddr, CircuitHint, has_name, is_circuit, is_udp, strip_peer_id},
     dial_error::AttemptSkipped,
 };
 use connections::Connection;
-pub(super) use connections::{Action, ConnectionOrigin};
+pub(super) use connections::{Action, CloseCause, ConnectionOrigin};
 use libp2p::swarm::ConnectionId;
 use lru::LruCache;
 use std::{
@@ -22,6 +23,7 @@ use std::{
     num::NonZeroUsize,
     time::{Duration, Instant},
 };
+use tcp_fallback::{QuicFailures, TCP_HEAD_START};
 
 /// Circuit addresses stored per peer; 340 bytes each.
 const MAX_CIRCUITS: usize = 6;
@@ -32,7 +34,7 @@ const MAX_DIRECT: usize = 4;
 /// Finished attempts stored per peer, the oldest dropped first; 32 bytes each.
 const MAX_HISTORY: usize = 8;
 
-/// Maximum number of tracked attempts; 100 bytes each. Pending dials are limited already
+/// Maximum number of tracked attempts; 250 bytes each. Pending dials are limited already
 /// (`admission.max_pending_outbound`, 256 by default), so this matters only if the end of an
 /// attempt is missed.
 const MAX_ATTEMPTS: usize = 4096;
@@ -43,15 +45,9 @@ const MAX_PUNCHES: usize = 256;
 /// TURN dials and connections that are tracked, likewise.
 const MAX_TURN_DIALS: usize = 256;
 
-/// Transport of an attempt at a direct address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AttemptTransport {
-    /// QUIC from the listen socket: the peer observes the public port that other peers can dial.
-    Quic,
-    /// TCP. The NAT mapping serves only this connection, and streams suffer from head-of-line
-    /// blocking.
-    Tcp,
-}
+/// Delay between the addresses of one name, unless the previous one has failed: the Connection Attempt
+/// Delay of RFC 8305, section 5.
+const NEXT_RESOLVED: Duration = Duration::from_millis(250);
 
 /// Identifies an attempt.
 pub(super) type AttemptId = u64;
@@ -74,12 +70,14 @@ struct FinishedAttempt {
     at: Instant,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Attempt {
     dial: ConnectionId,
     peer: PeerId,
     strategy: Strategy,
-    transport: AttemptTransport,
+    addr: Multiaddr,
+    /// The attempt at the name that has led to `addr`, if any.
+    name: Option<AttemptId>,
     /// `None` until the attempt starts.
     began: Option<Instant>,
 }
@@ -111,6 +109,10 @@ struct Peer {
     circuits: Vec<StoredCircuit>,
     /// Direct addresses that the peer advertised last.
     direct: Vec<Multiaddr>,
+    /// TCP addresses of the last direct dials, in case a QUIC connection carries no data.
+    dialled_tcp: Vec<Multiaddr>,
+    /// When a QUIC connection has last ended without data, unless one has carried some since.
+    quic_failed: Option<Instant>,
     history: VecDeque<FinishedAttempt>,
     /// Time of the last failed direct attempt, unless one succeeded since.
     direct_failed: Option<Instant>,
@@ -133,6 +135,7 @@ pub(crate) struct Paths {
     pub(super) udp_trial: bool,
     /// Listen address of this node at a TURN server.
     pub(crate) turn_address: Option<Multiaddr>,
+    quic: QuicFailures,
     /// All open connections.
     connections: HashMap<ConnectionId, Connection>,
 }
@@ -151,6 +154,7 @@ impl Paths {
             udp_blocked: false,
             udp_trial: false,
             turn_address: None,
+            quic: QuicFailures::default(),
             connections: HashMap::new(),
         }
     }
@@ -263,33 +267,59 @@ impl Paths {
     pub(super) fn attempt(
         &mut self,
         peer: PeerId,
-        relayed: bool,
-        transport: AttemptTransport,
+        addr: &Multiaddr,
     ) -> Result<Option<AttemptId>, AttemptSkipped> {
-        let max_punched = self.config.max_punched_addresses;
-        let Some(dial) = self.dial.as_mut().filter(|dial| dial.peer == peer) else {
-            return Ok(None);
-        };
-        let strategy = if relayed { Strategy::Relay } else { dial.strategy };
-        let is_over_limit = dial.strategy == Strategy::Punch && dial.attempts >= max_punched;
-        // A TURN connection may use TCP even if the peer's address is a UDP one.
-        let uses_listen_port = matches!(strategy, Strategy::Direct | Strategy::Punch);
-        if is_over_limit
-            || self.attempts.len() >= MAX_ATTEMPTS
-            || self.config.rank(strategy).is_none()
-        {
+        let Some(dial) = self.dial.filter(|dial| dial.peer == peer) else { return Ok(None) };
+        let strategy = if is_circuit(addr) { Strategy::Relay } else { dial.strategy };
+        let is_useless_punch = dial.strategy == Strategy::Punch
+            && (dial.attempts >= self.config.max_punched_addresses
+                || has_name(addr)
+                || (is_udp(addr) && self.avoids_quic(&peer)));
+        if is_useless_punch || self.config.rank(strategy).is_none() {
             return Err(AttemptSkipped);
         }
-        let blocked = self.udp_blocked && uses_listen_port && transport == AttemptTransport::Quic;
+        // A TURN connection may use TCP even if the peer's address is a UDP one.
+        let uses_listen_port = matches!(strategy, Strategy::Direct | Strategy::Punch);
+        let blocked = self.udp_blocked && uses_listen_port && is_udp(addr);
         if blocked && !std::mem::take(&mut self.udp_trial) {
             return Err(AttemptSkipped);
         }
-        dial.attempts += 1;
-        let dial = dial.id;
+
+        if strategy == Strategy::Direct && !is_udp(addr) {
+            let dialled = &mut self.peer(peer).dialled_tcp;
+            dialled.retain(|known| known != addr);
+            dialled.insert(0, addr.clone());
+            dialled.truncate(MAX_DIRECT);
+        }
+        self.dial = Some(Dial { attempts: dial.attempts + 1, ..dial });
+        let addr = addr.clone();
+        self.insert(Attempt { dial: dial.id, peer, strategy, addr, name: None, began: None })
+            .map(Some)
+    }
+
+    /// Registers an attempt at an address to which the attempt `name` has led.
+    ///
+    /// # Errors
+    /// If the dial has that address already, or there are too many attempts.
+    pub(super) fn attempt_resolved(
+        &mut self,
+        name: AttemptId,
+        addr: &Multiaddr,
+    ) -> Result<AttemptId, AttemptSkipped> {
+        let named = self.attempts.get(&name).ok_or(AttemptSkipped)?;
+        if self.attempts.values().any(|other| other.dial == named.dial && other.addr == *addr) {
+            return Err(AttemptSkipped);
+        }
+        self.insert(Attempt { addr: addr.clone(), name: Some(name), ..*named })
+    }
+
+    fn insert(&mut self, attempt: Attempt) -> Result<AttemptId, AttemptSkipped> {
+        if self.attempts.len() >= MAX_ATTEMPTS {
+            return Err(AttemptSkipped);
+        }
         self.last_id += 1;
-        self.attempts
-            .insert(self.last_id, Attempt { dial, peer, strategy, transport, began: None });
-        Ok(Some(self.last_id))
+        self.attempts.insert(self.last_id, attempt);
+        Ok(self.last_id)
     }
 
     /// Returns when an attempt that was registered at `since` may start.
@@ -301,31 +331,36 @@ impl Paths {
             return StartTime::Later;
         }
         let rank = |strategy| self.config.rank(strategy).unwrap_or(usize::MAX);
-        // Strategies of this dial that rank higher, and relays that it tries before this one.
-        let same_dial = of_peer().filter(|(_, other)| other.dial == attempt.dial);
-        let (mut earlier_strategies, mut relays, mut quic_running) = (0u32, 0u32, false);
-        let mut strategies = Vec::new();
-        for (other_id, other) in same_dial {
+        // QUIC goes first, since the peer then observes the port that others can dial, and its streams do
+        // not block each other.
+        let prefers_quic = !self.avoids_quic(&attempt.peer);
+        let transport_delay = if prefers_quic { self.config.tcp_after } else { TCP_HEAD_START };
+
+        let mut earlier_strategies = Vec::new();
+        let mut delay = Duration::ZERO;
+        let mut waits_for_transport = false;
+        for (other_id, other) in of_peer().filter(|(_, other)| other.dial == attempt.dial) {
             let ranks_higher = rank(other.strategy) < rank(attempt.strategy);
             let has_failed_before =
                 other.strategy == Strategy::Direct && self.has_failed_directly(&other.peer, now);
-            if ranks_higher && !has_failed_before && !strategies.contains(&other.strategy) {
-                strategies.push(other.strategy);
-                earlier_strategies += 1;
+            if ranks_higher && !has_failed_before && !earlier_strategies.contains(&other.strategy) {
+                earlier_strategies.push(other.strategy);
+                delay += self.config.head_start;
             }
-            let both_relayed =
-                other.strategy == Strategy::Relay && attempt.strategy == Strategy::Relay;
-            relays += u32::from(both_relayed && *other_id < id);
-            let both_direct =
-                other.strategy == Strategy::Direct && attempt.strategy == Strategy::Direct;
-            quic_running |= both_direct
-                && (attempt.transport, other.transport)
-                    == (AttemptTransport::Tcp, AttemptTransport::Quic);
+
+            let are_both = |strategy| other.strategy == strategy && attempt.strategy == strategy;
+            if *other_id < id && are_both(Strategy::Relay) {
+                delay += self.config.next_relay;
+            }
+            if *other_id < id && attempt.name.is_some() && other.name == attempt.name {
+                delay += NEXT_RESOLVED;
+            }
+            waits_for_transport |= are_both(Strategy::Direct)
+                && is_udp(&other.addr) == prefers_quic
+                && is_udp(&attempt.addr) != prefers_quic;
         }
-        let delay = self.config.head_start.saturating_mul(earlier_strategies)
-            + self.config.next_relay.saturating_mul(relays)
-            + if quic_running { self.config.tcp_after } else { Duration::ZERO };
-        let at = since + delay;
+
+        let at = since + delay + if waits_for_transport { transport_delay } else { Duration::ZERO };
         if at <= now { StartTime::Now } else { StartTime::At(at) }
     }
 

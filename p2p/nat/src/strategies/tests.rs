@@ -2,7 +2,7 @@
 
 use super::{
     CONNECTED, Config, Method, Strategy,
-    paths::{Action, AttemptId, AttemptTransport, ConnectionOrigin, Paths, StartTime},
+    paths::{Action, AttemptId, CloseCause, ConnectionOrigin, Paths, StartTime},
 };
 use crate::{
     Multiaddr,
@@ -24,12 +24,19 @@ const HEAD_START: Duration = Duration::from_millis(300);
 const NEXT_RELAY: Duration = Duration::from_secs(2);
 const UPGRADE_AFTER: Duration = Duration::from_secs(2);
 
-const RELAYED: ConnectionOrigin = ConnectionOrigin { relayed: true, inbound: false };
-const DIALLED: ConnectionOrigin = ConnectionOrigin { relayed: false, inbound: false };
-const ACCEPTED: ConnectionOrigin = ConnectionOrigin { relayed: false, inbound: true };
+const RELAYED: ConnectionOrigin = ConnectionOrigin { relayed: true, inbound: false, is_udp: false };
+const DIALLED: ConnectionOrigin =
+    ConnectionOrigin { relayed: false, inbound: false, is_udp: false };
+const ACCEPTED: ConnectionOrigin =
+    ConnectionOrigin { relayed: false, inbound: true, is_udp: false };
+const OVER_QUIC: ConnectionOrigin = ConnectionOrigin { is_udp: true, ..DIALLED };
 
 fn direct(n: u8) -> Multiaddr {
     format!("/ip4/8.8.8.{n}/tcp/1").parse().unwrap()
+}
+
+fn quic(n: u8) -> Multiaddr {
+    format!("/ip4/8.8.8.{n}/udp/1/quic-v1").parse().unwrap()
 }
 
 fn circuit(relay: u8) -> Multiaddr {
@@ -47,7 +54,7 @@ fn paths(tweak: impl FnOnce(&mut Config)) -> Paths {
 }
 
 fn attempt(paths: &mut Paths, relayed: bool) -> AttemptId {
-    paths.attempt(peer(1), relayed, AttemptTransport::Quic).unwrap().unwrap()
+    paths.attempt(peer(1), &if relayed { circuit(2) } else { quic(1) }).unwrap().unwrap()
 }
 
 #[test]
@@ -58,7 +65,7 @@ fn relay_that_timed_out_is_tried_last() {
     paths.on_established(id(1), peer(1), RELAYED, now);
     let later = now + Duration::from_secs(25);
     paths.on_circuit_timeout(id(1), &circuit(2), later);
-    paths.on_closed(id(1), later);
+    paths.on_closed(id(1), CloseCause::Local, later);
     assert_eq!(paths.circuits(&peer(1)), [3, 4, 2].map(circuit));
     let history = paths.history(&peer(1), later);
     assert_eq!((history[0].outcome, history[0].took_ms), ("silent", 25_000));
@@ -91,9 +98,9 @@ fn relays_start_later_and_one_by_one() {
 fn tcp_is_delayed_until_quic_fails() {
     let (mut paths, now) = (paths(|_| {}), Instant::now());
     paths.begin_dial(id(1), peer(1));
-    let transports = [AttemptTransport::Tcp, AttemptTransport::Quic];
+    let transports = [&direct(1), &quic(1)];
     let [tcp, quic] =
-        transports.map(|transport| paths.attempt(peer(1), false, transport).unwrap().unwrap());
+        transports.map(|transport| paths.attempt(peer(1), transport).unwrap().unwrap());
     let after = Config::default().tcp_after;
     assert_eq!(paths.start_time(tcp, now, now), StartTime::At(now + after));
     assert_eq!(paths.start_time(quic, now, now), StartTime::Now);
@@ -104,8 +111,7 @@ fn tcp_is_delayed_until_quic_fails() {
     // Both sides of a hole punch dial at once, over any transport.
     paths.mark_punch_dial(id(2));
     paths.begin_dial(id(2), peer(1));
-    let [tcp, _] =
-        transports.map(|transport| paths.attempt(peer(1), false, transport).unwrap().unwrap());
+    let [tcp, _] = transports.map(|transport| paths.attempt(peer(1), transport).unwrap().unwrap());
     assert_eq!(paths.start_time(tcp, now, now), StartTime::Now);
 }
 
@@ -159,7 +165,7 @@ fn order_follows_the_configuration() {
     // Strategies that are not listed are disabled.
     paths.mark_punch_dial(id(2));
     paths.begin_dial(id(2), peer(1));
-    assert_eq!(paths.attempt(peer(1), false, AttemptTransport::Quic), Err(AttemptSkipped));
+    assert_eq!(paths.attempt(peer(1), &quic(1)), Err(AttemptSkipped));
 }
 
 #[test]
@@ -167,15 +173,15 @@ fn blocked_udp_skips_quic_addresses() {
     let mut paths = paths(|_| {});
     paths.udp_blocked = true;
     paths.begin_dial(id(1), peer(1));
-    assert_eq!(paths.attempt(peer(1), false, AttemptTransport::Quic), Err(AttemptSkipped));
-    assert!(paths.attempt(peer(1), false, AttemptTransport::Tcp).is_ok());
-    assert!(paths.attempt(peer(1), true, AttemptTransport::Tcp).is_ok());
+    assert_eq!(paths.attempt(peer(1), &quic(1)), Err(AttemptSkipped));
+    assert!(paths.attempt(peer(1), &direct(1)).is_ok());
+    assert!(paths.attempt(peer(1), &circuit(2)).is_ok());
     paths.mark_turn_dial(id(2));
     paths.begin_dial(id(2), peer(1));
-    assert!(paths.attempt(peer(1), false, AttemptTransport::Quic).is_ok(), "TURN goes over TCP");
+    assert!(paths.attempt(peer(1), &quic(1)).is_ok(), "TURN goes over TCP");
     paths.udp_blocked = false;
     paths.begin_dial(id(3), peer(1));
-    assert!(paths.attempt(peer(1), false, AttemptTransport::Quic).is_ok());
+    assert!(paths.attempt(peer(1), &quic(1)).is_ok());
 }
 
 #[test]
@@ -195,14 +201,14 @@ fn attempts_and_punched_addresses_are_limited() {
     paths.mark_punch_dial(id(2));
     paths.begin_dial(id(2), peer(2));
     for _ in 0..3 {
-        paths.attempt(peer(2), false, AttemptTransport::Quic).unwrap().unwrap();
+        paths.attempt(peer(2), &quic(1)).unwrap().unwrap();
     }
     assert_eq!(
-        paths.attempt(peer(2), false, AttemptTransport::Quic),
+        paths.attempt(peer(2), &quic(1)),
         Err(AttemptSkipped),
         "the peer chooses the addresses"
     );
-    assert_eq!(paths.attempt(peer(3), false, AttemptTransport::Quic), Ok(None), "of another dial");
+    assert_eq!(paths.attempt(peer(3), &quic(1)), Ok(None), "of another dial");
 }
 
 #[test]
@@ -265,13 +271,14 @@ fn stable_better_connection_replaces_the_relayed_one() {
     assert_eq!(paths.methods()[&peer(1)], Method::Relayed);
     paths.mark_punch_dial(id(2));
     paths.on_established(id(2), peer(1), DIALLED, now);
+    paths.on_identified(id(2));
     assert_eq!(paths.methods()[&peer(1)], Method::Punched);
     assert_eq!(paths.poll(now + UPGRADE_AFTER / 2), []);
     // A connection of another peer has no effect.
     paths.on_established(id(3), peer(2), RELAYED, now);
     assert_eq!(paths.poll(now + UPGRADE_AFTER), [Action::Close(peer(1), id(1))]);
     assert_eq!(paths.poll(now + UPGRADE_AFTER), [], "once");
-    paths.on_closed(id(1), now);
+    paths.on_closed(id(1), CloseCause::Local, now);
     assert_eq!(paths.methods()[&peer(1)], Method::Punched);
     assert_eq!(paths.count(Method::Relayed), 1);
 }
@@ -291,7 +298,7 @@ fn short_lived_better_connection_replaces_nothing() {
     let (mut paths, now) = (paths(|_| {}), Instant::now());
     paths.on_established(id(1), peer(1), RELAYED, now);
     paths.on_established(id(2), peer(1), DIALLED, now);
-    paths.on_closed(id(2), now);
+    paths.on_closed(id(2), CloseCause::Local, now);
     assert_eq!(paths.poll(now + UPGRADE_AFTER), []);
 }
 
@@ -325,13 +332,98 @@ fn peer_is_dialled_when_a_dial_back_closes() {
     paths.on_established(id(2), peer(1), ACCEPTED, now);
     paths.set_direct_addresses(peer(1), &[direct(1)], now);
     assert_eq!(paths.poll(now), [], "it is connected directly");
-    paths.on_closed(id(2), now);
+    paths.on_closed(id(2), CloseCause::Local, now);
     assert_eq!(paths.poll(now), [Action::Dial(peer(1), vec![direct(1)])]);
     // Again at its next relayed connection, although its addresses are the same.
-    paths.on_closed(id(1), now);
+    paths.on_closed(id(1), CloseCause::Local, now);
     paths.on_established(id(3), peer(1), RELAYED, now);
     paths.set_direct_addresses(peer(1), &[direct(1)], now);
     assert_eq!(paths.poll(now), [Action::Dial(peer(1), vec![direct(1)])]);
+}
+
+#[test]
+fn addresses_of_a_name_start_one_after_another() {
+    let (mut paths, now) = (paths(|_| {}), Instant::now());
+    let stagger = Duration::from_millis(250);
+    paths.begin_dial(id(1), peer(1));
+    paths.attempt(peer(1), &quic(9)).unwrap();
+    let name =
+        paths.attempt(peer(1), &"/dns/a.org/udp/1/quic-v1".parse().unwrap()).unwrap().unwrap();
+
+    assert_eq!(paths.attempt_resolved(name, &quic(9)), Err(AttemptSkipped), "it is dialled anyway");
+    let [first, second, third] = [1, 2, 3].map(|n| paths.attempt_resolved(name, &quic(n)).unwrap());
+    assert_eq!(paths.end(name, "overtaken", now), None, "a name is not counted");
+    assert_eq!(paths.start_time(first, now, now), StartTime::Now);
+    assert_eq!(paths.start_time(third, now, now), StartTime::At(now + stagger * 2));
+
+    paths.end(first, "refused", now);
+    assert_eq!(paths.start_time(second, now, now), StartTime::Now);
+}
+
+/// Dials a peer over both transports, and returns whether QUIC has to wait.
+fn prefers_tcp(paths: &mut Paths, n: u8, now: Instant) -> bool {
+    paths.begin_dial(id(99), peer(n));
+    let attempts = [quic(n), direct(n)].map(|addr| paths.attempt(peer(n), &addr).unwrap().unwrap());
+    let waits = attempts.map(|attempt| paths.start_time(attempt, now, now) != StartTime::Now);
+    for attempt in attempts {
+        paths.end(attempt, "overtaken", now);
+    }
+    assert_ne!(waits[0], waits[1]);
+    waits[0]
+}
+
+fn lose_quic_before_data(paths: &mut Paths, n: u8, now: Instant) -> Option<Action> {
+    paths.on_established(id(98), peer(n), OVER_QUIC, now);
+    paths.on_closed(id(98), CloseCause::Timeout, now)
+}
+
+#[test]
+fn quic_without_data_changes_to_tcp_for_one_peer_and_then_for_all() {
+    let (mut paths, now) = (paths(|_| {}), Instant::now());
+    assert!(!prefers_tcp(&mut paths, 1, now));
+    let redial = lose_quic_before_data(&mut paths, 1, now);
+    assert_eq!(redial, Some(Action::Dial(peer(1), vec![direct(1)])));
+    assert!(prefers_tcp(&mut paths, 1, now) && !prefers_tcp(&mut paths, 3, now));
+
+    lose_quic_before_data(&mut paths, 2, now);
+    assert!(paths.is_quic_filtered() && prefers_tcp(&mut paths, 3, now));
+
+    let later = now + Config::default().forget_failure;
+    paths.poll(later);
+    assert!(!paths.is_quic_filtered() && !prefers_tcp(&mut paths, 1, later));
+}
+
+#[test]
+fn peers_cannot_make_working_quic_look_filtered() {
+    let (mut paths, now) = (paths(|_| {}), Instant::now());
+    paths.on_established(id(1), peer(1), OVER_QUIC, now);
+    paths.on_identified(id(1));
+    for n in 2..9 {
+        lose_quic_before_data(&mut paths, n, now);
+    }
+    assert!(!paths.is_quic_filtered() && !prefers_tcp(&mut paths, 9, now));
+
+    paths.on_established(id(2), peer(9), ConnectionOrigin { inbound: true, ..OVER_QUIC }, now);
+    paths.on_closed(id(2), CloseCause::Remote, now);
+    assert!(!prefers_tcp(&mut paths, 9, now), "that was a dial-back");
+}
+
+#[test]
+fn quic_is_tried_again_less_and_less_often_and_then_replaces_tcp() {
+    let (mut paths, start) = (paths(|_| {}), Instant::now());
+    lose_quic_before_data(&mut paths, 1, start);
+    paths.on_established(id(1), peer(1), DIALLED, start);
+    paths.set_direct_addresses(peer(1), &[quic(1), direct(1)], start);
+
+    let trial = [Action::Dial(peer(1), vec![quic(1)])];
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let trials: Vec<u64> = (0..300).filter(|second| paths.poll(at(*second)) == trial).collect();
+    assert_eq!(trials, [30, 90, 210]);
+
+    paths.on_established(id(2), peer(1), OVER_QUIC, at(300));
+    assert_eq!(paths.poll(at(310)), [], "a handshake proves nothing");
+    paths.on_identified(id(2));
+    assert_eq!(paths.poll(at(310)), [Action::Close(peer(1), id(1))]);
 }
 
 #[derive(Clone, Debug)]
@@ -382,8 +474,8 @@ proptest! {
                     paths.begin_dial(id(dials), peer(p));
                 }
                 Step::Attempt(p, relayed) => {
-                    let transport = if p % 2 == 0 { AttemptTransport::Quic } else { AttemptTransport::Tcp };
-                    if let Ok(Some(new)) = paths.attempt(peer(p), relayed, transport) {
+                    let addr = if relayed { circuit(5) } else if p % 2 == 0 { quic(1) } else { direct(1) };
+                    if let Ok(Some(new)) = paths.attempt(peer(p), &addr) {
                         attempts.insert(new, (p, false));
                     }
                 }
@@ -402,16 +494,19 @@ proptest! {
                 }
                 Step::Opened(n, p, relayed) => {
                     if open.insert(n, p).is_none_or(|before| before == p) {
-                        let origin = ConnectionOrigin { relayed, inbound: n % 2 == 0 };
+                        let origin = ConnectionOrigin { relayed, inbound: n % 2 == 0, is_udp: n % 3 == 0 };
                         paths.on_established(id(n), peer(p), origin, now);
+                        if n % 5 > 0 {
+                            paths.on_identified(id(n));
+                        }
                     } else {
                         open.remove(&n);
-                        paths.on_closed(id(n), now);
+                        paths.on_closed(id(n), CloseCause::Local, now);
                     }
                 }
                 Step::Closed(n) => {
                     open.remove(&n);
-                    paths.on_closed(id(n), now);
+                    paths.on_closed(id(n), CloseCause::Timeout, now);
                 }
                 Step::Advertised(p, a) => paths.set_direct_addresses(peer(p), &[direct(a), circuit(a.max(5))], now),
                 Step::Wait(ms) => now += Duration::from_millis(ms.into()),
@@ -419,7 +514,7 @@ proptest! {
             for action in paths.poll(now) {
                 if let Action::Close(closed_peer, connection) = action {
                     open.retain(|n, _| id(*n) != connection);
-                    paths.on_closed(connection, now);
+                    paths.on_closed(connection, CloseCause::Local, now);
                     prop_assert!(open.values().any(|p| peer(*p) == closed_peer), "the last one");
                 }
             }

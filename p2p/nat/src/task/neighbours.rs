@@ -37,7 +37,8 @@ impl Nat {
         self.dial_through(peer, circuits)
     }
 
-    fn is_at_own_nat(&self, addr: &Multiaddr) -> bool {
+    /// Whether this is a public address of the NAT that this node is behind.
+    pub fn is_at_own_nat(&self, addr: &Multiaddr) -> bool {
         let is_public = self.policy == AddressPolicy::Global && !is_circuit(addr);
         let Some(ip) = ip_of(addr).filter(|_| is_public) else { return false };
 

@@ -101,22 +101,22 @@ impl Nat {
     /// [`ObservedPorts`].
     pub(super) fn observe_ports(&mut self, now: Instant) -> Option<DialOpts> {
         let listens = |transport| self.ports.keys().any(|port| port.transport == transport);
+        // The state may be that of a previous NAT. Without STUN it is unknown until peers in two networks
+        // have been dialled, and a peer without UDP may come before that.
+        let state = self.last_status.state;
+        let may_be_cone = matches!(state, ReachabilityState::Cone | ReachabilityState::Unknown);
         let needed = NeededPorts {
-            // The state may be that of a previous NAT.
-            udp: listens(Transport::Udp)
-                && matches!(
-                    self.last_status.state,
-                    ReachabilityState::Cone
-                        | ReachabilityState::Symmetric
-                        | ReachabilityState::Unknown
-                ),
-            tcp: listens(Transport::Tcp) && self.last_status.state == ReachabilityState::Cone,
+            udp: listens(Transport::Udp) && (may_be_cone || state == ReachabilityState::Symmetric),
+            tcp: listens(Transport::Tcp) && may_be_cone,
         };
         let next = self.observed_ports.next(needed, now);
         let (peer, addr) = match self.forwarding {
             Some(_) => next.or_else(|| self.observed_ports.next_address_check(now))?,
             None => next?,
         };
+        if is_udp(&addr) && self.relayed.shared.lock().avoids_quic(&peer) {
+            return None;
+        }
         let opts =
             DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(vec![addr]).build();
         self.observed_ports.on_dial(opts.connection_id());

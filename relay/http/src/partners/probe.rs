@@ -8,12 +8,10 @@ use http::{
 };
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
+use nsn_base::resolver::Resolver;
 use rustls::pki_types::ServerName;
 use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
-use tokio::{
-    net::{TcpStream, lookup_host},
-    time::timeout,
-};
+use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -90,6 +88,8 @@ impl Prober {
 
 /// The addresses of the host of `url`.
 pub(crate) async fn resolve(url: &PublicUrl) -> io::Result<Vec<SocketAddr>> {
-    let found = timeout(TIMEOUT, lookup_host((url.host(), url.port().unwrap_or(443)))).await??;
-    Ok(found.take(MAX_ADDRESSES).collect())
+    let lookup = Resolver::for_settings().sockets(url.host(), url.port().unwrap_or(443));
+    let mut found = timeout(TIMEOUT, lookup).await??;
+    found.truncate(MAX_ADDRESSES);
+    Ok(found)
 }

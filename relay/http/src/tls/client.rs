@@ -1,6 +1,7 @@
 //! HTTP client for the ACME server, which trusts the system's CAs or one from a file.
 
 use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
 use http::{
     Request,
     header::{DATE, USER_AGENT},
@@ -9,19 +10,53 @@ use http_body_util::Empty;
 use hyper::body::Body;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
+    client::legacy::{
+        Client,
+        connect::{HttpConnector, dns::Name},
+    },
     rt::TokioExecutor,
 };
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use nsn_base::resolver::{ResolveError, Resolver};
 use rustls::{
     ClientConfig, RootCertStore,
     crypto::aws_lc_rs,
     pki_types::{CertificateDer, pem::PemObject},
 };
-use std::{path::Path, pin::Pin, sync::Arc, time::SystemTime};
+use std::{
+    net::SocketAddr,
+    path::Path,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::SystemTime,
+    vec,
+};
 
 /// The client of `instant_acme`, with this node's TLS provider.
-pub(crate) struct AcmeHttp(pub(crate) Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>);
+pub(crate) struct AcmeHttp(pub(crate) Client<Connector, BodyWrapper<Bytes>>);
+
+type Connector = HttpsConnector<HttpConnector<NameService>>;
+
+/// The node's resolver, in the form that hyper takes.
+#[derive(Clone, Copy)]
+pub(crate) struct NameService;
+
+impl tower::Service<Name> for NameService {
+    type Response = vec::IntoIter<SocketAddr>;
+    type Error = ResolveError;
+    type Future = BoxFuture<'static, Result<Self::Response, ResolveError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ResolveError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        // hyper sets the port.
+        async move { Ok(Resolver::for_settings().sockets(name.as_str(), 0).await?.into_iter()) }
+            .boxed()
+    }
+}
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -48,10 +83,12 @@ pub(crate) fn client_config(ca: Option<&Path>) -> Result<ClientConfig, BoxError>
 /// A client with the settings of [`client_config`].
 pub(crate) fn https_client<B: Body<Data: Send> + Send>(
     ca: Option<&Path>,
-) -> Result<Client<HttpsConnector<HttpConnector>, B>, BoxError> {
+) -> Result<Client<Connector, B>, BoxError> {
     let config = client_config(ca)?;
-    let connector =
-        HttpsConnectorBuilder::new().with_tls_config(config).https_only().enable_http1().build();
+    let mut tcp = HttpConnector::new_with_resolver(NameService);
+    tcp.enforce_http(false);
+    let tls = HttpsConnectorBuilder::new().with_tls_config(config).https_only().enable_http1();
+    let connector = tls.wrap_connector(tcp);
     Ok(Client::builder(TokioExecutor::new()).build(connector))
 }
 

@@ -20,6 +20,7 @@
 
 use crate::{
     content::{BlobId, ContentId, Manifest, ManifestError},
+    liveness::has_responded,
     pool::{self, DialError, PoolConfig},
     transport::{self, Windows},
     wire::{
@@ -116,7 +117,7 @@ pub enum Outcome {
 /// Why a probe failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProbeFailure {
-    /// No answer at its addresses, or another peer answered.
+    /// No answer at its addresses, none after the handshake, or another peer answered.
     Unreachable,
     /// Busy, draining, or refusing this client because of a limit, until the deadline.
     Busy,
@@ -371,6 +372,7 @@ impl Prober {
     {
         // The failure if the deadline passes: it depends on how far the peer has responded.
         let mut reason = ProbeFailure::Unreachable;
+        let mut last_connection = None;
         let attempts = async {
             loop {
                 let result = match self.connect(peer, windows).await {
@@ -379,6 +381,7 @@ impl Prober {
                         if reason != ProbeFailure::Busy {
                             reason = ProbeFailure::Stalled;
                         }
+                        last_connection = Some((connection.clone(), connection.stats()));
                         let result = ask(connection.clone()).await;
                         connection.close(Code::Ok.into(), b"");
                         result
@@ -394,7 +397,25 @@ impl Prober {
                 sleep(wait.min(retry_max).max(retry_min)).await;
             }
         };
-        timeout(within, attempts).await.unwrap_or(Err(ProbeFetchError::Missed(reason)))
+        let result =
+            timeout(within, attempts).await.unwrap_or(Err(ProbeFetchError::Missed(reason)));
+
+        // A firewall on either side may have passed only the handshake.
+        let is_unanswered = last_connection.is_some_and(|(connection, before)| {
+            let is_closed_by_peer = matches!(
+                connection.close_reason(),
+                Some(ConnectionError::ApplicationClosed(_) | ConnectionError::ConnectionClosed(_))
+            );
+            !is_closed_by_peer && !has_responded(&before, &connection.stats())
+        });
+        match result {
+            Err(ProbeFetchError::Missed(ProbeFailure::Stalled | ProbeFailure::Lost))
+                if is_unanswered =>
+            {
+                Err(ProbeFetchError::Missed(ProbeFailure::Unreachable))
+            }
+            result => result,
+        }
     }
 
     /// Connects to a peer with a new key pair.

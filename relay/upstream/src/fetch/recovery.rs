@@ -31,12 +31,12 @@ impl<'a> BlobFetch<'a> {
     ) {
         let RunningAttempt { candidate, task, prefetch, range, path, reason, progress, .. } =
             running;
-        if let AttemptError::Exchange { error: exchange, reused } = &error {
+        if let AttemptError::Exchange { error: exchange, may_redial } = &error {
             let peer = candidate.source.peer;
             match exchange {
-                // The source closed the pooled connection earlier, or is shutting down.
+                // The source closed the pooled connection earlier or is shutting down, or the path is at fault.
                 exchange
-                    if exchange.is_connection() && *reused && self.sources.may_redial(peer) =>
+                    if exchange.is_connection() && *may_redial && self.sources.may_redial(peer) =>
                 {
                     // The idle timeout closed the connection, or another fetch did after it found
                     // the source silent.

@@ -1,6 +1,7 @@
 //! Derives findings from the answers of a node. Pure: no clock, socket or randomness.
 
 mod chain;
+mod dials;
 mod families;
 mod films;
 mod gossip;
@@ -49,6 +50,7 @@ pub(super) fn check_node(answers: &Answers) -> Vec<Finding> {
         Some(_) => findings.extend(overlay::findings(&node, &answers.breakers)),
         None => findings.push(unavailable("overlay", &answers.overlay)),
     }
+    findings.extend(dials::findings(answers));
     if nat.is_some() {
         findings.extend(reach::findings(&node, answers.shards.received().is_some()));
         let is_drained = answers.shards.received().is_some_and(|shards| shards.is_drained());

@@ -46,6 +46,12 @@ fn reachability(node: &NodeView<'_>) -> Finding {
                 "check the machine's network connection, and that outgoing UDP and TCP from the overlay's ports are allowed; if both are fine, see `peers`",
             )
         }
+        "public" if fails_all_dial_backs(node) => {
+            let says =
+                "No peer can connect to this node: dial-backs to its configured addresses fail.";
+            Finding::new("reachability", Verdict::Warning, says)
+                .advise(node.port_forwarding_advice())
+        }
         "public" | "mapped" => {
             let how = match nat.state.as_str() {
                 "public" => "at its own public address",
@@ -98,6 +104,15 @@ fn reachability(node: &NodeView<'_>) -> Finding {
     }))
 }
 
+/// Whether the configured addresses, which stay advertised, keep failing, and no other address works. Names are
+/// not tested themselves.
+fn fails_all_dial_backs(node: &NodeView<'_>) -> bool {
+    let tested = || node.nat.addresses.iter().filter(|address| address.address.starts_with("/ip"));
+    let has_failed = |address: &Address| address.failures > 1;
+    tested().any(|address| address.known_from("operator") && has_failed(address))
+        && tested().filter(|address| address.is_advertised()).all(has_failed)
+}
+
 fn addresses(node: &NodeView<'_>) -> Finding {
     let all = &node.nat.addresses;
     let advertised = node.advertised();
@@ -117,8 +132,11 @@ fn addresses(node: &NodeView<'_>) -> Finding {
         }
         names.join(", ")
     };
+    // A name stays advertised when an address to which it leads is withdrawn.
+    let is_given_out =
+        |address: &Address| address.is_advertised() || address.known_from("operator");
     let failing: Vec<&Address> =
-        advertised.iter().copied().filter(|address| address.failures > 0).collect();
+        all.iter().filter(|address| is_given_out(address) && address.failures > 0).collect();
     let dropped: Vec<&Address> = all.iter().filter(|a| a.standing == "withdrawn").collect();
     let is_unsettled = ["", "unknown", "offline"].contains(&node.nat.state.as_str());
     let none_advertised = |says: String| match node.relayed() > 0 || is_unsettled {
@@ -243,6 +261,16 @@ fn udp(node: &NodeView<'_>, serves_shards: bool) -> Option<Finding> {
         let finding = Finding::new("udp", verdict, says).advise(
             "allow outgoing UDP in the firewalls of this machine and its network; no setting of the node can replace it",
         );
+        return Some(finding.facts(facts));
+    }
+    if nat.is_quic_filtered {
+        let viewers =
+            if serves_shards { " Viewers who fetch shards over QUIC may fail." } else { "" };
+        let says = format!(
+            "QUIC connections carry no data after their handshake, so peers are reached over TCP.{viewers}"
+        );
+        let finding = Finding::new("udp", Verdict::Warning, says)
+            .advise("let the firewalls of this machine and its network pass all UDP packets of the node's ports");
         return Some(finding.facts(facts));
     }
     (answered > 0)

@@ -1,5 +1,6 @@
 //! Tests of each finding, and a property test with arbitrary answers.
 
+mod dials;
 mod gossip;
 mod limits;
 mod nat;
@@ -61,6 +62,7 @@ fn healthy() -> Value {
         },
         "breakers": [],
         "problems": [],
+        "failed_dials": { "blocks": [], "overlay": [] },
         "shards": {
             "phase": "serving", "listen_addrs": ["/ip4/8.8.8.8/udp/9003/quic-v1"], "viewers": 2,
             "region": { "name": "eu", "set": true, "listed": true },
@@ -95,6 +97,7 @@ fn parse_answers(from: &Value) -> Answers {
         shards: one(from, "shards"),
         limits: one(from, "limits"),
         problems: one(from, "problems"),
+        failed_dials: one(from, "failed_dials"),
         network: one(from, "network"),
         roles: one(from, "roles"),
         earnings: None,

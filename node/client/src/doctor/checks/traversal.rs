@@ -118,6 +118,7 @@ pub(super) fn why_no_mapping(failed: &str) -> &str {
         "malformed" => "invalid responses from the router",
         "io" => "cannot connect to the router",
         "bypassed" => "the traffic bypasses the router, as through a VPN",
+        "no_address" => "the router has mapped the ports, but reports no public address",
         "impossible" => "the router has no public address: it is behind another NAT",
         other => other,
     }

@@ -30,6 +30,14 @@ pub(super) enum RouterBehaviour {
     PortTakenThenPermanent,
     /// Both, and the router checks the lease first.
     PermanentThenPortTaken,
+    /// It refuses a mapping with expiry with error 402.
+    PermanentBy402,
+    /// It reports a conflict when its only mapping is renewed.
+    ConflictAtRenewal,
+    /// It knows no public address.
+    EmptyAddress,
+    /// It responds to a search after more than a second.
+    SlowSearch,
     Refuses,
     /// The router is behind another NAT.
     PrivateAddress,
@@ -69,6 +77,7 @@ impl RouterBehaviour {
             Self::Permanent => permanent,
             Self::PortTakenThenPermanent => taken.or(permanent),
             Self::PermanentThenPortTaken => permanent.or(taken),
+            Self::PermanentBy402 => permanent.and(Some(402)),
             Self::Refuses => Some(606),
             _ => None,
         }
@@ -109,6 +118,11 @@ fn soap_response(behaviour: RouterBehaviour, request: &str, calls: &Calls) -> Op
         return None;
     }
     let (port, lease) = (element(request, "NewExternalPort"), element(request, "NewLeaseDuration"));
+    let is_mapped = {
+        let calls = calls.lock().unwrap();
+        let last_change = calls.iter().rfind(|call| call.starts_with(['A', 'D']));
+        last_change.is_some_and(|call| call.starts_with("AddPortMapping"))
+    };
     calls.lock().unwrap().push(format!("{action} {port} {lease}").trim().to_owned());
     let ok = |inner: &str| {
         envelope(&format!("<u:{action}Response xmlns:u=\"x\">{inner}</u:{action}Response>"))
@@ -121,6 +135,15 @@ fn soap_response(behaviour: RouterBehaviour, request: &str, calls: &Calls) -> Op
         }
         ("GetExternalIPAddress", RouterBehaviour::PrivateAddress) => {
             ok("<NewExternalIPAddress>192.168.0.2</NewExternalIPAddress>")
+        }
+        ("GetExternalIPAddress", RouterBehaviour::EmptyAddress) => ok("<NewExternalIPAddress/>"),
+        ("AddPortMapping", RouterBehaviour::ConflictAtRenewal) if is_mapped => fault(718),
+        ("GetSpecificPortMappingEntry", _) => {
+            let client = if behaviour == RouterBehaviour::ConflictAtRenewal { 1 } else { 77 };
+            ok(&format!(
+                "<NewInternalPort>9000</NewInternalPort><NewInternalClient>127.0.0.{client}</NewInternalClient>\
+                 <NewLeaseDuration>1800</NewLeaseDuration>"
+            ))
         }
         ("GetExternalIPAddress", RouterBehaviour::NestedAnswer) => "<a>".repeat(21_000),
         ("GetExternalIPAddress", _) => ok("<NewExternalIPAddress>8.8.8.8</NewExternalIPAddress>"),
@@ -165,6 +188,9 @@ pub(super) async fn upnp_at(behaviour: RouterBehaviour, addr: SocketAddr) -> (So
                 if searches < 2 || !request.contains("InternetGatewayDevice:2\r\n") {
                     continue;
                 }
+            }
+            if behaviour == RouterBehaviour::SlowSearch {
+                tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
             }
             let location = match behaviour {
                 RouterBehaviour::ForeignDescription => "http://127.0.0.2:1/root.xml".to_owned(),

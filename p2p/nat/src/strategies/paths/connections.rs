@@ -8,10 +8,17 @@ use std::{collections::BTreeMap, time::Instant};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Connection {
     pub(super) peer: PeerId,
-    method: Method,
+    pub(super) method: Method,
+    pub(super) origin: ConnectionOrigin,
     pub(super) since: Instant,
+    /// Whether the peer has identified itself on it. A handshake alone proves no path.
+    pub(super) has_carried_data: bool,
+    /// If this node has dialled it over TCP to avoid QUIC: when it began, or QUIC was last tried in its place.
+    pub(super) fallback_tried: Option<Instant>,
+    /// Number of those trials.
+    pub(super) trials: u32,
     /// Closing was requested.
-    closing: bool,
+    pub(super) closing: bool,
 }
 
 /// Properties of a new connection.
@@ -19,6 +26,18 @@ pub(super) struct Connection {
 pub(in crate::strategies) struct ConnectionOrigin {
     pub(in crate::strategies) relayed: bool,
     pub(in crate::strategies) inbound: bool,
+    pub(in crate::strategies) is_udp: bool,
+}
+
+/// Why a connection has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::strategies) enum CloseCause {
+    /// This node has closed it.
+    Local,
+    /// The peer has closed it, or it broke.
+    Remote,
+    /// Nothing has arrived for too long.
+    Timeout,
 }
 
 /// Action for the swarm.
@@ -26,7 +45,7 @@ pub(in crate::strategies) struct ConnectionOrigin {
 pub(crate) enum Action {
     /// Close a connection that a better, stable one has replaced.
     Close(PeerId, ConnectionId),
-    /// Dial the direct addresses of a connected peer.
+    /// Dial direct addresses of a peer, for a better connection than the present or last one.
     Dial(PeerId, Vec<Multiaddr>),
 }
 
@@ -51,7 +70,21 @@ impl Paths {
             (false, true) => Method::Punched,
             (false, false) => Method::Direct,
         };
-        self.connections.insert(id, Connection { peer, method, since: now, closing: false });
+        let is_fallback = method == Method::Direct
+            && !origin.inbound
+            && !origin.is_udp
+            && self.avoids_quic(&peer);
+        let connection = Connection {
+            peer,
+            method,
+            origin,
+            since: now,
+            has_carried_data: false,
+            fallback_tried: is_fallback.then_some(now),
+            trials: 0,
+            closing: false,
+        };
+        self.connections.insert(id, connection);
         let best = self.best(&peer);
         let retry = self.config.retry_after(0);
         let entry = self.peer(peer);
@@ -62,19 +95,47 @@ impl Paths {
         }
     }
 
-    /// Handles a closed connection.
-    pub(in crate::strategies) fn on_closed(&mut self, id: ConnectionId, now: Instant) {
-        let Some(closed) = self.connections.remove(&id) else { return };
-        let best = self.best(&closed.peer);
-        let Some(entry) = self.peers.peek_mut(&closed.peer) else { return };
-        match best {
-            None => entry.retry = None,
-            // A better connection existed only briefly, for example a dial-back.
-            Some(method) if method.is_forwarded() => {
-                entry.retry.get_or_insert((now, 0));
-            }
-            Some(_) => {}
+    /// Handles the peer's identify information on a connection.
+    pub(crate) fn on_identified(&mut self, id: ConnectionId) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let is_first = !std::mem::replace(&mut connection.has_carried_data, true);
+        if is_first && connection.is_plain_quic() {
+            let peer = connection.peer;
+            self.on_quic_works(peer);
         }
+    }
+
+    /// Handles a closed connection. Returns the dial that replaces it, if one is needed.
+    pub(in crate::strategies) fn on_closed(
+        &mut self,
+        id: ConnectionId,
+        cause: CloseCause,
+        now: Instant,
+    ) -> Option<Action> {
+        let closed = self.connections.remove(&id)?;
+        let best = self.best(&closed.peer);
+        if let Some(entry) = self.peers.peek_mut(&closed.peer) {
+            match best {
+                None => entry.retry = None,
+                // A better connection existed only briefly, for example a dial-back.
+                Some(method) if method.is_forwarded() => {
+                    entry.retry.get_or_insert((now, 0));
+                }
+                Some(_) => {}
+            }
+        }
+
+        // Peers close dial-backs and surplus connections at once. Otherwise that may mean that they have
+        // received nothing, behind a filter that drops only this node's packets.
+        let has_failed = match cause {
+            CloseCause::Local => false,
+            CloseCause::Remote => !closed.origin.inbound && best.is_none(),
+            CloseCause::Timeout => true,
+        };
+        let is_silent_quic = closed.is_plain_quic()
+            && !closed.has_carried_data
+            && !self.connections_to(&closed.peer).any(Connection::is_working_quic);
+        if has_failed && is_silent_quic { self.on_quic_failed(closed, now) } else { None }
     }
 
     fn connections_to<'a>(&'a self, peer: &'a PeerId) -> impl Iterator<Item = &'a Connection> {
@@ -95,18 +156,23 @@ impl Paths {
 
     /// Returns the actions that are due. Call about once per second.
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<Action> {
-        let mut actions = Vec::new();
+        let mut actions = Vec::from_iter(self.poll_quic(now));
         let is_stable = |c: &Connection| {
-            now.saturating_duration_since(c.since) >= self.config.upgrade_after && !c.closing
+            let age = now.saturating_duration_since(c.since);
+            c.has_carried_data && age >= self.config.upgrade_after && !c.closing
         };
+        // Direct and punched connections are equivalent.
+        let is_better =
+            |other: &Connection, connection: &Connection| match connection.method.is_forwarded() {
+                true => self.sort_key(other.method) < self.sort_key(connection.method),
+                false => other.is_plain_quic() && !other.origin.inbound,
+            };
         let replaced = self.connections.iter().filter(|(_, connection)| {
-            // Direct and punched connections are equivalent.
-            connection.method.is_forwarded()
+            (connection.method.is_forwarded() || connection.fallback_tried.is_some())
                 && !connection.closing
-                && self.connections_to(&connection.peer).any(|other| {
-                    is_stable(other)
-                        && self.sort_key(other.method) < self.sort_key(connection.method)
-                })
+                && self
+                    .connections_to(&connection.peer)
+                    .any(|other| is_stable(other) && is_better(other, connection))
         });
         let replaced: Vec<ConnectionId> = replaced.map(|(id, _)| *id).collect();
         for id in replaced {

@@ -9,6 +9,7 @@ use hyper::{
     client::conn::{http1, http2},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use nsn_base::resolver::Resolver;
 use rustls::{
     ClientConfig, RootCertStore,
     crypto::aws_lc_rs,
@@ -19,7 +20,7 @@ use std::{
     path::Path,
     sync::Arc,
 };
-use tokio::net::{TcpSocket, lookup_host};
+use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -47,8 +48,9 @@ impl Connection {
         tls: Option<&TlsConnector>,
     ) -> Result<Self, Failure> {
         let authority = url.authority().ok_or("the URL has no host")?;
-        let server = (authority.host(), authority.port_u16().ok_or("the URL has no port")?);
-        let addr = lookup_host(server).await?.find(|addr| on_loopback(addr.ip()));
+        let port = authority.port_u16().ok_or("the URL has no port")?;
+        let addrs = Resolver::for_settings().sockets(authority.host(), port).await?;
+        let addr = addrs.into_iter().find(|addr| on_loopback(addr.ip()));
         let socket = TcpSocket::new_v4()?;
         socket.set_recv_buffer_size(WINDOW)?;
         // Nodes dial from their listen port, which may be this one on another address.
