@@ -241,6 +241,8 @@ run_nat() {
     local series name cells some few
     wanted nat.matrix,nat.nostun,nat.cold_start_s,nat.rebind_s,nat.versus || return 0
     build_node
+    local -x NSN_LINE=${NSN_LINE:-}
+    [ -n "$NSN_LINE" ] || NSN_LINE=$(build_program nsn-line)
     ! wanted nat.versus || NSN_REQUIRE_NATLAB=1 scripts/natlab.sh beside_kubo ${quick[@]+port_restricted} |
         take_results || failed+=(nat.versus)
     for series in matrix nostun; do

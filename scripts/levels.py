@@ -181,7 +181,15 @@ DEFAULT = Level(
         *COMMON,
         Step(
             "a NAT",
-            "scripts/natlab.sh matrix --must path port_restricted.port_restricted port_restricted.symmetric",
+            "scripts/natlab.sh matrix --rtt 0 --must path port_restricted.port_restricted port_restricted.symmetric",
+            NAT_LAB,
+            "--nat",
+            untested=CHAIN,
+            rights=(NETWORKS,),
+        ),
+        Step(
+            "names and a filter",
+            "scripts/natlab.sh reach dnsaddr handshake_only",
             NAT_LAB,
             "--nat",
             untested=CHAIN,
@@ -206,13 +214,29 @@ FULL = Level(
         ),
         Step(
             "NAT lab",
-            "scripts/natlab.sh matrix --must best {nat} &&"
+            f"export {WITH_LINE} &&"
+            " scripts/natlab.sh matrix --must best {nat} &&"
             " scripts/natlab.sh matrix --must arrive --no-stun {nat}.{nat} &&"
             " scripts/natlab.sh matrix --must arrive --turn symmetric.symmetric &&"
             " scripts/natlab.sh times --must arrive --brief --kinds full_cone && scripts/natlab.sh doctor",
             NAT_LAB,
             "--natlab",
             untested=CHAIN,
+            rights=(NETWORKS,),
+        ),
+        Step(
+            "names, filters and routers",
+            "scripts/natlab.sh reach",
+            NAT_LAB,
+            "--natlab",
+            untested=CHAIN,
+            rights=(NETWORKS,),
+        ),
+        Step(
+            "a cloud",
+            "scripts/natlab.sh cloud",
+            f"{NAT_LAB} docs/network.md scripts/lines/laptop.py",
+            "--natlab",
             rights=(NETWORKS,),
         ),
         # Its node has no peers, and its films are not registered.
@@ -394,16 +418,16 @@ RELEASE = [
     Step("licences and sources", "nice -n 19 scripts/deny.sh --offline", builds=True, early=True),
     Step("advisories", "nice -n 19 scripts/deny.sh --advisories", builds=True, early=True),
     Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
-    Step("NAT lab", "scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
+    Step("NAT lab", f"{WITH_LINE} scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
     Step("nodes at home", "scripts/natlab.sh home --long"),
-    Step("NAT lab without STUN", "scripts/natlab.sh matrix --must arrive --no-stun"),
+    Step("NAT lab without STUN", f"{WITH_LINE} scripts/natlab.sh matrix --must arrive --no-stun"),
     Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
     Step("example chain", "scripts/zombienet.sh example", builds=True),
     Step("reputation of relays", "scripts/zombienet.sh reputation"),
     Step("earlier versions", f"{WITH_RELEASED} {{ignored}} -E '{VERSIONS}' -j 1", alone=True),
     Step("publishing from dApps", f"{WITH_RELEASED} scripts/web.sh publish"),
     Step("clients of dApps", "scripts/clients.sh --long", builds=True),
-    Step("NAT lab with TURN", "scripts/natlab.sh matrix --must arrive --turn symmetric"),
+    Step("NAT lab with TURN", f"{WITH_LINE} scripts/natlab.sh matrix --must arrive --turn symmetric"),
     Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
     Step("package on Debian 13", "scripts/package/test.sh $NSN_NODE --debian-13", rights=(NETWORKS,)),
     Step("browsers", f"{WITH_RELEASED} scripts/web.sh --long", needs="--browsers", alone=True),

@@ -10,6 +10,7 @@
 #   matrix [CELL ...]   transfer 1 MiB of video between nodes behind each pair of NATs, and print
 #                       the time and the type of connection. A CELL is A.B, such as open.symmetric,
 #                       or A for a whole row
+#     --rtt MS          round trip between the sites; with 0, nsn-line is not needed [default: 100]
 #     --no-stun         all STUN servers are down
 #     --turn            the nodes use the lab's TURN server; where hole punching is impossible, also
 #                       wait until they are connected over TURN
@@ -44,15 +45,23 @@
 #                       relays with HTTPS while routers restart and get new addresses: pcp, upnp,
 #                       forwarded; and two nodes in one home: neighbours. Takes about three minutes
 #
+#   reach [CASE ...] [--keep]
+#                       nodes with domain names, behind filters for QUIC, and behind odd routers. The
+#                       cases names, filters and routers stand for their groups. Takes five minutes
+#
+#   cloud [--keep]      found a network by the manual on three servers behind 1:1 NATs, which are known
+#                       only by names; then change their addresses. Takes six minutes
+#
 #   share [ROUND ...] [--keep]
 #                       ten viewers beside a greedy one at an uplink of 20 Mbit/s: http, quic,
 #                       http_late, quic_late; 40 seconds each
 #
 #   beside_kubo [KIND ...] [--keep]
-#                       the matrix of the four commonest kinds, with this node and with Kubo, as JSON
+#                       the matrix of the four commonest kinds at 100 ms, with this node and with Kubo,
+#                       as JSON
 #
 #   up SITE=KIND ...    create a lab and print its name. A site is a host behind a NAT of this kind:
-#                       open, full_cone, port_restricted, symmetric, double, udp_blocked, upnp;
+#                       open, full_cone, port_restricted, symmetric, double, udp_blocked, upnp, cloud;
 #                       with IPv6: ipv6, dual_stack, ds_lite
 #   down                remove the lab and stop all of its processes
 #   exec SITE COMMAND   run a command on the host of a site, on its NAT (SITE.nat), or on `boot`
@@ -66,12 +75,16 @@
 #                       stop or resume the answers of the STUN servers
 #   loss SITE PERCENT   drop packets in both directions
 #   rate SITE KBIT      limit the bandwidth in each direction, in kbit/s
+#   delay MS            give each two sites this round trip, once for a lab
+#   filter-quic SITE both|out|off
+#                       let the site's NAT drop all of QUIC but its handshakes
+#   nat64 SITE          make a dual_stack site the lab's NAT64 for 64:ff9b::/96
 #
 # With several labs, put --lab NAME first. Each lab has the host `boot` at 11.200.0.1 with STUN and
 # TURN on port 3478. Needs root and Linux; installs its programs with scripts/setup.sh --natlab. The
 # lab has no connection to other networks and does not change the machine's own. Where it cannot
 # run, the tests are skipped, or fail if NSN_REQUIRE_NATLAB=1.
-# NSN_NODE selects an existing binary instead of building one.
+# NSN_NODE and NSN_LINE select existing programs nsn-node and nsn-line instead of building them.
 set -euo pipefail
 natlab=$(realpath "${BASH_SOURCE[0]}")
 cd "$(dirname "$natlab")/.."
@@ -82,7 +95,7 @@ cd "$(dirname "$natlab")/.."
 PATH="$PATH:/usr/sbin:/sbin"
 # Keeps __pycache__ out of the checkout.
 export PYTHONDONTWRITEBYTECODE=1
-export PYTHONPATH=$PWD/scripts/lines
+export PYTHONPATH=$PWD/scripts/lines:$PWD/scripts
 
 usage() {
     sed -n '2,/^set /s/^# \{0,1\}//p' "$natlab"
@@ -189,7 +202,7 @@ command=${1:-}
 [ $# -eq 0 ] || shift
 
 case "$command" in
-    selftest | matrix | times | doctor | uplink | home | share | beside_kubo)
+    selftest | matrix | times | doctor | uplink | home | reach | cloud | share | beside_kubo)
         # Installs missing programs, and checks again.
         can_run || [ "$(id -u)" != 0 ] || { scripts/setup.sh --nat && can_run; } || true
         [ -z "$reason" ] || skip_or_fail
@@ -198,7 +211,7 @@ case "$command" in
         scripts/setup.sh --natlab
         can_run || die "the NAT lab cannot run on this machine: $reason"
         ;;
-    down | exec | sites | counters | machine | rebind | restart-router | kill-stun | revive-stun | loss | rate)
+    down | exec | sites | counters | machine | rebind | restart-router | kill-stun | revive-stun | loss | rate | delay | filter-quic | nat64)
         [ "$(id -u)" = 0 ] || die "the NAT lab needs root"
         choose_lab "$named"
         ;;
@@ -222,12 +235,12 @@ case "$command" in
         step "measuring (about half a minute)"
         measure scripts/natlab/selftest.py "$lab_dir" "$natlab" "$lab_dir/machine"
         ;;
-    matrix | times | doctor | uplink | home | share | beside_kubo)
+    matrix | times | doctor | uplink | home | reach | cloud | share | beside_kubo)
         # Checks the arguments before building anything, and prints the sites.
         needed=$(python3 "scripts/natlab/$command.py" --check "$@")
         read -ra sites <<<"$needed"
-        # Of the matrix, only the router of ds_lite maps ports.
-        if [[ $command == matrix && $needed != *ds_lite* ]]; then
+        # Of the matrix and of reach, only these sites need further servers.
+        if [[ $command =~ matrix|reach && ! $needed =~ ds_lite|translator ]]; then
             scripts/setup.sh --nat
         else
             scripts/setup.sh --natlab
@@ -248,6 +261,8 @@ case "$command" in
             doctor) step "starting nodes and running nsn-node doctor (about a minute)" ;;
             uplink) step "starting nodes behind routers, and changing their uplinks (about two minutes)" ;;
             home) step "starting nodes at home, and restarting them and their routers (about three minutes)" ;;
+            reach) step "starting nodes with names, filters and routers (five minutes for all cases)" ;;
+            cloud) step "founding a network on cloud servers, and moving them (six minutes)" ;;
             beside_kubo) step "transferring video with both programs (about six minutes)" ;;
             share) step "sharing an uplink (40 seconds per round)" ;;
         esac
@@ -297,6 +312,26 @@ case "$command" in
                 ;;
             rate) limit_rate "$1" "$2" ;;
         esac
+        ;;
+    delay)
+        [[ ${1:-} =~ ^[1-9][0-9]{0,3}$ ]] || die "delay needs a round trip of 1 to 9999 ms"
+        nsn_env
+        if [ -z "${NSN_LINE:-}" ]; then
+            announce_build nsn-line
+            cargo build --workspace --all-targets --locked >&2
+            export NSN_LINE="$CARGO_TARGET_DIR/debug/nsn-line"
+        fi
+        add_delay "$1"
+        ;;
+    filter-quic)
+        need_site "${1:-}"
+        has_nat "$1" || die "the site $1 has no NAT"
+        [[ ${2:-} =~ ^(both|out|off)$ ]] || die "filter-quic needs a site, and both, out or off"
+        filter_quic "$1" "$2"
+        ;;
+    nat64)
+        [ "$(site_kind "${1:-}")" = dual_stack ] || die "nat64 needs a site of the kind dual_stack"
+        start_nat64 "$1"
         ;;
     counters) counters ;;
     machine) machine ;;

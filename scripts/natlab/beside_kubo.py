@@ -18,7 +18,7 @@ from pathlib import Path
 
 from kubo import TRANSPORTS, Kubo, has_kubo
 from lab import Lab, say
-from matrix import BEST, LIMIT, POLL, VIDEO_BYTES, World, world_of
+from matrix import BEST, LIMIT, POLL, RTT_MS, VIDEO_BYTES, World, world_of
 from network import until
 from results import print_result
 
@@ -130,6 +130,7 @@ def main() -> None:
     own: dict[str, Cell] = {}
     kubo: dict[str, Cell] = {}
     with world_of(Lab(sys.argv[1], sys.argv[2]), options.keep, turn=False) as world:
+        world.lab.do("delay", str(RTT_MS))
         for kind in options.kinds:
             own |= own_row(world, kind, options.kinds)
             kubo |= kubo_row(world, kind, options.kinds)

@@ -150,12 +150,12 @@ add_site() {
             [ "$kind" = open ] || add_ipv6 "$name" "$number"
             [ "$kind" != ipv6 ] || ip_in "$name" -4 address flush dev eth0
             ;;
-        full_cone | port_restricted | symmetric | udp_blocked | upnp | ds_lite)
+        full_cone | port_restricted | symmetric | udp_blocked | upnp | cloud | ds_lite)
             make_ns "$name.nat" forward
             make_ns "$name"
             join_internet "$name.nat" wan "$number"
             join_network "$name" "$name.nat" lan "192.168.$number"
-            nat_rules "$name.nat" "$kind"
+            nat_rules "$name.nat" "$kind" "192.168.$number.2"
             if [ "$kind" = ds_lite ]; then
                 enable_ipv6 "$name.nat" forward
                 enable_ipv6 "$name"

@@ -33,9 +33,10 @@ RPC_PORT = 9944
 METRICS_PORT = 9615
 VIDEO_BYTES = 1024 * 1024
 
-# Target time of a cell in seconds, and if its nodes can connect directly or by hole punching.
-TARGET = 10
-TARGET_DIRECT = 6
+# Round trip between two sites in milliseconds.
+RTT_MS = 100
+# Target time of a cell in seconds.
+TARGET = 5
 # Exit status with `--must best` if all transfers succeeded, but some connections or times could be
 # better.
 NOT_BEST = 3
@@ -218,6 +219,12 @@ class World:
             [self.binary, *command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL, check=True, text=True,
         ).stdout
+
+    def new_peer(self):
+        """A PeerId that no node has."""
+        key = f"{self.folder}/key-{self.next_number()}"
+        self.node("key", "generate-node-key", "--file", key)
+        return self.node("key", "inspect-node-key", "--file", key).strip()
 
     def prepare(self):
         """Writes the chain specification and the settings."""
@@ -427,6 +434,7 @@ def parse(arguments):
     """Parses the arguments, with `cells` as pairs."""
     parser = argparse.ArgumentParser(prog="scripts/natlab.sh matrix", add_help=False)
     parser.add_argument("cells", nargs="*", metavar="CELL")
+    parser.add_argument("--rtt", type=int, default=RTT_MS)
     parser.add_argument("--no-stun", action="store_true")
     parser.add_argument("--turn", action="store_true")
     parser.add_argument("--json", action="store_true")
@@ -496,10 +504,7 @@ def main():
     target = TARGET_NO_STUN if options.no_stun else TARGET
     results = {}
 
-    def target_of(a, b):
-        return target if options.no_stun or best_possible(a, b) == "relayed" else TARGET_DIRECT
-
-    def result(name, value, detail, target=target):
+    def result(name, value, detail):
         if options.json:
             print_result(name, value, "s", target, detail)
 
@@ -510,8 +515,10 @@ def main():
         if detail["arrived"] and not detail["best"]:
             outcome += f", although {detail['in_principle']} is possible"
         say(f"  {a}.{b}: {seconds:.1f} s, {outcome}")
-        result(f"{group}.{a}.{b}", seconds, detail, target_of(a, b))
+        result(f"{group}.{a}.{b}", seconds, detail)
 
+    if options.rtt:
+        lab.do("delay", str(options.rtt))
     if options.no_stun:
         lab.do("kill-stun")
     limit = PATH_LIMIT if options.must == "path" else LIMIT
@@ -520,10 +527,11 @@ def main():
             world.row(a, [b for row, b in options.cells if row == a], options.parallel, report)
     failed = sum(not detail["arrived"] for _, detail in results.values())
     worse = sum(not detail["best"] for _, detail in results.values())
-    late = [cell for cell, (seconds, _) in results.items() if seconds > target_of(*cell)]
+    late = [cell for cell, (seconds, _) in results.items() if seconds > target]
     worst = max(seconds for seconds, _ in results.values())
     if len(results) == len(KINDS) ** 2:
-        result(f"{group}.worst_s", worst, {"cells": len(results), "failed": failed, "not_best": worse})
+        detail = {"cells": len(results), "failed": failed, "not_best": worse, "rtt_ms": options.rtt}
+        result(f"{group}.worst_s", worst, detail)
     show(results, group, sys.stderr if options.json else sys.stdout)
     sites = {f"a_{a}" for a, _ in results} | {f"b_{b}" for _, b in results}
     idle = idle_faults(lab, sites, options.no_stun and world.asks_stun)

@@ -12,11 +12,12 @@
 #   double           two port_restricted NATs, one behind the other
 #   udp_blocked      as port_restricted for TCP; no UDP
 #   upnp             port_restricted, with miniupnpd for UPnP, NAT-PMP and PCP
+#   cloud            a 1:1 NAT, which keeps all ports and lets everything in
 #   ds_lite          port_restricted for IPv4; IPv6 behind a firewall that PCP opens
 #
 # `open` has IPv4 without a NAT, `ipv6` IPv6 alone, and `dual_stack` both.
 
-kinds="open full_cone port_restricted symmetric double udp_blocked upnp ipv6 dual_stack ds_lite"
+kinds="open full_cone port_restricted symmetric double udp_blocked upnp cloud ipv6 dual_stack ds_lite"
 
 # Public ports of port_restricted NATs. No program listens on them, so the public port always
 # differs from the internal one and cannot be guessed.
@@ -25,7 +26,8 @@ mapped_ports=20000-29999
 # Lifetime of a full-cone mapping without outgoing traffic: the minimum of RFC 4787, REQ-5.
 cone_lifetime=2m
 
-# Loads the rules of the kind $2 into the namespace $1, whose interfaces are `wan` and `lan`.
+# Loads the rules of the kind $2 into the namespace $1, whose interfaces are `wan` and `lan`. $3 is
+# the address of the host.
 nat_rules() {
     local outward="" first="" inward="" masquerade="masquerade to :$mapped_ports"
     case "$2" in
@@ -41,6 +43,10 @@ nat_rules() {
                 iifname wan meta l4proto udp counter name asked_nobody \
                     dnat ip to udp dport map @cone_udp
                 iifname wan meta l4proto tcp dnat ip to tcp dport map @cone_tcp"
+            ;;
+        cloud)
+            masquerade=masquerade
+            first="iifname wan meta nfproto ipv4 dnat ip to $3"
             ;;
         symmetric) masquerade="masquerade fully-random" ;;
         # The provider's NAT maps no ports.
@@ -168,6 +174,38 @@ lose() {
             }
         }
 RULES
+}
+
+# Makes the NAT of site $1 pass only the handshakes of QUIC, whose packets have a long header (RFC 9000,
+# 17.2). $2 is the direction in which the others are dropped: both or out. With off, all pass again.
+filter_quic() {
+    local direction=""
+    [ "$2" != out ] || direction="oifname wan"
+    in_ns "$1.nat" nft 'table inet quic_filter { }; delete table inet quic_filter'
+    [ "$2" = off ] || in_ns "$1.nat" nft -f - <<RULES
+        table inet quic_filter {
+            counter dropped { }
+            chain forward {
+                type filter hook forward priority filter - 1; policy accept;
+                udp dport { 53, $stun_port, $((stun_port + 1)) } accept
+                udp sport { 53, $stun_port, $((stun_port + 1)) } accept
+                $direction meta l4proto udp @th,64,1 0 counter name dropped drop
+            }
+        }
+RULES
+}
+
+# Gives each two sites a round trip of $1 ms, by a line of NSN_LINE between each and the internet.
+add_delay() {
+    local ports tries=0
+    [ ! -e "$lab_dir/pids/delay" ] || die "the lab has its delay already"
+    mapfile -t ports < <(awk '{ print "port" $3 }' "$lab_dir/sites")
+    start_server wan delay python3 scripts/natlab/delay.py "$1" "$lab_dir" port200 "${ports[@]}"
+    until grep -qs ready "$lab_dir/log/delay.log"; do
+        tries=$((tries + 1))
+        [ $tries -lt 400 ] || die "the lines did not start" "$(cat "$lab_dir/log/delay.log")"
+        sleep 0.05
+    done
 }
 
 # Limits site $1 to $2 kbit/s in each direction.

@@ -27,10 +27,11 @@ EXPECTED = {
     "double": ("endpoint_independent", "address_and_port_dependent", False),
     "udp_blocked": ("blocked", "blocked", False),
     "upnp": ("endpoint_independent", "address_and_port_dependent", False),
+    "cloud": ("endpoint_independent", "endpoint_independent", True),
 }
 
 # The kinds of the matrix that have IPv4 alone.
-KINDS = [kind for kind in EXPECTED if kind != "upnp"]
+KINDS = [kind for kind in EXPECTED if kind not in ("upnp", "cloud")]
 
 # The kinds with IPv6, each with the kind that it is like by IPv4, if it has that.
 IPV6_KINDS = {"ipv6": None, "dual_stack": "open", "ds_lite": "port_restricted"}

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2034,SC2154 # names are shared with the other parts
-# The servers of the lab: coturn and miniupnpd. To be sourced by scripts/natlab.sh.
+# The servers of the lab: coturn, miniupnpd and TAYGA. To be sourced by scripts/natlab.sh.
 
 # Starts STUN and TURN on both addresses of boot. The database, which coturn needs but does not use,
 # and the PID file are in the lab's directory, to avoid a conflict with a coturn on the machine.
@@ -71,4 +71,26 @@ restart_router() {
     done
     rebind "$1" mapping >/dev/null
     run_miniupnpd "$1.nat"
+}
+
+# Makes the site $1, which has both families, the lab's NAT64 for the well-known prefix (RFC 6052).
+start_nat64() {
+    local config="$lab_dir/tayga.conf" number
+    number=$(site_number "$1")
+    cat >"$config" <<CONFIG
+tun-device nat64
+prefix 64:ff9b::/96
+ipv4-addr 192.168.255.1
+ipv6-addr 2a00:$number::64
+dynamic-pool 192.168.255.0/24
+CONFIG
+    in_ns "$1" tayga --config "$config" --mktun >/dev/null
+    in_ns "$1" sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward'
+    enable_ipv6 "$1" forward
+    ip_in "$1" link set nat64 up
+    ip_in "$1" route add 192.168.255.0/24 dev nat64
+    ip_in "$1" -6 route add 64:ff9b::/96 dev nat64
+    ip_in wan -6 route add 64:ff9b::/96 via "fe80::1:$number" dev internet
+    in_ns "$1" nft 'table ip nat64 { chain out { type nat hook postrouting priority srcnat; iifname nat64 masquerade; }; }'
+    start_server "$1" tayga tayga --config "$config" --nodetach
 }

@@ -325,7 +325,7 @@ def dns(scene):
     prefix = ["sh", "-c", 'mount --bind "$0" /etc/resolv.conf && exec "$@"', resolvers]
     node = Node(scene.world, "dns", "--super-node", "--overlay-bootnodes", bootnode, prefix=prefix)
     scene.nodes.append(node)
-    node.wait("did not miss its name server", START_LIMIT, lambda: node.last_log_match("DNS configuration"))
+    node.wait("did not miss its name server", START_LIMIT, lambda: "no_name_server" in str(node.rpc("node_v1_failedDials")))
     with scene.lab.udp("boot", BOOT, 53) as server:
         with open(resolvers, "w") as file:
             file.write(f"nameserver {BOOT}\n")

@@ -2,7 +2,7 @@
 # Finds out which packages of packages.txt are missing. Installs them with apt, or names them on other systems.
 
 # Packages whose servers only tests run.
-servers=(coturn miniupnpd caddy nginx varnish prometheus prometheus-node-exporter prometheus-alertmanager)
+servers=(coturn miniupnpd tayga caddy nginx varnish prometheus prometheus-node-exporter prometheus-alertmanager)
 
 # Whether the probe $1 of packages.txt succeeds.
 is_installed() {

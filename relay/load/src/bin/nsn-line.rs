@@ -1,4 +1,4 @@
-//! A line between two TUN devices, for the lab in `scripts/lines`.
+//! A line between two TUN or TAP devices, for the labs in `scripts/lines` and `scripts/natlab`.
 //!
 //! Standard input and output are the devices, open for reading and writing without blocking. The
 //! argument is the path of a listening Unix socket. Each line of JSON from it sets the properties, and is
@@ -19,8 +19,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// MTU of the devices. They have no offloads, so that single packets are lost and not batches.
-const MTU: usize = 1500;
+/// Longest packet in bytes: the devices' MTU, and the Ethernet header of a TAP device. They have no
+/// offloads, so that single packets are lost and not batches.
+const MAX_PACKET: usize = 1514;
 
 /// Least time between two rounds. Waking for each packet would take a core from the nodes.
 const ROUND: Duration = Duration::from_micros(500);
@@ -47,7 +48,7 @@ impl<'a> Pipe<'a> {
 
     /// Takes new packets and delivers those that are due. Returns when the next one is.
     fn forward(&mut self, link: &LinkProfile, now: Instant) -> Option<Instant> {
-        let mut buffer = [0; MTU];
+        let mut buffer = [0; MAX_PACKET];
         while let Ok(len @ 1..) = rustix::io::read(self.from, &mut buffer) {
             let Some(arrival) = self.direction.arrival(len, link, now) else { continue };
             let later = self.packets.iter().rev().take_while(|it| it.arrival > arrival).count();
