@@ -70,7 +70,7 @@ COMPARISONS = [
     Row("dht.versus.silent.found", "the share of keys that it finds", "{:.2f}"),
     Row("dht.versus.silent.absent", "a lookup for a key without a provider, p95", "{:,.0f} ms"),
     Row("dht.versus.provide", "requests of lookups to provide 10,000 keys to 100 nodes", is_in_readme=True),
-    Row("nat.versus.direct", "NAT traversal: direct paths in 16 pairs of NATs", is_in_readme=True),
+    Row("nat.versus.direct", "NAT traversal: direct paths in 16 pairs of NATs, 100 ms apart", is_in_readme=True),
     Row("nat.versus.arrived", "pairs in which 1 MiB arrives"),
     Row("nat.versus.time", "its mean time, where it arrives with both", "{:.2f} s"),
     Row(
