@@ -59,7 +59,7 @@ def insert_line(port: str, line: Line, folder: Path) -> socket.socket:
     return control
 
 
-def main() -> None:
+def keep_lines() -> None:
     rtt_ms, folder, *ports = sys.argv[1:]
     # A packet between two sites passes two lines.
     line = Line(RATE, int(rtt_ms) / 2)
@@ -69,4 +69,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    keep_lines()
