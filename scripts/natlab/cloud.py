@@ -1,7 +1,7 @@
 """Founds a network on three cloud servers that are known only by names, with the commands of docs/network.md.
 
 Run by `scripts/natlab.sh cloud`. Each server has a private address behind a 1:1 NAT, and gets its certificate from
-Pebble. Afterwards two servers get new addresses, and one closes its ports.
+Pebble. Afterwards two servers get new addresses, one gets a wrong DNS record, and one closes its ports.
 """
 
 import argparse
@@ -112,7 +112,7 @@ class Cloud:
     def states(self, asked: str) -> dict[str, str]:
         """The column STATE of `network status` at one server, by server."""
         rows = self.ssh(asked, "nsn-node network status || true").splitlines()
-        state = re.compile(rf".*?  (up|up, no HTTPS|outbound only|unreachable)\b.*https://(\w+)\.{DOMAIN}")
+        state = re.compile(rf".*?  (up, no HTTPS|up, no shard port|up|outbound only|unreachable)\b.*https://(\w+)\.{DOMAIN}")
         return {found[2]: found[1] for row in rows if (found := state.match(row))}
 
     def is_sound(self) -> bool:
@@ -177,6 +177,18 @@ def join_with_specification(cloud: Cloud) -> None:
     until("overlay peers", lambda: cloud.rpc("newcomer", "p2p_v1_status")["routing_table"] == len(SERVERS), FOLLOWED)
 
 
+def mislead_name(cloud: Cloud) -> None:
+    """The name of a server leads to another machine, which has no node."""
+    name = f"two.{DOMAIN}"
+    cloud.dns.names[name] = Name([cloud.lab.sites()["laptop"].address])
+    until("the wrong record to show", lambda: cloud.states("one").get("two") == "up, no HTTPS", SHOWN, pause=2)
+    advice = f"set the DNS record of {name} to {cloud.lab.sites()['two'].address}"
+    until("the advice", lambda: advice in " ".join(cloud.ssh("two", "nsn-node doctor || true").split()), SHOWN, pause=2)
+
+    cloud.point_name("two")
+    until("the right record to show", cloud.is_sound, SHOWN, pause=2)
+
+
 def close_ports(cloud: Cloud) -> None:
     """A firewall closes the ports of a server. Its own connections stay, and so it still answers."""
     rules = "chain forward { type filter hook forward priority -1; iifname wan ct state new drop; }"
@@ -194,6 +206,7 @@ STEPS: dict[str, Callable[[Cloud], None]] = {
     "the network has followed two to a new address": lambda cloud: move(cloud, "two"),
     "the network has followed the founder": lambda cloud: move(cloud, "one"),
     "a new node has joined by the founder's name": join_with_specification,
+    "network status and doctor have shown a wrong DNS record": mislead_name,
     "network status has shown closed ports, and open ones again": close_ports,
 }
 

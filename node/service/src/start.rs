@@ -400,6 +400,7 @@ pub(crate) fn start(
         chain_name: node_config.chain_spec.name().to_owned(),
         is_validator,
         survey_every: settings.survey_every,
+        policy: address_policy,
         partners,
         file: base_path.join("network.json"),
         metrics: metrics.network,

@@ -116,9 +116,15 @@ impl Default for FailedDials {
 }
 
 impl FailedDials {
-    /// Records a failure.
+    /// Records a failure. A limit does not hide the other failures of a peer, since their retries often cause it.
     pub fn record(&self, target: DialTarget, reason: DialFault, now: Instant) {
-        lock(&self.0).push(target, Failure { reason, at: now });
+        let mut failures = lock(&self.0);
+        let is_cause = |(known, failure): (&DialTarget, &Failure)| {
+            known.peer == target.peer && failure.reason != DialFault::Limited
+        };
+        if reason != DialFault::Limited || !failures.iter().any(is_cause) {
+            failures.push(target, Failure { reason, at: now });
+        }
     }
 
     /// Records what a name has led to. Forgets the failures of its earlier addresses, and its own.
@@ -193,6 +199,7 @@ mod tests {
         for addr in [old, new] {
             failures.record_resolution(&target, &Ok(vec![addr.clone()]), now);
             failures.record(target.resolved_to(&addr), DialFault::Timeout, now);
+            failures.record(target.resolved_to(&addr), DialFault::Limited, now);
             assert_eq!(listed(), [(Some(addr.to_string()), DialFault::Timeout)]);
         }
         failures.forget_peer(&peer);

@@ -59,6 +59,8 @@ pub struct FamilyView {
     pub shards: Option<ServiceAddress>,
     /// Public address of HTTPS, likewise.
     pub https: Option<ServiceAddress>,
+    /// Age of the older proof of these two, in seconds; null without a proof. Proofs are renewed every five minutes.
+    pub proof_age_secs: Option<u64>,
 }
 
 /// One connected peer.

@@ -225,6 +225,12 @@ impl ServiceAddrs {
         true
     }
 
+    /// When the service of this family was reached that has the oldest proof.
+    pub(crate) fn oldest_proof(&self, family: Family) -> Option<Instant> {
+        let of_family = self.candidates.iter().filter(|((_, known), _)| *known == family);
+        of_family.filter_map(|(_, candidate)| candidate.proven_at).min()
+    }
+
     /// The candidate of a service, if there is one.
     pub(crate) fn get(&self, service: Service, family: Family) -> Option<ServiceAddress> {
         let &Candidate { addr, source, proven_at, failures, .. } =

@@ -42,6 +42,7 @@ impl Nat {
                 overlay,
                 shards: self.service_addrs.get(Service::Shards, family),
                 https: self.service_addrs.get(Service::Https, family),
+                proof_age_secs: self.service_addrs.oldest_proof(family).map(secs),
             })
         });
         let is_quic_filtered = self.relayed.shared.lock().is_quic_filtered();

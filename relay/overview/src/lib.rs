@@ -108,6 +108,10 @@ pub struct Node {
     /// direct address, or two dials to those have failed.
     #[serde(default)]
     pub is_outbound_only: bool,
+    /// Whether it is up, but the first of its `urls` has taken no connection in two checks. Never true of the
+    /// answering node, or on local chains.
+    #[serde(default)]
+    pub is_https_closed: bool,
 }
 
 /// What a node does.

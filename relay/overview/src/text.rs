@@ -102,17 +102,28 @@ impl Overview {
         }
     }
 
-    /// Which nodes accept no connections, and what to do, as sentences; `None` if all do.
-    pub fn outbound_only_text(&self) -> Option<String> {
-        let closed = self.nodes.iter().filter(|node| node.is_outbound_only);
-        let names: Vec<_> = closed.map(Node::short_id).collect();
+    /// Which nodes are up but cannot be reached, and what to do: two sentences for each kind of fault.
+    pub fn closed_ports_texts(&self) -> Vec<String> {
+        let outbound_only = self.name_nodes(|node| node.is_outbound_only).map(|nodes| {
+            format!("No connection can be opened to {nodes}. On such a server, `nsn-node doctor` names the ports to open.")
+        });
+        let https = self.name_nodes(|node| node.is_https_closed && !node.is_outbound_only).map(|nodes| {
+            format!("The HTTPS address of {nodes} takes no connection. Check the DNS record of its name, and open its TCP port.")
+        });
+        let shards = self.name_nodes(|node| node.lacks_shard_addr() && !node.is_outbound_only).map(|nodes| {
+            format!("No public address for shards is known of {nodes}. Open the UDP port of its shard service, by default 9003.")
+        });
+        [outbound_only, https, shards].into_iter().flatten().collect()
+    }
+
+    /// The short ids of the nodes that `is_wanted` selects; `None` if there is none.
+    fn name_nodes(&self, is_wanted: impl Fn(&Node) -> bool) -> Option<String> {
+        let wanted = self.nodes.iter().filter(|node| is_wanted(node));
+        let names: Vec<_> = wanted.map(Node::short_id).collect();
         let more = names.len().saturating_sub(MAX_NAMED);
         let rest = if more > 0 { format!(" and {more} more") } else { String::new() };
         let named = names.get(..MAX_NAMED).unwrap_or(&names).join(", ");
-
-        (!names.is_empty()).then(|| {
-            format!("No connection can be opened to {named}{rest}. On such a server, `nsn-node doctor` names the ports to open.")
-        })
+        (!names.is_empty()).then(|| format!("{named}{rest}"))
     }
 
     /// How many further validators may fail, as a sentence. More than two thirds have to vote.
@@ -151,6 +162,17 @@ impl Node {
         if names.is_empty() { "node".into() } else { names.join(", ") }
     }
 
+    /// Whether it serves video, but announces no address for shards. Only such a node has a load.
+    fn lacks_shard_addr(&self) -> bool {
+        self.state == State::Up && self.load.is_some() && self.shard_addrs.is_empty()
+    }
+
+    /// Whether it is up, and none of its ports is known to be closed.
+    pub fn is_sound(&self) -> bool {
+        let is_closed = self.is_outbound_only || self.is_https_closed || self.lacks_shard_addr();
+        self.state == State::Up && !is_closed
+    }
+
     /// Its state, such as `unreachable, 20 min`.
     pub fn state_text(&self, now_ms: u64) -> String {
         let lacks_https = self.roles.contains(&Role::Relay) && self.urls.is_empty();
@@ -158,7 +180,8 @@ impl Node {
             _ if self.is_removed => "removed".into(),
             (State::Unknown, _) => "not asked yet".into(),
             (State::Up, _) if self.is_outbound_only => "outbound only".into(),
-            (State::Up, _) if lacks_https => "up, no HTTPS".into(),
+            (State::Up, _) if lacks_https || self.is_https_closed => "up, no HTTPS".into(),
+            (State::Up, _) if self.lacks_shard_addr() => "up, no shard port".into(),
             (State::Up, _) => "up".into(),
             (State::NotServing, _) => "not serving".into(),
             (State::Unreachable, Some(seen)) => format!("unreachable, {}", age(seen, now_ms)),
@@ -211,5 +234,39 @@ impl Display for Change {
             Cause::Duty => format!("took part in {}", count(self.times, "session")),
         };
         write!(out, "{component} {:+} to {}: {reason}", self.change, self.score)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closed_port_shows_in_the_state_and_has_advice() {
+        let sound = Node {
+            state: State::Up,
+            roles: vec![Role::Storage],
+            load: Some(0),
+            shard_addrs: vec!["/ip4/8.8.8.8/udp/9003/quic-v1".into()],
+            ..Node::default()
+        };
+        let without_shards = Node { shard_addrs: Vec::new(), ..sound.clone() };
+        for (node, state, advice) in [
+            (Node { is_https_closed: true, ..sound.clone() }, "up, no HTTPS", Some("DNS record")),
+            (
+                Node { is_outbound_only: true, ..without_shards.clone() },
+                "outbound only",
+                Some("doctor"),
+            ),
+            (Node { load: None, ..without_shards.clone() }, "up", None),
+            (without_shards, "up, no shard port", Some("9003")),
+            (sound, "up", None),
+        ] {
+            assert_eq!(node.state_text(0), state);
+            assert_eq!(node.is_sound(), advice.is_none(), "{state}");
+            let texts = Overview { nodes: vec![node], ..Overview::default() }.closed_ports_texts();
+            assert_eq!(texts.len(), advice.iter().len(), "{texts:?}");
+            assert!(texts.concat().contains(advice.unwrap_or_default()), "{texts:?}");
+        }
     }
 }

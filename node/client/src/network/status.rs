@@ -121,7 +121,7 @@ fn summary(overview: &Overview) -> Vec<String> {
     if unlisted > 0 {
         lines.push(format!("The table leaves out {}.", count(unlisted as u64, "bound node")));
     }
-    lines.extend(overview.outbound_only_text());
+    lines.extend(overview.closed_ports_texts());
     lines.extend(overview.votes_text());
     lines.push(format!("{}. {}", overview.missing_copies, overview.finality_text()));
     lines

@@ -131,6 +131,7 @@ pub(crate) struct Family {
     pub(crate) overlay: Vec<String>,
     pub(crate) shards: Option<ServiceAddress>,
     pub(crate) https: Option<ServiceAddress>,
+    pub(crate) proof_age_secs: Option<u64>,
 }
 
 /// Public address of the shard service or of HTTPS.
@@ -140,6 +141,13 @@ pub(crate) struct ServiceAddress {
     pub(crate) proven: bool,
     pub(crate) advertised: bool,
     pub(crate) failures: u64,
+}
+
+impl ServiceAddress {
+    /// Whether its last dial-back has arrived. A proof outlasts one failure.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.proven && self.failures == 0
+    }
 }
 
 /// An address of the node and its standing.
@@ -158,6 +166,11 @@ impl Address {
     /// Whether the node advertises this address.
     pub(crate) fn is_advertised(&self) -> bool {
         ["trusted", "confirmed", "failing"].contains(&self.standing.as_str())
+    }
+
+    /// Its name or IP address.
+    pub(crate) fn host(&self) -> Option<&str> {
+        self.address.split('/').nth(2)
     }
 
     pub(crate) fn known_from(&self, source: &str) -> bool {

@@ -125,6 +125,7 @@ impl Service {
             is_partner: member.relation == Relation::Trusted && services.is_relay,
             https_checks: self.partners.checks(&member.peer_id),
             is_outbound_only: observed.is_some_and(|it| it.is_outbound_only()),
+            is_https_closed: observed.is_some_and(|it| it.is_https_closed()),
             is_removed: answered.is_down()
                 && storage::is_unbinding(&self.chain.client, block.hash, &member.key),
         }

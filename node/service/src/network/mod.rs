@@ -17,6 +17,7 @@ mod copies;
 mod films;
 mod handover;
 mod history;
+mod https_port;
 mod report;
 mod roster;
 mod survey;
@@ -30,11 +31,15 @@ use std::{
 
 use libp2p::PeerId;
 use nsn_base::{
+    AddressPolicy,
     clock::{tick, unix_ms},
     json_file,
 };
 use nsn_overview::Overview;
-use nsn_p2p::peers::{ServiceError, ServiceRecord};
+use nsn_p2p::{
+    Overlay,
+    peers::{ServiceError, ServiceRecord},
+};
 use nsn_primitives::Hash;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -44,7 +49,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::{census::Census, history::History, roster::Roster, survey::Survey};
+use self::{
+    census::Census,
+    history::History,
+    roster::Roster,
+    survey::{OpenPorts, Survey},
+};
 pub(crate) use self::{handover::handover, report::Metrics};
 use crate::{chain::ChainHandles, handles::Handles, supervisor::BoxError};
 
@@ -68,6 +78,7 @@ pub(crate) struct Service {
     pub(crate) is_validator: bool,
     /// The setting `survey_every`.
     pub(crate) survey_every: Duration,
+    pub(crate) policy: AddressPolicy,
     pub(crate) partners: nsn_http::Partners,
     pub(crate) file: PathBuf,
     pub(crate) metrics: Metrics,
@@ -89,8 +100,30 @@ struct Knowledge {
 struct Answer {
     peer: PeerId,
     record: Result<ServiceRecord, ServiceError>,
-    /// Whether the node accepts connections; `None` if that was not checked, or is unknown.
-    accepts_inbound: Option<bool>,
+    ports: OpenPorts,
+}
+
+/// Asks a node for its service record, and checks its ports if `needs_check`. Its HTTPS address is checked only with
+/// an `https_policy`.
+async fn ask(
+    overlay: Overlay,
+    peer: PeerId,
+    needs_check: bool,
+    https_policy: Option<AddressPolicy>,
+) -> Answer {
+    let record = timeout(RECORD_TIMEOUT, overlay.peers.fresh_service_record(peer)).await;
+    let record = record.unwrap_or(Err(ServiceError::Timeout));
+    let has_answered = matches!(record, Ok(_) | Err(ServiceError::NotOffered));
+    if !needs_check || !has_answered {
+        return Answer { peer, record, ports: OpenPorts::default() };
+    }
+
+    let is_https_open = async {
+        let addr = record.as_ref().ok()?.https_addrs.first()?;
+        https_port::is_open(addr, https_policy?).await
+    };
+    let (overlay, https) = tokio::join!(overlay.peers.accepts_inbound(peer), is_https_open);
+    Answer { peer, record, ports: OpenPorts { overlay, https } }
 }
 
 impl Service {
@@ -152,19 +185,12 @@ impl Service {
         let Knowledge { survey, roster, .. } = known;
         if let Some(overlay) = self.node.overlay.current() {
             for peer in survey.take_due(&roster.members, self.survey_every, Instant::now()) {
-                let peers = overlay.peers.clone();
                 let needs_check = survey.take_inbound_check(peer, Instant::now());
-                requests.spawn(async move {
-                    let record = timeout(RECORD_TIMEOUT, peers.fresh_service_record(peer)).await;
-                    let record = record.unwrap_or(Err(ServiceError::Timeout));
-                    let has_answered = matches!(record, Ok(_) | Err(ServiceError::NotOffered));
-                    let accepts_inbound = if needs_check && has_answered {
-                        peers.accepts_inbound(peer).await
-                    } else {
-                        None
-                    };
-                    Answer { peer, record, accepts_inbound }
-                });
+                // Many NATs lead no connection back to its own machine, and local chains have made-up names.
+                let is_testable =
+                    peer != self.node.identity.peer_id() && self.policy != AddressPolicy::Any;
+                let https_policy = is_testable.then_some(self.policy);
+                requests.spawn(ask(overlay.clone(), peer, needs_check, https_policy));
             }
         }
 
@@ -173,11 +199,9 @@ impl Service {
             survey.set_authority(&peer.to_base58(), info.roles.is_authority());
         }
         survey.set_authority(&self.node.identity.peer_id().to_base58(), self.is_validator);
-        while let Some(Ok(Answer { peer, record, accepts_inbound })) = requests.try_join_next() {
+        while let Some(Ok(Answer { peer, record, ports })) = requests.try_join_next() {
             survey.on_answer(peer, record, unix_ms());
-            if let Some(accepts) = accepts_inbound {
-                survey.on_inbound_check(peer, accepts);
-            }
+            survey.on_inbound_check(peer, ports);
         }
     }
 

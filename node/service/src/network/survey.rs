@@ -68,12 +68,28 @@ pub(super) struct Observation {
     inbound_failures: u8,
     #[serde(skip)]
     inbound_checked_at: Option<Instant>,
+    /// Successive checks in which its HTTPS address has accepted no connection.
+    #[serde(skip)]
+    https_failures: u8,
+}
+
+/// Whether a node accepts connections; `None` if that was not checked, or is unknown.
+#[derive(Clone, Copy, Default)]
+pub(super) struct OpenPorts {
+    pub(super) overlay: Option<bool>,
+    pub(super) https: Option<bool>,
 }
 
 impl Observation {
     /// Whether it answers only over connections that it has opened itself.
     pub(super) fn is_outbound_only(&self) -> bool {
         self.state == State::Up && self.inbound_failures >= MAX_FAILURES
+    }
+
+    /// Whether it answers, but the HTTPS address that it announces does not.
+    pub(super) fn is_https_closed(&self) -> bool {
+        let has_url = self.services.as_ref().is_some_and(|it| !it.urls.is_empty());
+        self.state == State::Up && has_url && self.https_failures >= MAX_FAILURES
     }
 }
 
@@ -152,7 +168,8 @@ impl Survey {
     pub(super) fn take_inbound_check(&mut self, peer: PeerId, now: Instant) -> bool {
         let Some(node) = self.nodes.get_mut(&peer.to_string()) else { return false };
         // A node that has just started gets its addresses within seconds.
-        let is_suspect = (1..MAX_FAILURES).contains(&node.inbound_failures);
+        let failures = [node.inbound_failures, node.https_failures];
+        let is_suspect = failures.iter().any(|count| (1..MAX_FAILURES).contains(count));
         let interval = if is_suspect { SHORT_INTERVAL } else { INBOUND_INTERVAL };
         let is_due = node.inbound_checked_at.is_none_or(|at| now - at >= interval);
         if is_due {
@@ -162,11 +179,15 @@ impl Survey {
     }
 
     /// Records whether a node accepts connections.
-    pub(super) fn on_inbound_check(&mut self, peer: PeerId, accepts: bool) {
-        if let Some(node) = self.nodes.get_mut(&peer.to_string()) {
-            node.inbound_failures =
-                if accepts { 0 } else { node.inbound_failures.saturating_add(1) };
-        }
+    pub(super) fn on_inbound_check(&mut self, peer: PeerId, ports: OpenPorts) {
+        let Some(node) = self.nodes.get_mut(&peer.to_string()) else { return };
+        let count = |failures: u8, is_open| match is_open {
+            Some(true) => 0,
+            Some(false) => failures.saturating_add(1),
+            None => failures,
+        };
+        node.inbound_failures = count(node.inbound_failures, ports.overlay);
+        node.https_failures = count(node.https_failures, ports.https);
     }
 
     /// Records whether a peer of the block network runs as a validator.
@@ -265,13 +286,13 @@ mod tests {
         for now in [start, start + SHORT_INTERVAL] {
             assert!(!is_outbound_only(&survey));
             assert!(survey.take_inbound_check(peer, now));
-            survey.on_inbound_check(peer, false);
+            survey.on_inbound_check(peer, OpenPorts { overlay: Some(false), https: None });
         }
         assert!(is_outbound_only(&survey));
 
         assert!(!survey.take_inbound_check(peer, start + INBOUND_INTERVAL));
         assert!(survey.take_inbound_check(peer, start + SHORT_INTERVAL + INBOUND_INTERVAL));
-        survey.on_inbound_check(peer, true);
+        survey.on_inbound_check(peer, OpenPorts { overlay: Some(true), https: None });
         assert!(!is_outbound_only(&survey));
     }
 

@@ -92,7 +92,10 @@ fn explain(reason: &str) -> Explanation {
             "no route",
             "check this machine's network, or use an address of the IP version that it has",
         ),
-        "not_allowed" => ("the address is not usable on this chain", "use a public address"),
+        "not_allowed" => (
+            "the address is not usable on this chain",
+            "use a public address, also for that name in /etc/hosts",
+        ),
         "limited" => (
             "prevented by a ban or a limit of this node",
             "wait a minute, and check the bans with p2p_v1_bans",

@@ -12,6 +12,9 @@ use crate::{
 /// Port at which browsers and ACME servers expect HTTPS.
 const HTTPS_PORT: u16 = 443;
 
+/// Age from which that of a proof is stated, in seconds.
+const OLD_PROOF_SECS: u64 = 10;
+
 /// A finding for each family with a route. None from older nodes, and on local chains.
 pub(super) fn findings(node: &NodeView<'_>, is_relay: bool) -> Vec<Finding> {
     if node.is_test_chain {
@@ -39,7 +42,7 @@ pub(super) fn findings(node: &NodeView<'_>, is_relay: bool) -> Vec<Finding> {
             "route IPv6 through the VPN too, or switch it off on this machine; if the address may be public, set overlay.nat.ipv6_beside_vpn = true",
         ));
     }
-    findings.extend(ipv4.and_then(|family| https(family.https.as_ref()?)));
+    findings.extend(ipv4.and_then(https));
     findings
 }
 
@@ -76,30 +79,42 @@ fn describe(
     let viewers = match viewers(family) {
         _ if !is_relay => String::new(),
         None => "; viewers cannot connect".to_owned(),
-        Some(ServiceAddress { address, proven, .. }) => {
-            let proof =
-                if *proven { "reached from outside" } else { "not reached from outside yet" };
+        Some(ServiceAddress { address, proven, failures, .. }) => {
+            let proof = match (proven, failures) {
+                (true, 0) => "reached from outside",
+                (true, _) => "the last dial-back has failed",
+                (false, _) => "not reached from outside yet",
+            };
             format!("; viewers connect at {address} ({proof})")
         }
     };
     let shards = family.shards.as_ref().filter(|shards| shards.proven).map(|shards| shards.address);
-    Finding::new(check, verdict, format!("{name}: {peers}{viewers}.")).facts(
+    let age = family.shards.as_ref().map(|shards| proof_age(family, shards)).unwrap_or_default();
+    Finding::new(check, verdict, format!("{name}: {peers}{viewers}.{age}")).facts(
         json!({ "source": family.source, "overlay": family.overlay, "proven_shards": shards }),
     )
 }
 
-/// `None` while the first dial-back has no result.
-fn https(https: &ServiceAddress) -> Option<Finding> {
-    let ServiceAddress { address, proven, failures, .. } = https;
-    let says = match proven {
-        true => format!("HTTPS is reached from outside at {address}."),
+/// A further sentence on the age of a service's proof, since a firewall may have changed; empty if it is recent.
+fn proof_age(family: &Family, service: &ServiceAddress) -> String {
+    let age = family.proof_age_secs.filter(|age| *age >= OLD_PROOF_SECS && service.is_reached());
+    age.map(|age| format!(" That was tested within the last {age} s.")).unwrap_or_default()
+}
+
+/// `None` without HTTPS, and while the first dial-back has no result.
+fn https(family: &Family) -> Option<Finding> {
+    let https = family.https.as_ref()?;
+    let ServiceAddress { address, failures, .. } = https;
+    let is_reached = https.is_reached();
+    let says = match is_reached {
+        true => format!("HTTPS is reached from outside at {address}.{}", proof_age(family, https)),
         false => format!("HTTPS is not reached from outside at {address}."),
     };
-    if *proven && address.port() == HTTPS_PORT {
+    if is_reached && address.port() == HTTPS_PORT {
         return Some(Finding::new("https", Verdict::Ok, says));
     }
-    let verdict = if *proven { Verdict::Note } else { Verdict::Warning };
-    (*proven || *failures > 0).then(|| {
+    let verdict = if is_reached { Verdict::Note } else { Verdict::Warning };
+    (is_reached || *failures > 0).then(|| {
         Finding::new("https", verdict, says).advise(
             "forward TCP 443 to --https-listen-addr on the router and in firewalls; certificates by ACME need that port",
         )

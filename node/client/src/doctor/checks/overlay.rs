@@ -106,12 +106,12 @@ fn admission(node: &NodeView<'_>) -> Finding {
         let descriptions = reasons.iter().map(|(reason, n)| format!("{n} {}", why_refused(reason)));
         let descriptions: Vec<String> = descriptions.collect();
         let says = format!("Connections refused since the start: {}.", descriptions.join(", "));
-        if count_of("own_key") > 0 {
-            Finding::new("admission", Verdict::Warning, says).advise(
-                "remove this node's own address from --overlay-bootnodes; if it is not there, another node uses a copy of this node's network key and needs its own",
-            )
-        } else if count_of("total") > 0 || count_of("outbound_reserve") > 0 {
+        if count_of("total") > 0 || count_of("outbound_reserve") > 0 {
             Finding::new("admission", Verdict::Warning, says).advise(RAISE_LIMIT)
+        } else if count_of("own_key") > 0 {
+            Finding::new("admission", Verdict::Note, says).advise(
+                "nothing, unless the problem `duplicate_key` reports a copy of this node's network key: an outdated address, or its own in --overlay-bootnodes, leads a node back to itself",
+            )
         } else if count_of("other_chain") > 0 {
             Finding::new("admission", Verdict::Note, says).advise(
                 "some peers are on another chain: check that --overlay-bootnodes and --chain match",

@@ -1,5 +1,7 @@
 //! Checks of reachability: addresses, dial-back, type of NAT and UDP.
 
+use std::net::IpAddr;
+
 use serde_json::json;
 
 use super::NodeView;
@@ -14,6 +16,7 @@ const NAMED: usize = 3;
 
 pub(super) fn findings(node: &NodeView<'_>, serves_shards: bool) -> Vec<Finding> {
     let mut findings = vec![reachability(node), addresses(node)];
+    findings.extend(misleading_name(node));
     findings.extend(dial_back(node));
     findings.push(nat_type(node));
     findings.extend(udp(node, serves_shards));
@@ -167,6 +170,26 @@ fn addresses(node: &NodeView<'_>) -> Finding {
         Finding::new("addresses", Verdict::Note, says)
     };
     finding.facts(json!({ "addresses": all }))
+}
+
+/// `None` unless this node's name leads to an IP address at which dial-backs fail, and peers see it at another.
+fn misleading_name(node: &NodeView<'_>) -> Option<Finding> {
+    let configured = || node.nat.addresses.iter().filter(|address| address.known_from("operator"));
+    let name = configured().find_map(|it| it.host().filter(|_| it.address.starts_with("/dns")))?;
+    let seen: IpAddr = node.nat.public_ip.as_ref()?.parse().ok()?;
+    let ip_of = |address: &Address| address.host()?.parse::<IpAddr>().ok();
+    if configured().any(|address| ip_of(address) == Some(seen)) {
+        return None;
+    }
+    let mut failing = configured().filter(|address| address.failures > 0).filter_map(ip_of);
+    let wrong = failing.find(|ip| ip.is_ipv4() == seen.is_ipv4())?;
+
+    let says = format!(
+        "The name {name} leads to {wrong}, where dial-backs fail. Peers see this node at {seen}."
+    );
+    let finding = Finding::new("name_record", Verdict::Warning, says)
+        .advise(format!("set the DNS record of {name} to {seen}"));
+    Some(finding.facts(json!({ "name": name, "resolved": wrong, "public_ip": seen })))
 }
 
 /// `None` if no dial-back is needed, or no peer is connected.

@@ -211,12 +211,8 @@ fn refused_connections_are_counted_by_reason() {
     let banned = refused(json!({ "banned": 2, "rate": 7 }));
     expect(&banned, "admission", Verdict::Note, "7 over the total rate limit, 2 from banned");
     expect(&refused(json!({ "total": 1 })), "admission", Verdict::Warning, "1 over the connection");
-    let advice = expect(
-        &refused(json!({ "own_key": 1 })),
-        "admission",
-        Verdict::Warning,
-        "with this node's",
-    );
+    let advice =
+        expect(&refused(json!({ "own_key": 1 })), "admission", Verdict::Note, "with this node's");
     assert!(advice.contains("network key"), "{advice}");
     expect(&refused(json!({ "other_chain": 1 })), "admission", Verdict::Note, "another chain");
     let huge = refused(json!({ "total": u64::MAX, "rate": u64::MAX }));

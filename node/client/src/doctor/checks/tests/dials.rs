@@ -58,3 +58,31 @@ fn configured_address_that_nobody_reaches_is_a_warning() {
         expect(&node, "reachability", Verdict::Warning, "No peer can connect").contains("UDP 9000")
     );
 }
+
+#[test]
+fn name_that_leads_to_another_machine_is_a_warning() {
+    let address = |address: &str, failures: u32| json!({ "address": address, "known_from": ["operator"], "failures": failures });
+    let addresses = [address("/dns/a.example/tcp/9000", 0), address("/ip4/9.9.9.9/tcp/9000", 2)];
+    let mut node = with("/nat/addresses", json!(addresses));
+
+    node["nat"]["public_ip"] = "8.8.8.8".into();
+    let advice = expect(&node, "name_record", Verdict::Warning, "a.example leads to 9.9.9.9");
+    assert_eq!(advice, "set the DNS record of a.example to 8.8.8.8");
+    node["nat"]["public_ip"] = "9.9.9.9".into();
+    assert_eq!(find(&node, "name_record"), None, "a closed port at the right address");
+}
+
+#[test]
+fn proof_has_its_age_and_ends_with_a_failed_dial_back() {
+    let service =
+        json!({ "address": "8.8.8.8:443", "proven": true, "advertised": true, "failures": 0 });
+    let mut node = healthy();
+    node["nat"]["ipv4"] = json!({
+        "overlay": ["/ip4/8.8.8.8/tcp/9000"], "shards": service, "https": service, "proof_age_secs": 200,
+    });
+    for check in ["ipv4", "https"] {
+        expect(&node, check, Verdict::Ok, "tested within the last 200 s");
+    }
+    set(&mut node, "/nat/ipv4/https/failures", 1.into());
+    expect(&node, "https", Verdict::Warning, "is not reached from outside");
+}
