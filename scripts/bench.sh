@@ -5,7 +5,7 @@
 #   scripts/bench.sh [GROUP] [NAME ...] [--quick] [--runs N] [--compare FILE]
 #   scripts/bench.sh --check [NAME ...]
 #
-#   GROUP           chain, overlay, dht, relay, web, keep, nat, line, scale, soak, or all [default: all]
+#   GROUP           chain, overlay, dht, sim, relay, web, keep, nat, line, scale, soak, or all [default: all]
 #                   versus is the table of docs/versus.md: each system beside another program, in three runs
 #   NAME            run only the benchmarks whose names begin with it, such as chain.feed
 #   --quick         run smaller benchmarks, under two minutes per group
@@ -19,6 +19,7 @@
 # web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
 # (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
 # and address changes run one kind of NAT. line needs root too, and takes an hour with --quick.
+# sim (scripts/simulate.sh) takes the number of the run as its seed.
 # scale (scripts/scale.sh) needs root, FUSE and loop devices. soak (scripts/soak.sh) takes two hours, and six minutes
 # with --quick.
 #
@@ -39,11 +40,12 @@ web="nsn-load:web:web.players,web.first_frame,web.seek,web.fair_share,web.slots_
 keep="nsn-placement:placement:keep.assign,keep.churn pallet-catalogue:year:keep.year
     nsn-load:keep:keep.announce,keep.slots_missed"
 nat="nsn-testnet:nat:nat.leak,nat.dial100_s"
+sim=
 line=
 scale=
 soak=
-groups="chain overlay dht relay web keep nat line scale soak"
-versus=(overlay.versus dht.versus nat.versus line.versus)
+groups="chain overlay dht sim relay web keep nat line scale soak"
+versus=(sim.gossip sim.burst sim.lookups overlay.versus dht.versus nat.versus line.versus)
 
 # The benchmarks of these programs that run a complete node, whose first build takes an hour.
 with_node=overlay.slots_missed,web.slots_missed,keep.slots_missed,keep.announce.start_s
@@ -68,7 +70,7 @@ runs=
 # With the features of the whole workspace, so that all groups share one build of the dependencies.
 build=(--workspace --release)
 [ $# -eq 0 ] || case "$1" in
-    chain | overlay | dht | relay | web | keep | nat | line | scale | soak | versus | all)
+    chain | overlay | dht | sim | relay | web | keep | nat | line | scale | soak | versus | all)
         group=$1
         shift
         ;;
@@ -91,7 +93,7 @@ while [ $# -gt 0 ]; do
             usage
             exit
             ;;
-        chain.* | overlay.* | dht.* | relay.* | web.* | keep.* | nat.* | line.* | scale.* | soak.*) names+=("$1") ;;
+        chain.* | overlay.* | dht.* | sim.* | relay.* | web.* | keep.* | nat.* | line.* | scale.* | soak.*) names+=("$1") ;;
         *)
             say "unknown benchmark or option: $1"
             usage >&2
@@ -308,6 +310,27 @@ run_scale() {
     run_cases scale scripts/scale.sh ${quick[@]+"${quick[@]}"}
 }
 
+# Runs the simulator's scenario $1 with the options $2....
+simulate() {
+    wanted "sim.$1" || return 0
+    scripts/simulate.sh "$@" --seed "$seed" | take_results || failed+=("sim.$1")
+}
+
+# Runs the requested scenarios of the simulator.
+run_simulator() {
+    seed=$((${seed:-0} + 1))
+    if [ ${#quick[@]} -gt 0 ]; then
+        simulate gossip --nodes 50
+        simulate lookups --nodes 50
+        return
+    fi
+    simulate gossip --nodes 1000
+    simulate burst
+    simulate lookups
+    simulate faults
+    simulate day
+}
+
 # Runs the soak test.
 run_soak() {
     wanted soak. || return 0
@@ -354,6 +377,7 @@ for each in $(for _ in $(seq "$runs"); do echo "$groups"; done); do
     [ "$each" != web ] || run_verifier
     [ "$each" != web ] || run_players
     [ "$each" != relay ] || run_cases relay.live_viewers scripts/live.sh viewers ${quick[@]+45}
+    [ "$each" != sim ] || run_simulator
     [ "$each" != nat ] || run_nat
     [ "$each" != line ] || run_lines
     [ "$each" != scale ] || run_scale

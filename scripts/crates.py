@@ -35,6 +35,7 @@ LAYERS = """
     node/client node/example/node
     node
     node/tests p2p/testnet
+    p2p/simulator
 """
 
 

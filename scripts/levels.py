@@ -448,6 +448,7 @@ RELEASE = [
     Step("lines", f"{WITH_RELEASED} {WITH_LINE} scripts/lines.sh --check {{lines}}", alone=True),
     Step("faults", f"{WITH_RELEASED} scripts/lines.sh faults faults.new --check --parallel 3", alone=True),
     Step("faults of the overlay", "scripts/overlay-faults.sh --new 20", builds=True, alone=True),
+    Step("simulated faults", "scripts/simulate.sh faults", builds=True),
     Step("players", f"{{ignored}} -E '{PLAYERS}' -j 1", alone=True),
     Step("long chains", f"{{ignored}} -E '{LONG_CHAINS}' -j 1", alone=True),
     Step("large catalogues", f"{{ignored}} -E '{LARGE_CATALOGUES}' -j 1", alone=True),

@@ -16,14 +16,13 @@
 //! | `many.rs` | `dht.lookup.5000` |
 //! | `flood.rs` | `dht.flood` |
 //! | `eclipse.rs` | `dht.eclipse` |
-//! | `versus.rs`, `stock_node.rs` | `dht.versus`, and its node of stock libp2p-kad |
+//! | `versus.rs` | `dht.versus` |
 
 mod eclipse;
 mod flood;
 mod lookups;
 mod many;
 mod provide;
-mod stock_node;
 mod versus;
 
 use nsn_testnet::bench::{memory, net, report, stats};
@@ -33,7 +32,7 @@ pub(crate) use report::{Failure, Outcome, Outcomes};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const BENCHES: [Bench; 13] = [
+const BENCHES: [Bench; 12] = [
     (&["dht.provide10k.found"], provide::run),
     (&["dht.provide10k.n1000"], |quick| provide::simulated("dht.provide10k.n1000", 1_000, quick)),
     (&["dht.provide10k.n10000"], |quick| {
@@ -53,7 +52,6 @@ const BENCHES: [Bench; 13] = [
     (&["dht.lookup.5000", "dht.lookup.5000.stall"], many::run),
     (&["dht.flood", "dht.flood.found"], flood::run),
     (&["dht.eclipse"], eclipse::run),
-    (&["dht.versus.silent"], versus::silent),
     (&["dht.versus.provide"], versus::providing),
 ];
 

@@ -3,44 +3,30 @@
 use crate::{
     Failure, Outcome, Outcomes,
     net::{Work, all_announced, at_rest, block_on, key, provide},
-    stats::{quantile, real, rounded},
-    stock_node::{self, LISTEN, Query, Settings, StockNode},
+    stats::{real, rounded},
 };
-use futures::{StreamExt, TryStreamExt, future::join_all, stream};
+use futures::{StreamExt, future::join_all, stream};
 use nsn_p2p::{AddressPolicy, Config, Multiaddr, Standing};
-use nsn_testnet::{GENESIS, Node, StaticReputation, numbered};
-use serde_json::{Map, Value, json};
-use std::{
-    ops::Range,
-    sync::{Arc, mpsc},
-    time::{Duration, Instant},
+use nsn_testnet::{
+    GENESIS, Node, StaticReputation, numbered,
+    stock::kad::{self, Query, Settings},
 };
-use tokio::{
-    runtime::{Builder, Handle},
-    time::sleep,
-};
+use serde_json::json;
+use std::{ops::Range, sync::Arc, time::Duration};
+use tokio::time::sleep;
 
-/// Every so many nodes, one falls silent.
-const SILENT_EVERY: u32 = 4;
+const LISTEN: &str = "/ip4/127.0.0.1/tcp/0";
 
 /// Pause after the start of each node, and the time in which the connections of a step are closed.
 const START_PAUSE: Duration = Duration::from_millis(100);
 const SETTLE: Duration = Duration::from_secs(15);
 
-/// Lookups for keys with a provider and without one, and the pauses between their starts, which leave the cores idle.
-const PRESENT: Lookups = Lookups { keys: 0..200, pause: Duration::from_millis(50) };
-const ABSENT: Lookups = Lookups { keys: 200..260, pause: Duration::from_millis(200) };
+/// Keys that are looked up afterwards, and the pause between the starts of two lookups.
+const CHECKED_KEYS: usize = 200;
+const LOOKUP_PAUSE: Duration = Duration::from_millis(50);
 
 /// Keys that the stock node provides at a time. It has 32 streams to each peer.
 const PROVIDED_AT_ONCE: usize = 16;
-
-/// Nodes that provide a key at a time. More would fill the cores, and nodes would learn long response times.
-const PROVIDERS_AT_ONCE: usize = 4;
-
-struct Lookups {
-    keys: Range<usize>,
-    pause: Duration,
-}
 
 /// One of the compared programs.
 #[derive(Clone)]
@@ -52,26 +38,7 @@ enum Program {
 /// A running node of either.
 enum Member {
     Own(Box<Node>),
-    Stock(StockNode),
-}
-
-/// The nodes of a network, without and with the runtime that can be stopped.
-#[derive(Default)]
-struct Network {
-    answering: Vec<Member>,
-    stoppable: Vec<Member>,
-}
-
-struct Answers {
-    share_found: f64,
-    p95_ms: f64,
-}
-
-/// The lookups of one network.
-struct Side {
-    name: &'static str,
-    present: Answers,
-    absent: Answers,
+    Stock(kad::Node),
 }
 
 impl Program {
@@ -94,61 +61,37 @@ impl Program {
                 Ok(Member::Own(Box::new(Node::start(config, identity, GENESIS, &reputation)?)))
             }
             Self::Stock(settings) => {
-                let node = StockNode::start(settings, bootnode).await?;
+                let node = kad::Node::start(settings, LISTEN, bootnode).await?;
                 node.run(Query::Bootstrap).await;
                 Ok(Member::Stock(node))
             }
         }
     }
 
-    async fn start_network(&self, quick: bool, stoppable: &Handle) -> Result<Network, Failure> {
-        let mut network = Network::default();
+    async fn start_network(&self, quick: bool) -> Result<Vec<Member>, Failure> {
+        let mut members = Vec::new();
         let mut bootnode = None;
         for number in 1..=if quick { 40 } else { 100 } {
-            let starting = self.clone().start(number, bootnode.clone());
-            if number.is_multiple_of(SILENT_EVERY) {
-                network.stoppable.push(stoppable.spawn(starting).await??);
-            } else {
-                let member = tokio::spawn(starting).await??;
-                bootnode.get_or_insert(member.address().await?);
-                network.answering.push(member);
-            }
+            let member = tokio::spawn(self.clone().start(number, bootnode.clone())).await??;
+            bootnode.get_or_insert(member.address().await?);
+            members.push(member);
             sleep(START_PAUSE).await;
         }
 
         at_rest().await?;
         sleep(SETTLE).await;
-        Ok(network)
-    }
-
-    /// Silent nodes keep their sockets open, like machines that have lost power.
-    fn look_up_among_silent(&self, quick: bool) -> Result<Side, Failure> {
-        let stoppable = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        block_on(async {
-            let network = self.start_network(quick, stoppable.handle()).await?;
-            let providers = network.answering.iter().rev().cycle().zip(PRESENT.keys);
-            let providing = stream::iter(providers).map(|(node, key)| node.provide(key..key + 1));
-            providing.buffer_unordered(PROVIDERS_AT_ONCE).try_collect::<()>().await?;
-            sleep(SETTLE).await;
-
-            // Blocks the only thread of that runtime until the lookups have ended.
-            let (_silence, ended) = mpsc::channel::<()>();
-            stoppable.spawn(async move { ended.recv() });
-            let present = PRESENT.run(&network.answering).await;
-            let absent = ABSENT.run(&network.answering).await;
-            Ok(Side { name: self.name(), present, absent })
-        })
+        Ok(members)
     }
 
     /// The requests of the lookups with which one node provides so many keys.
     async fn requests_to_provide(&self, keys: usize, quick: bool) -> Result<f64, Failure> {
-        let network = self.start_network(quick, &Handle::current()).await?;
-        let members = || network.answering.iter().chain(&network.stoppable);
-        let before: f64 = members().map(Member::lookup_requests).sum();
-        members().last().ok_or("there are no nodes")?.provide(0..keys).await?;
-        let requests = members().map(Member::lookup_requests).sum::<f64>() - before;
+        let members = self.start_network(quick).await?;
+        let (provider, others) = members.split_last().ok_or("there are no nodes")?;
+        let before: f64 = members.iter().map(Member::lookup_requests).sum();
+        provider.provide(0..keys).await?;
+        let requests = members.iter().map(Member::lookup_requests).sum::<f64>() - before;
 
-        if PRESENT.run(&network.answering).await.share_found < 1.0 {
+        if !finds_all(others).await {
             return Err(
                 format!("{} does not find all keys that it has provided", self.name()).into()
             );
@@ -198,60 +141,21 @@ impl Member {
     }
 }
 
-impl Lookups {
-    /// Each key is looked up by the next node.
-    async fn run(self, nodes: &[Member]) -> Answers {
-        let Self { keys, pause } = self;
-        let lookups =
-            (1..).zip(keys).zip(nodes.iter().cycle()).map(|((turn, key), node)| async move {
-                sleep(pause * turn).await;
-                let began = Instant::now();
-                let is_found = node.finds(key).await;
-                (f64::from(is_found), began.elapsed().as_secs_f64() * 1e3)
-            });
-
-        let (found, mut times): (Vec<_>, Vec<_>) = join_all(lookups).await.into_iter().unzip();
-        let share_found = found.iter().sum::<f64>() / found.len() as f64;
-        Answers { share_found, p95_ms: quantile(&mut times, 0.95) }
-    }
-}
-
-pub(crate) fn silent(quick: bool) -> Outcomes {
-    let own = Program::Own(Arc::default()).look_up_among_silent(quick)?;
-    let default = Program::Stock(stock_node::DEFAULT).look_up_among_silent(quick)?;
-    let eager = Program::Stock(stock_node::EAGER).look_up_among_silent(quick)?;
-
-    let detail = |figure: fn(&Side) -> f64| {
-        let sides = [&own, &default, &eager].map(|it| (it.name.into(), rounded(figure(it)).into()));
-        Value::Object(Map::from_iter(sides))
-    };
-    let time = |bench, figure: fn(&Side) -> f64| Outcome {
-        bench,
-        value: rounded(figure(&own) / figure(&default).min(figure(&eager))),
-        unit: "x the best other's p95 in ms",
-        better: "lower",
-        target: Some(0.5),
-        detail: detail(figure),
-    };
-    Ok(vec![
-        time("dht.versus.silent.present", |it| it.present.p95_ms),
-        time("dht.versus.silent.absent", |it| it.absent.p95_ms),
-        Outcome {
-            bench: "dht.versus.silent.found",
-            value: own.present.share_found,
-            unit: "share found",
-            better: "higher",
-            target: Some(default.present.share_found.max(eager.present.share_found)),
-            detail: detail(|it| it.present.share_found),
-        },
-    ])
+/// Whether the first keys are found, each by the next node.
+async fn finds_all(nodes: &[Member]) -> bool {
+    let seekers = (1..).zip(0..CHECKED_KEYS).zip(nodes.iter().cycle());
+    let lookups = seekers.map(|((turn, key), node)| async move {
+        sleep(LOOKUP_PAUSE * turn).await;
+        node.finds(key).await
+    });
+    !join_all(lookups).await.contains(&false)
 }
 
 /// More parallelism would only add to the requests of the stock node.
 pub(crate) fn providing(quick: bool) -> Outcomes {
     let keys = if quick { 1_000 } else { 10_000 };
     let own = block_on(Program::Own(Arc::default()).requests_to_provide(keys, quick))?;
-    let stock = block_on(Program::Stock(stock_node::DEFAULT).requests_to_provide(keys, quick))?;
+    let stock = block_on(Program::Stock(kad::DEFAULT).requests_to_provide(keys, quick))?;
     Ok(vec![Outcome {
         bench: "dht.versus.provide",
         value: rounded(own / stock),

@@ -18,7 +18,7 @@ use libp2p::{
 use nsn_p2p::{Config, Protocols, gossip::EnvelopeRef};
 use nsn_testnet::{
     GENESIS,
-    stock::{Timeouts, listen, socket_swarm},
+    stock::{SwarmSettings, listen, socket_swarm},
 };
 use std::{
     sync::{
@@ -76,7 +76,7 @@ fn build() -> Result<Swarm<gossipsub::Behaviour>, Failure> {
     for topic in topics() {
         behaviour.subscribe(&IdentTopic::new(topic.name()))?;
     }
-    Ok(socket_swarm(&keypair, behaviour, Timeouts::KEEP))
+    Ok(socket_swarm(&keypair, behaviour, SwarmSettings::KEEP))
 }
 
 /// Like the overlay's message id: the first 20 bytes of `BLAKE3(topic, author, data)`.

@@ -11,12 +11,11 @@
 //!
 //! | file | content |
 //! | --- | --- |
-//! | `net100.rs` | `overlay.net100`, `overlay.strict_sign` |
 //! | `messages.rs` | `overlay.node1000`, `overlay.cpu_vs_bare_gossipsub` |
 //! | `graylist.rs` | `overlay.graylist` |
 //! | `connections.rs` | `overlay.churn`, `overlay.burst`, `overlay.bytes_per_connection` |
 //! | `slots.rs` | `overlay.slots_missed` |
-//! | `versus.rs`, `stock_net.rs` | `overlay.versus`, and its network of stock gossipsub |
+//! | `versus.rs` | `overlay.versus`, `overlay.strict_sign`, on a `network.rs` |
 //! | `node.rs`, `bare.rs` | the measured node, and the baseline |
 //! | `process.rs` | control of both processes |
 
@@ -24,11 +23,10 @@ mod bare;
 mod connections;
 mod graylist;
 mod messages;
-mod net100;
+mod network;
 mod node;
 mod process;
 mod slots;
-mod stock_net;
 mod versus;
 
 use nsn_testnet::bench::{memory, report, stats};
@@ -38,17 +36,8 @@ pub(crate) use report::{Failure, Outcome, Outcomes};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const BENCHES: [Bench; 11] = [
-    (
-        &[
-            "overlay.net100",
-            "overlay.net100.lost",
-            "overlay.net100.handlers_disabled",
-            "overlay.net100.ceiling",
-        ],
-        net100::run,
-    ),
-    (&["overlay.strict_sign"], net100::strict_sign),
+const BENCHES: [Bench; 10] = [
+    (&["overlay.strict_sign"], versus::strict_sign),
     (&["overlay.node1000", "overlay.node1000.lost"], messages::node1000),
     (&["overlay.cpu_vs_bare_gossipsub"], messages::cpu_vs_bare),
     (&["overlay.graylist", "overlay.graylist.delivered"], graylist::run),

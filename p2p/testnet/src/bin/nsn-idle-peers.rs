@@ -11,7 +11,7 @@ use libp2p::{
 };
 use nsn_testnet::{
     bench::{net::block_on, report::Failure},
-    stock::{Timeouts, socket_swarm},
+    stock::{SwarmSettings, socket_swarm},
 };
 use std::{
     io::{Write as _, stdout},
@@ -49,7 +49,7 @@ async fn connect(address: Multiaddr, protocol_version: String) -> Result<(), Fai
         identify: identify::Behaviour::new(identify),
         ping: ping::Behaviour::default(),
     };
-    let mut swarm = socket_swarm(&keypair, behaviour, Timeouts::KEEP);
+    let mut swarm = socket_swarm(&keypair, behaviour, SwarmSettings::KEEP);
     swarm.dial(address)?;
 
     loop {

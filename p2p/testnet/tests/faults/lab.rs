@@ -2,7 +2,12 @@
 //! The router has no other link, so no packet leaves the lab.
 
 use nix::sched::{CloneFlags, setns, unshare};
-use std::{fs::File, net::Ipv4Addr, os::fd::AsRawFd, process::Command, sync::Arc, thread};
+use nsn_p2p::Multiaddr;
+use nsn_testnet::faults::Lab;
+use std::{
+    any::Any, fs::File, net::Ipv4Addr, os::fd::AsRawFd, process::Command, sync::Arc, thread,
+};
+use tokio::{runtime, sync::oneshot};
 
 /// Runs a shell script in the calling thread's namespace, and returns its output.
 fn shell(script: &str) -> Result<String, String> {
@@ -15,13 +20,13 @@ fn shell(script: &str) -> Result<String, String> {
 }
 
 /// The public address of a machine. Each is in a /16 of its own, as limits by network expect.
-pub(crate) fn address_of(machine: usize) -> Ipv4Addr {
+fn address_of(machine: usize) -> Ipv4Addr {
     Ipv4Addr::new(11, machine.try_into().unwrap(), 0, 2)
 }
 
 /// A network namespace.
 #[derive(Clone)]
-pub(crate) struct Namespace(Arc<File>);
+struct Namespace(Arc<File>);
 
 impl Namespace {
     /// Moves the calling thread into a new namespace.
@@ -31,7 +36,7 @@ impl Namespace {
     }
 
     /// Moves the calling thread into this namespace, with the threads that it starts later.
-    pub(crate) fn enter(&self) {
+    fn enter(&self) {
         setns(&*self.0, CloneFlags::CLONE_NEWNET).unwrap();
     }
 
@@ -40,8 +45,23 @@ impl Namespace {
     }
 }
 
+/// The thread of a running machine. It ends when this is dropped.
+struct Power(Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>);
+
+impl Drop for Power {
+    fn drop(&mut self) {
+        if let Some((switch, thread)) = self.0.take() {
+            drop(switch);
+            thread.join().unwrap();
+        }
+    }
+}
+
 /// The router. Only the thread that has created it may use it.
-pub(crate) struct Router(Namespace);
+pub(crate) struct Router {
+    namespace: Namespace,
+    machines: Vec<Namespace>,
+}
 
 impl Router {
     /// Moves the calling thread into the namespace of a new router.
@@ -52,11 +72,17 @@ impl Router {
              nft 'add table lab; add chain lab faults { type filter hook forward priority 0; }'",
         )
         .unwrap();
-        Self(namespace)
+        Self { namespace, machines: Vec::new() }
     }
 
-    /// Connects a new machine. Behind a NAT, it gets only replies to its own packets.
-    pub(crate) fn add_machine(&self, machine: usize, has_nat: bool) -> Namespace {
+    fn drop_packets(&self, condition: &str) {
+        shell(&format!("nft 'add rule lab faults {condition} counter drop'")).unwrap();
+    }
+}
+
+impl Lab for Router {
+    fn add_machine(&mut self, has_nat: bool) {
+        let machine = self.machines.len();
         let public = address_of(machine);
         let network = format!("{}.{machine}.0", if has_nat { 10 } else { 11 });
         let mut script = format!(
@@ -65,7 +91,7 @@ impl Router {
              ip link set lo up
              ip link set eth0 up
              ip route add default via {network}.1\n",
-            self.0.path()
+            self.namespace.path()
         );
         if has_nat {
             script += &format!(
@@ -88,28 +114,41 @@ impl Router {
              ip route add {public} via {network}.2"
         ))
         .unwrap();
-        namespace
+        self.machines.push(namespace);
     }
 
-    /// Drops all packets between these machines and the others.
-    pub(crate) fn split(&self, side: &[usize]) {
+    fn address(&self, machine: usize) -> Multiaddr {
+        format!("/ip4/{}/udp/9000/quic-v1", address_of(machine)).parse().unwrap()
+    }
+
+    fn switch_on(&self, machine: usize, start: &mut dyn FnMut()) -> Box<dyn Any> {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        // The tasks do nothing until the thread below runs them.
+        let context = runtime.enter();
+        start();
+        drop(context);
+
+        let (switch, switched_off) = oneshot::channel();
+        let namespace = self.machines[machine].clone();
+        let thread = thread::spawn(move || {
+            namespace.enter();
+            let _ = runtime.block_on(switched_off);
+        });
+        Box::new(Power(Some((switch, thread))))
+    }
+
+    fn split(&mut self, side: &[usize]) {
         let names: Vec<String> = side.iter().map(|machine| format!("m{machine}")).collect();
         let side = format!("{{ {} }}", names.join(", "));
         self.drop_packets(&format!("iifname {side} oifname != {side}"));
         self.drop_packets(&format!("iifname != {side} oifname {side}"));
     }
 
-    /// Drops a random part of all packets.
-    pub(crate) fn lose(&self, percent: u32) {
+    fn lose(&mut self, percent: u32) {
         self.drop_packets(&format!("numgen random mod 100 < {percent}"));
     }
 
-    fn drop_packets(&self, condition: &str) {
-        shell(&format!("nft 'add rule lab faults {condition} counter drop'")).unwrap();
-    }
-
-    /// Forwards all packets again. Returns the number of those that were dropped.
-    pub(crate) fn repair(&self) -> u64 {
+    fn repair(&mut self) -> u64 {
         let rules = shell("nft list chain lab faults; nft flush chain lab faults").unwrap();
         let counters = rules.split("packets ").skip(1);
         counters.map(|rest| rest.split(' ').next().unwrap().parse::<u64>().unwrap()).sum()

@@ -1,9 +1,12 @@
 //! A node of stock libp2p-kad, which learns the addresses of its peers from identify.
 
-use crate::{Failure, net::numbered_bytes};
+use super::{SwarmSettings, listen, socket_swarm};
+use crate::bench::{net::numbered_bytes, report::Failure};
 use futures::StreamExt;
 use libp2p::{
-    Multiaddr, Swarm, identify,
+    Multiaddr, Swarm,
+    core::upgrade::Version,
+    identify,
     identity::Keypair,
     kad::{
         self, GetProvidersOk, InboundRequest, QueryId, QueryResult, RecordKey,
@@ -11,7 +14,6 @@ use libp2p::{
     },
     swarm::{NetworkBehaviour, SwarmEvent},
 };
-use nsn_testnet::stock::{Timeouts, listen, socket_swarm};
 use std::{
     collections::HashMap,
     num::NonZeroUsize,
@@ -23,36 +25,48 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) const LISTEN: &str = "/ip4/127.0.0.1/tcp/0";
-
 /// The default of libp2p and of the overlay.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What an application chooses.
 #[derive(Clone, Copy)]
-pub(crate) struct Settings {
-    pub(crate) name: &'static str,
+pub struct Settings {
+    /// Its name in results.
+    pub name: &'static str,
     /// Requests of a lookup that run at a time.
     parallelism: NonZeroUsize,
     /// For a dial, and for a request.
     timeout: Duration,
+    negotiation: Version,
 }
 
-pub(crate) const DEFAULT: Settings =
-    Settings { name: "stock", parallelism: kad::ALPHA_VALUE, timeout: Duration::from_secs(10) };
+/// The defaults of libp2p.
+pub const DEFAULT: Settings = Settings {
+    name: "stock",
+    parallelism: kad::ALPHA_VALUE,
+    timeout: Duration::from_secs(10),
+    negotiation: Version::V1,
+};
 
 /// The overlay's timeout for a request, and the parallelism of Kubo.
-pub(crate) const EAGER: Settings = Settings {
+pub const EAGER: Settings = Settings {
     name: "stock_eager",
     parallelism: NonZeroUsize::new(10).unwrap(),
     timeout: Duration::from_secs(3),
+    ..DEFAULT
 };
 
-/// Keys are named by their numbers.
+/// As [`EAGER`], and a request does not wait for the confirmation of its protocol.
+pub const LAZY: Settings = Settings { name: "stock_lazy", negotiation: Version::V1Lazy, ..EAGER };
+
+/// A job for a node. Keys are named by their numbers.
 #[derive(Clone, Copy)]
-pub(crate) enum Query {
+pub enum Query {
+    /// Fills the routing table.
     Bootstrap,
+    /// Stores a provider record at the peers that are closest to a key.
     Provide(usize),
-    /// Ends at the first provider.
+    /// Looks a key up, until the first provider.
     Find(usize),
 }
 
@@ -69,8 +83,9 @@ struct Behaviour {
 }
 
 /// A running node. It ends when this is dropped.
-pub(crate) struct StockNode {
-    pub(crate) address: Multiaddr,
+pub struct Node {
+    /// Its address, with the PeerId.
+    pub address: Multiaddr,
     calls: mpsc::UnboundedSender<Call>,
     lookup_requests: Arc<AtomicU64>,
 }
@@ -81,13 +96,15 @@ struct Driver {
     lookup_requests: Arc<AtomicU64>,
 }
 
-impl StockNode {
-    pub(crate) async fn start(
+impl Node {
+    /// Starts a node that listens on `address`.
+    pub async fn start(
         settings: Settings,
+        address: &str,
         bootnode: Option<Multiaddr>,
     ) -> Result<Self, Failure> {
         let mut swarm = build(settings);
-        let address = listen(&mut swarm, LISTEN).await;
+        let address = listen(&mut swarm, address).await;
         // Without an address in its records, only peers that have it in their tables name it as a provider.
         swarm.add_external_address(address.clone());
 
@@ -106,18 +123,18 @@ impl StockNode {
     }
 
     /// Runs a query, and returns whether it has succeeded.
-    pub(crate) async fn run(&self, query: Query) -> bool {
+    pub async fn run(&self, query: Query) -> bool {
         let (answer, answered) = oneshot::channel();
         self.calls.send(Call { query, answer }).is_ok() && answered.await == Ok(true)
     }
 
     /// Number of the FIND_NODE requests that it has received.
-    pub(crate) fn lookup_requests(&self) -> u64 {
+    pub fn lookup_requests(&self) -> u64 {
         self.lookup_requests.load(Relaxed)
     }
 }
 
-fn build(Settings { parallelism, timeout, .. }: Settings) -> Swarm<Behaviour> {
+fn build(Settings { parallelism, timeout, negotiation, .. }: Settings) -> Swarm<Behaviour> {
     let keypair = Keypair::generate_ed25519();
     let peer = keypair.public().to_peer_id();
     let mut config = kad::Config::new(kad::PROTOCOL_NAME);
@@ -131,7 +148,8 @@ fn build(Settings { parallelism, timeout, .. }: Settings) -> Swarm<Behaviour> {
 
     let identify = identify::Config::new("ipfs/0.1.0".into(), keypair.public());
     let behaviour = Behaviour { kad, identify: identify::Behaviour::new(identify) };
-    socket_swarm(&keypair, behaviour, Timeouts { dial: timeout, idle: IDLE_TIMEOUT })
+    let settings = SwarmSettings { dial_timeout: timeout, idle_timeout: IDLE_TIMEOUT, negotiation };
+    socket_swarm(&keypair, behaviour, settings)
 }
 
 impl Driver {

@@ -98,7 +98,7 @@ pub(crate) struct Round {
 }
 
 /// A whole run.
-pub(crate) struct Plan {
+pub struct Plan {
     pub(crate) seed: u64,
     pub(crate) nodes: Vec<NodePlan>,
     pub(crate) rounds: Vec<Round>,
@@ -106,7 +106,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// Chooses a run. Its last round is a long split, since later faults would mix the meshes again.
-    pub(crate) fn new(seed: u64, nodes: RangeInclusive<usize>, rounds: usize) -> Self {
+    pub fn new(seed: u64, nodes: RangeInclusive<usize>, rounds: usize) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let count = rng.random_range(nodes);
         let bound_share = *[0.1, 0.5, 0.9].choose(rng).unwrap();
@@ -120,6 +120,13 @@ impl Plan {
         let mut rounds: Vec<_> = (1..rounds).map(|_| round(rng, count)).collect();
         rounds.push(last_round(rng, count));
         Self { seed, nodes, rounds }
+    }
+
+    /// The same run for a lab that has no NATs.
+    #[must_use]
+    pub fn without_nats(mut self) -> Self {
+        self.nodes.iter_mut().for_each(|node| node.has_nat = false);
+        self
     }
 }
 

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a mistake in the calling test")]
 
+pub mod gossipsub;
+pub mod kad;
+
 use crate::wire::Bytes;
 use futures::StreamExt;
 use libp2p::{
@@ -59,25 +62,31 @@ pub fn swarm<B: NetworkBehaviour>(keypair: &Keypair, behaviour: B) -> Swarm<B> {
     Swarm::new(transport, behaviour, keypair.public().to_peer_id(), settings)
 }
 
-/// Timeouts of a [`socket_swarm`].
+/// Settings of a [`socket_swarm`].
 #[derive(Clone, Copy)]
-pub struct Timeouts {
-    /// For a handshake over TCP.
-    pub dial: Duration,
-    /// For a connection that no behaviour uses.
-    pub idle: Duration,
+pub struct SwarmSettings {
+    /// Timeout of a handshake over TCP.
+    pub dial_timeout: Duration,
+    /// Timeout of a connection that no behaviour uses.
+    pub idle_timeout: Duration,
+    /// How the protocol of a stream is negotiated.
+    pub negotiation: Version,
 }
 
-impl Timeouts {
-    /// The default of libp2p for dials, and connections that outlast a benchmark.
-    pub const KEEP: Self = Self { dial: Duration::from_secs(10), idle: Duration::from_hours(1) };
+impl SwarmSettings {
+    /// The defaults of libp2p, but with connections that outlast a benchmark.
+    pub const KEEP: Self = Self {
+        dial_timeout: Duration::from_secs(10),
+        idle_timeout: Duration::from_hours(1),
+        negotiation: Version::V1,
+    };
 }
 
 /// A swarm with QUIC and TCP, as libp2p's own builder sets it up.
 pub fn socket_swarm<B: NetworkBehaviour>(
     keypair: &Keypair,
     behaviour: B,
-    timeouts: Timeouts,
+    settings: SwarmSettings,
 ) -> Swarm<B> {
     let over_quic = quic::tokio::Transport::new(quic::Config::new(keypair))
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
@@ -85,12 +94,14 @@ pub fn socket_swarm<B: NetworkBehaviour>(
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(keypair).unwrap())
         .multiplex(yamux::Config::default())
-        .timeout(timeouts.dial)
+        .timeout(settings.dial_timeout)
         .boxed();
     let transport = over_quic.or_transport(over_tcp).map(|either, _| either.into_inner()).boxed();
 
-    let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(timeouts.idle);
-    Swarm::new(transport, behaviour, keypair.public().to_peer_id(), settings)
+    let config = swarm::Config::with_tokio_executor()
+        .with_idle_connection_timeout(settings.idle_timeout)
+        .with_substream_upgrade_protocol_override(settings.negotiation);
+    Swarm::new(transport, behaviour, keypair.public().to_peer_id(), config)
 }
 
 /// A behaviour that exchanges raw bytes on streams of one protocol.

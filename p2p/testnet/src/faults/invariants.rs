@@ -1,6 +1,6 @@
 //! What must hold during and after the faults.
 
-use crate::{machine::Machine, network::Network};
+use super::{machine::Machine, network::Network};
 use futures::{StreamExt, stream};
 use nsn_p2p::gossip::{PublishError, Topic, score::THRESHOLDS};
 use rand::seq::IndexedRandom;

@@ -1,8 +1,7 @@
 //! The network of a run: starts its nodes, lets them publish, and injects the faults.
 
-use crate::{
-    invariants,
-    lab::Router,
+use super::{
+    Lab, invariants,
     machine::{ChainChange, Machine},
     messages::Messages,
     plan::{BOOTNODES, Burst, Fault, OPEN_TOPICS, Plan, Rank, Round},
@@ -45,32 +44,33 @@ fn config(speed: u32) -> Config {
     config
 }
 
-/// The machines and the router between them.
-pub(crate) struct Network {
+/// The machines of a run, in their lab.
+pub struct Network {
     pub(crate) machines: Vec<Machine>,
     pub(crate) messages: Messages,
     pub(crate) rng: StdRng,
-    router: Router,
+    lab: Box<dyn Lab>,
     config: Config,
     /// Factor by which timers and rounds are shortened.
     speed: u32,
 }
 
 impl Network {
-    pub(crate) async fn start(plan: &Plan, speed: u32) -> Self {
+    pub(crate) async fn start(plan: &Plan, mut lab: Box<dyn Lab>, speed: u32) -> Self {
         let mut rng = StdRng::seed_from_u64(plan.seed);
-        let router = Router::create();
         let mut machines = Vec::new();
         for (number, node) in plan.nodes.iter().enumerate() {
             let identity = Identity::from_secret(rng.random()).unwrap();
-            let namespace = router.add_machine(number, node.has_nat);
-            machines.push(Machine::new(number, identity, node.rank, namespace));
+            lab.add_machine(node.has_nat);
+            machines.push(Machine::new(number, identity, node.rank));
         }
 
         let mut config = config(speed);
-        config.bootstrap.bootnodes = machines[..BOOTNODES].iter().map(Machine::address).collect();
+        let address =
+            |it: &Machine| lab.address(it.number).with_p2p(it.identity.peer_id()).unwrap();
+        config.bootstrap.bootnodes = machines[..BOOTNODES].iter().map(address).collect();
         let messages = Messages::default();
-        let mut network = Self { machines, messages, rng, router, config, speed };
+        let mut network = Self { machines, messages, rng, lab, config, speed };
         for (number, node) in plan.nodes.iter().enumerate() {
             network.set_rank(number, node.rank, Duration::ZERO);
         }
@@ -137,7 +137,7 @@ impl Network {
             }
         }
 
-        let dropped = self.router.repair();
+        let dropped = self.lab.repair();
         for fault in &round.faults {
             match fault {
                 Fault::Split(_) | Fault::Loss { .. } => assert!(dropped > 0, "{fault:?}"),
@@ -152,8 +152,8 @@ impl Network {
 
     async fn inject(&mut self, fault: &Fault) {
         match fault {
-            Fault::Split(side) => self.router.split(side),
-            Fault::Loss { percent } => self.router.lose(*percent),
+            Fault::Split(side) => self.lab.split(side),
+            Fault::Loss { percent } => self.lab.lose(*percent),
             Fault::Restart(nodes) => {
                 for node in nodes {
                     self.machines[*node].kill();
@@ -172,7 +172,7 @@ impl Network {
     }
 
     async fn start_node(&mut self, node: usize) {
-        self.machines[node].start(&self.config, &self.messages).await;
+        self.machines[node].start(&*self.lab, &self.config, &self.messages).await;
     }
 
     async fn provide_keys(&mut self) {

@@ -1,22 +1,14 @@
-//! A machine of the lab with its overlay node, which runs on a thread of its own.
+//! A machine of the lab with its overlay node.
 
-use crate::{
-    lab::{Namespace, address_of},
-    messages::Messages,
-    plan::Rank,
-};
+use super::{Lab, messages::Messages, plan::Rank};
+use crate::{GENESIS, Node, StaticReputation};
 use nsn_p2p::{
-    Config, Identity, Multiaddr, OverlayKey,
+    Config, Identity, OverlayKey,
     dht::{Key, ProvideClass},
 };
-use nsn_testnet::{GENESIS, Node, StaticReputation};
-use std::{sync::Arc, thread, time::Instant};
+use std::{any::Any, sync::Arc, time::Instant};
 use tempfile::TempDir;
-use tokio::{
-    runtime,
-    sync::{mpsc, oneshot},
-    time::sleep_until,
-};
+use tokio::{sync::mpsc, time::sleep_until};
 
 /// A new rank of a node, and when a machine sees it.
 pub(crate) struct ChainChange {
@@ -36,11 +28,11 @@ async fn follow_chain(
     }
 }
 
-/// A running node. It is killed when `power` is dropped.
+/// A running node. It is killed when this is dropped.
 struct Process {
+    /// Dropped first, so that the node does not notice the end of its handles.
+    _power: Box<dyn Any>,
     node: Node,
-    power: oneshot::Sender<()>,
-    thread: thread::JoinHandle<()>,
 }
 
 /// A machine, on or off.
@@ -55,13 +47,12 @@ pub(crate) struct Machine {
     pub(crate) keys: Vec<Key>,
     /// Whether it stays off.
     pub(crate) is_destroyed: bool,
-    namespace: Namespace,
-    disk: TempDir,
     process: Option<Process>,
+    disk: TempDir,
 }
 
 impl Machine {
-    pub(crate) fn new(number: usize, identity: Identity, rank: Rank, namespace: Namespace) -> Self {
+    pub(crate) fn new(number: usize, identity: Identity, rank: Rank) -> Self {
         let chain = Arc::<StaticReputation>::default();
         let (chain_changes, changes) = mpsc::unbounded_channel();
         tokio::spawn(follow_chain(chain.clone(), changes));
@@ -74,7 +65,6 @@ impl Machine {
             chain_changes,
             keys: Vec::new(),
             is_destroyed: false,
-            namespace,
             disk: tempfile::tempdir().unwrap(),
             process: None,
         }
@@ -85,47 +75,32 @@ impl Machine {
         self.process.as_ref().map(|process| &process.node)
     }
 
-    /// Its address as a bootnode.
-    pub(crate) fn address(&self) -> Multiaddr {
-        let ip = address_of(self.number);
-        format!("/ip4/{ip}/udp/9000/quic-v1/p2p/{}", self.identity.peer_id()).parse().unwrap()
-    }
-
     /// Starts the node, unless it runs or the machine is destroyed.
-    pub(crate) async fn start(&mut self, config: &Config, messages: &Messages) {
+    pub(crate) async fn start(&mut self, lab: &dyn Lab, config: &Config, messages: &Messages) {
         if self.process.is_some() || self.is_destroyed {
             return;
         }
 
-        let config = Config { dir: Some(self.disk.path().to_owned()), ..config.clone() };
-        let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let node = {
-            // The tasks do nothing until the thread below runs them.
-            let _context = runtime.enter();
-            let node = Node::start(config, self.identity.clone(), GENESIS, &self.chain).unwrap();
+        let mut config = Config { dir: Some(self.disk.path().to_owned()), ..config.clone() };
+        lab.adapt(self.number, &mut config);
+        let mut started = None;
+        let power = lab.switch_on(self.number, &mut || {
+            let node =
+                Node::start(config.clone(), self.identity.clone(), GENESIS, &self.chain).unwrap();
             messages.listen(self.number, &node.overlay.gossip);
-            node
-        };
-
-        let (power, power_lost) = oneshot::channel();
-        let namespace = self.namespace.clone();
-        let thread = thread::spawn(move || {
-            namespace.enter();
-            let _ = runtime.block_on(power_lost);
+            started = Some(node);
         });
 
+        let node = started.unwrap();
         for key in &self.keys {
             node.overlay.dht.provide(*key, ProvideClass::Kept).await.unwrap();
         }
-        self.process = Some(Process { node, power, thread });
+        self.process = Some(Process { _power: power, node });
     }
 
     /// Ends the node without a shutdown.
     pub(crate) fn kill(&mut self) {
-        if let Some(Process { power, thread, .. }) = self.process.take() {
-            drop(power);
-            thread.join().unwrap();
-        }
+        self.process = None;
     }
 
     /// Provides a further key, if the node runs.
@@ -133,11 +108,5 @@ impl Machine {
         let Some(node) = self.node() else { return };
         node.overlay.dht.provide(key, ProvideClass::Kept).await.unwrap();
         self.keys.push(key);
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

@@ -1,0 +1,79 @@
+//! Runs a scenario on the simulated internet, and prints each result as a line of JSON. Start it with
+//! `scripts/simulate.sh`, which builds it with the timer that it needs.
+
+mod replaced_libc;
+
+use clap::{Parser, Subcommand};
+use nsn_simulator::{
+    clock,
+    kernel::kernel,
+    scenarios::{Setup, day, faults, gossip, lookups},
+};
+use nsn_testnet::bench::report::Failure;
+use std::{
+    fmt,
+    io::{Write as _, stderr},
+    process::ExitCode,
+};
+use tracing_subscriber::{EnvFilter, fmt::format::Writer};
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Runs the overlay, and stock libp2p beside it, on a simulated internet in virtual time. RUST_LOG shows the nodes' logs.
+#[derive(Parser)]
+#[command(bin_name = "scripts/simulate.sh")]
+struct Arguments {
+    #[command(subcommand)]
+    scenario: Scenario,
+    #[command(flatten)]
+    setup: Setup,
+}
+
+#[derive(Subcommand)]
+enum Scenario {
+    /// Delay, bytes and losses of messages, beside stock gossipsub
+    Gossip(gossip::Options),
+    /// Delay and losses of 1,000 messages a second among 100 nodes, for 10 s
+    Burst,
+    /// Time of lookups, also with a quarter of the nodes silent, beside stock libp2p-kad
+    Lookups(lookups::Options),
+    /// The invariants of the overlay after splits, loss, restarts and changes of reputation
+    Faults(faults::Options),
+    /// Growth of memory, tasks and sockets in a day with messages, lookups and restarts
+    Day(day::Options),
+}
+
+/// The beginning of each line of the log: the virtual time, and the address of the host.
+fn write_time_and_host(line: &mut Writer<'_>) -> fmt::Result {
+    let host = kernel().current();
+    write!(line, "{:.3} {}", clock::elapsed().as_secs_f64(), host.ip())
+}
+
+fn run(Arguments { scenario, setup }: Arguments) -> Result<(), Failure> {
+    if option_env!("NSN_SIMULATOR_TIMER").is_none() {
+        return Err("this build has libp2p's real timer; run scripts/simulate.sh".into());
+    }
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
+    let prefix: fn(&mut Writer<'_>) -> fmt::Result = write_time_and_host;
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_timer(prefix)
+        .with_writer(stderr)
+        .try_init()?;
+
+    let outcomes = match scenario {
+        Scenario::Gossip(options) => gossip::run(setup, &options),
+        Scenario::Burst => gossip::run_burst(setup),
+        Scenario::Lookups(options) => lookups::run(setup, &options),
+        Scenario::Faults(options) => faults::run(setup, &options),
+        Scenario::Day(options) => day::run(setup, &options),
+    };
+    Ok(outcomes?.iter().try_for_each(|outcome| outcome.print())?)
+}
+
+fn main() -> ExitCode {
+    let Err(error) = run(Arguments::parse()) else { return ExitCode::SUCCESS };
+    let _ = writeln!(stderr(), "error: {error}");
+    ExitCode::FAILURE
+}

@@ -1,0 +1,167 @@
+//! A long run with messages, lookups and restarts, which shows whether memory, tasks or sockets grow.
+
+use super::network::{Installation, Member, Setup, report_progress, start_all};
+use crate::{
+    kernel::kernel,
+    process::{self, simulate},
+};
+use nsn_p2p::gossip::Topic;
+use nsn_testnet::bench::{
+    memory,
+    net::{key, provide},
+    report::{Failure, Outcome, Outcomes},
+    stats::{real, rounded},
+};
+use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::interval;
+
+/// Interval of the steps. Each has one message and one lookup.
+const STEP: Duration = Duration::from_secs(2);
+const STEPS_PER_HOUR: usize = 1800;
+
+/// Interval of the restarts, in steps.
+const RESTART_EVERY: usize = 300;
+
+/// One of so many nodes restarts at times. The others run all the time, since a restart would hide their growth.
+const RESTARTING_ONE_IN: usize = 3;
+
+const PAYLOAD: [u8; 256] = [0; 256];
+
+/// Options of the scenario.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Number of nodes
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(3..))]
+    nodes: u16,
+    /// Virtual hours
+    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(4..))]
+    hours: u16,
+}
+
+/// What all nodes hold together. An hour counts with its lowest samples, since a leak raises those.
+#[derive(Clone, Copy, Debug)]
+struct Usage {
+    bytes: usize,
+    tasks: usize,
+    sockets: usize,
+}
+
+impl Usage {
+    fn read() -> Result<Self, Failure> {
+        let sockets = kernel().sockets();
+        Ok(Self { bytes: memory::live()?, tasks: process::tasks(), sockets })
+    }
+
+    fn min(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.min(other.bytes),
+            tasks: self.tasks.min(other.tasks),
+            sockets: self.sockets.min(other.sockets),
+        }
+    }
+}
+
+/// The nodes. Each provides the key with its number.
+struct Network {
+    installations: Vec<Installation>,
+    members: Vec<Member>,
+    rng: StdRng,
+    failed_messages: u32,
+    failed_lookups: u32,
+}
+
+impl Network {
+    async fn run_hour(&mut self) -> Result<Usage, Failure> {
+        let mut lowest = Usage::read()?;
+        let mut steps = interval(STEP);
+        for step in 1..=STEPS_PER_HOUR {
+            steps.tick().await;
+            self.publish_and_look_up().await;
+            lowest = lowest.min(Usage::read()?);
+            if step.is_multiple_of(RESTART_EVERY) {
+                self.restart_one().await?;
+            }
+        }
+        Ok(lowest)
+    }
+
+    /// Only nodes that never restart ask, so each failure is one too many.
+    async fn publish_and_look_up(&mut self) {
+        let overlay = &self.members[self.rng.random_range(..self.steady())].node.overlay;
+        let topic = *Topic::ALL.choose(&mut self.rng).expect("a topic");
+        self.failed_messages += u32::from(overlay.gossip.publish(topic, PAYLOAD).await.is_err());
+
+        let wanted = key(self.rng.random_range(..self.members.len()));
+        let providers = overlay.dht.find_providers(wanted, 1).await;
+        self.failed_lookups += u32::from(providers.is_err());
+    }
+
+    async fn restart_one(&mut self) -> Result<(), Failure> {
+        let number = self.rng.random_range(self.steady()..self.members.len());
+        drop(self.members.remove(number));
+        self.members.insert(number, self.installations[number].start()?);
+        Ok(provide(&self.members[number].node, [key(number)]).await?)
+    }
+
+    /// Number of the nodes that never restart. They come first.
+    fn steady(&self) -> usize {
+        self.members.len() - self.members.len() / RESTARTING_ONE_IN
+    }
+}
+
+/// Runs the scenario.
+///
+/// # Errors
+/// If a node refuses a message, or fails a lookup.
+pub fn run(setup: Setup, options: &Options) -> Outcomes {
+    let hours = simulate(setup.seed, measure(setup, options))?;
+    let growth = |bench, unit, read: fn(&Usage) -> usize| {
+        let values: Vec<_> = hours.iter().map(read).collect();
+        let growth = real(values[values.len() - 1] as u64) - real(values[2] as u64);
+        let value = rounded(growth / f64::from(options.nodes));
+        Outcome {
+            bench,
+            value,
+            unit,
+            better: "lower",
+            target: Some(0.0),
+            detail: json!({ "hours": values }),
+        }
+    };
+    Ok(vec![
+        growth("sim.day.memory", "KiB a node more than in the third hour", |it| it.bytes >> 10),
+        growth("sim.day.tasks", "tasks a node more than in the third hour", |it| it.tasks),
+        growth("sim.day.sockets", "sockets a node more than in the third hour", |it| it.sockets),
+    ])
+}
+
+async fn measure(setup: Setup, options: &Options) -> Result<Vec<Usage>, Failure> {
+    let disks = tempfile::tempdir()?;
+    let mut installations = Installation::network(setup, options.nodes.into())?;
+    for (number, installation) in installations.iter_mut().enumerate() {
+        installation.set_dir(disks.path().join(number.to_string()));
+    }
+    let members = start_all(&installations).await?;
+    for (number, member) in members.iter().enumerate() {
+        provide(&member.node, [key(number)]).await?;
+    }
+
+    let mut network =
+        Network { installations, members, rng: setup.rng(), failed_messages: 0, failed_lookups: 0 };
+    let mut hours = Vec::new();
+    for hour in 1..=options.hours {
+        let usage = network.run_hour().await?;
+        report_progress(&format!("hour {hour}: {usage:?}"));
+        hours.push(usage);
+    }
+
+    match network {
+        Network { failed_messages: 0, failed_lookups: 0, .. } => Ok(hours),
+        Network { failed_messages, failed_lookups, .. } => {
+            Err(format!("{failed_messages} messages and {failed_lookups} lookups have failed")
+                .into())
+        }
+    }
+}
